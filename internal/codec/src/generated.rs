@@ -135,7 +135,7 @@ impl TypeGenerator {
                     changed.rotate_left(self.random_below(count));
                     changed.truncate(1 + self.random_below(count));
                     let change = |(name, content): (_, &Option<RandomType>)| {
-                        (name, content.as_ref().map(|one| self.mutate(one)))
+                        (name, content.as_ref().map(|ty| self.mutate(ty)))
                     };
                     let (names, contents): (Vec<_>, _) = changed.into_iter().map(change).unzip();
                     RandomTypeKind::Enum(names.leak(), contents)
@@ -164,7 +164,7 @@ impl TypeGenerator {
             RandomTypeKind::Enum(_, contents) => {
                 let variant = self.random_below(contents.len());
                 let content = contents[variant].as_ref();
-                RandomValue::Variant(variant, content.map(|one| Box::new(self.value(one))))
+                RandomValue::Variant(variant, content.map(|ty| Box::new(self.value(ty))))
             }
         }
     }
@@ -189,7 +189,7 @@ fn expected_value(value: &RandomValue, from: &RandomType, to: &RandomType) -> Op
         (RandomValue::Text(_), _, RandomTypeKind::Text) => value.clone(),
         (RandomValue::List(list), RandomTypeKind::List(from), RandomTypeKind::List(to)) => {
             RandomValue::List(
-                list.iter().map(|one| expected_value(one, from, to)).collect::<Option<_>>()?,
+                list.iter().map(|item| expected_value(item, from, to)).collect::<Option<_>>()?,
             )
         }
         (
@@ -201,19 +201,19 @@ fn expected_value(value: &RandomValue, from: &RandomType, to: &RandomType) -> Op
                 old.iter().position(|other| other == name),
                 &to.1,
             ) {
-                (Some(at), _) => expected_value(&values[at], &from[at].0, to),
+                (Some(index), _) => expected_value(&values[index], &from[index].0, to),
                 (None, RandomTypeKind::Option(_)) => Some(RandomValue::Option(None)),
                 (None, _) => has_default.then_some(RandomValue::Number(0)),
             };
             RandomValue::Struct(new.iter().zip(to).map(field).collect::<Option<_>>()?)
         }
         (
-            RandomValue::Variant(at, content),
+            RandomValue::Variant(index, content),
             RandomTypeKind::Enum(old, from),
             RandomTypeKind::Enum(new, to),
         ) => {
-            let variant = new.iter().position(|name| *name == old[*at])?;
-            match (content, &from[*at], &to[variant]) {
+            let variant = new.iter().position(|name| *name == old[*index])?;
+            match (content, &from[*index], &to[variant]) {
                 (Some(content), Some(from), Some(to)) => RandomValue::Variant(
                     variant,
                     Some(Box::new(expected_value(content, from, to)?)),
@@ -229,12 +229,12 @@ fn expected_value(value: &RandomValue, from: &RandomType, to: &RandomType) -> Op
 proptest! {
     #[test]
     fn value_is_decoded_as_serde_guarantees_or_rejected_when_its_type_changed(draws in prop::collection::vec(any::<u8>(), 0..80)) {
-        let mut draws = TypeGenerator(draws.into_iter(), 0);
-        let old = draws.next_type(3);
-        let new = draws.mutate(&old);
-        let value = draws.value(&old);
+        let mut generator = TypeGenerator(draws.into_iter(), 0);
+        let old = generator.next_type(3);
+        let new = generator.mutate(&old);
+        let value = generator.value(&old);
         let expected = expected_value(&value, &old, &new);
-        let [old, new] = [old, new].map(|one| -> &'static RandomType { Box::leak(Box::new(one)) });
+        let [old, new] = [old, new].map(|ty| -> &'static RandomType { Box::leak(Box::new(ty)) });
         TYPES.set([Some(old), Some(new)]);
         let value = ReleaseValue::<0>(value);
         let (mut named, mut positional) = (Vec::new(), Vec::new());

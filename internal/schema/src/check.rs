@@ -21,7 +21,7 @@ struct Mismatch {
     /// The definition that contains the subschema; `None` for the root schema.
     definition: Option<String>,
     /// The path to the subschema, innermost step first.
-    steps: Vec<String>,
+    path: Vec<String>,
     /// Whether the value itself has the wrong kind, as opposed to a mismatch in a nested value.
     is_kind_mismatch: bool,
     repair: Repair,
@@ -57,12 +57,12 @@ impl Repair {
 impl Mismatch {
     fn new(repair: Repair) -> Self {
         let is_kind_mismatch = !matches!(repair, Repair::Remove(_));
-        Self { definition: None, steps: Vec::new(), is_kind_mismatch, repair }
+        Self { definition: None, path: Vec::new(), is_kind_mismatch, repair }
     }
 
-    fn nested_in(mut self, steps: &[&str]) -> Self {
+    fn nested_in(mut self, path: &[&str]) -> Self {
         if self.definition.is_none() {
-            self.steps.extend(steps.iter().rev().map(|step| (*step).to_owned()));
+            self.path.extend(path.iter().rev().map(|step| (*step).to_owned()));
         }
         Self { is_kind_mismatch: false, ..self }
     }
@@ -78,11 +78,10 @@ pub(super) fn widen(schema: &mut Value, definitions: &mut SchemaDefinitions, val
             Some(name) => definitions.0.get_mut(name),
             None => Some(&mut *schema),
         };
-        let subschema =
-            mismatch.steps.iter().rev().fold(root, |subschema, step| match subschema? {
-                Value::Array(members) => members.get_mut(step.parse::<usize>().ok()?),
-                other => other.get_mut(step),
-            });
+        let subschema = mismatch.path.iter().rev().fold(root, |subschema, step| match subschema? {
+            Value::Array(members) => members.get_mut(step.parse::<usize>().ok()?),
+            other => other.get_mut(step),
+        });
         let Some(subschema) = subschema else { break };
         mismatch.repair.apply(subschema, reason);
     }
@@ -127,10 +126,10 @@ impl Validator<'_> {
         }
         let definitions = self.definitions;
         // Checks the subschema at this path, if there is one.
-        let mut validate = |steps: &[&str], subschema: Option<&Value>, value| match subschema {
+        let mut validate = |path: &[&str], subschema: Option<&Value>, value| match subschema {
             Some(subschema) => self
                 .validate(subschema, value, depth + 1)
-                .map_err(|mismatch| mismatch.nested_in(steps)),
+                .map_err(|mismatch| mismatch.nested_in(path)),
             None => Ok(()),
         };
         match value {

@@ -141,15 +141,15 @@ impl Explorer<'_, '_> {
     /// Discovers the variant names at `position` by offering an unknown variant and reading the
     /// errors.
     pub(super) fn discover_variants(&mut self, position: &Position) -> Vec<&'static str> {
-        let mut collected = Vec::new();
+        let mut variant_names = Vec::new();
         for event in self.try_sample(position, Sample::text(UNKNOWN_NAME)).events {
             if let TraceEvent::Variants(variants) = event {
                 let new: Vec<_> =
-                    variants.iter().filter(|name| !collected.contains(*name)).collect();
-                collected.extend(new);
+                    variants.iter().filter(|name| !variant_names.contains(*name)).collect();
+                variant_names.extend(new);
             }
         }
-        collected
+        variant_names
     }
 
     pub(super) fn infer_enum(
@@ -204,12 +204,12 @@ impl Explorer<'_, '_> {
     ) -> Inferred {
         let (units, others): (Vec<&str>, Vec<&str>) =
             variants.iter().partition(|name| self.is_unit(position, name));
-        let mut collected = Vec::new();
+        let mut members = Vec::new();
         if !units.is_empty() {
             let keyword = if accepts_unknown { "examples" } else { "enum" };
             let samples: Vec<_> = units.iter().map(|name| Sample::text(name)).collect();
             let schema = json!({ "type": "string", keyword: units });
-            collected.push(Inferred { schema, minimal_sample: samples.first().cloned(), samples });
+            members.push(Inferred { schema, minimal_sample: samples.first().cloned(), samples });
         }
         for name in others {
             let content = self.explore_child(
@@ -230,17 +230,17 @@ impl Explorer<'_, '_> {
             ]);
             let schema =
                 self.define(&pascal_case(&format!("{} {name} Variant", position.name)), schema);
-            collected.push(Inferred { schema, minimal_sample, samples });
+            members.push(Inferred { schema, minimal_sample, samples });
         }
-        Inferred::union("oneOf", collected)
+        Inferred::union("oneOf", members)
     }
 }
 
 /// An object with these entries. Unlike `json!`, it does not copy them.
 pub(super) fn object<'k>(entries: impl IntoIterator<Item = (&'k str, Value)>) -> Value {
-    let mut collected = Map::new();
+    let mut map = Map::new();
     for (key, value) in entries {
-        collected.insert(key.to_owned(), value);
+        map.insert(key.to_owned(), value);
     }
-    collected.into()
+    map.into()
 }

@@ -132,10 +132,10 @@ impl SchemaDefinitions {
             self.0.insert(name, definition);
         }
         for (key, name) in &names {
-            if let (Some(Value::Object(existing)), Some(same)) =
+            if let (Some(Value::Object(existing)), Some(duplicate)) =
                 (self.0.get_mut(name), others.get(key))
             {
-                merge_annotations(existing, same);
+                merge_annotations(existing, duplicate);
             }
         }
         rename_references(&mut schema, &names);
@@ -179,11 +179,11 @@ impl SchemaDefinitions {
 }
 
 /// Keeps what is true of both of two definitions that are merged.
-fn merge_annotations(existing: &mut Map<String, Value>, same: &Value) {
-    if existing.get(ALWAYS_SERIALIZED_KEYWORD) != same.get(ALWAYS_SERIALIZED_KEYWORD) {
+fn merge_annotations(existing: &mut Map<String, Value>, duplicate: &Value) {
+    if existing.get(ALWAYS_SERIALIZED_KEYWORD) != duplicate.get(ALWAYS_SERIALIZED_KEYWORD) {
         existing.remove(ALWAYS_SERIALIZED_KEYWORD);
     }
-    if let Some(aliases) = same.get(ALIASES_KEYWORD) {
+    if let Some(aliases) = duplicate.get(ALIASES_KEYWORD) {
         existing.entry(ALIASES_KEYWORD).or_insert_with(|| aliases.clone());
     }
 }
@@ -235,12 +235,12 @@ fn rename_references(value: &mut Value, names: &BTreeMap<String, String>) {
     }
 }
 
-/// Whether two definitions are structurally equal, following references. `same` caches the pairs
+/// Whether two definitions are structurally equal, following references. `equal_pairs` caches the pairs
 /// known to be equal.
 fn is_structurally_equal(
     (left, left_name): (&SchemaDefinitions, &str),
     (right, right_name): (&SchemaDefinitions, &str),
-    same: &mut BTreeSet<(String, String)>,
+    equal_pairs: &mut BTreeSet<(String, String)>,
 ) -> bool {
     let mut seen = BTreeSet::from([(left_name, right_name)]);
     let mut stack = vec![(left.get(left_name), right.get(right_name))];
@@ -258,7 +258,8 @@ fn is_structurally_equal(
                         .filter(|_| key == REFERENCE)
                     {
                         Some((a, b))
-                            if !same.contains(&(a.into(), b.into())) && seen.insert((a, b)) =>
+                            if !equal_pairs.contains(&(a.into(), b.into()))
+                                && seen.insert((a, b)) =>
                         {
                             stack.push((left.get(a), right.get(b)))
                         }
@@ -271,7 +272,7 @@ fn is_structurally_equal(
             _ => return false,
         }
     }
-    same.extend(seen.into_iter().map(|(a, b)| (a.to_owned(), b.to_owned())));
+    equal_pairs.extend(seen.into_iter().map(|(a, b)| (a.to_owned(), b.to_owned())));
     true
 }
 

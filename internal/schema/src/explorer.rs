@@ -258,17 +258,17 @@ impl<'e, 'r> Explorer<'e, 'r> {
                 _ => {}
             }
         }
-        let mut local_enums = untagged_enums.clone();
+        let mut inner_enums = untagged_enums.clone();
         for outer in std::mem::replace(&mut position.untagged_enums, untagged_enums) {
-            local_enums
+            inner_enums
                 .iter()
                 .rposition(|name| *name == outer)
-                .map(|index| local_enums.remove(index));
+                .map(|index| inner_enums.remove(index));
         }
         let accepts_null = self.accepts(position, &Sample::Null);
         let has_null = types.iter().any(|expected| expected.kind == Kind::Null);
         let mut union = ExpectedType::plain(Kind::Unknown);
-        if let Some(name) = local_enums.last() {
+        if let Some(name) = inner_enums.last() {
             union.name = pascal_case(name);
             union.identity = format!("untagged enum {name}");
         }
@@ -277,7 +277,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
             inferred
                 .extend(declared.iter().map(|schema| explorer.explore_declared(position, schema)));
             let is_unknown = types.iter().any(|expected| expected.kind == Kind::Unknown);
-            if inferred.is_empty() || is_unknown || !local_enums.is_empty() || probed.is_accepted {
+            if inferred.is_empty() || is_unknown || !inner_enums.is_empty() || probed.is_accepted {
                 explorer.infer_by_probing(position, &types, inferred)
             } else {
                 Inferred::union("anyOf", inferred)

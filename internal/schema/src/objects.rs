@@ -159,15 +159,19 @@ impl Explorer<'_, '_> {
             }
             // A field that was already missing before the last field was added belongs to another
             // variant.
-            let mut new = missing_fields.clone();
+            let mut newly_missing = missing_fields.clone();
             for before in &previously_missing {
-                new.iter().position(|name| name == before).map(|index| new.remove(index));
+                newly_missing
+                    .iter()
+                    .position(|name| name == before)
+                    .map(|index| newly_missing.remove(index));
             }
             let mut next = Vec::new();
             if is_union || !observations.is_accepted {
                 let mut tried = BTreeSet::new();
-                for name in
-                    new.into_iter().filter(|name| !shape.has_field(name) && tried.insert(*name))
+                for name in newly_missing
+                    .into_iter()
+                    .filter(|name| !shape.has_field(name) && tried.insert(*name))
                 {
                     next.extend(self.add_required(
                         position,
@@ -299,11 +303,13 @@ impl Explorer<'_, '_> {
             return true;
         }
         // The type may have rejected the probe with a custom error.
-        let others = |observations: &Observations| {
+        let count_custom_errors = |observations: &Observations| {
             observations.events.iter().filter(|it| matches!(it, TraceEvent::Other)).count()
         };
         let unknown = shape.field_position(position, Sample::text(UNKNOWN_NAME), "", None);
-        others(probed) > 0 && others(probed) > others(&self.try_sample(&unknown, Sample::Probe))
+        count_custom_errors(probed) > 0
+            && count_custom_errors(probed)
+                > count_custom_errors(&self.try_sample(&unknown, Sample::Probe))
     }
 
     /// Whether the rest of the object depends on this field.

@@ -257,9 +257,9 @@ impl ReplyCacheInner {
         key: &ReplyCacheKey,
     ) -> Result<SingleFlightGuard<'_>, CancellationToken> {
         match self.state.lock().in_flight.entry(key.clone()) {
-            Entry::Occupied(taken) => Err(taken.get().clone()),
-            Entry::Vacant(free) => {
-                free.insert(CancellationToken::new());
+            Entry::Occupied(entry) => Err(entry.get().clone()),
+            Entry::Vacant(entry) => {
+                entry.insert(CancellationToken::new());
                 Ok(SingleFlightGuard { inner: self, key: key.clone() })
             }
         }
@@ -372,9 +372,9 @@ fn check_methods(host: &Host, config: &CacheConfig) -> Result<()> {
             "the cache has no methods to cache; list the read-only methods with `.method(..)`",
         ));
     }
-    let named = |name: &str| config.methods.iter().any(|method| method == name);
+    let is_listed = |name: &str| config.methods.iter().any(|method| method == name);
     let methods = host.methods();
-    let mut cached = methods.iter().filter(|method| named(method.method_name()));
+    let mut cached = methods.iter().filter(|method| is_listed(method.method_name()));
     match cached.find(|method| !method.is_idempotent()) {
         None => Ok(()),
         Some(method) => Err(Error::msg(format!(

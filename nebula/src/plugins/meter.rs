@@ -58,9 +58,9 @@ impl std::fmt::Debug for InFlightGauge {
     }
 }
 
-const TOTAL: &str = "nebula_calls_total";
-const SECONDS: &str = "nebula_call_seconds";
-const IN_FLIGHT: &str = "nebula_calls_in_flight";
+const CALLS_TOTAL: &str = "nebula_calls_total";
+const CALL_SECONDS: &str = "nebula_call_seconds";
+const CALLS_IN_FLIGHT: &str = "nebula_calls_in_flight";
 
 impl Metrics {
     /// Uses the recorder that is installed when the service starts.
@@ -79,10 +79,10 @@ impl MethodMetrics {
         let method = method.method_name();
         Self {
             calls_by_outcome: OUTCOMES.map(|outcome| {
-                counter!(TOTAL, "service" => service, "method" => method, "outcome" => outcome)
+                counter!(CALLS_TOTAL, "service" => service, "method" => method, "outcome" => outcome)
             }),
-            duration: histogram!(SECONDS, "service" => service, "method" => method),
-            in_flight: InFlightGauge(gauge!(IN_FLIGHT, "service" => service, "method" => method)),
+            duration: histogram!(CALL_SECONDS, "service" => service, "method" => method),
+            in_flight: InFlightGauge(gauge!(CALLS_IN_FLIGHT, "service" => service, "method" => method)),
         }
     }
 }
@@ -103,9 +103,9 @@ impl Plugin for Metrics {
     }
 
     async fn start(&self, host: &Host) -> Result<Children> {
-        metrics::describe_counter!(TOTAL, "finished calls, by outcome");
-        metrics::describe_histogram!(SECONDS, Unit::Seconds, "call duration");
-        metrics::describe_gauge!(IN_FLIGHT, "calls in flight");
+        metrics::describe_counter!(CALLS_TOTAL, "finished calls, by outcome");
+        metrics::describe_histogram!(CALL_SECONDS, Unit::Seconds, "call duration");
+        metrics::describe_gauge!(CALLS_IN_FLIGHT, "calls in flight");
         self.methods.get_or_init(|| {
             let mut all = Vec::new();
             for method in host.methods() {

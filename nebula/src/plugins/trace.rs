@@ -97,14 +97,14 @@ impl Default for Tracing {
 
 /// Expands to one call site for each level, since a call site of `tracing` has a constant level.
 macro_rules! at_level {
-    ($level:expr, $make:ident!($($tokens:tt)*), $off:expr) => {
+    ($level:expr, $macro_name:ident!($($tokens:tt)*), $off:expr) => {
         match $level {
             Verbosity::Off => $off,
-            Verbosity::Error => tracing::$make!(target: TARGET, tracing::Level::ERROR, $($tokens)*),
-            Verbosity::Warn => tracing::$make!(target: TARGET, tracing::Level::WARN, $($tokens)*),
-            Verbosity::Info => tracing::$make!(target: TARGET, tracing::Level::INFO, $($tokens)*),
-            Verbosity::Debug => tracing::$make!(target: TARGET, tracing::Level::DEBUG, $($tokens)*),
-            Verbosity::Trace => tracing::$make!(target: TARGET, tracing::Level::TRACE, $($tokens)*),
+            Verbosity::Error => tracing::$macro_name!(target: TARGET, tracing::Level::ERROR, $($tokens)*),
+            Verbosity::Warn => tracing::$macro_name!(target: TARGET, tracing::Level::WARN, $($tokens)*),
+            Verbosity::Info => tracing::$macro_name!(target: TARGET, tracing::Level::INFO, $($tokens)*),
+            Verbosity::Debug => tracing::$macro_name!(target: TARGET, tracing::Level::DEBUG, $($tokens)*),
+            Verbosity::Trace => tracing::$macro_name!(target: TARGET, tracing::Level::TRACE, $($tokens)*),
         }
     };
 }

@@ -22,7 +22,7 @@ pub(crate) struct ValuesByDomain {
 #[derive(Debug)]
 pub(crate) struct DomainEntry {
     value: ErasedValue,
-    update: Option<u64>,
+    update_id: Option<u64>,
 }
 
 impl ValuesByDomain {
@@ -33,7 +33,7 @@ impl ValuesByDomain {
     /// Whether an update of the value is in progress.
     pub(crate) fn has_update_in_progress(&self, domain: &str, key: &str) -> bool {
         let slot = self.domains.get(domain).and_then(|keys| keys.get(key));
-        slot.is_some_and(|slot| slot.update.is_some())
+        slot.is_some_and(|slot| slot.update_id.is_some())
     }
 
     /// Stores a value and returns the previous one.
@@ -44,10 +44,10 @@ impl ValuesByDomain {
         value: ErasedValue,
     ) -> Option<ErasedValue> {
         if let Some(slot) = self.slot(domain, key) {
-            slot.update = None;
+            slot.update_id = None;
             return Some(mem::replace(&mut slot.value, value));
         }
-        let slot = DomainEntry { value, update: None };
+        let slot = DomainEntry { value, update_id: None };
         self.domains.entry(domain.into()).or_default().insert(key.into(), slot);
         None
     }
@@ -63,12 +63,12 @@ impl ValuesByDomain {
 
     /// Starts an update of a value.
     pub(crate) fn begin(&mut self, domain: &str, key: &str) -> Option<(ErasedValue, u64)> {
-        let update = self.last_update_id + 1;
+        let update_id = self.last_update_id + 1;
         let slot = self.slot(domain, key)?;
-        slot.update = Some(update);
+        slot.update_id = Some(update_id);
         let value = slot.value.clone();
-        self.last_update_id = update;
-        Some((value, update))
+        self.last_update_id = update_id;
+        Some((value, update_id))
     }
 
     /// Commits an update, and returns the previous value. If a concurrent write superseded the
@@ -77,19 +77,20 @@ impl ValuesByDomain {
         &mut self,
         domain: &str,
         key: &str,
-        update: u64,
+        update_id: u64,
         value: ErasedValue,
     ) -> Result<ErasedValue, ErasedValue> {
-        match self.slot(domain, key).filter(|slot| slot.update == Some(update)) {
+        match self.slot(domain, key).filter(|slot| slot.update_id == Some(update_id)) {
             Some(slot) => Ok(mem::replace(&mut slot.value, value)),
             None => Err(value),
         }
     }
 
     /// Marks an update as ended, if it is still in progress.
-    pub(crate) fn end(&mut self, domain: &str, key: &str, update: u64) {
-        if let Some(slot) = self.slot(domain, key).filter(|slot| slot.update == Some(update)) {
-            slot.update = None;
+    pub(crate) fn end(&mut self, domain: &str, key: &str, update_id: u64) {
+        if let Some(slot) = self.slot(domain, key).filter(|slot| slot.update_id == Some(update_id))
+        {
+            slot.update_id = None;
         }
     }
 

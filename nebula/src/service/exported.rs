@@ -62,12 +62,12 @@ pub(crate) struct ExportOptions<'a> {
 impl ExportOptions<'static> {
     /// The properties of a service that exists from the start of its node, taken from its contract.
     pub(crate) fn from_contract(info: &'static ServiceInfo) -> Self {
-        static NONE: BTreeMap<String, String> = BTreeMap::new();
+        static NO_METADATA: BTreeMap<String, String> = BTreeMap::new();
         let version = info.version_text().unwrap_or_default();
         Self {
             version,
             class: "",
-            metadata: &NONE,
+            metadata: &NO_METADATA,
             started: 0,
             advertised: true,
             is_open_to_leaves: false,
@@ -248,9 +248,9 @@ fn description(served: &ServedService) -> rpc::HandlerFuture {
 #[cold]
 fn with_load(handled: Handled, served: Arc<ServedService>, position: u16) -> Handled {
     let add = move |mut answer: rpc::Answer| {
-        let (others, is_congested) = served.method_load(position);
+        let (other_calls, is_congested) = served.method_load(position);
         // The caller still counts this call as in flight.
-        let report = load_report::write(others + 1, is_congested);
+        let report = load_report::write(other_calls + 1, is_congested);
         answer.headers.insert_optional(LOAD_HEADER, &report);
         answer
     };

@@ -39,7 +39,7 @@ impl StreamingCall {
             } else if polled.is_ready() {
                 polled.map(Err)
             } else {
-                self.poll_stop(None, cx).map(|stopped| Err(Err(stopped)))
+                self.poll_stop(None, cx).map(|error| Err(Err(error)))
             }
         });
         let polled = match stream_opened.await {

@@ -18,48 +18,50 @@ fn current<const N: usize>() -> &'static RandomType {
 }
 
 impl<const N: usize> Serialize for ReleaseValue<N> {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        ValueWithType(current::<N>(), &self.0).serialize(to)
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        ValueWithType(current::<N>(), &self.0).serialize(serializer)
     }
 }
 
 impl<'de, const N: usize> Deserialize<'de> for ReleaseValue<N> {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        current::<N>().deserialize(from).map(Self)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        current::<N>().deserialize(deserializer).map(Self)
     }
 }
 
 struct ValueWithType<'v>(&'static RandomType, &'v RandomValue);
 
 impl Serialize for ValueWithType<'_> {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match (&self.0.1, self.1) {
-            (RandomTypeKind::U8, RandomValue::Number(number)) => to.serialize_u8(*number as u8),
-            (_, RandomValue::Number(number)) => to.serialize_u64(*number),
-            (_, RandomValue::Text(text)) => to.serialize_str(text),
-            (_, RandomValue::Option(None)) => to.serialize_none(),
+            (RandomTypeKind::U8, RandomValue::Number(number)) => {
+                serializer.serialize_u8(*number as u8)
+            }
+            (_, RandomValue::Number(number)) => serializer.serialize_u64(*number),
+            (_, RandomValue::Text(text)) => serializer.serialize_str(text),
+            (_, RandomValue::Option(None)) => serializer.serialize_none(),
             (RandomTypeKind::Option(inner), RandomValue::Option(Some(value))) => {
-                to.serialize_some(&ValueWithType(inner, value))
+                serializer.serialize_some(&ValueWithType(inner, value))
             }
             (RandomTypeKind::List(inner), RandomValue::List(list)) => {
-                to.collect_seq(list.iter().map(|value| ValueWithType(inner, value)))
+                serializer.collect_seq(list.iter().map(|value| ValueWithType(inner, value)))
             }
             (RandomTypeKind::Struct(names, fields), RandomValue::Struct(values)) => {
-                let mut to = to.serialize_struct("Struct", names.len())?;
+                let mut serializer = serializer.serialize_struct("Struct", names.len())?;
                 for ((name, (field, _)), value) in names.iter().zip(fields).zip(values) {
-                    to.serialize_field(name, &ValueWithType(field, value))?;
+                    serializer.serialize_field(name, &ValueWithType(field, value))?;
                 }
-                to.end()
+                serializer.end()
             }
-            (RandomTypeKind::Enum(names, contents), RandomValue::Variant(at, value)) => {
-                match (&contents[*at], value) {
-                    (Some(content), Some(value)) => to.serialize_newtype_variant(
+            (RandomTypeKind::Enum(names, contents), RandomValue::Variant(index, value)) => {
+                match (&contents[*index], value) {
+                    (Some(content), Some(value)) => serializer.serialize_newtype_variant(
                         "Enum",
-                        *at as u32,
-                        names[*at],
+                        *index as u32,
+                        names[*index],
                         &ValueWithType(content, value),
                     ),
-                    _ => to.serialize_unit_variant("Enum", *at as u32, names[*at]),
+                    _ => serializer.serialize_unit_variant("Enum", *index as u32, names[*index]),
                 }
             }
             other => unreachable!("{other:?}"),
@@ -74,11 +76,11 @@ struct RandomTypeVisitor<const NUMBER: usize>(&'static RandomType);
 impl<'de> DeserializeSeed<'de> for &'static RandomType {
     type Value = RandomValue;
 
-    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<RandomValue, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<RandomValue, D::Error> {
         macro_rules! by_number {
             ($($number:literal)*) => {
                 match self.0 % 32 {
-                    $($number => RandomTypeVisitor::<$number>(self).read(from),)*
+                    $($number => RandomTypeVisitor::<$number>(self).read(deserializer),)*
                     _ => unreachable!(),
                 }
             };
@@ -88,17 +90,19 @@ impl<'de> DeserializeSeed<'de> for &'static RandomType {
 }
 
 impl<const NUMBER: usize> RandomTypeVisitor<NUMBER> {
-    fn read<'de, D: Deserializer<'de>>(self, from: D) -> Result<RandomValue, D::Error> {
+    fn read<'de, D: Deserializer<'de>>(self, deserializer: D) -> Result<RandomValue, D::Error> {
         match &self.0.1 {
             RandomTypeKind::U8 => {
-                u8::deserialize(from).map(|number| RandomValue::Number(number.into()))
+                u8::deserialize(deserializer).map(|number| RandomValue::Number(number.into()))
             }
-            RandomTypeKind::Number => u64::deserialize(from).map(RandomValue::Number),
-            RandomTypeKind::Text => String::deserialize(from).map(RandomValue::Text),
-            RandomTypeKind::Option(_) => from.deserialize_option(self),
-            RandomTypeKind::List(_) => from.deserialize_seq(self),
-            RandomTypeKind::Struct(names, _) => from.deserialize_struct("Struct", names, self),
-            RandomTypeKind::Enum(names, _) => from.deserialize_enum("Enum", names, self),
+            RandomTypeKind::Number => u64::deserialize(deserializer).map(RandomValue::Number),
+            RandomTypeKind::Text => String::deserialize(deserializer).map(RandomValue::Text),
+            RandomTypeKind::Option(_) => deserializer.deserialize_option(self),
+            RandomTypeKind::List(_) => deserializer.deserialize_seq(self),
+            RandomTypeKind::Struct(names, _) => {
+                deserializer.deserialize_struct("Struct", names, self)
+            }
+            RandomTypeKind::Enum(names, _) => deserializer.deserialize_enum("Enum", names, self),
         }
     }
 }
@@ -114,25 +118,25 @@ impl<'de, const NUMBER: usize> Visitor<'de> for RandomTypeVisitor<NUMBER> {
         Ok(RandomValue::Option(None))
     }
 
-    fn visit_some<D: Deserializer<'de>>(self, from: D) -> Result<RandomValue, D::Error> {
+    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<RandomValue, D::Error> {
         let RandomTypeKind::Option(inner) = &self.0.1 else {
             return Err(D::Error::custom("unexpected option"));
         };
-        Ok(RandomValue::Option(Some(Box::new(inner.deserialize(from)?))))
+        Ok(RandomValue::Option(Some(Box::new(inner.deserialize(deserializer)?))))
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> Result<RandomValue, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<RandomValue, A::Error> {
         match &self.0.1 {
             RandomTypeKind::List(inner) => {
                 let mut list = Vec::new();
-                while let Some(value) = from.next_element_seed(&**inner)? {
+                while let Some(value) = seq.next_element_seed(&**inner)? {
                     list.push(value);
                 }
                 Ok(RandomValue::List(list))
             }
             RandomTypeKind::Struct(names, fields) => {
                 let mut field = |(field, _): &'static (RandomType, bool)| {
-                    from.next_element_seed(field)?
+                    seq.next_element_seed(field)?
                         .ok_or_else(|| A::Error::invalid_length(names.len(), &"more fields"))
                 };
                 Ok(RandomValue::Struct(fields.iter().map(&mut field).collect::<Result<_, _>>()?))
@@ -141,37 +145,37 @@ impl<'de, const NUMBER: usize> Visitor<'de> for RandomTypeVisitor<NUMBER> {
         }
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<RandomValue, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<RandomValue, A::Error> {
         let RandomTypeKind::Struct(names, fields) = &self.0.1 else {
             return Err(A::Error::custom("unexpected map"));
         };
         let mut values = vec![None; names.len()];
-        while let Some(at) = from.next_key_seed(NameIndexVisitor(names))? {
-            match at {
-                Some(at) => values[at] = Some(from.next_value_seed(&fields[at].0)?),
-                None => drop(from.next_value::<IgnoredAny>()?),
+        while let Some(index) = map.next_key_seed(NameIndexVisitor(names))? {
+            match index {
+                Some(index) => values[index] = Some(map.next_value_seed(&fields[index].0)?),
+                None => drop(map.next_value::<IgnoredAny>()?),
             }
         }
-        let field = |(at, value): (usize, Option<RandomValue>)| match (value, &fields[at]) {
+        let field = |(index, value): (usize, Option<RandomValue>)| match (value, &fields[index]) {
             (Some(value), _) => Ok(value),
             (None, (RandomType(_, RandomTypeKind::Option(_)), _)) => Ok(RandomValue::Option(None)),
             (None, (_, true)) => Ok(RandomValue::Number(0)),
-            (None, _) => Err(A::Error::missing_field(names[at])),
+            (None, _) => Err(A::Error::missing_field(names[index])),
         };
         Ok(RandomValue::Struct(
             values.into_iter().enumerate().map(field).collect::<Result<_, _>>()?,
         ))
     }
 
-    fn visit_enum<A: EnumAccess<'de>>(self, from: A) -> Result<RandomValue, A::Error> {
+    fn visit_enum<A: EnumAccess<'de>>(self, access: A) -> Result<RandomValue, A::Error> {
         let RandomTypeKind::Enum(names, contents) = &self.0.1 else {
             return Err(A::Error::custom("unexpected enum"));
         };
-        let (at, content) = from.variant_seed(NameIndexVisitor(names))?;
-        let at = at.ok_or_else(|| A::Error::custom("unknown variant"))?;
+        let (index, content) = access.variant_seed(NameIndexVisitor(names))?;
+        let index = index.ok_or_else(|| A::Error::custom("unknown variant"))?;
         Ok(RandomValue::Variant(
-            at,
-            match &contents[at] {
+            index,
+            match &contents[index] {
                 Some(inner) => Some(Box::new(content.newtype_variant_seed(inner)?)),
                 None => content.unit_variant().map(|()| None)?,
             },
@@ -186,8 +190,8 @@ struct NameIndexVisitor(RandomMemberNames);
 impl<'de> DeserializeSeed<'de> for NameIndexVisitor {
     type Value = Option<usize>;
 
-    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Option<usize>, D::Error> {
-        from.deserialize_identifier(self)
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Option<usize>, D::Error> {
+        deserializer.deserialize_identifier(self)
     }
 }
 

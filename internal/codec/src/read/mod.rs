@@ -228,14 +228,19 @@ impl<'de> ValueReader<'de> {
         Ok(value)
     }
 
-    /// Decodes a struct in CBOR. `names` is the number of its fields and aliases.
+    /// Decodes a struct in CBOR. `name_count` is the number of its fields and aliases.
     #[inline(never)]
-    fn read_named_fields<V: Visitor<'de>>(&mut self, names: usize, visitor: V) -> Result<V::Value> {
+    fn read_named_fields<V: Visitor<'de>>(
+        &mut self,
+        name_count: usize,
+        visitor: V,
+    ) -> Result<V::Value> {
         let length = self.read_map_head(&visitor)?;
         let outer_ignored_entries = std::mem::take(&mut self.ignored_entries);
         let value = self.read_map(length, visitor)?;
         let ignored_entries = std::mem::replace(&mut self.ignored_entries, outer_ignored_entries);
-        if ignored_entries > 0 && length.is_none_or(|length| length < names + ignored_entries) {
+        if ignored_entries > 0 && length.is_none_or(|length| length < name_count + ignored_entries)
+        {
             dropped_fields::mark_suspect();
         }
         Ok(value)

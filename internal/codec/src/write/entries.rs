@@ -147,8 +147,8 @@ fn wrong_entry_count() -> Box<WriteError> {
 }
 
 macro_rules! lists {
-    ($($part:ident $method:ident)*) => {$(
-        impl ser::$part for EntryWriter<'_, '_> {
+    ($($trait_name:ident $method:ident)*) => {$(
+        impl ser::$trait_name for EntryWriter<'_, '_> {
             type Ok = ();
             type Error = Box<WriteError>;
 
@@ -174,8 +174,8 @@ lists! {
 }
 
 macro_rules! structs {
-    ($($part:ident)*) => {$(
-        impl ser::$part for EntryWriter<'_, '_> {
+    ($($trait_name:ident)*) => {$(
+        impl ser::$trait_name for EntryWriter<'_, '_> {
             type Ok = ();
             type Error = Box<WriteError>;
 

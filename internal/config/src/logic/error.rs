@@ -312,16 +312,17 @@ fn missing_suffix(reason: &Option<String>) -> String {
     }
 }
 
-fn hint(close: &Option<String>, what: &str, known: &[String]) -> String {
+fn hint(suggestion: &Option<String>, what: &str, known: &[String]) -> String {
     /// The maximum number of listed names.
     const MAX_LISTED_NAMES: usize = 20;
-    let close = close.as_ref().map(|key| format!(", did you mean `{key}`?")).unwrap_or_default();
+    let suggestion =
+        suggestion.as_ref().map(|key| format!(", did you mean `{key}`?")).unwrap_or_default();
     let mut list: Vec<String> =
         known.iter().take(MAX_LISTED_NAMES).map(|key| format!("`{key}`")).collect();
     if known.len() > MAX_LISTED_NAMES {
         list.push(format!("{} more", known.len() - MAX_LISTED_NAMES));
     }
-    if list.is_empty() { close } else { format!("{close} ({what}: {})", list.join(", ")) }
+    if list.is_empty() { suggestion } else { format!("{suggestion} ({what}: {})", list.join(", ")) }
 }
 
 fn not_written_remedy(origin: &Origin) -> &'static str {

@@ -105,7 +105,7 @@ impl<'a> LossCheck<'a> {
             return Err(path);
         }
         let defaults_only = (self.round_trip)(code_defaults).serialized;
-        let mut complete = self.merged.clone();
+        let mut restored = self.merged.clone();
         for (path, is_none) in self.defaulted_fields() {
             // Skip fields that exist only because another layer selected a different variant.
             if defaults_only.as_ref().is_some_and(|defaults_only| defaults_only.at(&path).is_none())
@@ -115,9 +115,9 @@ impl<'a> LossCheck<'a> {
             if !is_none && !self.is_skipped_when_none(&path) {
                 return Err(path);
             }
-            complete.set_at(&path, ValueKind::None);
+            restored.set_at(&path, ValueKind::None);
         }
-        Ok(complete)
+        Ok(restored)
     }
 
     /// Returns the path of a patch value that would be lost. A patch whose type differs from the
@@ -360,11 +360,11 @@ fn may_be_mask(text: &str) -> bool {
 fn altered_string(text: &str) -> String {
     let lower = text.to_ascii_lowercase();
     let mask = MASKS.iter().find_map(|mask| Some((lower.find(mask)?, mask.len())));
-    let last = text.char_indices().last().map(|(at, last)| (at, last.len_utf8()));
-    let (at, length) = mask.or(last).unwrap_or_default();
-    let old = text.get(at..at + length).unwrap_or_default();
+    let last = text.char_indices().last().map(|(offset, last)| (offset, last.len_utf8()));
+    let (offset, length) = mask.or(last).unwrap_or_default();
+    let old = text.get(offset..offset + length).unwrap_or_default();
     let new = if old == "a" { "b" } else { "a" };
     let mut other = text.to_owned();
-    other.replace_range(at..at + length, &new.repeat(old.chars().count().max(1)));
+    other.replace_range(offset..offset + length, &new.repeat(old.chars().count().max(1)));
     other
 }

@@ -311,14 +311,14 @@ impl<'de> MapAccess<'de> for TableReader<'_> {
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>> {
         let Some((name, config_value)) = self.rest.next() else { return Ok(None) };
         self.value = Some((name, config_value));
-        let read = seed.deserialize(StrDeserializer::<DeserializeError>::new(name));
-        let read =
-            read.map_err(|error| error.with_location(&self.table.key.field(name), config_value))?;
+        let key = seed.deserialize(StrDeserializer::<DeserializeError>::new(name));
+        let key =
+            key.map_err(|error| error.with_location(&self.table.key.field(name), config_value))?;
         if !self.fields.is_empty() {
             // Serde's derive deserializes a key as an enum with one variant per field.
-            self.table.record_field(name, &discriminant(&read));
+            self.table.record_field(name, &discriminant(&key));
         }
-        Ok(Some(read))
+        Ok(Some(key))
     }
 
     fn next_value_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<T::Value> {

@@ -77,8 +77,8 @@ impl SerializedValue {
 
     /// Returns the value at this path, if it is present.
     pub(crate) fn at(&self, path: &[KeySegment]) -> Option<&Self> {
-        let found = path.iter().try_fold(self, |at, segment| match (segment, at) {
-            (KeySegment::Field(name), _) => at.get(name),
+        let found = path.iter().try_fold(self, |parent, segment| match (segment, parent) {
+            (KeySegment::Field(name), _) => parent.get(name),
             (KeySegment::Index(index), Self::Array(items)) => items.get(*index),
             (KeySegment::Index(_), _) => None,
         });
@@ -365,8 +365,8 @@ macro_rules! impl_compound {
         impl ser::$kind for TableWriter<'_> {
             type Ok = SerializedValue;
             type Error = Error;
-            fn serialize_field<T: Serialize + ?Sized>(&mut self, key: &str, it: &T) -> Result<()> {
-                self.add(key, it)
+            fn serialize_field<T: Serialize + ?Sized>(&mut self, key: &str, value: &T) -> Result<()> {
+                self.add(key, value)
             }
             fn skip_field(&mut self, key: &str) -> Result<()> {
                 self.entries.insert(key.to_owned(), SerializedValue::Skipped);

@@ -93,10 +93,10 @@ impl ConfigValue {
 
     /// Returns the value at a path in text form (`pool.sizes[2]`), if it exists.
     pub(crate) fn find(&self, path: &str) -> Option<&Self> {
-        path.split('.').filter(|segment| !segment.is_empty()).try_fold(self, |at, segment| {
+        path.split('.').filter(|segment| !segment.is_empty()).try_fold(self, |parent, segment| {
             let mut parts = segment.split('[');
-            let named = at.get(parts.next()?)?;
-            parts.try_fold(named, |at, index| match &at.kind {
+            let field = parent.get(parts.next()?)?;
+            parts.try_fold(field, |parent, index| match &parent.kind {
                 ValueKind::Array(children) => {
                     children.get(index.strip_suffix(']')?.parse::<usize>().ok()?)
                 }
@@ -303,7 +303,10 @@ pub(crate) fn describe_value(config_value: &ConfigValue, secret: bool) -> String
 
 /// Returns whether this looks like a URL with a password: `postgres://user:word@host`.
 fn has_credentials(value: &Value) -> bool {
-    value.as_str().and_then(|text| text.split_once("://")).is_some_and(|(_, at)| at.contains('@'))
+    value
+        .as_str()
+        .and_then(|text| text.split_once("://"))
+        .is_some_and(|(_, rest)| rest.contains('@'))
 }
 
 #[cfg(test)]

@@ -156,8 +156,8 @@ impl SupervisorTask {
         let Some(slot) = self.slots.get_mut(index) else { return };
         slot.generation += 1;
         let token = self.root_token.child_token();
-        let created = catch_unwind(AssertUnwindSafe(|| (slot.child.factory)(token.clone())));
-        let body = created.unwrap_or_else(|panic| ready(Err(panicked(panic))).boxed());
+        let future = catch_unwind(AssertUnwindSafe(|| (slot.child.factory)(token.clone())));
+        let body = future.unwrap_or_else(|panic| ready(Err(panicked(panic))).boxed());
         let caught = AssertUnwindSafe(body).catch_unwind();
         let task = tokio::spawn(caught.map(|exit| exit.map_err(panicked).flatten()).boxed());
         slot.stop = Some((token, task.abort_handle()));

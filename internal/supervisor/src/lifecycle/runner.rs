@@ -156,8 +156,8 @@ impl ReadinessPoller {
 
     /// Waits for the next check, and returns whether the service is ready. Cancel safe.
     pub(super) async fn next(&mut self, hooks: &HookRunner) -> bool {
-        let waiting = (&mut self.next_check).await;
-        let is_ready = waiting.is_empty();
+        let not_ready = (&mut self.next_check).await;
+        let is_ready = not_ready.is_empty();
         let delay = if is_ready {
             self.backoff.reset();
             READY_POLL_INTERVAL
@@ -165,8 +165,8 @@ impl ReadinessPoller {
             self.backoff.next_delay()
         };
         self.next_check = check_readiness_at(hooks, Instant::now() + delay);
-        if self.last_not_ready.as_ref() != Some(&waiting) {
-            match waiting.as_slice() {
+        if self.last_not_ready.as_ref() != Some(&not_ready) {
+            match not_ready.as_slice() {
                 // Internal services log their own problems.
                 components if hooks.managed.is_internal() => tracing::debug!(
                     target: "nebula::service::lifecycle::runner",
@@ -187,7 +187,7 @@ impl ReadinessPoller {
                 ),
             }
         }
-        self.last_not_ready = Some(waiting);
+        self.last_not_ready = Some(not_ready);
         is_ready
     }
 }
@@ -217,7 +217,7 @@ pub(crate) async fn wait_until_drained(
     {
         return Err(vec![NotReady::new("calls", remaining)]);
     }
-    let mut waiting: Vec<NotReady> = Vec::new();
+    let mut last_undrained: Vec<NotReady> = Vec::new();
     let mut backoff = DRAIN_BACKOFF;
     loop {
         let mut undrained = managed.drained(remaining()).await;
@@ -227,23 +227,23 @@ pub(crate) async fn wait_until_drained(
         if remaining().is_zero() {
             // Prefer the reason from the previous poll: the last poll may only report a timeout.
             for component in &mut undrained {
-                let before = waiting.iter().find(|before| before.who == component.who);
+                let before = last_undrained.iter().find(|before| before.who == component.who);
                 before.inspect(|before| component.reason.clone_from(&before.reason));
             }
             return Err(undrained);
         }
-        waiting = undrained;
+        last_undrained = undrained;
         sleep_until(deadline.min(Instant::now() + backoff.next_delay())).await;
     }
 }
 
 /// Formats the number of calls, like `2 running and 1 queued`. Returns `None` if there are none.
-fn describe_calls((running, waiting): (usize, usize)) -> Option<String> {
+fn describe_calls((running, queued): (usize, usize)) -> Option<String> {
     let running = (running > 0).then(|| format!("{running} running"));
-    let waiting = (waiting > 0).then(|| format!("{waiting} queued"));
-    match (running, waiting) {
-        (Some(running), Some(waiting)) => Some(format!("{running} and {waiting}")),
-        (running, waiting) => running.or(waiting),
+    let queued = (queued > 0).then(|| format!("{queued} queued"));
+    match (running, queued) {
+        (Some(running), Some(queued)) => Some(format!("{running} and {queued}")),
+        (running, queued) => running.or(queued),
     }
 }
 

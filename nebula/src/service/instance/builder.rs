@@ -52,7 +52,7 @@ use crate::service::served::ServedService;
 /// ```
 #[must_use = "a service does nothing until it is started: `node.serve(service).await?`"]
 pub struct Service {
-    pub(super) make: ImplementationSource,
+    pub(super) source: ImplementationSource,
     /// The contract, under its original name.
     info: &'static ServiceInfo,
     /// The type of the generated client.
@@ -125,7 +125,7 @@ impl Service {
     /// The implementation, unless it is built only when the service starts.
     #[cfg(feature = "testing")]
     pub(crate) fn implementation(&self) -> Option<&dyn Dispatch> {
-        match &self.make {
+        match &self.source {
             ImplementationSource::Value(service) => Some(&**service),
             ImplementationSource::Served(served) => Some(served.dispatch()),
             ImplementationSource::Factory(_) => None,
@@ -153,10 +153,10 @@ impl Service {
     pub(super) fn with_defaults(
         info: &'static ServiceInfo,
         contract: TypeId,
-        make: ImplementationSource,
+        source: ImplementationSource,
     ) -> Self {
         Self {
-            make,
+            source,
             info,
             contract,
             name: None,

@@ -69,7 +69,7 @@ impl Instance {
         let removed = &find_entry(&entries, &name)?.hosted.plugin;
         self.check_not_keyed(&name)?;
         check_not_needed(&entries, removed, None)?;
-        requested.retain(|kept| !Arc::ptr_eq(kept, removed));
+        requested.retain(|plugin| !Arc::ptr_eq(plugin, removed));
         self.set_plugins(change_guard, requested, None).await
     }
 
@@ -125,18 +125,18 @@ impl Instance {
         if let Some((plugin, patch)) = patch {
             changes.push(ConfigChange::Layer(LayerValues::plugin(&plugin, patch)?));
         }
-        let planned = self.config.plan(changes)?;
+        let plan = self.config.plan(changes)?;
         let entries: Vec<Arc<InstalledPlugin>> = plugins
             .iter()
             .map(|plugin| installed_entry(plugin).unwrap_or_else(|| self.new_entry(plugin)))
             .collect();
         let obsolete: Vec<_> = previous
             .iter()
-            .filter(|entry| !entries.iter().any(|kept| Arc::ptr_eq(kept, entry)))
+            .filter(|entry| !entries.iter().any(|other| Arc::ptr_eq(other, entry)))
             .collect();
         let cancel_removal = || obsolete.iter().for_each(|entry| entry.hosted.host.unpin_config());
         obsolete.iter().for_each(|entry| entry.hosted.host.pin_config());
-        let committed = self.config.commit(planned).inspect_err(|_| cancel_removal())?;
+        let committed = self.config.commit(plan).inspect_err(|_| cancel_removal())?;
         // Start only the new plugins. If an existing plugin is down, it has failed and will be
         // restarted with the service.
         let is_new =

@@ -83,7 +83,7 @@ impl InstalledPlugin {
     /// each child then has its own grace period.
     pub(super) async fn stop(&self, hook_scope: HookScope, timeout: Duration) {
         // Taken before the first await, so that the plugin is stopped only once.
-        let Some(children) = self.take() else { return };
+        let Some(children) = self.take_children() else { return };
         self.stop_plugin(hook_scope, timeout).await;
         children.stop(timeout).await;
     }
@@ -119,7 +119,7 @@ impl InstalledPlugin {
         drop(previous);
     }
 
-    fn take(&self) -> Option<ChildrenHandle> {
+    fn take_children(&self) -> Option<ChildrenHandle> {
         let mut state = self.state.lock();
         match std::mem::replace(&mut *state, PluginState::Stopped) {
             PluginState::Started(children, reports_failures) => {

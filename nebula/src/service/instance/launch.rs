@@ -84,7 +84,7 @@ impl Service {
             }
             macula::rpc::Headers::new().insert(key, "").map_err(|it| invalid(it.to_string()))?;
         }
-        let Self { make, version, class, metadata, plugins: requested, .. } = self;
+        let Self { source, version, class, metadata, plugins: requested, .. } = self;
         let name: Arc<str> = info.service_name().into();
         let plugins = resolve(&requested, &[])?;
         let mut sections = Instance::sections(&plugins, &Default::default(), |_| false)?;
@@ -129,13 +129,13 @@ impl Service {
             removed: AtomicBool::new(false),
             needs_readiness_check: AtomicBool::new(false),
         });
-        let already_served = matches!(make, ImplementationSource::Served(_));
-        let core = match make {
+        let already_served = matches!(source, ImplementationSource::Served(_));
+        let core = match source {
             ImplementationSource::Value(service) => ServedService::named(service, info),
             ImplementationSource::Served(served) => served,
-            ImplementationSource::Factory(make) => {
-                let make = make.into_inner();
-                ServedService::named(make(&instance.host(SectionId::Service)), info)
+            ImplementationSource::Factory(factory) => {
+                let factory = factory.into_inner();
+                ServedService::named(factory(&instance.host(SectionId::Service)), info)
             }
         };
         let ServiceInstance { version, class, metadata, .. } = &instance.instance_info;
@@ -165,8 +165,8 @@ impl Service {
                     is_open_to_leaves: self.is_open_to_leaves,
                 };
                 let exported = export(&instance.slot, &core, &node.callers, options);
-                let served = node.mesh.serve(exported);
-                served.map_err(|error| ServiceError::Record(error.to_string()))?;
+                let registration = node.mesh.serve(exported);
+                registration.map_err(|error| ServiceError::Record(error.to_string()))?;
             }
             instance.set_chain(&entries);
         }

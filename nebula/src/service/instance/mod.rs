@@ -101,8 +101,8 @@ impl Instance {
 
     /// Creates the [`Host`] for the service itself or for one of its plugins.
     fn host(self: &Arc<Self>, section_id: SectionId) -> Host {
-        let hosted = Arc::downgrade(self);
-        Host::new(hosted, Arc::clone(&self.name), self.instance_info.node, section_id)
+        let instance = Arc::downgrade(self);
+        Host::new(instance, Arc::clone(&self.name), self.instance_info.node, section_id)
     }
 
     /// Waits for any change in progress, then removes the service from its node permanently.
@@ -330,8 +330,8 @@ impl ManagedService for Instance {
     }
 
     fn load(&self) -> (usize, usize) {
-        let waiting = self.core().queued();
-        (self.core().load().saturating_sub(waiting), waiting)
+        let queued = self.core().queued();
+        (self.core().load().saturating_sub(queued), queued)
     }
 }
 

@@ -27,16 +27,16 @@ impl Instance {
             Some(patch) => ConfigChange::Layer(LayerValues::runtime(patch)?),
             None => ConfigChange::Reset,
         };
-        let changed = self.apply_config(change).await;
+        let result = self.apply_config(change).await;
         drop(change_guard);
         self.recheck_readiness_if_needed().await;
-        changed
+        result
     }
 
     async fn apply_config(&self, change: ConfigChange) -> Result<(), ServiceError> {
-        let planned = self.config.plan(vec![change])?;
-        let changed = planned.changed().to_vec();
-        let committed = self.config.commit(planned)?;
+        let plan = self.config.plan(vec![change])?;
+        let changed = plan.changed().to_vec();
+        let committed = self.config.commit(plan)?;
         let Some(reporter) = self.plugin_set.lock().reporter.clone() else { return Ok(()) };
         // The innermost plugin is notified first.
         let mut notified = self.entries();

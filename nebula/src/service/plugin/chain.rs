@@ -126,10 +126,10 @@ pub(crate) fn begin_with_plugins(
     }
     let mut after_hooks = AfterHooksGuard { service: Arc::clone(served), method, cx, started_at };
     if is_short_circuited {
-        let ended = result.map_err(|refusal| Failure::refused(refusal, false));
-        after_hooks.report_result(&ended, values);
+        let result = result.map_err(|refusal| Failure::refused(refusal, false));
+        after_hooks.report_result(&result, values);
         progress.restore_args(values);
-        return ended;
+        return result;
     }
     *execution = Some(match chain.around.first() {
         Some(outermost) => {
@@ -165,9 +165,9 @@ impl AfterHooksGuard {
     ) -> Poll<Result<(), Box<Failure>>> {
         match catch_unwind(AssertUnwindSafe(|| handler.poll(cx, values))) {
             Ok(polled) => {
-                let ended = ready!(polled);
-                self.report_result(&ended, values);
-                Poll::Ready(ended)
+                let result = ready!(polled);
+                self.report_result(&result, values);
+                Poll::Ready(result)
             }
             Err(panic) => {
                 let message = panic_message(panic);
@@ -181,13 +181,13 @@ impl AfterHooksGuard {
     /// Runs the `after` hooks with the result of the call.
     pub(super) fn report_result(
         &mut self,
-        ended: &Result<(), Box<Failure>>,
+        result: &Result<(), Box<Failure>>,
         values: &mut dyn TypedPayload,
     ) {
         if self.started_at.is_none() {
             return;
         }
-        match ended.as_ref().map_err(Box::as_ref) {
+        match result.as_ref().map_err(Box::as_ref) {
             Ok(()) if values.is_error() => self.report(Ended::Failed, Some(values)),
             Ok(()) => self.report(Ended::Replied, Some(values)),
             Err(Failure::Refused { refusal, .. }) => self.report(Ended::Refused(refusal), None),

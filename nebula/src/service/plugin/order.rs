@@ -144,11 +144,11 @@ pub(crate) fn resolve(
                 continue;
             }
             match dependency.missing {
-                MissingPluginAction::Create(make) => {
+                MissingPluginAction::Create(factory) => {
                     let installed = existing
                         .iter()
                         .find(|installed| installed.plugin_type() == dependency.plugin_type);
-                    plugins.push(installed.cloned().unwrap_or_else(make));
+                    plugins.push(installed.cloned().unwrap_or_else(factory));
                 }
                 MissingPluginAction::Ignore => {}
                 MissingPluginAction::Reject => {
