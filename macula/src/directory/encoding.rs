@@ -34,12 +34,12 @@ impl Metadata {
     /// Iterates over the pairs, sorted by key.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         let (pairs, _) = self.end_offsets.as_chunks::<2>();
-        let mut from = 0;
+        let mut start = 0;
         pairs.iter().filter_map(move |[key_end, end]| {
             let key_end = *key_end as usize;
             let end = *end as usize;
-            let pair = self.text.get(from..key_end).zip(self.text.get(key_end..end));
-            from = end;
+            let pair = self.text.get(start..key_end).zip(self.text.get(key_end..end));
+            start = end;
             pair
         })
     }
@@ -104,8 +104,8 @@ impl Serialize for Metadata {
 }
 
 impl<'de> Deserialize<'de> for Metadata {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_map(MetadataVisitor)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(MetadataVisitor)
     }
 }
 
@@ -118,8 +118,8 @@ impl<'de> Visitor<'de> for MetadataVisitor {
         write!(f, "at most {MAX_METADATA} pairs with unique, sorted keys")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<Metadata, A::Error> {
-        let declared_len = from.size_hint().unwrap_or(0);
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Metadata, A::Error> {
+        let declared_len = map.size_hint().unwrap_or(0);
         if declared_len > MAX_METADATA {
             return Err(A::Error::invalid_length(declared_len, &self));
         }
@@ -128,7 +128,7 @@ impl<'de> Visitor<'de> for MetadataVisitor {
             ..MetadataBuilder::default()
         };
         let mut last: Option<String> = None;
-        while let Some((key, value)) = from.next_entry::<String, String>()? {
+        while let Some((key, value)) = map.next_entry::<String, String>()? {
             if builder.end_offsets.len() == 2 * MAX_METADATA || last.is_some_and(|last| last >= key)
             {
                 return Err(A::Error::custom(
@@ -198,15 +198,15 @@ pub(super) fn deserialize_bounded<
     T: Deserialize<'de>,
     const MAX: usize,
 >(
-    from: D,
+    deserializer: D,
 ) -> Result<Vec<T>, D::Error> {
-    from.deserialize_seq(BoundedListVisitor::<T, MAX>(PhantomData))
+    deserializer.deserialize_seq(BoundedListVisitor::<T, MAX>(PhantomData))
 }
 
 pub(super) fn deserialize_tags<'de, D: Deserializer<'de>>(
-    from: D,
+    deserializer: D,
 ) -> Result<BTreeSet<String>, D::Error> {
-    Ok(deserialize_bounded::<D, String, MAX_TAGS>(from)?.into_iter().collect())
+    Ok(deserialize_bounded::<D, String, MAX_TAGS>(deserializer)?.into_iter().collect())
 }
 
 struct BoundedListVisitor<T, const MAX: usize>(PhantomData<T>);
@@ -218,13 +218,13 @@ impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for BoundedListVis
         write!(f, "at most {MAX} entries")
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> Result<Vec<T>, A::Error> {
-        let declared_len = from.size_hint().unwrap_or(0);
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Vec<T>, A::Error> {
+        let declared_len = seq.size_hint().unwrap_or(0);
         if declared_len > MAX {
             return Err(A::Error::invalid_length(declared_len, &self));
         }
         let mut list = Vec::with_capacity(declared_len);
-        while let Some(entry) = from.next_element()? {
+        while let Some(entry) = seq.next_element()? {
             if list.len() == MAX {
                 return Err(A::Error::invalid_length(MAX + 1, &self));
             }

@@ -282,12 +282,17 @@ mod blob {
 
     use super::MAX_LOAD_REPORT_BYTES;
 
-    pub(super) fn serialize<S: Serializer>(bytes: &Bytes, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_bytes(bytes)
+    pub(super) fn serialize<S: Serializer>(
+        bytes: &Bytes,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(bytes)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
-        let bytes = <&[u8]>::deserialize(from)?;
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Bytes, D::Error> {
+        let bytes = <&[u8]>::deserialize(deserializer)?;
         if bytes.len() > MAX_LOAD_REPORT_BYTES {
             return Err(Error::invalid_length(bytes.len(), &"a shorter load report"));
         }

@@ -194,16 +194,16 @@ impl DirectoryReplica {
         expired
     }
 
-    /// Returns the records of serving nodes that have not become members within `time`, and whose
-    /// membership updates may have been missed. Call [`expire`](Self::expire) periodically.
+    /// Returns the records of serving nodes that have not become members within `min_absence`, and
+    /// whose membership updates may have been missed. Call [`expire`](Self::expire) periodically.
     pub(crate) fn missed_joins(
         &self,
-        time: Duration,
+        min_absence: Duration,
         now: Instant,
     ) -> impl Iterator<Item = &NodeRecord> {
         let is_missed = move |row: &&ReplicaEntry| {
             let absent = row.absent_since.map(|since| now.saturating_duration_since(since));
-            !row.was_member && absent.is_some_and(|absent| absent >= time)
+            !row.was_member && absent.is_some_and(|absent| absent >= min_absence)
         };
         let records = self.rows.values().filter(is_missed).map(|row| &**row.signed.record());
         records.filter(|record| record.status == NodeStatus::Serving)

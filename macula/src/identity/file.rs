@@ -228,9 +228,9 @@ pub(crate) fn user_id() -> Result<u32, FileError> {
             }
             let name = format!(".macula-{:016x}", rand::random::<u64>());
             let path = std::env::temp_dir().join(name);
-            let created = File::create_new(&path).and_then(|file| file.metadata());
+            let metadata = File::create_new(&path).and_then(|file| file.metadata());
             let _ = fs::remove_file(&path);
-            let uid = created.map_err(|error| failed("create", &path, error))?.uid();
+            let uid = metadata.map_err(|error| failed("create", &path, error))?.uid();
             Ok(*CACHED_UID.get_or_init(|| uid))
         }
     }

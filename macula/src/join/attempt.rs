@@ -81,8 +81,8 @@ enum MemberCoverage {
 impl KnownMembers {
     /// Returns whether a member is at this address: its record contains the address, or it answered
     /// there. This node itself counts as a member.
-    pub(crate) fn is_at(&self, addr: SocketAddr, answered: Option<NodeId>) -> bool {
-        self.addrs.contains(&addr) || answered.is_some_and(|node| self.knows(&node))
+    pub(crate) fn is_at(&self, addr: SocketAddr, last_responder: Option<NodeId>) -> bool {
+        self.addrs.contains(&addr) || last_responder.is_some_and(|node| self.knows(&node))
     }
 
     fn knows(&self, node: &NodeId) -> bool {
@@ -141,8 +141,9 @@ impl JoinRetries {
     /// Returns the [outcome](Self::outcome), or a placeholder while an attempt is in flight and no
     /// member is known at this seed.
     pub(crate) fn progress(&self, known_members: &KnownMembers) -> Option<&str> {
-        let is_tried = self.in_progress && self.coverage(known_members) == MemberCoverage::None;
-        self.outcome().or(is_tried.then_some("no answer yet"))
+        let is_awaiting_answer =
+            self.in_progress && self.coverage(known_members) == MemberCoverage::None;
+        self.outcome().or(is_awaiting_answer.then_some("no answer yet"))
     }
 
     /// Returns the reason for the last failure, while no member is known at this seed. A member
@@ -205,12 +206,12 @@ impl JoinRetries {
                 *node = self.expected;
             }
         }
-        let others = result.answered.iter().any(|(_, node)| *node != known_members.me);
+        let has_peer_answered = result.answered.iter().any(|(_, node)| *node != known_members.me);
         for (addr, node) in result.answered {
             self.known_addrs.insert(addr, Some(node));
         }
         self.recheck_at = now + jitter(RECHECK_INTERVAL, 0.5, random);
-        if others || self.coverage(known_members) != MemberCoverage::None {
+        if has_peer_answered || self.coverage(known_members) != MemberCoverage::None {
             self.failures = 0;
             self.outcome = None;
             self.is_logged = false;
@@ -299,17 +300,17 @@ mod tests {
         assert_eq!(wait(&seed, &nobody, now), Some(0));
         seed.begin();
         assert_eq!(wait(&seed, &nobody, now), None, "an attempt is in flight");
-        let mut is_queued = Vec::new();
+        let mut delays = Vec::new();
         for n in 0..100 {
             assert_eq!(
                 seed.finish(result(&[1], &[], &[1]), &nobody, now, 1.0),
                 n == 0,
                 "the failure is logged once"
             );
-            is_queued.push(wait(&seed, &nobody, now).unwrap());
+            delays.push(wait(&seed, &nobody, now).unwrap());
         }
-        assert_eq!(is_queued[..6], [1, 2, 4, 8, 15, 15]);
-        assert_eq!(is_queued[99], 15);
+        assert_eq!(delays[..6], [1, 2, 4, 8, 15, 15]);
+        assert_eq!(delays[99], 15);
         assert_eq!(seed.outcome(), Some("1 is silent"));
         seed.finish(result(&[1], &[], &[1]), &nobody, now, 0.0);
         assert_eq!(

@@ -48,13 +48,15 @@ impl LanDiscovery {
         let found = FoundNodes::default();
         let name = format!("{:016x}", rand::random::<u64>());
         let nodes = Arc::clone(&found);
-        let ours = name.clone();
+        let instance_name = name.clone();
         let task_trust = Arc::clone(&trust);
         // The task exits with the daemon.
         tokio::spawn(async move {
             while let Ok(event) = events.recv_async().await {
                 match event {
-                    ServiceEvent::ServiceResolved(node) if !node.fullname.starts_with(&ours) => {
+                    ServiceEvent::ServiceResolved(node)
+                        if !node.fullname.starts_with(&instance_name) =>
+                    {
                         let addrs = addrs_of(&node, &task_trust);
                         let mut nodes = nodes.lock();
                         if addrs.is_empty() {
@@ -128,7 +130,7 @@ fn addrs_of(node: &ResolvedService, trust: &TrustStore) -> Vec<SocketAddr> {
     let today = today();
     let policy = trust.policy.load();
     let mut markers = (today.saturating_sub(1)..=today + 1).flat_map(|day| policy.lan_markers(day));
-    if !markers.any(|ours| ours == marker) {
+    if !markers.any(|accepted| accepted == marker) {
         return Vec::new();
     }
     let is_usable = |ip: &IpAddr| match ip {

@@ -162,8 +162,8 @@ impl RealmDir {
     /// Returns `None` if another node removed the file before it was locked.
     fn try_publish(&self, id: NodeId, addr: SocketAddr) -> Result<Option<AddressFile>, FileError> {
         let name = format!("{id}.{:016x}.{addr}", rand::random::<u64>());
-        let unique = self.path.join(name.replace(':', "_"));
-        let [temporary, path] = ["tmp", "addr"].map(|kind| unique.with_added_extension(kind));
+        let stem = self.path.join(name.replace(':', "_"));
+        let [temporary, path] = ["tmp", "addr"].map(|kind| stem.with_added_extension(kind));
 
         let mut options = OpenOptions::new();
         options.write(true).create_new(true);
@@ -172,14 +172,14 @@ impl RealmDir {
         let mut file =
             options.open(&temporary).map_err(|error| failed("create", &temporary, error))?;
 
-        let finished = match file.try_lock() {
+        let is_published = match file.try_lock() {
             Ok(()) => writeln!(file, "{addr}")
                 .and_then(|()| disk::rename(&temporary, &path))
                 .map(|()| true),
             Err(TryLockError::WouldBlock) => Ok(false),
             Err(TryLockError::Error(error)) => Err(error),
         };
-        match finished {
+        match is_published {
             Ok(true) => {
                 // In an explicitly configured realm, all nodes are meant to form one cluster.
                 if self.path.ends_with(DEFAULT_REALM) {

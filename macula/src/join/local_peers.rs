@@ -12,7 +12,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 
 use super::local::{AddressFile, LocalError, RealmDir, RuntimeDir};
-use super::program_file::own_program;
+use super::program_file::current_program;
 use crate::identity::realm::DEFAULT_REALM;
 use crate::identity::{FileError, NodeId};
 use crate::sync::Mutex;
@@ -23,13 +23,13 @@ const MAX_CREATE_ATTEMPTS: usize = 8;
 
 /// The files of a node in the runtime directories, which are removed when it stops.
 #[derive(Debug, Default)]
-pub(crate) struct OwnAddressFiles {
+pub(crate) struct PublishedAddressFiles {
     published: Mutex<BTreeMap<RuntimeDir, AddressFile>>,
     /// The node has stopped. It is set before the files are removed.
     has_left: AtomicBool,
 }
 
-impl OwnAddressFiles {
+impl PublishedAddressFiles {
     /// Removes the files. No more are published afterwards.
     pub(crate) fn leave(&self) {
         self.has_left.store(true, SeqCst);
@@ -57,7 +57,7 @@ pub(crate) struct LocalDiscovery {
     realm: String,
     /// None if this node is hidden.
     this_node: Option<(NodeId, SocketAddr)>,
-    address_files: Arc<OwnAddressFiles>,
+    address_files: Arc<PublishedAddressFiles>,
     directories: BTreeMap<RuntimeDir, RealmDir>,
     /// The error that makes all directories unusable, set once it has been logged.
     failure: Option<String>,
@@ -70,7 +70,7 @@ impl LocalDiscovery {
         configured_dir: Option<PathBuf>,
         realm: &str,
         this_node: Option<(NodeId, SocketAddr)>,
-        address_files: Arc<OwnAddressFiles>,
+        address_files: Arc<PublishedAddressFiles>,
     ) -> Self {
         let realm = realm.to_owned();
         let directories = BTreeMap::new();
@@ -144,7 +144,7 @@ impl LocalDiscovery {
 
     /// Logs once that nodes of another program are in the default realm. Usually that is intended.
     fn log_other_program(&mut self) {
-        let Some(this_program) = own_program() else { return };
+        let Some(this_program) = current_program() else { return };
         let mut programs = self.directories.values().flat_map(|directory| directory.programs());
         let Some((_, program)) = programs.find(|(_, program)| *program != this_program) else {
             return;
@@ -216,9 +216,9 @@ mod tests {
         peers.live_peers(|_, _| false)
     }
 
-    fn neighbours(base: &std::path::Path, n: u8) -> (LocalDiscovery, Arc<OwnAddressFiles>) {
+    fn neighbours(base: &std::path::Path, n: u8) -> (LocalDiscovery, Arc<PublishedAddressFiles>) {
         let (address_files, id) =
-            (Arc::new(OwnAddressFiles::default()), NodeId::from_bytes([n; 32]));
+            (Arc::new(PublishedAddressFiles::default()), NodeId::from_bytes([n; 32]));
         let this_node = Some((id, SocketAddr::from(([127, 0, 0, 1], n.into()))));
         (
             LocalDiscovery::new(Some(base.to_owned()), "r", this_node, Arc::clone(&address_files)),
@@ -248,8 +248,12 @@ mod tests {
     fn hidden_node_finds_others_and_leaves_no_file() {
         let temp = tempfile::tempdir().unwrap();
         let base = temp.path().join("run");
-        let mut hidden =
-            LocalDiscovery::new(Some(base.clone()), "r", None, Arc::<OwnAddressFiles>::default());
+        let mut hidden = LocalDiscovery::new(
+            Some(base.clone()),
+            "r",
+            None,
+            Arc::<PublishedAddressFiles>::default(),
+        );
         assert_eq!((live(&mut hidden), hidden.failure(), base.exists()), (Vec::new(), None, false));
         let (mut a, _a) = neighbours(&base, 1);
         live(&mut a);

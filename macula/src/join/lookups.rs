@@ -109,11 +109,11 @@ impl<T: Clone + Send + Sync + 'static> HostLookups<T> {
 
     fn evict_expired(&self) {
         let mut hosts = self.hosts.lock();
-        let (kept, old): (_, BTreeMap<_, _>) =
+        let (fresh, expired): (_, BTreeMap<_, _>) =
             std::mem::take(&mut *hosts).into_iter().partition(|(_, known)| !known.is_expired());
-        *hosts = kept;
+        *hosts = fresh;
         drop(hosts);
-        drop(old);
+        drop(expired);
     }
 
     /// Removes a result that a caller has received.

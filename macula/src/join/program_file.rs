@@ -20,11 +20,11 @@ const HASH_DIGITS: usize = 16;
 /// Writes this program's name to a sibling of an address file. The name is only informational, so
 /// errors are ignored.
 pub(super) fn write_sibling(address: &Path) {
-    let _ = fs::write(address.with_extension(EXTENSION), own_program().unwrap_or_default());
+    let _ = fs::write(address.with_extension(EXTENSION), current_program().unwrap_or_default());
 }
 
 /// Returns the name of this process's executable, without the build hash.
-pub(super) fn own_program() -> Option<String> {
+pub(super) fn current_program() -> Option<String> {
     let path = std::env::current_exe().ok()?;
     let name = path.file_stem()?.to_string_lossy().into_owned();
     Some(match name.rsplit_once('-') {

@@ -189,8 +189,8 @@ fn parse_location(text: &str) -> Option<SeedLocation> {
     }
     match text.split_once(':') {
         Some((host, port)) => {
-            let digits = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
-            let port = port.parse().ok().filter(|port| digits && *port > 0)?;
+            let is_numeric = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
+            let port = port.parse().ok().filter(|port| is_numeric && *port > 0)?;
             Some(SeedLocation::Host { host: parse_host_name(host)?, port })
         }
         None => {
@@ -212,8 +212,8 @@ fn parse_bare_ip(host: &str) -> Option<SocketAddr> {
 pub(crate) fn parse_host_name(host: &str) -> Option<String> {
     let labels = host.strip_suffix('.').unwrap_or(host);
     let last = labels.rsplit('.').next()?;
-    let name = labels.len() <= MAX_NAME_BYTES && labels.split('.').all(is_label);
-    (name && !last.bytes().all(|byte| byte.is_ascii_digit())).then(|| host.into())
+    let has_valid_labels = labels.len() <= MAX_NAME_BYTES && labels.split('.').all(is_label);
+    (has_valid_labels && !last.bytes().all(|byte| byte.is_ascii_digit())).then(|| host.into())
 }
 
 fn is_label(label: &str) -> bool {

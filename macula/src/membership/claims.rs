@@ -75,13 +75,13 @@ impl ClaimFilter {
     }
 
     /// Evaluates a claim sent by `from`, or taken from a member table if `from` is `None`. `known`
-    /// is the local state of the claim's subject, and `nodes` is the number of known nodes.
+    /// is the local state of the claim's subject, and `known_count` is the number of known nodes.
     pub(super) fn evaluate(
         &mut self,
         claim: &MemberClaim,
         from: Option<NodeId>,
         me: &Member,
-        (known, nodes): (Option<&MemberClaim>, usize),
+        (known, known_count): (Option<&MemberClaim>, usize),
         now: Instant,
     ) -> ClaimVerdict {
         let claimed = claim.id();
@@ -102,7 +102,7 @@ impl ClaimFilter {
             return ClaimVerdict::Drop;
         }
         let Some(known) = known else {
-            if nodes >= self.limit {
+            if known_count >= self.limit {
                 return ClaimVerdict::Drop;
             }
             if self.unconfirmed.len() >= self.limit {
@@ -112,11 +112,11 @@ impl ClaimFilter {
             self.unconfirmed.insert(claimed.id);
             return ClaimVerdict::Accept;
         };
-        let later = claimed.generation > known.id().generation;
+        let is_later_generation = claimed.generation > known.id().generation;
         let declares_dead = claimed.generation == known.id().generation
             && claim.state() == State::Down
             && known.state() != State::Down;
-        if !later && !declares_dead {
+        if !is_later_generation && !declares_dead {
             return ClaimVerdict::Accept;
         }
         if self.pending.contains_key(&claimed.id) {

@@ -174,12 +174,12 @@ impl MembershipMachine {
             return;
         }
         tracing::debug!(target: "macula::membership::machine", ?late, "process stalled");
-        for ((at, number), timer) in std::mem::take(&mut self.timers) {
+        for ((at, sequence), timer) in std::mem::take(&mut self.timers) {
             let extension = match timer {
                 Timer::ChangeSuspectToDown { .. } => late + PAUSE_GRACE_PERIOD,
                 _ => late,
             };
-            self.timers.insert((at + extension, number), timer);
+            self.timers.insert((at + extension, sequence), timer);
         }
     }
 

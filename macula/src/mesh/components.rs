@@ -29,7 +29,7 @@ use super::upkeep::ConnectionSupervisor;
 use super::verify::ClaimVerifier;
 use crate::directory::record::SignedRecord;
 use crate::identity::SecretKey;
-use crate::join::local_peers::OwnAddressFiles;
+use crate::join::local_peers::PublishedAddressFiles;
 use crate::rpc::channel::Channel;
 use crate::transport::admission::AdmittedPeer;
 use crate::transport::socket::handshake::SocketConfig;
@@ -84,7 +84,7 @@ impl MeshInner {
         key: SecretKey,
         key_lock: Option<File>,
         socket_config: SocketConfig,
-        address_files: Arc<OwnAddressFiles>,
+        address_files: Arc<PublishedAddressFiles>,
     ) -> Arc<Self> {
         Arc::new_cyclic(|mesh: &Weak<Self>| {
             let dialler = Dialler::new(&core, mesh.clone());

@@ -35,7 +35,7 @@ const LAST_REPLIES_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// The per-message overhead on the lane: the length, the kind and the fields other than the body.
 const HEADER_BYTES: usize = 8;
 /// Maximum number of records pulled per request.
-pub(super) const MAX_PULL: usize = 1024;
+pub(super) const MAX_RECORDS_PER_PULL: usize = 1024;
 
 /// Owns the connection pool.
 pub(super) struct Connections {
@@ -82,7 +82,8 @@ impl Connections {
     pub(super) fn peer_identity(&self, channel: &Arc<Channel>) -> Member {
         let peer = channel.link.peer;
         let known = self.cluster.member(&peer.id);
-        let is_current = self.channel(&peer.id).is_none_or(|now| Arc::ptr_eq(&now, channel));
+        let is_current =
+            self.channel(&peer.id).is_none_or(|current| Arc::ptr_eq(&current, channel));
         known.filter(|_| is_current).unwrap_or(peer)
     }
 
@@ -118,8 +119,9 @@ impl Connections {
         // Ignore the request if the previous records are still being sent. The peer compares
         // digests again later.
         let Ok(transfer) = link.transfers.clone().try_acquire_owned() else { return };
-        let bytes = |record: &Bytes| self.local.traffic.directory.add(HEADER_BYTES + record.len());
-        records.iter().for_each(bytes);
+        let count_traffic =
+            |record: &Bytes| self.local.traffic.directory.add(HEADER_BYTES + record.len());
+        records.iter().for_each(count_traffic);
         let link = link.clone();
         self.local.tasks.spawn(async move {
             for record in records {
@@ -133,7 +135,7 @@ impl Connections {
     }
 
     pub(super) fn pull(&self, link: &Arc<PeerLink>, wanted: Vec<NodeId>) {
-        for nodes in wanted.chunks(MAX_PULL) {
+        for nodes in wanted.chunks(MAX_RECORDS_PER_PULL) {
             let _ = self.send_counted(link, Message::Pull(nodes.to_vec()));
         }
     }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::cluster::{Cluster, ClusterState};
 use super::components::Core;
-use super::connections::{Connections, MAX_PULL};
+use super::connections::{Connections, MAX_RECORDS_PER_PULL};
 use super::dial::Dialler;
 use super::join_status::JoinStatus;
 use super::local::LocalNode;
@@ -41,14 +41,14 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 const FANOUT: usize = 2;
 /// A directory with up to this number of nodes is compared in each round, because its digest is
 /// short.
-const SMALL_DIRECTORY: usize = 32;
+const MAX_SMALL_DIRECTORY_NODES: usize = 32;
 /// A larger directory is compared once per this many rounds, until its last change has settled.
 const UNSETTLED_ROUNDS: u32 = 8;
 /// Delay before dialling a missed node: its record has arrived, but membership gossip has not
 /// reported it alive. Gossip misses a few nodes if many start concurrently.
 const MISSED_NODE_DIAL_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of missed nodes dialled per round.
-const MAX_MISSED: usize = 4;
+const MAX_MISSED_NODE_DIALS: usize = 4;
 
 /// Exchanges records and facts with peers.
 pub(super) struct DirectorySync {
@@ -99,7 +99,7 @@ impl DirectorySync {
             let has_peer_record = state.replica().get(&link.peer.id).is_some();
             if joined
                 && has_peer_record
-                && state.replica().len() > SMALL_DIRECTORY
+                && state.replica().len() > MAX_SMALL_DIRECTORY_NODES
                 && state.has_settled()
             {
                 return;
@@ -172,10 +172,10 @@ impl DirectorySync {
         }
     }
 
-    pub(super) fn on_summary(&self, link: &Arc<PeerLink>, theirs: u64) {
+    pub(super) fn on_summary(&self, link: &Arc<PeerLink>, remote_summary: u64) {
         let digest = {
             let state = self.cluster.state();
-            if state.replica().summary() == theirs {
+            if state.replica().summary() == remote_summary {
                 return;
             }
             encode_digest(&state.replica().digest())
@@ -192,7 +192,7 @@ impl DirectorySync {
     }
 
     pub(super) fn on_digest(self: &Arc<Self>, link: &Arc<PeerLink>, bytes: &[u8]) {
-        let Ok(theirs) = decode_digest(bytes) else {
+        let Ok(remote_digest) = decode_digest(bytes) else {
             if let Some(suppressed) =
                 self.reporter.may_log(LogTopic::BadDigest, LogSubject::Node(link.peer.id))
             {
@@ -207,18 +207,18 @@ impl DirectorySync {
         };
         let (wanted, newer, has_settled) = {
             let state = self.cluster.state();
-            let compared = state.replica().compare(&theirs);
-            let newer = compared.to_send.iter();
+            let diff = state.replica().compare(&remote_digest);
+            let newer = diff.to_send.iter();
             let newer: Vec<_> = newer.filter_map(|it| self.record_to_send(&state, it)).collect();
-            let is_diverged = compared.to_request.is_empty() && state.has_settled();
+            let is_diverged = diff.to_request.is_empty() && state.has_settled();
             self.is_diverged.store(is_diverged, Ordering::Relaxed);
-            (compared.to_request, newer, state.has_settled())
+            (diff.to_request, newer, state.has_settled())
         };
         // A hidden node gets the member list from its contact node.
         if has_settled && self.local.is_partial {
-            self.partial_mesh.remove_members_missing_in(link, &theirs);
+            self.partial_mesh.remove_members_missing_in(link, &remote_digest);
         } else if has_settled && !self.local.is_hidden {
-            self.check_members_missing_in(&theirs);
+            self.check_members_missing_in(&remote_digest);
         }
         self.connections.send_batch(link, newer, Message::Record);
         self.connections.pull(link, wanted);
@@ -227,7 +227,7 @@ impl DirectorySync {
     pub(super) fn on_pull(&self, link: &Arc<PeerLink>, nodes: &[NodeId]) {
         let records: Vec<_> = {
             let state = self.cluster.state();
-            let wanted = nodes.iter().take(MAX_PULL);
+            let wanted = nodes.iter().take(MAX_RECORDS_PER_PULL);
             wanted.filter_map(|node| self.record_to_send(&state, node)).collect()
         };
         self.connections.send_batch(link, records, Message::Record);
@@ -296,13 +296,13 @@ impl DirectorySync {
                     skipped_rounds = skipped_rounds.saturating_sub(1);
                 }
                 let should_compare = skipped_rounds == 0
-                    && (state.replica().len() <= SMALL_DIRECTORY
+                    && (state.replica().len() <= MAX_SMALL_DIRECTORY_NODES
                         || state.has_settled()
                         || rand::rng().random_ratio(1, UNSETTLED_ROUNDS));
                 let missed = state.replica().missed_joins(MISSED_NODE_DIAL_DELAY, now);
                 let missed = missed.filter(|_| !self.local.is_partial);
                 let missed = missed.filter_map(|it| Some((it.node, *it.addrs.first()?)));
-                let missed = missed.sample(&mut rand::rng(), MAX_MISSED);
+                let missed = missed.sample(&mut rand::rng(), MAX_MISSED_NODE_DIALS);
                 (should_compare.then(|| state.replica().summary()), batch, missed)
             };
             for (node, addr) in missed {

@@ -139,7 +139,7 @@ impl ControlMessageHandler for PeerMessageHandler {
         let link = &channel.link;
         match message {
             Message::Record(bytes) => dispatcher.directory.on_record(link, bytes),
-            Message::Summary(theirs) => dispatcher.directory.on_summary(link, theirs),
+            Message::Summary(summary) => dispatcher.directory.on_summary(link, summary),
             Message::Digest(bytes) => dispatcher.directory.on_digest(link, &bytes),
             Message::Pull(nodes) => dispatcher.directory.on_pull(link, &nodes),
             Message::Members(table) => {

@@ -150,9 +150,9 @@ impl ClusterFollower {
     fn replace_members(self: &Arc<Self>, members: &BTreeMap<NodeId, Member>) {
         let known = self.cluster.state().members().clone();
         for member in members.values().filter(|member| known.get(&member.id) != Some(member)) {
-            let is_former =
+            let is_earlier_generation =
                 known.get(&member.id).is_some_and(|it| it.generation > member.generation);
-            if !(is_former && self.is_responsive(&member.id)) {
+            if !(is_earlier_generation && self.is_responsive(&member.id)) {
                 self.members.on_membership(MembershipOutput::Up(*member));
             }
         }

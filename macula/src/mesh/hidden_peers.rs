@@ -134,8 +134,8 @@ impl HiddenPeers {
     }
 
     /// Returns the verified certificate on the newest connection of a hidden node.
-    pub(super) fn peer_certificate(&self, this: &NodeId) -> Option<Arc<Certificate>> {
-        let link = self.links.lock().get(this)?.last()?.upgrade()?;
+    pub(super) fn peer_certificate(&self, node: &NodeId) -> Option<Arc<Certificate>> {
+        let link = self.links.lock().get(node)?.last()?.upgrade()?;
         link.trust.lock().proofs.certificate.clone()
     }
 }
@@ -153,7 +153,7 @@ impl ControlMessageHandler for HiddenPeerHandler {
         let link = &channel.link;
         match message {
             Message::GetMembers => hidden_peers.send_members(link),
-            Message::Summary(theirs) => hidden_peers.directory.on_summary(link, theirs),
+            Message::Summary(summary) => hidden_peers.directory.on_summary(link, summary),
             Message::Pull(nodes) => hidden_peers.directory.on_pull(link, &nodes),
             // A repeated goodbye has no effect.
             Message::Goodbye if !self.has_left.swap(true, Ordering::Relaxed) => {

@@ -37,7 +37,7 @@ use crate::text::Safe;
 /// The interval for reading the runtime directory and starting join attempts that are due.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before logging that startup is waiting for other nodes.
-const LOG_AFTER: Duration = Duration::from_millis(500);
+const WAITING_LOG_DELAY: Duration = Duration::from_millis(500);
 /// The interval at which seed files are read.
 const SEED_FILE_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of seeds and local nodes that a starting node dials first. Their member table usually
@@ -96,7 +96,7 @@ pub(super) async fn join(
     };
     core.local.tasks.spawn(joiner.run());
     let mut joining = core.join_status.watch_joining();
-    let log_delay = max_wait.min(LOG_AFTER);
+    let log_delay = max_wait.min(WAITING_LOG_DELAY);
     if timeout(log_delay, joining.wait_for(|joining| joining.joined)).await.is_err()
         && log_delay < max_wait
     {
@@ -335,11 +335,11 @@ impl JoinTask {
 
     fn publish_progress(&self) {
         // The member table of the peer has been processed, and readers see it in the view.
-        let is_listed = usize::from(!self.local.is_hidden);
-        let others = self.cluster.view().nodes().len() > is_listed;
-        let has_met_peer = self.join_status.has_member_table() && others;
+        let local_node_count = usize::from(!self.local.is_hidden);
+        let has_other_members = self.cluster.view().nodes().len() > local_node_count;
+        let has_met_peer = self.join_status.has_member_table() && has_other_members;
         let me = self.local.me().id;
-        let alone = self.attempts.iter().all(|(target, attempts)| match target {
+        let has_no_peer_to_find = self.attempts.iter().all(|(target, attempts)| match target {
             // A node whose only seed is itself bootstraps a new cluster.
             JoinTarget::Seed(_) => attempts.is_only_node(me),
             // A local node that does not answer is ignored.
@@ -365,7 +365,7 @@ impl JoinTask {
                 }
             });
         let tried: Vec<_> = failed.chain(discovery_failure).collect();
-        let stage = if has_met_peer || alone {
+        let stage = if has_met_peer || has_no_peer_to_find {
             JoinStage::Complete
         } else if !was_joined && self.may_bootstrap() {
             tracing::warn!(
@@ -376,6 +376,6 @@ impl JoinTask {
         } else {
             JoinStage::Searching
         };
-        self.join_status.update_progress(stage, self.has_met_peer || others, tried);
+        self.join_status.update_progress(stage, self.has_met_peer || has_other_members, tried);
     }
 }

@@ -79,7 +79,7 @@ impl MemberTracker {
             MembershipOutput::Up(member) => {
                 self.dialler.check_predecessors(&member);
                 // If the node's record has not arrived yet, its name is logged on arrival.
-                let is_named = self.cluster.add_member(member);
+                let is_new_with_record = self.cluster.add_member(member);
                 // A node that has detected that it is behind a NAT changes its address and
                 // generation, but keeps its connections, which may be the only path to it. If it
                 // was restarted instead, it reconnects.
@@ -93,7 +93,7 @@ impl MemberTracker {
                 if let Some(replaced) = replaced {
                     self.connections.retire(replaced, true);
                 }
-                if is_named {
+                if is_new_with_record {
                     self.reporter.log_up(member.id);
                 }
             }
@@ -231,8 +231,8 @@ impl MemberTracker {
         } else {
             MIN_CONNECTIONS
         };
-        if let Some((channel, other)) = self.alternative_channel(packet, min_connections) {
-            return channel.link.send_datagram(other);
+        if let Some((channel, redirected)) = self.alternative_channel(packet, min_connections) {
+            return channel.link.send_datagram(redirected);
         }
         if self.local.is_partial {
             return;

@@ -119,10 +119,10 @@ impl RecordPublisher {
     /// Handles a received record of this node that appears newer than the current record, for
     /// example after the clock was set back. It may be from an earlier run, or be the final record
     /// of this run. The node continues with a higher incarnation.
-    pub(super) fn raise_incarnation(&self, theirs: &NodeRecord) {
-        let ours = self.cluster.state().local_record().record().clone();
-        if theirs.full_version() > ours.full_version() {
-            match self.reporter.classify_newer_record(theirs, &ours) {
+    pub(super) fn raise_incarnation(&self, received: &NodeRecord) {
+        let local_record = self.cluster.state().local_record().record().clone();
+        if received.full_version() > local_record.full_version() {
+            match self.reporter.classify_newer_record(received, &local_record) {
                 DuplicateKeyVerdict::EarlierRun => {
                     tracing::warn!(
                         target: "macula::mesh::own_record",
@@ -130,7 +130,7 @@ impl RecordPublisher {
                     );
                 }
                 verdict => {
-                    if let Some(addr) = theirs.addrs.first() {
+                    if let Some(addr) = received.addrs.first() {
                         self.reporter.report_duplicate_key(*addr);
                     }
                     if verdict == DuplicateKeyVerdict::Yield {
@@ -138,7 +138,7 @@ impl RecordPublisher {
                     }
                 }
             }
-            let incarnation = theirs.incarnation.saturating_add(1);
+            let incarnation = received.incarnation.saturating_add(1);
             self.update_record(|record| record.incarnation = incarnation);
             // Other nodes rely on the record, so the membership generation must match it.
             self.local.membership.send_detached(MembershipInput::RaiseGeneration(incarnation));
@@ -209,7 +209,7 @@ impl RecordPublisher {
     ) -> Result<(), ServeError> {
         // The handler of a removed service is application code, and may re-enter this function when
         // dropped. So values that contain handlers are dropped after the lock is released.
-        let (mut services, old, next, mut before);
+        let (mut services, old, next, mut replaced);
         let _guard = self.services_lock.lock();
         services = self.local.server.services.load().services().to_vec();
         change(&mut services)?;
@@ -222,8 +222,8 @@ impl RecordPublisher {
         if grows {
             self.check_capacity(&next)?;
         }
-        before = None;
-        let mut replace = || before = Some(self.local.server.services.swap(next.clone()));
+        replaced = None;
+        let mut replace = || replaced = Some(self.local.server.services.swap(next.clone()));
         let is_same = advertised(&old).eq(advertised(&next));
         if is_same || self.service_holds.load(Ordering::SeqCst) > 0 {
             replace();

@@ -93,9 +93,9 @@ impl RelayKeeper {
             // Send a QUIC packet, so that the relay follows a NAT rebinding.
             channel.ping();
             let observed = match self.observed_by(&channel).await {
-                Some(seen) => {
+                Some(public_addr) => {
                     let local_addr = self.reach.local_addr_towards(channel.link.remote_addr());
-                    Some(ObservedAddr { seen, local_addr })
+                    Some(ObservedAddr { public_addr, local_addr })
                 }
                 // On a lossy path, all requests may be lost.
                 None => previous.get(&relay).copied().filter(|_| !channel.is_unresponsive()),
@@ -104,7 +104,7 @@ impl RelayKeeper {
         }
         let behind_nat = relays.values().find(|addr| addr.is_behind_nat());
         if let Some(addr) = behind_nat.or(relays.values().next()) {
-            self.reach.advertise_reach(behind_nat.is_some(), addr.seen).await;
+            self.reach.advertise_reach(behind_nat.is_some(), addr.public_addr).await;
         }
         if relays.is_empty() && !previous.is_empty() && needs_relay(&self.local.me()) {
             tracing::warn!(

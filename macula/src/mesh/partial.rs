@@ -184,13 +184,17 @@ impl PartialMesh {
     }
 
     /// Removes the members that a neighbour's directory lacks, unless they are neighbours too.
-    pub(super) fn remove_members_missing_in(&self, link: &PeerLink, theirs: &[NodeRecordVersion]) {
+    pub(super) fn remove_members_missing_in(
+        &self,
+        link: &PeerLink,
+        remote_digest: &[NodeRecordVersion],
+    ) {
         let Some(neighbours) = &self.neighbours else { return };
         // A peer that has just connected may still be catching up.
         if link.since.elapsed() < SETTLE_TIME {
             return;
         }
-        let listed = BTreeSet::from_iter(theirs.iter().map(|entry| entry.node));
+        let listed = BTreeSet::from_iter(remote_digest.iter().map(|entry| entry.node));
         let mut missing = Vec::from_iter(self.cluster.state().members().values().copied());
         missing.retain(|member| {
             !listed.contains(&member.id)

@@ -98,14 +98,14 @@ pub(super) struct Reachability {
 /// A node's address as a relay observes it, and its local address.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct ObservedAddr {
-    pub(super) seen: SocketAddr,
+    pub(super) public_addr: SocketAddr,
     pub(super) local_addr: Option<SocketAddr>,
 }
 
 impl ObservedAddr {
     /// Whether a NAT has translated the address.
     pub(super) fn is_behind_nat(self) -> bool {
-        self.local_addr != Some(self.seen)
+        self.local_addr != Some(self.public_addr)
     }
 }
 
@@ -212,7 +212,7 @@ impl Reachability {
     pub(super) fn candidates(&self, me: &Member) -> BTreeSet<SocketAddr> {
         let relays = self.relays();
         let observed =
-            relays.values().flat_map(|addr| [Some(addr.seen), addr.local_addr]).flatten();
+            relays.values().flat_map(|addr| [Some(addr.public_addr), addr.local_addr]).flatten();
         let observed = observed.filter(|addr| !is_tunnel(addr));
         observed.chain((!needs_relay(me)).then_some(me.addr)).collect()
     }
@@ -264,22 +264,26 @@ impl NodeRecord {
 /// be added later (as with a seed file), or `has_remote_peers` says that the node has remote peers
 /// other than its seeds.
 pub(super) fn default_listen(lists: &SeedLists, has_remote_peers: bool) -> SocketAddr {
-    let any = |ip: IpAddr| SocketAddr::new(ip, 0);
+    let with_any_port = |ip: IpAddr| SocketAddr::new(ip, 0);
     let seeds = lists.seeds();
     let may_change = lists.has_files() || has_remote_peers;
-    let all = |ipv6: bool| {
+    let are_all_seeds_of_family = |ipv6: bool| {
         let family = |addr: SocketAddr| addr.is_ipv6() == ipv6;
         !seeds.is_empty() && seeds.iter().all(|seed| seed.literal().is_some_and(family))
     };
     if !may_change && seeds.iter().all(Seed::is_local) {
-        let local = if all(true) { Ipv6Addr::LOCALHOST.into() } else { Ipv4Addr::LOCALHOST.into() };
-        return any(local);
+        let local = if are_all_seeds_of_family(true) {
+            Ipv6Addr::LOCALHOST.into()
+        } else {
+            Ipv4Addr::LOCALHOST.into()
+        };
+        return with_any_port(local);
     }
     // A name may have addresses of either family.
-    if !may_change && all(false) {
-        any(Ipv4Addr::UNSPECIFIED.into())
+    if !may_change && are_all_seeds_of_family(false) {
+        with_any_port(Ipv4Addr::UNSPECIFIED.into())
     } else {
-        any(Ipv6Addr::UNSPECIFIED.into())
+        with_any_port(Ipv6Addr::UNSPECIFIED.into())
     }
 }
 
@@ -305,9 +309,9 @@ pub(super) fn default_advertise(
     // Also for a dual-stack socket, because local nodes listen on IPv4 by default.
     let loopback = IpAddr::from(Ipv4Addr::LOCALHOST);
 
-    let towards = seeds.iter().filter_map(Seed::literal).chain(DEFAULT_ROUTE_TARGETS);
+    let targets = seeds.iter().filter_map(Seed::literal).chain(DEFAULT_ROUTE_TARGETS);
     // A socket that listens on all IPv6 addresses also receives IPv4 packets.
-    let source = towards
+    let source = targets
         .filter(|target| bound.is_ipv6() || target.is_ipv4())
         .filter_map(source_ip_for)
         .find(|ip| is_global(*ip) || is_listen_configured && ip.is_loopback());
@@ -316,7 +320,7 @@ pub(super) fn default_advertise(
 
 /// Whether the [`default_advertise`] address is only a guess: the node listens on all addresses, and no
 /// remote seed is an IP literal with a route.
-pub(super) fn is_guess(bound: SocketAddr, seeds: &[Seed]) -> bool {
+pub(super) fn is_default_advertise_a_guess(bound: SocketAddr, seeds: &[Seed]) -> bool {
     let is_remote = |addr| source_ip_for(addr).is_some_and(is_global);
     bound.ip().is_unspecified() && !seeds.iter().filter_map(Seed::literal).any(is_remote)
 }

@@ -33,7 +33,7 @@ use crate::wire::Message;
 /// unresponsive.
 const PING_INTERVAL: Duration = Duration::from_millis(100);
 /// If a connection is younger than this, the peer may have sent its record on another one.
-const NEW_CONNECTION_TIME: Duration = Duration::from_secs(5);
+const MAX_NEW_CONNECTION_AGE: Duration = Duration::from_secs(5);
 /// Time for peers to learn that a node has left, after it closes its connections.
 const LEAVE_PROPAGATION_DELAY: Duration = Duration::from_millis(50);
 
@@ -153,12 +153,13 @@ impl Refresher {
     fn partially_known_nodes(&self, is_wanted: fn(&str) -> bool) -> Vec<(NodeId, SocketAddr)> {
         let me = self.local.me().id;
         let state = self.cluster.state();
-        let unrecorded = state.members().iter().filter(|(id, _)| state.replica().get(id).is_none());
+        let without_record =
+            state.members().iter().filter(|(id, _)| state.replica().get(id).is_none());
         let unconfirmed = (state.replica().unconfirmed())
             .filter(|it| it.node != me && !state.members().contains_key(&it.node))
             .filter(|it| it.services.iter().any(|service| is_wanted(&service.name)))
             .filter_map(|it| Some((it.node, *it.addrs.first()?)));
-        unrecorded.map(|(id, member)| (*id, member.addr)).chain(unconfirmed).collect()
+        without_record.map(|(id, member)| (*id, member.addr)).chain(unconfirmed).collect()
     }
 
     /// Returns the members that did not answer, and whether all members were pinged before the
@@ -198,7 +199,7 @@ impl Refresher {
                 return true;
             };
             let Ok(channel) = self.dialler.channel_to(node, addr).await else { break };
-            let is_new = channel.link.since.elapsed() < NEW_CONNECTION_TIME;
+            let is_new = channel.link.since.elapsed() < MAX_NEW_CONNECTION_AGE;
             let has_record = self.cluster.state().replica().get(&node).is_some();
             if is_new || !has_record || self.local.is_hidden {
                 let _ = channel.link.lane.push(&Message::Pull(vec![node]));

@@ -246,15 +246,15 @@ impl Reporter {
     /// Decides whether a newer record with this node's key is from an earlier run or a duplicate.
     pub(super) fn classify_newer_record(
         &self,
-        theirs: &NodeRecord,
-        ours: &NodeRecord,
+        received: &NodeRecord,
+        local_record: &NodeRecord,
     ) -> DuplicateKeyVerdict {
         let mut detector = self.duplicate_key.lock();
-        if !theirs.needs_relay() && theirs.addr() != ours.addr() {
-            detector.suspect = theirs.addr();
+        if !received.needs_relay() && received.addr() != local_record.addr() {
+            detector.suspect = received.addr();
         }
-        detector.last_record = theirs.addrs.first().map(|at| (*at, theirs.name.clone()));
-        detector.classify(theirs.addrs != ours.addrs, Instant::now())
+        detector.last_record = received.addrs.first().map(|at| (*at, received.name.clone()));
+        detector.classify(received.addrs != local_record.addrs, Instant::now())
     }
 
     /// Remembers an address at which a node may have this node's key, unless one is pending.

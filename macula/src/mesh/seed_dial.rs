@@ -147,11 +147,12 @@ impl SeedDialler {
     ) -> JoinAttemptResult {
         let mut result = JoinAttemptResult::default();
         let mut reasons = Vec::new();
-        let answered = |addr: &SocketAddr| known.get(addr).copied().flatten();
-        let known_addrs: KnownAddrs = addrs.iter().map(|addr| (*addr, answered(addr))).collect();
+        let last_responder = |addr: &SocketAddr| known.get(addr).copied().flatten();
+        let known_addrs: KnownAddrs =
+            addrs.iter().map(|addr| (*addr, last_responder(addr))).collect();
         let known_members = self.known_members(&known_addrs);
         let mut waiting =
-            addrs.into_iter().filter(|addr| !known_members.is_at(*addr, answered(addr)));
+            addrs.into_iter().filter(|addr| !known_members.is_at(*addr, last_responder(addr)));
 
         // Snapshot the members first, because a successful dial makes the peer a member.
         let members: BTreeSet<_> = self.cluster.state().members().keys().copied().collect();
@@ -162,7 +163,7 @@ impl SeedDialler {
         loop {
             // In-flight dials run to completion, because the peer may already have a connection.
             let next = if found_new_member.load(Ordering::Relaxed) { None } else { waiting.next() };
-            let more = next.is_some();
+            let has_started_dial = next.is_some();
             if let Some(addr) = next {
                 let udp = Arc::clone(self).dial_seed(addr, Arc::clone(&found_new_member)).boxed();
                 let targets = self.dialler.seed_targets(seed.name(), Some(addr), addr.port());
@@ -172,7 +173,7 @@ impl SeedDialler {
             }
             let (addr, outcome) = tokio::select! {
                 Some(done) = dials.next() => done,
-                () = tokio::time::sleep(HAPPY_EYEBALLS_DELAY), if more => continue,
+                () = tokio::time::sleep(HAPPY_EYEBALLS_DELAY), if has_started_dial => continue,
                 else => break,
             };
             match outcome {

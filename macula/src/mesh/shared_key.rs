@@ -51,7 +51,7 @@ impl DuplicateKeyDetector {
     /// contains a different address.
     pub(super) fn classify(&mut self, has_other_addr: bool, now: Instant) -> DuplicateKeyVerdict {
         let is_recent =
-            self.since.is_some_and(|then| now.saturating_duration_since(then) < RECLAIM_INTERVAL);
+            self.since.is_some_and(|since| now.saturating_duration_since(since) < RECLAIM_INTERVAL);
         let is_duplicate =
             self.newer_records > 0 && (has_other_addr || self.newer_records >= MAX_EARLIER_RUNS);
         if !is_recent {

@@ -15,7 +15,7 @@ use super::connections::Connections;
 use super::local::LocalNode;
 use super::tasks::LAST_PACKETS_TIMEOUT;
 use crate::directory::NodeStatus;
-use crate::join::local_peers::OwnAddressFiles;
+use crate::join::local_peers::PublishedAddressFiles;
 use crate::membership::MembershipInput;
 use crate::sync::Mutex;
 use crate::wire::Message;
@@ -105,14 +105,14 @@ pub(super) struct Shutdown {
     /// The lock on the key file.
     key_lock: Mutex<Option<File>>,
     /// The entries of this node in the runtime directories.
-    address_files: Arc<OwnAddressFiles>,
+    address_files: Arc<PublishedAddressFiles>,
 }
 
 impl Shutdown {
     pub(super) fn new(
         core: &Core,
         key_lock: Option<File>,
-        address_files: Arc<OwnAddressFiles>,
+        address_files: Arc<PublishedAddressFiles>,
     ) -> Arc<Self> {
         Arc::new(Self {
             local: core.local.clone(),

@@ -18,7 +18,8 @@ use super::own_record::{now_ms, set_start_time};
 use super::own_relays::RelayKeeper;
 use super::reach::routes::RouteTargets;
 use super::reach::{
-    Reach, Reachability, default_advertise, default_listen, is_guess, without_ipv6,
+    Reach, Reachability, default_advertise, default_listen, is_default_advertise_a_guess,
+    without_ipv6,
 };
 use super::seed_dial::SeedDialler;
 use super::tasks::Tasks;
@@ -32,7 +33,7 @@ use crate::io::{CallSpawner, Io, IoThread};
 #[cfg(feature = "lan")]
 use crate::join::lan::LanDiscovery;
 use crate::join::list::{SEEDS_VARIABLE, SeedLists};
-use crate::join::local_peers::{LocalDiscovery, OwnAddressFiles};
+use crate::join::local_peers::{LocalDiscovery, PublishedAddressFiles};
 use crate::membership::{Member, MembershipHandle, MembershipInput, MembershipMachine};
 use crate::rpc::logic::service_table::ServiceTable;
 use crate::rpc::server::RpcServer;
@@ -75,12 +76,12 @@ pub(super) fn start(
             TlsIdentity::new(&key).hidden(builder.hidden).with_credential(policy.certs.is_some());
         let uses_local_discovery = builder.memory.is_none() && builder.local_discovery;
         #[cfg(feature = "lan")]
-        let is_in_lan = builder.lan;
+        let uses_lan_discovery = builder.lan;
         #[cfg(not(feature = "lan"))]
-        let is_in_lan = false;
+        let uses_lan_discovery = false;
         // A hidden node accepts no connections, and the local peer that it joins through may list
         // members on any machine.
-        let has_remote_peers = is_in_lan || builder.hidden;
+        let has_remote_peers = uses_lan_discovery || builder.hidden;
         let listen = builder.listen.unwrap_or_else(|| default_listen(&lists, has_remote_peers));
         let has_thread = builder.memory.is_none() && builder.io == Io::Thread;
         let io = has_thread.then(IoThread::start).transpose();
@@ -123,7 +124,7 @@ pub(super) fn start(
         let tcp_port = listener.as_ref().map(|listener| mapped_port.unwrap_or(listener.port));
         let route_targets = infers_advertised_addr
             .then(|| RouteTargets::new(bound, &seeds, builder.listen.is_some()));
-        let is_addr_guess = infers_advertised_addr && is_guess(bound, &seeds);
+        let is_addr_guess = infers_advertised_addr && is_default_advertise_a_guess(bound, &seeds);
         let addr = builder
             .advertise
             .unwrap_or_else(|| default_advertise(bound, &seeds, builder.listen.is_some()));
@@ -176,7 +177,7 @@ pub(super) fn start(
             allows_tcp: builder.tcp_links && !tunnels_at_own_port,
             allows_unix: builder.unix_links,
         };
-        let address_files = Arc::<OwnAddressFiles>::default();
+        let address_files = Arc::<PublishedAddressFiles>::default();
         let core = Core::new(local.clone(), reach, local_record, log);
         let inner = MeshInner::new(core, key, key_lock, sockets, address_files.clone());
         spawn_tasks(&inner, inputs);

@@ -97,9 +97,9 @@ impl ConnectionSupervisor {
         if let Some(replaced) = replaced {
             // The winner of a tie-break may be the dead flow because of which the peer redialled.
             if Arc::ptr_eq(&replaced, channel)
-                && let Some(kept) = self.connections.channel(&channel.link.peer.id)
+                && let Some(winner) = self.connections.channel(&channel.link.peer.id)
             {
-                kept.check_peer();
+                winner.check_peer();
             }
             let is_earlier_generation =
                 replaced.link.peer.generation < channel.link.peer.generation;

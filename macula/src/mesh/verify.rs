@@ -52,17 +52,18 @@ impl ClaimVerifier {
         })
     }
 
-    /// Returns whether the claim about `claimed` is true. A generation later than `known` requires
-    /// a signed record. If the claim is that the node is dead, the node must also fail to answer
-    /// the `ping`. `from` is the member that sent the claim, or `None` for a local suspicion.
+    /// Returns whether the claim about `claimed` is true. A generation later than
+    /// `known_generation` requires a signed record. If the claim is that the node is dead, the node
+    /// must also fail to answer the `ping`. `from` is the member that sent the claim, or `None` for
+    /// a local suspicion.
     pub(super) async fn verify(
         &self,
         claimed: Member,
-        known: u64,
+        known_generation: u64,
         ping: Option<PingTimeouts>,
         from: Option<NodeId>,
     ) -> bool {
-        let later = claimed.generation > known;
+        let later = claimed.generation > known_generation;
         let mut is_true = !later || self.has_signed_generation(&claimed, from).await;
         if is_true && let Some(timeouts) = ping {
             is_true = !self.is_alive(&claimed.id, timeouts).await;
@@ -83,7 +84,7 @@ impl ClaimVerifier {
     /// Returns whether the node has signed a record of this generation. Pulls the record if
     /// necessary.
     async fn has_signed_generation(&self, claimed: &Member, from: Option<NodeId>) -> bool {
-        let signed = || {
+        let has_record = || {
             let state = self.cluster.state();
             let signed_record = state.replica().get(&claimed.id);
             signed_record.is_some_and(|signed_record| {
@@ -91,7 +92,7 @@ impl ClaimVerifier {
             })
         };
         let mut changed = self.cluster.watch_view();
-        if signed() {
+        if has_record() {
             return true;
         }
         let source = from.and_then(|from| self.connections.channel(&from));
@@ -99,7 +100,7 @@ impl ClaimVerifier {
             self.connections.pull(&channel.link, vec![claimed.id]);
         }
         let arrived = async {
-            while !signed() {
+            while !has_record() {
                 if changed.changed().await.is_err() {
                     return false;
                 }

@@ -116,9 +116,9 @@ pub(crate) fn put_frame(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) -> 
     out.put_u32_le(0);
     write(out);
     let frame_len = out.len() - start;
-    let content = u32::try_from(frame_len - LENGTH_PREFIX_BYTES).unwrap_or(u32::MAX);
+    let content_len = u32::try_from(frame_len - LENGTH_PREFIX_BYTES).unwrap_or(u32::MAX);
     if let Some(prefix) = out.get_mut(start..start + LENGTH_PREFIX_BYTES) {
-        prefix.copy_from_slice(&content.to_le_bytes());
+        prefix.copy_from_slice(&content_len.to_le_bytes());
     }
     frame_len
 }

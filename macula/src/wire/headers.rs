@@ -241,11 +241,11 @@ fn put(block: &mut String, key: &str, value: &str) {
 }
 
 fn check(key: &str, value: &str) -> Result<(), HeaderError> {
-    let token = |byte: u8| match byte {
+    let is_token_byte = |byte: u8| match byte {
         b'a'..=b'z' | b'0'..=b'9' => true,
         _ => b"!#$%&'*+-.^_`|~".contains(&byte),
     };
-    if !(1..=MAX_HEADER_KEY_BYTES).contains(&key.len()) || !key.bytes().all(token) {
+    if !(1..=MAX_HEADER_KEY_BYTES).contains(&key.len()) || !key.bytes().all(is_token_byte) {
         return Err(HeaderError::Key);
     }
     match value.len() {

@@ -44,34 +44,34 @@ impl MembershipMachine {
     pub(super) fn filter_packet(&mut self, packet: Bytes, now: Instant) -> Option<Bytes> {
         let me = *self.foca.identity();
         let packet = Packet::for_current_generation(&packet, me).map_or(packet, Bytes::from);
-        let mut read = Packet::read(&packet)?;
-        if !self.has_capacity_for(&read.from) {
+        let mut decoded = Packet::read(&packet)?;
+        if !self.has_capacity_for(&decoded.from) {
             return None;
         }
-        self.forget_unconfirmed_generation(&read.from);
-        self.record_ack(&read);
-        let declared_dead = read.declared_dead == Some(me);
+        self.forget_unconfirmed_generation(&decoded.from);
+        self.record_ack(&decoded);
+        let declared_dead = decoded.declared_dead == Some(me);
         if declared_dead && !self.claims.may_renew(now) {
             return None;
         }
-        let count = read.claims.len();
-        let from = read.from.id;
+        let count = decoded.claims.len();
+        let from = decoded.from.id;
         // The sender claims that it is leaving. The claim's incarnation is replaced with the
         // departure marker, so that the claim is still recognized as a departure after this node
         // forwards it. A node sends the same claim about its former identity when it switches to
         // another generation.
-        let leaves =
+        let is_departure =
             |claim: &&mut MemberClaim| claim.id().id == from && claim.state() == foca::State::Down;
-        let leave_claim = read.claims.iter_mut().find(leaves);
-        let leaves = leave_claim
+        let leave_claim = decoded.claims.iter_mut().find(is_departure);
+        let departure = leave_claim
             .map(|claim| *claim = MemberClaim::new(*claim.id(), LEFT_INCARNATION, claim.state()));
-        read.claims.retain(|claim| self.accepts(claim, ClaimSource::Packet(from), now));
+        decoded.claims.retain(|claim| self.accepts(claim, ClaimSource::Packet(from), now));
         // If there are more hints than possible nodes, some are about nodes that do not exist.
-        let full = self.foca.custom_broadcast_backlog() >= self.max_members;
-        if read.claims.len() == count && !full && leaves.is_none() {
+        let is_backlog_full = self.foca.custom_broadcast_backlog() >= self.max_members;
+        if decoded.claims.len() == count && !is_backlog_full && departure.is_none() {
             return Some(packet);
         }
-        Some(read.write(!full).into())
+        Some(decoded.write(!is_backlog_full).into())
     }
 
     /// Returns the accepted claims of a member table, or `None` if it does not decode.
@@ -125,10 +125,10 @@ impl MembershipMachine {
             ClaimSource::Table(sender) => (None, sender),
         };
         let mut members = self.foca.iter_membership_state();
-        let nodes = members.len();
+        let known_count = members.len();
         let known = members.find(|known| known.id().id == claim.id().id);
         let me = self.foca.identity();
-        match self.claims.evaluate(claim, from, me, (known, nodes), now) {
+        match self.claims.evaluate(claim, from, me, (known, known_count), now) {
             ClaimVerdict::Accept => {
                 drop(members);
                 self.record_if_departed(claim);

@@ -14,7 +14,7 @@ use crate::membership::claims::Packet;
 
 /// Every 32nd probe may target any member, so that the connections of a large cluster rotate, and
 /// members without connections are probed too.
-const ANY_MEMBER_INTERVAL: usize = 32;
+const UNRESTRICTED_PROBE_INTERVAL: usize = 32;
 /// Maximum number of members skipped for one probe.
 const MAX_SKIPPED_MEMBERS: usize = 256;
 /// Delay before an unacknowledged probe is repeated as a ping. foca starts indirect probes after
@@ -41,7 +41,7 @@ impl MembershipMachine {
         is_preferred: &dyn Fn(&NodeId) -> bool,
     ) {
         self.probes = self.probes.wrapping_add(1);
-        let max_skipped = match self.probes % ANY_MEMBER_INTERVAL {
+        let max_skipped = match self.probes % UNRESTRICTED_PROBE_INTERVAL {
             0 => 0,
             _ => self.foca.num_members().min(MAX_SKIPPED_MEMBERS),
         };

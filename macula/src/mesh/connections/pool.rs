@@ -142,12 +142,12 @@ impl ConnectionPool {
     pub(crate) fn renew(&mut self, member: &Member) -> Option<Arc<Channel>> {
         let generation = member.generation;
         let peer = self.peers.get_mut(&member.id)?;
-        let is_former = |channel: &Channel| channel.link.peer.generation < generation;
-        if peer.channel.as_deref().is_none_or(is_former) {
+        let is_earlier_generation = |channel: &Channel| channel.link.peer.generation < generation;
+        if peer.channel.as_deref().is_none_or(is_earlier_generation) {
             peer.failures = 0;
             peer.not_before = None;
         }
-        peer.channel.take_if(|channel| is_former(channel))
+        peer.channel.take_if(|channel| is_earlier_generation(channel))
     }
 
     /// Removes peers without a channel, a dial or a recent failure.
@@ -179,8 +179,8 @@ impl ConnectionPool {
         let is_responsive =
             |channel: &&Arc<Channel>| channel.is_open() && !channel.is_unresponsive();
         let channels: Vec<_> = self.channels().filter(is_responsive).collect();
-        let any = channels.get(rng.random_range(0..channels.len().max(1)))?;
-        (channels.len() >= min_channels).then(|| Arc::clone(any))
+        let chosen = channels.get(rng.random_range(0..channels.len().max(1)))?;
+        (channels.len() >= min_channels).then(|| Arc::clone(chosen))
     }
 
     /// Evicts and returns the channels above the limit `limit`, which the caller must close. These

@@ -54,8 +54,8 @@ impl Dialler {
         channel.mark_unresponsive();
         let this = Arc::clone(self);
         self.local.tasks.spawn(async move {
-            let time = PREDECESSOR_TIMEOUT + 4 * channel.link.last_round_trip();
-            if !answers_within(&channel, time).await && channel.is_unresponsive() {
+            let ping_timeout = PREDECESSOR_TIMEOUT + 4 * channel.link.last_round_trip();
+            if !answers_within(&channel, ping_timeout).await && channel.is_unresponsive() {
                 this.connections.pool().remove(&channel);
                 channel.link.close();
             }

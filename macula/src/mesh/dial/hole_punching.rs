@@ -26,11 +26,11 @@ pub(in crate::mesh) const CANDIDATES: u8 = 2;
 const MAX_CANDIDATES: usize = 8;
 /// The probe rounds of one attempt, and the delay after each round: ten fast rounds, then slower
 /// ones.
-const PROBES: [(u32, Duration); 2] =
+const PROBE_SCHEDULE: [(u32, Duration); 2] =
     [(10, Duration::from_millis(20)), (15, Duration::from_millis(200))];
 /// The probe rounds of a node that reaches its relays only over TCP. Such a node cannot punch a
 /// hole, so it only looks for the peer on its local network.
-const PROBES_WITHOUT_UDP: [(u32, Duration); 1] = [(3, Duration::from_millis(500))];
+const PROBE_SCHEDULE_WITHOUT_UDP: [(u32, Duration); 1] = [(3, Duration::from_millis(500))];
 /// How often this node checks for a direct connection, which shows that the peer has dialled.
 const DIRECT_PATH_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Initial and maximum backoff after a failed attempt. The backoff doubles each time.
@@ -78,7 +78,7 @@ impl Dialler {
     ) -> Option<SocketAddr> {
         let lacks_udp = self.reach.uses_tcp()
             && !self.reach.relays().keys().any(|relay| self.answers_over_udp(relay));
-        let rounds = if lacks_udp { &PROBES_WITHOUT_UDP[..] } else { &PROBES };
+        let rounds = if lacks_udp { &PROBE_SCHEDULE_WITHOUT_UDP[..] } else { &PROBE_SCHEDULE };
         for &(count, delay) in rounds {
             for _ in 0..count {
                 self.send_candidates(channel, true);

@@ -166,7 +166,7 @@ impl Dialler {
                         tokio::select! {
                             biased;
                             dialled = attempt => dialled,
-                            () = this.until_gone(relay) => Err(DialError::NoRelay),
+                            () = this.wait_for_member_removal(relay) => Err(DialError::NoRelay),
                         }
                     };
                     match timeout(attempt_timeout, attempt).await {
@@ -208,7 +208,7 @@ impl Dialler {
     }
 
     /// Resolves when the node is no longer a member.
-    async fn until_gone(&self, node: NodeId) {
+    async fn wait_for_member_removal(&self, node: NodeId) {
         let mut changed = self.cluster.watch_view();
         while self.cluster.view().node(&node).is_some() && changed.changed().await.is_ok() {}
     }

@@ -190,8 +190,8 @@ impl Dialler {
             return;
         }
         sleep(TCP_DELAY / 2).await;
-        let udp_passes = timeout(TCP_DELAY / 2, self.probe_udp(addr)).await.is_ok();
-        if udp_passes {
+        let is_udp_reachable = timeout(TCP_DELAY / 2, self.probe_udp(addr)).await.is_ok();
+        if is_udp_reachable {
             sleep(RETRANSMISSION_DELAY).await;
         }
     }
@@ -353,9 +353,9 @@ impl Dialler {
                     return;
                 }
                 // Only relays answer the probe, which is cheaper than a handshake.
-                let may_pass = !this.cluster.is_relay(&peer.id)
+                let should_dial = !this.cluster.is_relay(&peer.id)
                     || timeout(UDP_ANSWER_TIMEOUT, this.probe_udp(peer.addr)).await.is_ok();
-                if may_pass && this.connect_to(peer.addr, Some(peer.id)).await.is_ok() {
+                if should_dial && this.connect_to(peer.addr, Some(peer.id)).await.is_ok() {
                     return;
                 }
             }

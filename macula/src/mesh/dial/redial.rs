@@ -155,11 +155,11 @@ impl Dialler {
     /// Announces a change of the machine's address, and then redials the connected peers, because
     /// only the dialling end of a QUIC connection can migrate. Must be called periodically.
     pub(in crate::mesh) async fn handle_local_addr_change(self: &Arc<Self>) {
-        let own_ip = self.local.me().addr.ip();
+        let local_ip = self.local.me().addr.ip();
         let members: Vec<_> = {
             let state = self.cluster.state();
             let remote =
-                state.members().values().filter(|it| !needs_relay(it) && it.addr.ip() != own_ip);
+                state.members().values().filter(|it| !needs_relay(it) && it.addr.ip() != local_ip);
             remote.map(|member| member.addr).take(MAX_ROUTE_LOOKUPS).collect()
         };
         if self.reach.update_addr_from_routes(&members).await {
@@ -177,9 +177,9 @@ pub(super) async fn has_recovered(channel: &Channel, round_trip: Duration) -> bo
 }
 
 /// Whether the peer answers a new ping in time.
-pub(super) async fn answers_within(channel: &Channel, time: Duration) -> bool {
+pub(super) async fn answers_within(channel: &Channel, max_wait: Duration) -> bool {
     let nonce = rand::random_range(1..=u64::MAX);
     let ping = channel.link.pings.register(nonce);
     channel.link.lane.push(&Message::Ping(nonce)).is_ok()
-        && timeout(time, ping.answered()).await.is_ok()
+        && timeout(max_wait, ping.answered()).await.is_ok()
 }

@@ -21,8 +21,8 @@ const MAX_CONTACTED: usize = 4;
 impl DirectorySync {
     /// Contacts members that are missing from a peer's directory, and declares the unreachable ones
     /// dead.
-    pub(super) fn check_members_missing_in(self: &Arc<Self>, theirs: &[NodeRecordVersion]) {
-        let known: BTreeSet<NodeId> = theirs.iter().map(|entry| entry.node).collect();
+    pub(super) fn check_members_missing_in(self: &Arc<Self>, remote_digest: &[NodeRecordVersion]) {
+        let known: BTreeSet<NodeId> = remote_digest.iter().map(|entry| entry.node).collect();
         let missing: Vec<Member> = {
             let state = self.cluster.state();
             let missing = state.members().values().filter(|member| !known.contains(&member.id));

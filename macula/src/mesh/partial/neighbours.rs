@@ -86,14 +86,14 @@ impl Neighbours {
         has_left: impl Fn(&NodeId) -> bool,
         now: Instant,
     ) -> Vec<Action> {
-        let mut before = std::mem::take(&mut self.monitored);
+        let mut previously_monitored = std::mem::take(&mut self.monitored);
         let mut optional_redials = std::mem::take(&mut self.optional_redials);
         let mut actions = Vec::new();
         for &(member, connection_state) in members {
-            let known = before.remove(&member.id);
-            let is_back = self.lost.remove(&member.id).is_some();
+            let known = previously_monitored.remove(&member.id);
+            let was_lost = self.lost.remove(&member.id).is_some();
             let is_wanted = self.required.contains(&member.id);
-            if known.is_some() || is_back || is_wanted || connection_state != ConnectionState::None
+            if known.is_some() || was_lost || is_wanted || connection_state != ConnectionState::None
             {
                 let known = known.filter(|known| known.member == member);
                 actions.extend(self.monitor(member, connection_state, known));
@@ -109,7 +109,7 @@ impl Neighbours {
                 self.optional_redials.insert(member.id, redial);
             }
         }
-        for (node, MonitoredNeighbour { member, .. }) in before {
+        for (node, MonitoredNeighbour { member, .. }) in previously_monitored {
             self.lost.insert(node, Redial { member, since: now, next: now });
         }
         self.evict_lost(has_left, now);

@@ -101,15 +101,15 @@ impl Reachability {
         (is_seed, round_trip): (bool, Duration),
     ) {
         let Some(mut answer) = answer else { return };
-        let mut seen = answer.try_recv().ok();
-        if let (None, true, Some(socket)) = (seen, is_seed, &self.local.endpoint.relays) {
+        let mut public_addr = answer.try_recv().ok();
+        if let (None, true, Some(socket)) = (public_addr, is_seed, &self.local.endpoint.relays) {
             let wait = (2 * round_trip).clamp(SEED_ANSWER_TIMEOUT.0, SEED_ANSWER_TIMEOUT.1);
-            seen = timeout(wait, socket.request_addr(peer)).await.ok().and_then(Result::ok);
+            public_addr = timeout(wait, socket.request_addr(peer)).await.ok().and_then(Result::ok);
         }
-        let Some(seen) = seen else { return };
-        let observed = ObservedAddr { seen, local_addr: self.local_addr_towards(peer) };
+        let Some(public_addr) = public_addr else { return };
+        let observed = ObservedAddr { public_addr, local_addr: self.local_addr_towards(peer) };
         if observed.is_behind_nat() {
-            self.advertise_reach(true, seen).await;
+            self.advertise_reach(true, public_addr).await;
         }
     }
 
@@ -122,19 +122,23 @@ impl Reachability {
         Some(SocketAddr::new(source_ip_for(self.local.endpoint.origin(other))?, bound.port()))
     }
 
-    /// Updates the advertised address if this node has started or stopped needing relays. `seen` is
-    /// the address observed by a relay.
-    pub(in crate::mesh) async fn advertise_reach(&self, needs_relays: bool, seen: SocketAddr) {
+    /// Updates the advertised address if this node has started or stopped needing relays.
+    /// `public_addr` is the address observed by a relay.
+    pub(in crate::mesh) async fn advertise_reach(
+        &self,
+        needs_relays: bool,
+        public_addr: SocketAddr,
+    ) {
         let _guard = self.route_targets.lock().await;
         let me = self.local.me();
         if needs_relay(&me) == needs_relays {
             return;
         }
         if needs_relays {
-            if !is_tunnel(&seen) {
+            if !is_tunnel(&public_addr) {
                 tracing::info!(
                     target: "macula::mesh::own_relays",
-                    %seen,
+                    seen = %public_addr,
                     "node is behind a NAT; peers connect through relays first"
                 );
             }
@@ -142,10 +146,10 @@ impl Reachability {
         } else {
             tracing::info!(
                 target: "macula::mesh::own_relays",
-                addr = %seen,
+                addr = %public_addr,
                 "node is directly reachable"
             );
-            self.change_addr(seen).await;
+            self.change_addr(public_addr).await;
         }
     }
 

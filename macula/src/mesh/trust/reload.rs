@@ -100,10 +100,10 @@ impl LoadedTrust {
 fn resolve_sources(builder: &mut MeshBuilder) -> Result<TrustSources, StartError> {
     let is_real_network = builder.memory.is_none();
     let mut settings = std::mem::take(&mut builder.trust);
-    let is_given_certs = settings.certs.is_some();
+    let has_explicit_certs = settings.certs.is_some();
     // A test on an in-memory network must not find the certificates of the developer's shell.
     settings.ignores_certs_in_env |= !is_real_network;
-    let default_dir = || default_config_dir().filter(|_| is_real_network || !is_given_certs);
+    let default_dir = || default_config_dir().filter(|_| is_real_network || !has_explicit_certs);
     let config_dir = builder.config_dir.clone().or_else(default_dir);
     let node = (&*builder.realm, builder.hidden);
     let env = |name: &str| std::env::var_os(name);
@@ -176,8 +176,8 @@ impl TrustEnforcer {
             let sources = Arc::clone(&files.sources);
             // This fails only while the runtime shuts down.
             let Ok(hash) = spawn_blocking(move || sources.files_hash()).await else { return };
-            let retries = !errors.is_empty() && read_at.elapsed() >= RETRY_INTERVAL;
-            if (hash != files.hash || retries)
+            let is_retry_due = !errors.is_empty() && read_at.elapsed() >= RETRY_INTERVAL;
+            if (hash != files.hash || is_retry_due)
                 && let Some(reloaded) = self.read_settled(&files.sources, hash).await
             {
                 files.hash = hash;

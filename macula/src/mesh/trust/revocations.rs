@@ -79,9 +79,9 @@ impl Mesh {
 }
 
 impl TrustEnforcer {
-    pub(super) fn on_revocation_summary(&self, link: &Arc<PeerLink>, theirs: u64) {
+    pub(super) fn on_revocation_summary(&self, link: &Arc<PeerLink>, remote_summary: u64) {
         let revocations = self.local.trust.revocations.lock();
-        if revocations.summary() != theirs {
+        if revocations.summary() != remote_summary {
             let digest = TrustMessage::RevocationDigest(revocations.digest().into());
             drop(revocations);
             // If the link closes in the meantime, another peer sends its summary.
@@ -150,7 +150,7 @@ impl TrustEnforcer {
     /// Writes the set to its file after each change. Failures appear in the trust status.
     pub(super) async fn store_revocations(self: Arc<Self>, sources: Arc<TrustSources>) {
         let mut changed = self.local.trust.changed.subscribe();
-        let mut logged = None;
+        let mut logged_summary = None;
         loop {
             let unstored = {
                 let revocations = self.local.trust.revocations.lock();
@@ -162,12 +162,14 @@ impl TrustEnforcer {
                 let sources = Arc::clone(&sources);
                 match spawn_blocking(move || sources.store_revocations(&entries)).await {
                     Ok(Ok(true)) => self.local.trust.stored.store(summary, Ordering::Relaxed),
-                    Ok(Err(error)) if logged.replace(summary) != Some(summary) => tracing::warn!(
-                        target: "macula::trust",
-                        %error,
-                        "cannot store revocations; they are lost if all nodes restart, unless \
-                         `revoked.pem` has them"
-                    ),
+                    Ok(Err(error)) if logged_summary.replace(summary) != Some(summary) => {
+                        tracing::warn!(
+                            target: "macula::trust",
+                            %error,
+                            "cannot store revocations; they are lost if all nodes restart, unless \
+                             `revoked.pem` has them"
+                        )
+                    }
                     _ => {}
                 }
             }
