@@ -202,12 +202,12 @@ impl CallDriver {
         cx: &mut Context<'_>,
     ) -> Poll<NextStep> {
         loop {
-            let starts = std::mem::take(&mut self.should_start_next);
-            if starts && let Err(error) = self.start_attempt(payload, cx) {
+            let starts_attempt = std::mem::take(&mut self.should_start_next);
+            if starts_attempt && let Err(error) = self.start_attempt(payload, cx) {
                 return Poll::Ready(NextStep::End(Err(error)));
             }
             let result = self.poll_attempts(payload, cx);
-            if starts && self.plan.policy.is_keyed() {
+            if starts_attempt && self.plan.policy.is_keyed() {
                 self.keep_order();
             }
             let next = match result.or_else(|| self.abandon_unresponsive_node(payload).map(Err)) {
@@ -303,13 +303,13 @@ impl CallDriver {
             return Err(CallError::Disconnected(log.take(&plan.method)));
         };
         // A second, relayed path to the same node is also a failover target.
-        let has_other = candidates.nodes.len() > 1
+        let has_other_target = candidates.nodes.len() > 1
             || self.repick.as_ref().is_some_and(|pick| pick.has_untried)
             || local_node.mesh.has_relayed_path(&node.id);
         // Abandoning the last node when it stalls would only fail the call.
         let is_last_resort =
             route.failover.is_next_loss_fatal() && !local_node.mesh.peer(&node.id).suspect;
-        let can_fail_over = has_other && !is_last_resort;
+        let can_fail_over = has_other_target && !is_last_resort;
         let retains_args = plan.hedge || plan.failover_if.is_some();
         let may_race = running.is_none() && hedged.is_none() && !plan.policy.is_keyed();
         self.dial_race = may_race

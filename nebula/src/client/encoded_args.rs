@@ -29,7 +29,7 @@ impl EncodedArgs {
         &mut self,
         payload: &mut dyn CallPayload,
         codec: CallCodec,
-        keep: bool,
+        retains_args: bool,
     ) -> Result<(CallCodec, VectoredBody), String> {
         if let Some((retained, body)) = &self.retained
             && *retained == codec
@@ -39,7 +39,7 @@ impl EncodedArgs {
         let error = match self.error.take() {
             Some(error) => error,
             None => match self.write(payload, codec) {
-                Ok(args) if keep => return Ok(self.retained.insert(args).clone()),
+                Ok(args) if retains_args => return Ok(self.retained.insert(args).clone()),
                 Ok(args) => return Ok(args),
                 Err(error) => error,
             },

@@ -66,15 +66,15 @@ impl NegotiatedEncoding {
         self,
         (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
         missing: usize,
-        keep: bool,
+        retains_args: bool,
     ) -> Result<(Self, VectoredBody), String> {
         match self {
             Self::Samples(_) => Ok((self, VectoredBody::default())),
             Self::FieldNames(_) | Self::Legacy(_) if missing > 0 => {
-                self.encode_without_trailing_args((args, payload), missing, keep)
+                self.encode_without_trailing_args((args, payload), missing, retains_args)
             }
             _ => {
-                let (codec, body) = args.encode(payload, self.codec(), keep)?;
+                let (codec, body) = args.encode(payload, self.codec(), retains_args)?;
                 Ok((self.for_body(codec), body))
             }
         }
@@ -87,14 +87,14 @@ impl NegotiatedEncoding {
         self,
         (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
         missing: usize,
-        keep: bool,
+        retains_args: bool,
     ) -> Result<(Self, VectoredBody), String> {
         let (_, named) = args.clone().encode(payload, CallCodec::Cbor, false)?;
         let named = named.join();
         let Some(shorter) = omit_trailing_args(missing, &named) else {
             return Ok((Self::FieldNames(None), named.into()));
         };
-        match args.encode(payload, self.codec(), keep)? {
+        match args.encode(payload, self.codec(), retains_args)? {
             // Postcard encodes each `None` as one byte.
             (CallCodec::Postcard, body) => {
                 let body = body.join();

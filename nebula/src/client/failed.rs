@@ -104,7 +104,7 @@ fn retry_info(
 ) -> Option<RetryInfo> {
     let other_node = RetryInfo::new(executed, context.waits_until_accepted);
     let rejection = RetryInfo { is_rejected: true, ..other_node };
-    let facts = match failure {
+    let retry = match failure {
         Failure::Refused { refusal, executed: ran } => match (refusal, *ran) {
             (_, false) if refusal.activation_failure().is_some() => return None,
             (Refusal::Denied(_), false) => return None,
@@ -138,8 +138,8 @@ fn retry_info(
         }
     };
     // The answer of the local service is final, unless it cannot take calls now.
-    (context.path != Path::Local || facts.may_retry_node || facts.overload_delay.is_some())
-        .then_some(facts)
+    (context.path != Path::Local || retry.may_retry_node || retry.overload_delay.is_some())
+        .then_some(retry)
 }
 
 fn classify(failure: Failure, context: &FailureContext) -> (Outcome, MakeCallError) {

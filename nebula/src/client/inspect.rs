@@ -134,7 +134,7 @@ impl CallSpec<'_> {
                 TargetFilter::Selector(selector) => declared(selector).map(str::to_owned).collect(),
                 TargetFilter::Node(id) => {
                     let view = query.local_node.mesh.view();
-                    let record = view.node(id).and_then(|known| known.record.as_ref());
+                    let record = view.node(id).and_then(|node_view| node_view.record.as_ref());
                     let name = record.map(|record| record.name.clone());
                     name.filter(|name| topology.contains(name)).into_iter().collect()
                 }

@@ -179,11 +179,11 @@ impl CalledMethod {
             }
             Self::Named(method) => {
                 let mut methods = served.info().methods().iter();
-                let found = methods.find(|known| known.method_name() == &*method.name);
+                let found = methods.find(|info| info.method_name() == &*method.name);
                 let stored = method.signature.as_ref();
                 let found = found
-                    .filter(|known| stored.is_none_or(|stored| stored.is_compatible_with(known)));
-                found.map(|known| known.position())
+                    .filter(|info| stored.is_none_or(|stored| stored.is_compatible_with(info)));
+                found.map(|info| info.position())
             }
         }
     }

@@ -141,7 +141,10 @@ pub(crate) fn record_attempt(node: &str) {
 fn record(node: &str) {
     ATTEMPTS.set(ATTEMPTS.get().saturating_add(1));
     let span = Span::current();
-    if span.metadata().is_some_and(|known| known.target() == TARGET && known.name() == NAME) {
+    if span
+        .metadata()
+        .is_some_and(|metadata| metadata.target() == TARGET && metadata.name() == NAME)
+    {
         span.record("node", node);
     }
 }
@@ -188,7 +191,7 @@ fn begin_span(
     ) {
         (Some(client), _) if options.continues_trace() => client.parse().ok(),
         (Some(call_span), _) => return span(kind, names, call_span.parse().ok(), None),
-        (None, Some(within)) => within.trace(),
+        (None, Some(handler_context)) => handler_context.trace(),
         (None, None) => TraceContext::current(),
     };
     let call_span = new_span(parent);

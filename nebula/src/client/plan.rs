@@ -303,10 +303,10 @@ impl CallPlan {
             let is_uniform = keys.next().is_none_or(|first| keys.all(|key| key == first));
             self.idempotent &= is_uniform;
         } else {
-            let known = self.method.key().filter(|_| self.idempotent);
+            let contract_key = self.method.key().filter(|_| self.idempotent);
             let serves =
-                |node: &NodeRef| Some(self.signature_key_for(local_node, &node.id)) == known;
-            self.key = known.filter(|_| nodes.iter().all(serves));
+                |node: &NodeRef| Some(self.signature_key_for(local_node, &node.id)) == contract_key;
+            self.key = contract_key.filter(|_| nodes.iter().all(serves));
             self.idempotent = self.key.is_some();
         }
     }

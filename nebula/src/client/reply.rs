@@ -114,7 +114,7 @@ impl ReplyHeadersByNode {
     }
 
     pub(crate) fn get(&self, node: NodeId) -> Option<&Headers> {
-        self.0.iter().find(|(known, _)| *known == node).map(|(_, headers)| headers)
+        self.0.iter().find(|(id, _)| *id == node).map(|(_, headers)| headers)
     }
 }
 

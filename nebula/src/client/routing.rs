@@ -33,7 +33,7 @@ impl RoutingTable {
     pub(crate) fn set(&self, service: &str, routing: &Routing) {
         self.has_had_rules.store(true, Relaxed);
         self.rules.rcu(|rules| {
-            let others = rules.iter().filter(|(known, _)| !known.eq_ignore_ascii_case(service));
+            let others = rules.iter().filter(|(name, _)| !name.eq_ignore_ascii_case(service));
             let new = (!routing.is_empty()).then(|| (service.to_owned(), routing.clone()));
             Vec::from_iter(others.cloned().chain(new))
         });
@@ -46,7 +46,7 @@ impl RoutingTable {
 
     fn get(&self, service: &str) -> Option<Routing> {
         let rules = self.has_had_rules().then(|| self.rules.load())?;
-        let found = rules.iter().find(|(known, _)| known.eq_ignore_ascii_case(service));
+        let found = rules.iter().find(|(name, _)| name.eq_ignore_ascii_case(service));
         found.map(|(_, routing)| routing.clone())
     }
 }

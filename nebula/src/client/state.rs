@@ -101,7 +101,7 @@ fn method_defaults(
         info.by_index(|method| Some(MethodDefaults::new(backend, options, Some((info, method)))));
     methods
         .into_iter()
-        .map(|known| known.unwrap_or_else(|| MethodDefaults::unset().clone()))
+        .map(|defaults| defaults.unwrap_or_else(|| MethodDefaults::unset().clone()))
         .collect()
 }
 

@@ -194,7 +194,7 @@ impl StoredCall {
         let (codec, args) = CallCodec::Cbor.write_args(values)?;
         codec.read_args(&args, values)?;
         let mut trace = match &client_state.handler_context {
-            Some(within) => within.inherited_headers(),
+            Some(handler_context) => handler_context.inherited_headers(),
             None => OuterCall::current()
                 .map_or_else(Headers::new, |inherited| inherited.inherited_headers),
         };
@@ -346,11 +346,12 @@ impl StoredCall {
     ) -> Result<Options, CallError<String>> {
         // Only a declared limit makes a call wait long for admission.
         let may_wait = !self.max_concurrent.is_unlimited();
-        let restart = if may_wait { timeout.as_millis().to_string() } else { String::new() };
+        let restart_timeout_ms =
+            if may_wait { timeout.as_millis().to_string() } else { String::new() };
         let extensions = self.extensions.saturating_add(u32::from(may_wait));
         let mut options = Options::default().timeout(timeout).max_extensions(extensions).no_wait();
         self.headers().for_each(|(key, value)| options.set_header(key, value));
-        for (key, value) in extra.iter().chain([&(STORED_HEADER, restart.as_str())]) {
+        for (key, value) in extra.iter().chain([&(STORED_HEADER, restart_timeout_ms.as_str())]) {
             options.set_optional_header(key, value);
         }
         options.continue_trace();

@@ -46,13 +46,13 @@ impl StragglerBudget {
         limit: usize,
     ) -> Option<StragglerPermit> {
         let bytes = bytes + ATTEMPT_BYTES;
-        let mut all = self.used.lock();
-        let used = all.entry(node.id).or_default();
+        let mut used_by_node = self.used.lock();
+        let used = used_by_node.entry(node.id).or_default();
         if let Some(sum) = used.checked_add(bytes).filter(|sum| *used == 0 || *sum <= limit) {
             *used = sum;
             return Some(StragglerPermit { budget: Arc::clone(self), node: node.id, bytes });
         }
-        drop(all);
+        drop(used_by_node);
         if self.warnings.lock().may_log(Instant::now()).is_some() {
             tracing::warn!(
                 target: "nebula::client::fanout",
@@ -68,11 +68,11 @@ impl StragglerBudget {
 
 impl Drop for StragglerPermit {
     fn drop(&mut self) {
-        let mut all = self.budget.used.lock();
-        match all.get_mut(&self.node) {
+        let mut used_by_node = self.budget.used.lock();
+        match used_by_node.get_mut(&self.node) {
             Some(used) if *used > self.bytes => *used -= self.bytes,
             _ => {
-                all.remove(&self.node);
+                used_by_node.remove(&self.node);
             }
         }
     }

@@ -53,25 +53,27 @@ impl ContractRegistry {
         service: &str,
         method: &str,
     ) -> Option<(&'static ServiceInfo, &'static MethodInfo)> {
-        let known = self.0.lock();
-        let info = known.served.get(service).or_else(|| known.called.get(service)).copied()?;
+        let contracts = self.0.lock();
+        let info =
+            contracts.served.get(service).or_else(|| contracts.called.get(service)).copied()?;
         let mut methods = info.methods().iter();
-        Some((info, methods.find(|known| known.method_name() == method)?))
+        Some((info, methods.find(|it| it.method_name() == method)?))
     }
 
     /// Returns the contracts of [`all`](Self::all), each with whether the node serves it.
     pub(crate) fn served_and_called(&self) -> Vec<(&'static ServiceInfo, bool)> {
-        let known = self.0.lock();
-        let called = known.called.iter().filter(|(name, _)| !known.served.contains_key(*name));
-        let served = known.served.values().map(|info| (*info, true));
+        let contracts = self.0.lock();
+        let called =
+            contracts.called.iter().filter(|(name, _)| !contracts.served.contains_key(*name));
+        let served = contracts.served.values().map(|info| (*info, true));
         served.chain(called.map(|(_, info)| (*info, false))).collect()
     }
 
     /// Returns all contracts, sorted by name.
     pub(crate) fn all(&self) -> Vec<&'static ServiceInfo> {
-        let known = self.0.lock();
-        let mut all = known.called.clone();
-        all.extend(known.served.clone());
+        let contracts = self.0.lock();
+        let mut all = contracts.called.clone();
+        all.extend(contracts.served.clone());
         all.into_values().collect()
     }
 }

@@ -82,9 +82,9 @@ macro_rules! args {
 
             #[allow(non_snake_case)]
             fn decode(bytes: &[u8], format: Format, names: &[&str]) -> Result<Self, Malformed> {
-                let given = &mut ArgDecoder::new(bytes, format, $count, names)?;
-                $(let $name = given.next::<$name>()?;)*
-                expect_end(given.rest)?;
+                let decoder = &mut ArgDecoder::new(bytes, format, $count, names)?;
+                $(let $name = decoder.next::<$name>()?;)*
+                expect_end(decoder.rest)?;
                 Ok(($($name,)*))
             }
 
@@ -105,8 +105,8 @@ macro_rules! args {
 
             #[cfg(feature = "json")]
             fn decode_json(bytes: &[u8], names: &[&str]) -> Result<Self, String> {
-                let _given = &mut JsonArgs::new(bytes, $count, names)?;
-                Ok(($(_given.next::<$name>()?,)*))
+                let _decoder = &mut JsonArgs::new(bytes, $count, names)?;
+                Ok(($(_decoder.next::<$name>()?,)*))
             }
 
             #[cfg(feature = "json")]
@@ -313,15 +313,15 @@ pub(crate) fn complete_args(
 pub(crate) fn omit_trailing_args(missing: usize, args: &Bytes) -> Option<Bytes> {
     let (given, mut entries) = take_map_head(args).ok()?;
     let (names, values) = split_args(args).ok()?;
-    let kept = given.checked_sub(missing)?;
-    for (name, value) in names.iter().zip(values).skip(kept).rev() {
+    let common_count = given.checked_sub(missing)?;
+    for (name, value) in names.iter().zip(values).skip(common_count).rev() {
         let mut entry = Vec::new();
         put_text(name, &mut entry);
         entry.extend_from_slice(NULL);
         entries = (value == NULL).then(|| entries.strip_suffix(&entry[..]))??;
     }
     let mut out = Vec::with_capacity(args.len());
-    put_head(cbor::MAP, kept as u64, &mut out);
+    put_head(cbor::MAP, common_count as u64, &mut out);
     out.extend_from_slice(entries);
     Some(out.into())
 }

@@ -83,7 +83,7 @@ fn in_declaration_order<'j>(
     let given = reader.deserialize_map(NamedArgsVisitor).and_then(|it| reader.end().map(|()| it));
     let mut given = given.map_err(|error| error.to_string())?;
     let take = |name: &&str| {
-        let at = given.iter().position(|(known, _)| known == name)?;
+        let at = given.iter().position(|(key, _)| key == name)?;
         Some(given.swap_remove(at).1)
     };
     let ordered = names.iter().map(take).collect();

@@ -85,10 +85,11 @@ fn get_or_compute(
         return *types;
     }
     // No lock is held while the application's code runs.
-    let names = u64::from_le_bytes(info.key());
-    let names = info.arguments().iter().fold(names, |hash, name| fnv1a_text(hash, name));
+    let names_hash = u64::from_le_bytes(info.key());
+    let names_hash = info.arguments().iter().fold(names_hash, |hash, name| fnv1a_text(hash, name));
     let shapes = shapes.iter().map(|shape| shape()).chain(input());
-    let hash = { shapes }.try_fold(names, |hash, shape| Ok(fnv1a(hash, &shape?.to_le_bytes())));
+    let hash =
+        { shapes }.try_fold(names_hash, |hash, shape| Ok(fnv1a(hash, &shape?.to_le_bytes())));
     let types = match hash {
         Ok(hash) => TypesKey::Known(hash.to_le_bytes()),
         Err(why) => {

@@ -225,15 +225,15 @@ impl FailoverMachine {
             }
             RetryDecision::NewRound { after }
         };
-        let is_wait = awaits_capacity && failed.executed == Executed::No;
-        let is_free = is_wait
+        let is_capacity_wait = awaits_capacity && failed.executed == Executed::No;
+        let is_free = is_capacity_wait
             || failed.is_rejected
                 && (failed.waits_until_accepted || decision == RetryDecision::TryNext);
         if !is_free && !budget.withdraw() {
             self.is_budget_exhausted = true;
             return RetryDecision::GiveUp;
         }
-        self.attempts += u32::from(!is_wait);
+        self.attempts += u32::from(!is_capacity_wait);
         self.charged += u32::from(!is_free);
         if !has_next {
             self.round += 1;

@@ -37,7 +37,7 @@ impl PauseDetector {
     }
 
     /// Whether `time` is outside that period.
-    pub(super) fn affects(&self, time: Instant) -> bool {
+    pub(super) fn is_in_pause_or_recovery(&self, time: Instant) -> bool {
         let time = self.millis(time);
         time > self.running_until_ms.load(Acquire) || time < self.running_since_ms.load(Relaxed)
     }

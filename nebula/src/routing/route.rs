@@ -121,16 +121,17 @@ impl Route {
     fn rank_rest(&mut self, providers: &impl Providers) {
         self.ranked.extend(self.unranked_first.take().map(|index| providers.describe(index)));
         if self.ranked.len() < self.count {
-            let known = Vec::from_iter(self.ranked.iter().map(|candidate| candidate.index));
-            self.rank(providers, (0..self.count).filter(|index| !known.contains(index)));
+            let ranked_indices =
+                Vec::from_iter(self.ranked.iter().map(|candidate| candidate.index));
+            self.rank(providers, (0..self.count).filter(|index| !ranked_indices.contains(index)));
         }
     }
 
     /// The pipeline: appends these candidates in the order of the [precedence](super).
     fn rank(&mut self, providers: &impl Providers, indices: impl Iterator<Item = usize>) {
-        let known = self.ranked.len();
+        let ranked_count = self.ranked.len();
         self.ranked.extend(indices.map(|index| providers.describe(index)));
-        let candidates = &mut self.ranked[known..];
+        let candidates = &mut self.ranked[ranked_count..];
         let policy = providers.policy();
         let CallRandom { rng, counter } = draw(&mut self.random, providers);
         providers.router().assess(candidates, policy, providers.now(), rng);

@@ -136,7 +136,7 @@ impl Router {
     /// Whether this process was frozen since shortly before `time`. Its connections may be stale
     /// then, and their failures say nothing about a provider or a call.
     pub(super) fn was_paused(&self, time: Instant) -> bool {
-        self.pauses.affects(time)
+        self.pauses.is_in_pause_or_recovery(time)
     }
 
     fn needs_table(&self) -> bool {

@@ -58,8 +58,8 @@ impl Status {
     /// both with `…` at the end. Then the pairs that do not fit, or whose key has more than 64
     /// bytes, are left out.
     pub fn to_bytes(&self) -> Vec<u8> {
-        let bytes = encoded(self);
-        if bytes.len() <= MAX_BYTES { bytes } else { encoded(&self.truncated()) }
+        let bytes = encode(self);
+        if bytes.len() <= MAX_BYTES { bytes } else { encode(&self.truncated()) }
     }
 
     /// Decodes the result of [`to_bytes`](Self::to_bytes). Memory use is proportional to the size
@@ -100,7 +100,7 @@ impl Status {
 }
 
 /// This cannot fail: postcard rejects only sequences of unknown length, and there are none.
-fn encoded(status: &Status) -> Vec<u8> {
+fn encode(status: &Status) -> Vec<u8> {
     postcard::to_allocvec(status).unwrap_or_default()
 }
 

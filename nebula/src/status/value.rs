@@ -382,8 +382,8 @@ impl<'de> Deserialize<'de> for Reference {
                 .map(|bytes| Self(u128::from_be_bytes(bytes)));
         }
         let text = String::deserialize(deserializer)?;
-        let digits = text.len() == 32 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
-        let bits = digits.then(|| u128::from_str_radix(&text, 16).ok()).flatten();
+        let is_valid_hex = text.len() == 32 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
+        let bits = is_valid_hex.then(|| u128::from_str_radix(&text, 16).ok()).flatten();
         bits.map(Self).ok_or_else(|| D::Error::custom("a reference must be 32 hexadecimal digits"))
     }
 }

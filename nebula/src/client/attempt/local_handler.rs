@@ -200,13 +200,13 @@ impl LocalStreams {
         let (sent, opened) = HandlerOutput::for_caller(cx, errors);
         let stop = StopWatcher::new(served, position, input.clone());
         let StreamOptions { idle_timeout, reply_timeout } = options;
-        let limits = |input| UploadTimeouts {
+        let upload_timeouts = |input| UploadTimeouts {
             input,
             idle_timer: IdleTimer::new(idle_timeout),
             reply_timeout,
             reply_timer: None,
         };
-        Self { opened, sent, stop, upload: input.map(limits) }
+        Self { opened, sent, stop, upload: input.map(upload_timeouts) }
     }
 
     /// Runs the handler until it returns or starts streaming.

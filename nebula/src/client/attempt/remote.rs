@@ -85,8 +85,8 @@ impl RemoteAttempt {
         let AttemptOptions { began, retains_args, can_fail_over, is_raced, extension, task } =
             options;
         let history = plan.history.as_ref().filter(|_| plan.types_key.is_typed());
-        let known =
-            history.and_then(|known| known.encoding(&local_node.mesh, &target.id, plan.types_key));
+        let cached_encoding = history
+            .and_then(|history| history.encoding(&local_node.mesh, &target.id, plan.types_key));
         let may_request_load = can_fail_over && plan.gets_load_reports() && !plan.policy.is_keyed();
         let ticket = Ticket::remote(began, plan.counts_for_error_rate(), may_request_load);
         let ticket = plan.router().map(|router| router.begin(&target.id, ticket));
@@ -96,12 +96,12 @@ impl RemoteAttempt {
             target: target.clone(),
             time_budget: plan.time_budget,
             key: plan.signature_key_for(local_node, &target.id),
-            encoding: known.unwrap_or(NegotiatedEncoding::initial(plan.types_key)),
+            encoding: cached_encoding.unwrap_or(NegotiatedEncoding::initial(plan.types_key)),
             aborts_if_unresponsive: can_fail_over && plan.idempotent,
             needs_same_types: false,
             requests_run_time: requests_load
                 || (can_fail_over
-                    && history.is_some_and(|known| known.router.batcher.requests_run_time())),
+                    && history.is_some_and(|history| history.router.batcher.requests_run_time())),
             requests_load,
             extension,
             sent: (is_raced || plan.cancellation.is_some()).then(SentFlag::default),

@@ -79,10 +79,11 @@ impl Candidates {
         let query = ProviderQuery { local_node, plan };
         let (service, method) = plan.method.names();
         let id = bridged_method_id(service, method);
-        let is_plain = plan.version.is_none() && matches!(plan.targets, TargetFilter::AnyNode);
+        let is_unrestricted =
+            plan.version.is_none() && matches!(plan.targets, TargetFilter::AnyNode);
         let key = plan
             .key
-            .filter(|_| is_plain && plan.method.is_global())
+            .filter(|_| is_unrestricted && plan.method.is_global())
             .map(|signature| (id, signature));
         let nodes =
             key.and_then(|key| local_node.bridged_routes.get(view, &key)).unwrap_or_else(|| {
@@ -194,22 +195,26 @@ impl ProviderQuery<'_> {
         let (service, clusters) =
             bridged_service(record, id).filter(|(it, _)| is_bridged_name(&it.name, name))?;
         let selects_nodes = !matches!(plan.targets, TargetFilter::AnyNode) && !name.contains('@');
-        let picks = matches!(plan.targets, TargetFilter::PickPending | TargetFilter::Picked(_));
-        let exclusion =
-            if plan.is_local_cluster_only || selects_nodes || picks || !plan.method.is_global() {
-                Some(
-                    "is a bridge to a remote cluster, but this call stays in the local cluster"
-                        .to_owned(),
-                )
-            } else if record.node == local_node.id() {
-                Some("is the local node, which cannot use itself as a bridge".to_owned())
-            } else if record.status != NodeStatus::Serving {
-                Some("is shutting down".to_owned())
-            } else {
-                plan.targets
-                    .exclusion_reason(record)
-                    .or_else(|| self.offer_exclusion_reason(service, id))
-            };
+        let has_picker =
+            matches!(plan.targets, TargetFilter::PickPending | TargetFilter::Picked(_));
+        let exclusion = if plan.is_local_cluster_only
+            || selects_nodes
+            || has_picker
+            || !plan.method.is_global()
+        {
+            Some(
+                "is a bridge to a remote cluster, but this call stays in the local cluster"
+                    .to_owned(),
+            )
+        } else if record.node == local_node.id() {
+            Some("is the local node, which cannot use itself as a bridge".to_owned())
+        } else if record.status != NodeStatus::Serving {
+            Some("is shutting down".to_owned())
+        } else {
+            plan.targets
+                .exclusion_reason(record)
+                .or_else(|| self.offer_exclusion_reason(service, id))
+        };
         Some((NodeRef::bridged_name(&record.name, clusters), exclusion))
     }
 

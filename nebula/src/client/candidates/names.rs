@@ -43,17 +43,17 @@ pub(crate) fn without_predecessors(
     let view = mesh.view();
     // Nodes behind different NATs may have the same address.
     let address = |node: &NodeRef| {
-        let known = view.node(&node.id)?;
-        (!known.record.as_ref()?.needs_relay()).then_some(known.addr)
+        let node_view = view.node(&node.id)?;
+        (!node_view.record.as_ref()?.needs_relay()).then_some(node_view.addr)
     };
-    let mut kept = Vec::with_capacity(nodes.len());
+    let mut remaining = Vec::with_capacity(nodes.len());
     for same_name in nodes.chunk_by(|a, b| a.name == b.name) {
         let Some(newest) = newest(mesh, same_name) else { continue };
         let is_kept = |node: &&NodeRef| {
             let has_lost_address = address(node).is_some_and(|it| Some(it) == address(newest));
             node.id == newest.id || !(has_lost_address || is_replaced(node))
         };
-        kept.extend(same_name.iter().filter(is_kept).cloned());
+        remaining.extend(same_name.iter().filter(is_kept).cloned());
     }
-    kept.into()
+    remaining.into()
 }

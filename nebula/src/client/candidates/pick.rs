@@ -158,7 +158,7 @@ impl Candidates {
 }
 
 /// Returns the information on a node that is too new for the snapshot.
-fn unlisted_node_info(local_node: &CallingNode, known: &NodeView) -> Option<NodeInfo> {
-    let record = known.record.as_ref()?;
+fn unlisted_node_info(local_node: &CallingNode, node_view: &NodeView) -> Option<NodeInfo> {
+    let record = node_view.record.as_ref()?;
     Some(NodeInfo::new(node_facts(&local_node.mesh, record, None)))
 }

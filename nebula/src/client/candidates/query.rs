@@ -130,12 +130,15 @@ impl ProviderQuery<'_> {
     /// first, and both groups are sorted by name.
     pub(crate) fn report(&self, view: &View) -> CandidateReport {
         let (service, _) = self.plan.method.names();
-        let others =
+        let same_contract =
             SameContractServices::new(self.plan.method.client(), service, view, self.local_node);
-        let reason = |known: &NodeView| match &known.record {
-            None => (known.id.short(), Some("has not announced its services yet".to_owned())),
+        let reason = |node_view: &NodeView| match &node_view.record {
+            None => (node_view.id.short(), Some("has not announced its services yet".to_owned())),
             Some(record) => self.bridge_with_exclusion_reason(view, record).unwrap_or_else(|| {
-                (record.name.clone(), self.exclusion_reason(view, &others, known, record))
+                (
+                    record.name.clone(),
+                    self.exclusion_reason(view, &same_contract, node_view, record),
+                )
             }),
         };
         let mut reasons: Vec<_> = view.nodes().iter().map(reason).collect();
@@ -164,13 +167,13 @@ impl ProviderQuery<'_> {
     fn exclusion_reason(
         &self,
         view: &View,
-        others: &SameContractServices<'_>,
-        known: &NodeView,
+        same_contract: &SameContractServices<'_>,
+        node_view: &NodeView,
         record: &NodeRecord,
     ) -> Option<String> {
         let Self { local_node, plan } = self;
         let service = plan.method.names().0;
-        let is_local = known.id == local_node.id();
+        let is_local = node_view.id == local_node.id();
         if let Some(clause) = plan.targets.exclusion_reason(record) {
             return Some(clause);
         }
@@ -186,7 +189,7 @@ impl ProviderQuery<'_> {
             return Some(match &plan.local {
                 Some(_) => "is not accepting calls".into(),
                 None if has_other_contract => "serves a different contract with this name".into(),
-                None => others.describe_local(),
+                None => same_contract.describe_local(),
             });
         }
         if !plan.method.is_global() {
@@ -195,14 +198,15 @@ impl ProviderQuery<'_> {
                  only local calls"
             ));
         }
-        let mut signatures = served_keys(view, plan.method.wire_id(), &known.id).peekable();
+        let mut signatures = served_keys(view, plan.method.wire_id(), &node_view.id).peekable();
         if signatures.peek().is_none() {
-            let info = local_node.live.nodes().get(known.id);
+            let info = local_node.live.nodes().get(node_view.id);
             if info.is_some_and(|info| info.runtime().is_some_and(|sample| sample.is_drained)) {
                 return Some("is drained".into());
             }
             let import = missing_import(record, service).filter(|_| !plan.is_local_cluster_only);
-            return import.or_else(|| Some(others.describe_remote(record, plan.method.wire_id())));
+            return import
+                .or_else(|| Some(same_contract.describe_remote(record, plan.method.wire_id())));
         }
         signature_mismatch(|key| plan.accepts_signature(key), signatures)
             .or_else(|| self.version_mismatch(record))
@@ -264,7 +268,7 @@ impl<'a> SameContractServices<'a> {
         view: &View,
         local_node: &'a CallingNode,
     ) -> Self {
-        let mut records = view.nodes().iter().filter_map(|known| known.record.as_ref());
+        let mut records = view.nodes().iter().filter_map(|node_view| node_view.record.as_ref());
         let mut is_known = || {
             local_node.slots.served(requested).is_some()
                 || records.any(|record| record.services.iter().any(|it| it.name == requested))

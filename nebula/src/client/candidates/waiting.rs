@@ -45,12 +45,12 @@ fn wait_deadline(
             began
         }
         ProviderWaitLimit::WhileLikely => {
-            let changed = local_node.mesh.view_changed_at().min(began) + SETTLE_TIMEOUT;
+            let settle_end = local_node.mesh.view_changed_at().min(began) + SETTLE_TIMEOUT;
             let started = local_node.started + STARTUP_WINDOW;
             if started > began && has_missing_nodes(local_node, plan, view) {
-                started.max(changed)
+                started.max(settle_end)
             } else {
-                changed
+                settle_end
             }
         }
     }
@@ -141,8 +141,8 @@ impl Candidates {
         let token = plan.cancellation.clone();
         let mut cancelled = pin!(cancelled(token.as_ref()));
         // A closure can pick only once, so it waits for this node's own join.
-        let picks = matches!(plan.targets, TargetFilter::PickPending);
-        let mut accepts_partial_view = !picks
+        let has_picker = matches!(plan.targets, TargetFilter::PickPending);
+        let mut accepts_partial_view = !has_picker
             || local_node.live.has_synced(&local_node.mesh)
             || plan.wait == ProviderWaitLimit::NoWait;
         loop {

@@ -7,7 +7,7 @@ use crate::client::method::CalledMethod;
 
 /// The capacity of a log: the maximum number of attempts per call, plus an equal number of hedges.
 /// For later attempts, only their count and whether they ran the method are recorded.
-pub(crate) const MAX_KEPT: usize = 64;
+pub(crate) const MAX_LOGGED_ATTEMPTS: usize = 64;
 
 /// The attempts behind a failed call, oldest first; empty when nothing was sent.
 ///
@@ -22,7 +22,7 @@ pub struct AttemptLog(Option<Box<AttemptLogInner>>);
 #[derive(Clone, Default)]
 struct AttemptLogInner {
     attempts: Vec<Attempt>,
-    /// The number of attempts beyond `MAX_KEPT`.
+    /// The number of attempts beyond `MAX_LOGGED_ATTEMPTS`.
     omitted: usize,
     executed: Executed,
     /// The call was not retried, because the node's retry budget was exhausted.
@@ -74,7 +74,7 @@ impl AttemptLog {
     pub(crate) fn push(&mut self, attempt: Attempt) {
         let inner = self.0.get_or_insert_default();
         inner.executed = inner.executed.or(attempt.executed);
-        if inner.attempts.len() < MAX_KEPT {
+        if inner.attempts.len() < MAX_LOGGED_ATTEMPTS {
             inner.attempts.push(attempt);
         } else {
             inner.omitted = inner.omitted.saturating_add(1);
@@ -205,11 +205,11 @@ mod tests {
     #[test]
     fn log_counts_attempts_over_its_bound() {
         let mut log = AttemptLog::default();
-        for _ in 0..MAX_KEPT {
+        for _ in 0..MAX_LOGGED_ATTEMPTS {
             log.push(attempt("a", Executed::No));
         }
         log.push(attempt("late", Executed::Unknown));
-        assert_eq!(log.attempts().len(), MAX_KEPT);
+        assert_eq!(log.attempts().len(), MAX_LOGGED_ATTEMPTS);
         assert_eq!(log.executed(), Executed::Unknown);
         assert!(log.to_string().ends_with("\n  and 1 more"), "{log}");
 
@@ -222,7 +222,7 @@ mod tests {
     #[test]
     fn prepend_to_a_full_log_adds_to_the_count_of_attempts_left_out() {
         let mut log = AttemptLog::default();
-        for _ in 0..MAX_KEPT {
+        for _ in 0..MAX_LOGGED_ATTEMPTS {
             log.push(attempt("a", Executed::No));
         }
         log.push(attempt("left out", Executed::Yes));

@@ -252,12 +252,12 @@ impl Request {
 struct TimeoutGuard<'p> {
     attempt: RunningAttempt,
     plan: &'p CallPlan,
-    has_ended: bool,
+    is_finished: bool,
 }
 
 impl Drop for TimeoutGuard<'_> {
     fn drop(&mut self) {
-        if !self.has_ended
+        if !self.is_finished
             && self.plan.remaining().is_zero()
             && let Some(recorder) = self.plan.recorder()
         {
@@ -275,9 +275,9 @@ async fn run_attempt(
     mut values: Box<dyn CallPayload>,
     plan: Arc<CallPlan>,
 ) -> FanoutAttemptResult {
-    let mut watched = TimeoutGuard { attempt, plan: &plan, has_ended: false };
-    let result = poll_fn(|cx| watched.attempt.poll(&plan, &mut *values, cx)).await;
-    watched.has_ended = true;
+    let mut guard = TimeoutGuard { attempt, plan: &plan, is_finished: false };
+    let result = poll_fn(|cx| guard.attempt.poll(&plan, &mut *values, cx)).await;
+    guard.is_finished = true;
     let result = match result {
         Ok(headers) => Ok((values, headers)),
         Err(failed) => {

@@ -200,7 +200,7 @@ impl RollingScheduler<'_> {
             if in_flight.len() >= if pause.is_some() { 1 } else { *batch } {
                 break;
             }
-            let due = async {
+            let wait_until_due = async {
                 if let Some(pause) = pause {
                     sleep(pause).await;
                 }
@@ -214,7 +214,7 @@ impl RollingScheduler<'_> {
                     *stop = None;
                     break;
                 }
-                () = due => {}
+                () = wait_until_due => {}
                 Some(result) = in_flight.next() => return Some(result),
             }
             in_flight.push(match prepared.start_on(index, node, true) {

@@ -102,10 +102,10 @@ impl FanoutCall {
         }
         if !running.is_empty() {
             // Each attempt expires at its own deadline, so this timeout is only a backstop.
-            let rest = timeout_at(self.max_deadline, running.for_each(ready)).map(drop);
+            let run_stragglers = timeout_at(self.max_deadline, running.for_each(ready)).map(drop);
             match &self.local_node {
-                Some(local_node) => local_node.background.run(rest),
-                None => spawn(rest.boxed()),
+                Some(local_node) => local_node.background.run(run_stragglers),
+                None => spawn(run_stragglers.boxed()),
             }
         }
         late

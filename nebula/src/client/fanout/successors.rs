@@ -67,12 +67,12 @@ impl Successors {
             }
             let same_name = with_name(eligible, &target.name);
             let is_eligible = same_name.binary_search(target).is_ok();
-            if let Some(new) =
+            if let Some(successor) =
                 newest(mesh, same_name.iter().filter(|it| !assigned.contains(&it.id)))
                 && (!is_eligible || mesh.answering(&[target.id], PING_TIMEOUT).await.is_empty())
             {
-                assigned.insert(new.id);
-                return new.clone();
+                assigned.insert(successor.id);
+                return successor.clone();
             }
             if is_eligible
                 || Instant::now() >= until

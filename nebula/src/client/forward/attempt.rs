@@ -28,7 +28,7 @@ pub(super) struct ForwardedAttempt<'a> {
     /// When the caller times out, once streams have lifted the deadline, and the length of that wait.
     caller_timeout: Mutex<Option<(Instant, Duration)>>,
     pub(super) has_reply_stream: AtomicBool,
-    has_ended: bool,
+    is_finished: bool,
 }
 
 impl ForwardedCall<'_> {
@@ -56,7 +56,7 @@ impl ForwardedCall<'_> {
             outcome: Mutex::new(Outcome::Inconclusive),
             caller_timeout: Mutex::default(),
             has_reply_stream: AtomicBool::new(false),
-            has_ended: false,
+            is_finished: false,
         };
         let extension = || DeadlineExtension::passed_to(incoming.lease.clone());
         let mut request = Request {
@@ -78,7 +78,7 @@ impl ForwardedCall<'_> {
             let response = self.mesh().call_to(target.node, request).await;
             response.result.map(|body| Answer { body, headers: response.headers })
         };
-        attempt.has_ended = true;
+        attempt.is_finished = true;
         let mut answer =
             result.inspect_err(|it| *attempt.outcome.lock() = Outcome::from_error(it, true))?;
         if requests_load {
@@ -128,7 +128,7 @@ impl Drop for ForwardedAttempt<'_> {
         let Self { call, target, ticket, .. } = *self;
         let (deadline, wait) =
             self.caller_timeout.lock().unwrap_or((call.incoming.lease.deadline(), self.timeout));
-        let is_timed_out = !self.has_ended && has_timed_out(deadline, wait);
+        let is_timed_out = !self.is_finished && has_timed_out(deadline, wait);
         let outcome = if is_timed_out { Outcome::TimedOut } else { *self.outcome.lock() };
         if let Some(change) = call.router.end(&target.node, ticket, deadline, outcome, Instant::now)
         {

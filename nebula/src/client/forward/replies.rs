@@ -64,7 +64,7 @@ fn is_result(text: &str) -> bool {
 /// The reply forms of a service's methods, by name.
 #[derive(Debug, Default)]
 pub(super) struct ReturnTypeCache {
-    known: OnceLock<BTreeMap<String, ReturnTypeInfo>>,
+    by_method: OnceLock<BTreeMap<String, ReturnTypeInfo>>,
     requested_at: Mutex<Option<Instant>>,
 }
 
@@ -75,8 +75,8 @@ impl ReturnTypeCache {
         call: &ForwardedCall<'_>,
         target: &Target,
     ) -> Option<ReturnTypeInfo> {
-        if let Some(known) = self.known.get() {
-            return known.get(call.name).copied();
+        if let Some(by_method) = self.by_method.get() {
+            return by_method.get(call.name).copied();
         }
         let now = Instant::now();
         let mut requested_at = self.requested_at.lock();
@@ -103,7 +103,7 @@ impl ReturnTypeCache {
                 Ok(ServiceDescription { methods, .. }) => {
                     let methods =
                         methods.iter().map(|it| (it.name.clone(), ReturnTypeInfo::new(it)));
-                    cache.known.get_or_init(|| methods.collect());
+                    cache.by_method.get_or_init(|| methods.collect());
                 }
                 Err(error) => tracing::debug!(
                     target: "nebula::cluster::choices",

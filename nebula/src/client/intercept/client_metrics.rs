@@ -65,12 +65,12 @@ impl ClientMetrics {
     /// Returns the histogram of a call, if it is registered.
     fn registered(&self, call: &FinishedCall<'_>) -> Option<Histogram> {
         let methods = self.methods.read();
-        let all = match methods.series(call.service(), call.method()) {
-            Some(all) => all,
+        let method_series = match methods.series(call.service(), call.method()) {
+            Some(method_series) => method_series,
             None if methods.may_add_method(call) => return None,
             None => &methods.unnamed,
         };
-        Some(all.iter().find(|series| series.matches(call))?.seconds.clone())
+        Some(method_series.iter().find(|series| series.matches(call))?.seconds.clone())
     }
 
     /// Registers the histogram of a call, labelled with its service and method if allowed.
@@ -82,13 +82,13 @@ impl ClientMetrics {
         let series = DurationSeries::register(names, call);
         let seconds = series.seconds.clone();
         let mut methods = self.methods.write();
-        let all = if is_named {
+        let method_series = if is_named {
             methods.named.entry(names.0.into()).or_default().entry(names.1.into()).or_default()
         } else {
             &mut methods.unnamed
         };
-        if !all.iter().any(|series| series.matches(call)) {
-            all.push(series);
+        if !method_series.iter().any(|series| series.matches(call)) {
+            method_series.push(series);
         }
         drop(methods);
         seconds

@@ -262,9 +262,9 @@ impl<'a, V: Wire> RawCall<'a, V> {
              `json!([1])`, or an object with their names, as in `json!({\"id\": 1})`";
             return Err(self.unsent(advice).widen());
         }
-        let known = self.method.contract().map(|(_, method)| method);
+        let info = self.method.contract().map(|(_, method)| method);
         let reads_stream = request == RawRequest::Stream;
-        match known.and_then(|known| known.call_by_name_rejection(reads_stream)) {
+        match info.and_then(|info| info.call_by_name_rejection(reads_stream)) {
             Some(reason) => Err(self.unsent(reason).widen()),
             None => Ok(()),
         }

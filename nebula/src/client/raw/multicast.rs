@@ -43,9 +43,12 @@ impl<'a, V: Wire> RawCall<'a, V> {
                 let options = options.header(HEADER, JSON);
                 let target = target(to);
                 let spec = CallSpec { options, target, ..CallSpec::new(&client_state, method) };
-                let empty = || -> Box<dyn CallPayload> { Box::new(JsonPayload::<V>::new(None)) };
+                let new_reply_payload =
+                    || -> Box<dyn CallPayload> { Box::new(JsonPayload::<V>::new(None)) };
                 let payload = Box::new(JsonPayload::new(Some(args)));
-                PreparedCall::new(spec, payload, empty, kind).await.with_rejection(rejection)
+                PreparedCall::new(spec, payload, new_reply_payload, kind)
+                    .await
+                    .with_rejection(rejection)
             };
             prepare.boxed()
         })

@@ -77,8 +77,8 @@ impl<T, E> FanoutMachine<T, E> {
     fn new(mut targets: Vec<NodeRef>, required: Option<usize>) -> Self {
         // Providers are usually sorted, which proves them distinct.
         if !targets.is_sorted_by(|a, b| a.id < b.id) {
-            let mut known = std::collections::BTreeSet::new();
-            targets.retain(|node| known.insert(node.clone()));
+            let mut seen = std::collections::BTreeSet::new();
+            targets.retain(|node| seen.insert(node.clone()));
         }
         Self {
             answered: vec![false; targets.len()],
@@ -160,8 +160,8 @@ impl<T, E> FanoutMachine<T, E> {
         if self.decision.is_some() || self.is_expired {
             return None;
         }
-        let is_reached = results.into_iter().any(|(arrived, success)| {
-            self.accept(arrived, success);
+        let is_reached = results.into_iter().any(|(target_result, success)| {
+            self.accept(target_result, success);
             self.needed() == 0
         });
         let can_reach = self.outstanding >= self.needed()
@@ -174,8 +174,8 @@ impl<T, E> FanoutMachine<T, E> {
         self.decision
     }
 
-    fn accept(&mut self, arrived: TargetResult<T, E>, success: bool) {
-        let TargetResult { index, result, elapsed, headers } = arrived;
+    fn accept(&mut self, target_result: TargetResult<T, E>, success: bool) {
+        let TargetResult { index, result, elapsed, headers } = target_result;
         let (Some(answered), Some(node)) = (self.answered.get_mut(index), self.targets.get(index))
         else {
             return;

@@ -152,8 +152,8 @@ impl Runtime {
         let ((parallelism, version), rest) = tail.unwrap_or_default();
         let calls = postcard::take_from_bytes::<CallMetricsWire>(rest);
         let ((calls_per_second, failed_per_second, p50, p99), rest) = calls.unwrap_or_default();
-        let last = postcard::take_from_bytes::<((bool, u16), &str)>(rest);
-        let (((is_drained, departures), machine), rest) = last.unwrap_or_default();
+        let drain_and_machine = postcard::take_from_bytes::<((bool, u16), &str)>(rest);
+        let (((is_drained, departures), machine), rest) = drain_and_machine.unwrap_or_default();
         let (errors_per_second, rest) = postcard::take_from_bytes::<u32>(rest).unwrap_or_default();
         let [tcp_links, unix_links] = rest.first_chunk().copied().unwrap_or_default();
         let is_valid_machine =

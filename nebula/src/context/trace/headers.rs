@@ -118,23 +118,23 @@ impl FromStr for TraceContext {
 pub struct BadTraceContext;
 
 fn parse_traceparent(text: &[u8]) -> Option<TraceContext> {
-    let (known, rest) = text.split_at_checked(HEADER_LEN)?;
-    let [version] = decode_hex(known.get(..2)?)?;
+    let (fields, rest) = text.split_at_checked(HEADER_LEN)?;
+    let [version] = decode_hex(fields.get(..2)?)?;
     let is_valid_length = match version {
         0xff => false,
         0 => rest.is_empty(),
         // Later versions append their extra fields after another dash.
         _ => rest.first().is_none_or(|byte| *byte == b'-'),
     };
-    let dashes = [2, 35, 52].into_iter().all(|at| known.get(at) == Some(&b'-'));
+    let dashes = [2, 35, 52].into_iter().all(|at| fields.get(at) == Some(&b'-'));
     if !is_valid_length || !dashes {
         return None;
     }
-    let [flags] = decode_hex(known.get(53..55)?)?;
-    let trace = decode_hex(known.get(3..35)?)?;
-    let span = decode_hex(known.get(36..52)?)?;
-    let read = TraceContext::from_ids(trace, span, false)?;
-    Some(TraceContext { flags: flags & KNOWN_FLAGS, ..read })
+    let [flags] = decode_hex(fields.get(53..55)?)?;
+    let trace = decode_hex(fields.get(3..35)?)?;
+    let span = decode_hex(fields.get(36..52)?)?;
+    let context = TraceContext::from_ids(trace, span, false)?;
+    Some(TraceContext { flags: flags & KNOWN_FLAGS, ..context })
 }
 
 /// Shows bytes as hexadecimal digits.

@@ -101,11 +101,11 @@ impl HealthTable {
 /// Defers congested candidates with clearly more load than another, unless balancing compares their
 /// load anyway, with less herding.
 fn spill_over(candidates: &mut [Candidate], policy: Policy) {
-    let least = candidates.iter().filter(|it| it.is_available()).map(|it| it.load).min();
-    let bound = least.map_or(u32::MAX, |least| least.saturating_add(LOAD_MARGIN));
-    let last = candidates.iter().map(|it| it.preference).max().unwrap_or_default();
+    let min_load = candidates.iter().filter(|it| it.is_available()).map(|it| it.load).min();
+    let bound = min_load.map_or(u32::MAX, |min_load| min_load.saturating_add(LOAD_MARGIN));
+    let worst_preference = candidates.iter().map(|it| it.preference).max().unwrap_or_default();
     for it in candidates {
-        let is_balanced_by_load = it.preference == last
+        let is_balanced_by_load = it.preference == worst_preference
             && it.score.is_none()
             && (policy == Policy::LeastLoaded || (policy == Policy::LocalFirst && !it.is_local));
         it.defer_if(it.is_congested && it.load > bound && !is_balanced_by_load);

@@ -156,8 +156,8 @@ impl MethodState {
         if let Some(report) = report.filter(|report| report.is_congested && !was_congested) {
             self.capacity = Some((report.calls.div_ceil(2), now));
         }
-        let foreign = |report: LoadReport| report.calls.saturating_sub(self.in_flight);
-        self.report = report.map(|it| (LoadReport { calls: foreign(it), ..it }, now));
+        let calls_of_others = |report: LoadReport| report.calls.saturating_sub(self.in_flight);
+        self.report = report.map(|it| (LoadReport { calls: calls_of_others(it), ..it }, now));
         self.lacks_reports = report.is_none();
     }
 

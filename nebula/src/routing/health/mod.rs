@@ -178,11 +178,12 @@ impl HealthTable {
         if ejected.len() > half
             && !contenders.any(|it| self.instances.get(&it.node).is_none_or(is_stable))
         {
-            let last = candidates.iter().map(|it| it.preference).max().unwrap_or_default();
+            let worst_preference =
+                candidates.iter().map(|it| it.preference).max().unwrap_or_default();
             ejected.sort_unstable();
             for (_, at) in ejected.drain(half..) {
                 candidates[at].health = Health::Good;
-                candidates[at].preference = last;
+                candidates[at].preference = worst_preference;
             }
         }
     }
