@@ -119,9 +119,9 @@ fn is_api(path: &Path, krate: Option<&Path>) -> bool {
         path.segments.iter().map(|segment| segment.ident.clone()).collect()
     };
     match names(path).split_last() {
-        Some((last, from)) if last == "api" => {
-            from.last().is_none_or(|from| from == "nebula" || from == "prelude")
-                || krate.is_some_and(|krate| names(krate) == from)
+        Some((last, prefix)) if last == "api" => {
+            prefix.last().is_none_or(|prefix| prefix == "nebula" || prefix == "prelude")
+                || krate.is_some_and(|krate| names(krate) == prefix)
         }
         _ => false,
     }

@@ -24,7 +24,7 @@ pub(crate) fn derive(item: TokenStream) -> TokenStream {
         Err(error) => return error.to_compile_error(),
     };
     let parsed = parse_variants(&input, &mut errors);
-    let expanded = parsed.map(|(cases, krate)| expand(&input, &cases, krate.as_ref()));
+    let expanded = parsed.map(|(variants, krate)| expand(&input, &variants, krate.as_ref()));
     let errors = errors.into_tokens();
     quote!(#expanded #errors)
 }
@@ -64,17 +64,17 @@ fn parse_variants(
 ) -> Option<(Vec<StatusVariant>, Option<Path>)> {
     let mut options = status_options(&input.attrs, errors);
     let krate = take_crate(&mut options, errors);
-    let cases = match &input.data {
+    let variants = match &input.data {
         Data::Enum(data) => {
             reject_on_enum(&options, errors);
-            let cases = data.variants.iter().map(|variant| {
+            let variants = data.variants.iter().map(|variant| {
                 let name = &variant.ident;
                 let options =
                     parse_variant_options(&status_options(&variant.attrs, errors), errors);
                 let status = status_source(name, options, &variant.fields, errors);
                 StatusVariant { path: quote!(Self::#name), status }
             });
-            cases.collect()
+            variants.collect()
         }
         Data::Struct(data) => {
             let options = parse_variant_options(&options, errors);
@@ -89,7 +89,7 @@ fn parse_variants(
             return None;
         }
     };
-    Some((cases, krate))
+    Some((variants, krate))
 }
 
 fn status_source(
@@ -169,13 +169,13 @@ fn data_fields(
     data
 }
 
-fn expand(input: &DeriveInput, cases: &[StatusVariant], krate: Option<&Path>) -> TokenStream {
+fn expand(input: &DeriveInput, variants: &[StatusVariant], krate: Option<&Path>) -> TokenStream {
     let krate = krate.map_or_else(|| quote!(::nebula), |path| quote!(#path));
     let name = &input.ident;
     let (impl_generics, type_generics, _) = input.generics.split_for_impl();
-    let (status_where, from_where) = where_clauses(input, cases);
-    let status = match_self(cases, cases.iter().map(|case| status_arm(name, case)));
-    let shown = expand_shown_method(cases);
+    let (status_where, from_where) = where_clauses(input, variants);
+    let status = match_self(variants, variants.iter().map(|variant| status_arm(name, variant)));
+    let shown = expand_shown_method(variants);
     quote! {
         #[allow(clippy::all, clippy::nursery, clippy::pedantic, clippy::restriction)]
         #[allow(deprecated, unused_qualifications)]
@@ -199,8 +199,8 @@ fn expand(input: &DeriveInput, cases: &[StatusVariant], krate: Option<&Path>) ->
 }
 
 /// A `match` with these arms, or an empty `match` for an uninhabited type.
-fn match_self(cases: &[StatusVariant], arms: impl Iterator<Item = TokenStream>) -> TokenStream {
-    match cases {
+fn match_self(variants: &[StatusVariant], arms: impl Iterator<Item = TokenStream>) -> TokenStream {
+    match variants {
         [] => quote!(match *self {}),
         _ => quote!(match self { #(#arms)* }),
     }
@@ -238,8 +238,8 @@ fn status_arm(name: &Ident, StatusVariant { path, status }: &StatusVariant) -> T
 }
 
 /// Generates `shown`, which is only needed for transparent variants.
-fn expand_shown_method(cases: &[StatusVariant]) -> Option<TokenStream> {
-    let arms = cases.iter().filter_map(|StatusVariant { path, status }| match status {
+fn expand_shown_method(variants: &[StatusVariant]) -> Option<TokenStream> {
+    let arms = variants.iter().filter_map(|StatusVariant { path, status }| match status {
         StatusSource::Declared { .. } => None,
         StatusSource::Field(member, ty) => {
             let shown =
@@ -248,7 +248,7 @@ fn expand_shown_method(cases: &[StatusVariant]) -> Option<TokenStream> {
         }
     });
     let arms = arms.collect::<Vec<_>>();
-    let others = (arms.len() < cases.len())
+    let others = (arms.len() < variants.len())
         .then(|| quote!(_ => __nebula::IntoStatus::shown(&__nebula::IntoStatus::status(self)),));
     (!arms.is_empty()).then(|| {
         quote! {
@@ -263,21 +263,22 @@ fn expand_shown_method(cases: &[StatusVariant]) -> Option<TokenStream> {
 /// otherwise the concrete types are checked.
 fn where_clauses(
     input: &DeriveInput,
-    cases: &[StatusVariant],
+    variants: &[StatusVariant],
 ) -> (Option<WhereClause>, Option<WhereClause>) {
     let generics = &input.generics;
     let clause = || generics.where_clause.clone();
     if generics.type_params().next().is_none() {
         return (clause(), clause());
     }
-    let uses_display =
-        |case: &StatusVariant| matches!(&case.status, StatusSource::Declared { message: None, .. });
+    let uses_display = |variant: &StatusVariant| {
+        matches!(&variant.status, StatusSource::Declared { message: None, .. })
+    };
     let mut predicates: Vec<WherePredicate> = Vec::new();
-    if cases.iter().any(uses_display) {
+    if variants.iter().any(uses_display) {
         predicates.push(syn::parse_quote!(Self: ::core::fmt::Display));
     }
-    for case in cases {
-        match &case.status {
+    for variant in variants {
+        match &variant.status {
             StatusSource::Declared { data, .. } => {
                 let data = data.iter().map(|DataField { ty, .. }| ty);
                 predicates.extend(data.map(|ty| syn::parse_quote!(#ty: ::core::fmt::Display)));
@@ -290,9 +291,9 @@ fn where_clauses(
     let name = &input.ident;
     let (_, type_generics, _) = generics.split_for_impl();
     let has_status = [syn::parse_quote!(#name #type_generics: __nebula::IntoStatus)];
-    let where_clause_with = |more: &[WherePredicate]| {
+    let where_clause_with = |extra: &[WherePredicate]| {
         let mut generics = generics.clone();
-        generics.make_where_clause().predicates.extend(more.iter().cloned());
+        generics.make_where_clause().predicates.extend(extra.iter().cloned());
         generics.where_clause
     };
     (where_clause_with(&predicates), where_clause_with(&has_status))

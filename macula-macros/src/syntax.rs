@@ -53,11 +53,11 @@ pub(crate) fn marker_ident<'n>(
     let name = method.unraw().to_string();
     let stem = name.trim_start_matches('_');
     let mut camel = "_".repeat(name.len() - stem.len());
-    let mut start = true;
+    let mut capitalize_next = true;
     for letter in stem.trim_end_matches('_').chars() {
         match letter {
-            '_' => start = true,
-            letter if std::mem::take(&mut start) => camel.extend(letter.to_uppercase()),
+            '_' => capitalize_next = true,
+            letter if std::mem::take(&mut capitalize_next) => camel.extend(letter.to_uppercase()),
             letter => camel.push(letter),
         }
     }

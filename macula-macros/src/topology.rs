@@ -61,16 +61,16 @@ pub(crate) fn sel(tokens: TokenStream) -> TokenStream {
 /// Every unknown name is reported.
 fn parse_checked_selector(node_tags: &NodeTags, tokens: TokenStream) -> syn::Result<Selector> {
     let (first, last) = span_range(&tokens);
-    let read = selector::from_tokens(tokens)?;
+    let parsed = selector::from_tokens(tokens)?;
     let mut errors = CompileErrors::default();
-    for name in &read.names {
+    for name in &parsed.names {
         if let Err(unknown) = check(node_tags, &name.clause) {
             errors.push(name.error(unknown));
         }
     }
     errors.into_result()?;
-    check(node_tags, &read.selector).map_err(|no_match| error_between(first, last, no_match))?;
-    Ok(read.selector)
+    check(node_tags, &parsed.selector).map_err(|no_match| error_between(first, last, no_match))?;
+    Ok(parsed.selector)
 }
 
 /// Encodes the nodes as `name tag tag`, one line each. Names contain no white space.

@@ -103,10 +103,10 @@ fn desugared(TraitItemFn { attrs, mut sig, default, semi_token, .. }: TraitItemF
     if let Some(keyword) = sig.asyncness.take() {
         sig.fn_token.span = keyword.span;
     }
-    let name = sig.ident.span();
-    let reply = reply_type(&sig.output, name);
+    let name_span = sig.ident.span();
+    let reply = reply_type(&sig.output, name_span);
     // Uses the method name's span, so that "required by this bound" points at the method.
-    let output = quote_spanned! {name=>
+    let output = quote_spanned! {name_span=>
         -> impl ::core::future::Future<Output = #reply> + ::core::marker::Send
     };
     sig.output = ReturnType::Default;

@@ -92,8 +92,8 @@ fn signatures_without_trailing_options(method: &ApiMethod) -> Vec<String> {
     let is_option = |ty: &Type| last_segment(ty).is_some_and(|last| last.ident == "Option");
     let options = method.args.iter().rev().take_while(|it| is_option(&it.canonical)).count();
     let signature = |omitted| {
-        let kept = method.args.iter().take(method.args.len() - omitted);
-        syntax::signature(kept.map(|it| &it.canonical), &method.reply.canonical)
+        let remaining_args = method.args.iter().take(method.args.len() - omitted);
+        syntax::signature(remaining_args.map(|it| &it.canonical), &method.reply.canonical)
     };
     (1..=options).map(signature).collect()
 }

@@ -38,9 +38,10 @@ fn method_impl(
     let info = method_info(service, method);
     let reply = reply(method, checks);
     let reply_kind = reply_kind_alias(method, checks);
-    let name = marker.span();
+    let name_span = marker.span();
     let idempotent = method.options.idempotent.then(|| {
-        let idempotent = quote_spanned!(name=> impl #krate::Idempotent for #module::#marker {});
+        let idempotent =
+            quote_spanned!(name_span=> impl #krate::Idempotent for #module::#marker {});
         // A library's `#[doc(hidden)]` contracts must also be hidden from compiler diagnostics.
         let is_hidden = service.item.attrs.iter().any(is_doc_hidden);
         let hide = is_hidden.then(|| quote!(#[diagnostic::do_not_recommend]));
@@ -48,7 +49,7 @@ fn method_impl(
     });
     let indices = (0..method.values().count()).map(Literal::usize_unsuffixed);
     let schemas = quote!(__nebula::method_schemas!(#(#indices)*););
-    let trait_impl = quote_spanned! {name=>
+    let trait_impl = quote_spanned! {name_span=>
         impl __nebula::Method for #module::#marker {
             type Api = #client;
             #args

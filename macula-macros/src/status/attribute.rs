@@ -68,34 +68,36 @@ pub(super) fn parse_variant_options(
     options: &[AttrOption],
     errors: &mut CompileErrors,
 ) -> VariantOptions {
-    let mut case = VariantOptions::default();
+    let mut parsed = VariantOptions::default();
     let option_count = options.len();
     let mut bad_code = false;
     for option in options {
         match option.name.unraw().to_string().as_str() {
             "code" => {
-                case.http_status = parse_http_status(option, errors);
-                bad_code = case.http_status.is_none();
+                parsed.http_status = parse_http_status(option, errors);
+                bad_code = parsed.http_status.is_none();
             }
-            "public" => case.public = flag_ident(option, errors),
-            "name" => case.name = option.string_value("not_found", code_error, errors),
-            "message" => case.message = option.string_value("No such user", message_error, errors),
-            "transparent" => case.transparent = flag_ident(option, errors),
+            "public" => parsed.public = flag_ident(option, errors),
+            "name" => parsed.name = option.string_value("not_found", code_error, errors),
+            "message" => {
+                parsed.message = option.string_value("No such user", message_error, errors)
+            }
+            "transparent" => parsed.transparent = flag_ident(option, errors),
             _ => report_unknown(option, "a variant", VARIANT_OPTIONS, errors),
         }
     }
-    match (&case.transparent, &case.public) {
+    match (&parsed.transparent, &parsed.public) {
         (Some(keyword), _) if option_count > 1 => errors.at(
             keyword,
             "`transparent` cannot be combined with other options, because the name, HTTP code \
              and message come from the field",
         ),
-        (None, Some(keyword)) if case.http_status.is_none() && !bad_code => {
+        (None, Some(keyword)) if parsed.http_status.is_none() && !bad_code => {
             errors.at(keyword, "`public` requires an HTTP status code; write `code = 404, public`")
         }
         _ => {}
     }
-    case
+    parsed
 }
 
 /// Reads the option of a field: the word `data`, and its optional key.

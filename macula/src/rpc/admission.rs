@@ -218,11 +218,9 @@ impl Gate {
         };
         match limits.arrive(flow, time_left) {
             LimiterOutcome::Decided(decision) => enter(decision),
-            LimiterOutcome::Queued(call) => {
-                Admission::Queued(Box::pin(
-                    async move { enter(call.decision().await).decided().await },
-                ))
-            }
+            LimiterOutcome::Queued(call) => Admission::Queued(Box::pin(async move {
+                enter(call.decision().await).final_decision().await
+            })),
         }
     }
 
@@ -415,7 +413,7 @@ pub enum Admission {
 
 impl Admission {
     /// Waits for the final decision.
-    async fn decided(self) -> Result<Permit, Duration> {
+    async fn final_decision(self) -> Result<Permit, Duration> {
         match self {
             Self::Admitted(permit) => Ok(permit),
             Self::Queued(grant) => grant.await,

@@ -103,13 +103,13 @@ impl Channel {
                 );
             }
         }
-        let lost = if self.is_done() {
+        let error = if self.is_done() {
             RpcError::Unreachable("peer closed the connection before the call arrived".into())
         } else {
             RpcError::Disconnected
         };
-        let lost = self.calls().close(|call| call.end(Err(lost.clone())));
-        for (_, waker) in lost {
+        let failed_calls = self.calls().close(|call| call.end(Err(error.clone())));
+        for (_, waker) in failed_calls {
             waker.wake();
         }
         self.running.close();

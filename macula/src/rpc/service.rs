@@ -224,11 +224,11 @@ pub trait Handler: Send + Sync + 'static {
     fn start(&self, call: Incoming, key: [u8; 8]) -> Handled {
         let _ = key;
         let mut running = self.handle(call);
-        let mut task = Context::from_waker(Waker::noop());
-        match catch_unwind(AssertUnwindSafe(|| running.as_mut().poll(&mut task))) {
+        let mut cx = Context::from_waker(Waker::noop());
+        match catch_unwind(AssertUnwindSafe(|| running.as_mut().poll(&mut cx))) {
             Ok(Poll::Ready(result)) => Handled::Done(result),
             Ok(Poll::Pending) => Handled::Running(running),
-            Err(panic) => Handled::Done(Err(panicked(&*panic))),
+            Err(panic) => Handled::Done(Err(panic_error(&*panic))),
         }
     }
 
@@ -308,7 +308,7 @@ pub trait Handler: Send + Sync + 'static {
 }
 
 /// The error of a handler that has panicked, with up to 512 characters of its message.
-pub(super) fn panicked(panic: &(dyn Any + Send)) -> HandlerError {
+pub(super) fn panic_error(panic: &(dyn Any + Send)) -> HandlerError {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
     let text = text.unwrap_or("non-string panic payload");

@@ -268,9 +268,9 @@ impl Endpoint {
 /// is dual-stack.
 fn unreachable_reason(local: SocketAddr, addr: SocketAddr) -> Option<String> {
     let is_v4 = |addr: SocketAddr| addr.ip().to_canonical().is_ipv4();
-    let any = local.is_ipv6() && local.ip().is_unspecified();
+    let is_dual_stack = local.is_ipv6() && local.ip().is_unspecified();
     let name = |is_v4| if is_v4 { "IPv4" } else { "IPv6" };
-    (!any && is_v4(local) != is_v4(addr)).then(|| {
+    (!is_dual_stack && is_v4(local) != is_v4(addr)).then(|| {
         let peer_family = name(is_v4(addr));
         let local_family = name(is_v4(local));
         format!(
@@ -284,19 +284,19 @@ fn unreachable_reason(local: SocketAddr, addr: SocketAddr) -> Option<String> {
 /// The clock for token ages. It follows the runtime's clock, so that neither a wall clock change
 /// nor a test with paused time expires tokens.
 struct TokenAgeClock {
-    started: SystemTime,
-    since: Instant,
+    start_wall_time: SystemTime,
+    start_instant: Instant,
 }
 
 impl TokenAgeClock {
     fn new() -> Self {
-        Self { started: SystemTime::now(), since: Instant::now() }
+        Self { start_wall_time: SystemTime::now(), start_instant: Instant::now() }
     }
 }
 
 impl TimeSource for TokenAgeClock {
     fn now(&self) -> SystemTime {
-        self.started + self.since.elapsed()
+        self.start_wall_time + self.start_instant.elapsed()
     }
 }
 
@@ -379,11 +379,11 @@ impl PortProbe {
     /// Fails if the OS is out of sockets or has no route to the address.
     pub(crate) fn send(addr: SocketAddr) -> io::Result<Self> {
         let addr = SocketAddr::new(addr.ip().to_canonical(), addr.port());
-        let any: IpAddr = match addr {
+        let unspecified: IpAddr = match addr {
             SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
             SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
         };
-        let socket = UdpSocket::bind((any, 0))?;
+        let socket = UdpSocket::bind((unspecified, 0))?;
         socket.set_nonblocking(true)?;
         socket.connect(addr)?;
         socket.send(&PROBE)?;

@@ -91,7 +91,7 @@ impl LaneBuffer {
         }
     }
 
-    fn wait(&mut self, cx: &Context<'_>) {
+    fn register_writer_waker(&mut self, cx: &Context<'_>) {
         match &mut self.writer {
             Some(writer) => writer.clone_from(cx.waker()),
             none => *none = Some(cx.waker().clone()),
@@ -138,13 +138,13 @@ impl LaneSender {
             Message::Request { body, .. } | Message::Reply { body, .. }
                 if body.len() >= MIN_SHARED_BODY
         );
-        let shared = if is_long || !tail.is_empty() {
+        let shared_chunks = if is_long || !tail.is_empty() {
             message.clone().into_chunks(tail)
         } else {
             put_frame(&mut buffer.bytes, |out| message.encode(out));
             Vec::new()
         };
-        if buffer.len() + total_len(&shared) > limits::LANE_CAPACITY {
+        if buffer.len() + total_len(&shared_chunks) > limits::LANE_CAPACITY {
             // A rejected message is not sent.
             buffer.bytes.truncate(before);
             drop(buffer);
@@ -152,10 +152,10 @@ impl LaneSender {
             self.overflowed.cancel();
             return Err(LaneClosed);
         }
-        if !shared.is_empty() {
+        if !shared_chunks.is_empty() {
             buffer.close_chunk();
-            buffer.chunk_bytes += total_len(&shared);
-            buffer.chunks.extend(shared);
+            buffer.chunk_bytes += total_len(&shared_chunks);
+            buffer.chunks.extend(shared_chunks);
         }
         if buffer.len() >= limits::LANE_HIGH_WATER {
             self.is_backpressured.store(true, Ordering::Relaxed);
@@ -335,7 +335,7 @@ impl LaneSender {
         if buffer.closed {
             return Poll::Ready(false);
         }
-        buffer.wait(cx);
+        buffer.register_writer_waker(cx);
         Poll::Pending
     }
 
@@ -348,7 +348,7 @@ impl LaneSender {
         if !buffer.bytes.is_empty() || buffer.has_chunks() {
             return Poll::Ready(Ok(()));
         }
-        buffer.wait(cx);
+        buffer.register_writer_waker(cx);
         Poll::Pending
     }
 

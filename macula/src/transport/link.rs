@@ -154,8 +154,8 @@ impl PeerLink {
         // The connection is established, so keying material exists. On failure, the token would
         // just be useless as a tie-breaker.
         let _ = connection.export_keying_material(&mut token, TOKEN_LABEL, b"");
-        let accepts_port_probes =
-            is_udp && is_own_port(&admitted.introduction.member, connection.remote_address());
+        let accepts_port_probes = is_udp
+            && is_advertised_port(&admitted.introduction.member, connection.remote_address());
         let link = Arc::new(Self {
             peer: admitted.introduction.member,
             local_generation: admitted.local_generation,
@@ -215,7 +215,7 @@ impl PeerLink {
                 read = self.run_lane(lane, &**handler) => read.err(),
             }
         };
-        self.note_distrust();
+        self.record_distrust_reason();
         if violation.is_some() {
             self.connection.close(CLOSE_VIOLATION, b"");
         }
@@ -288,7 +288,7 @@ impl PeerLink {
     }
 
     /// Derives a secret that only the two ends of this connection know.
-    pub(super) fn export(&self, label: &[u8], socket_id: u64) -> io::Result<blake3::Hash> {
+    pub(super) fn export_secret(&self, label: &[u8], socket_id: u64) -> io::Result<blake3::Hash> {
         let mut secret = [0; 32];
         let exported =
             self.connection.export_keying_material(&mut secret, label, &socket_id.to_le_bytes());
@@ -401,7 +401,7 @@ impl PeerLink {
             }
             Message::StreamReply { call, state, headers, items } => {
                 // Copy the bytes, so that a slow reader does not pin the receive buffer.
-                self.items.begin(call, state, headers, Bytes::copy_from_slice(&items));
+                self.items.on_stream_reply(call, state, headers, Bytes::copy_from_slice(&items));
                 Ok(())
             }
             // The response to a liveness ping. Any message proves liveness, so there is nothing to
@@ -431,10 +431,12 @@ impl PeerLink {
 
 /// Whether a new flow to `remote` reaches the peer itself. Behind another address than the
 /// advertised one, such as a virtual IP or a NAT, it may reach another process or none.
-fn is_own_port(peer: &Member, remote: SocketAddr) -> bool {
+fn is_advertised_port(peer: &Member, remote: SocketAddr) -> bool {
     let ip = remote.ip().to_canonical();
-    let is_own_ip = ip.is_loopback() || ip == peer.addr.ip().to_canonical();
-    is_own_ip && remote.port() == peer.addr.port() && NodeIdPrefix::from_addr(&remote).is_none()
+    let is_advertised_ip = ip.is_loopback() || ip == peer.addr.ip().to_canonical();
+    is_advertised_ip
+        && remote.port() == peer.addr.port()
+        && NodeIdPrefix::from_addr(&remote).is_none()
 }
 
 fn micros(time: Duration) -> u64 {

@@ -240,10 +240,10 @@ impl MemoryNetwork {
     /// the path is neither cut nor has total loss.
     pub fn is_open(&self, from: SocketAddr, to: SocketAddr) -> bool {
         let state = self.state.lock();
-        let up = |addr| state.inboxes.get(addr).is_some_and(|inbox| !inbox.is_paused());
+        let is_up = |addr| state.inboxes.get(addr).is_some_and(|inbox| !inbox.is_paused());
         let direction = (from, to);
-        let total = state.faults_for(&direction).is_total();
-        up(&from) && up(&to) && !state.cuts.contains(&direction) && !total
+        let has_total_loss = state.faults_for(&direction).is_total();
+        is_up(&from) && is_up(&to) && !state.cuts.contains(&direction) && !has_total_loss
     }
 
     /// The total traffic sent so far, including QUIC overhead and lost datagrams.

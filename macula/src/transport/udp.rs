@@ -56,9 +56,10 @@ impl LinuxSocket {
         }
         let is_full = Arc::clone(&self.is_full);
         let has_capacity = Arc::clone(&self.has_capacity);
-        let copy = self.io.get_ref().try_clone();
+        let cloned_socket = self.io.get_ref().try_clone();
         let wait = async move {
-            let writable = async { tokio::net::UdpSocket::from_std(copy?)?.writable().await };
+            let writable =
+                async { tokio::net::UdpSocket::from_std(cloned_socket?)?.writable().await };
             if writable.await.is_err() {
                 tokio::time::sleep(WRITE_RETRY_INTERVAL).await;
             }

@@ -21,14 +21,14 @@ pub(super) enum EvictionScope {
 
 /// Queued calls, keyed by a sequence number in arrival order.
 pub(super) struct FairQueue<T> {
-    next: u64,
+    next_id: u64,
     entries: BTreeMap<u64, (Option<Flow>, T)>,
     flows: BTreeMap<Flow, BTreeSet<u64>>,
 }
 
 impl<T> FairQueue<T> {
     pub(super) const fn new() -> Self {
-        Self { next: 0, entries: BTreeMap::new(), flows: BTreeMap::new() }
+        Self { next_id: 0, entries: BTreeMap::new(), flows: BTreeMap::new() }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -37,8 +37,8 @@ impl<T> FairQueue<T> {
 
     /// Appends an entry and returns its number. An entry without a flow is never a victim.
     pub(super) fn push(&mut self, flow: Option<Flow>, value: T) -> u64 {
-        let entry_id = self.next;
-        self.next += 1;
+        let entry_id = self.next_id;
+        self.next_id += 1;
         self.entries.insert(entry_id, (flow, value));
         if let Some(flow) = flow {
             self.flows.entry(flow).or_default().insert(entry_id);
@@ -161,7 +161,7 @@ mod tests {
     fn queue(shares: &[(Flow, usize)]) -> FairQueue<u64> {
         let mut queue = FairQueue::new();
         for flow in shares.iter().flat_map(|(flow, share)| vec![*flow; *share]) {
-            queue.push(Some(flow), queue.next);
+            queue.push(Some(flow), queue.next_id);
         }
         queue
     }

@@ -117,7 +117,7 @@ impl MethodLimits {
         let before = state(limiter);
         let now = self.origin.elapsed();
         let result = change(limiter, now);
-        let decided = Vec::from_iter(std::iter::from_fn(|| limiter.decided(now)));
+        let decisions = Vec::from_iter(std::iter::from_fn(|| limiter.next_decision(now)));
         let totals = [&self.engaged, &self.congested, &self.queued];
         for ((total, before), after) in totals.into_iter().zip(before).zip(state(limiter)) {
             if before != after {
@@ -125,7 +125,7 @@ impl MethodLimits {
             }
         }
         drop(limiters);
-        for (waiter, decision) in decided {
+        for (waiter, decision) in decisions {
             // A waiter may drop its observation, which needs the lock.
             waiter(decision.map(|ticket| self.observation(method, ticket)));
         }

@@ -30,7 +30,7 @@ const OVERLOAD_RESET_TIME: Duration = Duration::from_secs(10);
 
 /// One in this many of the calls that a peer may have in flight is reserved for lightly used
 /// methods.
-const PEER_RESERVE: usize = 16;
+const PEER_RESERVE_DIVISOR: usize = 16;
 
 /// A call that wants to queue.
 #[derive(Clone, Copy)]
@@ -61,7 +61,7 @@ impl Gate {
     /// slots are reserved, so that hung methods do not lock the peer out of all others.
     #[inline]
     pub(crate) fn admits_peer(&self, calls: usize, max: usize) -> bool {
-        let reserve = max / PEER_RESERVE;
+        let reserve = max / PEER_RESERVE_DIVISOR;
         calls < max - reserve || (calls < max && self.may_use_reserve(reserve))
     }
 
@@ -149,7 +149,7 @@ impl Gate {
     ) -> Option<bool> {
         let hold_time = self.hold_time.reliable_mean()?;
         // A call that has a slot here keeps it while it waits for the outer gate.
-        let outer_wait = self.outer.as_ref().map_or(Duration::ZERO, |outer| outer.wait());
+        let outer_wait = self.outer.as_ref().map_or(Duration::ZERO, |outer| outer.estimated_wait());
         let expected_wait = hold_time::expected_wait(
             hold_time.saturating_add(outer_wait),
             ahead,
@@ -168,7 +168,7 @@ impl Gate {
     }
 
     /// The expected wait of a new call, if there is an estimate.
-    fn wait(&self) -> Duration {
+    fn estimated_wait(&self) -> Duration {
         let full = self.running() >= self.max_concurrent;
         let hold_time = self.hold_time.reliable_mean().filter(|_| full).unwrap_or_default();
         hold_time::expected_wait(hold_time, self.queued_here(), self.max_concurrent)

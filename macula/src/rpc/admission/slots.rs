@@ -104,19 +104,19 @@ impl<T> CallSlots<T> {
     }
 
     /// Evicts calls in favour of `flow` until the queue has shrunk to a target length, which
-    /// `allowed` computes from the current length. Returns false, and evicts nothing, if there are
-    /// too few fair victims.
+    /// `target_len` computes from the current length. Returns false, and evicts nothing, if there
+    /// are too few fair victims.
     pub(super) fn evict_for(
         &self,
         flow: Flow,
         scope: EvictionScope,
-        allowed: impl FnOnce(usize) -> Option<usize>,
+        target_len: impl FnOnce(usize) -> Option<usize>,
     ) -> bool {
         let mut queue = self.queue.lock();
         // Look for a single victim first: most rejected calls belong to the heaviest flow, so there
         // is none.
         let victims = queue.victims(flow, 1, scope).and_then(|_| {
-            queue.victims(flow, queue.len().saturating_sub(allowed(queue.len())?), scope)
+            queue.victims(flow, queue.len().saturating_sub(target_len(queue.len())?), scope)
         });
         let Some(victims) = victims else { return false };
         let evicted =

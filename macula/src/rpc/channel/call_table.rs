@@ -13,7 +13,7 @@ use std::task::{Poll, Waker};
 /// Results are stored in the table, so that a call needs no channel of its own.
 #[derive(Debug)]
 pub(crate) struct CallTable<W, E> {
-    next: u64,
+    next_id: u64,
     calls: CallMap<CallTableEntry<W, E>>,
     /// The number of calls awaiting a reply.
     waiting: usize,
@@ -39,7 +39,7 @@ const MAX_IDLE_CAPACITY: usize = 1024;
 
 impl<W, E> CallTable<W, E> {
     pub(crate) fn new() -> Self {
-        Self { next: 2, calls: CallMap::default(), waiting: 0, unclaimed: 0, closed: false }
+        Self { next_id: 2, calls: CallMap::default(), waiting: 0, unclaimed: 0, closed: false }
     }
 
     /// Adds a request and returns its id, or `None` if the table is closed. `has_dedicated_stream`
@@ -54,8 +54,8 @@ impl<W, E> CallTable<W, E> {
         if self.closed {
             return None;
         }
-        let id = self.next + u64::from(has_dedicated_stream);
-        self.next += 2;
+        let id = self.next_id + u64::from(has_dedicated_stream);
+        self.next_id += 2;
         self.calls.insert(id, CallTableEntry::Waiting(waiter, waker));
         self.waiting += 1;
         Some(id)

@@ -31,7 +31,7 @@ pub(super) struct GracefulClose {
     is_peer_declared_dead: AtomicBool,
     /// The latest time until which the caller of an unanswered request may still be waiting, in
     /// milliseconds since the link was created; zero if there is no such request.
-    unanswered: AtomicU64,
+    unanswered_until_ms: AtomicU64,
     /// The peer accepts no more requests from this node, and has answered all that it started.
     done: AtomicBool,
 }
@@ -57,16 +57,16 @@ impl Channel {
     /// did not read the whole reply. The caller may wait until `deadline`.
     pub(crate) fn record_unanswered(&self, deadline: Instant) {
         let until = self.link.age_at(deadline + DEADLINE_TOLERANCE);
-        self.go_away.unanswered.fetch_max(until, Ordering::SeqCst);
+        self.go_away.unanswered_until_ms.fetch_max(until, Ordering::SeqCst);
     }
 
     /// Forgets unanswered requests once no caller can still be waiting for them. Until then, a
     /// waiting caller would take a graceful close to mean that its call has not run.
     pub(crate) fn expire_unanswered(&self) {
-        let until = self.go_away.unanswered.load(Ordering::SeqCst);
+        let until = self.go_away.unanswered_until_ms.load(Ordering::SeqCst);
         if until < self.link.age_ms() {
             // The compare-exchange fails if another request was concurrently left unanswered.
-            let unanswered = &self.go_away.unanswered;
+            let unanswered = &self.go_away.unanswered_until_ms;
             let _ = unanswered.compare_exchange(until, 0, Ordering::SeqCst, Ordering::SeqCst);
         }
     }
@@ -87,8 +87,8 @@ impl Channel {
     /// Closes an idle connection that is already rejecting new requests: sends `Done`, and closes
     /// once the peer has received everything.
     pub(crate) fn finish(&self) {
-        let unanswered = self.go_away.unanswered.load(Ordering::SeqCst) != 0;
-        if self.closing_status().is_some() && self.is_idle() && !unanswered {
+        let has_unanswered = self.go_away.unanswered_until_ms.load(Ordering::SeqCst) != 0;
+        if self.closing_status().is_some() && self.is_idle() && !has_unanswered {
             // Sending fails if the lane is already closed.
             let _ = self.link.lane.push(&Message::Done);
         }

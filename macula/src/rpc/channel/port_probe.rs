@@ -69,7 +69,7 @@ impl PortEvidence {
     }
 
     /// Records that a probe was sent to a local or remote port.
-    pub(super) fn sent(&mut self, is_local: bool) {
+    pub(super) fn record_probe(&mut self, is_local: bool) {
         if *self == Self::Unknown {
             *self = if is_local { Self::TestingLocal } else { Self::Testing(0) };
         }
@@ -116,7 +116,7 @@ mod tests {
 
     fn tested(signals: LivenessSignals) -> PortEvidence {
         let mut port = PortEvidence::default();
-        port.sent(false);
+        port.record_probe(false);
         for _ in 0..=TEST_TICKS {
             assert!(!port.tick(false, signals));
         }
@@ -136,7 +136,7 @@ mod tests {
     fn local_port_refusal_after_an_accepted_probe_shows_that_the_peer_exited() {
         let mut port = PortEvidence::default();
         assert!(port.wants_probe(NONE));
-        port.sent(true);
+        port.record_probe(true);
         assert!(!port.tick(false, HEARD));
         assert!(port.wants_probe(BUSY) && port.wants_probe(HEARD) && !port.wants_probe(NONE));
         assert!(!port.tick(false, SILENT));
@@ -163,7 +163,7 @@ mod tests {
     fn port_is_not_probed_again_when_it_refused_a_probe_while_the_peer_was_alive() {
         for is_local in [true, false] {
             let mut port = PortEvidence::default();
-            port.sent(is_local);
+            port.record_probe(is_local);
             assert!(!port.tick(true, HEARD) && !port.tick(false, HEARD));
             assert_eq!(port, PortEvidence::Inconclusive(1), "the message may predate the refusal");
             assert!(!port.tick(false, HEARD));
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn first_remote_port_refusal_shows_an_exit_only_when_it_is_confirmed() {
         let mut port = PortEvidence::default();
-        port.sent(false);
+        port.record_probe(false);
         assert_needs_confirmation(port);
     }
 }

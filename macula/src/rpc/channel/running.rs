@@ -75,7 +75,7 @@ impl IncomingCalls {
     }
 
     /// Registers a request whose reply is being sent, so that it can still be cancelled.
-    pub(in crate::rpc) fn keep(&self, id: u64, control: CallControl) {
+    pub(in crate::rpc) fn register_reply(&self, id: u64, control: CallControl) {
         drop(self.register(id, control));
     }
 

@@ -31,7 +31,7 @@ struct PortWatch {
     evidence: PortEvidence,
     probe: Option<PortProbe>,
     /// The earliest time of the next probe.
-    next: Option<Instant>,
+    next_probe_at: Option<Instant>,
 }
 
 /// The change of a peer's state since the last check.
@@ -135,7 +135,7 @@ impl Channel {
         let now = Instant::now();
         if !refused
             && port.evidence.wants_probe(signals)
-            && port.next.is_none_or(|next| next <= now)
+            && port.next_probe_at.is_none_or(|next_probe_at| next_probe_at <= now)
         {
             match port.probe.as_ref().filter(|probe| probe.is_local()) {
                 Some(probe) => refused = probe.is_refused_again(),
@@ -145,8 +145,8 @@ impl Channel {
             if let Some(probe) = &port.probe {
                 let is_local = probe.is_local();
                 refused |= is_local && probe.is_refused();
-                port.evidence.sent(is_local);
-                port.next = (!is_local).then(|| now + REFUSAL_TIMEOUT + 2 * round_trip);
+                port.evidence.record_probe(is_local);
+                port.next_probe_at = (!is_local).then(|| now + REFUSAL_TIMEOUT + 2 * round_trip);
             }
         } else if refused || port.evidence.can_discard_probe(signals) {
             port.probe = None;
@@ -186,10 +186,10 @@ impl Channel {
     /// Fails the calls that may be retried on another node, and wakes the other callers, which may
     /// have found another node by now.
     fn fail_retryable(&self) {
-        let ended = self
+        let failed_calls = self
             .calls()
             .complete_if(|call| call.fails_if_unresponsive, |call| call.end(Err(RpcError::Silent)));
-        for (id, waker) in ended {
+        for (id, waker) in failed_calls {
             waker.wake();
             let _ = self.link.lane.push(&Message::Cancel { id });
         }

@@ -18,7 +18,7 @@ use super::task_pool::IdleTask;
 use crate::rpc::admission::Permit;
 use crate::rpc::channel::Channel;
 use crate::rpc::logic::call_counters::{CallCounters, is_nearly_expired};
-use crate::rpc::service::panicked;
+use crate::rpc::service::panic_error;
 use crate::rpc::{
     Answer, CallControl, Handled, HandlerError, HandlerFuture, Incoming, Method, Service,
 };
@@ -82,7 +82,8 @@ impl IncomingCall {
         let started_at = *now;
         let task = channel.tasks.take();
         let waker = task.as_ref().map_or(Waker::noop(), IdleTask::waker);
-        let polled = executor.as_handler(|| begin(service, incoming, self.key, !needs_task, waker));
+        let polled =
+            executor.as_handler(|| start_handler(service, incoming, self.key, !needs_task, waker));
         *now = Instant::now();
         let elapsed = *now - started_at;
         // Most polls are too short to be recorded.
@@ -97,13 +98,13 @@ impl IncomingCall {
                     channel.tasks.put_back(task);
                 }
             }
-            Handled::Running(run) => {
+            Handled::Running(future) => {
                 permit.observe(method.id, &self.control);
                 self.register()?;
                 let counters = Arc::clone(&method.counters);
                 let may_expire = !service.handler.passes_calls_on();
                 let call = self.into_timed_call(service, method_index, may_block, |call| {
-                    call.run_to_completion(run, permit, counters, started_at, may_expire)
+                    call.run_to_completion(future, permit, counters, started_at, may_expire)
                 });
                 channel.tasks.resume(task, call, executor);
             }
@@ -186,14 +187,20 @@ impl IncomingCall {
             return self.reject(ReplyStatus::Expired, Some(method));
         }
         permit.observe(method.id, &self.control);
-        match begin(service, incoming, self.key, true, Waker::noop()) {
+        match start_handler(service, incoming, self.key, true, Waker::noop()) {
             Handled::Done(result) => {
                 let status = self.finish(result, permit);
                 record_completion(&method.counters, started_at.elapsed(), status);
             }
-            Handled::Running(run) => {
-                self.run_to_completion(run, permit, Arc::clone(&method.counters), started_at, true)
-                    .await
+            Handled::Running(future) => {
+                self.run_to_completion(
+                    future,
+                    permit,
+                    Arc::clone(&method.counters),
+                    started_at,
+                    true,
+                )
+                .await
             }
         }
     }
@@ -202,7 +209,7 @@ impl IncomingCall {
     /// deadline is not counted. If `may_expire` is false, the handler enforces the deadline itself.
     async fn run_to_completion(
         self,
-        mut run: HandlerFuture,
+        mut future: HandlerFuture,
         permit: Permit,
         counters: Arc<CallCounters>,
         started_at: Instant,
@@ -211,19 +218,20 @@ impl IncomingCall {
         let control = &self.control;
         let mut token = None;
         // The task pool polls this future at the cancellation and at the deadline.
-        let end = poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| run.poll_unpin(cx))) {
-            Ok(Poll::Ready(result)) => Poll::Ready(HandlerOutcome::Returned(result)),
-            // A panic of the handler fails only its own call.
-            Err(panic) => Poll::Ready(HandlerOutcome::Returned(Err(panicked(&*panic)))),
-            _ if control.poll_cancelled(&mut token, cx).is_ready() => {
-                Poll::Ready(HandlerOutcome::Cancelled)
-            }
-            _ if may_expire && control.expire() => Poll::Ready(HandlerOutcome::Expired),
-            _ => Poll::Pending,
-        })
-        .await;
-        drop(run);
-        let status = match end {
+        let outcome =
+            poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| future.poll_unpin(cx))) {
+                Ok(Poll::Ready(result)) => Poll::Ready(HandlerOutcome::Returned(result)),
+                // A panic of the handler fails only its own call.
+                Err(panic) => Poll::Ready(HandlerOutcome::Returned(Err(panic_error(&*panic)))),
+                _ if control.poll_cancelled(&mut token, cx).is_ready() => {
+                    Poll::Ready(HandlerOutcome::Cancelled)
+                }
+                _ if may_expire && control.expire() => Poll::Ready(HandlerOutcome::Expired),
+                _ => Poll::Pending,
+            })
+            .await;
+        drop(future);
+        let status = match outcome {
             HandlerOutcome::Returned(result) => self.finish(result, permit),
             HandlerOutcome::Cancelled => {
                 let is_timed_out =
@@ -283,7 +291,7 @@ impl Drop for IncomingCall {
 }
 
 /// Starts the handler, and polls it once if it `may_poll`. It may panic now or in a later poll.
-fn begin(
+fn start_handler(
     service: &Service,
     incoming: Incoming,
     key: [u8; 8],
@@ -291,7 +299,7 @@ fn begin(
     waker: &Waker,
 ) -> Handled {
     let handler = &service.handler;
-    let begin = || {
+    let start = || {
         if may_poll {
             handler.start_with_waker(incoming, key, waker)
         } else {
@@ -299,6 +307,6 @@ fn begin(
             handler.prepare(incoming, key)
         }
     };
-    catch_unwind(AssertUnwindSafe(begin))
-        .unwrap_or_else(|panic| Handled::Done(Err(panicked(&*panic))))
+    catch_unwind(AssertUnwindSafe(start))
+        .unwrap_or_else(|panic| Handled::Done(Err(panic_error(&*panic))))
 }

@@ -47,11 +47,11 @@ pub(crate) struct BlockingHistory {
 impl BlockingHistory {
     /// Counts a starting call, and returns whether to treat it as blocking.
     pub(super) fn count_call(&self) -> bool {
-        let next = self.blocking_calls_left.load(Relaxed);
-        if next > 0 {
-            self.blocking_calls_left.store(next - 1, Relaxed);
+        let calls_left = self.blocking_calls_left.load(Relaxed);
+        if calls_left > 0 {
+            self.blocking_calls_left.store(calls_left - 1, Relaxed);
         }
-        next > 0
+        calls_left > 0
     }
 
     /// Returns and resets the longest poll that stalled other calls, in milliseconds; 0 if there

@@ -206,7 +206,7 @@ impl TaskPool {
 
     fn on_exit(&self, mailbox: &Mailbox) {
         // If the runtime is shutting down, this may be a call, which is dropped without the lock.
-        let _last = std::mem::replace(&mut *mailbox.state.lock(), TaskState::Exited);
+        let _previous_state = std::mem::replace(&mut *mailbox.state.lock(), TaskState::Exited);
         let mut idle = self.idle.lock();
         while idle.pop_front_if(|task| task.has_exited()).is_some() {}
         if idle.is_empty() {

@@ -135,8 +135,8 @@ fn reason_phrase(bytes: &[u8]) -> String {
 }
 
 impl From<ProofError> for AdmissionError {
-    fn from(distrust: ProofError) -> Self {
-        match distrust {
+    fn from(error: ProofError) -> Self {
+        match error {
             ProofError::Cookie => Self::WrongCookie,
             ProofError::Certificate(error) => Self::Certificate(error),
         }

@@ -16,7 +16,7 @@ pub struct ItemBuffer {
     /// Complete, non-empty chunks, oldest first.
     chunks: VecDeque<Bytes>,
     /// The trailing bytes that follow `chunks`.
-    last: Vec<u8>,
+    tail: Vec<u8>,
     len: usize,
 }
 
@@ -27,18 +27,18 @@ impl ItemBuffer {
         &mut self,
         write: impl FnOnce(&mut Vec<u8>) -> Result<Option<Bytes>, E>,
     ) -> Result<(), E> {
-        let before = self.last.len();
-        self.last.extend_from_slice(&[0; 4]);
-        let rest = match write(&mut self.last) {
+        let before = self.tail.len();
+        self.tail.extend_from_slice(&[0; 4]);
+        let rest = match write(&mut self.tail) {
             Ok(rest) => rest.unwrap_or_default(),
             Err(error) => {
-                self.last.truncate(before);
+                self.tail.truncate(before);
                 return Err(error);
             }
         };
-        let written = self.last.len() - before;
+        let written = self.tail.len() - before;
         let length = u32::try_from(written - 4 + rest.len()).unwrap_or(u32::MAX);
-        if let Some(prefix) = self.last.get_mut(before..before + 4) {
+        if let Some(prefix) = self.tail.get_mut(before..before + 4) {
             prefix.copy_from_slice(&length.to_le_bytes());
         }
         self.len += written + rest.len();
@@ -74,7 +74,7 @@ impl ItemBuffer {
     /// Appends the end-of-stream marker: an empty frame. Items are never empty, so the marker is
     /// unambiguous.
     pub fn push_end(&mut self) {
-        self.last.extend_from_slice(&[0; 4]);
+        self.tail.extend_from_slice(&[0; 4]);
         self.len += 4;
     }
 
@@ -121,10 +121,10 @@ impl ItemBuffer {
     }
 
     fn freeze_tail(&mut self) {
-        if !self.last.is_empty() {
+        if !self.tail.is_empty() {
             // The next chunk probably needs the same capacity.
-            let next_buffer = Vec::with_capacity(self.last.len().min(FLUSH_THRESHOLD));
-            self.chunks.push_back(std::mem::replace(&mut self.last, next_buffer).into());
+            let next_buffer = Vec::with_capacity(self.tail.len().min(FLUSH_THRESHOLD));
+            self.chunks.push_back(std::mem::replace(&mut self.tail, next_buffer).into());
         }
     }
 }

@@ -20,7 +20,7 @@ pub(super) struct SendCredit {
     is_closed: AtomicBool,
     /// The peer has read the end of the stream, or has stopped reading.
     is_done: AtomicBool,
-    sender: AtomicWaker,
+    sender_waker: AtomicWaker,
 }
 
 impl SendCredit {
@@ -32,7 +32,7 @@ impl SendCredit {
         // The peer controls the total, so the addition must not overflow.
         let add = |granted: u64| Some(granted.saturating_add(bytes));
         let _ = self.granted.fetch_update(SeqCst, SeqCst, add);
-        self.sender.wake();
+        self.sender_waker.wake();
     }
 
     /// Cumulative credit in bytes since the start of the stream.
@@ -43,19 +43,19 @@ impl SendCredit {
     /// Records that the call has terminated.
     pub(super) fn close(&self) {
         self.is_closed.store(true, SeqCst);
-        self.sender.wake();
+        self.sender_waker.wake();
     }
 
     /// Records that the peer has read the end of the stream, or has stopped reading.
     pub(super) fn set_done(&self) {
         self.is_done.store(true, SeqCst);
-        self.sender.wake();
+        self.sender_waker.wake();
     }
 
     /// Resolves when the peer has read the end of the stream or stopped reading. Fails if the call
     /// has terminated.
     pub(super) fn poll_done(&self, cx: &Context<'_>) -> Poll<Result<(), ItemsError>> {
-        self.sender.register(cx.waker());
+        self.sender_waker.register(cx.waker());
         if self.is_closed.load(SeqCst) {
             return Poll::Ready(Err(ItemsError::Lost));
         }
@@ -64,17 +64,17 @@ impl SendCredit {
 
     /// Returns the credit remaining after `sent` bytes. Pending while there is none.
     pub(super) fn poll(&self, sent: u64, cx: &Context<'_>) -> Poll<Result<u64, ItemsError>> {
-        let now = || match self.granted.load(SeqCst).saturating_sub(sent) {
+        let check_credit = || match self.granted.load(SeqCst).saturating_sub(sent) {
             _ if self.is_closed.load(SeqCst) => Poll::Ready(Err(ItemsError::Lost)),
             0 => Poll::Pending,
             remaining => Poll::Ready(Ok(remaining)),
         };
-        let first = now();
+        let first = check_credit();
         if first.is_ready() {
             return first;
         }
-        self.sender.register(cx.waker());
-        now()
+        self.sender_waker.register(cx.waker());
+        check_credit()
     }
 }
 

@@ -18,7 +18,7 @@ pub(super) struct ItemFragments {
     pub(super) is_truncated: bool,
     chunks: VecDeque<Bytes>,
     /// The bytes that follow `chunks`.
-    last: BytesMut,
+    tail: BytesMut,
     len: usize,
 }
 
@@ -32,7 +32,7 @@ impl ItemFragments {
         self.len += bytes.len();
         self.is_truncated |= bytes.is_empty();
         if bytes.len() < MIN_CHUNK {
-            return self.last.extend_from_slice(&bytes);
+            return self.tail.extend_from_slice(&bytes);
         }
         self.freeze_tail();
         self.chunks.push_back(bytes);
@@ -46,8 +46,8 @@ impl ItemFragments {
         }
         let chunk = self.chunks.front_mut()?;
         let prefix = chunk.first_chunk().filter(|_| starts_item);
-        let item = prefix.map_or(0, |prefix| u32::from_le_bytes(*prefix).saturating_add(4));
-        let taken = chunk.split_to(chunk.len().min(READ_BYTES.max(item as usize)));
+        let item_len = prefix.map_or(0, |prefix| u32::from_le_bytes(*prefix).saturating_add(4));
+        let taken = chunk.split_to(chunk.len().min(READ_BYTES.max(item_len as usize)));
         if chunk.is_empty() {
             self.chunks.pop_front();
         }
@@ -56,8 +56,8 @@ impl ItemFragments {
     }
 
     fn freeze_tail(&mut self) {
-        if !self.last.is_empty() {
-            self.chunks.push_back(std::mem::take(&mut self.last).freeze());
+        if !self.tail.is_empty() {
+            self.chunks.push_back(std::mem::take(&mut self.tail).freeze());
         }
     }
 }

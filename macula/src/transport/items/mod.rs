@@ -116,8 +116,8 @@ impl ItemStreams {
     }
 
     /// Registers an expected incoming stream; unexpected streams are rejected. If the peer's stream
-    /// limit must grow, `allow` is called with the new limit.
-    pub(super) fn expect(&self, id: ItemStreamId, allow: impl FnOnce(u32)) {
+    /// limit must grow, `set_stream_limit` is called with the new limit.
+    pub(super) fn expect(&self, id: ItemStreamId, set_stream_limit: impl FnOnce(u32)) {
         let mut state = self.state.lock();
         let reader = Waker::noop().clone();
         let expected = ExpectedItems {
@@ -140,7 +140,7 @@ impl ItemStreams {
         let mut stream_limit = self.stream_limit.lock();
         if needed > *stream_limit {
             *stream_limit = needed.next_power_of_two().max(MIN_STREAMS_ALLOWED);
-            allow(*stream_limit);
+            set_stream_limit(*stream_limit);
         }
     }
 
@@ -157,16 +157,16 @@ impl ItemStreams {
     /// Unregisters an expected stream, so that its items are rejected from now on.
     pub(crate) fn forget(&self, id: ItemStreamId) {
         let mut state = self.state.lock();
-        let forgotten = state.receiving.remove(&id);
-        if let Some(forgotten) = &forgotten {
-            state.fragment_bytes -= forgotten.fragments.as_ref().map_or(0, |it| it.len());
+        let removed = state.receiving.remove(&id);
+        if let Some(removed) = &removed {
+            state.fragment_bytes -= removed.fragments.as_ref().map_or(0, |it| it.len());
         }
         if !id.is_input {
             state.calls.remove(id.call);
         }
         drop(state);
         // Dropped after unlocking, because dropping a stream takes another lock.
-        drop(forgotten);
+        drop(removed);
     }
 
     /// Whether this response is still expected and has not started.
@@ -260,7 +260,13 @@ impl ItemStreams {
     }
 
     /// Handles the start or the abort of a streamed response.
-    pub(super) fn begin(&self, call: u64, state: StreamReplyState, headers: Headers, items: Bytes) {
+    pub(super) fn on_stream_reply(
+        &self,
+        call: u64,
+        state: StreamReplyState,
+        headers: Headers,
+        items: Bytes,
+    ) {
         self.deliver(ItemStreamId { call, is_input: false }, |expected| match state {
             StreamReplyState::Open if !expected.has_started => {
                 expected.has_started = true;
@@ -275,10 +281,10 @@ impl ItemStreams {
         self.deliver(id, |expected| expected.stream = Some(Box::new(stream)))
     }
 
-    fn deliver(&self, id: ItemStreamId, put: impl FnOnce(&mut ExpectedItems)) -> bool {
+    fn deliver(&self, id: ItemStreamId, update: impl FnOnce(&mut ExpectedItems)) -> bool {
         let mut state = self.state.lock();
         let Some(expected) = state.receiving.get_mut(&id) else { return false };
-        put(expected);
+        update(expected);
         let reader = expected.reader.clone();
         drop(state);
         reader.wake();
@@ -318,7 +324,7 @@ impl ItemStreams {
     }
 
     /// Registers an outgoing stream.
-    fn send(&self, id: ItemStreamId, credit: u64) -> Arc<SendCredit> {
+    fn register_outgoing(&self, id: ItemStreamId, credit: u64) -> Arc<SendCredit> {
         let credit = Arc::new(SendCredit::new(credit));
         let mut state = self.state.lock();
         if state.is_closed {

@@ -107,17 +107,17 @@ impl ItemReader {
                 self.frames.push(bytes);
                 continue;
             }
-            let ItemSource::Stream(arrived) = ready!(self.link.items.poll_source(self.id, cx))?
+            let ItemSource::Stream(incoming) = ready!(self.link.items.poll_source(self.id, cx))?
             else {
                 self.is_on_lane = true;
                 continue;
             };
-            let mut frames = arrived.frames;
+            let mut frames = incoming.frames;
             // Data that arrived with the stream's first message counts against the window, too.
             let buffered = frames.take_rest();
             self.record_read(buffered.len())?;
             self.frames.push(buffered);
-            self.stream = Some(arrived.stream);
+            self.stream = Some(incoming.stream);
         }
     }
 

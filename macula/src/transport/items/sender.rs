@@ -67,7 +67,7 @@ impl ItemWriter {
     }
 
     fn new(link: Arc<PeerLink>, id: ItemStreamId, credit: u64, state: ItemWriterState) -> Self {
-        let credit = link.items.send(id, credit);
+        let credit = link.items.register_outgoing(id, credit);
         Self { link, id, credit, sent: 0, is_flushed: false, has_migrated_to_lane: false, state }
     }
 
@@ -117,8 +117,8 @@ impl ItemWriter {
                     self.is_flushed = true;
                     return Poll::Ready(Ok(()));
                 }
-                ItemWriterState::OnLane(Some(taken)) => {
-                    self.state = match ready!(taken.poll_unpin(cx)) {
+                ItemWriterState::OnLane(Some(dequeued)) => {
+                    self.state = match ready!(dequeued.poll_unpin(cx)) {
                         Ok(()) => ItemWriterState::OnLane(None),
                         Err(_) => ItemWriterState::Failed(ItemsError::Lost),
                     };
@@ -224,7 +224,7 @@ impl ItemWriter {
         self.sent += length as u64;
         self.link.socket.record_load(length);
         self.state = match self.link.lane.with_bulk(|bulk| bulk.push_items(frame)) {
-            Ok(taken) => ItemWriterState::OnLane(taken),
+            Ok(dequeued) => ItemWriterState::OnLane(dequeued),
             Err(_) => ItemWriterState::Failed(ItemsError::Lost),
         };
     }

@@ -84,8 +84,8 @@ impl BulkQueue {
 
     /// Appends the next fragments to `out`.
     pub(super) fn take(&mut self, out: &mut VecDeque<Bytes>) {
-        let rest = self.item_bytes.saturating_sub(BATCH_BYTES);
-        while self.item_bytes > rest
+        let bytes_to_leave = self.item_bytes.saturating_sub(BATCH_BYTES);
+        while self.item_bytes > bytes_to_leave
             && let Some((frame, dequeued)) = self.items.pop_front()
         {
             self.item_bytes -= frame.iter().map(Bytes::len).sum::<usize>();

@@ -48,8 +48,8 @@ impl PartialFrames {
             let spare = frame.content.as_ref().map_or(0, |it| it.capacity() - it.len());
             frame.slot == slot && length <= spare.min(frame.remaining_bytes)
         };
-        let Some(at) = self.frames.iter().position(has_capacity) else { return };
-        let mut frame = self.frames.swap_remove(at);
+        let Some(index) = self.frames.iter().position(has_capacity) else { return };
+        let mut frame = self.frames.swap_remove(index);
         let mut content = frame.content.take().unwrap_or_default();
         let range = content.len()..content.len() + length;
         socket.take_incomplete_fragment(&mut content);
@@ -132,12 +132,12 @@ impl PeerLink {
     ) -> Result<(), LaneClosed> {
         let request = if let Message::Request { id, .. } = message { Some(id) } else { None };
         let chunks = message.into_chunks(tail);
-        let taken = self.lane.with_bulk(|bulk| bulk.push_frame(chunks))?;
+        let dequeued = self.lane.with_bulk(|bulk| bulk.push_frame(chunks))?;
         // The writer may have taken the last fragment since this future was last polled.
         let cancel = OnDrop::new(|| _ = request.map(|id| self.lane.push(&Message::Cancel { id })));
-        let taken = taken.await;
+        let dequeued = dequeued.await;
         cancel.disarm();
-        taken.map_err(|_| LaneClosed)
+        dequeued.map_err(|_| LaneClosed)
     }
 
     /// Returns whether the peer has received all item fragments that were queued, and all messages
@@ -193,7 +193,7 @@ impl PeerLink {
     ) -> Result<(), ProtocolViolation> {
         let is_abandoned = bytes.is_empty();
         let mut frame = match partial.frames.iter().position(|frame| frame.slot == slot) {
-            Some(at) => partial.frames.swap_remove(at),
+            Some(index) => partial.frames.swap_remove(index),
             None => {
                 let frame = PartialFrame::begin(slot, &mut bytes, handler)?;
                 self.incoming_bodies.fetch_add(1, Ordering::SeqCst);

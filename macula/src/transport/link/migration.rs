@@ -58,7 +58,7 @@ impl ReadWriteHandoff {
 #[derive(Default)]
 struct IncomingLane {
     /// The number of the socket to which the peer has switched.
-    switched: Option<u64>,
+    switched_socket_id: Option<u64>,
     socket: Option<Box<SocketReader>>,
     /// The number of retransmitted bytes that were already handled.
     duplicate_bytes: u64,
@@ -137,8 +137,9 @@ impl PeerLink {
             let on_socket = Box::pin(async {
                 let switch = LinkMessage::Switch { socket }.frame(0);
                 self.lane.write_chunks(&mut stream, &mut [switch].into()).await?;
-                let end = writer.run(&self.lane, &self.connection, handoff, expects_more).await;
-                self.socket.on_left(socket, end);
+                let close_reason =
+                    writer.run(&self.lane, &self.connection, handoff, expects_more).await;
+                self.socket.on_writer_left(socket, close_reason);
                 self.lane.write_chunks(&mut stream, &mut writer.into_retransmission()).await
             });
             on_socket.await?;
@@ -155,10 +156,10 @@ impl PeerLink {
         let mut frames = FrameDecoder::new(limits::MAX_LANE_FRAME_BYTES);
         let mut lane = IncomingLane::default();
         let mut since_yield = 0;
-        let mut quic = WakeFilter::default();
+        let mut quic_filter = WakeFilter::default();
         loop {
             let read = poll_fn(|cx| {
-                match quic.poll(cx, |cx| pin!(stream.read_chunk(64 << 10, true)).poll(cx)) {
+                match quic_filter.poll(cx, |cx| pin!(stream.read_chunk(64 << 10, true)).poll(cx)) {
                     Poll::Ready(chunk) => Poll::Ready(Some(chunk)),
                     Poll::Pending => self.poll_socket(&mut lane, cx).map(|()| None),
                 }
@@ -205,7 +206,7 @@ impl PeerLink {
 
     /// Resolves when bytes have arrived on the socket to which the peer has switched.
     fn poll_socket(&self, lane: &mut IncomingLane, cx: &mut Context<'_>) -> Poll<()> {
-        let Some(socket_id) = lane.switched else { return Poll::Pending };
+        let Some(socket_id) = lane.switched_socket_id else { return Poll::Pending };
         let socket = match &mut lane.socket {
             Some(socket) => socket,
             none => none.insert(ready!(self.socket.poll_reader(socket_id, cx))),
@@ -253,12 +254,14 @@ impl PeerLink {
             lane.duplicate_bytes = rest.ok_or(bad_offset)?;
             return Ok(());
         }
-        match (self.decode(frame)?, lane.switched) {
-            (Message::Link(LinkMessage::Switch { socket }), None) => lane.switched = Some(socket),
+        match (self.decode(frame)?, lane.switched_socket_id) {
+            (Message::Link(LinkMessage::Switch { socket }), None) => {
+                lane.switched_socket_id = Some(socket)
+            }
             (Message::Link(LinkMessage::Resume { offset }), Some(socket)) => {
                 let received = lane.socket.take().map_or(0, |socket| socket.received());
                 lane.duplicate_bytes = received.checked_sub(offset).ok_or(bad_offset)?;
-                lane.switched = None;
+                lane.switched_socket_id = None;
                 lane.partial.cancel_direct_read();
                 self.socket.on_resume(socket);
             }

@@ -86,11 +86,11 @@ impl PeerLink {
         handler: &Arc<R>,
     ) -> ProtocolViolation {
         // A channel would also work, but costs two kilobytes per peer.
-        let first = Arc::new(SetOnce::new());
+        let first_violation = Arc::new(SetOnce::new());
         let mut higher_limit = Some(VarInt::from_u32(limits::MAX_BODY_STREAMS));
         loop {
             tokio::select! {
-                violation = first.wait() => return *violation,
+                violation = first_violation.wait() => return *violation,
                 stream = self.connection.accept_uni() => {
                     let Ok(stream) = stream else { return std::future::pending().await };
                     if let Some(limit) = higher_limit.take() {
@@ -98,11 +98,11 @@ impl PeerLink {
                     }
                     let link = self.clone();
                     let handler = handler.clone();
-                    let first = first.clone();
+                    let first_violation = first_violation.clone();
                     streams.spawn(async move {
                         if let Err(violation) = link.read_stream(stream, &*handler).await {
                             // Only the first violation matters.
-                            let _ = first.set(violation);
+                            let _ = first_violation.set(violation);
                         }
                     }.boxed());
                 }

@@ -16,7 +16,7 @@ impl PeerLink {
     }
 
     /// Keeps the peer's reason for closing, which a local close would overwrite.
-    pub(super) fn note_distrust(&self) {
+    pub(super) fn record_distrust_reason(&self) {
         let closed = self.connection.close_reason().map(AdmissionError::from);
         if let Some(AdmissionError::Distrusted(reason)) = closed {
             self.distrust.get_or_init(|| reason);

@@ -209,8 +209,8 @@ impl SimulatedPath {
         if reorder_draw < faults.reorder.0 {
             delay = delay.saturating_add(faults.reorder.1);
         }
-        let arrives = |draw| delay.saturating_add(faults.jitter.mul_f64(draw));
-        [Some(arrives(first)), (duplicate_draw < faults.duplicate).then(|| arrives(second))]
+        let with_jitter = |draw| delay.saturating_add(faults.jitter.mul_f64(draw));
+        [Some(with_jitter(first)), (duplicate_draw < faults.duplicate).then(|| with_jitter(second))]
     }
 
     /// Whether there is an outage now.
@@ -226,7 +226,7 @@ impl SimulatedPath {
             time.unwrap_or(Duration::MAX)
         };
         let never = now + NEVER;
-        let after = |begin: Instant, time| begin.checked_add(time).unwrap_or(never);
+        let after = |start: Instant, time| start.checked_add(time).unwrap_or(never);
         let (mut is_down, mut until) =
             self.outage.unwrap_or_else(|| (false, after(now, draw(uptime))));
         // After a long idle period, the path's state is independent of its previous state.
@@ -250,11 +250,11 @@ impl SimulatedPath {
             self.idle_at = None;
             return Some(Duration::ZERO);
         }
-        let begin = self.idle_at.map_or(now, |idle_at| idle_at.max(now));
-        if begin - now > MAX_QUEUE_DELAY {
+        let start = self.idle_at.map_or(now, |idle_at| idle_at.max(now));
+        if start - now > MAX_QUEUE_DELAY {
             return None;
         }
-        let transmitted_at = begin + Duration::from_secs_f64(bytes as f64 / bandwidth as f64);
+        let transmitted_at = start + Duration::from_secs_f64(bytes as f64 / bandwidth as f64);
         self.idle_at = Some(transmitted_at);
         Some(transmitted_at - now)
     }

@@ -103,8 +103,8 @@ pub(super) fn translate(
     from: SocketAddr,
     to: SocketAddr,
 ) -> Option<(SocketAddr, SocketAddr)> {
-    let internal = nats.iter_mut().find(|nat| nat.has_inside(&from));
-    let from = match internal {
+    let source_nat = nats.iter_mut().find(|nat| nat.has_inside(&from));
+    let from = match source_nat {
         Some(nat) if nat.has_inside(&to) => return Some((from, to)),
         Some(nat) => nat.translate_outbound(from, to),
         None => from,

@@ -128,9 +128,9 @@ impl MemoryNetwork {
         let send = async move {
             let mut buffer = vec![0; SEGMENT];
             while let Ok(len @ 1..) = reader.read(&mut buffer).await {
-                let sending = self.state.lock().faults_for(&direction).sending_time(len);
-                if !sending.is_zero() {
-                    sleep(sending).await;
+                let sending_time = self.state.lock().faults_for(&direction).sending_time(len);
+                if !sending_time.is_zero() {
+                    sleep(sending_time).await;
                 }
                 let due = deadline_after(self.latency(direction));
                 if sender.send((due, buffer[..len].to_vec())).await.is_err() {

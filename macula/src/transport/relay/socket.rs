@@ -146,21 +146,21 @@ impl RelaySocket {
         meta: &mut [RecvMeta],
         received: usize,
     ) -> usize {
-        let mut kept = 0;
+        let mut quic_buffers = 0;
         for index in 0..received {
             let (Some(buf), Some(info)) = (bufs.get_mut(index), meta.get_mut(index)) else { break };
             if let SocketAddr::V4(addr) = info.addr {
                 info.addr = mapped(addr);
             }
             if !has_frames(buf, info) || self.handle_buffer(buf, info) {
-                if kept < index {
-                    bufs.swap(kept, index);
-                    meta.swap(kept, index);
+                if quic_buffers < index {
+                    bufs.swap(quic_buffers, index);
+                    meta.swap(quic_buffers, index);
                 }
-                kept += 1;
+                quic_buffers += 1;
             }
         }
-        kept
+        quic_buffers
     }
 
     /// Handles a buffer with frames. Returns whether it has packets for QUIC.
@@ -207,7 +207,7 @@ impl RelaySocket {
         let count = packets.len().div_ceil(stride);
         let forwarding = {
             let mut table = self.table.lock();
-            if table.note_addr(link, info.addr) {
+            if table.flag_if_rebound(link, info.addr) {
                 self.table_changed.notify_one();
             }
             table.forward(link, to, packets.len(), bytes_per_second, Instant::now())
@@ -248,7 +248,7 @@ impl RelaySocket {
                 self.send_frame(from_addr, &RelayFrame::AddrReply { token, addr });
             }
             Some(RelayFrame::AddrReply { token, addr }) => {
-                self.probes.lock().observed(token, addr);
+                self.probes.lock().on_addr_reply(token, addr);
             }
             Some(RelayFrame::Probe { link, from }) => {
                 let Some(is_found) = self.probes.lock().is_found(link, from) else { return };
@@ -263,7 +263,7 @@ impl RelaySocket {
                 }
             }
             Some(RelayFrame::ProbeReply { link, from }) => {
-                self.probes.lock().found(link, from, addr)
+                self.probes.lock().record_path(link, from, addr)
             }
             _ => tracing::trace!(
                 target: "macula::transport::relay::socket",
@@ -314,9 +314,9 @@ impl AsyncUdpSocket for RelaySocket {
                 return Poll::Ready(Ok(self.received.pop(bufs, meta)));
             }
             let received = ready!(self.udp.poll_recv(cx, bufs, meta))?;
-            let kept = self.handle_frames(bufs, meta, received);
-            if kept > 0 {
-                return Poll::Ready(Ok(kept));
+            let quic_buffers = self.handle_frames(bufs, meta, received);
+            if quic_buffers > 0 {
+                return Poll::Ready(Ok(quic_buffers));
             }
         }
         cx.waker().wake_by_ref();
@@ -371,9 +371,9 @@ impl ReceivedPacketQueue {
         let mut queue = self.queue.lock();
         let mut count = 0;
         for (buf, info) in bufs.iter_mut().zip(meta) {
-            let Some((arrived, packets)) = queue.pop_front() else { break };
+            let Some((queued_info, packets)) = queue.pop_front() else { break };
             buf.iter_mut().zip(&packets).for_each(|(to, from)| *to = *from);
-            *info = arrived;
+            *info = queued_info;
             count += 1;
         }
         self.has_packets.store(!queue.is_empty(), Ordering::Release);

@@ -28,7 +28,7 @@ pub(crate) struct RelayTable {
     unconnected: BTreeSet<NodeIdPrefix>,
     routes: BTreeMap<NodeIdPrefix, RelayRoute>,
     /// Logical clock for LRU eviction, incremented on each use of a route.
-    uses: u64,
+    lru_clock: u64,
 }
 
 /// A peer's address, and which of this node's addresses the peer uses.
@@ -60,7 +60,7 @@ struct DirectPeer {
     /// The peer's remaining forwarding quota.
     quota: Option<RelayQuota>,
     /// When this node last forwarded a packet from or to the peer.
-    forwarded: Option<Instant>,
+    last_forwarded_at: Option<Instant>,
 }
 
 /// The route to a node through a relay.
@@ -100,7 +100,7 @@ impl RelayTable {
 
     /// Flags a connection whose frame came from a new address, and returns whether it was newly
     /// flagged. Only QUIC can confirm that the peer has migrated.
-    pub(super) fn note_addr(&mut self, link: LinkToken, addr: SocketAddr) -> bool {
+    pub(super) fn flag_if_rebound(&mut self, link: LinkToken, addr: SocketAddr) -> bool {
         let has_rebound = self.links.get(&link).is_some_and(|link| link.addr.remote != addr);
         has_rebound && self.rebound_links.insert(link)
     }
@@ -118,9 +118,9 @@ impl RelayTable {
     /// Unregisters a closed connection.
     pub(crate) fn remove_link(&mut self, link: LinkToken) {
         let Some(DirectLink { node, .. }) = self.links.remove(&link) else { return };
-        if let Some(connected) = self.nodes.get_mut(&node) {
-            connected.links.retain(|other| *other != link);
-            if connected.links.is_empty() {
+        if let Some(peer) = self.nodes.get_mut(&node) {
+            peer.links.retain(|other| *other != link);
+            if peer.links.is_empty() {
                 self.nodes.remove(&node);
             }
         }
@@ -140,8 +140,8 @@ impl RelayTable {
     /// Where to send packets for a node behind a relay, and the connection to that relay.
     pub(super) fn relay_for(&mut self, node: NodeIdPrefix) -> Option<(PeerAddr, LinkToken)> {
         let route = self.routes.get_mut(&node)?;
-        self.uses += 1;
-        route.last_use = self.uses;
+        self.lru_clock += 1;
+        route.last_use = self.lru_clock;
         let relay = route.relay;
         self.link_to(&relay).map(|(link, addr)| (addr, link))
     }
@@ -218,7 +218,7 @@ impl RelayTable {
         };
         for node in [&from, &to] {
             if let Some(node) = self.nodes.get_mut(node) {
-                node.forwarded = Some(now);
+                node.last_forwarded_at = Some(now);
             }
         }
         Forwarding::To { addr, link, from }
@@ -227,7 +227,7 @@ impl RelayTable {
     /// The nodes for which this node has forwarded packets within the last `time`.
     pub(crate) fn users(&self, time: Duration, now: Instant) -> BTreeSet<NodeIdPrefix> {
         let is_user = |node: &DirectPeer| {
-            node.forwarded.is_some_and(|at| now.saturating_duration_since(at) < time)
+            node.last_forwarded_at.is_some_and(|at| now.saturating_duration_since(at) < time)
         };
         self.nodes.iter().filter(|(_, node)| is_user(node)).map(|(node, _)| *node).collect()
     }
@@ -239,8 +239,8 @@ impl RelayTable {
             let median = *median;
             self.routes.retain(|_, route| route.last_use > median);
         }
-        self.uses += 1;
-        self.routes.insert(node, RelayRoute { last_use: self.uses, ..route });
+        self.lru_clock += 1;
+        self.routes.insert(node, RelayRoute { last_use: self.lru_clock, ..route });
     }
 }
 
@@ -251,21 +251,22 @@ const BURST: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(super) struct RelayQuota {
     remaining: f64,
-    at: Instant,
+    refilled_at: Instant,
 }
 
 impl RelayQuota {
     /// Creates a full bucket.
     pub(super) fn new(bytes_per_second: u64, now: Instant) -> Self {
-        Self { remaining: burst(bytes_per_second), at: now }
+        Self { remaining: burst(bytes_per_second), refilled_at: now }
     }
 
     /// Takes `bytes` tokens, or returns `false` if there are too few. QUIC sees the drop as packet
     /// loss and slows down.
     pub(super) fn take(&mut self, bytes: usize, bytes_per_second: u64, now: Instant) -> bool {
-        let refill = now.saturating_duration_since(self.at).as_secs_f64() * bytes_per_second as f64;
+        let refill =
+            now.saturating_duration_since(self.refilled_at).as_secs_f64() * bytes_per_second as f64;
         self.remaining = (self.remaining + refill).min(burst(bytes_per_second));
-        self.at = now;
+        self.refilled_at = now;
         let has_capacity = self.remaining >= bytes as f64;
         if has_capacity {
             self.remaining -= bytes as f64;
@@ -307,7 +308,7 @@ impl PendingProbes {
     }
 
     /// Completes an address request with the relay's reply.
-    pub(super) fn observed(&mut self, token: [u8; 8], addr: SocketAddr) {
+    pub(super) fn on_addr_reply(&mut self, token: [u8; 8], addr: SocketAddr) {
         if let Some(request) = self.addr_requests.remove(&token) {
             // The request may have been cancelled.
             let _ = request.send(addr);
@@ -349,7 +350,7 @@ impl PendingProbes {
 
     /// Records that the node answered at this address. The first answer is kept, because it came
     /// over the fastest path.
-    pub(super) fn found(&mut self, link: LinkToken, from: NodeIdPrefix, addr: SocketAddr) {
+    pub(super) fn record_path(&mut self, link: LinkToken, from: NodeIdPrefix, addr: SocketAddr) {
         if self.is_found(link, from) == Some(false)
             && let Some(search) = self.searches.get(&link)
         {
@@ -465,13 +466,13 @@ mod tests {
         let (link, me, other) = ([1; 8], NodeIdPrefix([1; 14]), NodeIdPrefix([2; 14]));
         let addr: SocketAddr = "192.168.1.2:7".parse().unwrap();
         let mut probes = PendingProbes::default();
-        probes.found(link, other, addr);
+        probes.record_path(link, other, addr);
         assert_eq!(probes.is_found(link, other), None, "no search is active");
         let found = probes.begin(link, other);
-        probes.found(link, me, addr);
+        probes.record_path(link, me, addr);
         assert_eq!(probes.is_found(link, other), Some(false), "this node has the same address");
-        probes.found(link, other, addr);
-        probes.found(link, other, "10.0.0.1:7".parse().unwrap());
+        probes.record_path(link, other, addr);
+        probes.record_path(link, other, "10.0.0.1:7".parse().unwrap());
         assert_eq!(*found.borrow(), Some(addr));
     }
 }

@@ -29,13 +29,14 @@ impl BufferPool {
     /// Gives `buffer` its full capacity again, and keeps its content.
     pub(super) fn refill(&mut self, buffer: &mut BytesMut) {
         self.refills += 1;
-        self.buffers.pop_front_if(|(_, since)| self.refills - *since > REFILLS_PER_TRIM);
+        self.buffers
+            .pop_front_if(|(_, replaced_at)| self.refills - *replaced_at > REFILLS_PER_TRIM);
         if buffer.try_reclaim(CAPACITY.saturating_sub(buffer.len())) {
             return;
         }
         // The newest buffer is the most likely to be in the CPU's cache.
         let free = self.buffers.iter_mut().rposition(|(buffer, _)| buffer.try_reclaim(CAPACITY));
-        let free = free.and_then(|at| self.buffers.remove(at));
+        let free = free.and_then(|index| self.buffers.remove(index));
         let mut next = free.map_or_else(|| BytesMut::with_capacity(CAPACITY), |(free, _)| free);
         next.extend_from_slice(buffer);
         buffer.clear();

@@ -156,7 +156,7 @@ impl SocketConfig {
 impl SocketConfig {
     fn unix_name(&self, link: &PeerLink, socket: u64) -> Option<String> {
         let is_allowed = self.allows_unix && self.memory.is_none();
-        let name = link.export(NAME_LABEL, socket).ok().filter(|_| is_allowed)?;
+        let name = link.export_secret(NAME_LABEL, socket).ok().filter(|_| is_allowed)?;
         Some(format!("macula-{name}"))
     }
 
@@ -224,8 +224,8 @@ async fn authenticate(
     transport: Transport,
     mut stream: Stream,
 ) -> io::Result<Socket> {
-    let dialler = link.export(DIALLER_LABEL, socket_id)?;
-    let listener = link.export(LISTENER_LABEL, socket_id)?;
+    let dialler = link.export_secret(DIALLER_LABEL, socket_id)?;
+    let listener = link.export_secret(LISTENER_LABEL, socket_id)?;
     for (proof, is_local) in [(dialler, link.dialled), (listener, !link.dialled)] {
         if is_local {
             stream.write_all(proof.as_bytes()).await?;

@@ -82,13 +82,13 @@ pub(super) struct SocketProgress {
     /// The bytes of this node's lane that the peer has handled.
     acked: AtomicU64,
     /// Why the writer must return to QUIC.
-    end: std::sync::OnceLock<SocketCloseReason>,
+    close_reason: std::sync::OnceLock<SocketCloseReason>,
 }
 
 impl SocketProgress {
     /// Makes the writer return to QUIC when it is next polled. The first reason counts.
-    fn end(&self, reason: SocketCloseReason) {
-        let _ = self.end.set(reason);
+    fn request_close(&self, reason: SocketCloseReason) {
+        let _ = self.close_reason.set(reason);
     }
 }
 
@@ -142,7 +142,7 @@ impl SocketSlot {
         };
         let action = state.policy.tick(self.load.swap(0, Relaxed), socket);
         if let (Some(SocketAction::Close), Some(current)) = (action, &state.current) {
-            current.end(SocketCloseReason::Idle);
+            current.request_close(SocketCloseReason::Idle);
         }
         action == Some(SocketAction::Offer)
     }
@@ -184,13 +184,14 @@ impl SocketSlot {
         state.is_negotiating = false;
         state.offer.1 = None;
         let Some(Socket { socket_id, transport, stream }) = socket else { return };
-        let (received, acked, end) = Default::default();
-        let progress = Arc::new(SocketProgress { socket_id, transport, received, acked, end });
+        let (received, acked, close_reason) = Default::default();
+        let progress =
+            Arc::new(SocketProgress { socket_id, transport, received, acked, close_reason });
         let (reader, writer) = tokio::io::split(stream);
         state.reader = Some(Box::new(SocketReader::new(reader, Arc::clone(&progress))));
         state.writer = Some(Box::new(SocketWriter::new(writer, Arc::clone(&progress))));
         if let Some(previous) = state.current.replace(progress) {
-            previous.end(SocketCloseReason::PeerLeft);
+            previous.request_close(SocketCloseReason::PeerLeft);
         }
         self.is_open.store(true, Relaxed);
         state.waiting_reader.take().inspect(|reader| reader.wake_by_ref());
@@ -216,12 +217,12 @@ impl SocketSlot {
         if let Some(current) =
             self.state.lock().current.as_ref().filter(|it| it.socket_id == socket_id)
         {
-            current.end(SocketCloseReason::PeerLeft);
+            current.request_close(SocketCloseReason::PeerLeft);
         }
     }
 
     /// Records that the writer has left this socket.
-    pub(super) fn on_left(&self, socket_id: u64, reason: SocketCloseReason) {
+    pub(super) fn on_writer_left(&self, socket_id: u64, reason: SocketCloseReason) {
         let mut state = self.state.lock();
         if state.current.take_if(|current| current.socket_id == socket_id).is_some() {
             state.reader = None;

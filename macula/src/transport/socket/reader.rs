@@ -86,7 +86,7 @@ impl SocketReader {
                 Poll::Ready(Err(error)) => error.kind(),
             };
             self.half = None;
-            self.progress.end(SocketCloseReason::from(error));
+            self.progress.request_close(SocketCloseReason::from(error));
         }
         polled
     }

@@ -39,7 +39,7 @@ pub(super) fn connect(name: &str) -> io::Result<UnixStream> {
 pub(crate) struct UnixSocket {
     reader: pipe::Receiver,
     writer: net::UnixStream,
-    blocked: Option<pipe::Sender>,
+    writable_watcher: Option<pipe::Sender>,
 }
 
 impl UnixSocket {
@@ -53,7 +53,7 @@ impl UnixSocket {
         // A small buffer only makes large bodies slower.
         let _ = SockRef::from(&writer).set_send_buffer_size(SEND_BUFFER);
         let reader = pipe::Receiver::from_owned_fd_unchecked(writer.try_clone()?.into())?;
-        Ok(Self { reader, writer, blocked: None })
+        Ok(Self { reader, writer, writable_watcher: None })
     }
 }
 
@@ -83,18 +83,19 @@ impl AsyncWrite for UnixSocket {
     ) -> Poll<io::Result<usize>> {
         loop {
             let send = || send_vectored(&SockRef::from(&self.writer), bufs);
-            let written = match &self.blocked {
-                Some(blocked) => {
-                    ready!(blocked.poll_write_ready(cx))?;
-                    blocked.try_io(send)
+            let written = match &self.writable_watcher {
+                Some(writable_watcher) => {
+                    ready!(writable_watcher.poll_write_ready(cx))?;
+                    writable_watcher.try_io(send)
                 }
                 None => send(),
             };
             match written {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    if self.blocked.is_none() {
+                    if self.writable_watcher.is_none() {
                         let descriptor = self.writer.try_clone()?.into();
-                        self.blocked = Some(pipe::Sender::from_owned_fd_unchecked(descriptor)?);
+                        self.writable_watcher =
+                            Some(pipe::Sender::from_owned_fd_unchecked(descriptor)?);
                     }
                 }
                 written => return Poll::Ready(written),
@@ -107,7 +108,7 @@ impl AsyncWrite for UnixSocket {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.blocked = None;
+        self.writable_watcher = None;
         Poll::Ready(Ok(()))
     }
 

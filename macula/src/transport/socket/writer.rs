@@ -129,8 +129,8 @@ impl SocketWriter {
         expects_more: impl Fn() -> bool,
     ) -> SocketCloseReason {
         loop {
-            if let Err(end) = poll_fn(|cx| self.poll_ready(lane, quic, cx)).await {
-                return end;
+            if let Err(reason) = poll_fn(|cx| self.poll_ready(lane, quic, cx)).await {
+                return reason;
             }
             if expects_more() && lane.is_batch_short() {
                 tokio::task::yield_now().await;
@@ -160,10 +160,10 @@ impl SocketWriter {
         quic: &Connection,
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), SocketCloseReason>> {
-        if let Some(end) = self.progress.end.get() {
-            return Poll::Ready(Err(*end));
+        if let Some(reason) = self.progress.close_reason.get() {
+            return Poll::Ready(Err(*reason));
         }
-        self.release();
+        self.release_acked();
         self.poll_timer(quic, cx)?;
         let has_data = lane.poll_open(cx).map_err(|_| SocketCloseReason::Closing)?.is_ready();
         ready!(self.poll_write(cx))?;
@@ -189,7 +189,7 @@ impl SocketWriter {
     }
 
     /// Drops the retained bytes that the peer has acknowledged.
-    fn release(&mut self) {
+    fn release_acked(&mut self) {
         let acked = self.progress.acked.load(Relaxed).min(self.sent);
         if acked > self.acked {
             advance(&mut self.retained, (acked - self.acked) as usize);

@@ -136,12 +136,13 @@ impl TunnelSocket {
         previous: Option<Handshake>,
     ) -> BoxFuture<'a, io::Result<UpgradedStream>> {
         Box::pin(async move {
-            let time = self.limits.dial_timeout;
-            let deadline = Instant::now() + time;
+            let dial_timeout = self.limits.dial_timeout;
+            let deadline = Instant::now() + dial_timeout;
             let attempt = |route| {
                 let upgraded = timeout_at(deadline, self.upgrade(target, route, previous));
-                let timed_out = move |_| Err(io::Error::other(format!("timed out after {time:?}")));
-                upgraded.map(move |done| done.unwrap_or_else(timed_out)).boxed()
+                let timed_out =
+                    move |_| Err(io::Error::other(format!("timed out after {dial_timeout:?}")));
+                upgraded.map(move |result| result.unwrap_or_else(timed_out)).boxed()
             };
             let proxy = self.proxy(&target.host);
             let is_usable = AtomicBool::new(false);
@@ -156,7 +157,7 @@ impl TunnelSocket {
             let report = |reason: String| {
                 self.proxy_failure.send_replace(Some(ProxyFailure { proxy: name.clone(), reason }));
             };
-            match race(proxied, time / 3, attempt(Route::Direct)).await {
+            match race(proxied, dial_timeout / 3, attempt(Route::Direct)).await {
                 RaceOutcome::First(connected) => Ok(connected),
                 RaceOutcome::Fallback(connected, error) => {
                     let error = error.map_or("no response".to_owned(), |error| error.to_string());
@@ -284,7 +285,7 @@ impl OpenTunnel {
             if connected.is_ok() {
                 backoff.reset();
             }
-            let next = Instant::now() + backoff.next_delay();
+            let reconnect_at = Instant::now() + backoff.next_delay();
             let error = match connected {
                 Ok(connected) => self.forward_datagrams(connected.stream).await,
                 Err(error) => error,
@@ -298,7 +299,7 @@ impl OpenTunnel {
             if !self.tunnel.is_admitted() {
                 return;
             }
-            sleep_until(next).await;
+            sleep_until(reconnect_at).await;
             connected = self.socket.connect(target, Some(handshake)).await;
         }
     }

@@ -54,12 +54,12 @@ impl Proxy {
         host: &str,
         variable: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Option<Self>, ProxyUrlError> {
-        let first = |names: &[&'static str]| {
+        let first_set = |names: &[&'static str]| {
             let value = |name| variable(name).filter(|value| !value.trim().is_empty());
             names.iter().find_map(|name| Some((*name, value(name)?)))
         };
-        let Some((name, url)) = first(&PROXY_VARIABLES) else { return Ok(None) };
-        let exceptions = first(&NO_PROXY_VARIABLES).map(|(_, list)| list).unwrap_or_default();
+        let Some((name, url)) = first_set(&PROXY_VARIABLES) else { return Ok(None) };
+        let exceptions = first_set(&NO_PROXY_VARIABLES).map(|(_, list)| list).unwrap_or_default();
         if exceptions.split([',', ' ']).any(|exception| matches_no_proxy(exception, host)) {
             return Ok(None);
         }
@@ -72,7 +72,7 @@ impl Proxy {
             None => url,
         };
         let (login, host_and_port) =
-            rest.rsplit_once('@').map_or((None, rest), |(it, at)| (Some(it), at));
+            rest.rsplit_once('@').map_or((None, rest), |(login, rest)| (Some(login), rest));
         let host_and_port = host_and_port.split('/').next()?;
         let (host, port) =
             match host_and_port.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')) {

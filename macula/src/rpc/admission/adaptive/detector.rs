@@ -63,7 +63,7 @@ pub(super) struct Detector {
     /// The windows since the method was last healthy, newest first.
     history: VecDeque<CallStats>,
     /// How many of them have counted every call. `None` unless the detector is watching.
-    watched: Option<usize>,
+    watched_windows: Option<usize>,
     /// The time after which callers have lately given up.
     effective_timeout: Duration,
     cooldown_until: Duration,
@@ -89,14 +89,14 @@ impl Detector {
 
     /// Whether the detector needs to see every call, including those that complete inline.
     pub(super) fn is_watching(&self) -> bool {
-        self.watched.is_some()
+        self.watched_windows.is_some()
     }
 
     /// Resumes after a limit.
     pub(super) fn resume(&mut self, now: Duration) {
         self.window = CallStats::default();
         self.window_started = now;
-        self.watched = None;
+        self.watched_windows = None;
         self.slow_calls = 0;
     }
 
@@ -173,13 +173,14 @@ impl Detector {
             self.usual_concurrency = Some(in_flight);
             if !self.exceeds_min_latency(window.latency() * 2, 3) {
                 self.history.clear();
-                self.watched = None;
+                self.watched_windows = None;
             }
         }
         self.history.truncate(MAX_WINDOWS - 1);
         self.history.push_front(window);
         let is_suspect = window.share(window.lost) > 0.1 && now >= self.cooldown_until;
-        self.watched = self.watched.map(|windows| windows + 1).or(is_suspect.then_some(0));
+        self.watched_windows =
+            self.watched_windows.map(|windows| windows + 1).or(is_suspect.then_some(0));
     }
 
     /// The totals of the newest window, of the two newest windows, and so on.
@@ -191,12 +192,13 @@ impl Detector {
     }
 
     fn diagnose(&mut self, now: Duration, in_flight: usize) -> Option<Collapse> {
-        let recent = self.totals().take(self.watched?).find(|it| it.count() >= RECENT_CALLS)?;
+        let recent =
+            self.totals().take(self.watched_windows?).find(|it| it.count() >= RECENT_CALLS)?;
         if recent.share(recent.fast) > MAX_BYPASS {
             self.cooldown_until = now + self.effective_timeout;
         }
         if now < self.cooldown_until || recent.lost == 0 || in_flight < MIN_CONCURRENCY {
-            self.watched = None;
+            self.watched_windows = None;
             return None;
         }
         let min_latency = self.min_latency.unwrap_or_default();
@@ -231,13 +233,14 @@ impl Detector {
     /// If latency has ramped up to the timeout, returns the goodput meanwhile, and the calls since.
     fn ramp(&self, recent: &CallStats) -> Option<(Capacity, CallStats)> {
         let timeout = recent.effective_timeout();
-        let top = self.totals().find(|it| it.late() >= BATCH)?;
-        let latency = top.latency().mul_f64(f64::from(top.completed) / f64::from(top.late()));
+        let ramp_top = self.totals().find(|it| it.late() >= BATCH)?;
+        let latency =
+            ramp_top.latency().mul_f64(f64::from(ramp_top.completed) / f64::from(ramp_top.late()));
         // Behind a full queue, a call completes within about one service time of being given up.
         // If the queue grew fast, the last calls to complete were still part of the ramp.
         let slack = if recent.late() < 2 { timeout } else { self.min_latency? * 3 };
         let slack = slack.clamp(timeout / 8, timeout / 3);
-        if !(timeout - slack..timeout * 4 / 3).contains(&latency) || top.span > timeout * 3 {
+        if !(timeout - slack..timeout * 4 / 3).contains(&latency) || ramp_top.span > timeout * 3 {
             return None;
         }
         let is_calm = |it: &CallStats| it.lost == 0 && it.latency() < timeout / 8;

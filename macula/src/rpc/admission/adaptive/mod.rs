@@ -109,15 +109,16 @@ pub(super) enum Outcome {
 /// The decision for a call that arrives.
 pub(super) enum Arrival {
     Start(Ticket),
-    /// The call is queued with this sequence number until [`Limiter::decided`] returns its waiter.
+    /// The call is queued with this sequence number until [`Limiter::next_decision`] returns its
+    /// waiter.
     Queued(u64),
     Rejected {
         retry_after: Duration,
     },
 }
 
-struct Waiting<T> {
-    arrived: Duration,
+struct WaitingCall<T> {
+    arrived_at: Duration,
     timeout: Duration,
     waiter: T,
 }
@@ -141,7 +142,7 @@ pub(super) struct Limiter<T> {
     /// The number of limits in a row that showed no gain.
     failed_trials: u32,
     limit_removed_at: Duration,
-    queue: FairQueue<Waiting<T>>,
+    queue: FairQueue<WaitingCall<T>>,
     /// The queue's capacity while no load is shed.
     max_queued: usize,
     evicted: Vec<T>,
@@ -191,12 +192,13 @@ impl<T> Limiter<T> {
         self.queue.len()
     }
 
-    /// When to call [`decided`](Self::decided) for a queued call, if nothing else happens.
+    /// When to call [`next_decision`](Self::next_decision) for a queued call, if nothing else
+    /// happens.
     pub(super) fn next_tick(&self, now: Duration, number: u64) -> Duration {
         match (&self.state, self.queue.get(number)) {
-            (State::Probing(probe), Some(call)) => probe.release_time(call.arrived),
+            (State::Probing(probe), Some(call)) => probe.release_time(call.arrived_at),
             (State::Limited(controller), Some(call)) => {
-                let due = controller.max_delay(call.timeout).map(|delay| call.arrived + delay);
+                let due = controller.max_delay(call.timeout).map(|delay| call.arrived_at + delay);
                 let tick = now + controller.effective_timeout() / 8;
                 due.filter(|due| *due > now).map_or(tick, |due| due.min(tick))
             }
@@ -221,8 +223,8 @@ impl<T> Limiter<T> {
         ticket
     }
 
-    /// Starts, queues or rejects a call that has `timeout` left. Call [`decided`](Self::decided)
-    /// afterwards.
+    /// Starts, queues or rejects a call that has `timeout` left. Call
+    /// [`next_decision`](Self::next_decision) afterwards.
     pub(super) fn arrive(
         &mut self,
         now: Duration,
@@ -253,7 +255,7 @@ impl<T> Limiter<T> {
         if !self.make_space(flow) {
             return Arrival::Rejected { retry_after: self.retry_after() };
         }
-        let waiting = Waiting { arrived: now, timeout, waiter: waiter() };
+        let waiting = WaitingCall { arrived_at: now, timeout, waiter: waiter() };
         Arrival::Queued(self.queue.push(Some(flow), waiting))
     }
 
@@ -280,7 +282,7 @@ impl<T> Limiter<T> {
         Some(call.waiter)
     }
 
-    /// Records the end of a running call. Call [`decided`](Self::decided) afterwards.
+    /// Records the end of a running call. Call [`next_decision`](Self::next_decision) afterwards.
     pub(super) fn end(&mut self, now: Duration, ticket: Ticket, outcome: Outcome) {
         self.in_flight -= 1;
         match &mut self.state {
@@ -354,23 +356,23 @@ impl<T> Limiter<T> {
     }
 
     /// Returns the next queued call that may start, or that is rejected with a `retry_after`.
-    pub(super) fn decided(&mut self, now: Duration) -> Option<(T, Result<Ticket, Duration>)> {
+    pub(super) fn next_decision(&mut self, now: Duration) -> Option<(T, Result<Ticket, Duration>)> {
         self.tick(now);
         if let Some(waiter) = self.evicted.pop().or_else(|| self.pop_stale(now)) {
             return Some((waiter, Err(self.retry_after())));
         }
         let next = match &self.state {
-            State::Probing(probe) if now < probe.release_time(self.queue.newest()?.arrived) => {
+            State::Probing(probe) if now < probe.release_time(self.queue.newest()?.arrived_at) => {
                 return None;
             }
             State::Limited(controller)
-                if controller.may_start(now, now - self.queue.newest()?.arrived) =>
+                if controller.may_start(now, now - self.queue.newest()?.arrived_at) =>
             {
                 self.queue.pop_fair()?
             }
             State::Limited(controller) => {
                 let oldest = self.queue.oldest()?;
-                if now < oldest.arrived + controller.max_delay(oldest.timeout)? {
+                if now < oldest.arrived_at + controller.max_delay(oldest.timeout)? {
                     return None;
                 }
                 self.queue.pop_oldest()?
@@ -379,7 +381,7 @@ impl<T> Limiter<T> {
             State::Unlimited => self.queue.pop_oldest()?,
         };
         let mut ticket = self.start(now, next.timeout);
-        ticket.deadline = next.arrived + ticket.timeout;
+        ticket.deadline = next.arrived_at + ticket.timeout;
         Some((next.waiter, Ok(ticket)))
     }
 
@@ -389,7 +391,7 @@ impl<T> Limiter<T> {
         let oldest = self.queue.oldest()?;
         let latency = controller.latency();
         let (_, max_wait) = controller.queue_bounds()?;
-        let waited = now.saturating_sub(oldest.arrived);
+        let waited = now.saturating_sub(oldest.arrived_at);
         // A light flow has not caused the backlog, so it may use half of its spare time.
         if waited <= oldest.timeout.min(controller.effective_timeout()).saturating_sub(latency) / 2
             && (waited <= max_wait || self.queue.oldest_has_rival())

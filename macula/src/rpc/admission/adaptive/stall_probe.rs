@@ -21,9 +21,9 @@ const MIN_CONSECUTIVE_LOSSES: u32 = 4;
 #[derive(Debug)]
 pub(super) struct StallProbe {
     pub(super) collapse: Collapse,
-    until: Duration,
+    hold_until: Duration,
     /// The number of the first call that started after the hold.
-    first: Option<u64>,
+    first_after_hold: Option<u64>,
     sample_completed: u32,
     /// The calls that completed late since the hold, and when the first and the last one did.
     completed: u32,
@@ -36,11 +36,11 @@ pub(super) struct StallProbe {
 impl StallProbe {
     pub(super) fn new(now: Duration, collapse: Collapse) -> Self {
         let timeout = collapse.recent.effective_timeout();
-        let until = now + (collapse.min_latency * 8).clamp(timeout / 8, timeout * 2 / 7);
+        let hold_until = now + (collapse.min_latency * 8).clamp(timeout / 8, timeout * 2 / 7);
         Self {
             collapse,
-            until,
-            first: None,
+            hold_until,
+            first_after_hold: None,
             sample_completed: 0,
             completed: 0,
             completions: now..now,
@@ -51,18 +51,19 @@ impl StallProbe {
 
     /// When a call may start. Held calls start in reverse order, so that those with the most time
     /// left come first. They are spread out, because tasks that wake together run in any order.
-    pub(super) fn release_time(&self, arrived: Duration) -> Duration {
-        arrived + self.until.saturating_sub(arrived) * 9 / 8
+    pub(super) fn release_time(&self, arrived_at: Duration) -> Duration {
+        arrived_at + self.hold_until.saturating_sub(arrived_at) * 9 / 8
     }
 
     pub(super) fn on_start(&mut self, ticket: Ticket) {
-        if ticket.started >= self.until {
-            self.first.get_or_insert(ticket.number);
+        if ticket.started >= self.hold_until {
+            self.first_after_hold.get_or_insert(ticket.number);
         }
     }
 
     pub(super) fn on_end(&mut self, now: Duration, ticket: Ticket, outcome: Outcome) {
-        let Some(position) = self.first.and_then(|it| ticket.number.checked_sub(it)) else {
+        let Some(position) = self.first_after_hold.and_then(|it| ticket.number.checked_sub(it))
+        else {
             return;
         };
         if outcome == Outcome::Completed {
@@ -74,7 +75,7 @@ impl StallProbe {
             self.completions = if self.completed == 0 { now } else { self.completions.start }..now;
             self.completed = self.completed.saturating_add(1);
             self.consecutive_losses = 0;
-        } else if ticket.deadline > self.until + ticket.timeout {
+        } else if ticket.deadline > self.hold_until + ticket.timeout {
             self.consecutive_losses = self.consecutive_losses.saturating_add(1);
         }
     }
@@ -91,6 +92,6 @@ impl StallProbe {
     /// Whether the time for finding a queue has passed.
     pub(super) fn has_expired(&self, now: Duration) -> bool {
         let periods = if self.sample_completed > 0 { 2 } else { 1 };
-        now > self.until + self.collapse.recent.effective_timeout() * periods
+        now > self.hold_until + self.collapse.recent.effective_timeout() * periods
     }
 }

@@ -20,8 +20,8 @@ pub(super) struct CallStats {
     /// The lost calls that were starved.
     pub(super) starved: u32,
     /// The run times of the completed and of the lost calls.
-    useful: RunTimes,
-    wasted: RunTimes,
+    completed_times: RunTimes,
+    lost_times: RunTimes,
 }
 
 /// Sums of run times and of their squares, in seconds.
@@ -36,10 +36,10 @@ impl CallStats {
         let time = RunTimes { sum: elapsed.as_secs_f64(), squares: elapsed.as_secs_f64().powi(2) };
         *self += if outcome == Outcome::Completed {
             let fast = (elapsed < timeout / 2).into();
-            Self { completed: 1, fast, useful: time, ..Self::default() }
+            Self { completed: 1, fast, completed_times: time, ..Self::default() }
         } else {
             let starved = (outcome == Outcome::Starved).into();
-            Self { lost: 1, starved, wasted: time, ..Self::default() }
+            Self { lost: 1, starved, lost_times: time, ..Self::default() }
         };
     }
 
@@ -68,7 +68,7 @@ impl CallStats {
 
     /// The mean latency of the completed calls, or zero.
     pub(super) fn latency(&self) -> Duration {
-        seconds(self.useful.sum / f64::from(self.completed))
+        seconds(self.completed_times.sum / f64::from(self.completed))
     }
 
     /// For how long the completed or the lost calls ran, whichever is longer.
@@ -78,14 +78,15 @@ impl CallStats {
 
     /// The coefficient of variation of the latency, or zero.
     pub(super) fn variation(&self) -> f64 {
-        let ratio = self.useful.squares * f64::from(self.completed) / self.useful.sum.powi(2);
+        let ratio = self.completed_times.squares * f64::from(self.completed)
+            / self.completed_times.sum.powi(2);
         (ratio - 1.0).max(0.0).sqrt()
     }
 
     /// The mean time after which the lost calls were given up, or zero. It is weighted by time,
     /// because the most patient callers determine the length of a queue.
     pub(super) fn effective_timeout(&self) -> Duration {
-        seconds(self.wasted.squares / self.wasted.sum)
+        seconds(self.lost_times.squares / self.lost_times.sum)
     }
 }
 
@@ -105,7 +106,10 @@ impl AddAssign for CallStats {
         self.fast = self.fast.saturating_add(other.fast);
         self.lost = self.lost.saturating_add(other.lost);
         self.starved = self.starved.saturating_add(other.starved);
-        for (total, other) in [(&mut self.useful, other.useful), (&mut self.wasted, other.wasted)] {
+        for (total, other) in [
+            (&mut self.completed_times, other.completed_times),
+            (&mut self.lost_times, other.lost_times),
+        ] {
             total.sum += other.sum;
             total.squares += other.squares;
         }

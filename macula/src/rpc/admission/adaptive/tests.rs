@@ -50,7 +50,7 @@ fn trial_starts_as_many_calls_as_completed_without_it() {
         let mut limiter = trial(goodput);
         for now in (0..1000).step_by(5).map(at) {
             limiter.arrive(now, Flow::default(), TIMEOUT, || ());
-            while limiter.decided(now).is_some() {}
+            while limiter.next_decision(now).is_some() {}
         }
         assert_eq!(limiter.started, expected);
     }
@@ -116,7 +116,7 @@ fn trial_keeps_starting_calls_although_none_ends_and_then_expires() {
         let before = limiter.in_flight;
         for now in (0..20).map(|call| at(second * 1000 + call * 50)) {
             limiter.arrive(now, Flow::default(), TIMEOUT, || ());
-            while let Some(((), decision)) = limiter.decided(now) {
+            while let Some(((), decision)) = limiter.next_decision(now) {
                 assert!(decision.is_ok(), "a trial must reject no call");
             }
         }
@@ -147,7 +147,7 @@ fn trial_with_bypassing_calls_starts_each_call_within_half_of_its_timeout() {
         }
         while limiter.queue.get(number).is_some() {
             now = limiter.next_tick(now, number);
-            while limiter.decided(now).is_some() {}
+            while limiter.next_decision(now).is_some() {}
         }
         assert!(now - at(1) < timeout / 2, "{timeout:?}: started at {now:?}");
     }

@@ -20,7 +20,7 @@ async fn overload(gate: &Arc<Gate>) -> JoinSet<()> {
         let deadline = Instant::now() + TIMEOUT;
         let call = async move {
             let admission = gate.admit(|| (Flow { method: 1, ..Flow::default() }, TIMEOUT));
-            let Ok(mut permit) = admission.decided().await else { return };
+            let Ok(mut permit) = admission.final_decision().await else { return };
             permit.observe(1, &CallControl::new(DeadlineBudget::fixed(deadline)));
             let _connection = pool.acquire().await;
             sleep(Duration::from_millis(40)).await;

@@ -106,7 +106,7 @@ impl IncomingCall {
         self.has_replied = true;
         // From here on, a cancellation stops the reply.
         self.registered = true;
-        self.channel.running.keep(self.id, self.control.clone());
+        self.channel.running.register_reply(self.id, self.control.clone());
         self.unsent_bytes = length;
         let unsent_bytes = self.channel.running.add_unsent(self.unsent_bytes);
         if unsent_bytes > self.channel.server.limits.max_body.saturating_mul(MAX_UNSENT_REPLIES) {
@@ -123,7 +123,7 @@ impl IncomingCall {
     async fn send_on_stream(self, message: Message, tail: Vec<Bytes>) {
         let channel = &self.channel;
         let control = &self.control;
-        let sent = async {
+        let send = async {
             let arrived = match channel.link.send_on_stream(message, tail).await {
                 // If the link has closed, the caller sees the disconnect instead.
                 Ok(delivery) => channel.link.confirm(delivery).await,
@@ -149,7 +149,7 @@ impl IncomingCall {
         };
         tokio::select! {
             biased;
-            () = sent => {}
+            () = send => {}
             () = control.cancelled().cancelled() => {}
             () = control.expired() => channel.record_unanswered(control.deadline()),
         }

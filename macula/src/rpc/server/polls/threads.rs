@@ -82,8 +82,8 @@ impl BlockingThread {
         self.stop_waiting();
         // Inside `block_on` a future has a coop budget, as in a task, so even an always-ready future
         // yields.
-        let once = poll_fn(|_| Poll::Ready(work.as_mut().poll(cx)));
-        block_in_place(|| Handle::current().block_on(once))
+        let poll_once = poll_fn(|_| Poll::Ready(work.as_mut().poll(cx)));
+        block_in_place(|| Handle::current().block_on(poll_once))
     }
 
     /// Leaves the queue, which would otherwise assign a permit that is never used.

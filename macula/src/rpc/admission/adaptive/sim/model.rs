@@ -208,7 +208,7 @@ impl Model<'_> {
 
     /// Starts the calls that the limiter admits, and hands out free connections.
     fn dispatch(&mut self) {
-        while let Some((call, decision)) = self.limiter.decided(self.now) {
+        while let Some((call, decision)) = self.limiter.next_decision(self.now) {
             match decision {
                 Ok(ticket) => self.start(call, ticket),
                 Err(_) => self.fail(call, true),
