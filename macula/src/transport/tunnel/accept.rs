@@ -82,13 +82,14 @@ impl TunnelListener {
         let tls = self.tls.clone();
         let serve = async move {
             let started_at = Instant::now();
-            let max_wait = socket.limits.admission_timeout;
+            let time_limit = socket.limits.admission_timeout;
             // Boxed, so that an open tunnel does not retain the memory of its handshake.
-            match timeout(max_wait, upgrade(&socket, &tls, stream, peer).boxed()).await {
+            match timeout(time_limit, upgrade(&socket, &tls, stream, peer).boxed()).await {
                 Ok(Ok((open, stream))) => {
+                    let time_left = time_limit.saturating_sub(started_at.elapsed());
                     tokio::select! {
                         () = open.serve(stream, permit) => {}
-                        () = open.until_unneeded(max_wait.saturating_sub(started_at.elapsed())) => {}
+                        () = open.until_unneeded(time_left) => {}
                     }
                 }
                 Ok(Err(error)) => tracing::debug!(
