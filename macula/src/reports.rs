@@ -94,7 +94,7 @@ impl TrafficCounter {
         self.bytes.fetch_add(bytes as u64, Relaxed);
     }
 
-    pub(crate) fn sent(&self) -> TrafficCount {
+    pub(crate) fn total(&self) -> TrafficCount {
         TrafficCount { messages: self.messages.load(Relaxed), bytes: self.bytes.load(Relaxed) }
     }
 }
@@ -114,9 +114,9 @@ pub(crate) struct ControlTrafficCounters {
 impl ControlTrafficCounters {
     pub(crate) fn read(&self) -> Traffic {
         Traffic {
-            membership: self.membership.sent(),
-            directory: self.directory.sent(),
-            facts: self.facts.sent(),
+            membership: self.membership.total(),
+            directory: self.directory.total(),
+            facts: self.facts.total(),
             dials: self.dials.load(Relaxed),
             unused: self.closed_idle.load(Relaxed),
             relayed: TrafficCount::default(),

@@ -71,7 +71,7 @@ struct AppliedRun {
 
 impl RunTimes {
     /// Records that a run of job `name` is applied now.
-    pub(crate) fn applied(&mut self, name: &str, entry: u64, now: Instant) {
+    pub(crate) fn record_applied(&mut self, name: &str, entry: u64, now: Instant) {
         if self.times.len() >= MAX_COUNT && !self.times.contains_key(name) {
             // The other jobs fall back to the wall clock.
             self.times.clear();
@@ -149,7 +149,7 @@ mod tests {
                 Step::Applies(entry) => {
                     applied = entry;
                     if entry == 5 {
-                        times.applied("job", entry, now);
+                        times.record_applied("job", entry, now);
                     }
                 }
             }
@@ -242,10 +242,10 @@ mod tests {
         let now = Instant::now();
         let mut times = RunTimes::default();
         for job in (0..MAX_COUNT).chain([0]) {
-            times.applied(&job.to_string(), 1, now);
+            times.record_applied(&job.to_string(), 1, now);
         }
         assert_eq!(times.times.len(), MAX_COUNT);
-        times.applied("new", 2, now);
+        times.record_applied("new", 2, now);
         assert_eq!(times.times.len(), 1);
     }
 }

@@ -361,7 +361,7 @@ impl RaftStateMachine<VoterTypes> for TableStore {
                                 (command, outcome)
                             {
                                 let now = Instant::now().into_std();
-                                run_times.applied(name, log_id.index, now);
+                                run_times.record_applied(name, log_id.index, now);
                             }
                             outcome
                         };

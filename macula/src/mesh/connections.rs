@@ -170,8 +170,10 @@ impl Connections {
         let mut needed: Vec<_> = self.cluster.known_relays().into_keys().collect();
         if self.reach.is_relay() {
             let me = NodeIdPrefix::new(&self.local.me().id);
-            let users =
-                socket.table.lock().users(self.local.limits.unused_connection_time, Instant::now());
+            let users = socket
+                .table
+                .lock()
+                .recently_relayed_nodes(self.local.limits.unused_connection_time, Instant::now());
             let view = self.cluster.view();
             let is_served = |record: &NodeRecord| {
                 users.contains(&NodeIdPrefix::new(&record.node))

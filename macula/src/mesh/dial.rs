@@ -137,7 +137,7 @@ impl Dialler {
                 biased;
                 established = dialled => established,
                 // A NAT may reject some packets while forwarding others.
-                () = self.local.endpoint.refused_at(addr), if !needs_relay => {
+                () = self.local.endpoint.until_port_refused(addr), if !needs_relay => {
                     Err(DialError::NotListening)
                 }
             }

@@ -139,6 +139,6 @@ pub(super) fn reply_to_result(status: ReplyStatus, body: Bytes) -> Result<Bytes,
         ReplyStatus::Idle => RpcError::Idle,
         ReplyStatus::OutcomeUnknown => RpcError::OutcomeUnknown(text()),
         ReplyStatus::Replaced => RpcError::Parted { held_for_dead: false },
-        ReplyStatus::HeldForDead => RpcError::Parted { held_for_dead: true },
+        ReplyStatus::CallerDeclaredDead => RpcError::Parted { held_for_dead: true },
     })
 }

@@ -313,7 +313,9 @@ impl Default for RejectionCounters {
 fn reason(status: ReplyStatus) -> Option<&'static str> {
     Some(match status {
         ReplyStatus::Overloaded { .. } => "overloaded",
-        ReplyStatus::Draining | ReplyStatus::Replaced | ReplyStatus::HeldForDead => "draining",
+        ReplyStatus::Draining | ReplyStatus::Replaced | ReplyStatus::CallerDeclaredDead => {
+            "draining"
+        }
         ReplyStatus::UnknownMethod => "not_served",
         ReplyStatus::Incompatible { .. } => "incompatible",
         ReplyStatus::Denied => "denied",
@@ -345,7 +347,7 @@ mod tests {
             ReplyStatus::Overloaded { retry_after: Duration::ZERO },
             ReplyStatus::Draining,
             ReplyStatus::Replaced,
-            ReplyStatus::HeldForDead,
+            ReplyStatus::CallerDeclaredDead,
             ReplyStatus::UnknownMethod,
             ReplyStatus::Incompatible { theirs: [0; 8] },
             ReplyStatus::Denied,

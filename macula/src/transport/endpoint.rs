@@ -231,7 +231,7 @@ impl Endpoint {
     }
 
     /// Resolves when the port refuses packets. Stays pending where refusals cannot be detected.
-    pub(crate) async fn refused_at(&self, addr: SocketAddr) {
+    pub(crate) async fn until_port_refused(&self, addr: SocketAddr) {
         if self.is_udp && NodeIdPrefix::from_addr(&addr).is_none() && !is_tunnel(&addr) {
             PortProbe::until_refused(addr).await
         } else {

@@ -40,7 +40,7 @@ pub(crate) enum ReplyStatus {
     Replaced,
     /// Rejected before running: the server has abandoned this connection because it considered the
     /// caller dead.
-    HeldForDead,
+    CallerDeclaredDead,
     /// The handler started, and was aborted because it exceeded the server's time limit.
     Overran,
     /// The handler started, and was aborted because an input item could not be read; the body
@@ -83,7 +83,7 @@ impl ReplyStatus {
             Self::Aborted => out.put_u8(11),
             Self::ReplyUnwritable => out.put_u8(12),
             Self::Replaced => out.put_u8(13),
-            Self::HeldForDead => out.put_u8(14),
+            Self::CallerDeclaredDead => out.put_u8(14),
             Self::Overran => out.put_u8(15),
             Self::InputUnreadable => out.put_u8(16),
             Self::Idle => out.put_u8(17),
@@ -107,7 +107,7 @@ impl ReplyStatus {
             11 => Self::Aborted,
             12 => Self::ReplyUnwritable,
             13 => Self::Replaced,
-            14 => Self::HeldForDead,
+            14 => Self::CallerDeclaredDead,
             15 => Self::Overran,
             16 => Self::InputUnreadable,
             17 => Self::Idle,

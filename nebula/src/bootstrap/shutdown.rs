@@ -77,7 +77,7 @@ impl Node {
         Box::pin(in_runtime(Some(Arc::clone(self.calls())), async move {
             let SharedNodeState { calls, server, .. } = &*self.shared;
             let ServingNode { services: managed, grace, .. } = &**server;
-            let CallingNode { mesh, slots, follower, background, .. } = &**calls;
+            let CallingNode { mesh, slots, refresh_task, background, .. } = &**calls;
             let started_at = Instant::now();
             let actors = self.drain_keyed_services(*grace).await;
             let grace_left =
@@ -141,7 +141,7 @@ impl Node {
             let remaining = deadline.saturating_duration_since(Instant::now());
             mesh.shutdown(remaining.max(MIN_REPLY_FLUSH_TIME)).await;
             calls.stopped.store(true, Ordering::SeqCst);
-            follower.abort();
+            refresh_task.abort();
             self.shared.registry.clear();
             self.shared.extensions.clear();
             server.events.close();
@@ -232,13 +232,13 @@ impl Node {
     #[cfg(feature = "testing")]
     pub(crate) fn crash(&self) {
         let SharedNodeState { calls, server, .. } = &*self.shared;
-        let CallingNode { mesh, slots, follower, background, .. } = &**calls;
+        let CallingNode { mesh, slots, refresh_task, background, .. } = &**calls;
         slots.all().iter().for_each(|served| served.close());
         mesh.abort();
         server.services.close().iter().for_each(ServiceHandle::abandon);
         background.stop();
         calls.stopped.store(true, Ordering::SeqCst);
-        follower.abort();
+        refresh_task.abort();
         // No stop hook runs, so the tasks that wait for the node to stop are woken here.
         crate::pubsub::abort(self);
         server.events.close();

@@ -83,7 +83,7 @@ pub(crate) struct CallingNode {
     /// Whether local calls encode and decode their values, as remote calls do.
     pub(crate) encodes_local_calls: bool,
     /// The task that keeps `live` up to date, until the node has stopped.
-    pub(crate) follower: AbortHandle,
+    pub(crate) refresh_task: AbortHandle,
     /// The node has been shut down.
     pub(crate) stopped: AtomicBool,
 }
@@ -115,7 +115,7 @@ impl CallingNode {
 
     /// Whether the node has stopped, so that no call can be made any more.
     pub(crate) fn has_stopped(&self) -> bool {
-        self.stopped.load(Ordering::SeqCst) || self.follower.is_finished()
+        self.stopped.load(Ordering::SeqCst) || self.refresh_task.is_finished()
     }
 
     /// The node's current topology. It may change at any time, so load it once for a consistent

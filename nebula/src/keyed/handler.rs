@@ -148,7 +148,7 @@ impl<T: Send + 'static> KeyedHandler<T> {
     #[cold]
     fn detach(&self, mut running: RunningMethod) {
         let control = self.cx.control();
-        let values = (self.start)(Turn::NONE, self.method, &mut Input::make_values()).0;
+        let values = (self.start)(Turn::NONE, self.method, &mut Input::values_request()).0;
         let DispatchResult::Values(mut values) = values else { return };
         if control.deadline() <= Instant::now() {
             return;

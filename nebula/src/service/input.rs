@@ -34,7 +34,7 @@ impl<'v> Input<'v> {
     }
 
     /// Requests a container for the values of a call.
-    pub(crate) fn make_values() -> Self {
+    pub(crate) fn values_request() -> Self {
         Self { cx: None, values: None }
     }
 

@@ -266,7 +266,7 @@ impl RunningCall {
         let Self { start, execution, scope, .. } = self;
         let mut _ticket = None;
         if let Some(UnstartedCall { ticket, .. }) = start {
-            ready!(ticket.as_ref().map_or(Poll::Ready(()), |ticket| ticket.poll_first(task)));
+            ready!(ticket.as_ref().map_or(Poll::Ready(()), |ticket| ticket.poll_oldest(task)));
             _ticket = ticket.take();
         }
         let poll = || {

@@ -184,7 +184,7 @@ impl dyn Dispatch {
     /// Returns an empty container for the values of the method with this index.
     #[inline]
     pub(crate) fn empty_values(&self, method: u16) -> Result<Box<dyn TypedPayload>, Box<Failure>> {
-        match self.dispatch(method, &mut Input::make_values()).0 {
+        match self.dispatch(method, &mut Input::values_request()).0 {
             DispatchResult::Values(values) => Ok(values),
             other => Err(not_started(&other)),
         }

@@ -61,7 +61,7 @@ impl StopWatcher {
         let Some(input) = self.input.as_ref().map(|input| input.progress()) else {
             return Poll::Pending;
         };
-        input.wake_at_end(task);
+        input.register_end_waker(task);
         input
             .failure()
             .map_or(Poll::Pending, |reason| Poll::Ready(StopReason::Input(reason.to_owned())))

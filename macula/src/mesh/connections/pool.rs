@@ -196,8 +196,10 @@ impl ConnectionPool {
         // A younger channel may still be needed for the tie-break with a simultaneous dial.
         let min_idle = min_idle.max(SIMULTANEOUS_DIAL_WINDOW);
         // `unused` is called for all channels, because it also updates their time of last use.
-        let mut channels: Vec<_> =
-            self.channels().map(|channel| (channel.unused(), channel.clone())).collect();
+        let mut channels: Vec<_> = self
+            .channels()
+            .map(|channel| (channel.time_since_last_call(), channel.clone()))
+            .collect();
         channels.retain(|(_, channel)| !needed.contains(&channel.link.peer.id));
         let surplus = channels.len().saturating_sub(limit);
         channels.retain(|(idle_time, _)| *idle_time >= min_idle);

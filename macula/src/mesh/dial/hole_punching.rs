@@ -142,7 +142,7 @@ impl Dialler {
 async fn wait_for_next_attempt(channel: &Channel, delay: Duration) {
     let started = Instant::now();
     sleep(delay).await;
-    while started.elapsed() < MAX_BACKOFF && channel.unused() > started.elapsed() {
+    while started.elapsed() < MAX_BACKOFF && channel.time_since_last_call() > started.elapsed() {
         sleep(MIN_BACKOFF).await;
     }
 }

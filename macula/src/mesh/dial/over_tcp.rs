@@ -64,7 +64,7 @@ impl Dialler {
         let Some(tunnels) = self.dialling_socket() else { return Vec::new() };
         let mut target = match (addr, name) {
             (Some(addr), _) if addr.ip().to_canonical().is_loopback() => return Vec::new(),
-            (Some(addr), _) => TunnelTarget::at(addr.ip(), port),
+            (Some(addr), _) => TunnelTarget::from_ip(addr.ip(), port),
             (None, Some(name)) if tunnels.has_proxy(name) => {
                 TunnelTarget { host: name.to_owned(), ip: None, port }
             }
@@ -95,10 +95,10 @@ impl Dialler {
         );
         let Some(port) = self.dialling_socket().and(port) else { return Vec::new() };
         if !self.cluster.is_relay(node) {
-            return vec![TunnelTarget::at(addr.ip(), port)];
+            return vec![TunnelTarget::from_ip(addr.ip(), port)];
         }
         let mut targets = Vec::from_iter(self.tunnel_targets.lock().get(node).cloned());
-        for target in [port, HTTPS_PORT].map(|port| TunnelTarget::at(addr.ip(), port)) {
+        for target in [port, HTTPS_PORT].map(|port| TunnelTarget::from_ip(addr.ip(), port)) {
             if !targets.iter().any(|known| (known.ip, known.port) == (target.ip, target.port)) {
                 targets.push(target);
             }

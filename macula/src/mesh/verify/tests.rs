@@ -126,7 +126,9 @@ async fn ping_succeeds_while_either_node_closes_the_unused_connection() {
         // The connection closes while the ping or its answer is in flight.
         loop {
             match ends.0.core.connections.channel(&later.id()) {
-                Some(ending) if ending.unused() < Duration::from_secs(3) => sleep(MS).await,
+                Some(ending) if ending.time_since_last_call() < Duration::from_secs(3) => {
+                    sleep(MS).await
+                }
                 _ => break,
             }
         }

@@ -5,7 +5,7 @@
 //!
 //! The last message on the wire is [`Message::Done`]: the peer has received all replies, and later
 //! requests have not run. A request that arrives too late is answered with `Replaced` or
-//! `HeldForDead`, which callers see as [`RpcError::Parted`](crate::rpc::RpcError::Parted).
+//! `CallerDeclaredDead`, which callers see as [`RpcError::Parted`](crate::rpc::RpcError::Parted).
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -49,7 +49,11 @@ impl Channel {
     pub(in crate::rpc) fn closing_status(&self) -> Option<ReplyStatus> {
         let is_peer_declared_dead = || self.go_away.is_peer_declared_dead.load(Ordering::SeqCst);
         self.go_away.is_closing.load(Ordering::SeqCst).then(|| {
-            if is_peer_declared_dead() { ReplyStatus::HeldForDead } else { ReplyStatus::Replaced }
+            if is_peer_declared_dead() {
+                ReplyStatus::CallerDeclaredDead
+            } else {
+                ReplyStatus::Replaced
+            }
         })
     }
 
@@ -129,7 +133,7 @@ impl Channel {
     }
 
     /// The time since the last call, measured from the first check after that call.
-    pub(crate) fn unused(&self) -> Duration {
+    pub(crate) fn time_since_last_call(&self) -> Duration {
         if self.usage.used.swap(false, Ordering::Relaxed) || !self.is_idle() {
             self.usage.last_call_ms.store(self.link.age_ms(), Ordering::Relaxed);
         }

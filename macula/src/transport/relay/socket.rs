@@ -76,7 +76,7 @@ impl RelaySocket {
 
     /// The forwarded traffic, and the number of dropped packets.
     pub(crate) fn traffic(&self) -> (TrafficCount, u64) {
-        (self.forwarded.sent(), self.dropped.load(Relaxed))
+        (self.forwarded.total(), self.dropped.load(Relaxed))
     }
 
     /// Requests this node's externally observed address from the node at `relay`. Only relays

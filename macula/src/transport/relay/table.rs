@@ -225,7 +225,11 @@ impl RelayTable {
     }
 
     /// The nodes for which this node has forwarded packets within the last `time`.
-    pub(crate) fn users(&self, time: Duration, now: Instant) -> BTreeSet<NodeIdPrefix> {
+    pub(crate) fn recently_relayed_nodes(
+        &self,
+        time: Duration,
+        now: Instant,
+    ) -> BTreeSet<NodeIdPrefix> {
         let is_user = |node: &DirectPeer| {
             node.last_forwarded_at.is_some_and(|at| now.saturating_duration_since(at) < time)
         };

@@ -41,7 +41,7 @@ pub(crate) struct TunnelTarget {
 }
 
 impl TunnelTarget {
-    pub(crate) fn at(ip: IpAddr, port: u16) -> Self {
+    pub(crate) fn from_ip(ip: IpAddr, port: u16) -> Self {
         let ip = ip.to_canonical();
         Self { host: ip.to_string(), ip: Some(ip), port }
     }

@@ -32,7 +32,7 @@ fn status() -> impl Strategy<Value = ReplyStatus> {
             ReplyStatus::OutcomeUnknown,
             ReplyStatus::ReplyUnwritable,
             ReplyStatus::Replaced,
-            ReplyStatus::HeldForDead,
+            ReplyStatus::CallerDeclaredDead,
         ]),
     ]
 }

@@ -178,7 +178,7 @@ impl NodeBuilder {
                 Arc::clone(&contracts),
                 monitor,
             );
-            let follower = tokio::spawn(refresh_loop.boxed());
+            let refresh_task = tokio::spawn(refresh_loop.boxed());
             let tags = settings.tags.iter().map(|tag| tag.as_str().into()).collect();
             let name: Box<str> = settings.name.into();
             let caller = Arc::new(Caller { id: mesh.id(), name: name.clone(), tags });
@@ -215,7 +215,7 @@ impl NodeBuilder {
                 order: Arc::default(),
                 defaults,
                 encodes_local_calls: settings.encode_local_calls,
-                follower: follower.abort_handle(),
+                refresh_task: refresh_task.abort_handle(),
                 stopped: AtomicBool::new(false),
             });
             let server = Arc::new(ServingNode {

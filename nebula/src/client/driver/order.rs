@@ -46,7 +46,7 @@ impl CallDriver {
         let node = self.local_node.clone();
         let wait = async move {
             if let Some(ticket) = &self.ticket {
-                let first = poll_fn(|cx| ticket.poll_first(cx));
+                let first = poll_fn(|cx| ticket.poll_oldest(cx));
                 if timeout_at(self.plan.time_budget.deadline(), first).await.is_err() {
                     let result = Err(CallError::Deadline(self.log.take(&self.plan.method)));
                     self.record_failure(&result);

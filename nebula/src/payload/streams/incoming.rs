@@ -380,7 +380,7 @@ pub struct InputProgress {
 
 impl InputProgress {
     /// Registers the call's task to be woken when the input ends.
-    pub(crate) fn wake_at_end(&self, task: &Task<'_>) {
+    pub(crate) fn register_end_waker(&self, task: &Task<'_>) {
         self.call.register(task.waker());
     }
 

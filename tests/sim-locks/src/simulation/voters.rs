@@ -466,7 +466,7 @@ impl World {
             voter.applied += 1;
             let outcome = voter.table.apply(leader(term), &command, &mut Vec::new());
             if let (Command::KeepRun { name, .. }, Outcome::Done) = (&command, outcome) {
-                voter.run_times.applied(name, voter.applied as u64, now);
+                voter.run_times.record_applied(name, voter.applied as u64, now);
             }
             let done = voter.pending.extract_if(.., |pending| pending.length == voter.applied);
             // Another leader may have written a different command at this index.

@@ -27,7 +27,7 @@ fn pair(network: &MemoryNetwork) -> (Arc<TunnelSocket>, Arc<TunnelSocket>) {
 
 async fn dial(node: &Arc<TunnelSocket>) -> io::Result<SocketAddr> {
     let (addr, run) =
-        node.dial(&TunnelTarget::at(RELAY.0.into(), PORT)).await.map_err(io::Error::other)?;
+        node.dial(&TunnelTarget::from_ip(RELAY.0.into(), PORT)).await.map_err(io::Error::other)?;
     tokio::spawn(run);
     Ok(addr)
 }
