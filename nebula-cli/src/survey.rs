@@ -8,6 +8,7 @@ use futures_util::{StreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use nebula::diagnostics::{ClusterHistory, Departure, NodeReport};
 use nebula::lock::HeldLock;
+use nebula::trust::{Revocation, TrustStatus};
 use nebula::{Node, NodeId, NodeInfo};
 use nebula_voter::VoterState;
 use tokio::sync::watch;
@@ -60,6 +61,15 @@ pub(crate) struct ClusterSnapshot {
     pub(crate) locks: Result<Vec<HeldLock>, String>,
     /// The number of distinct topologies.
     pub(crate) topology_count: usize,
+    pub(crate) cli: Option<CliTrust>,
+}
+
+/// What the CLI's own node proves and accepts, and the revocations that members have sent it.
+#[derive(Debug)]
+pub(crate) struct CliTrust {
+    pub(crate) id: NodeId,
+    pub(crate) status: TrustStatus,
+    pub(crate) revocations: Vec<Revocation>,
 }
 
 /// How many times an unresponsive node or voter is queried.
@@ -103,7 +113,12 @@ impl ClusterSnapshot {
             BTreeSet::from_iter(records.filter_map(|record| record.topology)).len();
         let nodes = node_rows(node, &history.departures);
         let snapshot = Self::new(nodes, served_rows(node), responses, history, voters);
-        Self { locks, topology_count, ..snapshot }
+        let cli = CliTrust {
+            id: node.id(),
+            status: node.mesh().trust_status(),
+            revocations: node.mesh().revocations(),
+        };
+        Self { locks, topology_count, cli: Some(cli), ..snapshot }
     }
 
     pub(crate) fn new(
@@ -122,6 +137,7 @@ impl ClusterSnapshot {
             departures: history.departures,
             locks: Ok(Vec::new()),
             topology_count: 0,
+            cli: None,
             nodes,
             responses,
         }

@@ -13,7 +13,7 @@ use crate::server::ServerState;
 /// | path | 200 if | else |
 /// |---|---|---|
 /// | `/live` | no service of the node has failed permanently | 503: restart the process |
-/// | `/ready` | the node has joined, is neither drained nor shutting down, and all its services accept calls | 503: wait |
+/// | `/ready` | the node has joined, is not drained, [excluded](Node::is_excluded) or shutting down, and all its services accept calls | 503: wait |
 ///
 /// Under [`serve`](crate::serve), `/ready` also fails as soon as the server begins to shut down.
 ///
@@ -58,6 +58,8 @@ async fn ready(
         reasons.push("the node is shutting down".to_owned());
     } else if server.is_some_and(|server| server.is_stopping()) {
         reasons.push("the server is stopping".to_owned());
+    } else if node.is_excluded() {
+        reasons.push("the node is excluded: its certificate has expired or was revoked".to_owned());
     } else if node.is_drained() {
         reasons.push("an operator has drained the node".to_owned());
     } else if !node.mesh().has_joined() {

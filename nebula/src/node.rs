@@ -192,6 +192,23 @@ impl Node {
         self.history().is_drained()
     }
 
+    /// Whether this node is excluded from its cluster, because its certificate is
+    /// [expired or revoked](macula::Mesh::check_certificate).
+    ///
+    /// An excluded node is not ready, and starts neither background jobs nor runs of periodic jobs.
+    /// Within a second, it deactivates its keyed services and singletons, whose calls in flight get
+    /// their grace period. All of that resumes once the node has a usable certificate and has
+    /// reached a member again, or has tried to for 40 s.
+    ///
+    /// ```
+    /// # fn example(node: &nebula::Node) {
+    /// let may_write = !node.is_excluded();
+    /// # }
+    /// ```
+    pub fn is_excluded(&self) -> bool {
+        self.history().is_excluded() || self.mesh().check_certificate().is_err()
+    }
+
     /// Runs `work` with the timers of this node's runtime, wherever it is awaited.
     pub(crate) fn run_in_runtime<'n, T: 'n>(
         &self,

@@ -38,7 +38,7 @@ impl CertificateError {
             Self::UnknownIssuer => Cause::CertificateUntrusted,
             Self::OtherRealm(_) | Self::OtherDomain(_) => Cause::OtherRealm,
             Self::Expired { .. } => Cause::CertificateExpired,
-            Self::Revoked { .. } => Cause::CertificateRevoked,
+            Self::Revoked { .. } | Self::KeyRevoked { .. } => Cause::CertificateRevoked,
             Self::Name { .. } | Self::Tags { .. } | Self::Role { .. } => Cause::CertificateMismatch,
             Self::TooLarge
             | Self::Invalid(_)

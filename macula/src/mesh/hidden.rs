@@ -4,14 +4,17 @@
 //! cluster it adopts. The hidden node announces nothing about itself, and connects to other members
 //! only to call them. A member that the contact does not list stays in the view as long as it
 //! responds on such a connection.
+//!
+//! A hidden node with a certificate also stays connected to a second member. If its contact is
+//! revoked and withholds that, the second member sends the revocation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use rand::seq::IteratorRandom;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::cluster::Cluster;
 use super::components::Core;
@@ -34,6 +37,8 @@ use crate::wire::Message;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of members that are dialled in a round to find another contact.
 const CONTACT_ATTEMPTS: usize = 4;
+/// The minimum time between two dials for a second member.
+const SECOND_MEMBER_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Keeps the view of a hidden node current.
 pub(super) struct ClusterFollower {
@@ -99,6 +104,8 @@ impl ClusterFollower {
     pub(super) async fn follow_cluster(self: Arc<Self>) {
         let mut rounds = interval(POLL_INTERVAL);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let has_certificate = self.local.trust.policy.load().certs.is_some();
+        let mut next_dial = Instant::now();
         loop {
             rounds.tick().await;
             self.directory.run_maintenance();
@@ -112,6 +119,9 @@ impl ClusterFollower {
                         channel.check_peer();
                     }
                     self.request_view(&channel.link);
+                    if has_certificate && next_dial <= Instant::now() && self.dial_second_member() {
+                        next_dial = Instant::now() + SECOND_MEMBER_INTERVAL;
+                    }
                 }
                 None => self.find_contact(),
             }
@@ -143,6 +153,34 @@ impl ClusterFollower {
                 }
             });
         }
+    }
+
+    /// Dials another member if one revocation could cover all connected ones. Returns whether it
+    /// has started a dial.
+    fn dial_second_member(self: &Arc<Self>) -> bool {
+        let channels = self.connections.channels();
+        let responsive = channels.iter().filter(|it| it.is_open() && !it.is_unresponsive());
+        let connected = BTreeSet::from_iter(responsive.map(|channel| channel.link.peer.id));
+        let chosen = {
+            let state = self.cluster.state();
+            let name = |node: &NodeId| state.certificate(node).map(|it| it.id.name.clone());
+            let names = BTreeSet::from_iter(connected.iter().map(name));
+            if names.len() > 1 {
+                return false;
+            }
+            let others = state.members().values().filter(|it| !connected.contains(&it.id));
+            let rng = &mut rand::rng();
+            let independent =
+                others.clone().filter(|it| !names.contains(&name(&it.id))).choose(rng);
+            independent.or_else(|| others.filter(|_| connected.len() < 2).choose(rng)).copied()
+        };
+        let Some(member) = chosen else { return false };
+        let dialler = Arc::clone(&self.dialler);
+        // After a failure, a later round chooses again.
+        self.local
+            .tasks
+            .spawn(async move { drop(dialler.channel_to(member.id, member.addr).await) });
+        true
     }
 
     /// Adopts the contact's member list. The contact may not yet know that a node has started, so

@@ -138,6 +138,13 @@ impl HiddenPeers {
         let link = self.links.lock().get(node)?.last()?.upgrade()?;
         link.trust.lock().proofs.certificate.clone()
     }
+
+    /// Returns the [certificates](Self::peer_certificate) of all hidden nodes.
+    pub(super) fn peer_certificates(&self) -> Vec<(NodeId, Certificate)> {
+        let nodes = Vec::from_iter(self.links.lock().keys().copied());
+        let certified = |node| Some((node, Arc::unwrap_or_clone(self.peer_certificate(&node)?)));
+        nodes.into_iter().filter_map(certified).collect()
+    }
 }
 
 /// Answers a hidden node's requests, and ignores its claims about itself or other nodes.

@@ -20,7 +20,6 @@ use crate::sync::Mutex;
 use crate::text::Safe;
 use crate::transport::admission::AdmissionError;
 use crate::transport::relay::node_addr::NodeIdPrefix;
-use crate::trust::CertificateError;
 use crate::util::log_throttle::{LogSubject, LogTopic, PeerLogThrottle};
 
 /// How many rejected peers are remembered, and for how long.
@@ -163,7 +162,7 @@ impl Reporter {
                 note(IncidentKind::Refused, &self.host_at(addr));
             }
             // A revoked node is expected to keep trying.
-            Certificate(error) if !matches!(error, CertificateError::Revoked { .. }) => {
+            Certificate(error) if !error.is_revoked() => {
                 note(IncidentKind::CertificateRejected, &self.host_at(addr));
             }
             _ => note(IncidentKind::NotAdmitted, &self.host_at(addr)),

@@ -46,7 +46,26 @@ impl Mesh {
     /// # }
     /// ```
     pub fn trust_status(&self) -> TrustStatus {
-        self.0.core.local.trust.status()
+        let hidden_peers = Some(self.0.hidden_peers.peer_certificates());
+        TrustStatus { hidden_peers, ..self.0.core.local.trust.status() }
+    }
+
+    /// Checks that other nodes can still accept this node's certificate, if it has one.
+    ///
+    /// ```
+    /// # fn example(mesh: &macula::Mesh) {
+    /// if let Err(error) = mesh.check_certificate() {
+    ///     eprintln!("this node is excluded: {error}");
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// This node has verified a revocation of its certificate, or the certificate has expired by
+    /// this node's clock and the node has no cluster secret. A peer's mere claim is no error.
+    pub fn check_certificate(&self) -> Result<(), CertificateError> {
+        self.0.core.local.trust.check_own_certificate()
     }
 
     /// Whether this node accepts only certificates, so that all names and tags that it knows are
@@ -110,6 +129,7 @@ impl TrustEnforcer {
     async fn enforce_trust(self: Arc<Self>) {
         let mut changed = self.local.trust.changed.subscribe();
         let mut expiry_warnings = None;
+        let mut is_excluded = false;
         loop {
             for channel in self.connections.all_channels() {
                 let policy = self.local.trust.policy.load_full();
@@ -123,6 +143,7 @@ impl TrustEnforcer {
             if let Some(certs) = &policy.certs {
                 self.sweep_records(&policy);
                 self.warn_of_expiry(&certs.certificate, &mut expiry_warnings);
+                self.report_exclusion(&mut is_excluded);
             }
             let _ = timeout_at(self.local.tasks.next_tick(SWEEP_INTERVAL), changed.changed()).await;
         }
@@ -285,10 +306,22 @@ impl TrustEnforcer {
         self.cluster.publish();
         if !self.local.is_hidden {
             // Nodes keep dialling a dead member, but not one that has left.
-            self.local.membership.send_detached(match error {
-                CertificateError::Revoked { .. } => MembershipInput::Left(member),
-                _ => MembershipInput::Dead(member),
+            self.local.membership.send_detached(if error.is_revoked() {
+                MembershipInput::Left(member)
+            } else {
+                MembershipInput::Dead(member)
             });
+        }
+    }
+
+    /// Logs once each time that this node's own certificate becomes unusable.
+    fn report_exclusion(&self, is_excluded: &mut bool) {
+        let checked = self.local.trust.check_own_certificate();
+        let was_excluded = std::mem::replace(is_excluded, checked.is_err());
+        if let Err(error) = checked
+            && !was_excluded
+        {
+            tracing::error!(target: "macula::trust", %error, "this node is excluded until its certificate is replaced");
         }
     }
 

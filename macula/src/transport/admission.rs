@@ -7,13 +7,15 @@
 //! nothing: it closes the connection with a bare error code, and only logs the reason.
 //!
 //! If both nodes have certificates, `Hello` and `Welcome` are each followed by the sender's
-//! credential, and a node without a cluster secret sends zeros as its proof.
+//! credential, and a node without a cluster secret sends zeros as its proof. A dialler whose
+//! certificate is revoked receives a [`revocation_notice`].
 //!
 //! A peer may present this node's own key. It is then either this node, dialled at another of its
 //! addresses, or another node with a copy of the key. The addresses in the introductions
 //! distinguish the two cases.
 
 mod error;
+mod revocation_notice;
 
 use bytes::Bytes;
 use quinn::{Connection, RecvStream, SendStream, VarInt};
@@ -74,7 +76,13 @@ pub(crate) async fn dial(
     trust: &TrustStore,
     local_introduction: &Introduction,
 ) -> Result<AdmittedPeer, AdmissionError> {
-    discarding_datagrams(connection, dialler_handshake(connection, trust, local_introduction)).await
+    revocation_notice::permit(connection);
+    let handshake = dialler_handshake(connection, trust, local_introduction);
+    let admitted = discarding_datagrams(connection, handshake).await;
+    if let Err(AdmissionError::Distrusted(_)) = admitted {
+        revocation_notice::receive(connection, trust).await;
+    }
+    admitted
 }
 
 /// Runs the listener's side of the handshake: verifies the peer's membership, then proves this
@@ -149,7 +157,10 @@ async fn listener_handshake(
     // The error of a certificate comes first, so that it does not reveal whether the realm is
     // right.
     match trust.check_peer(&policy, &mut proofs).map_err(AdmissionError::from) {
-        Err(error @ AdmissionError::Certificate(_)) => return Err(error),
+        Err(error @ AdmissionError::Certificate(_)) => {
+            revocation_notice::send(connection, trust, &proofs).await;
+            return Err(error);
+        }
         _ if hello.realm != policy.tag => return Err(AdmissionError::OtherRealm),
         checked => checked?,
     }

@@ -20,6 +20,12 @@ pub struct Certificate {
     pub expires: SystemTime,
     /// The fingerprint of the root CA's name and key, in hexadecimal digits.
     pub authority: String,
+    /// The fingerprint of the holder's public key, by which it can be
+    /// [revoked](crate::Mesh::revoke): `sha256:`, and the SHA-256 hash of its
+    /// `SubjectPublicKeyInfo` in lowercase hexadecimal digits. Empty in the reports of nodes up to
+    /// 0.1.1.
+    #[serde(default)]
+    pub key: String,
 }
 
 impl Certificate {

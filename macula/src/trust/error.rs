@@ -77,6 +77,14 @@ pub enum CertificateError {
         /// See [`Revocation::issued_until`](super::Revocation::issued_until).
         issued_until: SystemTime,
     },
+    /// The certificate's key is revoked.
+    #[error("certificate `{}` is revoked, like all with the key {}", Safe(name), Safe(key))]
+    KeyRevoked {
+        /// The name in the certificate.
+        name: String,
+        /// See [`Certificate::key`](super::Certificate::key).
+        key: String,
+    },
     /// The certificate does not cover the node's name.
     #[error(
         "certificate has the name `{}`, but the node is named `{}`",
@@ -105,6 +113,12 @@ pub enum CertificateError {
         /// What its holder tried to do.
         action: &'static str,
     },
+}
+
+impl CertificateError {
+    pub(crate) fn is_revoked(&self) -> bool {
+        matches!(self, Self::Revoked { .. } | Self::KeyRevoked { .. })
+    }
 }
 
 fn list(tags: &BTreeSet<String>) -> String {

@@ -13,6 +13,7 @@
 //! rotation or a renewal interrupts no call.
 //!
 //! A [`Revocation`] is a statement signed by an admin. All nodes replicate the set of revocations.
+//! A member that rejects a revoked node sends it the statement, so that the node finds out.
 //!
 //! # Limits
 //! A credential is at most 6 KiB, with at most four intermediate certificates. `notBefore` is not
@@ -34,7 +35,8 @@
 //!
 //! # Reloading
 //! A node keeps its previous certificate if the new files are invalid or half-written, or have
-//! another name or other tags. It keeps its previous secrets if a file is invalid, if both files
+//! another name or other tags; if the new certificate is revoked; or if the new CAs have certified
+//! none of the other members. It keeps its previous secrets if a file is invalid, if both files
 //! have the same secret, or if it has accepted neither of the new secrets before. It logs why.
 //!
 //! The cluster never sends a new secret, because a thief of the old one would receive it too.

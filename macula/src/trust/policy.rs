@@ -211,8 +211,7 @@ impl TrustPolicy {
 
     /// Whether a directory record whose certificate has this error is accepted as unproved.
     pub(crate) fn tolerates(&self, error: &CertificateError) -> bool {
-        let is_revoked = matches!(error, CertificateError::Revoked { .. });
-        !self.requires_certificates() && !is_revoked
+        !self.requires_certificates() && !error.is_revoked()
     }
 
     /// The markers of the realm on the LAN on `day`. The first is announced, and all are accepted.

@@ -1,4 +1,5 @@
-//! The set of revocations: a grow-only map from a certificate name to the latest revocation of it.
+//! The set of revocations: a grow-only map from a certificate name or a key fingerprint to the
+//! latest revocation of it.
 //!
 //! Merging is commutative, so nodes that received the same entries in any order are equal. For that
 //! reason an entry stays valid if its signer is revoked later. An entry is dropped only when its
@@ -26,16 +27,22 @@ pub(crate) const MAX_ENTRY_BYTES: usize = MAX_SIGNED_BYTES + MAX_NAME_BYTES + 16
 /// A hash that identifies a statement, or the encoding of a rejected entry.
 type EntryId = [u8; 16];
 
-/// The statement that the certificates of one name are no longer accepted.
+/// The statement that the certificates of one name, or with one key, are no longer accepted.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Revocation {
-    /// The [name](super::SpiffeId::name) in the revoked certificates.
+    /// The [name](super::SpiffeId::name) in the revoked certificates, or the
+    /// [fingerprint](Certificate::key) of their key.
     pub name: String,
-    /// Certificates that were [issued](Certificate::issued) after this second are not revoked.
+    /// Certificates that were [issued](Certificate::issued) after this second are not revoked,
+    /// unless `name` is the fingerprint of their key.
     pub issued_until: SystemTime,
     /// The name of the admin who signed the revocation.
     pub signer: String,
+    /// The [CA](Certificate::authority) of that admin. A node drops the revocation when it stops
+    /// trusting this CA.
+    #[serde(default)]
+    pub authority: String,
 }
 
 /// An entry as it is sent and stored, in postcard.
@@ -65,8 +72,7 @@ fn is_valid_name(name: &str) -> bool {
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub(crate) revocation: Revocation,
-    authority: String,
-    bytes: Bytes,
+    pub(super) bytes: Bytes,
     /// Signatures and encodings are malleable, so only the statement identifies an entry.
     statement_id: EntryId,
     encoding_id: EntryId,
@@ -103,14 +109,25 @@ impl Entry {
             name: name.to_owned(),
             issued_until: system_time(issued_until),
             signer: signer.id.name,
+            authority: signer.authority,
         };
         Ok(Self {
             revocation,
-            authority: signer.authority,
             bytes: Bytes::copy_from_slice(bytes),
             statement_id: hash(&[b"s", &issued_until.to_le_bytes(), name.as_bytes()]),
             encoding_id: encoding_id(bytes),
         })
+    }
+
+    /// The error for a certificate that this entry revokes.
+    fn rejection(&self, certificate: &Certificate) -> Option<CertificateError> {
+        let Revocation { name, issued_until, .. } = &self.revocation;
+        if *name == certificate.key {
+            let key = name.clone();
+            return Some(CertificateError::KeyRevoked { name: certificate.id.name.clone(), key });
+        }
+        (*name == certificate.id.name && certificate.issued <= *issued_until)
+            .then(|| CertificateError::Revoked { name: name.clone(), issued_until: *issued_until })
     }
 
     fn summary(&self) -> u64 {
@@ -132,24 +149,51 @@ fn hash(parts: &[&[u8]]) -> EntryId {
     id
 }
 
+/// Checks a certificate against the entries of a file. Only those that name it are verified.
+pub(crate) fn check_own(certs: &CertFolder, entries: &[Bytes]) -> Result<(), CertificateError> {
+    let Certificate { id, key, .. } = &*certs.certificate;
+    let is_relevant = |bytes: &&Bytes| {
+        EncodedEntry::decode(bytes).is_some_and(|it| it.name == id.name || it.name == key)
+    };
+    let mut verified =
+        entries.iter().filter(is_relevant).filter_map(|it| Entry::verify(it, &certs.verifier).ok());
+    verified.find_map(|entry| entry.rejection(&certs.certificate)).map_or(Ok(()), Err)
+}
+
 /// The revocations that a node knows.
 #[derive(Debug, Default)]
 pub(crate) struct RevocationSet {
     entries: BTreeMap<String, Entry>,
+    /// Entries that this node enforces, but neither lists nor replicates. Those in the files of a
+    /// hidden node are private, so that merely connecting never changes a cluster.
+    private: BTreeMap<String, Entry>,
     /// Entries that are not requested or verified again, until the CAs change.
     rejected: BTreeSet<EntryId>,
     summary: u64,
+    /// This hidden node has signed an entry, and no member has reported the same set since. The set
+    /// is not stored meanwhile, so that an entry that reaches no member ends with the process.
+    pub(crate) is_unconfirmed: bool,
 }
 
 impl RevocationSet {
     pub(crate) fn check(&self, certificate: &Certificate) -> Result<(), CertificateError> {
-        let revocation = self.entries.get(&certificate.id.name).map(|entry| &entry.revocation);
-        match revocation.filter(|it| certificate.issued <= it.issued_until) {
-            Some(Revocation { name, issued_until, .. }) => {
-                Err(CertificateError::Revoked { name: name.clone(), issued_until: *issued_until })
-            }
-            None => Ok(()),
+        self.find(certificate).map_or(Ok(()), |(_, error)| Err(error))
+    }
+
+    /// Returns an entry that revokes the certificate, with the resulting error.
+    pub(super) fn find(&self, certificate: &Certificate) -> Option<(&Entry, CertificateError)> {
+        let names = [&certificate.id.name, &certificate.key];
+        let entries = names.into_iter().flat_map(|it| [self.entries.get(it), self.private.get(it)]);
+        entries.flatten().find_map(|entry| Some((entry, entry.rejection(certificate)?)))
+    }
+
+    pub(crate) fn insert_private(&mut self, entry: Entry) -> Result<(), RevokeError> {
+        match self.private.get(&entry.revocation.name) {
+            Some(known) if known.revocation.issued_until >= entry.revocation.issued_until => {}
+            None if self.private.len() >= MAX_REVOCATIONS => return Err(RevokeError::Full),
+            _ => drop(self.private.insert(entry.revocation.name.clone(), entry)),
         }
+        Ok(())
     }
 
     /// Whether an entry must be verified, because it may add to the set.
@@ -185,12 +229,16 @@ impl RevocationSet {
         self.rejected.insert(encoding_id(bytes));
     }
 
-    /// Drops the entries whose signer's CA is not among these. This undoes what a stolen admin key
-    /// has revoked.
-    pub(crate) fn set_authorities(&mut self, authorities: &[String]) {
-        self.entries.retain(|_, entry| authorities.contains(&entry.authority));
+    /// Drops and returns the entries whose signer's CA is not among these. This undoes what a
+    /// stolen admin key has revoked.
+    pub(crate) fn set_authorities(&mut self, authorities: &[String]) -> Vec<Revocation> {
+        let is_trusted = |entry: &Entry| authorities.contains(&entry.revocation.authority);
+        self.private.retain(|_, entry| is_trusted(entry));
+        let dropped = self.entries.extract_if(.., |_, entry| !is_trusted(entry));
+        let dropped = dropped.map(|(_, entry)| entry.revocation).collect();
         self.summary = self.entries.values().fold(0, |all, entry| all ^ entry.summary());
         self.rejected.clear();
+        dropped
     }
 
     /// A hash of the statements, which is zero for the empty set.
@@ -233,8 +281,12 @@ mod tests {
     fn unsigned(name: usize, issued_until: u64) -> Entry {
         let issued_until = system_time(issued_until);
         Entry {
-            revocation: Revocation { name: name.to_string(), issued_until, signer: String::new() },
-            authority: String::new(),
+            revocation: Revocation {
+                name: name.to_string(),
+                issued_until,
+                signer: String::new(),
+                authority: String::new(),
+            },
             bytes: Bytes::new(),
             statement_id: EntryId::default(),
             encoding_id: EntryId::default(),
@@ -247,5 +299,15 @@ mod tests {
         assert!((0..MAX_REVOCATIONS).all(|name| set.insert(unsigned(name, 1)) == Ok(true)));
         assert_eq!(set.insert(unsigned(MAX_REVOCATIONS, 1)), Err(RevokeError::Full));
         assert_eq!(set.insert(unsigned(0, 2)), Ok(true));
+    }
+
+    #[test]
+    fn private_entries_are_bounded_and_the_latest_wins() {
+        let mut set = RevocationSet::default();
+        assert!((0..MAX_REVOCATIONS).all(|name| set.insert_private(unsigned(name, 1)).is_ok()));
+        assert_eq!(set.insert_private(unsigned(MAX_REVOCATIONS, 1)), Err(RevokeError::Full));
+        assert!([3, 2].iter().all(|time| set.insert_private(unsigned(0, *time)).is_ok()));
+        let time = set.private.get("0").map(|it| it.revocation.issued_until);
+        assert_eq!(time, Some(system_time(3)));
     }
 }

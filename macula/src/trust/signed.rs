@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::SignatureScheme;
+use rustls::crypto::hash::HashAlgorithm;
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use rustls::sign::SigningKey;
 use serde::{Deserialize, Serialize};
@@ -184,6 +185,7 @@ impl Verifier {
             issued: system_time(issued),
             expires: system_time(expires),
             authority: fingerprint(path.anchor()),
+            key: key_fingerprint(end_entity).ok_or_else(unsupported_algorithm)?,
         })
     }
 
@@ -239,6 +241,17 @@ fn fingerprint(anchor: &TrustAnchor<'_>) -> String {
     hash.update(&(anchor.subject.len() as u64).to_le_bytes());
     hash.update(&anchor.subject).update(&anchor.subject_public_key_info);
     hash.finalize().to_hex().chars().take(32).collect()
+}
+
+/// See [`Certificate::key`]. rustls exposes hash functions only through its cipher suites.
+fn key_fingerprint(certificate: &EndEntityCert<'_>) -> Option<String> {
+    let provider = provider();
+    let suites = provider.cipher_suites.iter().filter_map(|suite| suite.tls13());
+    let mut hashes = suites.map(|suite| suite.common.hash_provider);
+    let sha256 = hashes.find(|hash| hash.algorithm() == HashAlgorithm::SHA256)?;
+    let hash = sha256.hash(&certificate.subject_public_key_info());
+    let digits = String::from_iter(hash.as_ref().iter().map(|byte| format!("{byte:02x}")));
+    Some(format!("sha256:{digits}"))
 }
 
 fn malformed() -> CertificateError {

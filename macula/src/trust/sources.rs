@@ -172,6 +172,13 @@ impl TrustSources {
         TrustError::Certificate { dir: self.certs.clone().unwrap_or_default(), source }
     }
 
+    /// The error for CAs that would reject all other members.
+    pub(crate) fn isolating_authorities(&self) -> TrustError {
+        let reason = "its CAs have certified none of the other members; keep the previous CA in \
+            the file until they are renewed, or restart the node";
+        invalid(&self.certs.clone().unwrap_or_default().join(CA_FILE), reason)
+    }
+
     /// Reads the exported and the stored revocations, without verifying them.
     pub(crate) fn read_revocations(&self) -> Result<Vec<Bytes>, TrustError> {
         let mut entries = self.read_exported_revocations()?;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Certificate;
 use super::store::TrustStore;
-use crate::identity::Realm;
+use crate::identity::{NodeId, Realm};
 
 /// What a node currently proves and accepts. It contains no secret. See
 /// [`Mesh::trust_status`](crate::Mesh::trust_status).
@@ -28,6 +28,10 @@ pub struct TrustStatus {
     pub revocations_hash: u64,
     /// Whether the node would restore all of its revocations from a file after a restart.
     pub has_stored_revocations: bool,
+    /// The leaves and other hidden nodes that are connected to this member with a certificate: at
+    /// most 1280. `None` from nodes up to 0.1.1, which also ignore the revocation of a key.
+    #[serde(default)]
+    pub hidden_peers: Option<Vec<(NodeId, Certificate)>>,
 }
 
 impl TrustStore {
@@ -43,6 +47,7 @@ impl TrustStore {
             revocations: revocations.iter().len(),
             revocations_hash: revocations.summary(),
             has_stored_revocations: self.stored.load(Ordering::Relaxed) == revocations.summary(),
+            hidden_peers: None,
         }
     }
 }

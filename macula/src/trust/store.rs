@@ -5,13 +5,15 @@ use std::sync::atomic::AtomicU64;
 use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::policy::{PeerProofs, ProofError, TrustPolicy};
-use super::revocation::RevocationSet;
-use super::unix_seconds;
+use super::revocation::{Entry, RevocationSet};
+use super::{Certificate, CertificateError, Revocation, RevokeError, Utc, unix_seconds};
 use crate::sync::Mutex;
+use crate::text::Safe;
 
 #[derive(Debug)]
 pub(crate) struct TrustStore {
@@ -52,5 +54,56 @@ impl TrustStore {
         peer: &mut PeerProofs,
     ) -> Result<(), ProofError> {
         policy.check_peer(peer, |it| self.revocations.lock().check(it), self.now())
+    }
+
+    /// See [`Mesh::check_certificate`](crate::Mesh::check_certificate).
+    pub(crate) fn check_own_certificate(&self) -> Result<(), CertificateError> {
+        let policy = self.policy.load();
+        let Some(certs) = &policy.certs else { return Ok(()) };
+        match policy.recheck(&certs.certificate, &self.revocations.lock(), self.now()) {
+            Err(error) if policy.tolerates(&error) => Ok(()),
+            checked => checked,
+        }
+    }
+
+    /// Returns an encoded entry that revokes the certificate.
+    pub(crate) fn revocation_of(&self, certificate: &Certificate) -> Option<Bytes> {
+        Some(self.revocations.lock().find(certificate)?.0.bytes.clone())
+    }
+
+    /// Verifies and adds an encoded entry, unless it is known.
+    pub(crate) fn add_revocation(&self, bytes: &[u8]) -> Result<(), RevokeError> {
+        let policy = self.policy.load();
+        let certs = policy.certs.as_ref().ok_or(RevokeError::NoCertificate)?;
+        if !self.revocations.lock().wants(bytes) {
+            return Ok(());
+        }
+        let entry = Entry::verify(bytes, &certs.verifier);
+        let added = entry.and_then(|entry| self.insert_revocation(entry, false));
+        added.inspect_err(|_| self.revocations.lock().reject(bytes))
+    }
+
+    /// See [`RevocationSet::is_unconfirmed`] for `needs_confirmation`.
+    pub(crate) fn insert_revocation(
+        &self,
+        entry: Entry,
+        needs_confirmation: bool,
+    ) -> Result<(), RevokeError> {
+        let Revocation { name, issued_until, signer, .. } = entry.revocation.clone();
+        let mut revocations = self.revocations.lock();
+        if !revocations.insert(entry)? {
+            return Ok(());
+        }
+        revocations.is_unconfirmed |= needs_confirmation;
+        drop(revocations);
+        self.changed.send_replace(());
+        tracing::info!(
+            target: "macula::trust",
+            name = %Safe(&name),
+            issued_until = %Utc(issued_until),
+            signer = %Safe(&signer),
+            "certificates revoked"
+        );
+        Ok(())
     }
 }

@@ -203,7 +203,8 @@ fn missing_truncated_or_mismatched_file_is_named() {
 #[test]
 fn samples_of_the_credential_and_the_revocation_file_are_accepted() {
     let verifier = samples::verifier();
-    let id = verifier.verify(samples::CREDENTIAL, NODE, 0).unwrap().id;
+    let Certificate { id, key, .. } = verifier.verify(samples::CREDENTIAL, NODE, 0).unwrap();
+    assert_eq!(key, "sha256:a94eb629bb82f910b7a605e6c266b2fcaed3eab0ae08a68d6b6d89269bb264c5");
     assert_eq!((id.role, &*id.name), (Role::Admin, "ops"));
     let entries = revocation_file::decode(samples::REVOCATIONS).unwrap();
     let revocation = Entry::verify(&entries[0], &verifier).unwrap().revocation;

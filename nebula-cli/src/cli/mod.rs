@@ -276,10 +276,11 @@ pub(crate) enum CliCommand {
     ///
     /// Revokes all certificates with this name that were issued so far, which cannot be undone. A
     /// certificate that is issued later works, so stop any automatic renewal first. `--certs` must
-    /// have the role `admin`.
+    /// have the role `admin`. The fingerprint of a key revokes all certificates with that key.
     ///
     /// Exits with 6 if some members have not confirmed the revocation. They receive it when they
-    /// next connect to a member that has.
+    /// next connect to a member that has. Also exits with 6 if a member is too old to enforce the
+    /// revocation of a key.
     Revoke(RevokeCommand),
     /// Print a shell completion script
     ///

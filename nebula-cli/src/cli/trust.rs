@@ -100,7 +100,7 @@ fn validity(text: &str) -> Result<Validity, &'static str> {
 
 #[derive(Args, Debug)]
 pub(crate) struct RevokeCommand {
-    /// Name in the certificates to revoke
+    /// Name in the certificates to revoke, or their key as `cert show` prints it: `sha256:…`
     #[arg(required_unless_present_any = ["list", "export"], add = Names::new(complete::nodes))]
     pub(crate) name: Option<String>,
     /// Revoke only those issued up to this time, such as `2027-01-31T09:30:00Z` [default: now]

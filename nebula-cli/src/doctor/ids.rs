@@ -106,6 +106,7 @@ finding_ids! {
     "CAs" {
         CaUntrusted = "ca-untrusted": "A node does not trust a CA that is in use",
         CaUnused = "ca-unused": "A CA has certified no node",
+        CaHasRevocations = "ca-has-revocations": "Removing a CA would drop revocations",
     }
     "revocations" {
         RevocationsVolatile = "revocations-volatile": "No node has stored the revocations",
@@ -219,7 +220,7 @@ mod tests {
             mixed-signatures topology-conflict node-rejected peer-not-admitted \
             secret-not-accepted secret-rotating certificate-migration \
             certificate-rejected certificate-expiring node-distrusted ca-untrusted \
-            ca-unused revocations-volatile revocations-differ revocations-not-stored \
+            ca-unused ca-has-revocations revocations-volatile revocations-differ revocations-not-stored \
             reload-failed no-relay proxy-failed write-failed abandoned-writer-ids \
             locks-unavailable voter-unhealthy voter-not-member voter-disk-low \
             no-provider service-failed activation-failed method-overloaded slow-errors \

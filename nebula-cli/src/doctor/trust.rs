@@ -1,14 +1,19 @@
 //! Checks cluster secrets, certificates and revocations, and says which step of a rotation or
-//! migration is safe. Hidden nodes and leaves report nothing, so they are not covered.
+//! migration is safe. Of leaves and other hidden nodes, only the certificates of the connected ones
+//! are known.
 
-use std::collections::BTreeSet;
+mod authorities;
 
-use nebula::trust::TrustStatus;
+use std::collections::{BTreeMap, BTreeSet};
 
+use nebula::NodeId;
+use nebula::trust::{Certificate, Role, TrustStatus, Utc};
+
+use self::authorities::check_authorities;
 use super::finding::{Finding, notice, passed, problem};
 use super::ids::FindingId;
 use crate::output::{join_limited, pluralize};
-use crate::survey::ClusterSnapshot;
+use crate::survey::{ClusterSnapshot, reports};
 
 /// The members by name. Older releases and unresponsive nodes have no status.
 struct Members<'s>(Vec<(&'s str, Option<&'s TrustStatus>)>);
@@ -16,6 +21,12 @@ struct Members<'s>(Vec<(&'s str, Option<&'s TrustStatus>)>);
 impl Members<'_> {
     fn statuses(&self) -> impl Iterator<Item = &TrustStatus> {
         self.0.iter().filter_map(|(_, status)| *status)
+    }
+
+    /// The hidden nodes that are connected to any member.
+    fn hidden_peers(&self) -> BTreeMap<NodeId, &Certificate> {
+        let peers = self.statuses().flat_map(|status| status.hidden_peers.iter().flatten());
+        peers.map(|(node, certificate)| (*node, certificate)).collect()
     }
 
     /// The names of the members whose status matches, if there are any.
@@ -41,7 +52,8 @@ pub(super) fn check_trust(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let mut findings = Vec::from_iter(check_rotation(&members));
     if members.statuses().any(|status| status.certificate.is_some()) {
         findings.push(check_migration(&members));
-        findings.extend(check_authorities(&members));
+        findings.extend(check_leaf_expiry(snapshot));
+        findings.extend(check_authorities(&members, snapshot.cli.as_ref()));
         findings.extend(check_revocations(&members));
     }
     findings
@@ -119,42 +131,24 @@ fn check_migration(members: &Members<'_>) -> Finding {
     }
 }
 
-fn check_authorities(members: &Members<'_>) -> Vec<Finding> {
-    const CHECK: &str = "CAs";
-    let authorities =
-        BTreeSet::from_iter(members.statuses().flat_map(|status| &status.authorities));
-    let check = |authority: &&String| {
-        let short_id: String = authority.chars().take(8).collect();
-        let holders = members
-            .names(|it| it.certificate.as_ref().is_some_and(|it| it.authority == **authority));
-        let distrusting_nodes = members.names_including_unknown(|status| {
-            status.is_none_or(|it| it.certificate.is_some() && !it.authorities.contains(authority))
-        });
-        match (holders, distrusting_nodes) {
-            (Some(holders), Some(distrusting_nodes)) => problem(
-                FindingId::CaUntrusted,
-                format!(
-                    "CA {short_id} has certified {holders}, but is not known to be trusted by {distrusting_nodes}"
-                ),
-                "add the CA to `ca.crt` on these nodes",
-            ),
-            (None, Some(distrusting_nodes)) => notice(
-                FindingId::CaUnused,
-                format!("CA {short_id} is not known to be trusted by {distrusting_nodes}"),
-                "issue nothing from it yet: add it there if it is new, or remove it on the others if it is old",
-            ),
-            (None, None) => notice(
-                FindingId::CaUnused,
-                format!("all nodes trust CA {short_id}, which has certified none of them"),
-                "the next phase is safe: issue certificates from it if it is new, or remove it if it is old and no leaf or admin depends on it",
-            ),
-            (Some(holders), None) => passed(
-                CHECK,
-                format!("all nodes trust CA {short_id}, which has certified {holders}"),
-            ),
-        }
-    };
-    if authorities.len() < 2 { Vec::new() } else { authorities.iter().map(check).collect() }
+/// A leaf cannot report its own expiry, so its members do.
+fn check_leaf_expiry(snapshot: &ClusterSnapshot) -> Option<Finding> {
+    let mut due = BTreeSet::new();
+    for (_, report) in reports(&snapshot.responses) {
+        let peers = report.trust.iter().flat_map(|status| status.hidden_peers.iter().flatten());
+        let leaves = peers.map(|(_, it)| it).filter(|it| it.id.role == Role::Leaf);
+        let leaves = leaves.filter(|it| it.is_due_for_renewal(report.time));
+        due.extend(leaves.map(|it| (it.expires, &it.id.name)));
+    }
+    let due =
+        Vec::from_iter(due.iter().map(|(expires, name)| format!("`{name}` at {}", Utc(*expires))));
+    (!due.is_empty()).then(|| {
+        notice(
+            FindingId::CertificateExpiring,
+            format!("certificates of connected leaves expire soon: {}", join_limited(&due, 8)),
+            "run `nebula cert renew`, or check the issuer that should have renewed them",
+        )
+    })
 }
 
 fn check_revocations(members: &Members<'_>) -> Option<Finding> {
@@ -193,6 +187,8 @@ fn check_revocations(members: &Members<'_>) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::{Duration, SystemTime};
+
     use serde_json::{Value, json};
 
     use super::*;
@@ -233,9 +229,21 @@ mod tests {
     fn certified(by: &str, trusts: &[&str]) -> Value {
         let id =
             json!({ "trust_domain": "d", "realm": "r", "role": "member", "name": "n", "tags": [] });
-        let now = std::time::SystemTime::now();
+        let now = SystemTime::now();
         let certificate = json!({ "id": id, "issued": now, "expires": now, "authority": by });
-        json!({ "certificate": certificate, "authorities": trusts, "has_stored_revocations": true })
+        json!({ "certificate": certificate, "authorities": trusts, "has_stored_revocations": true, "hidden_peers": [] })
+    }
+
+    /// A member of `y` that trusts both CAs, with a leaf.
+    fn with_leaf(by: &str, expires_in: u64) -> Value {
+        let mut leaf = certified(by, &[])["certificate"].take();
+        let now = SystemTime::now();
+        leaf["id"]["role"] = json!("leaf");
+        leaf["id"]["name"] = json!("till");
+        leaf["issued"] = json!(now - Duration::from_secs(1000));
+        leaf["expires"] = json!(now + Duration::from_secs(expires_in));
+        let peers = json!({ "hidden_peers": [[NodeId::from_bytes([7; 32]), leaf]] });
+        with(certified("y", &["x", "y"]), &peers)
     }
 
     fn with(mut status: Value, fields: &Value) -> Value {
@@ -277,6 +285,29 @@ mod tests {
         assert_found(&[move_cursor.clone(), old], &["✗ CA y has certified a…by b"]);
         assert_found(&[move_cursor.clone(), both], &[]);
         assert_found(&[move_cursor.clone(), move_cursor], &["! all nodes trust CA x…is safe"]);
+    }
+
+    #[test]
+    fn change_of_ca_is_not_safe_while_leaves_or_revocations_are_unknown() {
+        let member = certified("y", &["x", "y"]);
+        assert_found(&[with_leaf("x", 9000)], &[]);
+        assert_found(
+            &[with_leaf("y", 9000)],
+            &["! all nodes trust CA x…`ca.crt` of hidden `till`"],
+        );
+        assert_found(
+            &[with_leaf("x", 9000), certified("y", &["y"])],
+            &["✗ CA x has certified hidden `till`…by b"],
+        );
+        let old_release = with(member.clone(), &json!({ "hidden_peers": null }));
+        assert_found(&[member.clone(), old_release], &["! …the leaves of b are unknown"]);
+        let revoked = with(member, &json!({ "revocations": 1, "revocations_hash": 7 }));
+        assert_found(&[revoked], &["! …the revocations of a are unknown"]);
+    }
+
+    #[test]
+    fn leaf_that_is_due_for_renewal_is_named() {
+        assert_found(&[with_leaf("x", 100)], &["! …leaves expire soon: `till` at"]);
     }
 
     #[test]

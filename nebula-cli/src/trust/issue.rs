@@ -107,7 +107,7 @@ fn check_limits(id: &SpiffeId) -> CommandResult {
 
 /// Fails for an expired certificate, after showing it.
 fn show(dir: &Path, output: Output) -> CommandResult {
-    let Certificate { id, issued, expires, authority, .. } = Certificate::read(dir)?;
+    let Certificate { id, issued, expires, authority, key, .. } = Certificate::read(dir)?;
     let has_expired = expires < SystemTime::now();
     let issued = Utc(issued).to_string();
     let expires = (!never_expires(expires)).then(|| Utc(expires).to_string());
@@ -116,6 +116,7 @@ fn show(dir: &Path, output: Output) -> CommandResult {
             let value = json!({
                 "directory": dir.to_string_lossy(), "id": id.to_string(), "realm": id.realm, "name": id.name,
                 "role": id.role, "tags": id.tags, "issued": issued, "expires": expires, "ca": authority,
+                "key": key,
             });
             output::json(&value, output)?;
         }
@@ -126,6 +127,7 @@ fn show(dir: &Path, output: Output) -> CommandResult {
                 ("issued", issued),
                 ("expires", expires.unwrap_or_else(|| "never".to_owned())),
                 ("CA", authority.chars().take(8).collect()),
+                ("key", key),
             ] {
                 output::line(&escaped(&format!("{label:10} {value}")))?;
             }

@@ -1,6 +1,7 @@
 //! The commands `cookie`, `ca`, `cert` and `revoke`.
 
 mod authority;
+mod holders;
 pub(crate) mod issue;
 pub(crate) mod revoke;
 

@@ -1,17 +1,20 @@
 //! The `revoke` command.
+//!
+//! The CLI is a hidden node, which never sends members a revocation from its files. So a revocation
+//! that reaches no member ends with the command.
 
 use std::io::{self, IsTerminal as _};
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use nebula::trust::{Certificate, Role, TrustStatus, Utc};
+use nebula::trust::{Role, TrustStatus, Utc};
 use nebula::{Node, NodeInfo};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
+use super::holders::{Certificates, Holders, Scope};
 use crate::cli::RevokeCommand;
 use crate::confirm::confirm;
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, usage};
 use crate::output::{self, Output, escaped, join_limited, pluralize};
 use crate::rows::others;
 use crate::survey::{ReportResponse, query};
@@ -31,32 +34,41 @@ pub(crate) async fn revoke(node: &Node, command: &RevokeCommand, output: Output)
             cli_certificate.id.name, cli_certificate.id.role
         )));
     }
-    let mut holders = find_holders(node, name)?;
-    // The clock of the CA may be ahead of this one.
-    let issued = holders.iter().map(|(_, certificate)| certificate.issued);
-    let cutoff = command.before.unwrap_or_else(|| issued.fold(SystemTime::now(), SystemTime::max));
-    holders.retain(|(_, certificate)| certificate.issued <= cutoff);
-    if cli_certificate.id.name == *name && cli_certificate.issued <= cutoff {
+    let certificates = Certificates::collect(node).await;
+    certificates.check_name(name)?;
+    let cutoff =
+        command.before.unwrap_or_else(|| certificates.latest_issue(name, SystemTime::now()));
+    let scope = Scope { name, cutoff };
+    if scope.is_key() {
+        check_key(name, command)?;
+    }
+    if scope.covers(&cli_certificate) {
         let text = "this would revoke the CLI's own certificate; use another one, or `--before`";
         return Err(CommandError::NotRun(text.to_owned()));
     }
-    let disconnected = Vec::from_iter(holders.iter().map(|(holder, _)| holder.name().to_owned()));
-    if !command.yes {
-        confirm_revocation(name, cutoff, &disconnected).await?;
+    let holders = certificates.holders(scope);
+    if holders.remaining.is_empty() {
+        return Err(CommandError::NotRun(format!(
+            "cannot revoke `{name}`: no member would remain to enforce that; first renew the \
+             members that should stay, and then revoke the old key, or use `--before`"
+        )));
     }
-    let covering = covering_prefix(node, name).filter(|_| holders.is_empty());
-    let mut members = others(node);
-    members.retain(|member| holders.iter().all(|(holder, _)| holder.id() != member.id()));
+    if !command.yes {
+        confirm_revocation(scope, &holders).await?;
+    }
     node.mesh().revoke(name, cutoff).map_err(|error| CommandError::NotRun(error.to_string()))?;
-    let responses = wait_for_members(node, members).await;
-    for name in &disconnected {
-        // The node is not expected back, so `doctor` need not report it as lost.
-        node.cluster().forget(name).await;
+    let responses = wait_for_members(node, holders.remaining.clone()).await;
+    if responses.iter().any(|response| synced_status(node, response).is_some()) {
+        for name in &holders.members {
+            // The node is not expected back, so `doctor` need not report it as lost.
+            node.cluster().forget(name).await;
+        }
     }
     // A certificate that is issued in the same second would be revoked too.
     let rest_of_second = (cutoff + Duration::from_secs(1)).duration_since(SystemTime::now());
     sleep(rest_of_second.unwrap_or_default().min(Duration::from_secs(1))).await;
-    print_outcome(node, (name, cutoff), &disconnected, &responses, output)?;
+    print_outcome(node, scope, &holders, &responses, output)?;
+    let covering = certificates.covering_prefix(name).filter(|_| holders.describe().is_none());
     covering.map_or(Ok(()), |prefix| {
         Err(CommandError::Partial(format!(
             "the certificate `{prefix}` also covers the name `{name}`, and still works; if that \
@@ -65,45 +77,28 @@ pub(crate) async fn revoke(node: &Node, command: &RevokeCommand, output: Output)
     })
 }
 
-/// The name of a member's certificate that is valid for this name too, such as `web-` for `web-3`.
-fn covering_prefix(node: &Node, name: &str) -> Option<String> {
-    let members = others(node);
-    let mut certificates = members.iter().filter_map(|it| node.mesh().certificate(&it.id()));
-    Some(certificates.find(|it| it.id.name != name && it.id.covers(name))?.id.name.clone())
-}
-
-/// The members whose certificates have this name.
-fn find_holders(
-    node: &Node,
-    name: &str,
-) -> Result<Vec<(NodeInfo, Arc<Certificate>)>, CommandError> {
-    let mut holders = Vec::new();
-    for member in others(node) {
-        let reason = match node.mesh().certificate(&member.id()) {
-            Some(certificate) if certificate.id.name == name => {
-                holders.push((member, certificate));
-                continue;
-            }
-            _ if member.name() != name => continue,
-            Some(certificate) => format!(
-                "its certificate has the name `{}`, under which its holder can take other names; \
-                 revoke that name",
-                certificate.id.name
-            ),
-            None => "it has no certificate; rotate the cluster secret instead".to_owned(),
-        };
-        return Err(CommandError::NotRun(format!("cannot revoke the node {name}: {reason}")));
+/// A mistyped fingerprint would be revoked as a name, which no certificate has.
+fn check_key(key: &str, command: &RevokeCommand) -> CommandResult {
+    let digits = key.trim_start_matches("sha256:");
+    if digits.len() != 64 || !digits.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f')) {
+        return Err(usage("invalid key: expected `sha256:` and 64 lowercase hexadecimal digits"));
     }
-    Ok(holders)
+    if command.before.is_some() {
+        return Err(usage("a key is revoked in all its certificates; omit `--before`"));
+    }
+    Ok(())
 }
 
-async fn confirm_revocation(name: &str, cutoff: SystemTime, holders: &[String]) -> CommandResult {
-    let members =
-        if holders.is_empty() { "no member".to_owned() } else { join_limited(holders, 20) };
+async fn confirm_revocation(scope: Scope<'_>, holders: &Holders) -> CommandResult {
+    let Scope { name, cutoff } = scope;
+    let certificates = if scope.is_key() {
+        format!("with the key {name}")
+    } else {
+        format!("named `{name}` that were issued up to {}", Utc(cutoff))
+    };
+    let holders = holders.describe().unwrap_or_else(|| "no connected node".to_owned());
     let effect = format!(
-        "this permanently revokes the certificates named `{name}` that were issued up to {}. It \
-         disconnects {members}, and any leaf or CLI with such a certificate",
-        Utc(cutoff)
+        "this permanently revokes the certificates {certificates}. It disconnects {holders}"
     );
     if !io::stdin().is_terminal() {
         return Err(CommandError::Usage(format!("{effect}; add `--yes` to confirm")));
@@ -140,11 +135,12 @@ async fn wait_for_members(node: &Node, members: Vec<NodeInfo>) -> Vec<ReportResp
 
 fn print_outcome(
     node: &Node,
-    (name, cutoff): (&str, SystemTime),
-    disconnected: &[String],
+    scope: Scope<'_>,
+    holders: &Holders,
     responses: &[ReportResponse],
     output: Output,
 ) -> CommandResult {
+    let Scope { name, cutoff } = scope;
     let names = |filter: fn(Option<&TrustStatus>) -> bool| {
         let matching = responses.iter().filter(|response| filter(synced_status(node, response)));
         Vec::from_iter(matching.map(|response| response.name.clone()))
@@ -153,11 +149,15 @@ fn print_outcome(
     let unconfirmed = names(|status| status.is_none());
     let not_stored = names(|status| status.is_some_and(|it| !it.has_stored_revocations));
     let accept_cookie = names(|status| status.is_some_and(|it| it.cookie.is_some()));
+    let mut not_enforced = names(|status| status.is_some_and(|it| it.hidden_peers.is_none()));
+    not_enforced.retain(|_| scope.is_key());
     match output {
         Output::Json => {
+            let hidden = Vec::from_iter(holders.hidden.iter().map(ToString::to_string));
             let value = json!({
-                "name": name, "issued_until": Utc(cutoff).to_string(), "disconnected": disconnected,
-                "confirmed": confirmed, "not_stored": not_stored, "unconfirmed": unconfirmed,
+                "name": name, "issued_until": Utc(cutoff).to_string(), "disconnected": holders.members,
+                "disconnected_hidden": hidden, "confirmed": confirmed, "not_stored": not_stored,
+                "unconfirmed": unconfirmed, "not_enforced": not_enforced,
             });
             output::json(&value, output)?;
         }
@@ -168,11 +168,15 @@ fn print_outcome(
             output::line(&escaped(&format!("`{name}` is revoked on {count}: {list}")))?;
         }
     }
-    if disconnected.is_empty() {
-        let note = "no member had a certificate of that name; unless it is a leaf or offline, check the name";
-        eprintln!("nebula: {note}");
+    match holders.describe() {
+        _ if confirmed.is_empty() => {}
+        Some(holders) => eprintln!("nebula: disconnected {}", escaped(&holders)),
+        None => eprintln!(
+            "nebula: no connected node had such a certificate; unless it is offline, check the name"
+        ),
     }
     for (nodes, warning) in [
+        (&holders.unreported, "did not report their leaves, so those are not counted"),
         (&not_stored, "cannot store the revocation; distribute the output of `--export`"),
         (&accept_cookie, "still accept the cluster secret, with which the holder can return"),
     ] {
@@ -181,9 +185,15 @@ fn print_outcome(
         }
     }
     if confirmed.is_empty() {
-        let text =
-            "no member has confirmed the revocation; see `nebula doctor`, and repeat the command";
+        let text = "no member has confirmed the revocation, and the CLI has not kept it; see \
+            `nebula doctor` and `nebula revoke --list`, and repeat the command";
         return Err(CommandError::MayHaveRun(text.to_owned()));
+    }
+    if !not_enforced.is_empty() {
+        return Err(CommandError::Partial(format!(
+            "not enforced by {}; releases up to 0.1.1 ignore a revoked key, so upgrade these nodes, or revoke the name",
+            join_limited(&not_enforced, 20)
+        )));
     }
     if !unconfirmed.is_empty() {
         return Err(CommandError::Partial(format!(

@@ -21,14 +21,14 @@ use tokio::time::{Instant, sleep};
 use crate::common::runner::serve_queue;
 use crate::common::{Message, Store, UsersClient, VisitsClient, visits};
 
-struct Shop {
-    network: MemoryNetwork,
-    ca: TestCa,
-    dir: TempDir,
+pub(crate) struct Shop {
+    pub(crate) network: MemoryNetwork,
+    pub(crate) ca: TestCa,
+    pub(crate) dir: TempDir,
 }
 
 impl Shop {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             network: MemoryNetwork::new(1),
             ca: TestCa::new(),
@@ -36,7 +36,7 @@ impl Shop {
         }
     }
 
-    fn node(&self, host: u8, name: &str, id: &str) -> NodeBuilder {
+    pub(crate) fn node(&self, host: u8, name: &str, id: &str) -> NodeBuilder {
         let (certs, addr) =
             (self.dir.path().join(name), SocketAddr::from(([10, 0, 0, host], 7000)));
         self.ca.issue(&certs, &format!("shop/{id}"));

@@ -8,6 +8,7 @@ mod common;
 mod dashboard;
 mod discovery;
 mod doctor_outages;
+mod exclusion;
 mod jobs;
 mod leaves;
 #[cfg(unix)]

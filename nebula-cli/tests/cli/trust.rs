@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
+use std::time::Duration;
 
 use nebula::prelude::*;
 use tempfile::TempDir;
@@ -86,6 +87,43 @@ async fn revoking_a_name_that_a_shared_certificate_covers_is_partial() {
     let _web = ops.start("web-2", "web").await;
     ops.expect("nebula --certs ops revoke web-2 --yes", 4, "revoke that name").await;
     ops.expect("nebula --certs ops revoke web-3 --yes", 6, "revoke `web-`").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revocation_that_would_leave_no_member_is_refused_and_leaves_nothing_behind() {
+    let ops = Workstation::new();
+    ops.run_guide("Issue certificates", str::to_owned).await;
+    let db = ops.start("db-1", "db").await;
+    ops.expect("nebula --certs ops revoke db-1 --yes", 4, "no member would remain").await;
+    ops.expect("nebula --certs ops nodes; ! ls .config/macula/*.revoked", 0, "db-1").await;
+    assert!(db.mesh().revocations().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revoke_counts_leaves_and_doctor_guards_the_revocation() {
+    let ops = Workstation::new();
+    let script = "nebula ca new --realm shop; nebula ca new --realm shop --ca next
+        nebula cert new ops --role admin; nebula cert new db-1 --tag db --ca next
+        nebula cert new till- --role leaf --tag eu --out till-7 --ca next
+        cat .config/macula/shop.ca/ca.crt next/ca.crt | tee ops/ca.crt db-1/ca.crt";
+    ops.expect(script, 0, "").await;
+    let db = ops.start("db-1", "db").await;
+    let dir = ops.0.path();
+    let till = Node::builder("till-7").realm("shop").certs(dir.join("till-7")).allow_cookie(false);
+    let till = till.identity(dir.join("till.key")).seeds_from_env(false).local_discovery(false);
+    let till = till.seed(db.local_addr().to_string()).start().await.unwrap();
+    till.wait_for_nodes(1, Duration::from_secs(60)).await.unwrap();
+
+    let revoke = |name: &str| format!("nebula --certs ops revoke {name}");
+    ops.expect(&revoke("printer"), 2, "disconnects no connected node").await;
+    ops.expect(&revoke("sha256:12ab --yes"), 2, "invalid key").await;
+    ops.expect(&revoke("till-7 --yes --before 2020-01-01T00:00:00Z"), 6, "revoke `till-`").await;
+    let key = till.mesh().trust_status().certificate.unwrap().key;
+    ops.expect("nebula cert show till-7", 0, &key).await;
+    ops.expect(&revoke(&format!("{key} --yes")), 0, "disconnected 1 hidden node").await;
+
+    let script = "nebula cert renew ops --ca next; nebula --certs ops doctor --table";
+    ops.expect(script, 1, &format!("would drop the revocations of `{key}`, `till-7`")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

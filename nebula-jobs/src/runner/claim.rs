@@ -63,6 +63,10 @@ impl Claimer {
         let Runner { queue, stop, has_capacity, has_work, .. } = &*runner;
         while !stop.is_cancelled() && !queue.node.mesh().is_draining() {
             while self.attempts.try_join_next().is_some() {}
+            if queue.node.is_excluded() {
+                stop.run_until_cancelled(sleep(RETRY_DELAY)).await;
+                continue;
+            }
             if !runner.scheduler.lock().can_claim() {
                 stop.run_until_cancelled(has_capacity.notified()).await;
                 continue;

@@ -30,6 +30,7 @@ pub(crate) mod event_feed;
 mod event_schema;
 #[cfg(feature = "json")]
 mod event_watch;
+mod exclusion;
 mod node;
 mod recorder;
 mod service;

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use super::NodeCell;
 use super::contract::NodeDiagnosticsClient;
 use super::departures_file::{departures_path, persist_departures, read_departures};
+use super::exclusion::Exclusion;
 use crate::client::error::CallError;
 use crate::cluster::{NodeInfo, Nodes, Runtime};
 use crate::node::Node;
@@ -48,6 +49,7 @@ pub(crate) struct HistoryRecorder {
     differs_since: Option<Duration>,
     /// The number of fetches since the tables last agreed.
     sync_attempts: u32,
+    exclusion: Exclusion,
 }
 
 impl HistoryRecorder {
@@ -79,6 +81,7 @@ impl HistoryRecorder {
             digest,
             differs_since: None,
             sync_attempts: 0,
+            exclusion: Exclusion::default(),
         }
     }
 
@@ -90,6 +93,7 @@ impl HistoryRecorder {
         sample.is_drained = history.is_drained();
         sample.departures_digest = truncate_digest(*self.digest.borrow());
         if let Some(node) = self.node.get().and_then(|node| node()) {
+            self.exclusion.update(&node);
             record_storage_incidents(&node);
             node.server().dropped_fields.record_incidents(mesh);
             self.sync_departures(node);

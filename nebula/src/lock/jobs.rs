@@ -61,6 +61,10 @@ where
     let admitted = &node.server().admitted;
     let is_stopping = || node.mesh().is_draining() || admitted.is_closed();
     while !is_stopping() {
+        if node.is_excluded() {
+            sleep(RETRY_DELAY).await;
+            continue;
+        }
         let lock = match Acquire::new(&node, name.clone()).purpose(LockPurpose::Job).await {
             Ok(lock) => lock,
             Err(LockError::NodeStopped) => return,
@@ -100,8 +104,8 @@ where
                     () = manager.stopping_jobs.cancelled() => break,
                     () = sleep(wait) => {}
                 }
-                // A draining node finishes the current run, and leaves the next run to other nodes.
-                if is_stopping() {
+                // A draining or excluded node finishes its run, and leaves the next to other nodes.
+                if is_stopping() || node.is_excluded() {
                     break;
                 }
                 let current_run = LastRun::begin();

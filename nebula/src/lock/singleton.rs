@@ -51,6 +51,7 @@ impl Election {
 
     /// Takes part in the election until the service or the node is stopped.
     pub(crate) fn begin(self, node: &Node, service: &ServiceHandle) {
+        service.extensions().insert(SingletonMarker);
         set_standby(service, !self.is_paused);
         spawn(node, self.run(node.clone(), service.clone()));
     }
@@ -136,6 +137,14 @@ impl Election {
             sleep(RETRY_DELAY).await;
         }
     }
+}
+
+/// Marker stored in the extensions of every singleton.
+struct SingletonMarker;
+
+/// Whether the service is a singleton, in any state.
+pub(crate) fn is_singleton(service: &ServiceHandle) -> bool {
+    service.extensions().get::<SingletonMarker>().is_some()
 }
 
 /// Marker stored in a service's extensions while the service is on standby.

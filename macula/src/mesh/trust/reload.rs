@@ -9,6 +9,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::TrustEnforcer;
+use crate::directory::credential;
 use crate::error::StartError;
 use crate::identity::cookie::default_config_dir;
 use crate::identity::{NodeId, Realm};
@@ -17,10 +18,10 @@ use crate::mesh::builder::{KeySource, MeshBuilder};
 use crate::text::Safe;
 use crate::trust::folder::CertFolder;
 use crate::trust::policy::TrustPolicy;
-use crate::trust::revocation::{Entry, RevocationSet};
+use crate::trust::revocation::{Entry, RevocationSet, check_own};
 use crate::trust::sources::{TrustSources, absolute, check_renewal};
 use crate::trust::store::TrustStore;
-use crate::trust::{CertificateError, Role, TrustError, Utc, unix_seconds};
+use crate::trust::{CertificateError, RevokeError, Role, TrustError, Utc, unix_seconds};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long changed files must stay unchanged before they are used, because a swap or a renewal
@@ -55,7 +56,10 @@ impl LoadedTrust {
         let mut revocations = RevocationSet::default();
         if let Some(CertFolder { certificate, verifier, .. }) = &certs {
             for bytes in sources.read_revocations()? {
-                if revocations.wants(&bytes) {
+                if builder.hidden || certificate.is_leaf() {
+                    let entry = Entry::verify(&bytes, verifier);
+                    log_ignored(entry.and_then(|entry| revocations.insert_private(entry)).err());
+                } else if revocations.wants(&bytes) {
                     let entry = Entry::verify(&bytes, verifier);
                     log_ignored(entry.and_then(|entry| revocations.insert(entry)).err());
                 }
@@ -231,16 +235,23 @@ impl TrustEnforcer {
             Ok(cookies) => policy.cookies = cookies,
             Err(error) => errors.push(("cluster secret", error)),
         }
+        let in_files = reloaded.revocations.as_deref().unwrap_or_default();
         let renewed = reloaded.certs.and_then(|certs| {
-            let renew = |certs| self.renew(&mut policy, certs).map_err(|it| sources.unusable(it));
-            certs.map_or(Ok(()), renew)
+            let Some(certs) = certs else { return Ok(()) };
+            let renewed =
+                self.renew(&policy, certs, in_files).map_err(|it| sources.unusable(it))?;
+            if self.would_isolate(&policy, &renewed) {
+                return Err(sources.isolating_authorities());
+            }
+            policy = renewed;
+            Ok(())
         });
         errors.extend(renewed.err().map(|error| ("certificates", error.to_string())));
         self.replace_policy(&old, policy);
         match reloaded.revocations {
             Ok(entries) => {
                 for entry in entries {
-                    log_ignored(self.add_revocation(&entry).err());
+                    log_ignored(self.add_from_file(&entry).err());
                     tokio::task::coop::consume_budget().await;
                 }
             }
@@ -250,12 +261,55 @@ impl TrustEnforcer {
         errors
     }
 
-    fn renew(&self, policy: &mut TrustPolicy, certs: CertFolder) -> Result<(), CertificateError> {
+    fn add_from_file(&self, bytes: &[u8]) -> Result<(), RevokeError> {
+        if !self.local.is_hidden {
+            return self.local.trust.add_revocation(bytes);
+        }
+        let policy = self.local.trust.policy.load();
+        let certs = policy.certs.as_ref().ok_or(RevokeError::NoCertificate)?;
+        let entry = Entry::verify(bytes, &certs.verifier)?;
+        self.local.trust.revocations.lock().insert_private(entry)
+    }
+
+    /// Returns the policy with the new certificates. `in_files` has the revocations that were read
+    /// with them.
+    fn renew(
+        &self,
+        policy: &TrustPolicy,
+        certs: CertFolder,
+        in_files: &[Bytes],
+    ) -> Result<TrustPolicy, CertificateError> {
         let record = Arc::clone(self.cluster.state().local_record().record());
         let member = (!self.local.is_hidden).then(|| (&*record.name, &record.tags));
         let old = policy.certs.as_ref().ok_or(CertificateError::Missing)?;
         check_renewal(&old.certificate, &certs.certificate, member)?;
-        policy.set_certs(certs, record.node)
+        // A node that is already revoked still follows the changes of its CAs.
+        if certs.certificate != old.certificate {
+            self.local.trust.revocations.lock().check(&certs.certificate)?;
+            check_own(&certs, in_files)?;
+        }
+        let mut renewed = policy.clone();
+        renewed.set_certs(certs, record.node)?;
+        Ok(renewed)
+    }
+
+    /// Whether the new CAs would reject every other member. The credentials are verified again,
+    /// because a new CA may be the root of the previous one.
+    fn would_isolate(&self, old: &TrustPolicy, new: &TrustPolicy) -> bool {
+        let Some((old_certs, new_certs)) = old.certs.as_ref().zip(new.certs.as_ref()) else {
+            return false;
+        };
+        let is_kept = |authority| new_certs.verifier.authorities.contains(authority);
+        if !new.requires_certificates() || old_certs.verifier.authorities.iter().all(is_kept) {
+            return false;
+        }
+        let view = self.cluster.view();
+        let others = view.nodes().iter().filter(|node| node.id != self.local.me().id);
+        let mut records = others.filter_map(|node| node.record.as_deref()).peekable();
+        let now = self.local.trust.now();
+        records.peek().is_some()
+            && !records
+                .any(|it| new.verify_credential(&credential::extract(it), it.node, now).is_ok())
     }
 
     fn replace_policy(&self, old: &TrustPolicy, policy: TrustPolicy) {
@@ -269,7 +323,16 @@ impl TrustEnforcer {
             tracing::info!(target: "macula::trust", secret = status.cookie, accepted, "cluster secrets reloaded");
         }
         if status.authorities != before.authorities {
-            self.local.trust.revocations.lock().set_authorities(&status.authorities);
+            let dropped = self.local.trust.revocations.lock().set_authorities(&status.authorities);
+            if let Some(first) = dropped.first() {
+                tracing::warn!(
+                    target: "macula::trust",
+                    count = dropped.len(),
+                    first = %Safe(&first.name),
+                    "revocations dropped with the CA of their admin; repeat those that cover \
+                     certificates of another CA"
+                );
+            }
             self.cluster.forget_rejections();
             tracing::info!(target: "macula::trust", count = status.authorities.len(), "CAs reloaded");
         }

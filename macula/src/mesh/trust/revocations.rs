@@ -14,11 +14,10 @@ use tokio::time::{sleep, timeout};
 
 use super::TrustEnforcer;
 use crate::mesh::Mesh;
-use crate::text::Safe;
 use crate::transport::link::PeerLink;
 use crate::trust::revocation::Entry;
 use crate::trust::sources::TrustSources;
-use crate::trust::{Revocation, RevokeError, Utc, revocation_file, unix_seconds};
+use crate::trust::{Revocation, RevokeError, revocation_file, unix_seconds};
 use crate::util::log_throttle::{LogSubject, LogTopic};
 use crate::wire::{Message, TrustMessage};
 
@@ -29,8 +28,14 @@ impl Mesh {
     /// Revokes all certificates with this [name](crate::trust::SpiffeId::name) that were issued up
     /// to the given second. This cannot be undone, but a certificate that is issued later works.
     ///
+    /// If `name` is the [fingerprint of a key](crate::trust::Certificate::key), this revokes all
+    /// certificates with that key, whenever they are issued. Nodes up to 0.1.1 store and forward
+    /// such a revocation, but do not enforce it.
+    ///
     /// The revocation spreads over the open connections, so this node must stay connected until a
-    /// member has received it. Each node that receives it disconnects the holders and stores it.
+    /// member has received it. Each node that receives it disconnects the holders and stores it. A
+    /// hidden node stores its own revocation only once a member has confirmed it. A holder
+    /// [finds out](Self::check_certificate) when it next dials a member.
     ///
     /// ```
     /// # fn example(admin: &macula::Mesh) -> Result<(), macula::trust::RevokeError> {
@@ -47,8 +52,8 @@ impl Mesh {
     /// # Limits
     ///
     /// - A certificate counts as issued at the start of its validity. If the issuer's clock is
-    ///   ahead, that is in the future. `nebula revoke` allows for this only for connected members:
-    ///   for a leaf or an offline node, set `--before` to the time that `nebula cert show` prints.
+    ///   ahead, that is in the future. `nebula revoke` allows for this only for connected nodes:
+    ///   for an offline node, set `--before` to the time that `nebula cert show` prints.
     /// - Only the latest revocation of a name is kept. To replace it, as during a change of the CA,
     ///   give a time that is at least one second later.
     /// - A node that is partitioned, or starts without its `.revoked` file, admits the holder until
@@ -62,15 +67,17 @@ impl Mesh {
     pub fn revoke(&self, name: &str, issued_until: SystemTime) -> Result<(), RevokeError> {
         let policy = self.0.core.local.trust.policy.load();
         let certs = policy.certs.as_ref().ok_or(RevokeError::NoCertificate)?;
-        self.0.enforcer.insert_revocation(Entry::sign(certs, name, unix_seconds(issued_until))?)
+        let entry = Entry::sign(certs, name, unix_seconds(issued_until))?;
+        self.0.core.local.trust.insert_revocation(entry, self.is_hidden())
     }
 
-    /// Returns the revocations that this node knows, sorted by name.
+    /// Returns the revocations that this node knows, sorted by name. A hidden node also enforces
+    /// those in its files, but neither returns them nor sends them to members.
     pub fn revocations(&self) -> Vec<Revocation> {
         self.0.core.local.trust.revocations.lock().iter().cloned().collect()
     }
 
-    /// Returns the revocations as the content of the file `revoked.pem` in a
+    /// Returns the [revocations](Self::revocations) as the content of the file `revoked.pem` in a
     /// [certificate directory](crate::MeshBuilder::certs). It is signed and not secret.
     pub fn export_revocations(&self) -> String {
         let entries = self.0.core.local.trust.revocations.lock().encoded();
@@ -80,12 +87,15 @@ impl Mesh {
 
 impl TrustEnforcer {
     pub(super) fn on_revocation_summary(&self, link: &Arc<PeerLink>, remote_summary: u64) {
-        let revocations = self.local.trust.revocations.lock();
+        let mut revocations = self.local.trust.revocations.lock();
         if revocations.summary() != remote_summary {
             let digest = TrustMessage::RevocationDigest(revocations.digest().into());
             drop(revocations);
             // If the link closes in the meantime, another peer sends its summary.
             let _ = self.connections.send_counted(link, Message::Trust(digest));
+        } else if std::mem::take(&mut revocations.is_unconfirmed) {
+            drop(revocations);
+            self.local.trust.changed.send_replace(());
         }
     }
 
@@ -96,39 +106,13 @@ impl TrustEnforcer {
     }
 
     pub(super) fn on_revocation(&self, link: &PeerLink, entry: &[u8]) {
-        if let Err(error) = self.add_revocation(entry)
+        if let Err(error) = self.local.trust.add_revocation(entry)
             && let Some(suppressed) =
                 self.reporter.may_log(LogTopic::BadRevocation, LogSubject::Node(link.peer.id))
         {
             let from = self.cluster.name_of(&link.peer.id);
             tracing::warn!(target: "macula::trust", %from, %error, left_out = suppressed, "revocation rejected");
         }
-    }
-
-    /// Verifies and adds an encoded entry, unless it is known.
-    pub(super) fn add_revocation(&self, bytes: &[u8]) -> Result<(), RevokeError> {
-        let policy = self.local.trust.policy.load();
-        let certs = policy.certs.as_ref().ok_or(RevokeError::NoCertificate)?;
-        if !self.local.trust.revocations.lock().wants(bytes) {
-            return Ok(());
-        }
-        let added = Entry::verify(bytes, &certs.verifier).and_then(|it| self.insert_revocation(it));
-        added.inspect_err(|_| self.local.trust.revocations.lock().reject(bytes))
-    }
-
-    fn insert_revocation(&self, entry: Entry) -> Result<(), RevokeError> {
-        let Revocation { name, issued_until, signer } = entry.revocation.clone();
-        if self.local.trust.revocations.lock().insert(entry)? {
-            self.local.trust.changed.send_replace(());
-            tracing::info!(
-                target: "macula::trust",
-                name = %Safe(&name),
-                issued_until = %Utc(issued_until),
-                signer = %Safe(&signer),
-                "certificates revoked"
-            );
-        }
-        Ok(())
     }
 
     /// Repairs transfers that were dropped because a link was busy.
@@ -156,7 +140,8 @@ impl TrustEnforcer {
                 let revocations = self.local.trust.revocations.lock();
                 let summary = revocations.summary();
                 let is_stored = summary == self.local.trust.stored.load(Ordering::Relaxed);
-                (!is_stored).then(|| (summary, revocations.encoded()))
+                (!is_stored && !revocations.is_unconfirmed)
+                    .then(|| (summary, revocations.encoded()))
             };
             if let Some((summary, entries)) = unstored {
                 let sources = Arc::clone(&sources);

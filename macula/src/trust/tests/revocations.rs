@@ -2,7 +2,8 @@
 
 use test_support::TestCa;
 
-use super::issued;
+use super::{issued, now};
+use crate::trust::CertificateError;
 use crate::trust::folder::CertFolder;
 use crate::trust::revocation::{EncodedEntry, Entry, MAX_REVOCATIONS, RevocationSet};
 
@@ -62,4 +63,25 @@ fn entry_needs_a_printable_name_and_a_bounded_size() {
     for name in ["", "d\nb", &"x".repeat(256)] {
         assert!(!is_valid(name, 1), "{name:?}");
     }
+}
+
+#[test]
+fn key_is_revoked_whenever_its_certificate_was_issued() {
+    let (admin, ca) = (admin(), TestCa::new());
+    let [lost, renewed] = [(); 2].map(|()| issued(&ca, "shop/member/web-").certificate);
+    let set = revoke(&admin, &[(&lost.key, 1)]);
+    assert!(matches!(set.check(&lost), Err(CertificateError::KeyRevoked { .. })));
+    assert_eq!(set.check(&renewed), Ok(()));
+}
+
+#[test]
+fn private_entry_is_enforced_until_its_ca_is_removed_but_never_replicated() {
+    let admin = admin();
+    let mut set = RevocationSet::default();
+    set.insert_private(Entry::sign(&admin, "ops", now()).unwrap()).unwrap();
+    assert_eq!((set.summary(), set.encoded().len(), set.digest().len()), (0, 0, 0));
+    set.set_authorities(&admin.verifier.authorities);
+    assert!(set.check(&admin.certificate).is_err());
+    set.set_authorities(&[]);
+    assert_eq!(set.check(&admin.certificate), Ok(()));
 }

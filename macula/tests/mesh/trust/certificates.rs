@@ -116,11 +116,11 @@ async fn renewal_and_a_change_of_ca_keep_calls_in_flight() {
 #[tokio::test(start_paused = true)]
 async fn removing_a_ca_disconnects_its_holders() {
     let (hosts, old_ca) = (Hosts::new(), TestCa::new());
-    for host in [1, 2] {
+    for host in [1, 2, 3] {
         hosts.write(host, "ca.crt", &format!("{}{}", hosts.ca.root, old_ca.root));
     }
     old_ca.issue(&hosts.dir(2), "shop/member/n2");
-    let nodes = start_all([hosts.certify(1), hosts.server(2)]).await;
+    let nodes = start_all([hosts.certify(1), hosts.server(2), hosts.certify(3)]).await;
     let held = hold_call(&nodes[1], &nodes[0]).await;
     hosts.write(1, "ca.crt", &hosts.ca.root);
     sleep(RELOAD_TIME).await;
@@ -163,6 +163,46 @@ async fn invalid_renewal_is_reported_and_changes_nothing() {
         let detail = incident(&nodes[1], IncidentKind::ReloadFailed).unwrap();
         assert!(detail.contains(reason), "{detail}");
         assert_eq!(nodes[1].trust_status(), before);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reload_never_adopts_cas_that_reject_all_other_members() {
+    let (hosts, new_ca) = (Hosts::new(), TestCa::new());
+    let nodes = hosts.start(2).await;
+    let before = nodes[1].trust_status();
+    hosts.write(2, "ca.crt", &new_ca.root);
+    new_ca.issue(&hosts.dir(2), "shop/member/n2");
+    call_all_for(RELOAD_TIME, &nodes).await;
+    let detail = incident(&nodes[1], IncidentKind::ReloadFailed).unwrap();
+    assert!(detail.contains("certified none of the other members"), "{detail}");
+    assert_eq!(nodes[1].trust_status(), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reload_never_adopts_a_revoked_certificate() {
+    for arrives_with_it in [false, true] {
+        let (hosts, now) = (Hosts::new(), SystemTime::now());
+        hosts.ca.issue(&hosts.dir(9), "shop/admin/ops");
+        let admin = Mesh::builder("ops").realm("shop").certs(hosts.dir(9));
+        let admin = admin.memory(hosts.network.clone(), addr(9)).start().await.unwrap();
+        admin.revoke("n2", now - 3600 * SECOND).unwrap();
+        let nodes = hosts.start(2).await;
+        let before = nodes[1].trust_status().certificate;
+        hosts.write(
+            if arrives_with_it { 2 } else { 1 },
+            "revoked.pem",
+            &admin.export_revocations(),
+        );
+        if !arrives_with_it {
+            sleep(RELOAD_TIME).await;
+        }
+        let validity = (now - 7200 * SECOND, now + 7200 * SECOND);
+        hosts.ca.issue_between(&hosts.dir(2), "shop/member/n2", validity.0, validity.1);
+        call_all_for(RELOAD_TIME, &nodes).await;
+        let detail = incident(&nodes[1], IncidentKind::ReloadFailed).unwrap();
+        assert!(detail.contains("`n2` is revoked"), "{detail}");
+        assert_eq!(nodes[1].trust_status().certificate, before);
     }
 }
 

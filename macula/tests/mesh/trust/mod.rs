@@ -1,6 +1,7 @@
 //! Rotation of the cluster secret, certificates and revocation, in virtual time.
 
 mod certificates;
+mod delivery;
 mod revocation;
 mod rotation;
 

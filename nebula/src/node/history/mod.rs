@@ -48,6 +48,8 @@ pub(crate) struct NodeHistory {
     pub(crate) drained: Mutex<Vec<DrainedService>>,
     /// Counts the `DrainGuard`s, each of which holds a clone.
     pub(crate) drain_guards: Arc<()>,
+    /// The node's certificate was expired or revoked, and the node has not been readmitted yet.
+    pub(crate) is_excluded: AtomicBool,
 }
 
 /// A service that rejects calls because its node is drained.
@@ -66,11 +68,16 @@ impl NodeHistory {
             is_drained: AtomicBool::new(false),
             drained: Mutex::default(),
             drain_guards: Arc::default(),
+            is_excluded: AtomicBool::new(false),
         }
     }
 
     pub(crate) fn is_drained(&self) -> bool {
         self.is_drained.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_excluded(&self) -> bool {
+        self.is_excluded.load(Ordering::Relaxed)
     }
 
     /// The current time on the clock of the [`departure_table`](Self::departure_table): the uptime plus the retention

@@ -1,0 +1,105 @@
+//! Says which step of a change of the CA is safe.
+//!
+//! The CLI cannot tell a new CA from an old one. So a step is safe only if a CA without holders can
+//! be both used and removed: all nodes are known to trust it, and no revocation depends on it.
+
+use std::collections::BTreeSet;
+
+use nebula::trust::Certificate;
+
+use super::Members;
+use crate::doctor::finding::{Finding, notice, passed, problem};
+use crate::doctor::ids::FindingId;
+use crate::output::join_limited;
+use crate::survey::CliTrust;
+
+const CHECK: &str = "CAs";
+
+pub(super) fn check_authorities(members: &Members<'_>, cli: Option<&CliTrust>) -> Vec<Finding> {
+    let authorities =
+        BTreeSet::from_iter(members.statuses().flat_map(|status| &status.authorities));
+    if authorities.len() < 2 {
+        return Vec::new();
+    }
+    let mut hidden = members.hidden_peers();
+    hidden.retain(|node, _| cli.is_none_or(|cli| cli.id != *node));
+    let hidden = Vec::from_iter(hidden.into_values());
+    let mut nodes = Members(members.0.clone());
+    nodes.0.extend(cli.map(|cli| ("this CLI", Some(&cli.status))));
+    let check = |authority: &String| {
+        let short_id: String = authority.chars().take(8).collect();
+        let is_holder = |it: &Certificate| it.authority == *authority;
+        let holders = nodes.names(|it| it.certificate.as_ref().is_some_and(is_holder));
+        let hidden_holders = hidden_names(hidden.iter().copied().filter(|it| is_holder(it)));
+        let holders = holders.into_iter().chain(hidden_holders).reduce(|a, b| format!("{a}, {b}"));
+        let distrusting_nodes = nodes.names_including_unknown(|status| {
+            status.is_none_or(|it| it.certificate.is_some() && !it.authorities.contains(authority))
+        });
+        match (holders, distrusting_nodes) {
+            (Some(holders), Some(distrusting_nodes)) => problem(
+                FindingId::CaUntrusted,
+                format!(
+                    "CA {short_id} has certified {holders}, but is not known to be trusted by {distrusting_nodes}"
+                ),
+                "add the CA to `ca.crt` on these nodes",
+            ),
+            (None, Some(distrusting_nodes)) => notice(
+                FindingId::CaUnused,
+                format!("CA {short_id} is not known to be trusted by {distrusting_nodes}"),
+                "issue nothing from it yet: add it there if it is new, or remove it on the others if it is old",
+            ),
+            (None, None) => check_unused((authority, &short_id), members, &hidden, cli),
+            (Some(holders), None) => passed(
+                CHECK,
+                format!("all nodes trust CA {short_id}, which has certified {holders}"),
+            ),
+        }
+    };
+    authorities.into_iter().map(check).collect()
+}
+
+/// Checks a CA that all members trust, and that has certified no connected node.
+fn check_unused(
+    (authority, short_id): (&str, &str),
+    members: &Members<'_>,
+    hidden: &[&Certificate],
+    cli: Option<&CliTrust>,
+) -> Finding {
+    let revocations = cli.iter().flat_map(|cli| &cli.revocations);
+    let signed = revocations.filter(|it| it.authority == authority);
+    let revoked = Vec::from_iter(signed.map(|it| format!("`{}`", it.name)));
+    if !revoked.is_empty() {
+        return problem(
+            FindingId::CaHasRevocations,
+            format!(
+                "removing CA {short_id} would drop the revocations of {}",
+                join_limited(&revoked, 8)
+            ),
+            "first repeat those that cover a certificate of another CA, as an admin of that CA",
+        );
+    }
+    let known_hash = cli.map_or(0, |cli| cli.status.revocations_hash);
+    let remedy = if let Some(names) =
+        members.names(|it| it.certificate.is_some() && it.revocations_hash != known_hash)
+    {
+        format!("the revocations of {names} are unknown; run `doctor` again before you remove it")
+    } else if let Some(names) = members.names(|it| it.hidden_peers.is_none()) {
+        format!(
+            "the leaves of {names} are unknown; check that they trust it if it is new, or are renewed if it is old"
+        )
+    } else if let Some(names) = hidden_names(hidden.iter().copied()) {
+        format!(
+            "if it is new, first check that it is in the `ca.crt` of {names}; if it is old, remove it unless an offline node depends on it"
+        )
+    } else {
+        "the next phase is safe: issue certificates from it if it is new, or remove it if it is old, unless an offline leaf or admin has missed a step".to_owned()
+    };
+    let text = format!("all nodes trust CA {short_id}, which has certified none of them");
+    notice(FindingId::CaUnused, text, remedy)
+}
+
+/// The names in the certificates of hidden nodes, if there are any.
+fn hidden_names<'c>(certificates: impl Iterator<Item = &'c Certificate>) -> Option<String> {
+    let names = BTreeSet::from_iter(certificates.map(|it| format!("`{}`", it.id.name)));
+    (!names.is_empty()).then(|| format!("hidden {}", join_limited(&Vec::from_iter(names), 8)))
+}

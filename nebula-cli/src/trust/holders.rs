@@ -1,0 +1,152 @@
+//! Finds the connected nodes that a revocation would disconnect.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use futures_util::{StreamExt as _, stream};
+use nebula::trust::Certificate;
+use nebula::{Node, NodeId, NodeInfo};
+use tokio::time::timeout;
+
+use crate::error::CommandError;
+use crate::output::{join_limited, pluralize};
+use crate::rows::others;
+use crate::survey::MAX_CONCURRENT_QUERIES;
+
+/// How long a member has to report its leaves. A lost machine must not delay its own revocation.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What a revocation covers.
+#[derive(Clone, Copy)]
+pub(super) struct Scope<'a> {
+    /// The name in the certificates, or the fingerprint of their key.
+    pub(super) name: &'a str,
+    pub(super) cutoff: SystemTime,
+}
+
+impl Scope<'_> {
+    pub(super) fn is_key(&self) -> bool {
+        self.name.starts_with("sha256:")
+    }
+
+    pub(super) fn covers(&self, certificate: &Certificate) -> bool {
+        certificate.key == self.name
+            || (certificate.id.name == self.name && certificate.issued <= self.cutoff)
+    }
+}
+
+/// The certificates of the members, and of the hidden nodes that are connected to them.
+pub(super) struct Certificates {
+    members: Vec<(NodeInfo, Option<Arc<Certificate>>)>,
+    hidden: BTreeMap<NodeId, Certificate>,
+    /// The members that have not reported their hidden nodes.
+    unreported: Vec<NodeInfo>,
+}
+
+/// Whom a revocation disconnects.
+pub(super) struct Holders {
+    pub(super) members: Vec<String>,
+    /// Leaves and other hidden nodes, which have no names of their own.
+    pub(super) hidden: Vec<NodeId>,
+    /// The members that stay.
+    pub(super) remaining: Vec<NodeInfo>,
+    /// The remaining members whose hidden nodes are unknown.
+    pub(super) unreported: Vec<String>,
+}
+
+impl Certificates {
+    pub(super) async fn collect(node: &Node) -> Self {
+        let fetch = async |member: NodeInfo| {
+            let report = timeout(REPORT_TIMEOUT, node.cluster().report(member.id())).await;
+            (member, report.ok().and_then(|report| report.ok()?.trust?.hidden_peers))
+        };
+        let mut reports =
+            stream::iter(others(node)).map(fetch).buffer_unordered(MAX_CONCURRENT_QUERIES);
+        let mut hidden = BTreeMap::new();
+        let mut unreported = Vec::new();
+        while let Some((member, peers)) = reports.next().await {
+            match peers {
+                Some(peers) => hidden.extend(peers),
+                None => unreported.push(member),
+            }
+        }
+        hidden.remove(&node.id());
+        let with_certificate = |member: NodeInfo| {
+            let certificate = node.mesh().certificate(&member.id());
+            (member, certificate)
+        };
+        Self {
+            members: others(node).into_iter().map(with_certificate).collect(),
+            hidden,
+            unreported,
+        }
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &Certificate> {
+        self.members.iter().filter_map(|(_, it)| it.as_deref()).chain(self.hidden.values())
+    }
+
+    /// The time that covers all certificates of this name. The clock of the CA may be ahead.
+    pub(super) fn latest_issue(&self, name: &str, now: SystemTime) -> SystemTime {
+        self.iter().filter(|it| it.id.name == name).map(|it| it.issued).fold(now, SystemTime::max)
+    }
+
+    /// The name of a certificate that is valid for this name too, such as `web-` for `web-3`.
+    pub(super) fn covering_prefix(&self, name: &str) -> Option<&str> {
+        Some(&self.iter().find(|it| it.id.name != name && it.id.covers(name))?.id.name)
+    }
+
+    /// Fails if a member has this name, but its certificate does not.
+    pub(super) fn check_name(&self, name: &str) -> Result<(), CommandError> {
+        for (_, certificate) in self.members.iter().filter(|(member, _)| member.name() == name) {
+            let reason = match certificate {
+                Some(certificate) if certificate.id.name == name => continue,
+                Some(certificate) => format!(
+                    "its certificate has the name `{}`, under which its holder can take other \
+                     names; renew the other holders, and revoke that name with `--before`, or the \
+                     key {}",
+                    certificate.id.name, certificate.key
+                ),
+                None => "it has no certificate; rotate the cluster secret instead".to_owned(),
+            };
+            return Err(CommandError::NotRun(format!("cannot revoke the node {name}: {reason}")));
+        }
+        Ok(())
+    }
+
+    pub(super) fn holders(&self, scope: Scope<'_>) -> Holders {
+        let mut members = Vec::new();
+        let mut remaining = Vec::new();
+        for (member, certificate) in &self.members {
+            if certificate.as_ref().is_some_and(|it| scope.covers(it)) {
+                members.push(member.name().to_owned());
+            } else {
+                remaining.push(member.clone());
+            }
+        }
+        let is_unreported =
+            |it: &&NodeInfo| self.unreported.iter().any(|other| other.id() == it.id());
+        let unreported = remaining.iter().filter(is_unreported).map(|it| it.name().to_owned());
+        let hidden = self.hidden.iter().filter(|(_, certificate)| scope.covers(certificate));
+        Holders {
+            members,
+            hidden: hidden.map(|(node, _)| *node).collect(),
+            unreported: unreported.collect(),
+            remaining,
+        }
+    }
+}
+
+impl Holders {
+    /// Names the members and counts the hidden nodes. `None` if there are no holders.
+    pub(super) fn describe(&self) -> Option<String> {
+        let members = (!self.members.is_empty()).then(|| join_limited(&self.members, 20));
+        let hidden = (!self.hidden.is_empty())
+            .then(|| format!("{} (leaves or CLIs)", pluralize(self.hidden.len(), "hidden node")));
+        members
+            .into_iter()
+            .chain(hidden)
+            .reduce(|members, hidden| format!("{members}, and {hidden}"))
+    }
+}
