@@ -3,7 +3,8 @@
 //! A refused datagram means that no process listens on the port, unless a middlebox refuses probes
 //! while forwarding the connection's packets: a firewall, or a proxy that accepts only one peer. So
 //! the first refusal only makes the peer unresponsive. The peer has exited if it sends nothing for
-//! a second, and its port then still refuses. Only this machine's kernel is believed immediately.
+//! a second, and its port then still refuses. A peer on this machine is pinged instead, and has
+//! exited if it sends nothing for 100 ms, and its port then still refuses.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -12,6 +13,8 @@ const TEST_TICKS: u32 = 20;
 /// Ticks from a refusal to the probe that confirms it: 1 s, which is also the interval to which
 /// Linux limits its ICMP errors.
 const CONFIRMATION_TICKS: u32 = 20;
+/// The same for a port on this machine, whose errors are not limited: 100 ms.
+const LOCAL_CONFIRMATION_TICKS: u32 = 2;
 
 /// What is known about a peer's port.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -23,6 +26,9 @@ pub(super) enum PortEvidence {
     TestingLocal,
     /// The port is on this machine, and its refusals are trusted.
     Local,
+    /// A local port began to refuse probes `ticks` ago. The peer has sent nothing in the last
+    /// `quiet_ticks` of them.
+    RefusingLocal { ticks: u32, quiet_ticks: u32 },
     /// A probe was sent this many ticks ago, and has not been refused.
     Testing(u32),
     /// The first probe was refused this many ticks ago. Either the process has exited, or a
@@ -53,7 +59,7 @@ impl PortEvidence {
     /// Whether a probe must be sent now.
     pub(super) const fn wants_probe(self, signals: LivenessSignals) -> bool {
         match self {
-            Self::Unknown => true,
+            Self::Unknown | Self::RefusingLocal { .. } => true,
             Self::Local => signals.busy || signals.unanswered || signals.is_unresponsive,
             Self::Reliable => signals.unanswered || signals.is_unresponsive,
             Self::Inconclusive(ticks) | Self::Refusing(ticks) => {
@@ -61,6 +67,11 @@ impl PortEvidence {
             }
             Self::TestingLocal | Self::Testing(_) | Self::Unreliable => false,
         }
+    }
+
+    /// Whether the peer must be pinged, so that it can refute a refusal.
+    pub(super) const fn wants_ping(self) -> bool {
+        matches!(self, Self::RefusingLocal { quiet_ticks: 0, .. })
     }
 
     /// Whether the last probe can be discarded.
@@ -79,7 +90,17 @@ impl PortEvidence {
     /// the peer's process has exited.
     pub(super) fn tick(&mut self, refused: bool, signals: LivenessSignals) -> bool {
         match self {
-            Self::Local => return refused,
+            Self::Local if refused => *self = Self::RefusingLocal { ticks: 0, quiet_ticks: 0 },
+            Self::RefusingLocal { .. } if signals.has_received && !refused => *self = Self::Local,
+            // The last messages of an exited process are read well within this time.
+            Self::RefusingLocal { ticks: TEST_TICKS.., .. } if signals.has_received => {
+                *self = Self::Unreliable;
+            }
+            Self::RefusingLocal { ticks, quiet_ticks } => {
+                *ticks = ticks.saturating_add(1);
+                *quiet_ticks = if signals.has_received { 0 } else { quiet_ticks.saturating_add(1) };
+                return refused && *quiet_ticks >= LOCAL_CONFIRMATION_TICKS;
+            }
             Self::TestingLocal | Self::Testing(_) if refused => *self = Self::Inconclusive(0),
             Self::TestingLocal => *self = Self::Local,
             Self::Testing(ticks) if *ticks < TEST_TICKS => *ticks += 1,
@@ -93,7 +114,7 @@ impl PortEvidence {
             }
             Self::Reliable if refused && signals.has_received => *self = Self::Unreliable,
             Self::Reliable if refused => *self = Self::Refusing(0),
-            Self::Reliable | Self::Unknown | Self::Testing(_) | Self::Unreliable => {}
+            Self::Local | Self::Reliable | Self::Unknown | Self::Testing(_) | Self::Unreliable => {}
         }
         false
     }
@@ -133,14 +154,35 @@ mod tests {
     }
 
     #[test]
-    fn local_port_refusal_after_an_accepted_probe_shows_that_the_peer_exited() {
+    fn confirmed_local_port_refusal_shows_that_the_peer_exited() {
         let mut port = PortEvidence::default();
         assert!(port.wants_probe(NONE));
         port.record_probe(true);
         assert!(!port.tick(false, HEARD));
         assert!(port.wants_probe(BUSY) && port.wants_probe(HEARD) && !port.wants_probe(NONE));
         assert!(!port.tick(false, SILENT));
-        assert!(port.tick(true, HEARD));
+        assert!(!port.tick(true, HEARD) && port.wants_ping());
+        assert!(!port.tick(true, HEARD), "the message may predate the exit");
+        assert!(port.wants_probe(NONE) && !port.tick(true, BUSY) && !port.wants_ping());
+        assert!(port.tick(true, BUSY));
+    }
+
+    #[test]
+    fn single_local_port_refusal_shows_no_exit_even_if_the_peer_is_paused() {
+        let mut port = PortEvidence::Local;
+        assert!(!port.tick(true, BUSY));
+        assert!((0..100).all(|_| !port.tick(false, SILENT)));
+        assert!(!port.tick(false, HEARD));
+        assert_eq!(port, PortEvidence::Local);
+    }
+
+    #[test]
+    fn local_port_is_not_probed_again_when_it_keeps_refusing_while_the_peer_answers() {
+        let mut port = PortEvidence::Local;
+        for _ in 0..TEST_TICKS {
+            assert!(!port.tick(true, BUSY) && !port.tick(true, HEARD));
+        }
+        assert_eq!(port, PortEvidence::Unreliable);
     }
 
     #[test]

@@ -154,7 +154,15 @@ impl Channel {
         if refused && port.evidence == PortEvidence::Reliable && !signals.has_received {
             self.peer_health.health.lock().expire();
         }
-        port.evidence.tick(refused, signals)
+        let has_exited = port.evidence.tick(refused, signals);
+        let wants_ping = port.evidence.wants_ping();
+        drop(port);
+        if wants_ping {
+            self.ping();
+            // The confirmation needs ticks, even if the last call has just completed.
+            self.server.activity.set();
+        }
+        has_exited
     }
 
     /// Marks the peer unresponsive until its next message. Calls in flight are not failed yet.

@@ -72,3 +72,37 @@ async fn firewall_that_rejects_briefly_evicts_nobody() {
     replies.add_permits(1);
     in_flight.await.unwrap().unwrap();
 }
+
+#[tokio::test]
+#[ignore = "needs root, iproute2 and nftables"]
+async fn one_refused_probe_evicts_no_peer_on_the_same_machine() {
+    if has_run_in_namespace() {
+        return;
+    }
+    // A probe has one byte. The first ones test the port, so the sixth is refused.
+    let probe = "add rule ip f input udp dport 7000 udp length 9";
+    sh("nft 'add table ip f; add chain ip f input { type filter hook input priority 0; }'");
+    sh("nft 'add counter ip f probes; add counter ip f refused'");
+    sh(&format!("nft '{probe} counter name probes'"));
+    sh(&format!("nft '{probe} numgen inc mod 100000 == 5 counter name refused reject'"));
+    let World { site, replies, .. } = World::new();
+    let server = site.server_until("server", replies.clone()).0;
+    let server = server.listen("127.0.0.1:7000".parse().unwrap()).start().await.unwrap();
+    let client = site.builder("client").start().await.unwrap();
+    let mut events = client.watch_members();
+    let in_flight = start_long_call(&client, &server);
+    while packets("probes") < 15 && !in_flight.is_finished() {
+        sleep(SECOND / 10).await;
+    }
+    replies.add_permits(1);
+    in_flight.await.unwrap().unwrap();
+    assert_eq!(packets("refused"), 1);
+    assert!(events.try_recv().is_err());
+}
+
+/// Reads an nftables counter.
+fn packets(counter: &str) -> u32 {
+    let listed = Command::new("nft").args(["list", "counter", "ip", "f", counter]).output();
+    let listed = String::from_utf8(listed.unwrap().stdout).unwrap();
+    listed.split_whitespace().skip_while(|word| *word != "packets").nth(1).unwrap().parse().unwrap()
+}
