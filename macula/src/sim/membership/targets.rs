@@ -300,7 +300,6 @@ fn nightly_membership_metrics_of_1000_nodes() {
     print_detection(verdicts, 1000, 0, scale, 10);
     print_detection(verdicts, 1000, 100, scale, 10);
     print_quiet(verdicts, "no loss", 1000, &Conditions::good(), 100, 1);
-    print_quiet(verdicts, "10 % loss", 1000, &Conditions::lossy(100), 300 * scale, 1);
     print_leaves(verdicts, 1000, 0, 1);
     let good = Conditions::good();
     print_times(
@@ -309,6 +308,22 @@ fn nightly_membership_metrics_of_1000_nodes() {
         1000,
         (0..2).map(|seed| restart(1000, seed, &good, 2 * SECOND)),
     );
+    verdicts.assert_none_missed();
+}
+
+#[test]
+#[ignore = "nightly: takes minutes"]
+fn nightly_membership_metrics_of_1000_nodes_under_loss() {
+    let verdicts = &mut Verdicts::default();
+    let scale = test_support::env_number("SIM_SEEDS").unwrap_or(1);
+    print_quiet(verdicts, "10 % loss", 1000, &Conditions::lossy(100), 300 * scale, 1);
+    verdicts.assert_none_missed();
+}
+
+#[test]
+#[ignore = "nightly: takes minutes"]
+fn nightly_membership_metrics_of_1000_nodes_after_a_partition() {
+    let verdicts = &mut Verdicts::default();
     print_times(
         verdicts,
         ("partition of 100 T heals", 30.0),
