@@ -71,12 +71,13 @@ use tokio::time::Instant;
 
 pub use self::builder::MeshBuilder;
 pub use self::calls::MethodCalls;
-use self::components::MeshInner;
+use self::components::{Core, MeshInner};
 pub use self::own_record::HeldServices;
 pub use self::reach::{PeerPath, Reach, RelayLimits};
 use crate::directory::{NodeRecord, RecordError, View};
 use crate::identity::NodeId;
 use crate::join::Joining;
+use crate::join::provisional::PROVISIONAL_MARK;
 use crate::reports::{MemberEvent, Traffic};
 
 /// A handle to a node of the mesh. It is cheap to clone, and all clones refer to the same node.
@@ -180,6 +181,25 @@ impl Mesh {
     /// nothing about the size of the cluster. [`joining`](Self::joining) signals each change.
     pub fn is_standalone(&self) -> bool {
         self.0.core.join_status.is_standalone()
+    }
+
+    /// Whether this node is [standalone](Self::is_standalone), or belongs to a cluster that has grown
+    /// from a standalone node. The other seeds may then be a second cluster behind a partition, so
+    /// the view says nothing about the total number of nodes.
+    ///
+    /// A cluster stops being provisional, permanently, when it has members at more than half of the
+    /// addresses of its seeds, or meets a cluster that is not provisional. On a member,
+    /// [`joining`](Self::joining) signals that change.
+    pub fn is_provisional(&self) -> bool {
+        let Core { local, join_status, .. } = &self.0.core;
+        if !local.is_hidden {
+            return join_status.is_provisional();
+        }
+        // A hidden node joins before it has any record, so it cannot decide at that time.
+        self.with_view(|view| {
+            let mut records = view.nodes().iter().filter_map(|node| node.record.as_ref());
+            records.any(|record| record.addrs.contains(&PROVISIONAL_MARK))
+        })
     }
 
     /// Returns the control traffic that this node has sent so far.

@@ -39,6 +39,7 @@ pub(crate) mod local;
 pub(crate) mod local_peers;
 mod lookups;
 mod program_file;
+pub(crate) mod provisional;
 pub(crate) mod resolve;
 mod seed;
 #[cfg(test)]

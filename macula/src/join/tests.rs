@@ -190,6 +190,72 @@ async fn node_among_unresponsive_seeds_runs_standalone_and_merges_later() {
     }
 }
 
+/// Starts host 1 of five seeds, and then host 2 and a client that knows only host 1.
+async fn provisional_cluster() -> (Site, [Mesh; 3]) {
+    let pods = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5"];
+    let site = Site::new(FakeResolver::default().host("pods", &pods));
+    let first = site.start(1, &["pods:9443"]).await;
+    timeout(TEST_TIMEOUT, first.joining().wait_for(|it| it.joined)).await.unwrap().unwrap();
+    let client = site.start(9, &["10.0.0.1:9443"]).await;
+    let second = site.start(2, &["pods:9443"]).await;
+    let nodes = [first, second, client];
+    tokio::time::sleep(60 * SECOND).await;
+    for node in &nodes {
+        assert!(size(node) == 3 && !node.is_standalone() && node.is_provisional(), "{node:?}");
+    }
+    (site, nodes)
+}
+
+async fn until_confirmed(nodes: &[Mesh]) {
+    for node in nodes {
+        let mut joining = node.joining();
+        let confirmed = joining.wait_for(|_| !node.is_provisional());
+        timeout(TEST_TIMEOUT, confirmed).await.unwrap().unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cluster_of_a_standalone_node_is_provisional_until_it_has_most_seeds() {
+    let (site, nodes) = provisional_cluster().await;
+    let tool = site.node(10).hidden(true).seed("10.0.0.9:9443").start().await.unwrap();
+    tokio::time::sleep(2 * SECOND).await;
+    assert!(tool.is_provisional());
+
+    let third = site.start(3, &["pods:9443"]).await;
+    until_confirmed(&nodes).await;
+    until_confirmed(std::slice::from_ref(&third)).await;
+    third.abort();
+    reach(&[&nodes[0], &tool], 3).await;
+    assert!(nodes.iter().chain([&tool]).all(|node| !node.is_provisional()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn provisional_cluster_is_confirmed_when_the_retired_seeds_are_removed() {
+    let (site, nodes) = provisional_cluster().await;
+    site.names.set("pods", &["10.0.0.1", "10.0.0.2"]);
+    until_confirmed(&nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn provisional_cluster_is_confirmed_when_it_meets_a_confirmed_one() {
+    let (site, nodes) = provisional_cluster().await;
+    site.cut(&[1, 2, 9], &[7, 8]);
+    let founder = site.start(7, &[]).await;
+    let other = site.start(8, &["10.0.0.7:9443", "10.0.0.1:9443"]).await;
+    site.network.heal();
+    until_confirmed(&nodes).await;
+    assert!(!founder.is_provisional() && !other.is_provisional());
+}
+
+#[tokio::test(start_paused = true)]
+async fn seeds_that_meet_before_the_bootstrap_timeout_are_not_provisional() {
+    let site = pods();
+    let seeds = ["pods:9443", "10.0.0.4:9443", "10.0.0.5:9443"];
+    let (first, second) = tokio::join!(site.start(1, &seeds), site.start(2, &seeds));
+    tokio::time::sleep(30 * SECOND).await;
+    assert!([first, second].iter().all(|node| node.has_joined() && !node.is_provisional()));
+}
+
 #[tokio::test(start_paused = true)]
 async fn node_keeps_waiting_if_it_is_no_seed_or_has_no_bootstrap_timeout() {
     for (host, wait) in [(9, Duration::ZERO), (1, Duration::MAX)] {

@@ -259,7 +259,9 @@ impl MeshBuilder {
     ///
     /// The node then runs [standalone](crate::Mesh::is_standalone): it counts as joined, keeps
     /// dialling, and merges with the others when they respond. It keeps waiting while a seed rejects
-    /// its credentials, so that a rollout with a wrong cluster secret stops at the first node.
+    /// its credentials, so that a rollout with a wrong cluster secret stops at the first node. The
+    /// nodes that join it are [provisional](crate::Mesh::is_provisional) until they have found more
+    /// than half of their seeds.
     ///
     /// ```
     /// let node = macula::Mesh::builder("db-1").bootstrap_timeout(std::time::Duration::MAX);

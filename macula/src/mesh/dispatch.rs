@@ -14,6 +14,7 @@ use super::dial::hole_punching::CANDIDATES;
 use super::directory_sync::fact_broadcast::BROADCAST;
 use super::directory_sync::{DirectorySync, LOAD_REPORTS};
 use super::hidden::ClusterFollower;
+use super::join_status::JoinStatus;
 use super::links::SocketNegotiator;
 use super::local::LocalNode;
 use super::members::MEMBERSHIP;
@@ -28,6 +29,7 @@ use crate::wire::{Introduction, LinkMessage, Message};
 pub(super) struct Dispatcher {
     local: Arc<LocalNode>,
     cluster: Arc<Cluster>,
+    join_status: Arc<JoinStatus>,
     connections: Arc<Connections>,
     dialler: Arc<Dialler>,
     sockets: Arc<SocketNegotiator>,
@@ -50,6 +52,7 @@ impl Dispatcher {
         Arc::new(Self {
             local: core.local.clone(),
             cluster: core.cluster.clone(),
+            join_status: core.join_status.clone(),
             connections: core.connections.clone(),
             dialler: dialler.clone(),
             sockets: sockets.clone(),
@@ -66,6 +69,7 @@ impl Dispatcher {
         admitted: AdmittedPeer,
         dialled: bool,
     ) -> Arc<Channel> {
+        self.join_status.note_introduction(&admitted.introduction);
         let Introduction { member: peer, joining } = admitted.introduction;
         let requested_members = admitted.requested_members;
         let link = self.supervisor.link(connection, admitted, dialled);

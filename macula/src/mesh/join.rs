@@ -19,6 +19,7 @@ use super::cluster::Cluster;
 use super::components::Core;
 use super::join_status::{JoinStage, JoinStatus};
 use super::local::LocalNode;
+use super::own_record::RecordPublisher;
 use super::reach::needs_relay;
 use super::reporter::Reporter;
 use super::seed_dial::SeedDialler;
@@ -29,6 +30,7 @@ use crate::join::attempt::{JoinAttemptResult, JoinRetries, KnownAddrs, KnownMemb
 use crate::join::lan::LanDiscovery;
 use crate::join::list::SeedLists;
 use crate::join::local_peers::LocalDiscovery;
+use crate::join::provisional::{MarkedPeers, PROVISIONAL_MARK, PeerMark, knows_most_seeds};
 use crate::join::resolve::NameResolver;
 use crate::join::{Seed, SeedError, Tried};
 use crate::limits::MAX_CONCURRENT_ATTEMPTS;
@@ -76,6 +78,7 @@ impl DiscoverySources {
 /// as the node runs, so that a lost seed or local node is found again.
 pub(super) async fn join(
     core: &Core,
+    publisher: Arc<RecordPublisher>,
     seed_dialler: Arc<SeedDialler>,
     sources: DiscoverySources,
     max_wait: Duration,
@@ -85,6 +88,7 @@ pub(super) async fn join(
         cluster: core.cluster.clone(),
         join_status: core.join_status.clone(),
         reporter: core.reporter.clone(),
+        publisher,
         seed_dialler,
         seeds: sources.seeds.seeds(),
         sources,
@@ -93,6 +97,7 @@ pub(super) async fn join(
         errors: Vec::new(),
         attempts: BTreeMap::new(),
         has_met_peer: false,
+        marked_peers: MarkedPeers::default(),
     };
     core.local.tasks.spawn(joiner.run());
     let mut joining = core.join_status.watch_joining();
@@ -116,6 +121,7 @@ struct JoinTask {
     cluster: Arc<Cluster>,
     join_status: Arc<JoinStatus>,
     reporter: Arc<Reporter>,
+    publisher: Arc<RecordPublisher>,
     seed_dialler: Arc<SeedDialler>,
     sources: DiscoverySources,
     seeds: Vec<Seed>,
@@ -127,6 +133,7 @@ struct JoinTask {
     attempts: BTreeMap<JoinTarget, JoinRetries>,
     /// A member has joined or left.
     has_met_peer: bool,
+    marked_peers: MarkedPeers,
 }
 
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -333,7 +340,30 @@ impl JoinTask {
             && attempts.all(|target| target.is_only_node(me) || target.found_no_peer())
     }
 
-    fn publish_progress(&self) {
+    /// Whether the cluster that this node has found is [provisional](crate::join::provisional).
+    fn is_cluster_provisional(&mut self, known_members: &KnownMembers) -> bool {
+        if self.join_status.is_confirmed() || self.join_status.has_met_confirmed_peer() {
+            return false;
+        }
+        let me = self.local.me();
+        let view = self.cluster.view();
+        let others = view.nodes().iter().filter(|node| node.id != me.id);
+        let peers = Vec::from_iter(others.filter_map(|node| {
+            let record = node.record.as_ref()?;
+            let is_marked = record.addrs.contains(&PROVISIONAL_MARK);
+            let incarnation = record.incarnation;
+            Some(PeerMark { id: node.id, addr: node.addr, incarnation, is_marked })
+        }));
+        let is_peer_confirmed = self.marked_peers.update(&peers);
+        let seeds = self.attempts.iter().filter_map(|(target, attempts)| {
+            matches!(target, JoinTarget::Seed(_)).then(|| attempts.known_addrs())
+        });
+        (self.join_status.is_provisional() || !self.marked_peers.is_empty())
+            && !is_peer_confirmed
+            && !knows_most_seeds(seeds, me.addr, known_members, &peers)
+    }
+
+    fn publish_progress(&mut self) {
         // The member table of the peer has been processed, and readers see it in the view.
         let local_node_count = usize::from(!self.local.is_hidden);
         let has_other_members = self.cluster.view().nodes().len() > local_node_count;
@@ -366,12 +396,15 @@ impl JoinTask {
             });
         let tried: Vec<_> = failed.chain(discovery_failure).collect();
         let stage = if has_met_peer || has_no_peer_to_find {
+            let is_provisional = self.is_cluster_provisional(&known_members);
+            self.publisher.set_provisional(is_provisional);
             JoinStage::Complete
         } else if !was_joined && self.may_bootstrap() {
             tracing::warn!(
                 target: "macula::mesh::join",
                 "no other seed has responded; running standalone, and retrying in the background"
             );
+            self.publisher.set_provisional(true);
             JoinStage::Standalone
         } else {
             JoinStage::Searching

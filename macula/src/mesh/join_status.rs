@@ -1,7 +1,7 @@
 //! How far the node has come in joining its cluster.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use tokio::sync::watch;
 
@@ -27,6 +27,10 @@ pub(super) struct JoinStatus {
     joining: watch::Sender<Joining>,
     /// The [`JoinStage`], for lock-free reads.
     stage: AtomicU8,
+    /// The node belongs to a [provisional](crate::join::provisional) cluster.
+    is_provisional: AtomicBool,
+    /// A peer has introduced itself as a member of a confirmed cluster.
+    has_met_confirmed_peer: AtomicBool,
     /// True once a peer has sent its member table.
     member_table_received: watch::Sender<bool>,
 }
@@ -38,6 +42,8 @@ impl JoinStatus {
             cluster: cluster.clone(),
             joining: watch::Sender::default(),
             stage: AtomicU8::new(JoinStage::Searching as u8),
+            is_provisional: AtomicBool::default(),
+            has_met_confirmed_peer: AtomicBool::default(),
             member_table_received: watch::Sender::default(),
         })
     }
@@ -48,6 +54,30 @@ impl JoinStatus {
 
     pub(super) fn is_standalone(&self) -> bool {
         self.stage.load(Ordering::Acquire) == JoinStage::Standalone as u8
+    }
+
+    pub(super) fn is_provisional(&self) -> bool {
+        self.is_provisional.load(Ordering::Acquire)
+    }
+
+    /// Must be set before the stage advances, so that the node never appears confirmed in between.
+    pub(super) fn set_provisional(&self, is_provisional: bool) {
+        self.is_provisional.store(is_provisional, Ordering::Release);
+        self.joining.send_modify(|_| ());
+    }
+
+    /// Whether the node has joined a cluster that is not provisional. That is permanent.
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.has_joined() && !self.is_provisional()
+    }
+
+    pub(super) fn has_met_confirmed_peer(&self) -> bool {
+        self.has_met_confirmed_peer.load(Ordering::Acquire)
+    }
+
+    /// Records what a peer has said about itself in a handshake.
+    pub(super) fn note_introduction(&self, peer: &Introduction) {
+        self.has_met_confirmed_peer.fetch_or(!peer.joining, Ordering::AcqRel);
     }
 
     /// Whether another node has ever been a member.
@@ -86,6 +116,7 @@ impl JoinStatus {
     /// What this node says about itself in a handshake.
     pub(super) fn introduction(&self) -> Introduction {
         let alone = self.cluster.state().members().is_empty();
-        Introduction { member: self.local.me(), joining: alone || !self.has_member_table() }
+        let joining = alone || !self.has_member_table() || !self.is_confirmed();
+        Introduction { member: self.local.me(), joining }
     }
 }

@@ -8,6 +8,7 @@ use super::Mesh;
 use super::cluster::Cluster;
 use super::components::Core;
 use super::connections::Connections;
+use super::join_status::JoinStatus;
 use super::local::LocalNode;
 use super::reporter::Reporter;
 use super::shared_key::DuplicateKeyVerdict;
@@ -15,6 +16,7 @@ use crate::directory::record::{NodeRecord, RecordError, ServiceRecord, SignedRec
 use crate::directory::{MAX_RECORD_BYTES, MAX_SERVICES, credential};
 use crate::error::ServeError;
 use crate::identity::SecretKey;
+use crate::join::provisional::PROVISIONAL_MARK;
 use crate::membership::{MembershipInput, RecordVersionHint};
 use crate::rpc::Service;
 use crate::rpc::logic::service_table::ServiceTable;
@@ -25,6 +27,7 @@ use crate::wire::Message;
 pub(super) struct RecordPublisher {
     local: Arc<LocalNode>,
     cluster: Arc<Cluster>,
+    join_status: Arc<JoinStatus>,
     reporter: Arc<Reporter>,
     connections: Arc<Connections>,
     key: SecretKey,
@@ -39,6 +42,7 @@ impl RecordPublisher {
         Arc::new(Self {
             local: core.local.clone(),
             cluster: core.cluster.clone(),
+            join_status: core.join_status.clone(),
             reporter: core.reporter.clone(),
             connections: core.connections.clone(),
             key,
@@ -92,6 +96,11 @@ impl RecordPublisher {
             let old = state.local_record().record();
             let mut record = old.with_services(services.unwrap_or_else(|| old.services.clone()));
             change(&mut record);
+            record.addrs.retain(|addr| *addr != PROVISIONAL_MARK);
+            // Peers send packets to all further addresses of a node that is behind a NAT.
+            if self.join_status.is_provisional() && !record.needs_relay() {
+                record.addrs.push(PROVISIONAL_MARK);
+            }
             credential::embed(&self.local.trust.policy.load().credential, &mut record.services);
             record.version += 1;
             let signed_record =
@@ -107,6 +116,14 @@ impl RecordPublisher {
             let _ = self.connections.send_counted(&channel.link, Message::Record(encoded.clone()));
         }
         Ok(())
+    }
+
+    /// Sets whether this node is provisional, and publishes a change in its record.
+    pub(super) fn set_provisional(&self, is_provisional: bool) {
+        if is_provisional != self.join_status.is_provisional() {
+            self.join_status.set_provisional(is_provisional);
+            self.update_record(|_| ());
+        }
     }
 
     /// Gossips a hint of this node's latest record version.

@@ -200,7 +200,8 @@ pub(super) fn start(
             lan: builder.lan.then(|| start_lan_discovery(&local, bound.port())).flatten(),
         };
         let seed_dialler = SeedDialler::new(&inner.core, &inner.dialler, &inner.members);
-        join(&inner.core, seed_dialler, sources, builder.join_timeout).await;
+        join(&inner.core, inner.publisher.clone(), seed_dialler, sources, builder.join_timeout)
+            .await;
         inner.dialler.announce_replacement().await;
         abort.disarm();
         Ok(inner)

@@ -85,7 +85,8 @@ impl Welcome {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Introduction {
     pub(crate) member: Member,
-    /// The node knows no other member yet, and requests the whole member table.
+    /// The node knows no other member yet, or only a provisional cluster, and requests the whole
+    /// member table.
     pub(crate) joining: bool,
 }
 

@@ -55,3 +55,31 @@ async fn partitioned_seeds_have_no_majority_and_grant_no_lock_until_they_merge()
         assert!(node.lock("leader").timeout(Duration::from_secs(1)).await.is_err());
     }
 }
+
+/// An orchestrator starts the next replica as soon as the previous one is ready.
+#[tokio::test(start_paused = true)]
+async fn replicas_that_join_a_standalone_node_have_no_majority_until_they_are_most_seeds() {
+    let network = MemoryNetwork::new(1);
+    let addr = |host: u8| SocketAddr::from(([10, 0, 0, host], 9443));
+    let builder = |host: u8| {
+        let node = Node::builder(format!("n{host}")).cookie("of this test");
+        let node = node.memory(network.clone(), addr(host)).join_timeout(Duration::from_secs(60));
+        (1..=5).fold(node, |node, seed| node.seed(addr(seed).to_string()))
+    };
+    let mut nodes = Vec::new();
+    for host in [1, 2] {
+        nodes.push(builder(host).serve(Store).start().await.unwrap());
+    }
+    nodes.push(builder(8).start().await.unwrap());
+    nodes.push(builder(9).hidden(true).start().await.unwrap());
+    for node in &nodes {
+        let replicas = ReplicaClient::new(node);
+        replicas.write().wait_for_provider().quorum(at_least(2)).await.unwrap();
+        assert!(replicas.write().quorum(majority()).await.is_err(), "{}", node.name());
+    }
+
+    nodes.push(builder(3).serve(Store).start().await.unwrap());
+    for node in &nodes {
+        ReplicaClient::new(node).write().wait_for_provider().quorum(majority()).await.unwrap();
+    }
+}

@@ -386,10 +386,10 @@ impl NodeBuilder {
     /// dialling, and merges with the others when they respond. It keeps waiting while a seed rejects
     /// its credentials, so that a rollout with a wrong cluster secret stops at the first node.
     ///
-    /// A standalone node is ready, but never takes itself for a `majority()` of an unknown number of
-    /// nodes, and Raft voters still wait for each other. Two nodes that find each other are a
-    /// cluster, so declare a topology if `majority()` must also count nodes that they have never
-    /// seen. A sole voter waits for no other, so do not run one on each of several replicas.
+    /// A standalone node is ready. Without a topology, neither it nor the nodes that join it have a
+    /// `majority()` until they have found [more than half of their
+    /// seeds](macula::Mesh::is_provisional). Raft voters still wait for each other. A sole voter
+    /// waits for no other, so do not run one on each of several replicas.
     ///
     /// ```
     /// let node = nebula::Node::builder("db-1").bootstrap_timeout(std::time::Duration::MAX);

@@ -164,7 +164,7 @@ impl Targets {
         let mut is_total_unknown = false;
         if kind.is_majority() {
             total = roster.nodes.total;
-            let has_found_cluster = mesh.has_joined() && !mesh.is_standalone();
+            let has_found_cluster = mesh.has_joined() && !mesh.is_provisional();
             let knows_members = has_found_cluster && local_node.live.has_synced(mesh);
             if !roster.nodes.has_fixed_total && !knows_members {
                 // Any member whose record has never arrived may be a provider.

@@ -23,8 +23,9 @@
 /// **If nothing defines the total, two majorities need not overlap**, and a warning is logged once
 /// per method. This node then counts the matching names that it has seen serving the method, minus
 /// those that have since left gracefully, so to a new caller a single survivor is a majority. Until
-/// this node has joined its cluster, and while no provider sends its topology, the quorum is
-/// rejected with [`QuorumError::Unreachable`](crate::call::QuorumError::Unreachable).
+/// this node has joined a cluster that is not [provisional](macula::Mesh::is_provisional), and while
+/// no provider sends its topology, the quorum is rejected with
+/// [`QuorumError::Unreachable`](crate::call::QuorumError::Unreachable).
 ///
 /// For 1, 2, 3, 4, 5, 6, 7 configured nodes it needs 1, 2, 2, 3, 3, 4, 4 successes.
 pub const fn majority() -> Majority {
