@@ -5,6 +5,7 @@ mod waits;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 
+use futures_util::future::BoxFuture;
 use futures_util::poll;
 use rand::{RngExt, SeedableRng};
 
