@@ -12,12 +12,7 @@ pub(crate) struct KnownFailure {
     pub(crate) sometimes: &'static [&'static str],
 }
 
-pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[KnownFailure {
-    fault: "a trial of the adaptive limit delays the calls that do not need the hot row",
-    rule: Rule::Isolation,
-    cells: &["among/cold/hot_row"],
-    sometimes: &["among/*/hot_row"],
-}];
+pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[];
 
 impl KnownFailure {
     pub(crate) fn is_expected_in(&self, cell: Cell) -> bool {

@@ -24,7 +24,7 @@ pub(super) struct Round {
     pub(super) queued: u32,
     /// The queued calls that never started.
     pub(super) dropped: u32,
-    /// The completed calls that did not wait in the hidden queue.
+    /// The completed calls that did not wait in the hidden queue: they overtook or outlasted it.
     pub(super) bypassed: u32,
     /// The lost calls that started with nearly all of their timeout left.
     pub(super) timed_out: u32,
@@ -60,12 +60,8 @@ pub(super) struct Budget {
 
 impl Budget {
     fn balance(&self, round: &Round) -> f64 {
-        let calls = round.calls;
-        // Without the limit, every call that can bypass the queue would have started and completed.
-        let bypass_share = f64::from(round.bypassed) / f64::from(calls.started.max(1));
-        let expected = bypass_share * f64::from(round.arrived)
-            + MIN_GAIN * self.baseline.goodput() * calls.span.as_secs_f64();
-        self.credit + f64::from(calls.completed) - expected
+        let expected = MIN_GAIN * self.baseline.goodput() * round.calls.span.as_secs_f64();
+        self.credit + f64::from(round.calls.completed) - expected
     }
 
     pub(super) fn is_exhausted(&self, round: &Round, full_queue: f64) -> bool {

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - Calls start at a minimum rate, however many are in flight.
-//! - The limit is removed as soon as its budget is exhausted.
+//! - The limit is removed as soon as its budget is exhausted, or calls bypass the hidden queue.
 //! - The limit is a lease, which only a significant gain under continued overload renews.
 //!
 //! Replicas may share the hidden queue, and one that removes its limit fills that queue for all. So
@@ -20,10 +20,16 @@ use super::capacity::Capacity;
 use super::detector::Collapse;
 use super::stats::CallStats;
 use super::window::Window;
-use super::{MAX_BYPASS, Outcome, Ticket, is_exempt};
+use super::{MAX_BYPASS, Outcome, Ticket};
 
 /// The highest target latency, as a share of the timeout.
 const MAX_TARGET: f64 = 0.6;
+/// The limit grows with each call that is faster than this share of the timeout.
+const SLOW_START_BELOW: f64 = 0.4;
+/// A latency that stays above this share of the timeout is not caused by a queue, and would shrink
+/// the limit for ever. Replicas that share a queue need up to three rounds to shorten it.
+const MAX_LATENCY: f64 = 0.7;
+const MAX_SLOW_ROUNDS: u32 = 4;
 /// The lowest target latency, as a multiple of the latency without a queue.
 const CRUISE_GAIN: f64 = 2.5;
 /// The credit that load shedding and a latency probe require, in full queues.
@@ -90,7 +96,8 @@ pub(super) struct Controller {
     /// When a call may start even if the window is full.
     next_paced_start: Duration,
     last_completion: Duration,
-    has_bypass: bool,
+    /// The number of rounds in a row whose latency was above [`MAX_LATENCY`].
+    slow_rounds: u32,
     /// Whether a call has completed in a round after the drain.
     has_recovered: bool,
     is_retry: bool,
@@ -122,7 +129,7 @@ impl Controller {
             unlimited_goodput: recent.goodput(),
             next_paced_start: now,
             last_completion: now,
-            has_bypass: collapse.has_bypass,
+            slow_rounds: 0,
             has_recovered: false,
             is_retry,
         }
@@ -160,26 +167,11 @@ impl Controller {
             .then(|| (self.limit() + QUEUE_HEADROOM, self.latency * MAX_WAIT_FACTOR))
     }
 
-    /// Whether the limit admits a call that has `waited` in the queue.
-    pub(super) fn may_start(&self, now: Duration, waited: Duration) -> bool {
+    /// Whether the limit admits another call.
+    pub(super) fn may_start(&self, now: Duration) -> bool {
         let backlog = if let Phase::Drain { backlog, .. } = self.phase { backlog } else { 0 };
         let has_slot = !self.is_stalled(now) && backlog + self.window.len() < self.limit();
-        // A call with less time left needs a shorter hidden queue.
-        let max_ahead = MAX_TARGET * self.capacity.calls_in(self.timeout.saturating_sub(waited));
-        let can_complete = waited < self.timeout / 8 || self.window.len() as f64 <= max_ahead;
-        can_complete && (has_slot || now >= self.next_paced_start)
-    }
-
-    /// After how long a queued call starts regardless of the limit. A trial must not starve the
-    /// calls that bypass the hidden queue. Other delayed calls expire there, behind newer calls.
-    pub(super) fn max_delay(&self, timeout: Duration) -> Option<Duration> {
-        if !self.is_trial() {
-            None
-        } else if is_exempt(timeout, self.timeout) {
-            Some(Duration::ZERO)
-        } else {
-            self.has_bypass.then_some(self.timeout / 4)
-        }
+        has_slot || now >= self.next_paced_start
     }
 
     fn is_stalled(&self, now: Duration) -> bool {
@@ -210,7 +202,7 @@ impl Controller {
     pub(super) fn on_start(&mut self, ticket: Ticket) {
         let now = ticket.started;
         self.round.calls.started = self.round.calls.started.saturating_add(1);
-        if self.may_start(now, Duration::ZERO) {
+        if self.may_start(now) {
             self.window.insert(ticket);
             // A small burst makes up for gaps between arrivals.
             let due = self.next_paced_start.clamp(now.saturating_sub(self.timeout / 16), now);
@@ -226,6 +218,7 @@ impl Controller {
                 control_group.add(outcome, elapsed, self.timeout);
                 return self.window.remove(ticket);
             }
+            _ if elapsed > self.timeout * 6 / 5 => true,
             Phase::Drain { .. } => elapsed < self.timeout / 2,
             _ => self.window.oldest_age(now) > (elapsed * 4).max(self.timeout / 4),
         };
@@ -240,7 +233,13 @@ impl Controller {
         self.last_completion = now;
         self.latency = (self.latency * 7 + elapsed) / 8;
         self.round.bypassed = self.round.bypassed.saturating_add(has_bypassed.into());
-        self.has_bypass |= has_bypassed;
+        // Slow start: a full window without a long queue behind it is itself the bottleneck.
+        if matches!(self.phase, Phase::ProbeCapacity)
+            && self.round.is_saturated()
+            && elapsed < self.timeout.mul_f64(SLOW_START_BELOW)
+        {
+            self.capacity.rate += 1.0 / (MAX_TARGET * self.timeout.as_secs_f64());
+        }
         self.sample_latency(now, ticket);
     }
 
@@ -266,7 +265,10 @@ impl Controller {
         self.window.release_older_than(now, parked_after);
         self.round.calls.span = now.saturating_sub(self.round.started_at);
         let full_queue = self.capacity.calls_in(self.timeout);
-        if now >= self.expires_at || self.budget.is_exhausted(&self.round, full_queue) {
+        if now >= self.expires_at
+            || self.is_bypassed()
+            || self.budget.is_exhausted(&self.round, full_queue)
+        {
             return false;
         }
         if self.is_trial() && self.budget.has_significant_gain(&self.round, self.capacity) {
@@ -279,7 +281,9 @@ impl Controller {
         self.round.started_at = now;
         self.budget.settle(&round, full_queue);
         self.update_lease(now, &round);
-        self.fits_one_bottleneck(&round) && self.advance_phase(now, &round)
+        let is_slow = round.calls.latency() > self.timeout.mul_f64(MAX_LATENCY);
+        self.slow_rounds = if is_slow { self.slow_rounds + 1 } else { 0 };
+        self.controls_queue(&round) && self.advance_phase(now, &round)
     }
 
     fn is_round_over(&self) -> bool {
@@ -308,15 +312,20 @@ impl Controller {
         }
     }
 
+    /// Whether the limit holds back calls that do not need the bottleneck. A limit that has shown
+    /// a gain tolerates a few, because calls in a short queue overtake each other by chance.
+    fn is_bypassed(&self) -> bool {
+        let tolerated = if self.is_trial() { 0.0 } else { 4.0 };
+        let Round { bypassed, calls, .. } = self.round;
+        f64::from(bypassed) > MAX_BYPASS * f64::from(calls.started) + tolerated
+    }
+
     /// Whether the round looks like one queue that the limit controls. If not, the workload
     /// has changed or was misjudged, and the baseline says nothing about it.
-    fn fits_one_bottleneck(&self, round: &Round) -> bool {
-        let calls = round.calls;
-        let is_bypassed = f64::from(round.bypassed) > MAX_BYPASS * f64::from(calls.started) + 4.0;
+    fn controls_queue(&self, round: &Round) -> bool {
         // Waiting for the work of lost calls to drain is free only while no call completes.
-        let is_failing =
-            (self.has_recovered || self.has_bypass) && round.timed_out > calls.completed / 2 + 1;
-        !(is_bypassed || is_failing)
+        let is_failing = self.has_recovered && round.timed_out > round.calls.completed / 2 + 1;
+        !is_failing && self.slow_rounds < MAX_SLOW_ROUNDS
     }
 
     /// Returns false if a trial's capacity is no higher than the baseline, or too low to measure.
@@ -376,10 +385,7 @@ impl Controller {
     fn update_capacity(&mut self, round: &Round) {
         let goodput = round.calls.goodput();
         if round.is_saturated() || goodput > self.capacity.rate {
-            // A full window without a queue behind it is itself the bottleneck.
-            let is_too_low = round.is_saturated() && round.calls.latency() < self.timeout / 4;
-            let min_rate = self.capacity.rate * if is_too_low { 1.5 } else { 0.5 };
-            self.capacity.update(goodput.max(min_rate));
+            self.capacity.update(goodput.max(self.capacity.rate / 2.0));
         }
     }
 

@@ -16,6 +16,8 @@ use super::{MAX_BYPASS, Outcome, Ticket};
 
 /// A method with fewer calls in flight is never limited.
 const MIN_CONCURRENCY: usize = 5;
+/// Nor is a method whose goodput is still this share of its capacity.
+const MAX_GOODPUT: f64 = 2.0 / 3.0;
 /// The highest coefficient of variation of the latencies of calls that share a long queue.
 const MAX_VARIATION: f64 = 0.45;
 /// A window lasts a sixth of its calls' run time, and has at least this many calls and this span.
@@ -36,18 +38,16 @@ const SLOWNESS_TTL: Duration = Duration::from_secs(10);
 pub(super) struct Collapse {
     /// The latest calls, including those that completed inline.
     pub(super) recent: CallStats,
-    /// Whether any call has lately bypassed the queue.
-    pub(super) has_bypass: bool,
     /// The goodput while the queue grew. `None` if no queue was seen.
     pub(super) capacity: Option<Capacity>,
     pub(super) min_latency: Duration,
 }
 
 impl Collapse {
-    /// Whether a limit could save enough calls to measure, and far more than bypass the queue.
+    /// Whether a limit could save enough calls to measure, and to outweigh the risk of a trial.
     pub(super) fn is_worth_limiting(&self, capacity: Capacity) -> bool {
         capacity.calls_in(self.recent.effective_timeout()) > 7.0
-            && capacity.rate > 3.0 * self.recent.rate(self.recent.fast)
+            && self.recent.goodput() < MAX_GOODPUT * capacity.rate
     }
 }
 
@@ -67,8 +67,6 @@ pub(super) struct Detector {
     /// The time after which callers have lately given up.
     effective_timeout: Duration,
     cooldown_until: Duration,
-    /// When a call was last far faster than the calls before it, and their run time.
-    last_bypass: Option<(Duration, Duration)>,
     /// The number of slow calls in a row, and when the last one ended.
     slow_calls: u32,
     slow_at: Duration,
@@ -125,9 +123,8 @@ impl Detector {
         }
         if outcome == Outcome::Completed {
             let usual = self.history.front().map(CallStats::run_time).unwrap_or_default();
-            if elapsed * 4 < usual {
-                self.last_bypass = Some((now, usual));
-            }
+            let has_overtaken = elapsed * 4 < usual;
+            self.window.overtaking = self.window.overtaking.saturating_add(has_overtaken.into());
             self.batch.add(outcome, elapsed, Duration::ZERO);
             if self.batch.completed == BATCH {
                 let mean = std::mem::take(&mut self.batch).latency();
@@ -194,7 +191,10 @@ impl Detector {
     fn diagnose(&mut self, now: Duration, in_flight: usize) -> Option<Collapse> {
         let recent =
             self.totals().take(self.watched_windows?).find(|it| it.count() >= RECENT_CALLS)?;
-        if recent.share(recent.fast) > MAX_BYPASS {
+        let timeout = recent.effective_timeout();
+        // The recent calls are too few to reveal a rare bypass.
+        let last = self.totals().take_while(|it| it.span <= timeout).last().unwrap_or_default();
+        if recent.share(recent.fast).max(last.share(last.overtaking)) > MAX_BYPASS {
             self.cooldown_until = now + self.effective_timeout;
         }
         if now < self.cooldown_until || recent.lost == 0 || in_flight < MIN_CONCURRENCY {
@@ -202,12 +202,7 @@ impl Detector {
             return None;
         }
         let min_latency = self.min_latency.unwrap_or_default();
-        let timeout = recent.effective_timeout();
-        let has_bypass = recent.fast > 0
-            || self
-                .last_bypass
-                .is_some_and(|(at, delay)| now < at + timeout * 2 && delay > timeout / 2);
-        let collapse = Collapse { recent, has_bypass, capacity: None, min_latency };
+        let collapse = Collapse { recent, capacity: None, min_latency };
         if self.history.iter().take_while(|it| it.share(it.starved) > 0.5).count() >= 3 {
             // CPU-bound handlers share the cores instead of queueing, so they all fail together.
             let guess = Capacity::new(8.0 / timeout.as_secs_f64(), 8);

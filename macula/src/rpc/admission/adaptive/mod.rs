@@ -35,6 +35,7 @@ mod stall_probe;
 mod stats;
 #[cfg(test)]
 mod tests;
+mod ticket;
 mod window;
 
 use std::time::Duration;
@@ -43,68 +44,19 @@ use self::controller::Controller;
 use self::detector::{Collapse, Detector};
 use self::stall_probe::StallProbe;
 use self::stats::CallStats;
+pub(super) use self::ticket::{Outcome, Ticket};
 use super::fair_queue::{EvictionScope, FairQueue};
 use super::flow::Flow;
 
 /// A method is not limited if more than this share of its calls bypass the hidden queue, because a
 /// limit cannot tell them from the others.
-const MAX_BYPASS: f64 = 0.1;
+const MAX_BYPASS: f64 = 0.01;
 
 /// The longest backoff after a failed probe or trial, as a multiple of the effective timeout.
 const MAX_BACKOFF: u32 = 64;
 
-/// A call is starved if it overruns its deadline by more than this, and by more than a tenth of its
-/// timeout.
-const MIN_STARVATION: Duration = Duration::from_millis(100);
-
 /// Timeouts are capped at this value, so that no arithmetic overflows.
 const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-
-/// The record of a running call, which must be passed to [`Limiter::end`].
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Ticket {
-    started: Duration,
-    /// The time that the call had left when it arrived.
-    timeout: Duration,
-    deadline: Duration,
-    /// Calls are numbered in the order in which they start.
-    number: u64,
-}
-
-impl Ticket {
-    /// Classifies a call that ends now. Returns `outcome`, unless the call has reached its
-    /// deadline, which may have been `extended`. A cancellation just before the deadline also
-    /// counts as a miss, because the caller's timer can fire slightly early.
-    pub(super) fn outcome(
-        &self,
-        now: Duration,
-        extended: Option<Duration>,
-        outcome: Outcome,
-    ) -> Outcome {
-        let deadline = extended.unwrap_or(self.deadline);
-        let margin = if outcome == Outcome::Cancelled { self.timeout / 50 } else { Duration::ZERO };
-        if now.saturating_sub(deadline) > MIN_STARVATION.max(self.timeout / 10) {
-            Outcome::Starved
-        } else if now.saturating_add(margin) >= deadline {
-            Outcome::Missed
-        } else {
-            outcome
-        }
-    }
-}
-
-/// How a running call ended.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Outcome {
-    /// The handler returned in time, with any result.
-    Completed,
-    /// The call ran until its deadline.
-    Missed,
-    /// The call ended long after its deadline, because the CPU is saturated.
-    Starved,
-    /// The caller gave up or disconnected, or the call ended without a result.
-    Cancelled,
-}
 
 /// The decision for a call that arrives.
 pub(super) enum Arrival {
@@ -197,11 +149,7 @@ impl<T> Limiter<T> {
     pub(super) fn next_tick(&self, now: Duration, number: u64) -> Duration {
         match (&self.state, self.queue.get(number)) {
             (State::Probing(probe), Some(call)) => probe.release_time(call.arrived_at),
-            (State::Limited(controller), Some(call)) => {
-                let due = controller.max_delay(call.timeout).map(|delay| call.arrived_at + delay);
-                let tick = now + controller.effective_timeout() / 8;
-                due.filter(|due| *due > now).map_or(tick, |due| due.min(tick))
-            }
+            (State::Limited(controller), Some(_)) => now + controller.effective_timeout() / 8,
             // The decision is on its way.
             _ => now + MAX_TIMEOUT,
         }
@@ -242,9 +190,9 @@ impl<T> Limiter<T> {
                     && self.queue.len() < self.max_queued
             }
             State::Limited(controller) => {
-                let must_wait = (!controller.may_start(now, Duration::ZERO)
-                    || self.queue.len() > 0)
-                    && controller.max_delay(timeout) != Some(Duration::ZERO);
+                let must_wait = (!controller.may_start(now) || self.queue.len() > 0)
+                    && !(controller.is_trial()
+                        && is_exempt(timeout, controller.effective_timeout()));
                 controller.on_arrival(must_wait);
                 must_wait
             }
@@ -365,18 +313,8 @@ impl<T> Limiter<T> {
             State::Probing(probe) if now < probe.release_time(self.queue.newest()?.arrived_at) => {
                 return None;
             }
-            State::Limited(controller)
-                if controller.may_start(now, now - self.queue.newest()?.arrived_at) =>
-            {
-                self.queue.pop_fair()?
-            }
-            State::Limited(controller) => {
-                let oldest = self.queue.oldest()?;
-                if now < oldest.arrived_at + controller.max_delay(oldest.timeout)? {
-                    return None;
-                }
-                self.queue.pop_oldest()?
-            }
+            State::Limited(controller) if !controller.may_start(now) => return None,
+            State::Limited(_) => self.queue.pop_fair()?,
             State::Probing(_) => self.queue.pop_newest()?,
             State::Unlimited => self.queue.pop_oldest()?,
         };

@@ -16,6 +16,9 @@ pub(super) struct CallStats {
     /// The completed calls that took less than half of the effective timeout. While other calls are
     /// lost behind a queue, these have bypassed it.
     pub(super) fast: u32,
+    /// The completed calls that were far faster than the calls just before them. Unlike `fast`,
+    /// this needs no effective timeout, so it is also known before the first call is lost.
+    pub(super) overtaking: u32,
     pub(super) lost: u32,
     /// The lost calls that were starved.
     pub(super) starved: u32,
@@ -104,6 +107,7 @@ impl AddAssign for CallStats {
         self.started = self.started.saturating_add(other.started);
         self.completed = self.completed.saturating_add(other.completed);
         self.fast = self.fast.saturating_add(other.fast);
+        self.overtaking = self.overtaking.saturating_add(other.overtaking);
         self.lost = self.lost.saturating_add(other.lost);
         self.starved = self.starved.saturating_add(other.starved);
         for (total, other) in [

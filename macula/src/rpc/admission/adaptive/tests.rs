@@ -1,5 +1,7 @@
 //! What the simulation's pool does not model: CPU starvation, parked calls and wrong limits.
 
+use std::collections::VecDeque;
+
 use super::capacity::Capacity;
 use super::window::Window;
 use super::*;
@@ -28,6 +30,12 @@ fn starved() -> Limiter<()> {
 /// A trial that begins at time zero, with a capacity of 100 calls per second and 200 calls in
 /// flight. `goodput` calls have completed in the last second.
 fn trial(goodput: u32) -> Limiter<()> {
+    let capacity = Capacity::new(100.0, 1000);
+    let controller = Controller::new(at(0), collapse(goodput), capacity, 200, false);
+    Limiter { state: State::Limited(Box::new(controller)), in_flight: 200, ..Limiter::new(1000) }
+}
+
+fn collapse(goodput: u32) -> Collapse {
     let mut recent = CallStats::default();
     recent.span = TIMEOUT;
     recent.started = 200;
@@ -35,9 +43,20 @@ fn trial(goodput: u32) -> Limiter<()> {
         let outcome = if call < goodput { Outcome::Completed } else { Outcome::Missed };
         recent.add(outcome, TIMEOUT, TIMEOUT);
     }
-    let collapse = Collapse { recent, has_bypass: false, capacity: None, min_latency: at(10) };
-    let controller = Controller::new(at(0), collapse, Capacity::new(100.0, 1000), 200, false);
-    Limiter { state: State::Limited(Box::new(controller)), in_flight: 200, ..Limiter::new(1000) }
+    Collapse { recent, capacity: None, min_latency: at(10) }
+}
+
+/// A trial whose control group is lost at 1 s, when 200 calls arrive for its 60 slots.
+fn saturated_trial() -> Limiter<()> {
+    let mut limiter = trial(0);
+    for number in 0..200 {
+        limiter.end(at(1000), ticket(number, at(0)), Outcome::Missed);
+    }
+    for _ in 0..200 {
+        limiter.arrive(at(1000), Flow::default(), TIMEOUT, || ());
+    }
+    assert_eq!((limiter.limit(), limiter.queued()), (Some(60), 140));
+    limiter
 }
 
 fn ticket(number: u64, started: Duration) -> Ticket {
@@ -151,4 +170,58 @@ fn trial_with_bypassing_calls_starts_each_call_within_half_of_its_timeout() {
         }
         assert!(now - at(1) < timeout / 2, "{timeout:?}: started at {now:?}");
     }
+}
+
+#[test]
+fn method_that_keeps_most_of_its_goodput_is_not_limited() {
+    let capacity = Capacity::new(100.0, 1000);
+    let is_limited = [60, 70, 120].map(|goodput| collapse(goodput).is_worth_limiting(capacity));
+    assert_eq!(is_limited, [true, false, false]);
+}
+
+#[test]
+fn call_that_has_waited_long_takes_a_free_slot() {
+    let mut limiter = saturated_trial();
+    limiter.end(at(1600), ticket(1, at(1000)), Outcome::Completed);
+    assert!(matches!(limiter.next_decision(at(1600)), Some(((), Ok(_)))));
+}
+
+#[test]
+fn full_limit_grows_with_each_fast_call() {
+    for (now, limit) in [(1300, 70), (1500, 60)] {
+        let mut limiter = saturated_trial();
+        for number in 1..=10 {
+            limiter.end(at(now), ticket(number, at(1000)), Outcome::Completed);
+        }
+        assert_eq!(limiter.limit(), Some(limit), "at {now} ms");
+    }
+}
+
+#[test]
+fn trial_ends_when_a_call_outlasts_the_effective_timeout() {
+    for (now, is_limited) in [(1900, true), (2300, false)] {
+        let mut limiter = saturated_trial();
+        limiter.end(at(now), ticket(1, at(1000)), Outcome::Completed);
+        limiter.tick(at(now));
+        assert_eq!(limiter.limit().is_some(), is_limited, "at {now} ms");
+    }
+}
+
+#[test]
+fn limit_is_removed_if_it_does_not_lower_the_latency() {
+    let mut limiter = saturated_trial();
+    let mut running = VecDeque::from_iter((1..=60).map(|number| ticket(number, at(1000))));
+    // There is no hidden queue, and each call takes 800 ms.
+    for now in (1010..7000).step_by(10).map(at) {
+        while let Some(call) = running.pop_front_if(|call| now >= call.started + at(800)) {
+            limiter.end(now, call, Outcome::Completed);
+        }
+        if let Arrival::Start(call) = limiter.arrive(now, Flow::default(), TIMEOUT, || ()) {
+            running.push_back(call);
+        }
+        while let Some(((), decision)) = limiter.next_decision(now) {
+            running.extend(decision);
+        }
+    }
+    assert_eq!(limiter.limit(), None);
 }

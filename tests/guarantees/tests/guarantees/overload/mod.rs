@@ -31,7 +31,7 @@ fn nightly_protection_does_no_harm() {
 #[ignore = "slow"]
 fn wrong_limit_does_no_harm() {
     isolate!();
-    compare([628, 723].into_iter());
+    compare([188, 628, 723, 1911, 2800].into_iter());
 }
 
 fn compare(seeds: impl Iterator<Item = u64>) {

@@ -255,3 +255,16 @@ fn limit_follows_a_change_of_capacity() {
         (steady.goodput >= 90.0 / factor && steady.median_latency <= 0.5 * factor, steady)
     });
 }
+
+#[test]
+fn hot_row_delays_no_call_that_does_not_need_it() {
+    assert_all(0..4 * seeds(), |seed| {
+        // One call in twenty does not need the row, which can serve 10 calls per second.
+        let work = |_, rng: &mut StdRng| rng.random_ratio(19, 20).then_some(0.1);
+        let [with, without] =
+            [true, false].map(|has_limiter| run_method(*seed, (1, 50.0), &work, has_limiter));
+        let is_prompt = |request: &&Request| request.latency.is_some_and(|it| it < 0.01);
+        let [kept, all] = [&with, &without].map(|all| all.iter().filter(is_prompt).count());
+        (kept * 100 >= all * 97, Summary::new(&with, 0.0..120.0))
+    });
+}
