@@ -124,6 +124,13 @@ impl Mesh {
         self.0.core.local.me().addr
     }
 
+    /// Returns when this node's tasks with this period next run, so that another periodic task can
+    /// share their wakeup.
+    #[doc(hidden)]
+    pub fn next_tick(&self, period: Duration) -> Instant {
+        self.0.core.local.tasks.next_tick(period)
+    }
+
     /// Returns the known live nodes and their services, including this node unless it is
     /// [hidden](MeshBuilder::hidden). Lock-free.
     pub fn view(&self) -> Arc<View> {

@@ -117,9 +117,14 @@ impl MembershipMachine {
         (*self.foca.identity(), self.foca.iter_members().map(|member| *member.id()))
     }
 
-    /// Returns the time of the next timer.
+    /// Returns the time of the next timer. After a probe was acknowledged, its timer for indirect
+    /// probes only updates foca's state, so it waits for the next wakeup.
     pub(crate) fn due(&self) -> Option<Instant> {
-        let timer = self.timers.first_key_value().map(|((at, _), _)| *at);
+        let needs_wakeup = |timer: &Timer<Member>| {
+            self.pending_probe.is_some() || !matches!(timer, Timer::SendIndirectProbe { .. })
+        };
+        let timer =
+            self.timers.iter().find(|(_, timer)| needs_wakeup(timer)).map(|((at, _), _)| *at);
         let ping = self.pending_probe.as_ref().and_then(|probe| probe.ping_at);
         timer.into_iter().chain(ping).min()
     }

@@ -262,8 +262,7 @@ pub(crate) async fn run_refresh_loop(
     mut observer: impl ClusterObserver,
 ) {
     let mut changed = mesh.watch_view();
-    let mut ticks = tokio::time::interval(REFRESH_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut sample_at = Instant::now();
     let mut sampler = UsageSampler::new();
     let mut calls = CallMetricsSampler::new();
     let mut publishing = std::pin::pin!(live.gauges.publish(&mesh));
@@ -275,7 +274,8 @@ pub(crate) async fn run_refresh_loop(
                     return;
                 }
             }
-            _ = ticks.tick() => {
+            () = tokio::time::sleep_until(sample_at) => {
+                sample_at = mesh.next_tick(REFRESH_INTERVAL);
                 let serving = u32::try_from(mesh.serving()).unwrap_or(u32::MAX);
                 let mut sample = sampler.sample(serving, 0);
                 observer.flush_calls(&live.served_calls);

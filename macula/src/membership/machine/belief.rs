@@ -49,11 +49,11 @@ impl MembershipMachine {
             return None;
         }
         self.forget_unconfirmed_generation(&decoded.from);
-        self.record_ack(&decoded);
         let declared_dead = decoded.declared_dead == Some(me);
         if declared_dead && !self.claims.may_renew(now) {
             return None;
         }
+        self.record_ack(&decoded);
         let count = decoded.claims.len();
         let from = decoded.from.id;
         // The sender claims that it is leaving. The claim's incarnation is replaced with the

@@ -111,6 +111,25 @@ fn non_preferred_members_are_probed_rarely_and_still_get_all_updates() {
     assert!(gossip > 0);
 }
 
+#[test]
+fn acknowledged_probe_needs_no_wakeup_before_the_next_probe() {
+    let (mut now, mut one) = (start(), machine(1));
+    run(&mut one, Some(MembershipInput::Alive(member(2))), now, now);
+    for round in 0..10 {
+        let sent = run(&mut one, None, now, now + SECOND);
+        now += SECOND;
+        for packet in packets_to(&sent, 2).into_iter().filter(|it| Packet::purpose(it) == "probe") {
+            let answers = run(&mut machine(2), Some(MembershipInput::Datagram(packet)), now, now);
+            for answer in packets_to(&answers, 1) {
+                run(&mut one, Some(MembershipInput::Datagram(answer)), now, now);
+            }
+        }
+        // The first rounds gossip about the join.
+        assert!(round < 5 || one.due() == Some(now + SECOND), "round {round}");
+    }
+    assert_eq!(one.accused, []);
+}
+
 /// Runs a machine until its failed probes make it suspect node 2. Returns the machine, the current
 /// time and node 2.
 fn suspicious() -> (MembershipMachine, Instant, Member) {
