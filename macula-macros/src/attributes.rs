@@ -25,8 +25,9 @@ impl ConditionalAttribute {
 
 /// The attributes in a `cfg_attr`, or else the attribute itself.
 pub(crate) fn flatten(meta: &Meta) -> Vec<ConditionalAttribute> {
-    let parts = meta.require_list().ok().filter(|list| list.path.is_ident("cfg_attr"));
-    let Some((predicate, inner)) = parts.and_then(|list| list.parse_args_with(cfg_attr).ok())
+    let cfg_attr_list = meta.require_list().ok().filter(|list| list.path.is_ident("cfg_attr"));
+    let Some((predicate, inner)) =
+        cfg_attr_list.and_then(|list| list.parse_args_with(cfg_attr).ok())
     else {
         return vec![ConditionalAttribute { predicates: Vec::new(), meta: meta.clone() }];
     };

@@ -40,7 +40,7 @@ pub(crate) fn check_method(sig: &Signature, is_keyed: bool, errors: &mut Compile
     name_is_not_reserved(sig, errors);
     no_qualifiers(sig, errors);
     if is_keyed {
-        keyed::takes_borrowed_self(sig, errors);
+        keyed::check_borrowed_self(sig, errors);
     } else {
         takes_shared_self(sig, errors);
     }
@@ -119,10 +119,10 @@ fn name_is_not_reserved(sig: &Signature, errors: &mut CompileErrors) {
 /// Checks that no two methods share a wire name, unless `#[cfg]` may make them mutually exclusive.
 pub(crate) fn distinct_wire_name(
     method: &ApiMethod,
-    others: &[ApiMethod],
+    previous_methods: &[ApiMethod],
     errors: &mut CompileErrors,
 ) -> bool {
-    let duplicate = others.iter().find(|other| other.wire_name == method.wire_name);
+    let duplicate = previous_methods.iter().find(|other| other.wire_name == method.wire_name);
     let is_duplicate =
         duplicate.is_some_and(|duplicate| duplicate.cfgs.is_empty() || method.cfgs.is_empty());
     if is_duplicate {

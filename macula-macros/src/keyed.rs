@@ -30,9 +30,9 @@ pub(crate) fn check(
          key and so cannot implement the trait; remove `transparent`",
         );
     }
-    no_routing_options(keyword, &args.call_settings, errors);
+    reject_routing_options(keyword, &args.call_settings, errors);
     for method in methods {
-        no_routing_options(&method.ident, &method.options.call_settings, errors);
+        reject_routing_options(&method.ident, &method.options.call_settings, errors);
     }
     if let Some(method) = methods.iter().find(|method| method.ident == "key") {
         errors.at(
@@ -50,7 +50,7 @@ pub(crate) fn check(
     }
 }
 
-fn no_routing_options(ident: &Ident, call_settings: &CallSettings, errors: &mut CompileErrors) {
+fn reject_routing_options(ident: &Ident, call_settings: &CallSettings, errors: &mut CompileErrors) {
     let options = [
         ("on", call_settings.on.is_some()),
         ("policy", call_settings.policy.is_some()),
@@ -62,7 +62,7 @@ fn no_routing_options(ident: &Ident, call_settings: &CallSettings, errors: &mut 
     }
 }
 
-pub(crate) fn takes_borrowed_self(sig: &Signature, errors: &mut CompileErrors) {
+pub(crate) fn check_borrowed_self(sig: &Signature, errors: &mut CompileErrors) {
     const RULE: &str =
         "the actor outlives the call, so an `#[api]` method must take `&mut self` or `&self`";
     match sig.inputs.first() {

@@ -163,7 +163,7 @@ pub(crate) struct CallSettings {
 }
 
 /// Reads the options of `#[service(..)]`.
-pub(crate) fn service(tokens: TokenStream, errors: &mut CompileErrors) -> ServiceArgs {
+pub(crate) fn parse_service_args(tokens: TokenStream, errors: &mut CompileErrors) -> ServiceArgs {
     let mut args = ServiceArgs::default();
     for option in options(tokens, errors) {
         match option.name.unraw().to_string().as_str() {
@@ -190,7 +190,7 @@ pub(crate) fn service(tokens: TokenStream, errors: &mut CompileErrors) -> Servic
 }
 
 /// Reads the options of `#[api(..)]`.
-pub(crate) fn api(tokens: TokenStream, errors: &mut CompileErrors) -> ApiArgs {
+pub(crate) fn parse_api_args(tokens: TokenStream, errors: &mut CompileErrors) -> ApiArgs {
     let mut args = ApiArgs::default();
     for option in options(tokens, errors) {
         match option.name.unraw().to_string().as_str() {
@@ -222,7 +222,9 @@ impl CallSettings {
             "on" => self.on = option.selector(errors),
             "policy" => self.policy = option.policy(errors),
             "stragglers" => self.stragglers = option.stragglers(errors),
-            "wait_for_provider" | "no_wait" => self.wait = option.wait(self.wait.take(), errors),
+            "wait_for_provider" | "no_wait" => {
+                self.wait = option.wait_flag(self.wait.take(), errors)
+            }
             _ => return false,
         }
         true
@@ -241,7 +243,7 @@ mod tests {
 
     fn api_fault(tokens: TokenStream) -> String {
         let mut errors = CompileErrors::default();
-        api(tokens, &mut errors);
+        parse_api_args(tokens, &mut errors);
         assert_eq!(errors.count(), 1, "{}", faults(errors));
         faults(errors)
     }
@@ -249,7 +251,7 @@ mod tests {
     #[test]
     fn every_option_is_read() {
         let mut errors = CompileErrors::default();
-        let args = api(
+        let args = parse_api_args(
             quote!(
                 idempotent,
                 timeout = "2s",
@@ -277,7 +279,7 @@ mod tests {
         assert_eq!(args.name.map(|name| name.value()).as_deref(), Some("store"));
 
         let mut errors = CompileErrors::default();
-        let args = service(
+        let args = parse_service_args(
             quote!(
                 global,
                 name = "u",
@@ -297,7 +299,10 @@ mod tests {
     #[test]
     fn invalid_option_does_not_affect_the_others() {
         let mut errors = CompileErrors::default();
-        let args = api(quote!(max_concurrent = 0, "x", timeout(2), bogus, idempotent), &mut errors);
+        let args = parse_api_args(
+            quote!(max_concurrent = 0, "x", timeout(2), bogus, idempotent),
+            &mut errors,
+        );
         assert!(args.idempotent);
         assert_eq!(errors.count(), 4, "{}", faults(errors));
     }
@@ -354,7 +359,7 @@ mod tests {
             ("", false),
         ] {
             let mut errors = CompileErrors::default();
-            let args = service(quote!(version = #version), &mut errors);
+            let args = parse_service_args(quote!(version = #version), &mut errors);
             assert_eq!(
                 (args.version.is_some(), errors.count() == 0),
                 (is_valid, is_valid),

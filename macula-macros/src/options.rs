@@ -153,7 +153,7 @@ impl AttrOption {
         };
         let value = number.base10_parse().map_err(|_| format!("must be at most {}", u32::MAX));
         let value = value.and_then(rule);
-        value.map_err(|rule| errors.at(number, format!("`{}` {rule}", self.name))).ok()
+        value.map_err(|message| errors.at(number, format!("`{}` {message}", self.name))).ok()
     }
 
     pub(crate) fn report_expected(&self, what: &str, errors: &mut CompileErrors) {
@@ -247,7 +247,7 @@ impl AttrOption {
 
     /// The name of the descriptor builder method that sets this flag, which is also the flag's
     /// name. Reports an error if the opposite flag was already set (`previous`).
-    pub(crate) fn wait(
+    pub(crate) fn wait_flag(
         &self,
         previous: Option<Ident>,
         errors: &mut CompileErrors,
@@ -332,7 +332,7 @@ fn parse_duration_ms(text: &str) -> Result<u64, &'static str> {
     }
     match number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit)) {
         Some(0) => Err("a timeout must be greater than zero, or every call would fail"),
-        Some(time) if time <= DAY_MS => Ok(time),
+        Some(millis) if millis <= DAY_MS => Ok(millis),
         _ => Err("a timeout must be at most 24 hours"),
     }
 }

@@ -131,7 +131,7 @@ fn take_api(
             }
         };
         let cfgs = predicates.iter().map(|predicate| parse_quote!(#[cfg(#predicate)])).collect();
-        apis.push(ApiAttribute { options: model::api(tokens, errors), cfgs });
+        apis.push(ApiAttribute { options: model::parse_api_args(tokens, errors), cfgs });
     }
     apis
 }

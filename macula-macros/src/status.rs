@@ -248,12 +248,12 @@ fn expand_shown_method(variants: &[StatusVariant]) -> Option<TokenStream> {
         }
     });
     let arms = arms.collect::<Vec<_>>();
-    let others = (arms.len() < variants.len())
+    let fallback_arm = (arms.len() < variants.len())
         .then(|| quote!(_ => __nebula::IntoStatus::shown(&__nebula::IntoStatus::status(self)),));
     (!arms.is_empty()).then(|| {
         quote! {
             fn shown(&self) -> ::core::option::Option<__nebula::Status> {
-                match self { #(#arms)* #others }
+                match self { #(#arms)* #fallback_arm }
             }
         }
     })
@@ -290,13 +290,13 @@ fn where_clauses(
     }
     let name = &input.ident;
     let (_, type_generics, _) = generics.split_for_impl();
-    let has_status = [syn::parse_quote!(#name #type_generics: __nebula::IntoStatus)];
+    let into_status_bound = [syn::parse_quote!(#name #type_generics: __nebula::IntoStatus)];
     let where_clause_with = |extra: &[WherePredicate]| {
         let mut generics = generics.clone();
         generics.make_where_clause().predicates.extend(extra.iter().cloned());
         generics.where_clause
     };
-    (where_clause_with(&predicates), where_clause_with(&has_status))
+    (where_clause_with(&predicates), where_clause_with(&into_status_bound))
 }
 
 /// The code that external clients receive for a withheld status.

@@ -167,8 +167,8 @@ fn module(
     errors: &mut CompileErrors,
 ) -> TokenStream {
     let TopologyInput { attrs, vis, name, path } = input;
-    let text = path.value();
-    let path_suffix = format!("/{text}");
+    let path_str = path.value();
+    let path_suffix = format!("/{path_str}");
     let included = quote!(::core::concat!(::core::env!("CARGO_MANIFEST_DIR"), #path_suffix));
     // Recompiles the crate when the file changes; a missing file has already been reported.
     let tracked = is_loaded.then(|| {
@@ -176,14 +176,14 @@ fn module(
             const _: &[u8] = ::core::include_bytes!(#included);
         )
     });
-    let module_doc = format!(" The nodes declared in `{text}`, loaded at compile time.");
+    let module_doc = format!(" The nodes declared in `{path_str}`, loaded at compile time.");
     let encoded_nodes = encode_nodes(node_tags);
 
     let tags: BTreeSet<_> = node_tags.values().flatten().map(String::as_str).collect();
     let (tags, collisions) = constants(tags.into_iter());
     collisions
         .iter()
-        .for_each(|collision| errors.at(path, format!("`{text}`: the tags {collision}")));
+        .for_each(|collision| errors.at(path, format!("`{path_str}`: the tags {collision}")));
     let tags = tags.into_iter().map(|(constant, tag)| {
         let tagged_nodes = node_tags.iter().filter(|(_, tags)| tags.contains(tag));
         let doc = format!(
@@ -201,7 +201,7 @@ fn module(
     let (nodes, collisions) = constants(names);
     collisions
         .iter()
-        .for_each(|collision| errors.at(path, format!("`{text}`: the nodes {collision}")));
+        .for_each(|collision| errors.at(path, format!("`{path_str}`: the nodes {collision}")));
     let nodes = nodes.into_iter().map(|(constant, name)| {
         let doc = node_doc(node_tags, name);
         let constant = ident(&constant);

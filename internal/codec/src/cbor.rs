@@ -48,11 +48,11 @@ pub fn put_head(major_type: u8, number: u64, out: &mut Vec<u8>) {
     }
 }
 
-fn put_long_head(major_type: u8, number: u64, out: &mut Vec<u8>) {
+fn put_long_head(major_bits: u8, number: u64, out: &mut Vec<u8>) {
     match number {
-        0..=0xffff => put_fixed(major_type | 25, (number as u16).to_be_bytes(), out),
-        0x1_0000..=0xffff_ffff => put_fixed(major_type | 26, (number as u32).to_be_bytes(), out),
-        _ => put_fixed(major_type | 27, number.to_be_bytes(), out),
+        0..=0xffff => put_fixed(major_bits | 25, (number as u16).to_be_bytes(), out),
+        0x1_0000..=0xffff_ffff => put_fixed(major_bits | 26, (number as u32).to_be_bytes(), out),
+        _ => put_fixed(major_bits | 27, number.to_be_bytes(), out),
     }
 }
 

@@ -31,7 +31,7 @@ const MAX_DECODES: usize = 16;
 const MAX_UNKNOWN_FIELDS: usize = 1024;
 /// The comparison scans each level of nesting once. It stops after this many times the size of the
 /// input, but not before this many bytes.
-const MAX_SCANS: usize = 32;
+const SCAN_BUDGET_FACTOR: usize = 32;
 const MIN_SCAN_BUDGET: usize = 1 << 20;
 /// The maximum length of a reported name, in bytes.
 const MAX_NAME_BYTES: usize = 64;
@@ -93,7 +93,7 @@ fn compare(sent: &[u8], encode: &dyn Fn() -> Option<Vec<u8>>, accepts: fn(&[u8])
     let found = probing::catch(|| {
         let reencoded = encode()?;
         let scan_budget =
-            (sent.len() + reencoded.len()).saturating_mul(MAX_SCANS).max(MIN_SCAN_BUDGET);
+            (sent.len() + reencoded.len()).saturating_mul(SCAN_BUDGET_FACTOR).max(MIN_SCAN_BUDGET);
         Comparison { input: sent, accepts, scan_budget, ignored: BTreeMap::new() }
             .compare_values(sent, &reencoded)
     });

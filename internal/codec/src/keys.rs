@@ -13,11 +13,11 @@ pub fn clear_negative_zeros(cbor: &mut [u8]) -> bool {
         _ => false,
     });
     // The sign is in the byte after the head.
-    let signs: Vec<_> = negative_zeros.map(|(offset, _)| offset + 1).collect();
-    for sign in &signs {
-        cbor.get_mut(*sign).into_iter().for_each(|sign| *sign = 0);
+    let sign_offsets: Vec<_> = negative_zeros.map(|(offset, _)| offset + 1).collect();
+    for offset in &sign_offsets {
+        cbor.get_mut(*offset).into_iter().for_each(|sign| *sign = 0);
     }
-    !signs.is_empty()
+    !sign_offsets.is_empty()
 }
 
 /// Whether `cbor` contains a list or map of indefinite length or with at least `min_length`

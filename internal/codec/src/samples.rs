@@ -64,10 +64,10 @@ fn with_length_prefix(bytes: &[u8]) -> Vec<u8> {
     [&[bytes.len() as u8], bytes].concat()
 }
 
-/// Returns the sample with this number, and the number of samples of this kind.
-pub(super) fn sample(kind: TypeKind, number: usize) -> (&'static [u8], usize) {
+/// Returns the sample with this index, and the number of samples of this kind.
+pub(super) fn sample(kind: TypeKind, index: usize) -> (&'static [u8], usize) {
     let pick = |samples: &'static [Vec<u8>]| {
-        (samples.get(number % samples.len()).map_or(&[][..], Vec::as_slice), samples.len())
+        (samples.get(index % samples.len()).map_or(&[][..], Vec::as_slice), samples.len())
     };
     let fixed: &'static [&'static [u8]] = match kind {
         TypeKind::Text => return pick(&STRINGS),
@@ -87,7 +87,7 @@ pub(super) fn sample(kind: TypeKind, number: usize) -> (&'static [u8], usize) {
         TypeKind::Char => &[&[1, b'a'], &[1, b'0']],
         _ => &[&[]],
     };
-    (fixed.get(number % fixed.len()).copied().unwrap_or_default(), fixed.len())
+    (fixed.get(index % fixed.len()).copied().unwrap_or_default(), fixed.len())
 }
 
 /// Encodes a number below 1024 in postcard.

@@ -38,10 +38,10 @@ pub enum ShapeError {
 pub fn shape_of<T: Wire>() -> Result<u64, ShapeError> {
     let name = type_name::<T>();
     let probe = move || {
-        let read: &mut SampleCheckFn<'_> =
+        let check_sample: &mut SampleCheckFn<'_> =
             &mut |reader| read_next::<T>(reader).ok().map(|value| round_trip(&value));
-        let (hash, probe) = find_shape(name, false, read)?;
-        random_values_round_trip(probe, read).then_some(hash).ok_or(asymmetric(name))
+        let (hash, probe) = find_shape(name, false, check_sample)?;
+        random_values_round_trip(probe, check_sample).then_some(hash).ok_or(asymmetric(name))
     };
     probing::isolate(name, probe)
         .unwrap_or_else(|| Err(ShapeError::Unknown(format!("{name} panics on a sample"))))
@@ -110,12 +110,12 @@ type SampleCheckFn<'f> = dyn FnMut(&mut ValueReader<'static>) -> Option<RoundTri
 /// Decodes one value from the samples of the probe, and returns the probe.
 fn run_pass(
     mut probe: Box<TypeProbe>,
-    read: &mut SampleCheckFn<'_>,
+    check_sample: &mut SampleCheckFn<'_>,
 ) -> Option<(Box<TypeProbe>, Option<RoundTripResult>)> {
     probe.begin_pass();
     let mut reader = ValueReader::probing(probe);
     // A sample may make application code panic.
-    let result = probing::catch(|| read(&mut reader)).flatten();
+    let result = probing::catch(|| check_sample(&mut reader)).flatten();
     Some((reader.into_probe()?, result))
 }
 
@@ -124,12 +124,12 @@ fn run_pass(
 fn find_shape(
     name: &'static str,
     uses_nonzero_samples: bool,
-    read: &mut SampleCheckFn<'_>,
+    check_sample: &mut SampleCheckFn<'_>,
 ) -> Result<(u64, Box<TypeProbe>), ShapeError> {
     let mut needs_names = false;
     let mut probe = Box::new(TypeProbe::new(name, uses_nonzero_samples));
     for _ in 0..MAX_PASSES {
-        let Some((returned, result)) = run_pass(probe, read) else { break };
+        let Some((returned, result)) = run_pass(probe, check_sample) else { break };
         probe = returned;
         needs_names |= result == Some(RoundTripResult::NeedsNames);
         if result == Some(RoundTripResult::Changed) {
@@ -149,10 +149,13 @@ fn find_shape(
 }
 
 /// Whether random values of the type also round-trip.
-fn random_values_round_trip(mut probe: Box<TypeProbe>, read: &mut SampleCheckFn<'_>) -> bool {
+fn random_values_round_trip(
+    mut probe: Box<TypeProbe>,
+    check_sample: &mut SampleCheckFn<'_>,
+) -> bool {
     probe.randomize();
     for _ in 0..RANDOM_ROUND_TRIPS {
-        let Some((returned, result)) = run_pass(probe, read) else { break };
+        let Some((returned, result)) = run_pass(probe, check_sample) else { break };
         probe = returned;
         if result == Some(RoundTripResult::Changed) {
             return false;

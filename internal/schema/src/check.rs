@@ -40,8 +40,8 @@ enum Repair {
 impl Repair {
     fn apply(self, schema: &mut Value, reason: &str) {
         match (self, schema.as_object_mut()) {
-            (Self::Remove(members), Some(keywords)) => {
-                keywords.retain(|it, _| !members.contains(&&**it))
+            (Self::Remove(removed_keywords), Some(keywords)) => {
+                keywords.retain(|it, _| !removed_keywords.contains(&&**it))
             }
             (Self::MakeOptional(name), Some(keywords)) => {
                 if let Some(Value::Array(required)) = keywords.get_mut("required") {
@@ -136,7 +136,7 @@ impl Validator<'_> {
             Value::Array(items) => items.iter().enumerate().try_for_each(|(index, item)| {
                 match schema.get("prefixItems").and_then(|members| members.get(index)) {
                     None => validate(&["items"], schema.get("items"), item),
-                    specific => validate(&["prefixItems", &index.to_string()], specific, item),
+                    subschema => validate(&["prefixItems", &index.to_string()], subschema, item),
                 }
             }),
             Value::Object(entries) => {
@@ -155,7 +155,7 @@ impl Validator<'_> {
                         schema.get("additionalProperties"),
                         value,
                     ),
-                    specific => validate(&["properties", name], specific, value),
+                    subschema => validate(&["properties", name], subschema, value),
                 })
             }
             _ => Ok(()),
@@ -254,7 +254,7 @@ pub(super) fn matches_kind(schema: &Value, value: &Value) -> bool {
     let list = |keyword| schema.get(keyword).and_then(Value::as_array);
     let is_closed = schema.get("additionalProperties") == Some(&Value::Bool(false));
     let is_valid = |(name, value): (&String, &Value)| match property(schema, name) {
-        Some(specific) => specific.get("const").is_none_or(|tag| tag == value),
+        Some(subschema) => subschema.get("const").is_none_or(|tag| tag == value),
         None => !is_closed,
     };
     let has_fields = value.as_object().is_none_or(|entries| {

@@ -90,12 +90,12 @@ impl Explorer<'_, '_> {
     }
 
     pub(super) fn infer_map(&mut self, position: &Position) -> Inferred {
-        let (keys, probed) = self.probe(position.child(PathSegment::Key, "key"));
+        let (key_position, probed) = self.probe(position.child(PathSegment::Key, "key"));
         if matches!(probed.events.first(), Some(TraceEvent::Requested(it)) if it.kind == Kind::Identifier)
         {
             return self.infer_object(position, None, 1);
         }
-        let key = self.explore(keys, &probed);
+        let key = self.explore(key_position, &probed);
         let value = match key.minimal_sample.clone() {
             Some(key) => self.explore_child(position, PathSegment::Value(Vec::new(), key), ""),
             None => Inferred::unknown_schema("the map's key type rejects all sample values"),
@@ -109,7 +109,7 @@ impl Explorer<'_, '_> {
         let keywords = [("type", "object".into()), ("additionalProperties", value.schema)];
         let key_type = key.schema.get("type").and_then(Value::as_str);
         let has_parsed_keys = matches!(key_type, Some("integer" | "boolean"));
-        let names = match (key_type, &key.minimal_sample) {
+        let property_names = match (key_type, &key.minimal_sample) {
             (Some("integer"), _) if key.schema.get("minimum") == Some(&json!(0)) => {
                 Some(json!({ "pattern": "^(0|[1-9][0-9]*)$" }))
             }
@@ -126,8 +126,8 @@ impl Explorer<'_, '_> {
             }
             _ => None,
         };
-        let names = names.map(|names| ("propertyNames", names));
-        let mut schema = object(keywords.into_iter().chain(names));
+        let property_names = property_names.map(|property_names| ("propertyNames", property_names));
+        let mut schema = object(keywords.into_iter().chain(property_names));
         if has_parsed_keys && !matches!(probed.events.first(), Some(TraceEvent::Requested(_))) {
             let reason = "serde cannot deserialize numeric or boolean keys inside `flatten`, `tag` or \
                        `untagged`, so an argument's map must be empty";
@@ -202,7 +202,7 @@ impl Explorer<'_, '_> {
         variants: &[&str],
         accepts_unknown: bool,
     ) -> Inferred {
-        let (units, others): (Vec<&str>, Vec<&str>) =
+        let (units, data_variants): (Vec<&str>, Vec<&str>) =
             variants.iter().partition(|name| self.is_unit(position, name));
         let mut members = Vec::new();
         if !units.is_empty() {
@@ -211,7 +211,7 @@ impl Explorer<'_, '_> {
             let schema = json!({ "type": "string", keyword: units });
             members.push(Inferred { schema, minimal_sample: samples.first().cloned(), samples });
         }
-        for name in others {
+        for name in data_variants {
             let content = self.explore_child(
                 position,
                 PathSegment::Value(Vec::new(), Sample::text(name)),

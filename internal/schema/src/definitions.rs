@@ -95,14 +95,14 @@ impl SchemaDefinitions {
     }
 
     /// Like `add`, for definitions whose keys may have a `#` suffix after the name.
-    pub(super) fn merge(&mut self, mut others: Self, mut schema: Value) -> Value {
-        // `names` maps each key in `others` to its name in `self`; `added` maps new names to keys.
+    pub(super) fn merge(&mut self, mut incoming: Self, mut schema: Value) -> Value {
+        // `names` maps each key in `incoming` to its name in `self`; `added` maps new names to keys.
         let mut names = BTreeMap::new();
         let mut added = BTreeMap::<String, String>::new();
         let mut last_suffixes = BTreeMap::new();
         let mut equal_to_added = BTreeSet::new();
         let mut equal_to_existing = BTreeSet::new();
-        for (key, _) in others.reachable(&schema) {
+        for (key, _) in incoming.reachable(&schema) {
             let stem = key.split('#').next().unwrap_or(key);
             // If very many types share a name, compare only the most recent ones.
             let last: &mut usize = last_suffixes.entry(stem).or_default();
@@ -110,13 +110,15 @@ impl SchemaDefinitions {
                 let name = if number == 1 { stem.to_owned() } else { format!("{stem}{number}") };
                 let is_usable = match added.get(&name) {
                     Some(earlier) => is_structurally_equal(
-                        (&others, key),
-                        (&others, earlier),
+                        (&incoming, key),
+                        (&incoming, earlier),
                         &mut equal_to_added,
                     ),
-                    None if self.0.contains_key(&name) => {
-                        is_structurally_equal((&others, key), (self, &name), &mut equal_to_existing)
-                    }
+                    None if self.0.contains_key(&name) => is_structurally_equal(
+                        (&incoming, key),
+                        (self, &name),
+                        &mut equal_to_existing,
+                    ),
                     None => added.insert(name.clone(), key.to_owned()).is_none(),
                 };
                 if is_usable {
@@ -127,13 +129,13 @@ impl SchemaDefinitions {
             }
         }
         for (name, key) in added {
-            let mut definition = others.0.remove(&key).unwrap_or_default();
+            let mut definition = incoming.0.remove(&key).unwrap_or_default();
             rename_references(&mut definition, &names);
             self.0.insert(name, definition);
         }
         for (key, name) in &names {
             if let (Some(Value::Object(existing)), Some(duplicate)) =
-                (self.0.get_mut(name), others.get(key))
+                (self.0.get_mut(name), incoming.get(key))
             {
                 merge_annotations(existing, duplicate);
             }

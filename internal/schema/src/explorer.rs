@@ -96,7 +96,7 @@ pub(super) struct Explorer<'e, 'r> {
     stack: Vec<TypeFrame>,
     visited: BTreeMap<String, Inferred>,
     key_count: usize,
-    cycles: usize,
+    cycle_hits: usize,
     steps: usize,
 }
 
@@ -111,7 +111,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
             stack: Vec::new(),
             visited: BTreeMap::new(),
             key_count: 0,
-            cycles: 0,
+            cycle_hits: 0,
             steps: 0,
         }
     }
@@ -346,7 +346,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
         let identity = expected.identity.clone();
         let key = self.new_key(&position.name);
         self.stack.push(TypeFrame { identity, key, has_name, is_recursive: false });
-        let cycles = self.cycles;
+        let cycle_hits_before = self.cycle_hits;
         let mut inferred = infer(self, &position);
         let Some(TypeFrame { identity, key, is_recursive, .. }) = self.stack.pop() else {
             return inferred;
@@ -358,7 +358,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
                 self.memo.minimal_samples.insert(identity.clone(), minimal_sample.clone());
             }
             // Mutually recursive types are too expensive to explore again at each position.
-            if expected.is_unique || self.cycles > cycles {
+            if expected.is_unique || self.cycle_hits > cycle_hits_before {
                 self.visited.insert(identity, inferred.clone());
             }
         }
@@ -386,9 +386,12 @@ impl<'e, 'r> Explorer<'e, 'r> {
         // Recheck the cached sample: the enclosing type may validate it, or this may be a different
         // type with the same name.
         if let Some(minimal_sample) = inferred.minimal_sample.take() {
-            let others = inferred.samples.iter().cloned().chain(minimal_sample.variations());
-            inferred.minimal_sample =
-                self.first_accepted(position, &mut [minimal_sample].into_iter().chain(others));
+            let fallback_samples =
+                inferred.samples.iter().cloned().chain(minimal_sample.variations());
+            inferred.minimal_sample = self.first_accepted(
+                position,
+                &mut [minimal_sample].into_iter().chain(fallback_samples),
+            );
             if inferred.minimal_sample.is_none() && !expected.is_unique {
                 return None;
             }
@@ -398,7 +401,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
         if let Some(frame) = frame.and_then(|index| self.stack.get_mut(index)) {
             frame.is_recursive = true;
         }
-        self.cycles += usize::from(frame.is_some() || !expected.is_unique);
+        self.cycle_hits += usize::from(frame.is_some() || !expected.is_unique);
         Some(inferred)
     }
 

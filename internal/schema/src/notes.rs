@@ -128,15 +128,15 @@ pub fn read_stated<T, E: de::Error>(
     let begin = |observations: &mut Observations| {
         (observations.events.len(), observations.is_recording && observations.is_probe)
     };
-    let Some((before, is_probe)) = with_observations(begin) else { return read() };
+    let Some((prior_event_count, is_probe)) = with_observations(begin) else { return read() };
     // Unless serde has buffered the input, reject the probe without running the type's code.
-    let result = if is_probe && before == 0 { Err(E::custom("")) } else { read() };
+    let result = if is_probe && prior_event_count == 0 { Err(E::custom("")) } else { read() };
     let replace = |observations: &mut Observations| {
         // Serde also calls a field's `Deserialize` impl when the field is missing.
         let is_missing =
-            matches!(observations.events.get(before..), Some([TraceEvent::Missing(_)]));
+            matches!(observations.events.get(prior_event_count..), Some([TraceEvent::Missing(_)]));
         if result.is_err() && observations.is_recording && !is_missing {
-            observations.events.truncate(before);
+            observations.events.truncate(prior_event_count);
             observations.events.push(TraceEvent::DeclaredSchema(schema));
         }
     };

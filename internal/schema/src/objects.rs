@@ -105,17 +105,17 @@ impl Explorer<'_, '_> {
         // is never added to another shape as optional.
         let reserved =
             shapes.iter().filter(|_| !is_exclusive).flat_map(ObjectShape::names).collect();
-        let has_names = shapes.len() > 1;
+        let has_multiple_shapes = shapes.len() > 1;
         let count = shapes.len();
         let mut members = Vec::new();
         for mut shape in shapes {
-            if has_names && shape.tags.is_empty() {
+            if has_multiple_shapes && shape.tags.is_empty() {
                 let last = shape.fields.last().map_or("", |(name, _)| name);
                 shape.name = pascal_case(&format!("{} {last}", shape.name));
             }
             self.add_optional(position, &mut shape, declared_fields, is_union, &reserved);
             let mut inferred = self.build_schema(position, &shape, declared_fields, is_union);
-            if has_names {
+            if has_multiple_shapes {
                 inferred.schema = self.define(&shape.name, inferred.schema);
             }
             members.push(inferred);
@@ -123,8 +123,9 @@ impl Explorer<'_, '_> {
         if is_complete && count >= variants {
             return Inferred::union(if is_exclusive { "oneOf" } else { "anyOf" }, members);
         }
-        let others = mark_incomplete(json!({ "type": "object" }), "some variants of the type");
-        members.push(Inferred::new(others, None));
+        let unknown_variants =
+            mark_incomplete(json!({ "type": "object" }), "some variants of the type");
+        members.push(Inferred::new(unknown_variants, None));
         Inferred::union("anyOf", members)
     }
 
@@ -331,7 +332,7 @@ impl Explorer<'_, '_> {
         }
         // With `flatten` or `untagged`, a tag may look like an ordinary enum. It is a tag if the
         // next field depends on its variant.
-        let mut next = BTreeSet::new();
+        let mut continuations = BTreeSet::new();
         for variant in self.discover_variants(field).into_iter().map(Sample::text) {
             if !self.accepts(field, &variant) {
                 return false;
@@ -344,9 +345,9 @@ impl Explorer<'_, '_> {
                 .first()
                 .map(|it| shape.field_position(position, Sample::text(it), "", None));
             let events = content.map(|content| self.try_sample(&content, Sample::Probe).events);
-            next.insert(format!("{missing_fields:?} {events:?}"));
+            continuations.insert(format!("{missing_fields:?} {events:?}"));
         }
-        next.len() > 1
+        continuations.len() > 1
     }
 
     /// Adds the optional fields, except the names in `reserved`, which belong to other shapes.

@@ -19,9 +19,9 @@ impl Explorer<'_, '_> {
             Kind::Text | Kind::Identifier => return self.infer_string(position),
             Kind::Integer { .. } => return self.infer_integer(position, schema),
             Kind::Bool => {
-                let both =
+                let accepted_bools =
                     self.all_accepted(position, &mut [true, false].into_iter().map(Sample::Bool));
-                return Inferred::accepting(schema, both);
+                return Inferred::accepting(schema, accepted_bools);
             }
             Kind::Float { .. } => &mut SAMPLE_NUMBERS.into_iter().map(Sample::Integer),
             Kind::Char => &mut [TEXT, "a", "A"].into_iter().map(Sample::text),

@@ -115,7 +115,8 @@ impl FieldCollector<'_> {
     }
 
     fn record(&mut self, name: &str, definition: &Value, value: &Value) {
-        let (Some(known), Some(fields)) = (definition.get("properties"), value.as_object()) else {
+        let (Some(properties), Some(fields)) = (definition.get("properties"), value.as_object())
+        else {
             return;
         };
         let seen = self.entry(name, fields);
@@ -125,7 +126,7 @@ impl FieldCollector<'_> {
         if !is_open || !matches_kind(definition, value) {
             return;
         }
-        for (field, value) in fields.iter().filter(|(field, _)| known.get(field).is_none()) {
+        for (field, value) in fields.iter().filter(|(field, _)| properties.get(field).is_none()) {
             let is_tag = value.as_str().map(pascal_case).as_deref() == name.split('#').next();
             let mut schema = if is_tag {
                 json!({ "type": "string", "const": value })

@@ -171,7 +171,7 @@ impl Explorer<'_, '_> {
             let samples = [TEXT].into_iter().chain(prober.accepted(&[""]));
             return inferred(json!({ "type": "string" }), samples);
         }
-        let mut others = prober.accepted(&OTHER_STRINGS);
+        let mut unrecognized = prober.accepted(&OTHER_STRINGS);
         let mut parsed = Vec::new();
         let mut alternate_forms = Vec::new();
         for syntax in &SYNTAXES {
@@ -179,7 +179,7 @@ impl Explorer<'_, '_> {
                 continue;
             }
             if syntax.near_misses.iter().any(|text| prober.accepts(text)) || prober.has_panicked {
-                others.push(syntax.sample);
+                unrecognized.push(syntax.sample);
             } else {
                 parsed.push(syntax);
                 alternate_forms.extend(prober.accepted(syntax.alternate_forms));
@@ -192,22 +192,24 @@ impl Explorer<'_, '_> {
                 || formats.clone().any(|it| it.sample == text || is_url(it))
         };
         let samples = parsed.iter().map(|syntax| syntax.sample);
-        let schema =
-            if parsed.is_empty() && others.is_empty() && !position.untagged_enums.is_empty() {
-                // Inside an `untagged` enum, acceptance cannot always be observed.
-                with_examples(&[])
-            } else if parsed.is_empty() {
-                mark_incomplete(with_examples(&others), "which strings the type accepts")
-            } else if samples.clone().chain(others.iter().copied()).all(is_formatted) {
-                let schemas = formats.map(|it| json!({ "type": "string", "format": it.format }));
-                any_of("anyOf", schemas)
-            } else {
-                with_examples(&Vec::from_iter(samples.clone()))
-            };
+        let schema = if parsed.is_empty()
+            && unrecognized.is_empty()
+            && !position.untagged_enums.is_empty()
+        {
+            // Inside an `untagged` enum, acceptance cannot always be observed.
+            with_examples(&[])
+        } else if parsed.is_empty() {
+            mark_incomplete(with_examples(&unrecognized), "which strings the type accepts")
+        } else if samples.clone().chain(unrecognized.iter().copied()).all(is_formatted) {
+            let schemas = formats.map(|it| json!({ "type": "string", "format": it.format }));
+            any_of("anyOf", schemas)
+        } else {
+            with_examples(&Vec::from_iter(samples.clone()))
+        };
         // A type that stores a tolerated form verbatim loses its format when it writes it.
         inferred(
             schema,
-            samples.chain(alternate_forms.iter().copied()).chain(others.first().copied()),
+            samples.chain(alternate_forms.iter().copied()).chain(unrecognized.first().copied()),
         )
     }
 }

@@ -104,7 +104,7 @@ fn arm(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
         (None, method.reply_kind())
     };
     let handler = handler(service, method, &cx, inner_kind);
-    let start = match (input, outer_kind) {
+    let run_call = match (input, outer_kind) {
         (Some(input), _) => {
             quote!(run_with_input::<#marker, _, _>(move |#params, #input| #handler))
         }
@@ -113,7 +113,7 @@ fn arm(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
         }
         (None, None) => quote!(run::<#marker, _, _>(move |#params| #handler)),
     };
-    quote!(#(#cfgs)* #index => input.#start,)
+    quote!(#(#cfgs)* #index => input.#run_call,)
 }
 
 /// Generates the future that calls the method. If `reply_kind` is given, the future uses it to convert

@@ -90,12 +90,13 @@ fn doc_text(attributes: &[Attribute]) -> Option<String> {
 /// The signatures obtained by omitting trailing `Option` arguments.
 fn signatures_without_trailing_options(method: &ApiMethod) -> Vec<String> {
     let is_option = |ty: &Type| last_segment(ty).is_some_and(|last| last.ident == "Option");
-    let options = method.args.iter().rev().take_while(|it| is_option(&it.canonical)).count();
+    let trailing_option_count =
+        method.args.iter().rev().take_while(|it| is_option(&it.canonical)).count();
     let signature = |omitted| {
         let remaining_args = method.args.iter().take(method.args.len() - omitted);
         syntax::signature(remaining_args.map(|it| &it.canonical), &method.reply.canonical)
     };
-    (1..=options).map(signature).collect()
+    (1..=trailing_option_count).map(signature).collect()
 }
 
 pub(super) fn service_info(service: &ServiceTrait) -> TokenStream {

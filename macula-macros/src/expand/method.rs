@@ -92,12 +92,13 @@ fn reply_kind_alias(method: &ApiMethod, checks: &mut BoundChecks) -> Option<Toke
     let ApiMethod { cfgs, reply, .. } = method;
     let wire_type = &reply.wire_type;
     let is_result = reply.is_result();
-    let code = quote!({ __nebula::code(|| <__nebula::Probe<#wire_type>>::NEW.nebula_code()) });
-    let items = (reply.is_stream() != Some(false)).then(|| {
+    let error_code =
+        quote!({ __nebula::code(|| <__nebula::Probe<#wire_type>>::NEW.nebula_code()) });
+    let item_error_code = (reply.is_stream() != Some(false)).then(|| {
         quote!({ __nebula::code(|| <__nebula::ItemProbe<#wire_type>>::NEW.nebula_items().nebula_code()) })
     });
     let needs_stream = method.options.idle_timeout_ms.is_some() && method.input().is_none();
-    let idle = (needs_stream && reply.is_stream().is_none()).then(|| {
+    let idle_timeout_assertion = (needs_stream && reply.is_stream().is_none()).then(|| {
         let assertion = quote_spanned! {method.marker.span()=>
             const _: () = ::core::assert!(#reply_kind::IS_STREAM, #IDLE_NEEDS_STREAM);
         };
@@ -114,9 +115,9 @@ fn reply_kind_alias(method: &ApiMethod, checks: &mut BoundChecks) -> Option<Toke
     );
     let checked = checks.wrap_in_checks(method, &keys, &probed, span);
     Some(quote! {
-        #(#cfgs)* type #probed = __nebula::ReplyForm<#is_result, #code, #items>;
+        #(#cfgs)* type #probed = __nebula::ReplyForm<#is_result, #error_code, #item_error_code>;
         #(#cfgs)* type #reply_kind = #checked;
-        #idle
+        #idle_timeout_assertion
     })
 }
 

@@ -24,7 +24,7 @@ use crate::{attributes, check, model, recover, selector, syntax};
 /// `#[service(args)] item`.
 pub(crate) fn service(args: TokenStream, item: TokenStream) -> TokenStream {
     let mut errors = CompileErrors::default();
-    let args = model::service(args, &mut errors);
+    let args = model::parse_service_args(args, &mut errors);
     let item_trait = match syn::parse2(item.clone()) {
         Ok(Item::Trait(item_trait)) => item_trait,
         Ok(other) => return recover::not_a_trait(other, args.krate.as_ref(), errors),

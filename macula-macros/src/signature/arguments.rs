@@ -82,12 +82,13 @@ impl Argument {
         self.set_stream(wire_type, errors);
         self.canonical = parse_quote!(Incoming<#wire_type>);
         let items = value.map_or_else(|| quote!(#name), |_| quote!(__nebula::ok_items(#name)));
-        let pin = if syntax::last_segment(&self.declared).is_some_and(|last| last.ident == "Box") {
-            quote!(new)
-        } else {
-            quote!(pin)
-        };
-        self.from_wire = quote!(let #name = ::std::boxed::Box::#pin(#items););
+        let box_constructor =
+            if syntax::last_segment(&self.declared).is_some_and(|last| last.ident == "Box") {
+                quote!(new)
+            } else {
+                quote!(pin)
+            };
+        self.from_wire = quote!(let #name = ::std::boxed::Box::#box_constructor(#items););
     }
 
     fn read_borrowed(&mut self, errors: &mut CompileErrors) {

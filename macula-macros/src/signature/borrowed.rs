@@ -62,8 +62,8 @@ pub(super) fn owned_wire_type(referent_type: &Type) -> Type {
         }
         _ if borrows(referent_type) => wire_type(referent_type),
         _ => {
-            let borrowed = conversion_impl(referent_type);
-            parse_quote_spanned!(generated_span(referent_type.span())=> #borrowed::Owned)
+            let conversion = conversion_impl(referent_type);
+            parse_quote_spanned!(generated_span(referent_type.span())=> #conversion::Owned)
         }
     }
 }
@@ -128,19 +128,19 @@ fn convert(ty: &Type, value: &TokenStream, direction: Direction) -> Option<Token
         return Some(quote!(::core::clone::Clone::clone(#value)));
     }
     if let Some(referent_type) = referent(ty) {
-        let borrowed = conversion_impl(referent_type);
+        let conversion = conversion_impl(referent_type);
         let is_cow = last_segment(ty).is_some();
         let span = generated_span(referent_type.span());
         return match direction {
             Direction::ToOwned if borrows(referent_type) => {
                 convert(referent_type, &quote!(&**#value), direction)
             }
-            Direction::ToOwned => Some(quote_spanned!(span=> #borrowed::copy(&**#value))),
+            Direction::ToOwned => Some(quote_spanned!(span=> #conversion::copy(&**#value))),
             Direction::Borrow if borrows(referent_type) => None,
             Direction::Borrow if is_cow => {
-                Some(quote_spanned!(span=> ::std::borrow::Cow::Borrowed(#borrowed::lend(#value))))
+                Some(quote_spanned!(span=> ::std::borrow::Cow::Borrowed(#conversion::lend(#value))))
             }
-            Direction::Borrow => Some(quote_spanned!(span=> #borrowed::lend(#value))),
+            Direction::Borrow => Some(quote_spanned!(span=> #conversion::lend(#value))),
         };
     }
     let [key, item] = ["key", "item"].map(|name| Ident::new(name, Span::mixed_site()));

@@ -5,7 +5,8 @@ use quote::quote;
 use syn::{Signature, Type, parse_quote};
 
 use super::walk::{
-    associated_type, boxed, has_lifetimes, impl_bound, result_arguments, rewrite, with_lifetimes,
+    associated_type, boxed_associated_type, has_lifetimes, impl_bound, result_arguments, rewrite,
+    with_lifetimes,
 };
 use super::{borrowed, sendable, streams};
 use crate::recover::CompileErrors;
@@ -50,12 +51,13 @@ impl Reply {
             sendable::check(value, "a reply", true, errors);
         }
         error.inspect(|error| check_error(error, errors));
-        let owned = |owned: fn(&Type) -> Type| match to_owned {
-            Some(_) => with_value(&declared, &owned(value)),
+        let with_owned_value = |to_owned_type: fn(&Type) -> Type| match to_owned {
+            Some(_) => replace_ok_type(&declared, &to_owned_type(value)),
             None => declared.clone(),
         };
-        let canonical = streams::unboxed(&owned(borrowed::canonical));
-        let wire_type = with_lifetimes(&streams::nameable(&owned(borrowed::wire_type)), "static");
+        let canonical = streams::unboxed(&with_owned_value(borrowed::canonical));
+        let wire_type =
+            with_lifetimes(&streams::nameable(&with_owned_value(borrowed::wire_type)), "static");
         Self { style, declared, canonical, wire_type, to_owned }
     }
 
@@ -93,7 +95,7 @@ impl Reply {
     pub(crate) fn may_borrow(&self) -> bool {
         let declared = &self.declared;
         streams::reply_item(declared).is_some()
-            || streams::is_named_stream(declared)
+            || streams::has_stream_suffix(declared)
             || self.to_owned.is_none() && has_lifetimes(declared)
     }
 }
@@ -106,7 +108,7 @@ fn style(sig: &Signature, errors: &mut CompileErrors) -> (AsyncStyle, Type) {
     if let Some(output) = impl_bound(&returned, "Future").and_then(associated_type) {
         return (AsyncStyle::Future, output.clone());
     }
-    if let Some(output) = boxed(&returned, "Future") {
+    if let Some(output) = boxed_associated_type(&returned, "Future") {
         return (AsyncStyle::BoxedFuture, output.clone());
     }
     if last_segment(&returned).is_some_and(|last| last.ident.to_string().ends_with("Future")) {
@@ -116,7 +118,7 @@ fn style(sig: &Signature, errors: &mut CompileErrors) -> (AsyncStyle, Type) {
             parse_quote!(<#future as ::core::future::Future>::Output),
         );
     }
-    if streams::reply_item(&returned).is_none() && !streams::is_named_stream(&returned) {
+    if streams::reply_item(&returned).is_none() && !streams::has_stream_suffix(&returned) {
         let name = &sig.ident;
         errors.with_cause(
             "not async",
@@ -176,7 +178,7 @@ fn copy_value(declared: &Type, value: &Type, errors: &mut CompileErrors) -> Opti
 }
 
 /// Replaces the `Ok` type of a `Result`, or the whole type if it is not a `Result`.
-fn with_value(ty: &Type, value: &Type) -> Type {
+fn replace_ok_type(ty: &Type, value: &Type) -> Type {
     if result_arguments(ty).is_none() {
         return value.clone();
     }

@@ -5,7 +5,8 @@ use quote::quote;
 use syn::{Type, parse_quote};
 
 use super::walk::{
-    any, associated_type, bound, boxed, impl_bound, only_argument, result_arguments, rewrite,
+    any, associated_type, bound, boxed_associated_type, impl_bound, only_argument,
+    result_arguments, rewrite,
 };
 use crate::syntax::{self, last_segment, type_arguments};
 
@@ -16,7 +17,7 @@ pub(crate) fn opaque_item(ty: &Type) -> Option<&Type> {
 
 /// The item of a stream that is opaque or boxed.
 pub(crate) fn item(ty: &Type) -> Option<&Type> {
-    opaque_item(ty).or_else(|| boxed(ty, "Stream"))
+    opaque_item(ty).or_else(|| boxed_associated_type(ty, "Stream"))
 }
 
 /// The item type of an opaque or boxed stream in a reply. Also looks inside a wrapper type that may
@@ -27,7 +28,7 @@ pub(crate) fn reply_item(ty: &Type) -> Option<&Type> {
 }
 
 /// Whether the name of a type in the reply suggests a stream: `EventStream`.
-pub(crate) fn is_named_stream(ty: &Type) -> bool {
+pub(crate) fn has_stream_suffix(ty: &Type) -> bool {
     any(ty, |ty| last_segment(ty).is_some_and(|last| last.ident.to_string().ends_with("Stream")))
 }
 
@@ -56,7 +57,9 @@ pub(crate) fn with_send(ty: &Type) -> Type {
 /// Spells a boxed stream as `impl Stream`, so that changing one into the other keeps the signature
 /// key.
 pub(crate) fn unboxed(ty: &Type) -> Type {
-    rewrite(ty, &mut |ty| boxed(ty, "Stream").map(|item| parse_quote!(impl Stream<Item = #item>)))
+    rewrite(ty, &mut |ty| {
+        boxed_associated_type(ty, "Stream").map(|item| parse_quote!(impl Stream<Item = #item>))
+    })
 }
 
 /// Replaces `impl Stream` by a type that can be named.

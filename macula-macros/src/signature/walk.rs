@@ -134,7 +134,7 @@ pub(crate) fn only_argument<'t>(ty: &'t Type, name: &str) -> Option<&'t Type> {
 
 /// The output of a boxed future or the item of a boxed stream: the `T` of `BoxName<'_, T>` or of
 /// `Pin<Box<dyn Name<.. = T>>>`.
-pub(crate) fn boxed<'t>(ty: &'t Type, name: &str) -> Option<&'t Type> {
+pub(crate) fn boxed_associated_type<'t>(ty: &'t Type, name: &str) -> Option<&'t Type> {
     only_argument(ty, &format!("Box{name}")).or_else(|| {
         let pinned = only_argument(ty, "Pin").unwrap_or(ty);
         let Type::TraitObject(object) = ungrouped(only_argument(pinned, "Box")?) else {

@@ -14,12 +14,12 @@ use crate::samples::TypeKind;
 
 pub(super) const RAW_VALUE: &str = "$serde_json::private::RawValue";
 
-type Entry<'de> = MapDeserializer<'de, Once<(&'static str, &'de str)>, ReadError>;
+type RawValueMap<'de> = MapDeserializer<'de, Once<(&'static str, &'de str)>, ReadError>;
 
 impl<'de> ValueReader<'de> {
     /// Reads the JSON text, and returns it as the map that a `RawValue` expects.
     #[cold]
-    pub(super) fn raw_json(&mut self) -> Result<Entry<'de>> {
+    pub(super) fn raw_json(&mut self) -> Result<RawValueMap<'de>> {
         if let Some(probe) = &mut self.probe {
             self.bytes = probe.scalar_sample(TypeKind::Text, RAW_VALUE)?;
         }

@@ -168,15 +168,15 @@ impl<'o> ValueWriter<'o> {
 
     /// Writes a variant, up to its content.
     #[inline]
-    fn write_variant(&mut self, number: u32, name: &str, has_content: bool) {
-        if !self.out.try_one_byte_varint(number as usize) {
-            self.write_variant_slow(number, name, has_content);
+    fn write_variant(&mut self, variant_index: u32, name: &str, has_content: bool) {
+        if !self.out.try_one_byte_varint(variant_index as usize) {
+            self.write_variant_slow(variant_index, name, has_content);
         }
     }
 
-    fn write_variant_slow(&mut self, number: u32, name: &str, has_content: bool) {
+    fn write_variant_slow(&mut self, variant_index: u32, name: &str, has_content: bool) {
         if self.format == Format::Postcard {
-            return varint::put(number, self.out.flush());
+            return varint::put(variant_index, self.out.flush());
         }
         if has_content {
             put_head(cbor::MAP, 1, self.out.flush());

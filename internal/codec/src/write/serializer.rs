@@ -112,8 +112,8 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
     }
 
     #[inline]
-    fn serialize_unit_variant(self, _: &str, number: u32, name: &str) -> Result {
-        self.write_variant(number, name, false);
+    fn serialize_unit_variant(self, _: &str, variant_index: u32, name: &str) -> Result {
+        self.write_variant(variant_index, name, false);
         Ok(())
     }
 
@@ -128,11 +128,11 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
         self,
         _: &str,
-        number: u32,
+        variant_index: u32,
         name: &str,
         value: &T,
     ) -> Result {
-        self.write_variant(number, name, true);
+        self.write_variant(variant_index, name, true);
         value.serialize(self.descend()?)?;
         self.ascend();
         Ok(())
@@ -174,11 +174,11 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
     fn serialize_tuple_variant(
         self,
         _: &str,
-        number: u32,
+        variant_index: u32,
         name: &str,
         length: usize,
     ) -> Result<EntryWriter<'w, 'o>> {
-        self.write_variant(number, name, true);
+        self.write_variant(variant_index, name, true);
         self.begin_fields(cbor::ARRAY, length)
     }
 
@@ -196,11 +196,11 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
     fn serialize_struct_variant(
         self,
         _: &str,
-        number: u32,
+        variant_index: u32,
         name: &str,
         length: usize,
     ) -> Result<EntryWriter<'w, 'o>> {
-        self.write_variant(number, name, true);
+        self.write_variant(variant_index, name, true);
         self.begin_fields(cbor::MAP, length)
     }
 

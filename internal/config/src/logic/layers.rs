@@ -85,7 +85,7 @@ impl OverrideLayers {
                 _ => uncompacted.push(value),
             }
         }
-        let is_over_limit = self.count() > MAX_VALUES;
+        let is_over_limit = self.runtime_value_count() > MAX_VALUES;
         for (section_id, section) in
             sections.iter().filter(|(_, section)| section.has_custom_merge())
         {
@@ -97,14 +97,14 @@ impl OverrideLayers {
                 self.updates.insert(section_id.clone(), compacted);
             }
         }
-        match self.count() {
+        match self.runtime_value_count() {
             0..=MAX_VALUES => Ok(()),
             _ => Err(ConfigError::TooMany { layer: Layer::Runtime }),
         }
     }
 
     /// Returns the number of values in all updates.
-    fn count(&self) -> usize {
+    fn runtime_value_count(&self) -> usize {
         self.updates.values().flat_map(RuntimeUpdates::values).map(ConfigValue::count).sum()
     }
 

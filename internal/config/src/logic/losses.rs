@@ -205,16 +205,18 @@ impl<'a> LossCheck<'a> {
         let mut structs =
             self.structs().filter(|(_, traced, serialized, _)| is_relevant(traced, serialized));
         structs.find_map(|(path, traced, serialized, config_value)| {
-            let (known, unknown): (Vec<&str>, Vec<&str>) = traced.fields.iter().partition(|name| {
-                serialized.get(name).is_some() || allow_override && config_value.get(name).is_some()
-            });
+            let (present, missing): (Vec<&str>, Vec<&str>) =
+                traced.fields.iter().partition(|name| {
+                    serialized.get(name).is_some()
+                        || allow_override && config_value.get(name).is_some()
+                });
             // Deduplicate, so that a list of similar structs is checked only once.
-            if unknown.is_empty() || !checked.insert((traced.type_name, unknown.clone())) {
+            if missing.is_empty() || !checked.insert((traced.type_name, missing.clone())) {
                 return None;
             }
             // `traced.fields` includes aliases, so compare field ids instead of names.
-            let known: Vec<_> = known.iter().map(|name| self.field_id(path, name)).collect();
-            let lost = unknown.iter().find(|name| !known.contains(&self.field_id(path, name)))?;
+            let present: Vec<_> = present.iter().map(|name| self.field_id(path, name)).collect();
+            let lost = missing.iter().find(|name| !present.contains(&self.field_id(path, name)))?;
             Some(child_path(path, lost))
         })
     }

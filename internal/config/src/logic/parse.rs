@@ -190,13 +190,15 @@ fn merge_variable(
     key: &KeyPath<'_>,
 ) -> Result<(), ConfigError> {
     match (&mut merged.kind, addition.kind) {
-        (ValueKind::Table(children), ValueKind::Table(others)) => {
+        (ValueKind::Table(children), ValueKind::Table(added_children)) => {
             // The table now combines several variables, so no single raw text represents it.
             merged.raw = None;
-            for (name, other) in others {
+            for (name, added_child) in added_children {
                 match children.get_mut(&name) {
-                    Some(config_value) => merge_variable(config_value, other, &key.field(&name))?,
-                    None => drop(children.insert(name, other)),
+                    Some(config_value) => {
+                        merge_variable(config_value, added_child, &key.field(&name))?
+                    }
+                    None => drop(children.insert(name, added_child)),
                 }
             }
             Ok(())

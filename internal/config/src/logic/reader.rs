@@ -142,7 +142,7 @@ impl<'a> ConfigReader<'a> {
                 table: self,
                 fields,
                 rest: children.iter(),
-                value: None,
+                pending_entry: None,
             }),
             _ => self.deserialize_any(visitor),
         }
@@ -302,7 +302,7 @@ struct TableReader<'a> {
     table: ConfigReader<'a>,
     fields: &'static [&'static str],
     rest: <&'a BTreeMap<String, ConfigValue> as IntoIterator>::IntoIter,
-    value: Option<(&'a str, &'a ConfigValue)>,
+    pending_entry: Option<(&'a str, &'a ConfigValue)>,
 }
 
 impl<'de> MapAccess<'de> for TableReader<'_> {
@@ -310,7 +310,7 @@ impl<'de> MapAccess<'de> for TableReader<'_> {
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>> {
         let Some((name, config_value)) = self.rest.next() else { return Ok(None) };
-        self.value = Some((name, config_value));
+        self.pending_entry = Some((name, config_value));
         let key = seed.deserialize(StrDeserializer::<DeserializeError>::new(name));
         let key =
             key.map_err(|error| error.with_location(&self.table.key.field(name), config_value))?;
@@ -322,7 +322,7 @@ impl<'de> MapAccess<'de> for TableReader<'_> {
     }
 
     fn next_value_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<T::Value> {
-        let Some((name, config_value)) = self.value.take() else {
+        let Some((name, config_value)) = self.pending_entry.take() else {
             return Err(de::Error::custom("value requested before its key"));
         };
         let key = self.table.key.field(name);

@@ -129,10 +129,11 @@ impl ConfigSnapshot {
             checked.insert(section_id.clone(), checked_section);
         }
         let unused = find_unused_keys(&layers, &checked);
-        let new = unused.iter().filter(|key| !self.unused.contains(key)).cloned().collect();
+        let newly_unused =
+            unused.iter().filter(|key| !self.unused.contains(key)).cloned().collect();
         let version = self.version + 1;
         let after = Arc::new(Self { version, layers, sections, checked, unused });
-        Ok(ConfigPlan { before: self, after, changed, unused: new })
+        Ok(ConfigPlan { before: self, after, changed, unused: newly_unused })
     }
 
     /// Returns the value of a section, if it has this type.

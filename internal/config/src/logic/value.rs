@@ -158,13 +158,16 @@ impl ConfigValue {
             (
                 ValueKind::Table(children),
                 Self {
-                    kind: ValueKind::Table(others), origin, replaces_lower_layers: false, ..
+                    kind: ValueKind::Table(overlay_children),
+                    origin,
+                    replaces_lower_layers: false,
+                    ..
                 },
             ) => {
-                for (name, other) in others {
+                for (name, overlay_child) in overlay_children {
                     match children.get_mut(&name) {
-                        Some(config_value) => config_value.merge(other),
-                        None => drop(children.insert(name, other)),
+                        Some(config_value) => config_value.merge(overlay_child),
+                        None => drop(children.insert(name, overlay_child)),
                     }
                 }
                 self.origin = origin;

@@ -197,9 +197,9 @@ impl SupervisorTask {
         }
         match self.supervisor.on_exit(index, &result, Instant::now()) {
             ChildExitReaction::Nothing => {}
-            ChildExitReaction::Stop(others) => {
-                for other in others {
-                    self.stop(other).await;
+            ChildExitReaction::Stop(siblings) => {
+                for sibling in siblings {
+                    self.stop(sibling).await;
                 }
             }
             ChildExitReaction::Escalate(reason) => {
