@@ -117,19 +117,19 @@ pub(crate) fn parse(
     if named.len() < words.len() {
         return Err("cannot mix named and positional arguments".to_owned());
     }
-    let mut all = BTreeMap::new();
+    let mut values_by_name = BTreeMap::new();
     for (name, text) in named {
         let arguments = method.map(|method| &method.arguments);
         let parameter = arguments
             .and_then(|parameter| parameter.iter().find(|parameter| parameter.name == name));
-        if all
+        if values_by_name
             .insert(name.to_owned(), parse_value(text, parameter.map(|parameter| &*parameter.ty)))
             .is_some()
         {
             return Err(format!("argument `{name}` is given twice"));
         }
     }
-    to_raw_value(&all).map_err(|error| error.to_string())
+    to_raw_value(&values_by_name).map_err(|error| error.to_string())
 }
 
 /// Whether a lone JSON array or object is the value of the method's only argument.
@@ -149,13 +149,13 @@ fn is_sole_argument_value(value: &Value, method: Option<&MethodDescription>) -> 
 fn split_name<'t>(text: &'t str, method: Option<&MethodDescription>) -> Option<(&'t str, &'t str)> {
     let (name, value) = text.split_once('=')?;
     let is_name = |c: char| c == '_' || c.is_alphanumeric();
-    let is_known = match method {
+    let may_be_argument_name = match method {
         Some(method) if method.arguments.iter().any(|parameter| parameter.name == name) => true,
         // If the method takes a string, `text` may be a positional value that contains `=`.
         Some(method) => !method.arguments.iter().any(|parameter| parameter.ty.contains("String")),
         None => true,
     };
-    (!name.is_empty() && name.chars().all(is_name) && is_known).then_some((name, value))
+    (!name.is_empty() && name.chars().all(is_name) && may_be_argument_name).then_some((name, value))
 }
 
 /// Parses `text` as JSON, falling back to a string.

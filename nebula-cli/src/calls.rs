@@ -65,7 +65,7 @@ fn print_section(
 /// Shows every node of this name: its state, its services, and the calls that it serves and makes.
 pub(crate) async fn node_details(node: &Node, name: &str, output: Output) -> CommandResult {
     wait_for_metrics(node).await;
-    let live = Vec::from_iter(others(node).into_iter().filter(|other| other.name() == name));
+    let live = Vec::from_iter(remote_nodes(node).into_iter().filter(|other| other.name() == name));
     let (responses, history) = tokio::join!(query(node, live), node.cluster().history());
     let (rows, other_rows): (Vec<_>, Vec<_>) =
         node_rows(node, &history.departures).into_iter().partition(|row| row.name == name);

@@ -16,7 +16,7 @@ use crate::events::event_rows;
 use crate::locate::TargetCluster;
 use crate::locate::context::ContextDir;
 use crate::output;
-use crate::rows::{others, served_rows, voter_rows};
+use crate::rows::{remote_nodes, served_rows, voter_rows};
 use crate::survey::{query_all, reports};
 
 /// The environment variable that the completion script sets to request completions.
@@ -55,7 +55,9 @@ pub(crate) fn methods() -> Vec<CompletionCandidate> {
 }
 
 pub(crate) fn nodes() -> Vec<CompletionCandidate> {
-    from_cluster(async |node| others(node).iter().map(|other| other.name().to_owned()).collect())
+    from_cluster(async |node| {
+        remote_nodes(node).iter().map(|other| other.name().to_owned()).collect()
+    })
 }
 
 pub(crate) fn lost_nodes() -> Vec<CompletionCandidate> {

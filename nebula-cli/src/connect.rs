@@ -12,7 +12,7 @@ use crate::cli::NodeOptions;
 use crate::error::CommandError;
 use crate::locate::TargetCluster;
 use crate::output::join_limited;
-use crate::rows::others;
+use crate::rows::remote_nodes;
 
 /// How long to wait for the service announcements of all nodes, after the first node has responded.
 const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -153,8 +153,9 @@ pub(crate) async fn default_listen_address(target: &TargetCluster) -> Option<Soc
     }
     let Ok(node) = connect(&target, "nebula-cli").await else { return Some(wildcard) };
     let is_remote = |addr: Option<SocketAddr>| addr.is_none_or(|addr| !addr.ip().is_loopback());
-    let others = others(&node);
-    let is_local = !others.is_empty() && !others.iter().any(|other| is_remote(other.addr()));
+    let other_nodes = remote_nodes(&node);
+    let is_local =
+        !other_nodes.is_empty() && !other_nodes.iter().any(|other| is_remote(other.addr()));
     let _ = node.shutdown().await;
     (!is_local).then_some(wildcard)
 }

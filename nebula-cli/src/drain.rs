@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use crate::cli;
 use crate::error::{CommandError, CommandResult, request_error};
 use crate::output::{self, Output, join_limited};
-use crate::rows::{NodeRow, others};
+use crate::rows::{NodeRow, remote_nodes};
 use crate::survey::{query_all, reports};
 
 /// How long `forget` waits for an unresponsive node to leave the membership.
@@ -46,7 +46,7 @@ pub(crate) async fn drain(
 async fn change_each(
     node: &Node,
     selected: &[NodeInfo],
-    is_drained: bool,
+    expect_drained: bool,
     change: impl AsyncFn(&NodeInfo) -> CommandResult,
 ) -> CommandResult {
     for (done, peer) in selected.iter().enumerate() {
@@ -61,7 +61,7 @@ async fn change_each(
             }
         }
     }
-    join_all(selected.iter().map(|peer| wait_until_visible(node, peer, is_drained))).await;
+    join_all(selected.iter().map(|peer| wait_until_visible(node, peer, expect_drained))).await;
     Ok(())
 }
 
@@ -86,8 +86,9 @@ async fn drain_one(
 
 /// Waits briefly until the new state is visible to later commands. The state propagates with the
 /// load metrics.
-async fn wait_until_visible(node: &Node, peer: &NodeInfo, is_drained: bool) {
-    let is_visible = |peer: NodeInfo| peer.runtime().is_some_and(|it| it.is_drained == is_drained);
+async fn wait_until_visible(node: &Node, peer: &NodeInfo, expect_drained: bool) {
+    let is_visible =
+        |peer: NodeInfo| peer.runtime().is_some_and(|it| it.is_drained == expect_drained);
     let visible = async {
         while !node.nodes().get(peer.id()).is_none_or(is_visible) {
             sleep(Duration::from_millis(50)).await;
@@ -107,9 +108,9 @@ async fn services_without_other_provider(node: &Node, selected: &[NodeInfo]) -> 
     let mut services: Vec<_> = services.filter(has_no_other_provider).map(str::to_owned).collect();
     if !services.is_empty() {
         let responses = query_all(node).await;
-        let mut others = reports(&responses);
-        others.retain(|(name, _)| selected.iter().all(|peer| peer.name() != *name));
-        let all = others.into_iter().flat_map(|(_, report)| &report.services);
+        let mut unselected_reports = reports(&responses);
+        unselected_reports.retain(|(name, _)| selected.iter().all(|peer| peer.name() != *name));
+        let all = unselected_reports.into_iter().flat_map(|(_, report)| &report.services);
         let standbys: Vec<_> = all.filter(|service| service.state == "stands by").collect();
         services.retain(|name| standbys.iter().all(|service| service.name != *name));
     }
@@ -206,7 +207,7 @@ fn select(node: &Node, nodes: &cli::NodeSelection) -> Result<Vec<NodeInfo>, Comm
     let Some(selector) = &nodes.on else {
         return Ok(vec![find(node, nodes.node.as_deref().unwrap_or_default())?]);
     };
-    let mut matching = others(node);
+    let mut matching = remote_nodes(node);
     matching.retain(|peer| peer.matches(selector));
     if matching.is_empty() {
         Err(CommandError::NotRun(format!("no live node matches `{selector}`; see `nebula nodes`")))
@@ -217,7 +218,7 @@ fn select(node: &Node, nodes: &cli::NodeSelection) -> Result<Vec<NodeInfo>, Comm
 
 /// Finds a live node by its name, by the part of its name before `@`, or by its id.
 fn find(node: &Node, name: &str) -> Result<NodeInfo, CommandError> {
-    let all = others(node);
+    let all = remote_nodes(node);
     let mut found: Vec<_> =
         all.iter().filter(|it| it.name() == name || it.id().to_string() == name).collect();
     if found.is_empty() {

@@ -155,10 +155,10 @@ pub(crate) async fn no_provider_error(
     error: &CallError,
 ) -> CommandError {
     let departures = node.cluster().history().await.departures;
-    let served =
+    let former_providers =
         departures.iter().filter(|departure| departure.services.iter().any(|name| name == service));
     CommandError::NotRun(
-        match served.min_by_key(|departure| departure.ago).map(NodeRow::departed) {
+        match former_providers.min_by_key(|departure| departure.ago).map(NodeRow::departed) {
             Some(last) => {
                 let name = &last.name;
                 let state = last.state_text();

@@ -193,7 +193,7 @@ fn interrupted(command: &CliCommand, output: Output) -> CommandResult {
         | CliCommand::Forget { .. } => Err(CommandError::MayHaveRun(
             "interrupted; the change may still take effect".to_owned(),
         )),
-        CliCommand::Jobs(jobs) if jobs.is_change() => {
+        CliCommand::Jobs(jobs) if jobs.modifies_jobs() => {
             Err(CommandError::MayHaveRun("interrupted; some jobs may have been changed".to_owned()))
         }
         _ => Err(CommandError::NotRun("interrupted".to_owned())),

@@ -17,7 +17,7 @@ use crate::events::is_published;
 use crate::host_check::check_host;
 use crate::locate::TargetCluster;
 use crate::output::escaped;
-use crate::rows::others;
+use crate::rows::remote_nodes;
 use crate::why::unknown_method_error;
 
 pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::RelayCommand) -> CommandResult {
@@ -118,7 +118,7 @@ pub(crate) async fn gateway(
 
 /// Warns about methods and events that no node provides yet, which may be typos.
 async fn warn_of_unknown_names(node: &Node, methods: &[MethodName], events: &[String]) {
-    if others(node).is_empty() {
+    if remote_nodes(node).is_empty() {
         return eprintln!("nebula: no other node of this realm has been found yet");
     }
     for method in methods {

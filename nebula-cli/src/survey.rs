@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::message_without_advice;
 use crate::rows::{
-    IncidentRow, NamedReport, NodeRow, ServiceRow, VoterRow, incident_rows, node_rows, others,
-    served_rows, service_rows, voter_rows,
+    IncidentRow, NamedReport, NodeRow, ServiceRow, VoterRow, incident_rows, node_rows,
+    remote_nodes, served_rows, service_rows, voter_rows,
 };
 
 /// Maximum number of nodes queried concurrently.
@@ -179,7 +179,7 @@ pub(crate) fn reports(responses: &[ReportResponse]) -> Vec<NamedReport<'_>> {
 
 /// Requests reports from all other nodes.
 pub(crate) async fn query_all(node: &Node) -> Vec<ReportResponse> {
-    query(node, others(node)).await
+    query(node, remote_nodes(node)).await
 }
 
 /// Requests reports from `nodes`, with a progress bar on a terminal if there are many. Responses

@@ -288,7 +288,7 @@ fn query(node: &Node, id: &str, reports: &Arc<Mutex<BTreeMap<String, ReportResul
     tokio::spawn(async move {
         let report = node.cluster().report(id).await.map_err(|error| error.to_string());
         let mut reports = reports.lock();
-        reports.retain(|known, _| *known == id.to_string());
+        reports.retain(|cached_id, _| *cached_id == id.to_string());
         reports.insert(id.to_string(), report);
     });
 }

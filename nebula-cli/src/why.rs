@@ -12,7 +12,7 @@ use crate::cli::MethodName;
 use crate::error::{CommandError, CommandResult};
 use crate::inspect::no_provider_error;
 use crate::output::{self, Output, join_limited};
-use crate::rows::{NodeRow, others};
+use crate::rows::{NodeRow, remote_nodes};
 use crate::survey::{ReportResponse, query_all};
 
 /// The label by which `Node::why` marks an eligible node.
@@ -88,7 +88,8 @@ pub(crate) async fn why(
         .map(NodeRow::departed)
         .map(|row| (row.name.clone(), format!("former provider; {}", row.state_text())));
     excluded.extend(departed);
-    let unknown = if eligible.is_empty() { unknown_method_error(node, method).await } else { None };
+    let method_error =
+        if eligible.is_empty() { unknown_method_error(node, method).await } else { None };
     if output == Output::Json {
         let others =
             excluded.iter().map(|(node, reason)| json!({ "node": node, "reason": reason }));
@@ -98,7 +99,7 @@ pub(crate) async fn why(
         });
         output::json(&value, output)?;
     } else {
-        let count = others(node).len();
+        let count = remote_nodes(node).len();
         output::text(&format!("{} of {count} nodes are eligible for {name}", eligible.len()))?;
         let eligible = eligible.into_iter().map(|node| {
             if overloaded.contains(&node) {
@@ -110,7 +111,7 @@ pub(crate) async fn why(
         let rows = eligible.chain(excluded).map(|(node, reason)| vec![node, reason]);
         output::table(&["NODE", "REASON"], &[], rows)?;
     }
-    match unknown {
+    match method_error {
         Some(error) if exit_zero => {
             error.print();
             Ok(())

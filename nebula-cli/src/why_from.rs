@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::cli::MethodName;
 use crate::error::{CommandError, CommandResult, message_without_advice};
 use crate::output::{self, Output, join_limited, latency};
-use crate::rows::others;
+use crate::rows::remote_nodes;
 
 pub(crate) async fn why_from(
     node: &Node,
@@ -17,7 +17,7 @@ pub(crate) async fn why_from(
     output: Output,
 ) -> CommandResult {
     let name = format!("{}.{}", method.service, method.method);
-    let nodes = others(node);
+    let nodes = remote_nodes(node);
     let Some(caller) = nodes.iter().find(|other| other.name() == from) else {
         let known = join_limited(&Vec::from_iter(nodes.iter().map(|other| other.name())), 12);
         return Err(CommandError::NotRun(format!("no live node is named {from}; nodes: {known}")));
@@ -35,8 +35,8 @@ pub(crate) async fn why_from(
     recent.retain(|calls| calls.service == method.service && calls.method == method.method);
     // The recent calls to a node, and how many of them returned an error or got no reply.
     let counts = |candidate: &RouteCandidate| {
-        let edges = recent.iter().filter(|calls| calls.node_id == Some(candidate.id));
-        edges.fold([0_u64; 3], |[calls, errors, failed], it| {
+        let calls_to_node = recent.iter().filter(|calls| calls.node_id == Some(candidate.id));
+        calls_to_node.fold([0_u64; 3], |[calls, errors, failed], it| {
             let calls = calls.saturating_add(it.calls).saturating_add(it.unanswered);
             let failed = failed.saturating_add(it.failed).saturating_add(it.unanswered);
             [calls, errors.saturating_add(it.errors), failed]
@@ -53,11 +53,11 @@ pub(crate) async fn why_from(
                 "calls": calls, "errors": errors, "failed": failed,
             })
         });
-        let others =
+        let excluded =
             view.excluded.iter().map(|(node, reason)| json!({ "node": node, "reason": reason }));
         let order = Vec::from_iter(order);
-        let others = Vec::from_iter(others);
-        let value = json!({ "method": name, "from": from, "order": order, "others": others });
+        let excluded = Vec::from_iter(excluded);
+        let value = json!({ "method": name, "from": from, "order": order, "others": excluded });
         return output::json(&value, output);
     }
     let eligible = view.candidates.len();

@@ -31,7 +31,7 @@ pub(crate) struct Diagnosis {
     started_at: Instant,
     /// The exports and imports that were already logged as missing.
     logged_unserved: BTreeSet<String>,
-    unpublished: BTreeSet<String>,
+    logged_unpublished: BTreeSet<String>,
     missing: MissingImports,
     /// The missing service imports in the marker of the inner node.
     announced_reasons: BTreeMap<String, String>,
@@ -43,7 +43,7 @@ impl Diagnosis {
             bridge,
             started_at: Instant::now(),
             logged_unserved: BTreeSet::new(),
-            unpublished: BTreeSet::new(),
+            logged_unpublished: BTreeSet::new(),
             missing: BTreeMap::new(),
             announced_reasons: BTreeMap::new(),
         }
@@ -73,7 +73,7 @@ impl Diagnosis {
             self.bridge.report_missing_with_cause(name, IncidentCause::NoProvider, reason);
         }
         for name in unpublished {
-            if self.unpublished.insert(name.to_owned()) {
+            if self.logged_unpublished.insert(name.to_owned()) {
                 tracing::warn!(
                     target: "nebula_federation::directory",
                     event = name,

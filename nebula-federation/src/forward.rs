@@ -64,7 +64,7 @@ impl Route {
         let via = CallPath::from_header(headers.get(VIA_HEADER));
         let version = headers.get(VERSION_HEADER).map(str::parse::<VersionRequirement>).transpose();
         let version = version.map_err(|error| HandlerError::Malformed(error.to_string()))?;
-        let mut usage = None;
+        let mut quota_permit = None;
         match self.direction {
             Direction::Import => {
                 if let Some(visited) = self.clusters.first()
@@ -74,7 +74,7 @@ impl Route {
                 }
                 let via = via.append_hop(local_cluster).map_err(denied)?;
                 let inserted = headers.insert(VIA_HEADER, &via);
-                inserted.map_err(|full| HandlerError::Malformed(full.to_string()))?;
+                inserted.map_err(|error| HandlerError::Malformed(error.to_string()))?;
             }
             Direction::Export => {
                 let now = Instant::now();
@@ -91,7 +91,7 @@ impl Route {
                 let permit = cluster_usage.admit(Flow::Calls(id), body.len(), now);
                 let permit =
                     permit.map_err(|retry_after| HandlerError::Overloaded { retry_after })?;
-                usage = Some((permit, id));
+                quota_permit = Some((permit, id));
                 headers.remove(VERSION_HEADER);
                 // This header names actors of the caller's cluster, whose keys may collide with
                 // those of local actors.
@@ -100,7 +100,7 @@ impl Route {
         }
         let via = CallPath::from_header(headers.get(VIA_HEADER));
         let targets = self.targets(*method, key, via, version.as_ref());
-        Ok(BridgedCall { route: Arc::clone(self), method: *method, targets, usage })
+        Ok(BridgedCall { route: Arc::clone(self), method: *method, targets, quota_permit })
     }
 }
 
@@ -115,7 +115,7 @@ struct BridgedCall {
     method: usize,
     targets: Vec<Target>,
     /// The quota that the call uses and the id of its method, if it comes from another cluster.
-    usage: Option<(Permit, u64)>,
+    quota_permit: Option<(Permit, u64)>,
 }
 
 impl Hop for BridgedCall {
@@ -134,13 +134,13 @@ impl Hop for BridgedCall {
     }
 
     fn charge(&self, bytes: usize) {
-        if let Some((permit, id)) = &self.usage {
+        if let Some((permit, id)) = &self.quota_permit {
             permit.usage.charge(Flow::Calls(*id), bytes);
         }
     }
 
     fn pace(&self, bytes: usize) -> Duration {
-        let Some((permit, id)) = &self.usage else { return Duration::ZERO };
+        let Some((permit, id)) = &self.quota_permit else { return Duration::ZERO };
         permit.usage.charge(Flow::Items(*id), bytes)
     }
 

@@ -62,15 +62,15 @@ impl Exports {
                     .is_some_and(|it| it != self.cluster)
             });
             let mut importers = Vec::new();
-            let mut unknown = Vec::new();
+            let mut unannounced_bridges = Vec::new();
             for record in bridges {
                 match imports_of(record) {
                     Some(imports) if self.matches_imports(imports) => importers.push(record.node),
                     Some(_) => {}
-                    None => unknown.push(record.node),
+                    None => unannounced_bridges.push(record.node),
                 }
             }
-            outer.keep_connected(importers, unknown);
+            outer.keep_connected(importers, unannounced_bridges);
             if views.changed().await.is_err() {
                 return;
             }

@@ -50,8 +50,8 @@ impl Route {
     }
 
     /// The clusters, each with the wire id that the method with this index has there.
-    pub(crate) fn method_ids(&self, method: usize) -> impl Iterator<Item = (&String, u64)> {
-        self.clusters.iter().zip(self.method_ids.get(method).into_iter().flatten().copied())
+    pub(crate) fn method_ids(&self, method_index: usize) -> impl Iterator<Item = (&String, u64)> {
+        self.clusters.iter().zip(self.method_ids.get(method_index).into_iter().flatten().copied())
     }
 
     /// The providers of a method in a cluster. Any node of the outer realm can announce the
@@ -72,7 +72,7 @@ impl Route {
     /// The eligible nodes of the clusters that the call has not passed. Nearer clusters are preferred.
     pub(crate) fn targets(
         &self,
-        method: usize,
+        method_index: usize,
         key: [u8; 8],
         via: CallPath<'_>,
         version: Option<&VersionRequirement>,
@@ -81,12 +81,12 @@ impl Route {
         let view = &*mesh.view();
         // If the type key matches no provider's signature, it identifies the caller's own types.
         // Only a node that has those types can validate it, so every provider is a candidate.
-        let is_signature = (self.method_ids(method))
+        let is_signature = (self.method_ids(method_index))
             .any(|(cluster, id)| self.providers(view, cluster, id).any(|it| it.key == key));
         let mut targets = Vec::new();
         let mut cluster_rtts = Vec::new();
         for (cluster, method) in
-            self.method_ids(method).filter(|(cluster, _)| !via.contains(cluster))
+            self.method_ids(method_index).filter(|(cluster, _)| !via.contains(cluster))
         {
             let nodes = (self.providers(view, cluster, method))
                 .filter(|it| it.node != mesh.id() && (!is_signature || it.key == key))

@@ -52,12 +52,12 @@ impl AccessControl {
             "every authenticated client can read all of these events; restrict each client with \
              `Gateway::scope`, or use `expose_public_events` if this is intended"
         );
-        let router = Arc::downgrade(self);
+        let weak_access = Arc::downgrade(self);
         let mesh = node.mesh().clone();
         let mut node_events = node.events();
         node.runtime().spawn(async move {
             let mut ticks = tokio::time::interval(INCIDENT_INTERVAL);
-            while router.strong_count() > 0 {
+            while weak_access.strong_count() > 0 {
                 tokio::select! {
                     _ = ticks.tick() => for event in &events {
                         mesh.note_incident(IncidentKind::UnscopedEvents, event, "");

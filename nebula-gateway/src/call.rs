@@ -65,7 +65,7 @@ pub(crate) async fn handle(
     let (request, body) = reader.read(request).await?;
     match method.call(arguments(body)?, &request).await? {
         MethodOutput::Value(value) => Ok(json_response(200, Box::<str>::from(value).into())),
-        MethodOutput::Stream(items, _) => response::respond(items, &request.parts).await,
+        MethodOutput::Stream(items, _) => response::stream_ndjson(items, &request.parts).await,
     }
 }
 

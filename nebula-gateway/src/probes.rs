@@ -56,7 +56,7 @@ async fn ready(
     let mut reasons = Vec::new();
     if node.mesh().is_draining() {
         reasons.push("the node is shutting down".to_owned());
-    } else if server.is_some_and(|server| server.is_stopping()) {
+    } else if server.is_some_and(|server| server.is_shutting_down()) {
         reasons.push("the server is stopping".to_owned());
     } else if node.is_excluded() {
         reasons.push("the node is excluded: its certificate has expired or was revoked".to_owned());

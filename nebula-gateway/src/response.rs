@@ -207,7 +207,7 @@ const HTTP_10_STALL_TIME: Duration = Duration::from_secs(300);
 ///
 /// A client that opted in gets a final line that reports how the stream ended. For other clients, a
 /// stream failure aborts the response.
-pub(crate) async fn respond(
+pub(crate) async fn stream_ndjson(
     mut items: Streaming<Box<RawValue>, Box<RawValue>>,
     request: &Parts,
 ) -> Result<Response, CallFailure> {

@@ -110,7 +110,7 @@ impl JobDraft {
             timeout: call.timeout(),
             priority: self.priority,
             max_attempts: self.attempts.min(MAX_ATTEMPTS),
-            key: None,
+            ordering_key: None,
             unique_key: None,
             unique_for: Duration::ZERO,
             is_debounced: false,
@@ -346,7 +346,14 @@ impl<'a> AddJob<'a> {
         let unique_for = clamp_to_millis(unique_for.unwrap_or(default_window));
         let after = clamp_to_millis(after);
         Ok((
-            NewJob { key, unique_key, unique_for, is_debounced, after, ..draft.encode(queue)? },
+            NewJob {
+                ordering_key: key,
+                unique_key,
+                unique_for,
+                is_debounced,
+                after,
+                ..draft.encode(queue)?
+            },
             transaction,
         ))
     }

@@ -260,7 +260,7 @@ impl JobsBuilder {
         )?;
 
         let health = Arc::new(Health::default());
-        let (store, database, identity) = match backend {
+        let (store, database, table_id) = match backend {
             Backend::Postgres(url) => {
                 let database =
                     Database::new(&node, &url, connector, password, Arc::clone(&health))?;
@@ -269,14 +269,14 @@ impl JobsBuilder {
             }
             #[cfg(feature = "testing")]
             Backend::Memory(store) => {
-                let identity = store.identity();
-                (Store::Memory(store), "memory".to_owned(), identity)
+                let table_id = store.identity();
+                (Store::Memory(store), "memory".to_owned(), table_id)
             }
         };
         let name = name.unwrap_or_else(|| database.replace(|c| !is_allowed(c), "_"));
         let store = Arc::new(store);
         let writer = Writer::start(&node, &name, Arc::clone(&store));
-        let queue = Arc::new(Queue { node, name, identity, settings, store, health, writer });
+        let queue = Arc::new(Queue { node, name, table_id, settings, store, health, writer });
         if queue.store.postgres().is_some() {
             report::register(&queue).await;
         }

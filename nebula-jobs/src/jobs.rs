@@ -46,7 +46,7 @@ pub struct Jobs(pub(crate) Arc<Queue>);
 pub(crate) struct Queue {
     pub(crate) node: Node,
     pub(crate) name: String,
-    pub(crate) identity: String,
+    pub(crate) table_id: String,
     pub(crate) settings: Settings,
     pub(crate) store: Arc<Store>,
     pub(crate) health: Arc<Health>,
@@ -273,10 +273,10 @@ impl Jobs {
 
     // Separate from `run`, which is recompiled in every program that awaits it.
     fn runner(&self) -> Service {
-        let Queue { name, identity, .. } = &*self.0;
+        let Queue { name, table_id, .. } = &*self.0;
         Service::new(AdminService(self.clone()))
             .name(format!("{SERVICE_PREFIX}{name}"))
-            .metadata(TABLE_ID_METADATA_KEY, identity)
+            .metadata(TABLE_ID_METADATA_KEY, table_id)
             .plugin(RunnerPlugin(self.clone()))
     }
 

@@ -99,9 +99,9 @@ impl Jobs {
 
     async fn set_paused(&self, method: &str, is_paused: bool) -> Result<bool, JobsError> {
         check_method(method)?;
-        let is_change = self.0.store.set_paused(method, is_paused).await?;
+        let has_changed = self.0.store.set_paused(method, is_paused).await?;
         self.0.writer.notify_runners();
-        Ok(is_change)
+        Ok(has_changed)
     }
 }
 

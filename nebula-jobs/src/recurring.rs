@@ -76,10 +76,12 @@ impl<'a> IntoFuture for AddRecurring<'a> {
             if let (Rule::Cron { .. }, Some(store)) = (&rule, queue.store.postgres()) {
                 store.require_cron_columns().await?;
             }
-            let (now, stored_origin) = queue.store.origin(&name).await?;
+            let (now, stored_origin) = queue.store.now_and_schedule_origin(&name).await?;
             let schedule = Schedule::replace(rule, job.at, stored_origin, now);
-            let id =
-                queue.store.upsert(&name, &job, &schedule.map_err(JobsError::Invalid)?).await?;
+            let id = queue
+                .store
+                .upsert_recurring(&name, &job, &schedule.map_err(JobsError::Invalid)?)
+                .await?;
             queue.writer.notify_runners();
             Ok(id)
         })

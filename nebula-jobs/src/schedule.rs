@@ -25,9 +25,9 @@ pub(crate) struct Schedule {
 pub(crate) struct ScheduleUpdate {
     pub(crate) schedule: Schedule,
     /// When the job is due if it is new.
-    pub(crate) first: SystemTime,
+    pub(crate) due_if_new: SystemTime,
     /// When the job is due if it had a different schedule.
-    pub(crate) next: SystemTime,
+    pub(crate) due_if_changed: SystemTime,
 }
 
 impl Schedule {
@@ -62,8 +62,8 @@ impl Schedule {
         let next = schedule.next_after(now)?;
         Ok(ScheduleUpdate {
             schedule,
-            first: if starts_now { now } else { next },
-            next: if starts_now && was_postponed { now } else { next },
+            due_if_new: if starts_now { now } else { next },
+            due_if_changed: if starts_now && was_postponed { now } else { next },
         })
     }
 }

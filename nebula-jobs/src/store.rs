@@ -36,7 +36,7 @@ pub(crate) struct NewJob {
     pub(crate) timeout: Duration,
     pub(crate) priority: Priority,
     pub(crate) max_attempts: u32,
-    pub(crate) key: Option<String>,
+    pub(crate) ordering_key: Option<String>,
     pub(crate) unique_key: Option<String>,
     pub(crate) unique_for: Duration,
     /// Whether the job replaces a waiting job with its unique key.
@@ -87,7 +87,7 @@ pub(crate) struct Head {
 pub(crate) struct Quota {
     pub(crate) method: Arc<str>,
     pub(crate) priority: Priority,
-    pub(crate) jobs: usize,
+    pub(crate) max_jobs: usize,
     /// The maximum number of leases on the method's jobs, among those claimed with such a limit.
     pub(crate) cluster_limit: Option<usize>,
     /// Whether no node accepted most of the method's recent jobs.
@@ -184,8 +184,8 @@ operations! {
     /// Returns those of the transactions that have committed or rolled back.
     fn finished_transactions(transactions: &[TransactionId]) -> Vec<TransactionId>;
     /// Returns the store's time, and the origin of the recurring job's schedule.
-    fn origin(name: &str) -> (SystemTime, Option<SystemTime>);
-    fn upsert(name: &str, job: &NewJob, schedule: &ScheduleUpdate) -> JobId;
+    fn now_and_schedule_origin(name: &str) -> (SystemTime, Option<SystemTime>);
+    fn upsert_recurring(name: &str, job: &NewJob, schedule: &ScheduleUpdate) -> JobId;
     /// Deletes a recurring job, even while it runs. Returns whether it existed.
     fn remove_recurring(name: &str) -> bool;
     fn peek_heads() -> QueueHeads;

@@ -38,8 +38,10 @@ impl Transaction<'_> {
                 Insert::new(store, jobs, None).execute_on_sqlx(connection).await
             }
             #[cfg(feature = "testing")]
-            (Store::Memory(store), Driver::Memory(open)) if open.belongs_to(store) => {
-                open.insert(jobs)
+            (Store::Memory(store), Driver::Memory(transaction))
+                if transaction.belongs_to(store) =>
+            {
+                transaction.insert(jobs)
             }
             #[cfg(feature = "testing")]
             _ => Err(JobsError::Invalid(

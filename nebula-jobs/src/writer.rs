@@ -141,7 +141,7 @@ impl Writer {
                 let _ = timeout_at(deadline, done.cancelled()).await;
             }
             let inserted = self.send(kind, Arc::clone(jobs)).await;
-            if !is_locked(&inserted) || Instant::now() >= deadline {
+            if !is_lock_not_available(&inserted) || Instant::now() >= deadline {
                 return inserted;
             }
             if kind == InsertKind::Batch {
@@ -186,7 +186,7 @@ impl Writer {
     }
 }
 
-fn is_locked<T>(result: &Result<T, JobsError>) -> bool {
+fn is_lock_not_available<T>(result: &Result<T, JobsError>) -> bool {
     result.as_ref().is_err_and(|error| error.has_code(LOCK_NOT_AVAILABLE))
 }
 
@@ -228,7 +228,7 @@ impl Shared {
         let mut unaffected = Vec::new();
         if inserted.is_ok() {
             self.jobs_changed.notify_one();
-        } else if is_locked(&inserted) && batch.iter().any(has_unique_key) {
+        } else if is_lock_not_available(&inserted) && batch.iter().any(has_unique_key) {
             (batch, unaffected) = batch.into_iter().partition(has_unique_key);
         }
         for Request { jobs, reply, .. } in batch {

@@ -38,8 +38,8 @@ pub(crate) async fn bootstrap_and_watch(engine: Arc<VoterEngine>, node: Node, am
     let _ = timeout(JOIN_TIMEOUT, wait_until_joined(&node)).await;
     while !engine.stopped.is_cancelled() && engine.failure.get().is_none() {
         let Ok(is_initialized) = engine.raft.is_initialized().await else { return };
-        let others = describe_others(&node, &client, &among).await;
-        let infos = others.values().flatten().flatten();
+        let other_voters = query_other_voters(&node, &client, &among).await;
+        let infos = other_voters.values().flatten().flatten();
         infos.clone().for_each(|info| engine.adopt_membership(info));
         is_expelled |= infos.clone().any(|info| info.expelled.contains(&engine.id));
         let failures = infos.filter_map(|info| {
@@ -69,9 +69,9 @@ pub(crate) async fn bootstrap_and_watch(engine: Arc<VoterEngine>, node: Node, am
                 node.name()
             ))
         } else if is_initialized {
-            detect_older_group(&local, &others)
+            detect_older_group(&local, &other_voters)
         } else {
-            match initial_voters(node.name(), &local, &others) {
+            match initial_voters(node.name(), &local, &other_voters) {
                 Ok(voters) => {
                     if let Err(error) = engine.raft.initialize(voters).await {
                         tracing::debug!(
@@ -122,7 +122,7 @@ async fn wait_until_joined(node: &Node) {
 /// The voters found under each node name. `None` stands for an unresponsive voter.
 type FoundVoters = BTreeMap<String, Vec<Option<VoterInfo>>>;
 
-async fn describe_others(
+async fn query_other_voters(
     node: &Node,
     client: &VoterExchangeClient,
     among: &[String],
@@ -137,8 +137,8 @@ async fn describe_others(
 
 /// Detects an older Raft group that excludes this voter. Both groups would grant the same locks, so
 /// the younger group stops.
-fn detect_older_group(local: &VoterInfo, others: &FoundVoters) -> Option<String> {
-    let infos = others.values().flatten().flatten();
+fn detect_older_group(local: &VoterInfo, other_voters: &FoundVoters) -> Option<String> {
+    let infos = other_voters.values().flatten().flatten();
     let older = infos
         // Ignore a group that includes this voter: after a recovery, a survivor learns the earlier
         // creation timestamp (`began`) only when it receives the log.
@@ -164,9 +164,9 @@ fn format_voter_names(info: &VoterInfo) -> String {
 fn initial_voters(
     name: &str,
     local: &VoterInfo,
-    others: &FoundVoters,
+    other_voters: &FoundVoters,
 ) -> Result<BTreeMap<u64, String>, String> {
-    let responses = others
+    let responses = other_voters
         .iter()
         .flat_map(|(name, found)| found.iter().flatten().map(move |info| (name, info)));
     if let Some((_, info)) = responses.clone().find(|(_, info)| !info.voters.is_empty()) {
@@ -184,10 +184,11 @@ fn initial_voters(
             ),
         });
     }
-    let missing = |other: &&String| *other != name && others.get(*other).is_none_or(Vec::is_empty);
+    let missing =
+        |other: &&String| *other != name && other_voters.get(*other).is_none_or(Vec::is_empty);
     let missing: Vec<_> = local.among.iter().filter(missing).map(String::as_str).collect();
     if !missing.is_empty() {
-        let unlisted = others.keys().filter(|other| !local.among.contains(other));
+        let unlisted = other_voters.keys().filter(|other| !local.among.contains(other));
         let unlisted: Vec<_> = unlisted.map(String::as_str).collect();
         let hint = if unlisted.is_empty() {
             String::new()
@@ -202,7 +203,7 @@ fn initial_voters(
     }
     let mut voters = BTreeMap::from([(local.id, name.to_owned())]);
     for other in local.among.iter().filter(|other| *other != name) {
-        match others.get(other).map_or(&[][..], |found| found) {
+        match other_voters.get(other).map_or(&[][..], |found| found) {
             [Some(info)] if info.among == local.among => {
                 drop(voters.insert(info.id, other.clone()))
             }

@@ -70,8 +70,8 @@ impl VoterEngine {
             // This voter led the change that removed it, and briefly remains leader.
             return Err(ChangeRefused::NotLeading);
         }
-        let find = |name: &str| voter_id_on_node(&self.node, name);
-        let new = new_voters(&current, change, find).map_err(ChangeRefused::Failed)?;
+        let running_voter_id = |name: &str| voter_id_on_node(&self.node, name);
+        let new = new_voters(&current, change, running_voter_id).map_err(ChangeRefused::Failed)?;
         if new.keys().eq(current.keys()) {
             return Ok(());
         }
@@ -219,17 +219,17 @@ fn to_rejection(error: RaftError<u64, ClientWriteError<u64, String>>) -> ChangeR
     }
 }
 
-/// Returns the voters after a change. `find` returns the id of the voter currently running on a
-/// node.
+/// Returns the voters after a change. `running_voter_id` returns the id of the voter currently
+/// running on a node.
 fn new_voters(
     current: &VoterNames,
     change: &VoterChange,
-    find: impl Fn(&str) -> Option<u64>,
+    running_voter_id: impl Fn(&str) -> Option<u64>,
 ) -> Result<VoterNames, String> {
     let not_running = |name: &str| format!("no voter is running on {name}; start one there first");
     match change {
         VoterChange::Replace { old, new } => {
-            let new_id = find(new).ok_or_else(|| not_running(new))?;
+            let new_id = running_voter_id(new).ok_or_else(|| not_running(new))?;
             let is_replaced = |id: u64, name: &str| name == old && id != new_id;
             let names = BTreeSet::from_iter(current.values().map(String::as_str));
             // An earlier attempt may have succeeded.
@@ -250,7 +250,9 @@ fn new_voters(
                 |name: &str| current.iter().find(|(_, other)| *other == name).map(|(id, _)| *id);
             let voter = |name: &String| {
                 // A voter that is down remains a member.
-                let id = find(name).or_else(|| member_id(name)).ok_or_else(|| not_running(name))?;
+                let id = running_voter_id(name)
+                    .or_else(|| member_id(name))
+                    .ok_or_else(|| not_running(name))?;
                 Ok((id, name.clone()))
             };
             names.iter().map(voter).collect()
@@ -269,7 +271,7 @@ mod tests {
         };
         let current = voters(&[(1, "a"), (2, "b"), (3, "c")]);
         // `b` has lost its file, and `c` is down.
-        let find = |name: &str| match name {
+        let running_voter_id = |name: &str| match name {
             "a" => Some(1),
             "b" => Some(5),
             "d" => Some(4),
@@ -277,11 +279,11 @@ mod tests {
         };
         let replace = |old: &str, new: &str| {
             let change = VoterChange::Replace { old: old.to_owned(), new: new.to_owned() };
-            new_voters(&current, &change, find)
+            new_voters(&current, &change, running_voter_id)
         };
         let set = |names: &[&str]| {
             let names = names.iter().map(ToString::to_string).collect();
-            new_voters(&current, &VoterChange::Set(names), find)
+            new_voters(&current, &VoterChange::Set(names), running_voter_id)
         };
         assert_eq!(replace("c", "d"), Ok(voters(&[(1, "a"), (2, "b"), (4, "d")])));
         assert_eq!(replace("b", "b"), Ok(voters(&[(1, "a"), (5, "b"), (3, "c")])));

@@ -138,7 +138,7 @@ impl VoterEngine {
         let sent = self.commands.send((command, sender)).await;
         match (sent, outcome.await) {
             (Ok(()), Ok(outcome)) => Ok(outcome),
-            _ => Err(self.not_leading()),
+            _ => Err(self.not_leader_error()),
         }
     }
 
@@ -153,7 +153,7 @@ impl VoterEngine {
         let sent = self.reads.send(sender).await;
         match (sent, confirmed.await) {
             (Ok(()), Ok(())) => Ok(read(&self.state.borrow().table)),
-            _ => Err(self.not_leading()),
+            _ => Err(self.not_leader_error()),
         }
     }
 
@@ -188,13 +188,13 @@ impl VoterEngine {
 
     /// Returns this voter's leader id if it is the leader and may grant locks.
     pub(crate) fn leader(&self) -> Result<LeaderId, NotLeading> {
-        // Clone both values to release their read locks. `not_leading` borrows them again, which
-        // would deadlock if a writer queued in between.
+        // Clone both values to release their read locks. `not_leader_error` borrows them again,
+        // which would deadlock if a writer queued in between.
         let role = self.role.borrow().clone();
         let unavailable_reason = self.unavailable_reason.borrow().clone();
         match role {
             VoterRole::Leader(leader) if unavailable_reason.is_none() => Ok(leader),
-            _ => Err(self.not_leading()),
+            _ => Err(self.not_leader_error()),
         }
     }
 
@@ -211,7 +211,7 @@ impl VoterEngine {
     }
 
     /// Builds the error that names the leader, or explains why there is none.
-    pub(crate) fn not_leading(&self) -> NotLeading {
+    pub(crate) fn not_leader_error(&self) -> NotLeading {
         let leader = match self.role.borrow().clone() {
             // Without a majority there is no election, so the role can be stale.
             VoterRole::Follower(leader) => Some(leader).filter(|_| self.has_leader_contact()),
@@ -225,13 +225,13 @@ impl VoterEngine {
     /// Voter names by id. Empty until all voters have started for the first time.
     pub(crate) fn voters(&self) -> BTreeMap<u64, String> {
         let membership = self.raft.metrics().borrow().membership_config.clone();
-        let is_later = |reported: &&VoterInfo| {
+        let is_newer_membership = |reported: &&VoterInfo| {
             membership.log_id().is_some_and(|local| local.index < reported.changed)
                 && self.may_share_group(reported)
         };
         // Prefer a later membership reported by another voter, because a removed voter receives no
         // further log entries.
-        match self.reported_membership.lock().as_ref().filter(is_later) {
+        match self.reported_membership.lock().as_ref().filter(is_newer_membership) {
             Some(reported) => reported.voters.clone(),
             None => voter_names(&membership),
         }
@@ -250,8 +250,8 @@ impl VoterEngine {
     /// Whether `other` may belong to the same Raft group. After a restart, this voter does not know
     /// its Raft group's creation timestamp.
     fn may_share_group(&self, other: &VoterInfo) -> bool {
-        let began = self.state.borrow().table.token_base();
-        began == 0 || began == other.began
+        let group_created_at = self.state.borrow().table.token_base();
+        group_created_at == 0 || group_created_at == other.began
     }
 
     /// Whether all voters support the commands added after 0.1.0-beta.
@@ -273,17 +273,25 @@ impl VoterEngine {
 
     /// Returns this voter's `VoterInfo`, without the bootstrap voter list.
     pub(crate) fn describe(&self) -> VoterInfo {
-        let (began, expelled, committed) = {
+        let (group_created_at, expelled, committed) = {
             let state = self.state.borrow();
             (state.table.token_base(), state.table.expelled().to_vec(), *state.membership.log_id())
         };
         let membership = self.raft.metrics().borrow().membership_config.clone();
         let changed = committed.filter(|committed| Some(*committed) == *membership.log_id());
-        let changed = changed.map_or(0, |entry| entry.index);
+        let membership_index = changed.map_or(0, |entry| entry.index);
         let among = Vec::new();
         let voters = voter_names(&membership);
         let health = Some(self.health());
-        VoterInfo { id: self.id, among, voters, began, changed, expelled, health }
+        VoterInfo {
+            id: self.id,
+            among,
+            voters,
+            began: group_created_at,
+            changed: membership_index,
+            expelled,
+            health,
+        }
     }
 
     pub(crate) fn health(&self) -> VoterHealth {
@@ -347,9 +355,9 @@ impl VoterEngine {
     /// Writes commands to the log. Commands that arrive during a write are batched into the next
     /// entry.
     async fn write_commands(&self, mut queue: mpsc::Receiver<PendingCommand>) {
-        let mut waiting = Vec::new();
-        while queue.recv_many(&mut waiting, MAX_COMMANDS_PER_ENTRY).await > 0 {
-            let (commands, senders): (Vec<_>, Vec<_>) = waiting.drain(..).unzip();
+        let mut batch = Vec::new();
+        while queue.recv_many(&mut batch, MAX_COMMANDS_PER_ENTRY).await > 0 {
+            let (commands, senders): (Vec<_>, Vec<_>) = batch.drain(..).unzip();
             let Ok(leader) = self.leader() else { continue };
             let write = async {
                 let _write_guard = self.write_lock.lock().await;
@@ -380,17 +388,17 @@ impl VoterEngine {
     /// Confirms leadership for queued reads. One round covers all reads that arrived before it
     /// started.
     async fn confirm_reads(&self, mut queue: mpsc::Receiver<oneshot::Sender<()>>) {
-        let mut waiting = Vec::new();
-        while queue.recv_many(&mut waiting, QUEUE_CAPACITY).await > 0 {
+        let mut batch = Vec::new();
+        while queue.recv_many(&mut batch, QUEUE_CAPACITY).await > 0 {
             let Ok(leader) = self.leader() else {
-                waiting.clear();
+                batch.clear();
                 continue;
             };
             let confirmed = tokio::select! {
                 confirmed = self.confirm_leadership() => confirmed,
                 () = self.lost_leadership(leader) => false,
             };
-            for sender in waiting.drain(..).filter(|_| confirmed) {
+            for sender in batch.drain(..).filter(|_| confirmed) {
                 // The caller may have been cancelled.
                 let _ = sender.send(());
             }

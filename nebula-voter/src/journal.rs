@@ -139,7 +139,7 @@ pub(crate) fn empty_file() -> io::Result<Vec<u8>> {
 pub(crate) fn earlier_copy(file: &[u8], length: usize) -> Vec<u8> {
     let next = |at: &usize| Some(file.len() - format::split_record(&file[*at..])?.1.len());
     let compacted = next(&format::HEADER_BYTES).unwrap();
-    let ends = std::iter::successors(Some(compacted), next);
-    let end = ends.take_while(|end| *end <= length).last().unwrap_or(compacted);
+    let record_ends = std::iter::successors(Some(compacted), next);
+    let end = record_ends.take_while(|end| *end <= length).last().unwrap_or(compacted);
     [&format::encode_header(end).unwrap(), &file[format::HEADER_BYTES..end]].concat()
 }

@@ -84,20 +84,20 @@ async fn announce_successor(
             matches!(notified.await, Ok(Some(_)))
         }
     };
-    let mut others = JoinSet::new();
+    let mut notifications = JoinSet::new();
     for id in voters.iter().filter(|id| **id != successor) {
         if let Some(voter) = discovered.get(id) {
-            others.spawn(notify(*id, voter.node));
+            notifications.spawn(notify(*id, voter.node));
         }
     }
     // Notify the successor only after enough other voters have been notified to elect it.
-    let mut missing = voters.len() / 2;
-    while missing > 0
-        && let Some(notified) = others.join_next().await
+    let mut acks_needed = voters.len() / 2;
+    while acks_needed > 0
+        && let Some(notified) = notifications.join_next().await
     {
-        missing -= usize::from(notified.unwrap_or(false));
+        acks_needed -= usize::from(notified.unwrap_or(false));
     }
-    others.detach_all();
+    notifications.detach_all();
     match discovered.get(&successor) {
         Some(voter) => notify(successor, voter.node).await,
         None => false,

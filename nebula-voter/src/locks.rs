@@ -44,7 +44,7 @@ impl LockService {
         tokio::select! {
             _ = timeout(MAX_WAIT, next) => Ok(()),
             // Redirect the caller, because the new leader sees changes sooner.
-            () = engine.lost_leadership(leader) => Err(engine.not_leading()),
+            () = engine.lost_leadership(leader) => Err(engine.not_leader_error()),
         }
     }
 }

@@ -16,13 +16,13 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Runs until the node stops, even after the voter has stopped voting.
-pub(crate) async fn monitor(engine: Arc<VoterEngine>, file: Option<PathBuf>) {
+pub(crate) async fn monitor(engine: Arc<VoterEngine>, journal_path: Option<PathBuf>) {
     let measure = async {
-        let Some(file) = file else { return };
+        let Some(journal_path) = journal_path else { return };
         loop {
-            let file = file.clone();
+            let journal_path = journal_path.clone();
             // Disk I/O may block indefinitely.
-            if let Ok(usage) = spawn_blocking(move || disk_usage(&file)).await {
+            if let Ok(usage) = spawn_blocking(move || disk_usage(&journal_path)).await {
                 engine.disk_usage.send_replace(usage);
             }
             sleep(REPORT_INTERVAL).await;
@@ -54,13 +54,14 @@ pub(crate) async fn monitor(engine: Arc<VoterEngine>, file: Option<PathBuf>) {
     }
 }
 
-fn disk_usage(file: &Path) -> DiskUsage {
+fn disk_usage(journal_path: &Path) -> DiskUsage {
     #[cfg(unix)]
-    let free_bytes =
-        rustix::fs::statvfs(file).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+    let free_bytes = rustix::fs::statvfs(journal_path)
+        .ok()
+        .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
     #[cfg(not(unix))]
     let free_bytes = None;
-    DiskUsage { file_bytes: file.metadata().ok().map(|file| file.len()), free_bytes }
+    DiskUsage { file_bytes: journal_path.metadata().ok().map(|file| file.len()), free_bytes }
 }
 
 /// The metric names are listed in the guide: `docs/reference/metrics.md`.

@@ -73,8 +73,8 @@ impl VoterEngine {
         let client = VoterExchangeClient::new(&self.node);
         let mut responses = JoinSet::new();
         for (id, voter) in discovered_voters(&self.node) {
-            let is_other = id != self.id && membership.voter_ids().any(|other| other == id);
-            if is_other {
+            let is_peer_voter = id != self.id && membership.voter_ids().any(|other| other == id);
+            if is_peer_voter {
                 let client = client.clone();
                 responses.spawn(async move {
                     let would_elect = if supports_new_commands(&voter) {

@@ -52,21 +52,21 @@ impl VoterEngine {
         let mut table = self.log.table_with_uncommitted(&self.state.borrow());
         let now = u64::try_from(time_of_day().as_micros()).unwrap_or(u64::MAX / 2);
         table.expel(lost.keys().copied(), now);
-        let entry = Some(LogId::new(
+        let last_log_id = Some(LogId::new(
             CommittedLeaderId::new(term, PLACEHOLDER_LEADER_ID),
             last_index + LOG_INDEX_GAP,
         ));
         let membership = Membership::new(vec![survivors.keys().copied().collect()], survivors);
         let meta = SnapshotMeta {
-            last_log_id: entry,
-            last_membership: StoredMembership::new(entry, membership),
+            last_log_id,
+            last_membership: StoredMembership::new(last_log_id, membership),
             snapshot_id: format!("recovered-{term}"),
         };
         let snapshot = Snapshot { meta, snapshot: Box::new(table) };
         let installed = self
             .raft
             .install_full_snapshot(Vote::new_committed(term, PLACEHOLDER_LEADER_ID), snapshot);
-        if installed.await.is_err() || self.state.borrow().applied < entry {
+        if installed.await.is_err() || self.state.borrow().applied < last_log_id {
             return reject("the voter has stopped, or has just learned of an election");
         }
         let lost = Vec::from_iter(lost.into_values()).join(", ");

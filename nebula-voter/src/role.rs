@@ -82,7 +82,7 @@ impl VoterEngine {
                 tracing::warn!(
                     target: "nebula_voter::leading",
                     "no Raft leader: {}",
-                    self.not_leading().reason
+                    self.not_leader_error().reason
                 );
             }
             self.waiters.remove_closed();

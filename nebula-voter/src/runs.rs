@@ -62,7 +62,7 @@ pub(crate) struct RunTimes {
 #[derive(Clone, Copy, Debug)]
 struct AppliedRun {
     /// The index of the run's log entry.
-    entry: u64,
+    log_index: u64,
     applied_at: Instant,
     /// Whether the run was applied just after it was written. Otherwise, this voter may have been
     /// offline at the time.
@@ -71,22 +71,24 @@ struct AppliedRun {
 
 impl RunTimes {
     /// Records that a run of job `name` is applied now.
-    pub(crate) fn record_applied(&mut self, name: &str, entry: u64, now: Instant) {
+    pub(crate) fn record_applied(&mut self, name: &str, log_index: u64, now: Instant) {
         if self.times.len() >= MAX_COUNT && !self.times.contains_key(name) {
             // The other jobs fall back to the wall clock.
             self.times.clear();
         }
         self.times.insert(
             name.to_owned(),
-            AppliedRun { entry, applied_at: now, applied_without_lag: true },
+            AppliedRun { log_index, applied_at: now, applied_without_lag: true },
         );
     }
 
     /// Records that the commit index is now `committed`. This voter has applied the log up to
     /// `applied`, which always lags slightly under load.
     pub(crate) fn record_commit_index(&mut self, committed: u64, applied: u64, now: Instant) {
-        if let Some((entry, time)) = self.pending_commit.take_if(|(entry, _)| *entry <= applied) {
-            self.record_caught_up(entry, time);
+        if let Some((log_index, time)) =
+            self.pending_commit.take_if(|(log_index, _)| *log_index <= applied)
+        {
+            self.record_caught_up(log_index, time);
         }
         if committed <= applied {
             self.record_caught_up(committed, now);
@@ -95,19 +97,21 @@ impl RunTimes {
         }
     }
 
-    /// Records that this voter was caught up to `entry` at `now`. If it had been offline, marks the
-    /// entries applied since then as possibly late. An entry's wall-clock time cannot reveal that,
-    /// because of clock skew between voters.
-    fn record_caught_up(&mut self, entry: u64, now: Instant) {
-        let last = self.caught_up.replace((entry, now));
+    /// Records that this voter was caught up to `log_index` at `now`. If it had been offline, marks
+    /// the entries applied since then as possibly late. An entry's wall-clock time cannot reveal
+    /// that, because of clock skew between voters.
+    fn record_caught_up(&mut self, log_index: u64, now: Instant) {
+        let last = self.caught_up.replace((log_index, now));
         let was_caught_up =
             last.is_some_and(|(_, last)| now.saturating_duration_since(last) <= MAX_LAG);
         if was_caught_up {
             return;
         }
-        let last_caught_up = last.map_or(0, |(entry, _)| entry);
-        let late =
-            self.times.values_mut().filter(|run| last_caught_up < run.entry && run.entry <= entry);
+        let last_caught_up = last.map_or(0, |(log_index, _)| log_index);
+        let late = self
+            .times
+            .values_mut()
+            .filter(|run| last_caught_up < run.log_index && run.log_index <= log_index);
         late.for_each(|run| run.applied_without_lag = false);
     }
 

@@ -163,12 +163,12 @@ pub(crate) struct LockTable {
 
 /// Deserializes a field that is unknown to older releases: they omit it when writing, and ignore it
 /// when reading. Such fields must come last.
-fn default_if_missing<'de, T, D>(bytes: D) -> Result<T, D::Error>
+fn default_if_missing<'de, T, D>(deserializer: D) -> Result<T, D::Error>
 where
     T: Default + Deserialize<'de>,
     D: Deserializer<'de>,
 {
-    Ok(T::deserialize(bytes).unwrap_or_default())
+    Ok(T::deserialize(deserializer).unwrap_or_default())
 }
 
 impl LockTable {
@@ -326,7 +326,7 @@ impl LockTable {
         let Some(session) = self.sessions.get_mut(&claim.session) else {
             return Outcome::NoSession;
         };
-        let waiting: usize = if wait && self.locks.contains_key(name) {
+        let total_waiters: usize = if wait && self.locks.contains_key(name) {
             self.locks.values().map(|lock| lock.waiting.len()).sum()
         } else {
             0
@@ -341,7 +341,7 @@ impl LockTable {
             if !wait {
                 return Outcome::Taken;
             }
-            if lock.waiting.len() >= MAX_COUNT || waiting >= MAX_WAITING {
+            if lock.waiting.len() >= MAX_COUNT || total_waiters >= MAX_WAITING {
                 return Outcome::Full;
             }
             lock.waiting.push_back(claim);

@@ -143,9 +143,10 @@ impl Voters {
         };
         let survivors: Vec<_> =
             discovered.iter().filter_map(|it| it.info.as_ref()).filter(is_survivor).collect();
-        let longest = survivors.iter().filter_map(|info| Some((info.last_entry()?, info.id))).max();
+        let most_up_to_date =
+            survivors.iter().filter_map(|info| Some((info.last_entry()?, info.id))).max();
         let instances = discovered_voters(&self.node);
-        let Some(target) = longest.and_then(|(_, id)| instances.get(&id)) else {
+        let Some(target) = most_up_to_date.and_then(|(_, id)| instances.get(&id)) else {
             let reason = "no voter eligible for recovery responded: it must have its data \
              directory, free disk space, and a release newer than 0.1.0-beta";
             return Err(VoterError::NotChanged(reason.to_owned()));
@@ -277,7 +278,7 @@ impl RunningVoter {
                     {
                         Ok(Ok(_)) => return Ok(()),
                         Ok(Err(error)) => error.to_string(),
-                        Err(_) => self.engine.not_leading().reason,
+                        Err(_) => self.engine.not_leader_error().reason,
                     }
                 }
             };

@@ -118,8 +118,8 @@ pub(crate) struct JournalWriteQueue<D> {
 impl<D: JournalDisk> JournalWriteQueue<D> {
     /// Writes `first` together with the writes queued behind it.
     pub(crate) fn write(&mut self, first: PendingWrite) {
-        let (mut changes, first) = first;
-        let mut callbacks = vec![first];
+        let (mut changes, first_callback) = first;
+        let mut callbacks = vec![first_callback];
         while callbacks.len() < MAX_WRITES_PER_SYNC
             && let Ok((more, callback)) = self.writes.try_recv()
         {
@@ -200,15 +200,15 @@ impl UnsyncedEntries {
     }
 
     /// Waits until the entry at this index is durable.
-    pub(crate) async fn wait_for(&self, entry: u64) -> io::Result<()> {
+    pub(crate) async fn wait_for(&self, index: u64) -> io::Result<()> {
         let is_durable = |unsynced: &UnsyncedBatches| {
-            unsynced.batches.front().is_none_or(|batch| entry < batch.first)
+            unsynced.batches.front().is_none_or(|batch| index < batch.first)
         };
         let mut batches = self.0.subscribe();
-        let decided = batches
+        let durable_or_failed = batches
             .wait_for(|unsynced| is_durable(unsynced) || unsynced.write_error.is_some())
             .await;
-        match decided.map_err(io::Error::other)? {
+        match durable_or_failed.map_err(io::Error::other)? {
             unsynced if is_durable(&unsynced) => Ok(()),
             unsynced => Err(io::Error::other(unsynced.write_error.clone().unwrap_or_default())),
         }

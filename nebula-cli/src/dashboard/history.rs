@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::rows::others;
+use crate::rows::remote_nodes;
 use crate::survey::MAX_CONCURRENT_QUERIES;
 
 /// The number of time steps that a node retains.
@@ -67,7 +67,7 @@ impl CachedMetrics {
 
 /// The metrics summed over all nodes, newest first.
 async fn query_all(node: &Node, span: Duration) -> Vec<PastFigures> {
-    let ids = Vec::from_iter(others(node).iter().map(nebula::NodeInfo::id));
+    let ids = Vec::from_iter(remote_nodes(node).iter().map(nebula::NodeInfo::id));
     let responses = stream::iter(ids)
         .map(|id| node.cluster().figures(id, span))
         .buffer_unordered(MAX_CONCURRENT_QUERIES);

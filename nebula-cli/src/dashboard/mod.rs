@@ -92,7 +92,7 @@ fn router(node: &Node, realm: &str, access: AccessRules) -> Router {
         .fold(Router::new(), add_script)
         .route("/", get(|| file("text/html; charset=utf-8", include_str!("page/index.html"))))
         .route("/style.css", get(|| file("text/css", include_str!("page/style.css"))))
-        .route("/api/live", get(nodes))
+        .route("/api/live", get(stream_live_updates))
         .route("/api/events/{name}", get(events))
         .route("/api/summary", get(get_summary))
         .route("/api/node/{id}", get(get_node))
@@ -155,23 +155,24 @@ fn node_response(response: Result<Value, String>) -> Response {
 const LIVE_UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Streams the metrics of all nodes once per second.
-async fn nodes(
+async fn stream_live_updates(
     State(dashboard): State<Arc<Dashboard>>,
 ) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
     let mut ticks = interval(LIVE_UPDATE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let first = (dashboard, ticks, Value::Null);
-    let messages = stream::unfold(first, |(dashboard, mut ticks, sent_services)| async move {
-        ticks.tick().await;
-        let services = json!(served_rows(&dashboard.node));
-        let nodes = node_rows(&dashboard.node, &dashboard.departures.borrow());
-        let mut message = json!({ "nodes": nodes });
-        // Send services only when they change, which is rare: they double the message size.
-        if services != sent_services {
-            message["services"] = services.clone();
-        }
-        Some((Ok(Event::default().data(message.to_string())), (dashboard, ticks, services)))
-    });
+    let initial_state = (dashboard, ticks, Value::Null);
+    let messages =
+        stream::unfold(initial_state, |(dashboard, mut ticks, sent_services)| async move {
+            ticks.tick().await;
+            let services = json!(served_rows(&dashboard.node));
+            let nodes = node_rows(&dashboard.node, &dashboard.departures.borrow());
+            let mut message = json!({ "nodes": nodes });
+            // Send services only when they change, which is rare: they double the message size.
+            if services != sent_services {
+                message["services"] = services.clone();
+            }
+            Some((Ok(Event::default().data(message.to_string())), (dashboard, ticks, services)))
+        });
     Sse::new(messages).keep_alive(KeepAlive::default())
 }
 

@@ -34,10 +34,10 @@ pub(super) fn check_calls(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let reported = failing.iter().filter(|it| !is_reported_elsewhere(it, snapshot));
     // Only the deepest failure of a chain is a finding, unless the chain is a cycle.
     let is_root = |method: &&FailingMethod<'_>| {
-        let causes =
+        let blocks_method =
             |other: &FailingMethod<'_>| blocked_callers(other, &failing).contains(&method.name);
         let is_cycle = blocked_callers(method, &failing).contains(&method.name);
-        is_cycle || !failing.iter().any(causes)
+        is_cycle || !failing.iter().any(blocks_method)
     };
     let mut findings: Vec<_> =
         reported.filter(is_root).map(|method| describe(method, &failing, &all_edges)).collect();
@@ -285,13 +285,14 @@ fn error_outliers(snapshot: &ClusterSnapshot, all_edges: &[Edge<'_>]) -> Vec<Fin
 /// Reports failing methods whose callers have no statistics: hidden nodes and older releases.
 fn failing_for_unknown_callers(snapshot: &ClusterSnapshot, all_edges: &[Edge<'_>]) -> Vec<Finding> {
     let failing = all_edges.iter().filter(|edge| edge.calls.last_failure.is_some());
-    let known: BTreeSet<_> = failing.map(Edge::method).collect();
+    let reported_by_callers: BTreeSet<_> = failing.map(Edge::method).collect();
     let is_failing_now = |name: &str| {
         let mut nodes = snapshot.nodes.iter().filter(|node| node.name == name);
         nodes.any(|node| node.metric("FAILED/S").is_some_and(|rate| rate > 0))
     };
     let mut findings = Vec::new();
-    for (name, nodes) in served_methods(snapshot).into_iter().filter(|(it, _)| !known.contains(it))
+    for (name, nodes) in
+        served_methods(snapshot).into_iter().filter(|(it, _)| !reported_by_callers.contains(it))
     {
         for (node, method) in nodes {
             // Rejections are reported as overload.

@@ -138,19 +138,23 @@ async fn check_queue(node: &Node, queue: &KnownQueue) -> Result<Vec<Finding>, St
     let counts = counts?;
     let mut findings = Vec::from_iter(check_failed(node, queue, &counts).await?);
 
-    let waiting = counts.iter().filter(|count| count.state == JobState::Due && !count.is_paused);
-    let oldest = waiting.max_by_key(|count| count.late_ms);
-    let wait = oldest
+    let due_counts = counts.iter().filter(|count| count.state == JobState::Due && !count.is_paused);
+    let oldest = due_counts.max_by_key(|count| count.late_ms);
+    let oldest_due_message = oldest
         .map(|it| format!("a job of `{}` has been due for {}", it.method, age(it.late_ms / 1000)));
-    if let Some((oldest, wait)) =
-        oldest.filter(|it| it.late_ms / 1000 >= OVERDUE_SECONDS).zip(wait.as_ref())
+    if let Some((oldest, oldest_due_message)) =
+        oldest.filter(|it| it.late_ms / 1000 >= OVERDUE_SECONDS).zip(oldest_due_message.as_ref())
     {
         let remedy = format!(
             "check with `nebula why {}` that a node serves the method; if one does, add runners or \
              raise their limits",
             oldest.method
         );
-        findings.push(problem(FindingId::JobOverdue, format!("in queue `{name}`, {wait}"), remedy));
+        findings.push(problem(
+            FindingId::JobOverdue,
+            format!("in queue `{name}`, {oldest_due_message}"),
+            remedy,
+        ));
     }
 
     let failing = counts.iter().filter(|count| count.failing > 0);
@@ -169,8 +173,11 @@ async fn check_queue(node: &Node, queue: &KnownQueue) -> Result<Vec<Finding>, St
         findings.push(notice(FindingId::JobsPaused, text, remedy));
     }
     if findings.is_empty() {
-        let wait = wait.map(|wait| format!("; {wait}")).unwrap_or_default();
-        let text = format!("queue `{name}` can reach its database and has no failed jobs{wait}");
+        let oldest_due_message =
+            oldest_due_message.map(|message| format!("; {message}")).unwrap_or_default();
+        let text = format!(
+            "queue `{name}` can reach its database and has no failed jobs{oldest_due_message}"
+        );
         findings.push(passed("jobs", text));
     }
     Ok(findings)

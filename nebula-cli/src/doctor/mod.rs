@@ -61,7 +61,7 @@ pub(crate) async fn doctor(
             ));
         }
     }
-    let mut findings = summarize(findings, ignored);
+    let mut findings = ignore_and_truncate(findings, ignored);
     // Print the most important findings last, at the bottom of the screen.
     findings.sort_by_key(|it| (it.is_problem, it.remedy.is_some(), !it.is_ignored));
     match output {
@@ -77,7 +77,7 @@ pub(crate) async fn doctor(
 
 /// Runs all cluster checks, and truncates their findings.
 pub(crate) fn diagnose(snapshot: &ClusterSnapshot) -> Vec<Finding> {
-    summarize(run_checks(snapshot), &[])
+    ignore_and_truncate(run_checks(snapshot), &[])
 }
 
 /// Runs all cluster checks. Causes are listed before their symptoms.
@@ -109,7 +109,7 @@ fn run_checks(snapshot: &ClusterSnapshot) -> Vec<Finding> {
 
 /// Applies `--ignore`, and truncates each check. Ignored findings are truncated separately, so that
 /// they neither displace the others nor are displaced.
-fn summarize(mut findings: Vec<Finding>, ignored: &[String]) -> Vec<Finding> {
+fn ignore_and_truncate(mut findings: Vec<Finding>, ignored: &[String]) -> Vec<Finding> {
     findings.iter_mut().for_each(|finding| finding.apply_ignore_list(ignored));
     findings.sort_by_key(|finding| finding.is_ignored);
     let groups = findings.chunk_by(|a, b| (a.check, a.is_ignored) == (b.check, b.is_ignored));
@@ -166,15 +166,15 @@ fn describe_cluster(target: &TargetCluster, snapshot: &ClusterSnapshot) -> Strin
 }
 
 fn remedy_for_no_node(target: &TargetCluster) -> String {
-    let running = macula::local_realms(None);
-    if running.contains(&target.realm) && !target.only_seeds {
+    let local_realms = macula::local_realms(None);
+    if local_realms.contains(&target.realm) && !target.only_seeds {
         return format!(
             "nodes of realm `{}` run on this machine; check that the CLI uses their cluster \
              secret",
             target.realm
         );
     }
-    match (target.has_seeds(), running.is_empty()) {
+    match (target.has_seeds(), local_realms.is_empty()) {
         (true, _) => {
             "check that a node runs at the seed address, that its UDP port is open, and that \
              the realm and cluster secret are correct"
@@ -187,7 +187,7 @@ fn remedy_for_no_node(target: &TargetCluster) -> String {
         }
         (false, false) => format!(
             "select one of the realms on this machine with `--realm`: {}",
-            join_limited(&running, 8)
+            join_limited(&local_realms, 8)
         ),
     }
 }

@@ -35,10 +35,10 @@ pub(super) fn check_names(snapshot: &ClusterSnapshot) -> Vec<Finding> {
 pub(super) fn check_addresses(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let live_nodes = snapshot.nodes.iter().filter(|node| node.is_live());
     let is_local = |node: &&NodeRow| node.address.is_some_and(|addr| addr.ip().is_loopback());
-    let (mut local, others): (Vec<_>, Vec<_>) = live_nodes.partition(is_local);
+    let (mut local, non_loopback): (Vec<_>, Vec<_>) = live_nodes.partition(is_local);
     // The node's own warning has the more precise remedy.
     local.retain(|node| !warns_of_loopback(&snapshot.incidents, &node.name));
-    let ips = BTreeSet::from_iter(others.iter().filter_map(|node| Some(node.address?.ip())));
+    let ips = BTreeSet::from_iter(non_loopback.iter().filter_map(|node| Some(node.address?.ip())));
     if local.is_empty() || ips.len() < 2 {
         return Vec::new();
     }

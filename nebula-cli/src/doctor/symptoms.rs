@@ -63,7 +63,7 @@ pub(super) fn check_links(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let all_edges = live_edges(snapshot);
     let mut findings = Vec::new();
     for target in snapshot.responses.iter().filter(|response| response.report.is_ok()) {
-        let (partitioned, others): (Vec<_>, Vec<_>) = reports
+        let (partitioned, connected): (Vec<_>, Vec<_>) = reports
             .iter()
             .filter(|(name, _)| *name != target.name)
             .partition(|(_, report)| report.unreachable.contains(&target.id));
@@ -72,9 +72,9 @@ pub(super) fn check_links(snapshot: &ClusterSnapshot) -> Vec<Finding> {
             continue;
         }
         let mut text = format!("{} cannot reach {}", join_limited(&partitioned, 4), target.name);
-        if !others.is_empty() {
-            let others = Vec::from_iter(others.into_iter().map(|&(name, _)| name));
-            text += &format!(", but {} can", join_limited(&others, 4));
+        if !connected.is_empty() {
+            let connected = Vec::from_iter(connected.into_iter().map(|&(name, _)| name));
+            text += &format!(", but {} can", join_limited(&connected, 4));
         }
         let is_lost_call = |edge: &Edge<'_>| {
             let is_on_link =
@@ -87,13 +87,13 @@ pub(super) fn check_links(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         };
         let id = target.id.to_string();
         let row = snapshot.nodes.iter().find(|node| node.id == id && !node.is_relayed());
-        let advertised = row.and_then(|node| node.address).map(|addr| {
+        let advertise_hint = row.and_then(|node| node.address).map(|addr| {
             format!(". If others cannot dial {addr} at all, set `advertise` on {}", target.name)
         });
         let remedy = format!(
             "check the firewalls and routes between these machines: UDP must pass in both \
              directions. A node that has just started or stalled can also cause this briefly{}",
-            advertised.unwrap_or_default()
+            advertise_hint.unwrap_or_default()
         );
         findings.push(Finding {
             is_problem: all_edges.iter().any(is_lost_call),

@@ -181,7 +181,7 @@ fn ignored_findings_neither_hide_others_nor_are_hidden() {
     let mut findings = vec![problem(FindingId::JobOverdue, "late", "wait"); 9];
     findings.push(problem(FindingId::JobsBlocked, "blocked", "retry"));
     for (ignored, problems) in [("", 7), ("job-overdue", 1), ("jobs-blocked", 6), ("jobs", 0)] {
-        let shown = summarize(findings.clone(), &[ignored.to_owned()]);
+        let shown = ignore_and_truncate(findings.clone(), &[ignored.to_owned()]);
         assert_eq!(shown.iter().filter(|it| it.is_problem).count(), problems, "{shown:#?}");
         assert_eq!(shown.iter().filter(|it| it.is_ignored).count(), 7 - problems, "{shown:#?}");
         assert!(shown.iter().any(|it| it.text == "blocked"), "{shown:#?}");

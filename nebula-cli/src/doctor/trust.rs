@@ -155,7 +155,7 @@ fn check_revocations(members: &Members<'_>) -> Option<Finding> {
     const CHECK: &str = "revocations";
     let most_complete =
         members.statuses().filter(|it| it.revocations > 0).max_by_key(|it| it.revocations)?;
-    let names = pluralize(most_complete.revocations, "revoked name");
+    let revoked_count = pluralize(most_complete.revocations, "revoked name");
     let export_remedy = "give nodes a persistent `identity` file, or put the output of `nebula revoke --export` into `revoked.pem` next to their certificates";
     let differs = |it: &TrustStatus| {
         it.certificate.is_some() && it.revocations_hash != most_complete.revocations_hash
@@ -164,11 +164,13 @@ fn check_revocations(members: &Members<'_>) -> Option<Finding> {
     Some(if members.names(is_stored).is_none() {
         problem(
             FindingId::RevocationsVolatile,
-            format!("no node has stored the {names}, so a restart of all nodes readmits them"),
+            format!(
+                "no node has stored the {revoked_count}, so a restart of all nodes readmits them"
+            ),
             export_remedy,
         )
     } else if let Some(nodes) = members.names(differs) {
-        let text = format!("the set of {names} differs on {nodes}");
+        let text = format!("the set of {revoked_count} differs on {nodes}");
         notice(
             FindingId::RevocationsDiffer,
             text,
@@ -177,11 +179,11 @@ fn check_revocations(members: &Members<'_>) -> Option<Finding> {
     } else if let Some(nodes) = members.names(|it| !it.has_stored_revocations) {
         notice(
             FindingId::RevocationsNotStored,
-            format!("the {names} cannot be stored by {nodes}"),
+            format!("the {revoked_count} cannot be stored by {nodes}"),
             export_remedy,
         )
     } else {
-        passed(CHECK, format!("all nodes have stored {names}"))
+        passed(CHECK, format!("all nodes have stored {revoked_count}"))
     })
 }
 

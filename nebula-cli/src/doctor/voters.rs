@@ -53,7 +53,7 @@ pub(crate) fn check_voters<T>(
         .filter(needs_separate_finding)
         .filter_map(|it| check_voter(it, voters, &displaced))
         .collect();
-    let voting = voters.iter().filter(|voter| voter.state.votes()).count();
+    let available_count = voters.iter().filter(|voter| voter.state.votes()).count();
     let leader = voters.iter().find(|voter| voter.state == VoterState::Leads);
     findings.push(match (no_majority_reason, locks) {
         (Some(reason), _) if !displaced.is_empty() => problem(
@@ -64,7 +64,7 @@ pub(crate) fn check_voters<T>(
                 displaced_remedy(&displaced)
             ),
         ),
-        (Some(reason), _) if voting == 0 => problem(
+        (Some(reason), _) if available_count == 0 => problem(
             FindingId::LocksUnavailable,
             format!("{unavailable}: {reason}"),
             "restart the voters with their data directories. If all directories are lost, \
@@ -87,7 +87,10 @@ pub(crate) fn check_voters<T>(
                 .map(|voter| format!(", and {} is the leader", voter.name))
                 .unwrap_or_default();
             let count = voters.iter().filter(|voter| voter.state.has_vote()).count();
-            passed("voters", format!("{voting} of {count} voters are available{leader_clause}"))
+            passed(
+                "voters",
+                format!("{available_count} of {count} voters are available{leader_clause}"),
+            )
         }
     });
     findings

@@ -88,8 +88,9 @@ pub(super) async fn set_paused(
     is_paused: bool,
     output: Output,
 ) -> CommandResult {
-    let is_change = runners.set_paused(method.to_owned(), is_paused).await.map_err(change_error)?;
-    let state = match (is_paused, is_change) {
+    let has_changed =
+        runners.set_paused(method.to_owned(), is_paused).await.map_err(change_error)?;
+    let state = match (is_paused, has_changed) {
         (true, true) => "is paused",
         (true, false) => "was already paused",
         (false, true) => "is resumed",
@@ -97,7 +98,7 @@ pub(super) async fn set_paused(
     };
     match output {
         Output::Json => output::json(
-            &json!({ "method": method, "paused": is_paused, "changed": is_change }),
+            &json!({ "method": method, "paused": is_paused, "changed": has_changed }),
             output,
         ),
         Output::Table => output::text(&format!("{method} {state}")),

@@ -112,7 +112,7 @@ impl Filter {
 }
 
 impl JobsCommand {
-    pub(crate) fn is_change(&self) -> bool {
+    pub(crate) fn modifies_jobs(&self) -> bool {
         match &self.action {
             Some(
                 Action::Retry(jobs)

@@ -51,13 +51,13 @@ pub(super) fn find() -> Vec<NodeProcess> {
     let net_namespace = |process: &Path| fs::read_link(process.join("ns/net")).ok();
     let cli_namespace = net_namespace(Path::new("/proc/self"));
     let lock_holders = lock_holders();
-    let mut published = Vec::new();
+    let mut from_address_files = Vec::new();
     let mut configured = Vec::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let process = entry.path();
         let id = entry.file_name().into_string().unwrap_or_default();
-        let is_other = id.parse().is_ok_and(|id: u32| id != std::process::id());
-        if !is_other || net_namespace(&process) != cli_namespace {
+        let is_other_process = id.parse().is_ok_and(|id: u32| id != std::process::id());
+        if !is_other_process || net_namespace(&process) != cli_namespace {
             continue;
         }
         let Some(variables) = variables(&process) else { continue };
@@ -75,14 +75,15 @@ pub(super) fn find() -> Vec<NodeProcess> {
             })
         };
         if lock_holders.contains(&id) {
-            published.extend(address_files(&process, runtime_dir.as_deref()).filter_map(node));
+            from_address_files
+                .extend(address_files(&process, runtime_dir.as_deref()).filter_map(node));
         }
         configured
             .extend(configured_node(&variables).filter(|_| runtime_dir.is_none()).and_then(node));
     }
     // Environment variables alone do not prove that a node is running.
-    match (published.is_empty(), from_env()) {
-        (false, _) => published,
+    match (from_address_files.is_empty(), from_env()) {
+        (false, _) => from_address_files,
         (true, Some(from_env)) => vec![from_env],
         (true, None) => configured,
     }

@@ -208,12 +208,12 @@ impl<'a> Rollout<'a> {
                 output::note(&format!("{label}: {}", names.join(", ")));
             }
         }
-        let rest = [failed, cancelled, remaining].concat();
+        let to_resume = [failed, cancelled, remaining].concat();
         if !are_unique || self.command.method.service.contains('@') {
             output::note("cannot resume by name, because the targets are clusters or share names");
-        } else if !rest.is_empty() {
+        } else if !to_resume.is_empty() {
             let args = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned());
-            eprintln!("nebula: resume with: {}", resume_command(args, &rest));
+            eprintln!("nebula: resume with: {}", resume_command(args, &to_resume));
         }
     }
 }

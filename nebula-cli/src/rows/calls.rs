@@ -132,20 +132,22 @@ pub(crate) fn failure_rows(
             let error =
                 failed.error.strip_prefix(&format!("`{method}`: ")).unwrap_or(&failed.error);
             // Older releases do not report the cause.
-            let (cause, text) = match &*failed.cause {
+            let (cause, error_pattern) = match &*failed.cause {
                 "" => ("failed".to_owned(), error.replace(char::is_numeric, "")),
                 cause => (cause.replace('_', " "), String::new()),
             };
             let row =
-                rows.entry((method.clone(), cause.clone(), text)).or_insert_with(|| FailureRow {
-                    age_ms: u64::MAX,
-                    count: 0,
-                    service: failed.service.clone(),
-                    method,
-                    cause,
-                    nodes: Vec::new(),
-                    node: (*node).to_owned(),
-                    error: String::new(),
+                rows.entry((method.clone(), cause.clone(), error_pattern)).or_insert_with(|| {
+                    FailureRow {
+                        age_ms: u64::MAX,
+                        count: 0,
+                        service: failed.service.clone(),
+                        method,
+                        cause,
+                        nodes: Vec::new(),
+                        node: (*node).to_owned(),
+                        error: String::new(),
+                    }
                 });
             row.count += 1;
             if row.nodes.last().is_none_or(|last| last != node) {

@@ -18,7 +18,7 @@ pub(crate) use self::edges::{Edge, edges, graph_rows};
 pub(crate) use self::incidents::{IncidentRow, incident_rows};
 #[cfg(test)]
 pub(crate) use self::nodes::{ClusterRole, NodeMetrics};
-pub(crate) use self::nodes::{MemberState, NodeRow, node_rows, others, wait_for_metrics};
+pub(crate) use self::nodes::{MemberState, NodeRow, node_rows, remote_nodes, wait_for_metrics};
 pub(crate) use self::services::{
     ServiceCause, ServiceHealth, ServiceRow, instance_rows, served_rows, service_rows,
 };

@@ -91,7 +91,7 @@ pub(crate) struct NodeMetrics {
 }
 
 /// All live nodes except this one, sorted by name.
-pub(crate) fn others(node: &Node) -> Vec<NodeInfo> {
+pub(crate) fn remote_nodes(node: &Node) -> Vec<NodeInfo> {
     node.nodes().iter().filter(|other| !other.is_self()).collect()
 }
 
@@ -100,7 +100,7 @@ pub(crate) async fn wait_for_metrics(node: &Node) {
     let have_metrics = async {
         let is_missing = |other: &NodeInfo| other.connected() && other.runtime().is_none();
         // Polls, because `Node` offers no notification for a new snapshot.
-        while others(node).is_empty() || others(node).iter().any(is_missing) {
+        while remote_nodes(node).is_empty() || remote_nodes(node).iter().any(is_missing) {
             sleep(Duration::from_millis(20)).await;
         }
     };
@@ -112,8 +112,11 @@ pub(crate) async fn wait_for_metrics(node: &Node) {
 pub(crate) fn node_rows(node: &Node, departures: &[Departure]) -> Vec<NodeRow> {
     let live = node.nodes();
     let departed = departures.iter().filter(|departed| live.by_name(&departed.name).is_none());
-    let mut rows: Vec<_> =
-        others(node).iter().map(NodeRow::live).chain(departed.map(NodeRow::departed)).collect();
+    let mut rows: Vec<_> = remote_nodes(node)
+        .iter()
+        .map(NodeRow::live)
+        .chain(departed.map(NodeRow::departed))
+        .collect();
     rows.sort_by(|a, b| natural_order(&a.name, &b.name));
     rows
 }

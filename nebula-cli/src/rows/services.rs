@@ -158,7 +158,7 @@ struct ServiceStats<'r> {
     calls: f64,
     failed: f64,
     /// The calls and the failed calls that the callers have counted.
-    outgoing: (f64, f64),
+    caller_rates: (f64, f64),
     overloaded: Vec<String>,
     /// The nodes whose calls found no provider.
     failing_callers: Vec<String>,
@@ -230,14 +230,14 @@ fn collect_stats<'r>(
         }
     }
     for edge in edges(reports) {
-        let (calls, failed) = &mut by_service.entry(&edge.calls.service).or_default().outgoing;
+        let (calls, failed) = &mut by_service.entry(&edge.calls.service).or_default().caller_rates;
         *calls += edge.rate(edge.calls.calls);
         *failed += edge.rate(edge.calls.failed);
     }
-    for stats in by_service.values_mut().filter(|stats| stats.outgoing.1 > stats.failed) {
+    for stats in by_service.values_mut().filter(|stats| stats.caller_rates.1 > stats.failed) {
         // Some calls have failed without reaching a server.
-        stats.calls = stats.calls.max(stats.outgoing.0);
-        stats.failed = stats.outgoing.1;
+        stats.calls = stats.calls.max(stats.caller_rates.0);
+        stats.failed = stats.caller_rates.1;
     }
     for (node, service) in instances(reports) {
         by_service.entry(&service.name).or_default().instances.push((node, service));

@@ -127,7 +127,7 @@ fn params(common_name: &str, validity: Validity) -> CertificateParams {
     // Not backdated, because revocations compare it, and nodes do not enforce it.
     params.not_before = now.into();
     params.not_after = match validity {
-        Validity::For(time) if !never_expires(now + time) => (now + time).into(),
+        Validity::For(lifetime) if !never_expires(now + lifetime) => (now + lifetime).into(),
         _ => (SystemTime::UNIX_EPOCH + NO_EXPIRY).into(),
     };
     params

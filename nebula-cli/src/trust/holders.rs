@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::error::CommandError;
 use crate::output::{join_limited, pluralize};
-use crate::rows::others;
+use crate::rows::remote_nodes;
 use crate::survey::MAX_CONCURRENT_QUERIES;
 
 /// How long a member has to report its leaves. A lost machine must not delay its own revocation.
@@ -62,7 +62,7 @@ impl Certificates {
             (member, report.ok().and_then(|report| report.ok()?.trust?.hidden_peers))
         };
         let mut reports =
-            stream::iter(others(node)).map(fetch).buffer_unordered(MAX_CONCURRENT_QUERIES);
+            stream::iter(remote_nodes(node)).map(fetch).buffer_unordered(MAX_CONCURRENT_QUERIES);
         let mut hidden = BTreeMap::new();
         let mut unreported = Vec::new();
         while let Some((member, peers)) = reports.next().await {
@@ -77,7 +77,7 @@ impl Certificates {
             (member, certificate)
         };
         Self {
-            members: others(node).into_iter().map(with_certificate).collect(),
+            members: remote_nodes(node).into_iter().map(with_certificate).collect(),
             hidden,
             unreported,
         }

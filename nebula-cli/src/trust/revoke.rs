@@ -16,7 +16,7 @@ use crate::cli::RevokeCommand;
 use crate::confirm::confirm;
 use crate::error::{CommandError, CommandResult, usage};
 use crate::output::{self, Output, escaped, join_limited, pluralize};
-use crate::rows::others;
+use crate::rows::remote_nodes;
 use crate::survey::{ReportResponse, query};
 
 /// How long the members have to agree with the CLI on the set of revocations.
@@ -205,7 +205,7 @@ fn print_outcome(
 }
 
 async fn print_all(node: &Node, command: &RevokeCommand, output: Output) -> CommandResult {
-    let responses = wait_for_members(node, others(node)).await;
+    let responses = wait_for_members(node, remote_nodes(node)).await;
     if responses.iter().all(|response| synced_status(node, response).is_none()) {
         let text = "cannot fetch the revocations from any member; see `nebula doctor`";
         return Err(CommandError::NotRun(text.to_owned()));

@@ -94,17 +94,17 @@ impl Checkpoint {
         }
     }
 
-    /// The number of events that a reader at `position` loses by skipping to `next`.
-    pub(super) fn missed_events(&self, position: &EventCursor, (run, next): (u64, u64)) -> u64 {
+    /// The number of events that a reader at `cursor` loses by skipping to `next`.
+    pub(super) fn missed_events(&self, cursor: &EventCursor, (run, next): (u64, u64)) -> u64 {
         // Sequence numbers start at 1.
-        let expected = position.get(run).unwrap_or(if self.has_baseline { 1 } else { next });
+        let expected = cursor.get(run).unwrap_or(if self.has_baseline { 1 } else { next });
         next.saturating_sub(expected)
     }
 
-    /// The number of events that a reader at `position` loses by continuing in this log.
-    pub(super) fn missed_events_in(&self, position: &EventCursor, feed: &FeedState) -> u64 {
+    /// The number of events that a reader at `cursor` loses by continuing in this log.
+    pub(super) fn missed_events_in(&self, cursor: &EventCursor, feed: &FeedState) -> u64 {
         let gaps =
-            feed.first.positions().into_iter().map(|first| self.missed_events(position, first));
+            feed.first.positions().into_iter().map(|first| self.missed_events(cursor, first));
         gaps.fold(0, u64::saturating_add)
     }
 }

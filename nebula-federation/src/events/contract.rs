@@ -98,7 +98,7 @@ mod tests {
         let page =
             b"\x03\x00\x07\x02\x01k\x01v\x00\x04\x01\x07\x01\x01k\x01v\x00\x03\x02\x07\x08\x09\x05";
         let decoded: Page = decode(page, Format::Postcard).unwrap();
-        let ends = Vec::from_iter(decoded.items.iter().map(|item| item.end()));
+        let ends = Vec::from_iter(decoded.items.iter().map(|item| item.position_after()));
         assert_eq!((ends, decoded.next.index), (vec![(7, 3), (7, 2), (7, 8)], 5));
         assert_eq!(encode(&decoded, Format::Postcard).unwrap(), page[..]);
 

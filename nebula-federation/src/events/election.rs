@@ -79,9 +79,9 @@ pub(super) struct Candidate {
 pub(super) struct Winners<'v>(BTreeMap<(&'v str, &'v str), Candidate>);
 
 impl<'v> Winners<'v> {
-    pub(super) fn new(inner: &'v View) -> Self {
+    pub(super) fn new(inner_view: &'v View) -> Self {
         let mut winners = BTreeMap::<_, Candidate>::new();
-        for record in serving_records(inner) {
+        for record in serving_records(inner_view) {
             for service in &record.services {
                 let entry = service.name.strip_prefix(IMPORTS_PREFIX);
                 let Some((event, entry_cluster)) = entry.and_then(|it| it.split_once('@')) else {

@@ -200,7 +200,7 @@ impl EventFeed for FeedService {
         let permit = usage.admit(self.flow, 0, Instant::now()).map_err(|_| QUOTA_EXCEEDED)?;
         let (from, end) = {
             let log = feed.log.lock();
-            (log.end_offset(), log.end())
+            (log.end_offset(), log.end_cursor())
         };
         // This reader stores no checkpoint, but its upgraded successor resumes from one.
         feed.with_consumer(&cluster, |consumer| {
@@ -242,7 +242,13 @@ impl EventFeed for FeedService {
         let log = self.feed.log.lock();
         let now = Instant::now();
         let baseline = ago.map(|ago| log.position_at(now.checked_sub(ago))).unwrap_or_default();
-        Ok(FeedState { checkpoint, sent, first: log.first(), end: log.end(), baseline })
+        Ok(FeedState {
+            checkpoint,
+            sent,
+            first: log.start_cursor(),
+            end: log.end_cursor(),
+            baseline,
+        })
     }
 
     async fn store(&self, cx: &Context, update: CheckpointUpdate) -> Result<bool, String> {
@@ -293,7 +299,7 @@ impl EventFeed for FeedService {
             if let Some((_, sent)) =
                 consumer.sent.as_mut().filter(|(sent_epoch, _)| *sent_epoch == epoch)
             {
-                for (run, end) in page.items.iter().map(Item::end) {
+                for (run, end) in page.items.iter().map(Item::position_after) {
                     sent.advance(run, end);
                 }
             }

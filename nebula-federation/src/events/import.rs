@@ -60,12 +60,12 @@ pub(super) struct ImportState {
     pub(super) expires_at: Instant,
     last_reachable: Option<Instant>,
     /// Set while this bridge is the reader. It is cancelled once the reader stops.
-    stop: Option<CancellationToken>,
+    stop_reader: Option<CancellationToken>,
 }
 
 impl ImportState {
     fn stop_reading(&mut self) {
-        self.stop.take().inspect(|stop| stop.cancel());
+        self.stop_reader.take().inspect(|stop| stop.cancel());
     }
 }
 
@@ -80,7 +80,7 @@ pub(super) struct ImportTable {
 
 impl ImportTable {
     /// Returns `None` if the bridge does not import the event, or has reached its limit.
-    fn get(&self, event: &str, cluster: &str) -> Option<Arc<Import>> {
+    fn get_or_create(&self, event: &str, cluster: &str) -> Option<Arc<Import>> {
         self.allowlist.matching_import(event, cluster)?;
         let mut entries = self.entries.lock();
         let key = (event.to_owned(), cluster.to_owned());
@@ -96,7 +96,7 @@ impl ImportTable {
                 baseline_time: Instant::now() - self.started_at.elapsed().min(CHECKPOINT_RETENTION),
                 expires_at: Instant::now() + CHECKPOINT_RETENTION,
                 last_reachable: None,
-                stop: None,
+                stop_reader: None,
             });
             Arc::new(Import {
                 event: event.clone(),
@@ -118,21 +118,21 @@ struct ImporterService(Arc<ImportTable>);
 
 impl Importer for ImporterService {
     async fn release(&self, event: String, cluster: String) -> (u64, Option<Checkpoint>) {
-        let Some(import) = self.0.get(&event, &cluster) else { return (self.0.id, None) };
+        let Some(import) = self.0.get_or_create(&event, &cluster) else { return (self.0.id, None) };
         import.state.lock().stop_reading();
         let _stopped = import.reader_lock.lock().await;
         (self.0.id, import.state.lock().checkpoint.clone())
     }
 
     async fn store(&self, event: String, cluster: String, update: CheckpointUpdate) -> bool {
-        let Some(import) = self.0.get(&event, &cluster) else { return true };
+        let Some(import) = self.0.get_or_create(&event, &cluster) else { return true };
         let mut state = import.state.lock();
         state.expires_at = Instant::now() + CHECKPOINT_RETENTION;
         update.apply(&mut state.checkpoint)
     }
 
     async fn adopt(&self, event: String, cluster: String, checkpoint: Checkpoint, ttl: Duration) {
-        let Some(import) = self.0.get(&event, &cluster) else { return };
+        let Some(import) = self.0.get_or_create(&event, &cluster) else { return };
         let mut state = import.state.lock();
         // Restarts must not keep the checkpoint of a long-gone cluster alive.
         if state.checkpoint.is_none() && state.last_reachable.is_none() {
@@ -185,17 +185,17 @@ impl EventImports {
         }
         let now = Instant::now();
         let entries = self.set_exporters(bridge, sources, now);
-        let mut readable = BTreeMap::<_, BTreeSet<_>>::new();
+        let mut reachable_clusters = BTreeMap::<_, BTreeSet<_>>::new();
         for import in &entries {
             let last_reachable = import.state.lock().last_reachable;
             if last_reachable.is_some_and(|time| now.duration_since(time) < UNREACHABLE_GRACE)
                 && let Some(entry) =
                     self.imports.allowlist.matching_import(&import.event, &import.cluster)
             {
-                readable.entry(entry).or_default().insert(import.cluster.as_str());
+                reachable_clusters.entry(entry).or_default().insert(import.cluster.as_str());
             }
         }
-        self.markers.set(bridge, &readable);
+        self.markers.set(bridge, &reachable_clusters);
 
         let view = bridge.inner.mesh().view();
         let winners = Winners::new(&view);
@@ -208,8 +208,8 @@ impl EventImports {
             }
             if winner.node != bridge.inner.id() {
                 state.stop_reading();
-            } else if state.stop.as_ref().is_none_or(CancellationToken::is_cancelled) {
-                let stop = state.stop.insert(CancellationToken::new()).clone();
+            } else if state.stop_reader.as_ref().is_none_or(CancellationToken::is_cancelled) {
+                let stop = state.stop_reader.insert(CancellationToken::new()).clone();
                 let bridge = Arc::clone(bridge);
                 let import = Arc::clone(import);
                 self.tasks.spawn(reader::run(bridge, import, self.imports.id, stop).boxed());
@@ -225,23 +225,25 @@ impl EventImports {
         sources: &[Source<'_>],
         now: Instant,
     ) -> Vec<Arc<Import>> {
-        let mut found = BTreeMap::<_, Vec<_>>::new();
+        let mut exporters_by_import = BTreeMap::<_, Vec<_>>::new();
         for source in sources {
-            found.entry((source.name, source.cluster)).or_default().push(Exporter {
+            exporters_by_import.entry((source.name, source.cluster)).or_default().push(Exporter {
                 node: source.node,
                 has_log: source.service.methods.iter().any(|method| method.name == "fetch"),
                 is_responsive: !bridge.outer.mesh().peer(&source.node).suspect,
             });
         }
-        for (event, _) in
-            found.keys().filter(|(event, from)| self.imports.get(event, from).is_none())
+        for (event, _) in exporters_by_import
+            .keys()
+            .filter(|(event, from)| self.imports.get_or_create(event, from).is_none())
         {
             bridge.report_missing(event, &format!("a bridge imports at most {MAX_IMPORTS} events"));
         }
         let mut entries = self.imports.entries.lock();
         entries.retain(|_, import| {
-            let exporters =
-                found.get(&(&*import.event, &*import.cluster)).map_or(&[][..], Vec::as_slice);
+            let exporters = exporters_by_import
+                .get(&(&*import.event, &*import.cluster))
+                .map_or(&[][..], Vec::as_slice);
             if *import.exporters.borrow() != exporters {
                 import.exporters.send_replace(exporters.to_vec());
             }
@@ -280,7 +282,8 @@ mod tests {
         let importer = ImporterService(Arc::new(imports));
         let adopt = async |cluster: &str, ttl| {
             importer.adopt("Sale".into(), cluster.into(), Checkpoint::default(), ttl).await;
-            importer.0.get("Sale", cluster).unwrap().state.lock().expires_at - Instant::now()
+            importer.0.get_or_create("Sale", cluster).unwrap().state.lock().expires_at
+                - Instant::now()
         };
         let minute = Duration::from_secs(60);
         assert_eq!(adopt("hq", minute).await, minute);

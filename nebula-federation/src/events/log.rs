@@ -45,7 +45,7 @@ impl Item {
     }
 
     /// The run, and its next sequence number after this item.
-    pub(super) fn end(&self) -> (u64, u64) {
+    pub(super) fn position_after(&self) -> (u64, u64) {
         match self {
             Self::Event(event, _) | Self::Retained(event, _) => {
                 (event.run, event.number.saturating_add(1))
@@ -111,8 +111,8 @@ impl Log {
         self.offset_at(self.entries.len())
     }
 
-    fn offset_at(&self, position: usize) -> LogOffset {
-        LogOffset { index: self.start.index + position as u64, ..self.start }
+    fn offset_at(&self, entry_index: usize) -> LogOffset {
+        LogOffset { index: self.start.index + entry_index as u64, ..self.start }
     }
 
     pub(super) fn append(&mut self, batch: &OpaqueBatch, now: Instant) {
@@ -134,7 +134,7 @@ impl Log {
     }
 
     fn push(&mut self, item: Item, now: Instant) {
-        let (run, end) = item.end();
+        let (run, end) = item.position_after();
         let last_index = self.end_offset().index;
         let range = self.runs.entry(run).or_insert(RunRange { first: end, end, last_index });
         range.end = range.end.max(end);
@@ -151,14 +151,14 @@ impl Log {
             let Some((_, oldest)) = self.entries.pop_front() else { break };
             self.start.index += 1;
             self.bytes -= oldest.size();
-            let (run, end) = oldest.end();
+            let (run, end) = oldest.position_after();
             self.runs.entry(run).and_modify(|range| range.first = range.first.max(end));
         }
     }
 
     /// Whether an item belongs to a run that was not evicted since.
     fn is_in_tracked_run(&self, item: &Item) -> bool {
-        let (run, end) = item.end();
+        let (run, end) = item.position_after();
         let is_covered = |range: &RunRange| match item {
             Item::Event(..) => end > range.first,
             Item::Retained(..) | Item::Position { .. } => true,
@@ -172,11 +172,11 @@ impl Log {
         runs.into_iter().map(|(run, range)| (*run, position(*run, range))).collect()
     }
 
-    pub(super) fn first(&self) -> EventCursor {
+    pub(super) fn start_cursor(&self) -> EventCursor {
         self.cursor(|_, range| range.first)
     }
 
-    pub(super) fn end(&self) -> EventCursor {
+    pub(super) fn end_cursor(&self) -> EventCursor {
         self.cursor(|_, range| range.end)
     }
 
@@ -201,7 +201,7 @@ impl Log {
     /// Returns the positions that a reader at `cursor` must skip to, the retained events before
     /// them, and the offset of its first unread entry.
     pub(super) fn seek(&self, cursor: &EventCursor, all_retained: bool) -> Page {
-        let skipped = self.first().ahead_of(cursor);
+        let skipped = self.start_cursor().ahead_of(cursor);
         let is_before = |cursor: &EventCursor, it: &OpaqueEvent| cursor.is_past(it.run, it.number);
         let retained = self.retained.events.values().filter(|event| {
             if is_before(cursor, event) { all_retained } else { is_before(&skipped, event) }
@@ -211,7 +211,7 @@ impl Log {
         let items =
             positions.chain(retained.map(|event| Item::Retained(event.clone(), event.time)));
         let is_unread = |(_, item): &(Instant, Item)| {
-            let (run, end) = item.end();
+            let (run, end) = item.position_after();
             cursor.get(run).is_none_or(|next| next < end)
         };
         let first_unread = self.entries.iter().position(is_unread).unwrap_or(self.entries.len());

@@ -148,9 +148,9 @@ impl Reader {
         let has_better = |exporters: &Vec<Exporter>| {
             let is_unresponsive =
                 !exporters.iter().any(|it| it.node == source.node && it.is_responsive);
-            let mut others =
+            let mut other_exporters =
                 exporters.iter().filter(|it| it.node != source.node && it.is_responsive);
-            others.any(|other| is_unresponsive || (other.has_log && !source.has_log))
+            other_exporters.any(|other| is_unresponsive || (other.has_log && !source.has_log))
         };
         // The import holds the sender.
         let _ = self.import.exporters.subscribe().wait_for(has_better).await;
@@ -182,7 +182,7 @@ impl Reader {
         let is_takeover = !self.has_taken_over.load(Ordering::Relaxed);
         let released = if is_takeover { self.release_siblings().await } else { Vec::new() };
         let exporters = self.import.exporters.borrow().clone();
-        let (feeds, error) = self.load(&exporters).await;
+        let (feeds, error) = self.load_feed_states(&exporters).await;
         let live_only = exporters.iter().find(|it| it.is_responsive && !it.has_log).copied();
         if feeds.is_empty() && live_only.is_none() {
             return Err(error.unwrap_or_else(|| "no exporting bridge responds".to_owned()));
@@ -251,13 +251,16 @@ impl Reader {
     }
 
     /// Returns the state of each log that responds, and one of the errors.
-    async fn load(&self, exporters: &[Exporter]) -> (Vec<(NodeId, FeedState)>, Option<String>) {
-        let ago = {
+    async fn load_feed_states(
+        &self,
+        exporters: &[Exporter],
+    ) -> (Vec<(NodeId, FeedState)>, Option<String>) {
+        let baseline_age = {
             let state = self.import.state.lock();
             let has_baseline = state.checkpoint.as_ref().is_some_and(|it| it.has_baseline);
             (!has_baseline).then(|| state.baseline_time.elapsed())
         };
-        let load = async |node| (node, self.feed.load(ago).to(node).no_wait().await);
+        let load = async |node| (node, self.feed.load(baseline_age).to(node).no_wait().await);
         let responsive = exporters.iter().filter(|it| it.has_log && it.is_responsive);
         let mut feeds = Vec::new();
         let mut error = None;
@@ -316,7 +319,7 @@ impl Reader {
     async fn apply(&self, item: Item) -> Result<(), String> {
         let usage = self.bridge.usages.for_cluster(&self.import.cluster, Instant::now());
         usage.pace(self.flow, item.size()).await;
-        let (run, end) = item.end();
+        let (run, end) = item.position_after();
         let is_duplicate =
             self.import.state.lock().position.get(run).is_some_and(|next| next >= end);
         match item {

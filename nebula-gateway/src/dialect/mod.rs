@@ -72,12 +72,13 @@ fn add_items(keywords: &mut Keywords) {
         return;
     }
     let elements = keywords.get("prefixItems").and_then(Value::as_array);
-    let is_closed =
+    let is_fixed_length =
         |children: &&Vec<Value>| keywords.get("maxItems") == Some(&children.len().into());
     // Copies of nested tuples would double the size at each level.
     let is_flat = |children: &&Vec<Value>| !children.iter().any(has_tuple);
     let mut distinct = Vec::new();
-    for element in elements.filter(is_closed).filter(is_flat).into_iter().flatten().take(128) {
+    for element in elements.filter(is_fixed_length).filter(is_flat).into_iter().flatten().take(128)
+    {
         if !distinct.contains(&element) {
             distinct.push(element);
         }

@@ -9,7 +9,7 @@ use super::{
 use crate::openapi::COMPONENTS_PREFIX;
 
 /// The number of constant fields that are tried as the tag of an enum.
-const MAX_TAGS: usize = 4;
+const MAX_DISCRIMINATOR_CANDIDATES: usize = 4;
 
 /// Converts the schemas of the operations in `paths`, and the named `schemas`.
 pub(crate) fn adapt(paths: &mut Map<String, Value>, schemas: &mut Map<String, Value>) {
@@ -43,7 +43,7 @@ fn discriminator(union: &Value, schemas: &Map<String, Value>) -> Option<Value> {
         union.get("oneOf")?.as_array()?.iter().map(ref_name).collect::<Option<_>>()?;
     let fields = |name: &str| schemas.get(name)?.get("properties")?.as_object();
     let tags = fields(names.first()?)?.iter().filter(|(_, field)| field.get("const").is_some());
-    tags.take(MAX_TAGS).find_map(|(tag, _)| {
+    tags.take(MAX_DISCRIMINATOR_CANDIDATES).find_map(|(tag, _)| {
         let entry = |name: &&str| {
             let value = fields(name)?.get(tag)?.get("const")?.as_str()?;
             Some((value.to_owned(), format!("{COMPONENTS_PREFIX}{name}").into()))

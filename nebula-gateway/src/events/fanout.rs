@@ -123,12 +123,12 @@ impl Fanout {
             return;
         }
         // Frees a quarter, so that the amortized cost per event is low.
-        let mut share = MAX_BYTES;
-        while self.bytes > MAX_TOTAL_BYTES / 4 * 3 && share > 0 {
-            share /= 2;
-            let max_entries = if share == 0 { 0 } else { MAX_CHANNEL_ENTRIES };
+        let mut max_bytes_per_log = MAX_BYTES;
+        while self.bytes > MAX_TOTAL_BYTES / 4 * 3 && max_bytes_per_log > 0 {
+            max_bytes_per_log /= 2;
+            let max_entries = if max_bytes_per_log == 0 { 0 } else { MAX_CHANNEL_ENTRIES };
             let logs = self.channels.values_mut().map(|channel| &mut channel.log);
-            self.bytes -= logs.map(|log| log.trim(max_entries, share)).sum::<usize>();
+            self.bytes -= logs.map(|log| log.trim(max_entries, max_bytes_per_log)).sum::<usize>();
         }
     }
 

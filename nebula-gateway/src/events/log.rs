@@ -131,7 +131,7 @@ impl Retained {
     /// Returns `false` if this event or a newer one of its key is already retained.
     pub(super) fn insert(&mut self, entry: &Entry, published: SystemTime) -> bool {
         match self.by_key.get(&entry.key) {
-            Some((known, _)) if *known >= published => return false,
+            Some((retained_time, _)) if *retained_time >= published => return false,
             Some(&(_, position)) => self.remove(position),
             None => {}
         }

@@ -179,8 +179,9 @@ impl<'s> Checker<'s> {
             let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
             let path = path.get(..path.floor_char_boundary(MAX_PATH_BYTES)).unwrap_or_default();
             let schemas = variants.iter().filter_map(|variant| {
-                let rest = variant.get("additionalProperties").filter(|rest| rest.is_object());
-                property(variant, name).or(rest)
+                let additional_properties =
+                    variant.get("additionalProperties").filter(|schema| schema.is_object());
+                property(variant, name).or(additional_properties)
             });
             let schemas: Vec<_> = schemas.collect();
             if schemas.is_empty() {

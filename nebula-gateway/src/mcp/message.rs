@@ -181,7 +181,7 @@ fn check_header(headers: &HeaderMap, name: &str, in_body: Option<&str>) -> Resul
 #[derive(Debug, Serialize)]
 pub(super) struct RpcError {
     #[serde(skip)]
-    http: u16,
+    http_status: u16,
     code: i32,
     message: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -189,8 +189,8 @@ pub(super) struct RpcError {
 }
 
 impl RpcError {
-    fn new(http: u16, code: i32, message: impl Into<String>) -> Self {
-        Self { http, code, message: message.into(), data: None }
+    fn new(http_status: u16, code: i32, message: impl Into<String>) -> Self {
+        Self { http_status, code, message: message.into(), data: None }
     }
 
     pub(super) fn invalid_params(message: &str) -> Self {
@@ -199,13 +199,20 @@ impl RpcError {
 
     pub(super) fn unknown_method(protocol_family: ProtocolFamily) -> Self {
         // After a handshake, 404 would mean that the session has ended.
-        let http = if protocol_family == ProtocolFamily::Stateless { 404 } else { 200 };
-        Self::new(http, METHOD_NOT_FOUND, "method not found; this gateway supports only tools")
+        let http_status = if protocol_family == ProtocolFamily::Stateless { 404 } else { 200 };
+        Self::new(
+            http_status,
+            METHOD_NOT_FOUND,
+            "method not found; this gateway supports only tools",
+        )
     }
 
     /// The error response for request `id`, which is `None` if it could not be parsed.
     pub(super) fn response(&self, id: Option<&RawValue>) -> Response {
         let id = id.map_or_else(String::new, |id| format!(r#""id":{id},"#));
-        json_response(self.http, format!(r#"{{"jsonrpc":"2.0",{id}"error":{}}}"#, json!(self)))
+        json_response(
+            self.http_status,
+            format!(r#"{{"jsonrpc":"2.0",{id}"error":{}}}"#, json!(self)),
+        )
     }
 }

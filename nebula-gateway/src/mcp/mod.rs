@@ -196,7 +196,7 @@ impl McpServer {
                 &message.meta.string(TRACESTATE_HEADER).unwrap_or_default(),
             );
         }
-        let (arguments, warning) = match self.check(tool, arguments).await {
+        let (arguments, warning) = match self.check_arguments(tool, arguments).await {
             Ok(checked) => (Ok(checked.arguments), checked.warning),
             Err(status) => (Err(status), None),
         };
@@ -217,7 +217,7 @@ impl McpServer {
     }
 
     /// Compares the arguments with their schema, if it is known.
-    async fn check(
+    async fn check_arguments(
         &self,
         tool: &ExposedMethod,
         unchecked: Box<RawValue>,

@@ -21,11 +21,11 @@ const MAX_NAME_LEN: usize = 64;
 /// a hash suffix.
 pub(super) fn names(tools: &[&Tool]) -> Vec<String> {
     let sanitize = |c: char| if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' };
-    let base_names = |tool: &&Tool| -> String {
+    let base_name = |tool: &&Tool| -> String {
         let name = tool.name.clone().unwrap_or_else(|| format!("{}_{}", tool.service, tool.method));
         name.chars().map(sanitize).collect()
     };
-    let base_names: Vec<_> = tools.iter().map(base_names).collect();
+    let base_names: Vec<_> = tools.iter().map(base_name).collect();
     let unique = |(name, Tool { service, method, .. }): (&String, &Tool)| {
         let is_unique = base_names.iter().filter(|other| *other == name).count() == 1;
         if is_unique && (1..=MAX_NAME_LEN).contains(&name.len()) {

@@ -125,7 +125,7 @@ impl OpenApiDocument {
         }
         // A type of the application keeps its name.
         let is_taken = self.settings.adapts_schemas && definitions.get("Status").is_some();
-        let status =
+        let status_schema_name =
             add_status_schema(&mut definitions, if is_taken { "NebulaStatus" } else { "Status" });
         let schemas = definitions.iter().map(|(name, schema)| (name.to_owned(), schema.clone()));
         let mut schemas = schemas.collect();
@@ -141,7 +141,7 @@ impl OpenApiDocument {
             "paths": paths,
             "components": { "schemas": schemas },
         });
-        rewrite_refs(&mut document, &status);
+        rewrite_refs(&mut document, &status_schema_name);
         self.add_security(&mut document);
         document
     }
@@ -214,21 +214,21 @@ fn name_application_error(path_item: &mut Value, schemas: &mut Map<String, Value
     schemas.insert(name, std::mem::replace(response, reference));
 }
 
-/// Points all references to `components`. `status` names the body of an error response.
-fn rewrite_refs(value: &mut Value, status: &str) {
+/// Points all references to `components`. `status_schema_name` names the body of an error response.
+fn rewrite_refs(value: &mut Value, status_schema_name: &str) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(|it| rewrite_refs(it, status)),
+        Value::Array(items) => items.iter_mut().for_each(|it| rewrite_refs(it, status_schema_name)),
         Value::Object(entries) => {
             if let Some(Value::String(target)) = entries.get_mut("$ref")
                 && let Some(name) = if target == STATUS_PLACEHOLDER {
-                    Some(status)
+                    Some(status_schema_name)
                 } else {
                     target.strip_prefix(DEFS_PREFIX)
                 }
             {
                 *target = format!("{COMPONENTS_PREFIX}{name}");
             }
-            entries.values_mut().for_each(|it| rewrite_refs(it, status));
+            entries.values_mut().for_each(|it| rewrite_refs(it, status_schema_name));
         }
         _ => {}
     }

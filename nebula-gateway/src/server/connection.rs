@@ -93,7 +93,7 @@ pub(super) struct ConnectionStream {
     /// Timer that runs while writes are blocked.
     write_timer: Option<Pin<Box<tokio::time::Sleep>>>,
     /// The idle timer and the deadline while the rest of a request is discarded.
-    discarding: Option<(Pin<Box<tokio::time::Sleep>>, tokio::time::Instant)>,
+    lingering_close: Option<(Pin<Box<tokio::time::Sleep>>, tokio::time::Instant)>,
 }
 
 impl ConnectionStream {
@@ -106,7 +106,7 @@ impl ConnectionStream {
                 connection: shared,
                 is_shut_down: false,
                 write_timer: None,
-                discarding: None,
+                lingering_close: None,
             },
             connection,
         )
@@ -117,7 +117,7 @@ impl ConnectionStream {
     /// see a broken pipe instead of an early response such as 413.
     fn poll_discard(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let now = tokio::time::Instant::now;
-        let (idle, deadline) = self.discarding.get_or_insert_with(|| {
+        let (idle, deadline) = self.lingering_close.get_or_insert_with(|| {
             (Box::pin(tokio::time::sleep(DISCARD_IDLE_TIMEOUT)), now() + DISCARD_TIMEOUT)
         });
         let mut bytes = [0; 16 << 10];
@@ -205,7 +205,7 @@ impl AsyncWrite for ConnectionStream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.is_shut_down = true;
-        if self.discarding.is_none() {
+        if self.lingering_close.is_none() {
             ready!(Pin::new(&mut self.stream).poll_shutdown(cx))?;
             let ConnectionFlags { is_mid_request, is_upgraded, .. } = &*self.connection;
             if !is_mid_request.load(Ordering::Relaxed) || is_upgraded.load(Ordering::Relaxed) {

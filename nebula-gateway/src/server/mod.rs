@@ -222,7 +222,7 @@ pub(crate) struct ServerState(watch::Receiver<ShutdownPhase>);
 
 impl ServerState {
     /// Whether shutdown has begun.
-    pub(crate) fn is_stopping(&self) -> bool {
+    pub(crate) fn is_shutting_down(&self) -> bool {
         *self.0.borrow() > ShutdownPhase::Serving
     }
 
@@ -241,7 +241,7 @@ impl ServerState {
             response.headers_mut().extend(status.headers);
             *response.body_mut() = body;
         }
-        if self.is_stopping() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        if self.is_shutting_down() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         let content_type = response.headers().get(CONTENT_TYPE);

@@ -75,7 +75,7 @@ begin
     end loop;
 
     if not exists (select from nebula_jobs_format where version > {format}) then
-        is_inherited := (select {is_inherited} from nebula_jobs_format);
+        is_inherited := (select {is_legacy} from nebula_jobs_format);
         is_current := not is_locked and {is_current};
         if to_regclass(target || '.nebula_jobs') is null then
             -- Its keys would refer to the jobs of a dropped table.
@@ -133,7 +133,7 @@ begin
         if not is_current then
             execute $sql$
 {functions}$sql$;
-            if {has_columns} then
+            if {has_cron_columns} then
                 execute $sql$
 {fairness}
 {runner}$sql$;
@@ -177,7 +177,7 @@ begin
         end if;
 
         insert into nebula_jobs_format (version, needs) values (1, 1) on conflict do nothing;
-        if {has_columns} then
+        if {has_cron_columns} then
             insert into nebula_jobs_format (version, needs) values (2, 1) on conflict do nothing;
             insert into nebula_jobs_format
             select 3, 1, case when is_inherited then identity else gen_random_uuid() end

@@ -79,7 +79,7 @@ impl PostgresStore {
                     count(*) filter (where name is not null and {failures} >= {FAILING_THRESHOLD}) as failing
                 from @.nebula_jobs
                 group by 1, 2, 3, 4, lease > now(), due <= now(), attempts > 0 or refused_since is not null
-            ) as alike group by 1, 2 order by 1, 2 limit {MAX_ROWS}"#
+            ) as grouped group by 1, 2 order by 1, 2 limit {MAX_ROWS}"#
         );
         let count = |row: &Row| JobCount {
             method: row.get(0),
@@ -113,12 +113,12 @@ impl PostgresStore {
     pub(crate) async fn show(&self, id: JobId) -> Result<Option<StoredJob>, JobsError> {
         let columns = job_columns(self.has_cron_columns().await?);
         let sql = format!(
-            "select {columns}, case when coalesce(place, 1) = 1 then call end as call,
+            "select {columns}, case when coalesce(ordinal, 1) = 1 then call end as call,
                 (entry ->> 'at_ms')::bigint as log_at, (entry ->> 'attempt')::int as log_attempt,
                 entry ->> 'runner' as log_runner, entry ->> 'outcome' as log_outcome,
                 entry ->> 'error' as log_error
-            from @.nebula_jobs left join unnest(log) with ordinality as entries (entry, place) on true
-            where id = $1 order by place"
+            from @.nebula_jobs left join unnest(log) with ordinality as entries (entry, ordinal) on true
+            where id = $1 order by ordinal"
         );
         let rows = self.admin_query(&sql, &[(&id, Type::INT8)]).await?;
         let entry = |row: &Row| {

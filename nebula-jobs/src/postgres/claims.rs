@@ -72,7 +72,7 @@ impl PostgresStore {
     pub(crate) async fn claim(&self, claim: &Claim<'_>) -> Result<Vec<ClaimedJob>, JobsError> {
         let quotas = claim.quotas;
         let to_i32 = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
-        let mut sizes_and_flags = column(quotas, |it| Some(to_i32(it.jobs)));
+        let mut sizes_and_flags = column(quotas, |it| Some(to_i32(it.max_jobs)));
         sizes_and_flags.extend(quotas.iter().map(|it| Some(i32::from(it.is_mostly_rejected))));
         sizes_and_flags.extend(quotas.iter().map(|it| it.max_retries.map(to_i32)));
         let params: &Params<'_> = &[
@@ -110,27 +110,27 @@ impl PostgresStore {
         connection_index: usize,
         results: &[&AttemptResult],
     ) -> Result<usize, JobsError> {
-        let (done, others): (Vec<&AttemptResult>, Vec<&AttemptResult>) =
+        let (to_delete, to_update): (Vec<&AttemptResult>, Vec<&AttemptResult>) =
             results.iter().partition(|result| result.deletes_job);
         let params: &Params<'_> = &[
-            (&done.iter().any(|it| it.has_ordering_key), Type::BOOL),
-            (&column(&done, |it| it.id), Type::INT8_ARRAY),
-            (&column(&done, |it| it.token), Type::INT8_ARRAY),
-            (&column(&others, |it| it.id), Type::INT8_ARRAY),
-            (&column(&others, |it| it.token), Type::INT8_ARRAY),
-            (&column(&others, |it| it.verdict.outcome.as_str()), Type::TEXT_ARRAY),
-            (&column(&others, |it| it.error.as_str()), Type::TEXT_ARRAY),
-            (&column(&others, |it| it.verdict.backoff.map(millis)), Type::INT8_ARRAY),
-            (&column(&others, |it| it.next_run), Type::TIMESTAMPTZ_ARRAY),
+            (&to_delete.iter().any(|it| it.has_ordering_key), Type::BOOL),
+            (&column(&to_delete, |it| it.id), Type::INT8_ARRAY),
+            (&column(&to_delete, |it| it.token), Type::INT8_ARRAY),
+            (&column(&to_update, |it| it.id), Type::INT8_ARRAY),
+            (&column(&to_update, |it| it.token), Type::INT8_ARRAY),
+            (&column(&to_update, |it| it.verdict.outcome.as_str()), Type::TEXT_ARRAY),
+            (&column(&to_update, |it| it.error.as_str()), Type::TEXT_ARRAY),
+            (&column(&to_update, |it| it.verdict.backoff.map(millis)), Type::INT8_ARRAY),
+            (&column(&to_update, |it| it.next_run), Type::TIMESTAMPTZ_ARRAY),
             (
-                &column(&others, |it| it.verdict.outcome.max_retained_lease().map(millis)),
+                &column(&to_update, |it| it.verdict.outcome.max_retained_lease().map(millis)),
                 Type::INT8_ARRAY,
             ),
-            (&column(&others, |it| it.verdict.attempts as i32), Type::INT4_ARRAY),
-            (&column(&others, |it| it.verdict.losses as i32), Type::INT4_ARRAY),
-            (&column(&others, |it| it.verdict.failures as i32), Type::INT4_ARRAY),
-            (&column(&others, |it| it.verdict.is_retrying_rejection()), Type::BOOL_ARRAY),
-            (&column(&others, |it| it.verdict.puts_on_hold), Type::BOOL_ARRAY),
+            (&column(&to_update, |it| it.verdict.attempts as i32), Type::INT4_ARRAY),
+            (&column(&to_update, |it| it.verdict.losses as i32), Type::INT4_ARRAY),
+            (&column(&to_update, |it| it.verdict.failures as i32), Type::INT4_ARRAY),
+            (&column(&to_update, |it| it.verdict.is_retrying_rejection()), Type::BOOL_ARRAY),
+            (&column(&to_update, |it| it.verdict.puts_on_hold), Type::BOOL_ARRAY),
         ];
         let sql = "select @.nebula_jobs_finish(
             $1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15)";

@@ -103,7 +103,7 @@ impl Database {
     /// Certificates and passwords are read for each connection, so that they can rotate.
     async fn open(&self) -> Result<Arc<Session>, String> {
         let Target { endpoints, .. } = &self.target;
-        let failed = |error: Error| match error.as_db_error() {
+        let describe_error = |error: Error| match error.as_db_error() {
             Some(rejection) => {
                 format!("{endpoints} rejected the connection: {}", rejection.message())
             }
@@ -125,10 +125,11 @@ impl Database {
             config.ssl_mode(mode);
             opened = transport.open(&config).await.or(opened);
         }
-        let (client, io) = opened.map_err(failed)?;
+        let (client, io) = opened.map_err(describe_error)?;
         let io = AbortOnDropHandle::new(self.node.runtime().spawn(io));
         let sql = "select where current_setting('transaction_isolation') = 'read committed'";
-        let is_read_committed = !client.query_typed(sql, &[]).await.map_err(failed)?.is_empty();
+        let is_read_committed =
+            !client.query_typed(sql, &[]).await.map_err(describe_error)?.is_empty();
         Ok(Arc::new(Session {
             client,
             io,

@@ -25,7 +25,7 @@ pub(crate) struct Insert<'a> {
     timeout_ms: Vec<i64>,
     priority: Vec<i16>,
     max_attempts: Vec<i32>,
-    key: Vec<Option<&'a str>>,
+    ordering_key: Vec<Option<&'a str>>,
     at_ms: Vec<Option<i64>>,
     after_ms: Vec<i64>,
     unique: Option<UniqueKeys<'a>>,
@@ -82,7 +82,7 @@ impl<'a> Insert<'a> {
             timeout_ms: all().map(|job| millis(job.timeout)).collect(),
             priority: all().map(|job| job.priority as i16).collect(),
             max_attempts: all().map(|job| job.max_attempts as i32).collect(),
-            key: all().map(|job| job.key.as_deref()).collect(),
+            ordering_key: all().map(|job| job.ordering_key.as_deref()).collect(),
             at_ms: all().map(|job| job.at.map(since_epoch)).collect(),
             after_ms: all().map(|job| millis(job.after)).collect(),
             unique,
@@ -97,7 +97,7 @@ impl<'a> Insert<'a> {
             (&self.timeout_ms, Type::INT8_ARRAY),
             (&self.priority, Type::INT2_ARRAY),
             (&self.max_attempts, Type::INT4_ARRAY),
-            (&self.key, Type::TEXT_ARRAY),
+            (&self.ordering_key, Type::TEXT_ARRAY),
             (&self.at_ms, Type::INT8_ARRAY),
             (&self.after_ms, Type::INT8_ARRAY),
         ];
@@ -135,7 +135,7 @@ impl<'a> Insert<'a> {
             .bind(self.timeout_ms)
             .bind(self.priority)
             .bind(self.max_attempts)
-            .bind(self.key)
+            .bind(self.ordering_key)
             .bind(self.at_ms)
             .bind(self.after_ms);
         if let Some(unique) = self.unique {
@@ -144,15 +144,15 @@ impl<'a> Insert<'a> {
         if let Some(flows) = self.flows {
             query = query.bind(flows.keys).bind(flows.actors).bind(flows.is_debounced);
         }
-        Ok(collect(query.fetch_all(connection).await.map_err(|error| sqlx_error(&error))?))
+        Ok(to_inserted(query.fetch_all(connection).await.map_err(|error| sqlx_error(&error))?))
     }
 }
 
 pub(super) fn parse_rows(rows: &[Row]) -> (Vec<Inserted>, TransactionId) {
-    collect(rows.iter().map(|row| (row.get(0), row.get(1), row.get(2))).collect())
+    to_inserted(rows.iter().map(|row| (row.get(0), row.get(1), row.get(2))).collect())
 }
 
-fn collect(rows: Vec<(JobId, TransactionId, bool)>) -> (Vec<Inserted>, TransactionId) {
+fn to_inserted(rows: Vec<(JobId, TransactionId, bool)>) -> (Vec<Inserted>, TransactionId) {
     let transaction = rows.first().map_or(0, |row| row.1);
     (rows.into_iter().map(|(id, _, is_new)| Inserted { id, is_new }).collect(), transaction)
 }

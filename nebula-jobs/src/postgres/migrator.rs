@@ -174,12 +174,12 @@ impl Migrator {
         dedicated: &Connection,
         statement: &str,
     ) -> Result<bool, JobsError> {
-        let maintainers = catalog::maintenance_sessions();
+        let maintenance_sessions_sql = catalog::maintenance_sessions();
         let sql = format!(
-            "select case when exists ({maintainers}) then false
+            "select case when exists ({maintenance_sessions_sql}) then false
                 when not pg_try_advisory_xact_lock(1852138101, 3) then false
                 when pg_sleep(least(0.25, (select nullif(setting::float8, 0) / 4000 from pg_settings
-                    where name = 'statement_timeout'))) is not null then not exists ({maintainers}) end
+                    where name = 'statement_timeout'))) is not null then not exists ({maintenance_sessions_sql}) end
             from concat($1) as target"
         );
         let is_free: bool =

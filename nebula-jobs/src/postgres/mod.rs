@@ -142,7 +142,7 @@ impl PostgresStore {
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }
 
-    pub(crate) async fn origin(
+    pub(crate) async fn now_and_schedule_origin(
         &self,
         name: &str,
     ) -> Result<(SystemTime, Option<SystemTime>), JobsError> {
@@ -152,11 +152,11 @@ impl PostgresStore {
         single_row(&rows).map(|row| (row.get(0), row.get(1)))
     }
 
-    pub(crate) async fn upsert(
+    pub(crate) async fn upsert_recurring(
         &self,
         name: &str,
         job: &NewJob,
-        ScheduleUpdate { schedule, first, next }: &ScheduleUpdate,
+        ScheduleUpdate { schedule, due_if_new, due_if_changed }: &ScheduleUpdate,
     ) -> Result<JobId, JobsError> {
         let (is_same_schedule, columns, values, updates);
         if self.has_cron_columns().await? {
@@ -204,8 +204,8 @@ impl PostgresStore {
             (&cron, Type::TEXT),
             (&time_zone, Type::TEXT),
             (&schedule.origin, Type::TIMESTAMPTZ),
-            (first, Type::TIMESTAMPTZ),
-            (next, Type::TIMESTAMPTZ),
+            (due_if_new, Type::TIMESTAMPTZ),
+            (due_if_changed, Type::TIMESTAMPTZ),
             (&job.flow.map(|flow| flow.key), Type::INT8),
             (&job.flow.map(|flow| flow.actor), Type::INT8),
         ];

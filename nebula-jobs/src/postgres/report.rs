@@ -75,7 +75,7 @@ impl PostgresStore {
         }
         reports.push(TableReport {
             queue: Some(queue.name.clone()),
-            identity: queue.identity.clone(),
+            identity: queue.table_id.clone(),
             location: format!("{}.{}", self.database, self.schema),
             has_jobs,
             migration: self.migrator.status(),

@@ -68,9 +68,9 @@ impl Target {
     ) -> Result<Self, String> {
         let mut params = url::parse(text)?;
         let has_host = params.contains_key("host") || params.contains_key("hostaddr");
-        for (name, source) in PARAMETERS.iter().filter(|(_, source)| !source.is_empty()) {
+        for (name, env_name) in PARAMETERS.iter().filter(|(_, env_name)| !env_name.is_empty()) {
             if (!has_host || name.starts_with("pass"))
-                && let Some(value) = env_var(source).filter(|value| !value.is_empty())
+                && let Some(value) = env_var(env_name).filter(|value| !value.is_empty())
             {
                 params.entry(name).or_insert(value.into_bytes());
             }
@@ -149,8 +149,8 @@ fn tls_options(
         Some("true") => "require",
         _ => "prefer",
     };
-    let name = params.take("sslmode").unwrap_or_else(|| default_mode.into());
-    let (mode, fallback_ssl_mode) = match name.as_str() {
+    let sslmode = params.take("sslmode").unwrap_or_else(|| default_mode.into());
+    let (mode, fallback_ssl_mode) = match sslmode.as_str() {
         "disable" => (SslMode::Disable, None),
         "allow" => (SslMode::Disable, Some(SslMode::Require)),
         "prefer" => (SslMode::Prefer, Some(SslMode::Disable)),
@@ -171,7 +171,7 @@ fn tls_options(
     let enable_sni = params.take("sslsni").as_deref() != Some("0");
 
     // As in libpq, a Unix socket is never encrypted.
-    if is_unix_socket || name == "disable" {
+    if is_unix_socket || sslmode == "disable" {
         return Ok((SslMode::Disable, None, None));
     }
     if has_connector {
@@ -186,7 +186,7 @@ fn tls_options(
     if !cfg!(feature = "tls") {
         if mode == SslMode::Require {
             return Err(format!(
-                "`sslmode={name}` needs TLS; enable the feature `tls` of nebula-jobs, or pass a \
+                "`sslmode={sslmode}` needs TLS; enable the feature `tls` of nebula-jobs, or pass a \
                  connector to `.tls(..)`"
             ));
         }
@@ -197,7 +197,7 @@ fn tls_options(
         let default = || Some(home?.join(".postgresql").join(default)).filter(|it| it.is_file());
         path.map(PathBuf::from).or_else(default)
     };
-    let verifies_hostname = name == "verify-full";
+    let verifies_hostname = sslmode == "verify-full";
     let roots = match file(root, "root.crt") {
         // Anyone can get a certificate from a public authority, so the name must be checked.
         Some(_) if is_system && !verifies_hostname => {
@@ -205,7 +205,7 @@ fn tls_options(
         }
         Some(path) if !is_system => Some(Roots::File(path)),
         _ if verifies_hostname => Some(Roots::System),
-        _ if name == "verify-ca" => return Err("`sslmode=verify-ca` needs `sslrootcert`".into()),
+        _ if sslmode == "verify-ca" => return Err("`sslmode=verify-ca` needs `sslrootcert`".into()),
         _ => None,
     };
     let identity = match (file(certificate, "postgresql.crt"), file(key, "postgresql.key")) {

@@ -121,8 +121,8 @@ fn split_credentials(url: &str) -> (&str, &str) {
     let query = before.split_once('?').map(|(_, query)| query).unwrap_or_default();
     let mut keys = query.split('&').filter_map(|pair| pair.split_once('='));
     let is_in_query = keys.any(|(key, _)| known_parameter(key).is_some());
-    let is_in_name = before.split_once('/').is_some_and(|(start, _)| !start.contains(':'));
-    if is_in_query || is_in_name { ("", url) } else { (before, after) }
+    let is_in_dbname = before.split_once('/').is_some_and(|(start, _)| !start.contains(':'));
+    if is_in_query || is_in_dbname { ("", url) } else { (before, after) }
 }
 
 /// Splits `key=value key='quoted value'`, in which a backslash escapes the next character.

@@ -117,8 +117,8 @@ impl Attempt {
             }
         }
 
-        let value = format!("{id} {} {}", history.attempts, history.max_attempts);
-        let headers = [(JOB_HEADER, value.as_str())];
+        let job_header = format!("{id} {} {}", history.attempts, history.max_attempts);
+        let headers = [(JOB_HEADER, job_header.as_str())];
         let mut response = pin!(call.make_with_headers(node, call.timeout_on(node), &headers));
         // Many calls finish in their first poll, and need no timer.
         let first_poll = std::future::poll_fn(|cx| Poll::Ready(response.as_mut().poll(cx))).await;

@@ -37,7 +37,7 @@ impl Providers for Node {
 struct CachedHeads {
     peeked: QueueHeads,
     fetched_at: Instant,
-    is_used: bool,
+    has_served_claim: bool,
     /// Whether heads were removed because they had no more due jobs.
     is_trimmed: bool,
 }
@@ -106,7 +106,7 @@ impl Claimer {
                 CachedHeads {
                     peeked,
                     fetched_at: Instant::now(),
-                    is_used: false,
+                    has_served_claim: false,
                     is_trimmed: false,
                 }
             }
@@ -127,13 +127,13 @@ impl Claimer {
 
         let counts = self.claim(&plan.quotas).await?;
         for (quota, jobs) in plan.quotas.iter().zip(counts) {
-            scheduler.lock().record_claimed(quota, jobs, !cached.is_used, Instant::now());
-            if jobs < quota.jobs {
+            scheduler.lock().record_claimed(quota, jobs, !cached.has_served_claim, Instant::now());
+            if jobs < quota.max_jobs {
                 heads.retain(|it| (&it.method, it.priority) != (&quota.method, quota.priority));
                 cached.is_trimmed = true;
             }
         }
-        self.cached = Some(CachedHeads { is_used: true, ..cached });
+        self.cached = Some(CachedHeads { has_served_claim: true, ..cached });
         Ok(None)
     }
 

@@ -114,10 +114,10 @@ impl Runner {
         match stored {
             Err(error @ JobsError::Refused { .. }) => return Err(error),
             Err(error) => self.drop_results(attempts, &error),
-            Ok(valid) => {
+            Ok(stored_count) => {
                 self.free_slots(attempts);
-                if valid < attempts.len() {
-                    let stale = attempts.len() - valid;
+                if stored_count < attempts.len() {
+                    let stale = attempts.len() - stored_count;
                     tracing::warn!(
                         target: "nebula_jobs::runner::ends",
                         queue = queue.name,

@@ -103,7 +103,7 @@ impl MethodState {
     }
 
     fn no_provider_for(&self, now: Instant) -> Duration {
-        self.no_provider.map_or(Duration::ZERO, |(since, before)| before + (now - since))
+        self.no_provider.map_or(Duration::ZERO, |(since, accumulated)| accumulated + (now - since))
     }
 }
 
@@ -120,7 +120,7 @@ impl Plan {
     }
 
     fn jobs(&self, is_counted: impl Fn(&Quota) -> bool) -> usize {
-        self.quotas.iter().filter(|quota| is_counted(quota)).map(|quota| quota.jobs).sum()
+        self.quotas.iter().filter(|quota| is_counted(quota)).map(|quota| quota.max_jobs).sum()
     }
 }
 
@@ -198,11 +198,11 @@ impl Scheduler {
                 state.delayed_until.max(blocked_until).map(|until| until - now).unwrap_or_default();
             match delay.max(due_in.saturating_sub(age)) {
                 Duration::ZERO => {
-                    let level = head.priority.index();
+                    let priority_index = head.priority.index();
                     due.push((
                         (
-                            state.deprioritized[level],
-                            level,
+                            state.deprioritized[priority_index],
+                            priority_index,
                             state.total_in_flight(),
                             state.last_served,
                         ),
@@ -229,7 +229,7 @@ impl Scheduler {
                 plan.quotas.push(Quota {
                     method,
                     priority,
-                    jobs,
+                    max_jobs: jobs,
                     cluster_limit,
                     is_mostly_rejected,
                     max_retries,
@@ -348,7 +348,8 @@ impl Scheduler {
     ) {
         self.round_robin_counter += 1;
         let state = self.methods.entry(Arc::clone(&quota.method)).or_default();
-        state.batch_size = if jobs < quota.jobs { jobs } else { state.batch_size.max(4 * jobs) };
+        state.batch_size =
+            if jobs < quota.max_jobs { jobs } else { state.batch_size.max(4 * jobs) };
         let blocked = &mut state.blocked[quota.priority.index()];
         if jobs > 0 {
             state.last_served = self.round_robin_counter;
@@ -518,8 +519,8 @@ mod tests {
                 return slots;
             }
             for quota in quotas {
-                scheduler.record_claimed(&quota, quota.jobs, true, now);
-                for _ in 0..quota.jobs {
+                scheduler.record_claimed(&quota, quota.max_jobs, true, now);
+                for _ in 0..quota.max_jobs {
                     let (slot, _) = scheduler.acquire_slot(&quota, &job, now);
                     scheduler.record_started(&slot, None);
                     slots.push(slot);

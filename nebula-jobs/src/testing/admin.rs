@@ -15,7 +15,7 @@ impl Table {
     /// Each job with its encoded call.
     pub(super) fn jobs(&self) -> impl Iterator<Item = (Job, &[u8])> {
         let now = self.now();
-        self.rows.values().map(move |row| (row.summary(now), &row.job.call[..]))
+        self.rows.values().map(move |row| (row.to_job(now), &row.job.call[..]))
     }
 
     /// Whether a job is in one of the states, other than a waiting job of a paused method.
@@ -60,7 +60,7 @@ impl Table {
 
     pub(crate) fn show(&self, id: JobId) -> Result<Option<StoredJob>, JobsError> {
         let show =
-            |row: &Row| (row.summary(self.now()), row.job.call.clone(), row.log.clone().into());
+            |row: &Row| (row.to_job(self.now()), row.job.call.clone(), row.log.clone().into());
         Ok(self.rows.get(&id).map(show))
     }
 
@@ -100,7 +100,7 @@ impl Row {
         }
     }
 
-    fn summary(&self, now: SystemTime) -> Job {
+    fn to_job(&self, now: SystemTime) -> Job {
         let (period_ms, cron, time_zone) = match self.schedule.clone().map(|it| it.rule) {
             None => (None, None, None),
             Some(Rule::Period(period)) => (Some(period.as_millis() as i64), None, None),
@@ -111,7 +111,7 @@ impl Row {
             method: self.job.method.clone(),
             state: self.state(now),
             priority: ["high", "normal", "low"][self.job.priority.index()].to_owned(),
-            key: self.job.key.clone(),
+            key: self.job.ordering_key.clone(),
             name: self.name.clone(),
             period_ms,
             cron,

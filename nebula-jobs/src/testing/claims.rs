@@ -72,7 +72,7 @@ impl Table {
         let leased = counted.filter(|row| *row.job.method == *quota.method && row.is_leased(now));
         let allowed = quota.cluster_limit.unwrap_or(usize::MAX).saturating_sub(leased.count());
         let key = |due, id| (Arc::clone(&quota.method), quota.priority as i16, due, id);
-        let limit = quota.jobs.min(allowed);
+        let limit = quota.max_jobs.min(allowed);
         if let Some(picked) = self.pick(quota, limit, seed) {
             return picked;
         }
@@ -81,13 +81,13 @@ impl Table {
             Vec::from_iter(self.ready.range(due.clone()).take(limit).map(|(.., id)| *id));
         let has_rejected = oldest.iter().any(|id| self.rows[id].rejected_since.is_some());
         let not_rejected = self.not_rejected.range(due).map(|(.., id)| *id);
-        let overtaking = match seed & 3 {
+        let prioritized = match seed & 3 {
             1 | 3 if has_rejected => Vec::from_iter(not_rejected.take(limit)),
             2 if quota.is_mostly_rejected => Vec::from_iter(not_rejected.rev().take(limit)),
             _ => return oldest,
         };
-        oldest.retain(|id| !overtaking.contains(id));
-        overtaking.into_iter().chain(oldest).take(limit).collect()
+        oldest.retain(|id| !prioritized.contains(id));
+        prioritized.into_iter().chain(oldest).take(limit).collect()
     }
 
     pub(crate) fn renew(&mut self, renewals: &[Renewal]) -> Result<Vec<(Token, bool)>, JobsError> {
@@ -179,7 +179,7 @@ impl Row {
                 failures: self.failures,
                 rejected_for: self.rejected_since.map(since).unwrap_or_default(),
             },
-            has_ordering_key: self.job.key.is_some(),
+            has_ordering_key: self.job.ordering_key.is_some(),
             overdue,
             claimed_at: now,
             schedule: self.schedule.clone(),

@@ -35,14 +35,14 @@ fn entry(quota: &Quota, flow: Flow, due: SystemTime, id: JobId) -> FlowEntry {
 
 impl Row {
     pub(super) fn flow_entry(&self) -> Option<FlowEntry> {
-        let (method, level, due, id) = self.ready_key()?;
+        let (method, priority, due, id) = self.ready_key()?;
         let flow = match self.job.flow {
             Some(flow) if self.indexed_due == Some(due) => flow,
             Some(_) => without_actor(NOT_DUE_KEY),
             None if self.attempts == 0 => without_actor(FIRST_ATTEMPTS_KEY),
             None => without_actor(RETRIES_KEY),
         };
-        Some((method, level, flow, due, id))
+        Some((method, priority, flow, due, id))
     }
 }
 

@@ -180,7 +180,8 @@ impl MemoryStore {
     fn assert_count(&self, call: Result<StoredCall, StoreError>, count: usize) -> Vec<Job> {
         let call = call.expect("the expected call is invalid");
         let all = self.enqueued();
-        let found = all.iter().filter(|enqueued| identity(&enqueued.call) == identity(&call));
+        let found =
+            all.iter().filter(|enqueued| comparison_key(&enqueued.call) == comparison_key(&call));
         let found = Vec::from_iter(found.map(|enqueued| enqueued.job.clone()));
         assert!(
             found.len() == count,
@@ -201,7 +202,7 @@ impl MemoryStore {
     }
 }
 
-fn identity(call: &StoredCall) -> (&str, &str, &[u8], Option<&str>) {
+fn comparison_key(call: &StoredCall) -> (&str, &str, &[u8], Option<&str>) {
     (call.service(), call.method(), call.args(), call.header(KEY_HEADER))
 }
 

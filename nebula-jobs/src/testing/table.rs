@@ -185,7 +185,8 @@ impl Table {
 
     /// Deletes a row, and unblocks the oldest job with the same ordering key.
     pub(super) fn delete(&mut self, id: JobId) {
-        let Some(Row { job: NewJob { key: Some(key), .. }, is_first_for_key, .. }) = self.take(id)
+        let Some(Row { job: NewJob { ordering_key: Some(key), .. }, is_first_for_key, .. }) =
+            self.take(id)
         else {
             return;
         };
@@ -210,8 +211,9 @@ impl Table {
     ) -> Result<Vec<Inserted>, JobsError> {
         let unique_key = |job: &NewJob| Some((job.method.clone(), job.unique_key.clone()?));
         let holders = jobs.iter().filter_map(|job| self.unique_keys.get(&unique_key(job)?));
-        let mut others = holders.map(|key| key.transaction).filter(|other| *other != transaction);
-        if others.any(|other| self.uncommitted.contains_key(&other)) {
+        let mut other_transactions =
+            holders.map(|key| key.transaction).filter(|other| *other != transaction);
+        if other_transactions.any(|other| self.uncommitted.contains_key(&other)) {
             let message = "an open transaction has enqueued a job with the same unique key".into();
             return Err(JobsError::Refused { code: LOCK_NOT_AVAILABLE.into(), message });
         }
@@ -227,8 +229,8 @@ impl Table {
             if let Some(id) = existing.filter(|_| !job.is_debounced) {
                 return Inserted { id, is_new: false };
             }
-            let is_waiting = |row: &Row| row.token.is_none() && !row.held && !row.failed;
-            let replaced = existing.filter(|id| self.rows.get(id).is_none_or(is_waiting));
+            let is_replaceable = |row: &Row| row.token.is_none() && !row.held && !row.failed;
+            let replaced = existing.filter(|id| self.rows.get(id).is_none_or(is_replaceable));
             let id = replaced.unwrap_or_else(|| {
                 self.last_ids.0 += 1;
                 self.last_ids.0
@@ -256,7 +258,7 @@ impl Table {
                     ..replaced
                 };
             }
-            if let Some(key) = &row.job.key {
+            if let Some(key) = &row.job.ordering_key {
                 let waiting = self.by_ordering_key.entry(key.clone()).or_default();
                 row.is_first_for_key = waiting.is_empty();
                 waiting.insert(row.id);
@@ -306,25 +308,33 @@ impl Table {
         self.rows.values().find(|row| row.name.as_deref() == Some(name))
     }
 
-    pub(crate) fn origin(&self, name: &str) -> Result<(SystemTime, Option<SystemTime>), JobsError> {
+    pub(crate) fn now_and_schedule_origin(
+        &self,
+        name: &str,
+    ) -> Result<(SystemTime, Option<SystemTime>), JobsError> {
         Ok((
             self.now(),
             self.find_recurring(name).and_then(|row| Some(row.schedule.as_ref()?.origin)),
         ))
     }
 
-    pub(crate) fn upsert(
+    pub(crate) fn upsert_recurring(
         &mut self,
         name: &str,
         job: &NewJob,
-        ScheduleUpdate { schedule, first, next }: &ScheduleUpdate,
+        ScheduleUpdate { schedule, due_if_new, due_if_changed }: &ScheduleUpdate,
     ) -> Result<JobId, JobsError> {
         let now = self.now();
         let Some(id) = self.find_recurring(name).map(|row| row.id) else {
             self.last_ids.0 += 1;
             let name = Some(name.to_owned());
             let schedule = Some(schedule.clone());
-            self.put(Row { name, schedule, due: *first, ..Row::new(self.last_ids.0, job, now) });
+            self.put(Row {
+                name,
+                schedule,
+                due: *due_if_new,
+                ..Row::new(self.last_ids.0, job, now)
+            });
             return Ok(self.last_ids.0);
         };
         self.update(id, |row| {
@@ -333,9 +343,9 @@ impl Table {
                 row.attempts = row.attempts.min(job.max_attempts - 1);
             }
             if row.schedule.replace(schedule.clone()).as_ref() != Some(schedule) {
-                row.next_run = Some(*next);
+                row.next_run = Some(*due_if_changed);
                 if row.token.is_none() && row.due.max(schedule.origin) > now {
-                    row.due = row.lease.unwrap_or(*next).max(*next);
+                    row.due = row.lease.unwrap_or(*due_if_changed).max(*due_if_changed);
                 }
             }
         });

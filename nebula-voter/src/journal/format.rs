@@ -122,10 +122,12 @@ fn has_record(tail: &[u8]) -> bool {
 /// Whether `tail`, at `offset` in the file, is a record that was written completely and damaged
 /// later. A torn write is too short, or has a sector of zeros that never reached the disk.
 fn is_damaged_record(tail: &[u8], offset: usize) -> bool {
-    let Some((frame, payload)) = tail.split_at_checked(RECORD_OVERHEAD_BYTES) else { return false };
+    let Some((record_header, payload)) = tail.split_at_checked(RECORD_OVERHEAD_BYTES) else {
+        return false;
+    };
     let length = u32::try_from(payload.len()).unwrap_or(u32::MAX);
-    let is_complete = frame.starts_with(&[RECORD_MARKER, &length.to_le_bytes()].concat())
-        || frame.ends_with(&checksum(payload));
+    let is_complete = record_header.starts_with(&[RECORD_MARKER, &length.to_le_bytes()].concat())
+        || record_header.ends_with(&checksum(payload));
     let (first, rest) = tail.split_at(tail.len().min(SECTOR_BYTES - offset % SECTOR_BYTES));
     let mut sectors = std::iter::once(first).chain(rest.chunks(SECTOR_BYTES));
     is_complete && !sectors.any(|sector| sector.iter().all(|byte| *byte == 0))
