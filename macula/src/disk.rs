@@ -161,8 +161,8 @@ pub fn sync_directory(directory: &Path) -> io::Result<()> {
 
 /// Whether an error on this OS means that directory sync is unsupported, as opposed to a disk
 /// failure.
-fn is_unsupported(error: &io::Error, system: &str) -> bool {
-    let codes: &[i32] = match system {
+fn is_unsupported(error: &io::Error, os: &str) -> bool {
+    let codes: &[i32] = match os {
         // ERROR_INVALID_FUNCTION, ERROR_ACCESS_DENIED, ERROR_SHARING_VIOLATION, ERROR_NOT_SUPPORTED
         "windows" => &[1, 5, 32, 50],
         // ENOTTY, ENOTSUP
@@ -255,7 +255,7 @@ mod tests {
     fn error_code_is_interpreted_per_os() {
         // Code 5 means access denied on Windows, and a disk failure elsewhere.
         let error = io::Error::from_raw_os_error(5);
-        let is_ignored = ["windows", "macos", "linux"].map(|system| is_unsupported(&error, system));
+        let is_ignored = ["windows", "macos", "linux"].map(|os| is_unsupported(&error, os));
         assert_eq!(is_ignored, [true, false, false]);
         assert!(is_unsupported(&ErrorKind::Unsupported.into(), "linux"));
     }

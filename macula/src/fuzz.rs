@@ -374,14 +374,14 @@ fn packets() -> Vec<Vec<u8>> {
     ];
     let hint =
         RecordVersionHint { node: sample_member(3).id, incarnation: 1 << 40, version: 2 }.encode();
-    let head = |message| {
+    let encode_header = |message| {
         let src = sample_member(1);
         let dst = sample_member(2);
         let header = foca::Header { src, src_incarnation: 0, dst, message };
         postcard::to_allocvec(&header).unwrap_or_default()
     };
     let with_claims = |message| {
-        let mut packet = head(message);
+        let mut packet = encode_header(message);
         packet.extend([0, 3]);
         claims.iter().for_each(|claim| {
             packet.extend(postcard::to_allocvec(claim).unwrap_or_default());
@@ -396,8 +396,8 @@ fn packets() -> Vec<Vec<u8>> {
         with_claims(foca::Message::Ping(7)),
         with_claims(foca::Message::PingReq { target, probe_number: 1 }),
         with_claims(foca::Message::Feed),
-        head(foca::Message::Announce),
-        head(foca::Message::TurnUndead),
+        encode_header(foca::Message::Announce),
+        encode_header(foca::Message::TurnUndead),
         hinted,
     ]
 }

@@ -42,7 +42,7 @@ pub(crate) struct JoinRetries {
     is_logged: bool,
     /// A member was known at this seed before. After a restart it usually answers the next attempt,
     /// so the first failure is not logged.
-    was_member: bool,
+    was_reachable: bool,
     in_progress: bool,
 }
 
@@ -103,7 +103,7 @@ impl JoinRetries {
             outcome: None,
             was_rejected: false,
             is_logged: false,
-            was_member: false,
+            was_reachable: false,
             in_progress: false,
         }
     }
@@ -135,7 +135,7 @@ impl JoinRetries {
     /// Marks the seed as previously reachable, because this node has joined a cluster over an
     /// inbound or outbound connection.
     pub(crate) fn mark_previously_reachable(&mut self) {
-        self.was_member = true;
+        self.was_reachable = true;
     }
 
     /// Returns the [outcome](Self::outcome), or a placeholder while an attempt is in flight and no
@@ -215,7 +215,7 @@ impl JoinRetries {
             self.failures = 0;
             self.outcome = None;
             self.is_logged = false;
-            self.was_member = true;
+            self.was_reachable = true;
             self.retry_at = now + RETRY_BACKOFF.delay(0);
             return false;
         }
@@ -224,7 +224,7 @@ impl JoinRetries {
         self.retry_at = now + jitter(delay, 0.5, random);
         let reason = result.reason.unwrap_or_else(|| "no node responded".into());
         self.outcome = Some((result.cause.unwrap_or(IncidentCause::Unreachable), reason));
-        let should_log = !self.was_member || self.failures > 1;
+        let should_log = !self.was_reachable || self.failures > 1;
         should_log && !std::mem::replace(&mut self.is_logged, true)
     }
 
@@ -241,12 +241,13 @@ impl JoinRetries {
         if self.is_only_node(known_members.me) {
             return MemberCoverage::All;
         }
-        let others =
+        let peer_addrs =
             || self.known_addrs.iter().filter(|(_, node)| **node != Some(known_members.me));
-        let covered = others().filter(|(addr, node)| known_members.is_at(**addr, **node)).count();
+        let covered =
+            peer_addrs().filter(|(addr, node)| known_members.is_at(**addr, **node)).count();
         match covered {
             0 => MemberCoverage::None,
-            covered if covered == others().count() => MemberCoverage::All,
+            covered if covered == peer_addrs().count() => MemberCoverage::All,
             _ => MemberCoverage::Some,
         }
     }

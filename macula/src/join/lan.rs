@@ -33,7 +33,7 @@ pub(crate) struct LanDiscovery {
     /// This node's random mDNS instance name.
     name: String,
     /// The marker that is being announced.
-    announced: Option<String>,
+    announced_marker: Option<String>,
     found: FoundNodes,
 }
 
@@ -70,14 +70,14 @@ impl LanDiscovery {
                 }
             }
         });
-        Ok(Self { daemon, trust, port, name, announced: None, found })
+        Ok(Self { daemon, trust, port, name, announced_marker: None, found })
     }
 
     /// Returns the addresses of the discovered nodes. Re-announces this node when its marker changes.
     pub(crate) fn addrs(&mut self) -> Vec<SocketAddr> {
         let marker = self.trust.policy.load().lan_markers(today()).into_iter().next();
-        if self.announced != marker {
-            self.announced = marker;
+        if self.announced_marker != marker {
+            self.announced_marker = marker;
             if let Err(error) = self.announce() {
                 tracing::warn!(
                     target: "macula::join::lan",
@@ -91,7 +91,7 @@ impl LanDiscovery {
 
     fn announce(&self) -> Result<(), mdns_sd::Error> {
         let host = format!("{}.local.", self.name);
-        let marker = self.announced.as_deref().unwrap_or_default();
+        let marker = self.announced_marker.as_deref().unwrap_or_default();
         let info = ServiceInfo::new(
             SERVICE,
             &self.name,

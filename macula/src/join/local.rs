@@ -163,7 +163,8 @@ impl RealmDir {
     fn try_publish(&self, id: NodeId, addr: SocketAddr) -> Result<Option<AddressFile>, FileError> {
         let name = format!("{id}.{:016x}.{addr}", rand::random::<u64>());
         let stem = self.path.join(name.replace(':', "_"));
-        let [temporary, path] = ["tmp", "addr"].map(|kind| stem.with_added_extension(kind));
+        let [temporary, path] =
+            ["tmp", "addr"].map(|extension| stem.with_added_extension(extension));
 
         let mut options = OpenOptions::new();
         options.write(true).create_new(true);
@@ -287,10 +288,10 @@ pub fn local_realms(runtime_dir: Option<PathBuf>) -> Vec<String> {
 /// Returns the live node that owns this file, or `None` if the node has exited or this is not an
 /// address file.
 fn read_or_remove(path: &Path) -> Option<(NodeId, SocketAddr)> {
-    let (stem, kind) = path.file_name()?.to_str()?.rsplit_once('.')?;
+    let (stem, extension) = path.file_name()?.to_str()?.rsplit_once('.')?;
     let mut parts = stem.splitn(3, '.');
     let id: NodeId = parts.next()?.parse().ok()?;
-    if !["addr", "tmp"].contains(&kind) {
+    if !["addr", "tmp"].contains(&extension) {
         return None;
     }
     let file = File::open(path).ok()?;
@@ -301,13 +302,13 @@ fn read_or_remove(path: &Path) -> Option<(NodeId, SocketAddr)> {
             let _ = fs::remove_file(path.with_extension(program_file::EXTENSION));
             return None;
         }
-        Err(TryLockError::WouldBlock) if kind == "addr" => {}
+        Err(TryLockError::WouldBlock) if extension == "addr" => {}
         Err(_) => return None,
     }
     let mut text = Vec::new();
     let content = file.take(MAX_FILE_BYTES).read_to_end(&mut text).ok();
-    let in_name = || parts.nth(1)?.replace('_', ":").parse().ok();
-    Some((id, content.and_then(|_| parse_address(&text)).or_else(in_name)?))
+    let addr_from_file_name = || parts.nth(1)?.replace('_', ":").parse().ok();
+    Some((id, content.and_then(|_| parse_address(&text)).or_else(addr_from_file_name)?))
 }
 
 pub(crate) fn parse_address(content: &[u8]) -> Option<SocketAddr> {

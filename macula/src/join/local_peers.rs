@@ -62,7 +62,7 @@ pub(crate) struct LocalDiscovery {
     /// The error that makes all directories unusable, set once it has been logged.
     failure: Option<String>,
     /// True in the default realm until a node of another program is found.
-    checks_programs: bool,
+    should_log_other_program: bool,
 }
 
 impl LocalDiscovery {
@@ -74,7 +74,7 @@ impl LocalDiscovery {
     ) -> Self {
         let realm = realm.to_owned();
         let directories = BTreeMap::new();
-        let checks_programs = realm == DEFAULT_REALM && this_node.is_some();
+        let should_log_other_program = realm == DEFAULT_REALM && this_node.is_some();
         Self {
             configured_dir,
             realm,
@@ -82,7 +82,7 @@ impl LocalDiscovery {
             address_files,
             directories,
             failure: None,
-            checks_programs,
+            should_log_other_program,
         }
     }
 
@@ -136,7 +136,7 @@ impl LocalDiscovery {
             );
         }
         self.failure = failure;
-        if self.checks_programs && !peers.is_empty() {
+        if self.should_log_other_program && !peers.is_empty() {
             self.log_other_program();
         }
         peers.into_iter().collect()
@@ -149,7 +149,7 @@ impl LocalDiscovery {
         let Some((_, program)) = programs.find(|(_, program)| *program != this_program) else {
             return;
         };
-        self.checks_programs = false;
+        self.should_log_other_program = false;
         tracing::info!(
             target: "macula::join::local_peers",
             program = %Safe(&program),
@@ -273,7 +273,7 @@ mod tests {
             };
             let (mut a, mut b) = (peers(1), peers(2));
             assert_eq!((live(&mut a).len(), live(&mut b).len(), live(&mut a).len()), (0, 1, 1));
-            let before = a.checks_programs;
+            let before = a.should_log_other_program;
             for entry in fs::read_dir(temp.path().join(realm)).unwrap() {
                 let path = entry.unwrap().path();
                 if path.extension().is_some_and(|kind| kind == "program") {
@@ -281,7 +281,7 @@ mod tests {
                 }
             }
             live(&mut a);
-            (before, a.checks_programs)
+            (before, a.should_log_other_program)
         };
         assert_eq!(named_in(DEFAULT_REALM), (true, false));
         assert_eq!(named_in("shop"), (false, false));

@@ -91,7 +91,7 @@ impl ClaimFilter {
                 _ if claimed.generation > me.generation => ClaimVerdict::Drop,
                 _ if claimed.generation < me.generation => ClaimVerdict::Accept,
                 State::Suspect if claim.incarnation() >= MAX_INCARNATION => ClaimVerdict::Drop,
-                State::Down if !self.may_renew(now) => ClaimVerdict::Drop,
+                State::Down if !self.try_acquire_renewal(now) => ClaimVerdict::Drop,
                 _ => ClaimVerdict::Accept,
             };
         }
@@ -131,13 +131,13 @@ impl ClaimFilter {
     pub(super) fn complete_verification(
         &mut self,
         claimed: &Member,
-        is_true: bool,
+        is_confirmed: bool,
     ) -> Option<MemberClaim> {
         let pending = self.pending.get(&claimed.id)?;
         if pending.id().generation != claimed.generation {
             return None;
         }
-        let claim = self.pending.remove(&claimed.id).filter(|_| is_true);
+        let claim = self.pending.remove(&claimed.id).filter(|_| is_confirmed);
         if claim.is_some() {
             self.unconfirmed.remove(&claimed.id);
         }
@@ -152,7 +152,7 @@ impl ClaimFilter {
 
     /// Rate-limits generation changes caused by claims that this node is dead. If it returns true,
     /// the caller must start a new generation.
-    pub(super) fn may_renew(&mut self, now: Instant) -> bool {
+    pub(super) fn try_acquire_renewal(&mut self, now: Instant) -> bool {
         let is_allowed =
             self.renewed_at.is_none_or(|at| now.saturating_duration_since(at) >= RENEWAL_INTERVAL);
         if is_allowed {
@@ -457,8 +457,8 @@ mod tests {
     fn own_generation_renewals_and_unknown_nodes_are_limited() {
         let now = origin();
         let mut filter = ClaimFilter::new(2);
-        assert!(filter.may_renew(now) && !filter.may_renew(now));
-        assert!(filter.may_renew(now + RENEWAL_INTERVAL));
+        assert!(filter.try_acquire_renewal(now) && !filter.try_acquire_renewal(now));
+        assert!(filter.try_acquire_renewal(now + RENEWAL_INTERVAL));
         for n in 20..30 {
             let claim = MemberClaim::alive(member_with_generation(n, 1));
             let mut evaluate = |nodes| {

@@ -72,7 +72,7 @@ pub(crate) struct MembershipMachine {
     deferred: Vec<MembershipOutput>,
     /// The nodes that this node suspects because of its own probes.
     #[cfg(test)]
-    pub(crate) accused: Vec<Member>,
+    pub(crate) suspected_by_probe: Vec<Member>,
 }
 
 impl MembershipMachine {
@@ -103,7 +103,7 @@ impl MembershipMachine {
             log: PeerLogThrottle::default(),
             deferred: Vec::new(),
             #[cfg(test)]
-            accused: Vec::new(),
+            suspected_by_probe: Vec::new(),
         }
     }
 
@@ -269,13 +269,13 @@ impl MembershipMachine {
                 let down = [foca::Member::down(member)].into_iter();
                 self.foca.apply_many(down, true, &mut self.outputs)
             }
-            MembershipInput::Listed(member) => self.admit_listed(member),
+            MembershipInput::RecordUpdated(member) => self.admit_from_record(member),
             MembershipInput::Table(sender, table) => {
                 let Some(table) = self.read_table(sender, &table, now) else { return };
                 self.foca.apply_many(table.into_iter(), false, &mut self.outputs)
             }
-            MembershipInput::Verified(claimed, is_true) => {
-                self.complete_verification(&claimed, is_true, now)
+            MembershipInput::Verified(claimed, is_confirmed) => {
+                self.complete_verification(&claimed, is_confirmed, now)
             }
             MembershipInput::Pinged(member, has_answered) => self.on_pinged(member, has_answered),
             MembershipInput::RaiseGeneration(generation) => {
@@ -353,7 +353,7 @@ impl MembershipMachine {
         while let Some((after, timer)) = self.outputs.to_schedule() {
             #[cfg(test)]
             if let Timer::ChangeSuspectToDown { member_id, .. } = &timer {
-                self.accused.push(*member_id);
+                self.suspected_by_probe.push(*member_id);
             }
             let after = match &timer {
                 Timer::RemoveDown(member) if self.has_left(member) => DEPARTED_RETENTION,

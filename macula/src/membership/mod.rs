@@ -49,7 +49,7 @@ pub(crate) enum MembershipInput {
     /// This member has stopped responding to heartbeats. Unlike `Dead`, this is gossiped.
     Lost(Member),
     /// This member has signed a new record, which counts as a sign of life in a partial mesh.
-    Listed(Member),
+    RecordUpdated(Member),
     /// The member table of this peer, through which this node joined.
     Table(NodeId, Bytes),
     /// The result of [`Verify`](MembershipOutput::Verify) for this generation of a node: whether the
@@ -94,7 +94,7 @@ pub(crate) enum MembershipOutput {
     /// [`Verified`](MembershipInput::Verified).
     Verify {
         claimed: Member,
-        known: u64,
+        known_generation: u64,
         /// Set if the claim is a death, which an answer to this ping refutes.
         ping: Option<PingTimeouts>,
         from: Option<NodeId>,
@@ -139,7 +139,7 @@ const MIN_TRANSMISSIONS: u8 = 10;
 /// The share of SWIM's suspicion timeout reserved for pings: first the suspecting node pings, then
 /// the nodes that receive and forward its claim. Most nodes learn of a death from a forwarded
 /// claim.
-const PING_TIME: Duration =
+const SUSPICION_PING_BUDGET: Duration =
     PingTimeouts::SUSPECT.ping.saturating_add(PingTimeouts::CLAIM.ping.saturating_mul(2));
 /// Interval between requests for a random node's member list.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(20);
@@ -149,7 +149,8 @@ const REDIAL_INTERVAL: Duration = Duration::from_secs(15);
 fn config_for(size: u32) -> Config {
     let mut config = Config::new_lan(NonZeroU32::new(size).unwrap_or(NonZeroU32::MIN));
     config.max_packet_size = packet_size();
-    config.suspect_to_down_after = config.suspect_to_down_after.saturating_sub(PING_TIME);
+    config.suspect_to_down_after =
+        config.suspect_to_down_after.saturating_sub(SUSPICION_PING_BUDGET);
     // Each node retransmits an update `n` times, to random nodes, so a fraction `e^-n` of the nodes
     // miss it. With `n = 4 * log10(size)`, each of a hundred nodes misses 3% of deaths, and keeps
     // the dead node until its own probe detects it.

@@ -243,7 +243,7 @@ impl Mesh {
         for method in counted.flat_map(|service| &service.methods) {
             method.counters.add_to(&mut counts);
         }
-        counts.refused += self.0.core.local.server.refused.load(Ordering::Relaxed);
+        counts.refused += self.0.core.local.server.rejected_without_method.load(Ordering::Relaxed);
         counts.ended += counts.refused;
         counts.failed += counts.refused;
         counts

@@ -131,11 +131,7 @@ impl Cluster {
     /// [`publish`](Self::publish) the change.
     pub(super) fn remove_member(&self, member: &Member) -> bool {
         let mut state = self.state();
-        if state
-            .members
-            .get(&member.id)
-            .is_none_or(|node_view| node_view.generation > member.generation)
-        {
+        if state.members.get(&member.id).is_none_or(|known| known.generation > member.generation) {
             return false;
         }
         state.members.remove(&member.id);

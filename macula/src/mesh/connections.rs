@@ -146,7 +146,7 @@ impl Connections {
         let max_connections = self.local.limits.kept_connections;
         let min_idle = self.local.limits.unused_connection_time;
         let needed = self.needed_nodes();
-        let surplus = self.pool().surplus(max_connections, min_idle, &needed);
+        let surplus = self.pool().evict_idle(max_connections, min_idle, &needed);
         for channel in surplus {
             tracing::debug!(
                 target: "macula::mesh::connections::upkeep",
@@ -155,7 +155,7 @@ impl Connections {
             );
             self.local.traffic.closed_idle.fetch_add(1, Ordering::Relaxed);
             channel.expire_unanswered();
-            self.local.tasks.spawn(async move { channel.end(false).await });
+            self.local.tasks.spawn(async move { channel.close_gracefully(false).await });
         }
     }
 
@@ -170,18 +170,20 @@ impl Connections {
         let mut needed: Vec<_> = self.cluster.known_relays().into_keys().collect();
         if self.reach.is_relay() {
             let me = NodeIdPrefix::new(&self.local.me().id);
-            let users = socket
+            let recently_relayed = socket
                 .table
                 .lock()
                 .recently_relayed_nodes(self.local.limits.unused_connection_time, Instant::now());
             let view = self.cluster.view();
-            let is_served = |record: &NodeRecord| {
-                users.contains(&NodeIdPrefix::new(&record.node))
+            let is_relay_client = |record: &NodeRecord| {
+                recently_relayed.contains(&NodeIdPrefix::new(&record.node))
                     || relays_of(record).any(|relay| relay == me)
             };
-            let served =
-                view.nodes().iter().filter(|node| node.record.as_deref().is_some_and(is_served));
-            needed.extend(served.map(|node| node.id));
+            let relay_clients = view
+                .nodes()
+                .iter()
+                .filter(|node| node.record.as_deref().is_some_and(is_relay_client));
+            needed.extend(relay_clients.map(|node| node.id));
             let tunnelled = self.channels().into_iter().filter(|it| it.link.is_tunnelled);
             needed.extend(tunnelled.map(|channel| channel.link.peer.id));
         }
@@ -222,7 +224,7 @@ impl Connections {
                 let unused =
                     since.elapsed().min(channel.link.time_since_received()) >= RETIRED_IDLE_TIMEOUT;
                 if unused && channel.is_idle() {
-                    return channel.end(false).await;
+                    return channel.close_gracefully(false).await;
                 }
             }
         });
@@ -259,7 +261,7 @@ impl Connections {
         }
         self.pool().retire(channel.clone());
         self.local.tasks.spawn(async move {
-            if timeout(LAST_REPLIES_GRACE_PERIOD, channel.end(true)).await.is_err() {
+            if timeout(LAST_REPLIES_GRACE_PERIOD, channel.close_gracefully(true)).await.is_err() {
                 channel.link.close();
             }
         });

@@ -84,12 +84,12 @@ impl HiddenPeers {
             let mut links = self.links.lock();
             links.entry(link.0.peer.id).or_default().push(Arc::downgrade(&link.0));
         }
-        let messages = HiddenPeerHandler {
+        let handler = HiddenPeerHandler {
             hidden_peers: Arc::clone(self),
             has_left: false.into(),
             _permit: permit,
         };
-        let channel = Channel::start(link, self.local.server.clone(), messages);
+        let channel = Channel::start(link, self.local.server.clone(), handler);
         tracing::debug!(
             target: "macula::mesh::hidden",
             peer = %channel.link.peer.id,

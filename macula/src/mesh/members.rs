@@ -142,11 +142,15 @@ impl MemberTracker {
                     record.addrs = self.reach.addrs(&me);
                 });
             }
-            MembershipOutput::Verify { claimed, known, ping, from } => {
+            MembershipOutput::Verify { claimed, known_generation, ping, from } => {
                 let this = self.clone();
                 self.local.tasks.spawn(async move {
-                    let is_true = this.verifier.verify(claimed, known, ping, from).await;
-                    this.local.membership.send(MembershipInput::Verified(claimed, is_true)).await;
+                    let is_confirmed =
+                        this.verifier.verify(claimed, known_generation, ping, from).await;
+                    this.local
+                        .membership
+                        .send(MembershipInput::Verified(claimed, is_confirmed))
+                        .await;
                 });
             }
             MembershipOutput::Ping(member) => {

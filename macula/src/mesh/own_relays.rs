@@ -92,7 +92,7 @@ impl RelayKeeper {
             let Ok(channel) = self.dialler.channel_to_relay(relay, addr).await else { continue };
             // Send a QUIC packet, so that the relay follows a NAT rebinding.
             channel.ping();
-            let observed = match self.observed_by(&channel).await {
+            let observed = match self.query_observed_addr(&channel).await {
                 Some(public_addr) => {
                     let local_addr = self.reach.local_addr_towards(channel.link.remote_addr());
                     Some(ObservedAddr { public_addr, local_addr })
@@ -135,7 +135,7 @@ impl RelayKeeper {
         relays
     }
 
-    async fn observed_by(&self, relay: &Channel) -> Option<SocketAddr> {
+    async fn query_observed_addr(&self, relay: &Channel) -> Option<SocketAddr> {
         let socket = self.local.endpoint.relays.as_ref()?;
         let mut answers = FuturesUnordered::new();
         for attempt in 1..=ADDR_REQUEST_ATTEMPTS {

@@ -179,7 +179,7 @@ impl PartialMesh {
     pub(super) fn admit_by_record(&self, record: &NodeRecord) {
         if let (NodeStatus::Serving, Some(&addr)) = (record.status, record.addrs.first()) {
             let member = Member { id: record.node, addr, generation: record.incarnation };
-            self.local.membership.send_detached(MembershipInput::Listed(member));
+            self.local.membership.send_detached(MembershipInput::RecordUpdated(member));
         }
     }
 

@@ -19,7 +19,7 @@ use crate::join::list::SeedLists;
 use crate::membership::Member;
 use crate::sync::Mutex;
 use crate::transport::relay::node_addr::NodeIdPrefix;
-use crate::transport::tunnel::{TCP_PORT_MARK, is_tunnel};
+use crate::transport::tunnel::{TCP_PORT_MARKER_IP, is_tunnel};
 
 /// Destinations for looking up the default routes: TEST-NET-1 of RFC 5737, and the corresponding
 /// address of RFC 3849. They are routed like any other address, and belong to no host.
@@ -204,7 +204,7 @@ impl Reachability {
         let this_node = self.is_relay.then_some(&me.id);
         let relay_addrs =
             relays.keys().chain(this_node).map(|relay| NodeIdPrefix::new(relay).relay_addr());
-        let tcp = self.tcp_port.map(|port| SocketAddr::new(TCP_PORT_MARK, port));
+        let tcp = self.tcp_port.map(|port| SocketAddr::new(TCP_PORT_MARKER_IP, port));
         [me.addr].into_iter().chain(lan_addrs).chain(relay_addrs).chain(tcp).collect()
     }
 
@@ -256,7 +256,7 @@ impl NodeRecord {
     /// The node's TCP port, if it is a [relay over TCP](crate::MeshBuilder::relay_tcp) or has the
     /// [TCP fallback](crate::MeshBuilder::tcp_fallback).
     pub fn tcp_port(&self) -> Option<u16> {
-        self.addrs.iter().find(|addr| addr.ip() == TCP_PORT_MARK).map(SocketAddr::port)
+        self.addrs.iter().find(|addr| addr.ip() == TCP_PORT_MARKER_IP).map(SocketAddr::port)
     }
 }
 
@@ -314,19 +314,19 @@ pub(super) fn default_advertise(
     let source = targets
         .filter(|target| bound.is_ipv6() || target.is_ipv4())
         .filter_map(source_ip_for)
-        .find(|ip| is_global(*ip) || is_listen_configured && ip.is_loopback());
+        .find(|ip| is_usable_remotely(*ip) || is_listen_configured && ip.is_loopback());
     SocketAddr::new(source.unwrap_or(loopback), bound.port())
 }
 
 /// Whether the [`default_advertise`] address is only a guess: the node listens on all addresses, and no
 /// remote seed is an IP literal with a route.
 pub(super) fn is_default_advertise_a_guess(bound: SocketAddr, seeds: &[Seed]) -> bool {
-    let is_remote = |addr| source_ip_for(addr).is_some_and(is_global);
+    let is_remote = |addr| source_ip_for(addr).is_some_and(is_usable_remotely);
     bound.ip().is_unspecified() && !seeds.iter().filter_map(Seed::literal).any(is_remote)
 }
 
 /// Returns whether an address is usable from other hosts.
-fn is_global(ip: IpAddr) -> bool {
+fn is_usable_remotely(ip: IpAddr) -> bool {
     let is_link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
     !ip.is_loopback() && !ip.is_unspecified() && !is_link_local
 }
@@ -401,7 +401,7 @@ mod tests {
             default_advertise(all, &[seed("127.0.0.1:9")], false),
             default_advertise(all, &[], false)
         );
-        assert!(!is_global("fe80::1".parse().unwrap()));
-        assert!(is_global("fd00::1".parse().unwrap()));
+        assert!(!is_usable_remotely("fe80::1".parse().unwrap()));
+        assert!(is_usable_remotely("fd00::1".parse().unwrap()));
     }
 }

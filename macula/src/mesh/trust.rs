@@ -133,9 +133,9 @@ impl TrustEnforcer {
         loop {
             for channel in self.connections.all_channels() {
                 let policy = self.local.trust.policy.load_full();
-                let is_slow = policy.must_verify(&channel.link.trust.lock().proofs);
+                let needs_verification = policy.must_verify(&channel.link.trust.lock().proofs);
                 self.check_link(&policy, &channel.link);
-                if is_slow {
+                if needs_verification {
                     tokio::task::yield_now().await;
                 }
             }
@@ -184,12 +184,12 @@ impl TrustEnforcer {
         if std::mem::replace(&mut trust.sent_policy_version, policy.version) != policy.version {
             // A proof allows offline guessing, so only a peer that knows a secret receives one.
             let proofs = &trust.proofs;
-            let cookies = policy.cookies.iter().filter(|_| proofs.cookie.is_some());
+            let cookies = policy.cookies.iter().filter(|_| proofs.cookie_index.is_some());
             let cookies = cookies.map(|cookie| proofs.session.prove(cookie)).collect();
             messages.push(TrustMessage::Proofs { cookies, credential: policy.credential.clone() });
         }
-        let summary = self.local.trust.revocations.lock().summary();
-        if std::mem::replace(&mut trust.sent_summary, summary) != summary {
+        let summary = self.local.trust.revocations.lock().set_hash();
+        if std::mem::replace(&mut trust.sent_revocations_hash, summary) != summary {
             messages.push(TrustMessage::RevocationSummary(summary));
         }
         drop(trust);

@@ -63,22 +63,23 @@ impl ClaimVerifier {
         ping: Option<PingTimeouts>,
         from: Option<NodeId>,
     ) -> bool {
-        let later = claimed.generation > known_generation;
-        let mut is_true = !later || self.has_signed_generation(&claimed, from).await;
-        if is_true && let Some(timeouts) = ping {
-            is_true = !self.is_alive(&claimed.id, timeouts).await;
+        let is_newer_generation = claimed.generation > known_generation;
+        let mut is_confirmed =
+            !is_newer_generation || self.has_signed_generation(&claimed, from).await;
+        if is_confirmed && let Some(timeouts) = ping {
+            is_confirmed = !self.is_alive(&claimed.id, timeouts).await;
         }
-        if !is_true {
+        if !is_confirmed {
             tracing::debug!(
                 target: "macula::mesh::verify",
                 node = %claimed.id,
                 teller = from.map(tracing::field::debug),
-                later,
+                later = is_newer_generation,
                 dead = ping.is_some(),
                 "membership claim rejected after verification"
             );
         }
-        is_true
+        is_confirmed
     }
 
     /// Returns whether the node has signed a record of this generation. Pulls the record if

@@ -48,7 +48,7 @@ pub(crate) struct Channel {
     pub(super) tasks: Arc<TaskPool>,
     peer_health: PeerHealth,
     go_away: GracefulClose,
-    usage: LastCallTime,
+    last_call_time: LastCallTime,
     load: PeerLoad,
 }
 
@@ -68,7 +68,7 @@ impl Channel {
             tasks: Arc::default(),
             peer_health: PeerHealth::default(),
             go_away: GracefulClose::default(),
-            usage: LastCallTime::default(),
+            last_call_time: LastCallTime::default(),
             load: PeerLoad::default(),
             link,
         });
@@ -118,7 +118,7 @@ impl Channel {
     }
 
     /// Closes the connection because the peer does not read its replies.
-    pub(super) fn close_unread(&self) {
+    pub(super) fn close_for_unread_replies(&self) {
         if let Some(left_out) = self.may_log(LogTopic::NotReading) {
             tracing::warn!(
                 target: "macula::rpc::channel",
@@ -205,7 +205,7 @@ impl<C: ControlMessageHandler> LinkHandler for MessageDispatcher<C> {
         (running.count() > 0 && tasks.may_delay_write()) || self.channel.calls().len() > 1
     }
 
-    fn is_complete(&self) -> bool {
+    fn has_peer_finished_sending(&self) -> bool {
         self.channel.is_done()
     }
 }

@@ -265,7 +265,7 @@ pub(super) fn register(
     let needs_stream = !channel.link.reserve_lane(length);
     let id =
         channel.calls().insert(call, needs_stream, waker.clone()).ok_or_else(connection_closed)?;
-    channel.note_use();
+    channel.record_call();
     channel.schedule_expiry(budget.deadline());
     let request = SentRequest {
         channel,

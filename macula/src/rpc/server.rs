@@ -42,7 +42,7 @@ pub(crate) struct RpcServer {
     pub(crate) services: ArcSwap<ServiceTable>,
     pub(crate) rejections: RejectionCounters,
     /// The number of requests rejected before their method was known.
-    pub(crate) refused: AtomicU64,
+    pub(crate) rejected_without_method: AtomicU64,
     /// Set by all channels, also for outgoing calls.
     pub(crate) activity: Activity,
     /// Rate-limits log lines about peers.
@@ -69,7 +69,7 @@ impl RpcServer {
             limits,
             services: ArcSwap::from_pointee(services),
             rejections: RejectionCounters::default(),
-            refused: AtomicU64::new(0),
+            rejected_without_method: AtomicU64::new(0),
             activity: Activity::default(),
             log,
             executor,
@@ -114,7 +114,7 @@ impl RpcServer {
     pub(super) fn record_rejection(&self, status: ReplyStatus, method: Option<&Method>) {
         match method {
             Some(method) => method.counters.record_rejection(),
-            None => drop(self.refused.fetch_add(1, Ordering::Relaxed)),
+            None => drop(self.rejected_without_method.fetch_add(1, Ordering::Relaxed)),
         }
         self.rejections.record(status);
     }

@@ -57,15 +57,15 @@ pub(crate) struct LinkTrust {
     pub(crate) proofs: PeerProofs,
     /// The version of the policy whose proofs the peer has received in full, or 0.
     pub(crate) sent_policy_version: u64,
-    /// The last summary of revocations that the peer has received.
-    pub(crate) sent_summary: u64,
+    /// The last hash of the revocations that the peer has received.
+    pub(crate) sent_revocations_hash: u64,
 }
 
 impl LinkTrust {
     fn new(policy: &TrustPolicy, proofs: PeerProofs) -> Self {
         // The handshake proves only one cluster secret.
         let sent_policy_version = if policy.cookies.len() > 1 { 0 } else { policy.version };
-        Self { proofs, sent_policy_version, sent_summary: 0 }
+        Self { proofs, sent_policy_version, sent_revocations_hash: 0 }
     }
 }
 
@@ -168,7 +168,7 @@ async fn listener_handshake(
         check_member_role(&proofs)?;
     }
     let version = negotiate_version(hello.versions)?;
-    let matched = proofs.cookie.and_then(|position| policy.cookies.get(position));
+    let matched = proofs.cookie_index.and_then(|position| policy.cookies.get(position));
     let proof = matched.map_or([0; 32], |cookie| session.prove(cookie));
     let mut frames = Vec::new();
     put_frame(&mut frames, |out| Welcome { version, proof }.encode(out));

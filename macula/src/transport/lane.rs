@@ -78,7 +78,7 @@ impl LaneBuffer {
     }
 
     /// Moves `bytes` to the end of `chunks`.
-    fn close_chunk(&mut self) {
+    fn seal_chunk(&mut self) {
         let length = self.bytes.len();
         self.longest_batch = self.longest_batch.max(length);
         self.chunk_bytes += length;
@@ -153,7 +153,7 @@ impl LaneSender {
             return Err(LaneClosed);
         }
         if !shared_chunks.is_empty() {
-            buffer.close_chunk();
+            buffer.seal_chunk();
             buffer.chunk_bytes += total_len(&shared_chunks);
             buffer.chunks.extend(shared_chunks);
         }
@@ -340,7 +340,7 @@ impl LaneSender {
     }
 
     /// Resolves when there is data to write. Fails as soon as the lane is closed.
-    pub(super) fn poll_open(&self, cx: &Context<'_>) -> Poll<Result<(), LaneClosed>> {
+    pub(super) fn poll_data_or_closed(&self, cx: &Context<'_>) -> Poll<Result<(), LaneClosed>> {
         let mut buffer = self.buffer.lock();
         if buffer.closed {
             return Poll::Ready(Err(LaneClosed));
@@ -377,7 +377,7 @@ impl LaneSender {
     /// Appends all messages and some bulk data to `out`. Returns whether bulk data remains.
     pub(super) fn take_chunks(&self, out: &mut VecDeque<Bytes>) -> bool {
         let mut buffer = self.buffer.lock();
-        buffer.close_chunk();
+        buffer.seal_chunk();
         out.append(&mut buffer.chunks);
         let dequeued = std::mem::take(&mut buffer.chunk_bytes);
         if let Some(bulk) = &mut buffer.bulk {

@@ -126,7 +126,7 @@ pub(crate) trait LinkHandler: Send + Sync + 'static {
     fn is_busy(&self) -> bool;
     /// Whether the peer has announced that it will send nothing more. If so, stream data that has
     /// already arrived is drained when the connection closes.
-    fn is_complete(&self) -> bool;
+    fn has_peer_finished_sending(&self) -> bool;
 }
 
 /// A protocol violation by a peer, which closes its connection.
@@ -195,7 +195,7 @@ impl PeerLink {
         lane: LaneStream,
         handler: &Arc<R>,
     ) -> Option<ProtocolViolation> {
-        self.items.set_limit(handler.max_frame());
+        self.items.set_max_item_bytes(handler.max_frame());
         let streams = TaskTracker::new();
         let violation = {
             let mut streams_and_datagrams = pin!(async {
@@ -222,7 +222,7 @@ impl PeerLink {
         self.lane.discard();
         self.connection.close(CLOSE_DONE, b"");
         self.socket.close();
-        if handler.is_complete() {
+        if handler.has_peer_finished_sending() {
             // The peer's large messages arrived before it announced that it had finished sending.
             let _ = self.read_streams(&streams, handler).now_or_never();
         }

@@ -34,7 +34,7 @@ pub(super) struct LinuxSocket {
     state: UdpSocketState,
     /// A send would have blocked, and a task is waiting for write readiness.
     is_full: Arc<AtomicBool>,
-    has_capacity: Arc<Notify>,
+    became_writable: Arc<Notify>,
     runtime: Handle,
 }
 
@@ -45,17 +45,17 @@ impl LinuxSocket {
         let state = UdpSocketState::new((&socket).into())?;
         #[expect(deprecated, reason = "unsound only for types that change their file descriptor")]
         let io = AsyncFd::with_interest(socket, Interest::READABLE)?;
-        let (is_full, has_capacity) = Default::default();
-        Ok(Self { io, state, is_full, has_capacity, runtime: Handle::current() })
+        let (is_full, became_writable) = Default::default();
+        Ok(Self { io, state, is_full, became_writable, runtime: Handle::current() })
     }
 
     /// Makes senders wait until the socket is writable again.
-    fn wait_until_writable(&self) {
+    fn pause_senders(&self) {
         if self.is_full.swap(true, Ordering::SeqCst) {
             return;
         }
         let is_full = Arc::clone(&self.is_full);
-        let has_capacity = Arc::clone(&self.has_capacity);
+        let became_writable = Arc::clone(&self.became_writable);
         let cloned_socket = self.io.get_ref().try_clone();
         let wait = async move {
             let writable =
@@ -64,7 +64,7 @@ impl LinuxSocket {
                 tokio::time::sleep(WRITE_RETRY_INTERVAL).await;
             }
             is_full.store(false, Ordering::SeqCst);
-            has_capacity.notify_waiters();
+            became_writable.notify_waiters();
         };
         self.runtime.spawn(wait.boxed());
     }
@@ -77,9 +77,7 @@ impl AsyncUdpSocket for LinuxSocket {
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         // The send fails only if it would block.
-        self.state
-            .send(self.io.get_ref().into(), transmit)
-            .inspect_err(|_| self.wait_until_writable())
+        self.state.send(self.io.get_ref().into(), transmit).inspect_err(|_| self.pause_senders())
     }
 
     fn poll_recv(
@@ -137,7 +135,7 @@ impl UdpPoller for WritablePoller {
                 // Check the flag again, because the notification may already have fired.
                 None => {
                     self.waiting =
-                        Some(Box::pin(self.socket.has_capacity.clone().notified_owned()));
+                        Some(Box::pin(self.socket.became_writable.clone().notified_owned()));
                 }
                 Some(waiting) => {
                     ready!(waiting.poll_unpin(cx));
@@ -189,7 +187,7 @@ mod tests {
         let socket = bind();
         for _ in 0..2 {
             // Simulate a full socket, because a send on loopback never blocks.
-            socket.wait_until_writable();
+            socket.pause_senders();
             let senders = [(); 3].map(|()| {
                 let mut poller = socket.clone().create_io_poller();
                 let mut writable = poll_fn(move |cx| poller.as_mut().poll_writable(cx));

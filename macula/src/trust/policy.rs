@@ -65,7 +65,7 @@ pub(crate) struct PeerProofs {
     /// The policy version under which the proofs were verified, or 0.
     verified_policy_version: u64,
     /// The position of the proved secret in [`TrustPolicy::cookies`].
-    pub(crate) cookie: Option<usize>,
+    pub(crate) cookie_index: Option<usize>,
     /// The last certificate that was verified. It stays in use while a renewed one cannot be
     /// verified, because the renewal may arrive before this node has loaded a new CA.
     pub(crate) certificate: Option<Arc<Certificate>>,
@@ -80,7 +80,7 @@ impl PeerProofs {
             cookie_proofs: vec![cookie_proof],
             credential,
             verified_policy_version: 0,
-            cookie: None,
+            cookie_index: None,
             certificate: None,
             error: None,
         }
@@ -161,7 +161,7 @@ impl TrustPolicy {
             }
         }
         match error {
-            _ if peer.cookie.is_some() => Ok(()),
+            _ if peer.cookie_index.is_some() => Ok(()),
             Some(error) => Err(error.into()),
             None if self.requires_certificates() => Err(CertificateError::Missing.into()),
             None => Err(ProofError::Cookie),
@@ -176,7 +176,7 @@ impl TrustPolicy {
     fn verify(&self, peer: &mut PeerProofs, now: u64) {
         let is_proved =
             |cookie| peer.cookie_proofs.iter().any(|proof| peer.session.verify(cookie, proof));
-        peer.cookie = self.cookies.iter().position(is_proved);
+        peer.cookie_index = self.cookies.iter().position(is_proved);
         peer.verified_policy_version = self.version;
         peer.error = None;
         if self.certs.is_some() && !peer.credential.is_empty() {

@@ -130,7 +130,7 @@ impl Entry {
             .then(|| CertificateError::Revoked { name: name.clone(), issued_until: *issued_until })
     }
 
-    fn summary(&self) -> u64 {
+    fn statement_hash(&self) -> u64 {
         self.statement_id.first_chunk().map_or(0, |first| u64::from_le_bytes(*first))
     }
 }
@@ -169,7 +169,7 @@ pub(crate) struct RevocationSet {
     private: BTreeMap<String, Entry>,
     /// Entries that are not requested or verified again, until the CAs change.
     rejected: BTreeSet<EntryId>,
-    summary: u64,
+    set_hash: u64,
     /// This hidden node has signed an entry, and no member has reported the same set since. The set
     /// is not stored meanwhile, so that an entry that reaches no member ends with the process.
     pub(crate) is_unconfirmed: bool,
@@ -213,11 +213,11 @@ impl RevocationSet {
             Some(known) if known.revocation.issued_until >= entry.revocation.issued_until => {
                 return Ok(false);
             }
-            Some(known) => self.summary ^= known.summary(),
+            Some(known) => self.set_hash ^= known.statement_hash(),
             None if self.entries.len() >= MAX_REVOCATIONS => return Err(RevokeError::Full),
             None => {}
         }
-        self.summary ^= entry.summary();
+        self.set_hash ^= entry.statement_hash();
         self.entries.insert(entry.revocation.name.clone(), entry);
         Ok(true)
     }
@@ -236,14 +236,14 @@ impl RevocationSet {
         self.private.retain(|_, entry| is_trusted(entry));
         let dropped = self.entries.extract_if(.., |_, entry| !is_trusted(entry));
         let dropped = dropped.map(|(_, entry)| entry.revocation).collect();
-        self.summary = self.entries.values().fold(0, |all, entry| all ^ entry.summary());
+        self.set_hash = self.entries.values().fold(0, |all, entry| all ^ entry.statement_hash());
         self.rejected.clear();
         dropped
     }
 
     /// A hash of the statements, which is zero for the empty set.
-    pub(crate) fn summary(&self) -> u64 {
-        self.summary
+    pub(crate) fn set_hash(&self) -> u64 {
+        self.set_hash
     }
 
     /// The concatenated ids of the entries that this node does not need.

@@ -88,8 +88,8 @@ pub(super) fn merge_into(path: &Path, entries: &[Bytes]) -> Result<(), TrustErro
         EncodedEntry::decode(bytes)
             .is_none_or(|it| new_times.get(it.name).is_some_and(|time| *time >= it.issued_until))
     };
-    let others = stored.iter().filter(|bytes| !is_superseded(bytes));
-    let merged = Vec::from_iter(entries.iter().chain(others).take(MAX_ENTRIES).cloned());
+    let retained = stored.iter().filter(|bytes| !is_superseded(bytes));
+    let merged = Vec::from_iter(entries.iter().chain(retained).take(MAX_ENTRIES).cloned());
     if merged == stored {
         return Ok(());
     }

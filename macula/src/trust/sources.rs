@@ -168,7 +168,7 @@ impl TrustSources {
     }
 
     /// Wraps the reason why the node cannot use its own certificate.
-    pub(crate) fn unusable(&self, source: CertificateError) -> TrustError {
+    pub(crate) fn certificate_error(&self, source: CertificateError) -> TrustError {
         TrustError::Certificate { dir: self.certs.clone().unwrap_or_default(), source }
     }
 

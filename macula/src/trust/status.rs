@@ -45,8 +45,8 @@ impl TrustStore {
             certificate: certs.map(|certs| Certificate::clone(&certs.certificate)),
             authorities: certs.map(|certs| certs.verifier.authorities.clone()).unwrap_or_default(),
             revocations: revocations.iter().len(),
-            revocations_hash: revocations.summary(),
-            has_stored_revocations: self.stored.load(Ordering::Relaxed) == revocations.summary(),
+            revocations_hash: revocations.set_hash(),
+            has_stored_revocations: self.stored.load(Ordering::Relaxed) == revocations.set_hash(),
             hidden_peers: None,
         }
     }

@@ -20,7 +20,7 @@ pub(crate) struct TrustStore {
     pub(crate) policy: ArcSwap<TrustPolicy>,
     /// No other lock is taken while this one is held.
     pub(crate) revocations: Mutex<RevocationSet>,
-    /// The summary of the revocations that a restart of the node would restore.
+    /// The hash of the revocations that a restart of the node would restore.
     pub(crate) stored: AtomicU64,
     /// Notified when the policy or the revocations change.
     pub(crate) changed: watch::Sender<()>,

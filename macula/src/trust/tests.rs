@@ -232,7 +232,7 @@ fn only_an_admin_revokes_and_only_what_was_issued_until_then() {
         assert_eq!(set.check(&holder.certificate).is_err(), is_revoked);
     }
     set.set_authorities(&issued(&TestCa::new(), "shop/admin/ops").verifier.authorities);
-    assert_eq!((set.iter().len(), set.summary()), (0, 0), "a new CA undoes a stolen admin key");
+    assert_eq!((set.iter().len(), set.set_hash()), (0, 0), "a new CA undoes a stolen admin key");
 }
 
 #[test]
@@ -269,7 +269,7 @@ proptest! {
             }
         }
         for half in &halves {
-            prop_assert_eq!(half.summary(), all.summary());
+            prop_assert_eq!(half.set_hash(), all.set_hash());
             prop_assert!(all.missing_in(&half.digest()).is_empty());
         }
     }

@@ -222,8 +222,8 @@ impl<'a> Iterator for HeaderBlockIter<'a> {
     type Item = (&'a str, &'a str);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let [key, low, high] = *self.0.as_bytes().first_chunk::<LENGTH_FIELDS_BYTES>()?;
-        let key_end = LENGTH_FIELDS_BYTES + usize::from(key);
+        let [key_len, low, high] = *self.0.as_bytes().first_chunk::<LENGTH_FIELDS_BYTES>()?;
+        let key_end = LENGTH_FIELDS_BYTES + usize::from(key_len);
         let end = key_end + usize::from(low) + (usize::from(high) << 7);
         let entry = self.0.get(LENGTH_FIELDS_BYTES..key_end).zip(self.0.get(key_end..end))?;
         self.0 = self.0.get(end..)?;

@@ -50,7 +50,7 @@ impl MembershipMachine {
         }
         self.forget_unconfirmed_generation(&decoded.from);
         let declared_dead = decoded.declared_dead == Some(me);
-        if declared_dead && !self.claims.may_renew(now) {
+        if declared_dead && !self.claims.try_acquire_renewal(now) {
             return None;
         }
         self.record_ack(&decoded);
@@ -137,7 +137,7 @@ impl MembershipMachine {
             ClaimVerdict::Drop => false,
             ClaimVerdict::Verify => {
                 let is_suspect = known.is_some_and(|it| it.state() == foca::State::Suspect);
-                let known = known.map_or(0, |known| known.id().generation);
+                let known_generation = known.map_or(0, |known| known.id().generation);
                 let ping = match (claim.state(), claim.incarnation()) {
                     (foca::State::Down, LEFT_INCARNATION) => Some(PingTimeouts::DEPARTURE),
                     (foca::State::Down, _) if is_suspect => Some(PingTimeouts::CLAIM),
@@ -146,7 +146,12 @@ impl MembershipMachine {
                 };
                 let claimed = *claim.id();
                 let from = Some(sender);
-                self.deferred.push(MembershipOutput::Verify { claimed, known, ping, from });
+                self.deferred.push(MembershipOutput::Verify {
+                    claimed,
+                    known_generation,
+                    ping,
+                    from,
+                });
                 false
             }
         }
@@ -186,7 +191,7 @@ impl MembershipMachine {
 
     /// Adds a member whose new record has arrived. The record overrides an earlier verdict that
     /// this generation is dead, because the member cannot refute a verdict that it never learns of.
-    pub(super) fn admit_listed(&mut self, member: Member) -> Result<(), foca::Error> {
+    pub(super) fn admit_from_record(&mut self, member: Member) -> Result<(), foca::Error> {
         if !self.has_capacity_for(&member) || self.has_left(&member) {
             return Ok(());
         }
@@ -201,10 +206,15 @@ impl MembershipMachine {
             return;
         }
         let claimed = *member_id;
-        let known = member_id.generation;
+        let known_generation = member_id.generation;
         self.expired_suspicions.insert(claimed.id, timer);
         let ping = Some(PingTimeouts::SUSPECT);
-        self.deferred.push(MembershipOutput::Verify { claimed, known, ping, from: None });
+        self.deferred.push(MembershipOutput::Verify {
+            claimed,
+            known_generation,
+            ping,
+            from: None,
+        });
     }
 
     /// Applies the result of a verification: whether the claim or the suspicion about this
@@ -212,7 +222,7 @@ impl MembershipMachine {
     pub(super) fn complete_verification(
         &mut self,
         claimed: &Member,
-        is_true: bool,
+        is_confirmed: bool,
         now: Instant,
     ) -> Result<(), foca::Error> {
         let suspicion = self.expired_suspicions.get(&claimed.id).and_then(suspected);
@@ -221,7 +231,7 @@ impl MembershipMachine {
             && let Some(timer) = self.expired_suspicions.remove(&claimed.id)
             && !self.is_refuted(&timer)
         {
-            if !is_true {
+            if !is_confirmed {
                 let suspicion = MemberClaim::new(suspect, incarnation, foca::State::Suspect);
                 self.ask_to_refute(suspicion, timer, now);
             } else if self.received_at.is_none_or(|at| at + ISOLATION_TIME <= now) {
@@ -232,7 +242,7 @@ impl MembershipMachine {
                 self.forward_timer(timer);
             }
         }
-        let claim = self.claims.complete_verification(claimed, is_true);
+        let claim = self.claims.complete_verification(claimed, is_confirmed);
         if let Some(claim) = &claim {
             self.record_if_departed(claim);
         }

@@ -127,7 +127,7 @@ fn acknowledged_probe_needs_no_wakeup_before_the_next_probe() {
         // The first rounds gossip about the join.
         assert!(round < 5 || one.due() == Some(now + SECOND), "round {round}");
     }
-    assert_eq!(one.accused, []);
+    assert_eq!(one.suspected_by_probe, []);
 }
 
 /// Runs a machine until its failed probes make it suspect node 2. Returns the machine, the current
@@ -135,7 +135,7 @@ fn acknowledged_probe_needs_no_wakeup_before_the_next_probe() {
 fn suspicious() -> (MembershipMachine, Instant, Member) {
     let (mut now, mut one) = (start(), machine(1));
     run(&mut one, Some(MembershipInput::Alive(member(2))), now, now);
-    while one.accused.is_empty() {
+    while one.suspected_by_probe.is_empty() {
         now += SECOND;
         run(&mut one, None, now, now);
     }

@@ -43,7 +43,7 @@ struct PooledPeer {
     failures: u32,
     not_before: Option<Instant>,
     /// The address that `dial`, `failures` and `not_before` refer to.
-    dialled: Option<SocketAddr>,
+    dial_addr: Option<SocketAddr>,
 }
 
 /// The current route to a peer.
@@ -74,7 +74,7 @@ impl ConnectionPool {
                 None => PeerRoute::Connected(channel.clone()),
             };
         }
-        let peer = self.peers.get(peer).filter(|peer| peer.dialled == Some(addr));
+        let peer = self.peers.get(peer).filter(|peer| peer.dial_addr == Some(addr));
         let Some(peer) = peer else { return PeerRoute::None };
         // Ignore a dial whose task exited without a result.
         let live = |dial: &&PendingDial| dial.borrow().is_some() || dial.has_changed().is_ok();
@@ -153,8 +153,8 @@ impl ConnectionPool {
     /// Removes peers without a channel, a dial or a recent failure.
     pub(crate) fn sweep(&mut self, now: Instant) {
         self.peers.retain(|_, peer| {
-            let waiting = peer.not_before.is_some_and(|at| at + MAX_BACKOFF > now);
-            peer.channel.is_some() || peer.dial.is_some() || waiting
+            let has_recent_failure = peer.not_before.is_some_and(|at| at + MAX_BACKOFF > now);
+            peer.channel.is_some() || peer.dial.is_some() || has_recent_failure
         });
     }
 
@@ -187,7 +187,7 @@ impl ConnectionPool {
     /// are the least recently used, and have had no calls for at least `min_idle`. This node starts
     /// no further calls on them. Channels to `needed` nodes are never evicted, and do not count
     /// towards the limit.
-    pub(crate) fn surplus(
+    pub(crate) fn evict_idle(
         &mut self,
         limit: usize,
         min_idle: Duration,
@@ -216,11 +216,11 @@ impl ConnectionPool {
 
     pub(crate) fn begin_dial(&mut self, peer: NodeId, addr: SocketAddr, dial: PendingDial) {
         let peer = self.peers.entry(peer).or_default();
-        if peer.dialled != Some(addr) {
+        if peer.dial_addr != Some(addr) {
             // Dial state for a previous address does not carry over.
             *peer = PooledPeer {
                 channel: peer.channel.take(),
-                dialled: Some(addr),
+                dial_addr: Some(addr),
                 ..PooledPeer::default()
             };
         }

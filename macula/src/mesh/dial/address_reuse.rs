@@ -33,11 +33,12 @@ impl Dialler {
         for channel in channels {
             let link = &channel.link;
             // Generations are start times. Gossip may report a predecessor after its replacement.
-            let is_earlier = link.peer.generation <= member.generation;
+            let is_predecessor = link.peer.generation <= member.generation;
             // Relays may share a load balancer, and containers on different hosts a private address.
-            let is_elsewhere = !link.is_tunnelled
+            let is_connected_via_other_ip = !link.is_tunnelled
                 && link.remote_addr().ip().to_canonical() != member.addr.ip().to_canonical();
-            if is_earlier && !is_elsewhere && !self.cluster.is_relay(&link.peer.id) {
+            if is_predecessor && !is_connected_via_other_ip && !self.cluster.is_relay(&link.peer.id)
+            {
                 self.evict_unless_alive(channel);
             } else {
                 channel.check_peer();
@@ -73,7 +74,7 @@ impl Dialler {
     /// that member before gossip would tell them.
     pub(in crate::mesh) async fn announce_replacement(self: &Arc<Self>) {
         let addr = self.local.me().addr;
-        let (predecessors, others): (Vec<Member>, Vec<_>) =
+        let (predecessors, other_members): (Vec<Member>, Vec<_>) =
             self.cluster.state().members().values().partition(|member| member.addr == addr);
         if predecessors.is_empty() || self.local.is_hidden || self.local.is_partial {
             return;
@@ -83,8 +84,9 @@ impl Dialler {
                 answers_within(&channel, ANNOUNCEMENT_TIMEOUT).await;
             }
         };
-        let announced =
-            join_all(others.into_iter().take(self.local.limits.kept_connections).map(announce));
+        let announced = join_all(
+            other_members.into_iter().take(self.local.limits.kept_connections).map(announce),
+        );
         // The dials continue, and gossip reaches the remaining members.
         let _ = timeout(ANNOUNCEMENT_TIMEOUT, announced).await;
     }

@@ -106,14 +106,14 @@ impl Dialler {
         else {
             return;
         };
-        let is_real = |addr: &&SocketAddr| {
+        let is_dialable = |addr: &&SocketAddr| {
             let is_virtual = NodeIdPrefix::from_addr(addr).is_some() || is_tunnel(addr);
             !addr.ip().is_unspecified() && addr.port() != 0 && !is_virtual
         };
         // Most addresses in other private networks have no route, and `quinn` would log a warning for each.
         let has_route =
             |addr: &&SocketAddr| !self.local.endpoint.is_udp || source_ip_for(**addr).is_some();
-        for addr in candidates.iter().take(MAX_CANDIDATES).filter(is_real).filter(has_route) {
+        for addr in candidates.iter().take(MAX_CANDIDATES).filter(is_dialable).filter(has_route) {
             socket.probe(channel.link.token, *addr);
         }
         if wants_reply {

@@ -22,10 +22,12 @@ impl DirectorySync {
     /// Contacts members that are missing from a peer's directory, and declares the unreachable ones
     /// dead.
     pub(super) fn check_members_missing_in(self: &Arc<Self>, remote_digest: &[NodeRecordVersion]) {
-        let known: BTreeSet<NodeId> = remote_digest.iter().map(|entry| entry.node).collect();
+        let known_to_peer: BTreeSet<NodeId> =
+            remote_digest.iter().map(|entry| entry.node).collect();
         let missing: Vec<Member> = {
             let state = self.cluster.state();
-            let missing = state.members().values().filter(|member| !known.contains(&member.id));
+            let missing =
+                state.members().values().filter(|member| !known_to_peer.contains(&member.id));
             missing.copied().sample(&mut rand::rng(), MAX_CONTACTED)
         };
         for member in missing {

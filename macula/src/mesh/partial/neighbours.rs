@@ -92,8 +92,11 @@ impl Neighbours {
         for &(member, connection_state) in members {
             let known = previously_monitored.remove(&member.id);
             let was_lost = self.lost.remove(&member.id).is_some();
-            let is_wanted = self.required.contains(&member.id);
-            if known.is_some() || was_lost || is_wanted || connection_state != ConnectionState::None
+            let is_required = self.required.contains(&member.id);
+            if known.is_some()
+                || was_lost
+                || is_required
+                || connection_state != ConnectionState::None
             {
                 let known = known.filter(|known| known.member == member);
                 actions.extend(self.monitor(member, connection_state, known));

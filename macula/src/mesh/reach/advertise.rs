@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::{ObservedAddr, Reachability, is_global, needs_relay, source_ip_for};
+use super::{ObservedAddr, Reachability, is_usable_remotely, needs_relay, source_ip_for};
 use crate::membership::MembershipInput;
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::transport::tunnel::is_tunnel;
@@ -35,7 +35,7 @@ impl Reachability {
         if is_settled || !is_seed && !known.ip().is_loopback() {
             return;
         }
-        let Some(ip) = source_ip_for(peer).filter(|ip| is_global(*ip)) else { return };
+        let Some(ip) = source_ip_for(peer).filter(|ip| is_usable_remotely(*ip)) else { return };
         let addr = SocketAddr::new(ip, known.port());
         if addr != known {
             self.change_addr(addr).await;

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::{DEFAULT_ROUTE_TARGETS, is_global};
+use super::{DEFAULT_ROUTE_TARGETS, is_usable_remotely};
 use crate::join::Seed;
 
 /// Maximum number of seeds, and of members, whose routes are looked up.
@@ -55,14 +55,18 @@ impl RouteTargets {
             return None;
         }
         let source = |target: &SocketAddr| {
-            source_ip_for(*target).filter(|ip| is_global(*ip) && (self.has_ipv6 || ip.is_ipv4()))
+            source_ip_for(*target)
+                .filter(|ip| is_usable_remotely(*ip) && (self.has_ipv6 || ip.is_ipv4()))
         };
-        let mut to_seeds = self.seeds.iter().filter_map(source).peekable();
-        let internet = if to_seeds.peek().is_none() { &DEFAULT_ROUTE_TARGETS[..] } else { &[] };
+        let mut seed_source_ips = self.seeds.iter().filter_map(source).peekable();
+        let default_route_targets =
+            if seed_source_ips.peek().is_none() { &DEFAULT_ROUTE_TARGETS[..] } else { &[] };
         // The peers may lack the other IP version.
-        let internet =
-            internet.iter().filter(|it| current.is_loopback() || it.is_ipv4() == current.is_ipv4());
-        let mut sources = to_seeds.chain(internet.chain(members).filter_map(source));
+        let default_route_targets = default_route_targets
+            .iter()
+            .filter(|it| current.is_loopback() || it.is_ipv4() == current.is_ipv4());
+        let mut sources =
+            seed_source_ips.chain(default_route_targets.chain(members).filter_map(source));
         let first = sources.next().filter(|ip| *ip != current)?;
         sources.all(|ip| ip != current).then_some(first)
     }

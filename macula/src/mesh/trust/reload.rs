@@ -76,7 +76,7 @@ impl LoadedTrust {
                 let tags = builder.tags.iter().cloned().collect();
                 usable = usable.and_then(|()| certificate.check_member(&builder.name, &tags));
             }
-            usable.map_err(|error| sources.unusable(error))?;
+            usable.map_err(|error| sources.certificate_error(error))?;
         }
         Ok(Self {
             files: WatchedFiles { sources: Arc::new(sources), hash },
@@ -93,7 +93,9 @@ impl LoadedTrust {
     ) -> Result<(TrustStore, WatchedFiles), TrustError> {
         let mut policy = TrustPolicy { cookies: self.cookies, ..TrustPolicy::new(&builder.realm) };
         if let Some(certs) = self.certs {
-            policy.set_certs(certs, node).map_err(|error| self.files.sources.unusable(error))?;
+            policy
+                .set_certs(certs, node)
+                .map_err(|error| self.files.sources.certificate_error(error))?;
         }
         let store = TrustStore::new(policy, builder.memory.is_some());
         *store.revocations.lock() = self.revocations;
@@ -134,10 +136,10 @@ fn warn_of_suspect_cookies(cookies: &[Realm]) {
         );
     }
     // Removing the mark would change the secret of an existing cluster.
-    if let Some(marked) = cookies.iter().find(|it| it.cookie_has_bom()) {
+    if let Some(with_bom) = cookies.iter().find(|it| it.cookie_has_bom()) {
         tracing::warn!(
             target: "macula::mesh::start",
-            realm = %Safe(marked.name()),
+            realm = %Safe(with_bom.name()),
             "cluster secret starts with a byte order mark, which is part of the secret; if peers \
              reject this node, save the file as UTF-8 without one"
         );
@@ -239,7 +241,7 @@ impl TrustEnforcer {
         let renewed = reloaded.certs.and_then(|certs| {
             let Some(certs) = certs else { return Ok(()) };
             let renewed =
-                self.renew(&policy, certs, in_files).map_err(|it| sources.unusable(it))?;
+                self.renew(&policy, certs, in_files).map_err(|it| sources.certificate_error(it))?;
             if self.would_isolate(&policy, &renewed) {
                 return Err(sources.isolating_authorities());
             }

@@ -88,7 +88,7 @@ impl Mesh {
 impl TrustEnforcer {
     pub(super) fn on_revocation_summary(&self, link: &Arc<PeerLink>, remote_summary: u64) {
         let mut revocations = self.local.trust.revocations.lock();
-        if revocations.summary() != remote_summary {
+        if revocations.set_hash() != remote_summary {
             let digest = TrustMessage::RevocationDigest(revocations.digest().into());
             drop(revocations);
             // If the link closes in the meantime, another peer sends its summary.
@@ -119,7 +119,7 @@ impl TrustEnforcer {
     pub(super) async fn compare_revocations(self: Arc<Self>) {
         loop {
             sleep(ANTI_ENTROPY_INTERVAL).await;
-            let summary = self.local.trust.revocations.lock().summary();
+            let summary = self.local.trust.revocations.lock().set_hash();
             if summary != 0
                 && let Some(channel) = self.connections.all_channels().choose(&mut rand::rng())
                 && channel.link.supports_trust_messages()
@@ -138,7 +138,7 @@ impl TrustEnforcer {
         loop {
             let unstored = {
                 let revocations = self.local.trust.revocations.lock();
-                let summary = revocations.summary();
+                let summary = revocations.set_hash();
                 let is_stored = summary == self.local.trust.stored.load(Ordering::Relaxed);
                 (!is_stored && !revocations.is_unconfirmed)
                     .then(|| (summary, revocations.encoded()))

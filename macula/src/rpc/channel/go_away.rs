@@ -76,7 +76,7 @@ impl Channel {
     }
 
     /// Closes the connection gracefully: rejects new requests and waits for in-flight calls first.
-    pub(crate) async fn end(&self, is_peer_declared_dead: bool) {
+    pub(crate) async fn close_gracefully(&self, is_peer_declared_dead: bool) {
         self.go_away(is_peer_declared_dead);
         while !self.is_idle() {
             tokio::select! {
@@ -127,17 +127,17 @@ pub(super) struct LastCallTime {
 
 impl Channel {
     /// Records a call in either direction.
-    pub(in crate::rpc) fn note_use(&self) {
-        self.usage.used.store(true, Ordering::Relaxed);
+    pub(in crate::rpc) fn record_call(&self) {
+        self.last_call_time.used.store(true, Ordering::Relaxed);
         self.server.activity.set();
     }
 
     /// The time since the last call, measured from the first check after that call.
     pub(crate) fn time_since_last_call(&self) -> Duration {
-        if self.usage.used.swap(false, Ordering::Relaxed) || !self.is_idle() {
-            self.usage.last_call_ms.store(self.link.age_ms(), Ordering::Relaxed);
+        if self.last_call_time.used.swap(false, Ordering::Relaxed) || !self.is_idle() {
+            self.last_call_time.last_call_ms.store(self.link.age_ms(), Ordering::Relaxed);
         }
-        let last_call_ms = self.usage.last_call_ms.load(Ordering::Relaxed);
+        let last_call_ms = self.last_call_time.last_call_ms.load(Ordering::Relaxed);
         Duration::from_millis(self.link.age_ms().saturating_sub(last_call_ms))
     }
 

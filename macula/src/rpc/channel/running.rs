@@ -80,7 +80,7 @@ impl IncomingCalls {
     }
 
     /// Unregisters a request.
-    pub(in crate::rpc) fn end(&self, id: u64) {
+    pub(in crate::rpc) fn unregister(&self, id: u64) {
         self.cancellations.lock().running.remove(&id);
     }
 

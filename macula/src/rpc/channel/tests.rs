@@ -153,7 +153,7 @@ async fn calls_work_over_a_bare_link_without_a_mesh() {
     let call = ResponseFuture::new(connector.clone(), client.me.id, request(Vec::new()));
     assert_eq!(call.await.result, Err(RpcError::UnknownMethod));
 
-    accepted.end(false).await;
+    accepted.close_gracefully(false).await;
     let call = ResponseFuture::new(connector, client.me.id, request(Vec::new()));
     assert_eq!(call.await.result.unwrap_err().executed(), Executed::No);
 }

@@ -31,7 +31,7 @@ pub(super) struct IncomingCall {
     channel: Arc<Channel>,
     id: u64,
     /// The signature hash in the request.
-    key: [u8; 8],
+    signature_hash: [u8; 8],
     control: CallControl,
     /// The call is registered, so that it can be cancelled.
     registered: bool,
@@ -47,11 +47,24 @@ enum HandlerOutcome {
 }
 
 impl IncomingCall {
-    pub(super) fn new(channel: Arc<Channel>, id: u64, key: [u8; 8], control: CallControl) -> Self {
+    pub(super) fn new(
+        channel: Arc<Channel>,
+        id: u64,
+        signature_hash: [u8; 8],
+        control: CallControl,
+    ) -> Self {
         channel.server.serving.fetch_add(1, Ordering::SeqCst);
         channel.running.add();
-        channel.note_use();
-        Self { channel, id, key, control, registered: false, has_replied: false, unsent_bytes: 0 }
+        channel.record_call();
+        Self {
+            channel,
+            id,
+            signature_hash,
+            control,
+            registered: false,
+            has_replied: false,
+            unsent_bytes: 0,
+        }
     }
 
     /// Polls the handler once inline, and moves it to a task if it is pending. `now` is the current
@@ -82,8 +95,9 @@ impl IncomingCall {
         let started_at = *now;
         let task = channel.tasks.take();
         let waker = task.as_ref().map_or(Waker::noop(), IdleTask::waker);
-        let polled =
-            executor.as_handler(|| start_handler(service, incoming, self.key, !needs_task, waker));
+        let polled = executor.as_handler(|| {
+            start_handler(service, incoming, self.signature_hash, !needs_task, waker)
+        });
         *now = Instant::now();
         let elapsed = *now - started_at;
         // Most polls are too short to be recorded.
@@ -187,7 +201,7 @@ impl IncomingCall {
             return self.reject(ReplyStatus::Expired, Some(method));
         }
         permit.observe(method.id, &self.control);
-        match start_handler(service, incoming, self.key, true, Waker::noop()) {
+        match start_handler(service, incoming, self.signature_hash, true, Waker::noop()) {
             Handled::Done(result) => {
                 let status = self.finish(result, permit);
                 record_completion(&method.counters, started_at.elapsed(), status);
@@ -278,7 +292,7 @@ impl Drop for IncomingCall {
             self.reply_on_lane(ReplyStatus::Aborted, Answer::default(), Vec::new());
         }
         if self.registered {
-            self.channel.running.end(self.id);
+            self.channel.running.unregister(self.id);
         }
         self.channel.running.remove(self.unsent_bytes);
         let server = &self.channel.server;
@@ -294,17 +308,17 @@ impl Drop for IncomingCall {
 fn start_handler(
     service: &Service,
     incoming: Incoming,
-    key: [u8; 8],
+    signature_hash: [u8; 8],
     may_poll: bool,
     waker: &Waker,
 ) -> Handled {
     let handler = &service.handler;
     let start = || {
         if may_poll {
-            handler.start_with_waker(incoming, key, waker)
+            handler.start_with_waker(incoming, signature_hash, waker)
         } else {
             waker.wake_by_ref();
-            handler.prepare(incoming, key)
+            handler.prepare(incoming, signature_hash)
         }
     };
     catch_unwind(AssertUnwindSafe(start))

@@ -26,7 +26,7 @@ pub(super) const BLOCKING_THRESHOLD: Duration = Duration::from_millis(1);
 ///
 /// Short stalls often come from the OS on a busy machine, and treating a call as blocking costs CPU
 /// time, so a short stall must not affect many calls.
-const CALLS_PER_MILLISECOND: u32 = 8;
+const PENALTY_CALLS_PER_BLOCKED_MS: u32 = 8;
 /// Maximum number of calls that are treated as blocking after one poll.
 const MAX_TREATED_AS_BLOCKING: u32 = 256;
 /// The shortest poll that is logged. After about this long, callers start checking whether the node
@@ -71,7 +71,8 @@ impl BlockingHistory {
             return false;
         }
         let millis = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
-        let calls = u32::try_from(millis).unwrap_or(u32::MAX).saturating_mul(CALLS_PER_MILLISECOND);
+        let calls =
+            u32::try_from(millis).unwrap_or(u32::MAX).saturating_mul(PENALTY_CALLS_PER_BLOCKED_MS);
         self.blocking_calls_left.fetch_max(calls.min(MAX_TREATED_AS_BLOCKING), Relaxed);
         let should_log =
             took >= LOG_THRESHOLD && millis / 2 >= self.longest_logged_ms.load(Relaxed);

@@ -107,10 +107,10 @@ impl TaskPool {
             let mut state = mailbox.state.lock();
             if !matches!(*state, TaskState::Exited) {
                 let deadline = call.control.deadline();
-                let may_sleep = matches!(*state, TaskState::Asleep(until) if until <= deadline);
+                let can_skip_wake = matches!(*state, TaskState::Asleep(until) if until <= deadline);
                 *state = TaskState::Assigned(call);
                 drop(state);
-                if !may_sleep {
+                if !can_skip_wake {
                     mailbox.waker.wake_by_ref();
                 }
                 return;

@@ -345,7 +345,7 @@ impl Cluster {
         let mut news = Vec::new();
         let machine = &mut self.nodes[index].machine;
         machine.flush(now, &mut |item| news.push(item));
-        for accused in std::mem::take(&mut machine.accused) {
+        for accused in std::mem::take(&mut machine.suspected_by_probe) {
             self.accused.entry(index_of(&accused.id)).or_insert(self.world.now());
             self.world
                 .trace

@@ -82,8 +82,8 @@ impl Cluster {
                 self.nodes[index].me = me;
                 self.update_record(index);
             }
-            MembershipOutput::Verify { claimed, known, ping, from } => {
-                self.verify_claim(index, PendingClaim { claimed, ping, from }, known);
+            MembershipOutput::Verify { claimed, known_generation, ping, from } => {
+                self.verify_claim(index, PendingClaim { claimed, ping, from }, known_generation);
             }
             MembershipOutput::Ping(member) => {
                 self.ping(index, member, PingTimeouts::PROBE, MembershipInput::Pinged);

@@ -79,7 +79,7 @@ pub(crate) struct ItemStreams {
     state: Mutex<OpenItemStreams>,
     budget: WindowBudget,
     /// Maximum accepted item size in bytes.
-    limit: AtomicUsize,
+    max_item_bytes: AtomicUsize,
     /// The number of concurrent streams that the peer may open.
     stream_limit: Mutex<u32>,
 }
@@ -111,8 +111,8 @@ struct ExpectedItems {
 
 impl ItemStreams {
     /// Sets the maximum accepted item size in bytes.
-    pub(super) fn set_limit(&self, limit: usize) {
-        self.limit.store(limit, Ordering::Relaxed);
+    pub(super) fn set_max_item_bytes(&self, max_item_bytes: usize) {
+        self.max_item_bytes.store(max_item_bytes, Ordering::Relaxed);
     }
 
     /// Registers an expected incoming stream; unexpected streams are rejected. If the peer's stream

@@ -58,7 +58,7 @@ impl ItemReader {
     fn new(link: Arc<PeerLink>, id: ItemStreamId, credit: u64) -> Self {
         let window = ReceiveWindow::new(credit, Instant::now());
         let chunks = VecDeque::new();
-        let frames = FrameDecoder::new(link.items.limit.load(Ordering::Relaxed));
+        let frames = FrameDecoder::new(link.items.max_item_bytes.load(Ordering::Relaxed));
         Self { link, id, window, frames, chunks, stream: None, is_on_lane: false, has_ended: false }
     }
 

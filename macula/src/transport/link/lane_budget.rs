@@ -18,7 +18,7 @@ const IMMEDIATE_SEND_TIME: Duration = Duration::from_millis(1);
 pub(super) struct LaneBudget {
     /// The value that the connection's sent-bytes counter will reach once the last accepted body is
     /// sent.
-    sent_after: AtomicU64,
+    end_offset: AtomicU64,
 }
 
 impl LaneBudget {
@@ -33,12 +33,12 @@ impl LaneBudget {
     ) -> bool {
         let budget = window as f64
             * IMMEDIATE_SEND_TIME.div_duration_f64(round_trip.max(IMMEDIATE_SEND_TIME));
-        let take = |sent_after: u64| {
-            let waiting = sent_after.saturating_sub(sent) + length as u64;
-            let is_within_budget = waiting as f64 <= budget;
-            is_within_budget.then_some(sent + waiting)
+        let take = |end_offset: u64| {
+            let queued_bytes = end_offset.saturating_sub(sent) + length as u64;
+            let is_within_budget = queued_bytes as f64 <= budget;
+            is_within_budget.then_some(sent + queued_bytes)
         };
-        self.sent_after.fetch_update(Relaxed, Relaxed, take).is_ok()
+        self.end_offset.fetch_update(Relaxed, Relaxed, take).is_ok()
     }
 }
 

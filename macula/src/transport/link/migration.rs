@@ -209,7 +209,7 @@ impl PeerLink {
         let Some(socket_id) = lane.switched_socket_id else { return Poll::Pending };
         let socket = match &mut lane.socket {
             Some(socket) => socket,
-            none => none.insert(ready!(self.socket.poll_reader(socket_id, cx))),
+            empty_slot => empty_slot.insert(ready!(self.socket.poll_reader(socket_id, cx))),
         };
         lane.partial.poll_read(socket, cx)
     }

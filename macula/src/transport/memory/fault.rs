@@ -144,7 +144,7 @@ impl Faults {
     }
 
     /// The transmission time of `bytes` at this bandwidth.
-    pub(super) fn sending_time(&self, bytes: usize) -> Duration {
+    pub(super) fn transmission_time(&self, bytes: usize) -> Duration {
         let nanos = (bytes as u64).saturating_mul(1_000_000_000).checked_div(self.bandwidth);
         Duration::from_nanos(nanos.unwrap_or_default())
     }

@@ -128,9 +128,10 @@ impl MemoryNetwork {
         let send = async move {
             let mut buffer = vec![0; SEGMENT];
             while let Ok(len @ 1..) = reader.read(&mut buffer).await {
-                let sending_time = self.state.lock().faults_for(&direction).sending_time(len);
-                if !sending_time.is_zero() {
-                    sleep(sending_time).await;
+                let transmission_time =
+                    self.state.lock().faults_for(&direction).transmission_time(len);
+                if !transmission_time.is_zero() {
+                    sleep(transmission_time).await;
                 }
                 let due = deadline_after(self.latency(direction));
                 if sender.send((due, buffer[..len].to_vec())).await.is_err() {

@@ -91,7 +91,7 @@ impl RelaySocket {
     /// Sends a hole-punching probe to `addr`, if a search is active for `link` and its probe limit
     /// is not reached.
     pub(crate) fn probe(&self, link: LinkToken, addr: impl Into<PeerAddr>) {
-        if self.probes.lock().may_probe(link) {
+        if self.probes.lock().try_consume_probe(link) {
             self.send_frame(addr.into(), &RelayFrame::Probe { link, from: self.local_prefix });
         }
     }
@@ -125,7 +125,7 @@ impl RelaySocket {
     /// Sends packets to a node through its relay.
     fn send_to_node(&self, node: NodeIdPrefix, transmit: &Transmit<'_>) -> io::Result<()> {
         // Without a route the packets are dropped, and the connection is soon abandoned.
-        let Some((relay, link)) = self.table.lock().relay_for(node) else { return Ok(()) };
+        let Some((relay, link)) = self.table.lock().next_hop(node) else { return Ok(()) };
         let header = frame::to_relay(link, node);
         let size = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         let packets = transmit.contents.chunks(size);

@@ -138,7 +138,7 @@ impl RelayTable {
     }
 
     /// Where to send packets for a node behind a relay, and the connection to that relay.
-    pub(super) fn relay_for(&mut self, node: NodeIdPrefix) -> Option<(PeerAddr, LinkToken)> {
+    pub(super) fn next_hop(&mut self, node: NodeIdPrefix) -> Option<(PeerAddr, LinkToken)> {
         let route = self.routes.get_mut(&node)?;
         self.lru_clock += 1;
         route.last_use = self.lru_clock;
@@ -230,10 +230,14 @@ impl RelayTable {
         time: Duration,
         now: Instant,
     ) -> BTreeSet<NodeIdPrefix> {
-        let is_user = |node: &DirectPeer| {
+        let is_recently_relayed = |node: &DirectPeer| {
             node.last_forwarded_at.is_some_and(|at| now.saturating_duration_since(at) < time)
         };
-        self.nodes.iter().filter(|(_, node)| is_user(node)).map(|(node, _)| *node).collect()
+        self.nodes
+            .iter()
+            .filter(|(_, node)| is_recently_relayed(node))
+            .map(|(node, _)| *node)
+            .collect()
     }
 
     fn insert_route(&mut self, node: NodeIdPrefix, route: RelayRoute) {
@@ -333,7 +337,7 @@ impl PendingProbes {
     }
 
     /// Consumes one probe from the search's budget, and returns whether the probe may be sent.
-    pub(super) fn may_probe(&mut self, link: LinkToken) -> bool {
+    pub(super) fn try_consume_probe(&mut self, link: LinkToken) -> bool {
         let Some(search) = self.searches.get_mut(&link) else { return false };
         let remaining = search.probes_left.checked_sub(1);
         search.probes_left = remaining.unwrap_or_default();
@@ -408,18 +412,18 @@ mod tests {
     fn replies_use_the_relay_that_delivered_the_packet() {
         let mut table = RelayTable::default();
         assert!(!table.learn_return_route([1; 8], addr(1), node(7)), "from an unknown relay");
-        assert_eq!(table.relay_for(node(7)), None);
+        assert_eq!(table.next_hop(node(7)), None);
         table.add_link([1; 8], node(1), addr(1).into());
         table.add_link([2; 8], node(2), addr(2).into());
         assert!(table.learn_return_route([1; 8], addr(1), node(7)));
         assert!(!table.learn_return_route([2; 8], addr(3), node(7)), "from another address");
-        assert_eq!(table.relay_for(node(7)), Some((addr(1).into(), [1; 8])));
+        assert_eq!(table.next_hop(node(7)), Some((addr(1).into(), [1; 8])));
         assert!(table.learn_return_route([2; 8], addr(2), node(7)));
-        assert_eq!(table.relay_for(node(7)), Some((addr(2).into(), [2; 8])));
+        assert_eq!(table.next_hop(node(7)), Some((addr(2).into(), [2; 8])));
         // The relay has reconnected.
         table.add_link([3; 8], node(2), addr(3).into());
         table.remove_link([2; 8]);
-        assert_eq!(table.relay_for(node(7)), Some((addr(3).into(), [3; 8])));
+        assert_eq!(table.next_hop(node(7)), Some((addr(3).into(), [3; 8])));
     }
 
     #[test]
@@ -429,7 +433,7 @@ mod tests {
         table.add_link([2; 8], node(2), addr(2).into());
         let mut no_route = table.set_route(node(7), node(1));
         assert!(table.learn_return_route([2; 8], addr(2), node(7)), "a late packet");
-        assert_eq!(table.relay_for(node(7)), Some((addr(1).into(), [1; 8])));
+        assert_eq!(table.next_hop(node(7)), Some((addr(1).into(), [1; 8])));
         table.on_no_route([2; 8], node(7));
         assert!(no_route.try_recv().is_err(), "another relay has no route");
         table.on_no_route([1; 8], node(7));
@@ -443,7 +447,7 @@ mod tests {
         assert!(table.learn_return_route([1; 8], addr(1), node(7)));
         for number in 100..60_000 {
             assert!(table.learn_return_route([1; 8], addr(1), node(number)));
-            assert!(table.relay_for(node(7)).is_some());
+            assert!(table.next_hop(node(7)).is_some());
         }
         assert!(table.routes.len() <= MAX_ROUTES);
     }

@@ -165,7 +165,8 @@ impl SocketWriter {
         }
         self.release_acked();
         self.poll_timer(quic, cx)?;
-        let has_data = lane.poll_open(cx).map_err(|_| SocketCloseReason::Closing)?.is_ready();
+        let has_data =
+            lane.poll_data_or_closed(cx).map_err(|_| SocketCloseReason::Closing)?.is_ready();
         ready!(self.poll_write(cx))?;
         if self.is_ack_due || self.bytes_to_ack() >= STANDALONE_ACK_BYTES {
             self.push_ack();

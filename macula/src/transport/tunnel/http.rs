@@ -36,9 +36,9 @@ pub(crate) fn upgrade_request(authority: &str, id: TunnelId) -> String {
 
 /// `credentials` are in Base64.
 pub(super) fn connect_request(authority: &str, credentials: Option<&str>) -> String {
-    let login = credentials.map(|it| format!("Proxy-Authorization: Basic {it}\r\n"));
-    let login = login.unwrap_or_default();
-    format!("CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n{login}\r\n")
+    let auth_header = credentials.map(|it| format!("Proxy-Authorization: Basic {it}\r\n"));
+    let auth_header = auth_header.unwrap_or_default();
+    format!("CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n{auth_header}\r\n")
 }
 
 /// The tunnel id of an upgrade request, or `None` for any other request.

@@ -52,4 +52,5 @@ pub(crate) fn is_tunnel(addr: &SocketAddr) -> bool {
 }
 
 /// The marker IP address under which a relay's record advertises its TCP port.
-pub(crate) const TCP_PORT_MARK: IpAddr = IpAddr::V6(Ipv6Addr::new(PREFIX, 0, 0, 0, 0, 0, 0, 0));
+pub(crate) const TCP_PORT_MARKER_IP: IpAddr =
+    IpAddr::V6(Ipv6Addr::new(PREFIX, 0, 0, 0, 0, 0, 0, 0));

@@ -61,9 +61,9 @@ impl OpenTunnel {
                 writer.write_all(&datagrams).await?;
                 writer.flush().await
             });
-            let in_time = timeout(CONGESTION_TIME, &mut write).await;
-            self.tunnel.is_congested.store(in_time.is_err(), Relaxed);
-            match in_time {
+            let timed_write = timeout(CONGESTION_TIME, &mut write).await;
+            self.tunnel.is_congested.store(timed_write.is_err(), Relaxed);
+            match timed_write {
                 Ok(written) => written?,
                 Err(_) => write.await?,
             }

@@ -22,12 +22,12 @@ fn revoke(admin: &CertFolder, entries: &[(&str, u64)]) -> RevocationSet {
 #[test]
 fn summary_depends_only_on_the_latest_statements() {
     let admin = admin();
-    let expected = revoke(&admin, &[("a", 2), ("b", 1)]).summary();
-    assert_ne!(revoke(&admin, &[("a", 1), ("b", 1)]).summary(), expected);
+    let expected = revoke(&admin, &[("a", 2), ("b", 1)]).set_hash();
+    assert_ne!(revoke(&admin, &[("a", 1), ("b", 1)]).set_hash(), expected);
     let mut set = revoke(&admin, &[("b", 1), ("a", 1), ("a", 2), ("a", 0)]);
-    assert_eq!(set.summary(), expected);
+    assert_eq!(set.set_hash(), expected);
     set.set_authorities(&admin.verifier.authorities);
-    assert_eq!(set.summary(), expected);
+    assert_eq!(set.set_hash(), expected);
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn private_entry_is_enforced_until_its_ca_is_removed_but_never_replicated() {
     let admin = admin();
     let mut set = RevocationSet::default();
     set.insert_private(Entry::sign(&admin, "ops", now()).unwrap()).unwrap();
-    assert_eq!((set.summary(), set.encoded().len(), set.digest().len()), (0, 0, 0));
+    assert_eq!((set.set_hash(), set.encoded().len(), set.digest().len()), (0, 0, 0));
     set.set_authorities(&admin.verifier.authorities);
     assert!(set.check(&admin.certificate).is_err());
     set.set_authorities(&[]);

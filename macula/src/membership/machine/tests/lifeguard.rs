@@ -23,7 +23,7 @@ fn member_that_answers_pings_is_neither_probed_indirectly_nor_suspected() {
             }
         }
     }
-    assert_eq!(one.accused, []);
+    assert_eq!(one.suspected_by_probe, []);
 }
 
 /// Returns a machine whose suspicion of node 2 has expired, and the current time.

@@ -110,7 +110,7 @@ impl IncomingCall {
         self.unsent_bytes = length;
         let unsent_bytes = self.channel.running.add_unsent(self.unsent_bytes);
         if unsent_bytes > self.channel.server.limits.max_body.saturating_mul(MAX_UNSENT_REPLIES) {
-            return self.channel.close_unread();
+            return self.channel.close_for_unread_replies();
         }
         let message = answer.reply(self.id, self.load_without_self(), status);
         // The call stays counted until the peer has its reply, so that a draining node waits for
