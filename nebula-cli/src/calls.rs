@@ -8,7 +8,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::output::{self, Output, age, join_limited, latency, pluralize, truncate};
 use crate::rows::{
     NamedReport, NodeRow, edges, failure_rows, instance_rows, method_rows, micros, node_rows,
-    others, running_rows, wait_for_metrics,
+    remote_nodes, running_rows, wait_for_metrics,
 };
 use crate::survey::{query, query_all, reports};
 
