@@ -37,7 +37,7 @@ pub fn forwarder(
     methods: &[&str],
     is_last_hop: bool,
 ) -> Forwarder {
-    Forwarder::new(node.calls(), service, methods, is_last_hop)
+    Forwarder::new(node.calling_node(), service, methods, is_last_hop)
 }
 
 /// Whether the node has [overload protection](crate::NodeBuilder::overload_protection). Not a

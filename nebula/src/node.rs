@@ -44,7 +44,7 @@ pub struct Node {
 /// The state that all handles of a node share.
 pub(crate) struct SharedNodeState {
     /// Client-side state, shared by this node's outgoing calls.
-    pub(crate) calls: Arc<CallingNode>,
+    pub(crate) calling_node: Arc<CallingNode>,
     /// Server-side state, shared by this node's services.
     pub(crate) server: Arc<ServingNode>,
     pub(crate) is_client_only: bool,
@@ -56,8 +56,8 @@ pub(crate) struct SharedNodeState {
 
 impl Node {
     /// Client-side state, shared by this node's outgoing calls.
-    pub(crate) fn calls(&self) -> &Arc<CallingNode> {
-        &self.shared.calls
+    pub(crate) fn calling_node(&self) -> &Arc<CallingNode> {
+        &self.shared.calling_node
     }
 
     /// Server-side state, shared by this node's services.
@@ -100,17 +100,17 @@ impl Node {
 
     /// The node's name.
     pub fn name(&self) -> &str {
-        &self.shared.calls.name
+        &self.shared.calling_node.name
     }
 
     /// The node's tags.
     pub(crate) fn tags(&self) -> &BTreeSet<String> {
-        &self.shared.calls.tags
+        &self.shared.calling_node.tags
     }
 
     /// The node's unique id.
     pub fn id(&self) -> NodeId {
-        self.shared.calls.mesh.id()
+        self.shared.calling_node.mesh.id()
     }
 
     /// Whether the node runs as a client only, because its build omits the node's roles. See
@@ -121,17 +121,17 @@ impl Node {
 
     /// The service with this wire name on this node.
     pub(crate) fn served(&self, service: &str) -> Option<Arc<ServedService>> {
-        self.shared.calls.slots.served(service)
+        self.shared.calling_node.slots.served(service)
     }
 
     /// The services that this node serves or has clients of, by name.
     pub(crate) fn contracts(&self) -> &ContractRegistry {
-        &self.shared.calls.contracts
+        &self.shared.calling_node.contracts
     }
 
     /// Whether the node has stopped.
     pub(crate) fn has_stopped(&self) -> bool {
-        self.shared.calls.has_stopped()
+        self.shared.calling_node.has_stopped()
     }
 
     /// A type map that all code on this node shares. Values live until the node is [shut
@@ -142,18 +142,18 @@ impl Node {
 
     /// The underlying mesh.
     pub fn mesh(&self) -> &Mesh {
-        &self.shared.calls.mesh
+        &self.shared.calling_node.mesh
     }
 
     /// The Tokio runtime that started the node. Spawn tasks here if they should live as long as the
     /// node.
     pub fn runtime(&self) -> &tokio::runtime::Handle {
-        &self.shared.calls.handle
+        &self.shared.calling_node.handle
     }
 
     /// The address that other nodes connect to.
     pub fn local_addr(&self) -> SocketAddr {
-        self.shared.calls.mesh.addr()
+        self.shared.calling_node.mesh.addr()
     }
 
     /// A snapshot of the known live nodes. It is refreshed in the background with each change of
@@ -163,7 +163,7 @@ impl Node {
     /// is not listed.
     #[inline]
     pub fn nodes(&self) -> Nodes {
-        self.shared.calls.live.nodes()
+        self.shared.calling_node.live.nodes()
     }
 
     /// Returns a handle for service discovery and cluster diagnostics.
@@ -172,18 +172,18 @@ impl Node {
     }
 
     pub(crate) fn live(&self) -> &LiveCluster {
-        &self.shared.calls.live
+        &self.shared.calling_node.live
     }
 
     /// The services on this node.
     pub(crate) fn served_services(&self) -> Vec<Arc<ServedService>> {
-        self.shared.calls.slots.all()
+        self.shared.calling_node.slots.all()
     }
 
     /// Counts the outcomes of the fire-and-forget calls ([`Call::cast`](crate::Call::cast)) made
     /// through this node so far.
     pub fn cast_counts(&self) -> CastCounts {
-        self.shared.calls.background.counts().read()
+        self.shared.calling_node.background.counts().read()
     }
 
     /// Whether this node is [drained](ClusterHandle::drain). A gateway's probes then report it as
@@ -214,7 +214,7 @@ impl Node {
         &self,
         work: BoxFuture<'n, T>,
     ) -> impl Future<Output = T> + use<'n, T> {
-        in_runtime(Some(Arc::clone(self.calls())), work)
+        in_runtime(Some(Arc::clone(self.calling_node())), work)
     }
 
     /// This node's diagnostic history.

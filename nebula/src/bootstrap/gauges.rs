@@ -117,9 +117,9 @@ impl PeriodicNodeMetrics {
         }
         for (service, (load, queued)) in &self.services {
             // A service that was removed has no calls.
-            let (calls, waiting) = loads.get(service).copied().unwrap_or_default();
+            let (calls, queued_calls) = loads.get(service).copied().unwrap_or_default();
             load.set(calls);
-            queued.set(waiting);
+            queued.set(queued_calls);
         }
     }
 }

@@ -99,14 +99,14 @@ impl ClusterObserver for NodeMonitor {
         for served in self.application_services() {
             let service = served.info().service_name();
             let activity = served.activity();
-            let by_position = activity.running(now);
+            let running_by_method = activity.running(now);
             for info in served.info().methods() {
                 let mut counts = CallCounts::default();
                 counts.errors = activity.take_errors(info.position());
                 if counts.errors > 0 {
                     history.add(service, info.method_name(), &counts);
                 }
-                let mut summary = by_position[usize::from(info.position())];
+                let mut summary = running_by_method[usize::from(info.position())];
                 if info.has_streams() {
                     summary.oldest = Duration::ZERO;
                 }

@@ -74,10 +74,10 @@ impl Node {
 
     // Boxed so that it is compiled once, in this crate, and not in each program that awaits it.
     pub(super) fn shutdown_boxed(self) -> BoxFuture<'static, Result<()>> {
-        Box::pin(in_runtime(Some(Arc::clone(self.calls())), async move {
-            let SharedNodeState { calls, server, .. } = &*self.shared;
+        Box::pin(in_runtime(Some(Arc::clone(self.calling_node())), async move {
+            let SharedNodeState { calling_node, server, .. } = &*self.shared;
             let ServingNode { services: managed, grace, .. } = &**server;
-            let CallingNode { mesh, slots, refresh_task, background, .. } = &**calls;
+            let CallingNode { mesh, slots, refresh_task, background, .. } = &**calling_node;
             let started_at = Instant::now();
             let actors = self.drain_keyed_services(*grace).await;
             let grace_left =
@@ -140,7 +140,7 @@ impl Node {
             }
             let remaining = deadline.saturating_duration_since(Instant::now());
             mesh.shutdown(remaining.max(MIN_REPLY_FLUSH_TIME)).await;
-            calls.stopped.store(true, Ordering::SeqCst);
+            calling_node.stopped.store(true, Ordering::SeqCst);
             refresh_task.abort();
             self.shared.registry.clear();
             self.shared.extensions.clear();
@@ -167,7 +167,7 @@ impl Node {
         let _announcement_hold = self.mesh().hold_services();
         for service in self.local_services() {
             if is_application_service(service.name()) && !self.may_have_standby(&service) {
-                service.restrict_to_nested();
+                service.restrict_to_admitted_work();
             }
         }
     }
@@ -181,12 +181,12 @@ impl Node {
 
     /// Waits up to `limit` until the application's services are idle at the same time.
     async fn admitted_work_finished(&self, limit: Duration) {
-        let mut services = self.calls().slots.all();
+        let mut services = self.calling_node().slots.all();
         services.retain(|it| is_application_service(it.info().service_name()));
         let finished = async {
             loop {
                 self.server().admitted.close_and_wait().await;
-                crate::pubsub::local_backlog_handled(self).await;
+                crate::pubsub::wait_for_local_backlog(self).await;
                 let Some(busy) = services.iter().find(|served| served.load() > 0) else { break };
                 busy.idle().await;
                 tokio::task::coop::consume_budget().await;
@@ -221,7 +221,7 @@ impl Node {
             self.restrict_to_nested_calls();
             self.admitted_work_finished(grace / 2).await;
             // `on_leave` may save through another task, whose calls are not nested.
-            self.calls().slots.all().iter().for_each(|served| served.lift_restriction());
+            self.calling_node().slots.all().iter().for_each(|served| served.lift_restriction());
             drain(without_other_provider).await;
         };
         tokio::join!(drain(movable), drain_after_calls);
@@ -231,13 +231,13 @@ impl Node {
     /// Simulates a crash: stops immediately, without leaving the cluster.
     #[cfg(feature = "testing")]
     pub(crate) fn crash(&self) {
-        let SharedNodeState { calls, server, .. } = &*self.shared;
-        let CallingNode { mesh, slots, refresh_task, background, .. } = &**calls;
+        let SharedNodeState { calling_node, server, .. } = &*self.shared;
+        let CallingNode { mesh, slots, refresh_task, background, .. } = &**calling_node;
         slots.all().iter().for_each(|served| served.close());
         mesh.abort();
         server.services.close().iter().for_each(ServiceHandle::abandon);
         background.stop();
-        calls.stopped.store(true, Ordering::SeqCst);
+        calling_node.stopped.store(true, Ordering::SeqCst);
         refresh_task.abort();
         // No stop hook runs, so the tasks that wait for the node to stop are woken here.
         crate::pubsub::abort(self);

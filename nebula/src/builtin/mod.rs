@@ -83,7 +83,7 @@ pub(crate) fn is_application_service(name: &str) -> bool {
 }
 
 /// Waits until all services of the application have stopped, while the node shuts down.
-pub(crate) async fn other_services_stopped(node: &Node) {
+pub(crate) async fn application_services_stopped(node: &Node) {
     let mut changes = node.watch_local_services();
     while node.local_services().iter().any(|service| is_application_service(service.name())) {
         // `node` holds the sender, so the channel stays open.

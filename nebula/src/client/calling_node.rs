@@ -53,7 +53,7 @@ pub(crate) struct CallingNode {
     /// This node's identity as a caller, as seen by handlers.
     pub(crate) caller: Arc<Caller>,
     /// Notifies of each change of the services of this node.
-    pub(crate) local_services: watch::Receiver<()>,
+    pub(crate) local_services_changed: watch::Receiver<()>,
     /// The services of this node.
     pub(crate) slots: Arc<ServiceSlots>,
     /// The contracts of this node's services and clients.
@@ -78,7 +78,7 @@ pub(crate) struct CallingNode {
     pub(crate) undefined_total_warnings: Mutex<BTreeSet<u64>>,
     pub(crate) cast_windows: Arc<CastWindows>,
     /// Orders the calls to each actor.
-    pub(crate) order: Arc<Sequencer>,
+    pub(crate) sequencer: Arc<Sequencer>,
     pub(crate) defaults: NodeCallDefaults,
     /// Whether local calls encode and decode their values, as remote calls do.
     pub(crate) encodes_local_calls: bool,
@@ -127,7 +127,7 @@ impl CallingNode {
     /// The local service that has the method, whether or not it currently accepts calls.
     pub(crate) fn local_service_for(&self, method: &CalledMethod) -> Option<Arc<ServedService>> {
         let served = self.slots.served(method.names().0)?;
-        method.position_in(&served).is_some().then_some(served)
+        method.index_in(&served).is_some().then_some(served)
     }
 }
 

@@ -51,7 +51,7 @@ pub(crate) struct CallDriver {
     /// The call's pick closure, if it can run again.
     repick: Option<Box<RepeatedPick>>,
     /// Makes later calls to the same actor wait.
-    ticket: Option<Box<Ticket>>,
+    sequencer_ticket: Option<Box<Ticket>>,
     args: EncodedArgs,
     log: AttemptLog,
     /// The attempt in flight.
@@ -69,7 +69,7 @@ pub(crate) struct CallDriver {
 /// The next step of a call with no attempt in flight.
 pub(crate) enum NextStep {
     /// The call has finished. On success, the reply is in the payload.
-    End(Result<(), CallError>),
+    Finished(Result<(), CallError>),
     /// Look up the candidates again after this backoff.
     NewRound(Duration),
     /// A node was lost, or this process was frozen: find out which candidates are alive.
@@ -90,7 +90,7 @@ impl CallDriver {
             route,
             dial_race: None,
             repick: None,
-            ticket: None,
+            sequencer_ticket: None,
             args: EncodedArgs::default(),
             log: AttemptLog::default(),
             running: None,
@@ -204,7 +204,7 @@ impl CallDriver {
         loop {
             let starts_attempt = std::mem::take(&mut self.should_start_next);
             if starts_attempt && let Err(error) = self.start_attempt(payload, cx) {
-                return Poll::Ready(NextStep::End(Err(error)));
+                return Poll::Ready(NextStep::Finished(Err(error)));
             }
             let result = self.poll_attempts(payload, cx);
             if starts_attempt && self.plan.policy.is_keyed() {
@@ -218,7 +218,7 @@ impl CallDriver {
                     // The slower of two hedged attempts is not a cancelled call.
                     self.running = None;
                     self.hedged = None;
-                    Some(NextStep::End(Ok(())))
+                    Some(NextStep::Finished(Ok(())))
                 }
                 Some(Err(error)) => {
                     let can_resend = self.args.retained.is_some() || has_args(payload);
@@ -227,7 +227,7 @@ impl CallDriver {
                 None if self.running.is_none() && self.hedged.is_none() => {
                     Some(NextStep::PingCandidates)
                 }
-                None if self.loses_dial_race(cx) || self.hedge_is_due(cx) => None,
+                None if self.abandon_if_dial_race_lost(cx) || self.hedge_is_due(cx) => None,
                 None => return Poll::Pending,
             };
             if let Some(next) = next {
@@ -255,7 +255,7 @@ impl CallDriver {
                         repick.as_deref(),
                         log,
                     )
-                    && predicate.discards_reply(payload)
+                    && predicate.discard_if_declined(payload)
                 {
                     return Some(Err(FailedAttempt::declined(
                         attempt.cancelled_entry(),
@@ -298,7 +298,7 @@ impl CallDriver {
         }
         let Self { local_node, plan, candidates, route, args, running, hedged, log, .. } = self;
         let next = candidates.providers(local_node.as_deref(), plan).and_then(|it| route.next(&it));
-        let node = next.and_then(|at| candidates.nodes.get(at));
+        let node = next.and_then(|index| candidates.nodes.get(index));
         let (Some(local_node), Some(node)) = (local_node, node) else {
             return Err(CallError::Disconnected(log.take(&plan.method)));
         };

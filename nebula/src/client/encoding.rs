@@ -56,7 +56,8 @@ impl NegotiatedEncoding {
     }
 
     /// Returns the request body and its encoding. Arguments that cannot be encoded positionally are
-    /// encoded with field names. `missing` is the number of trailing arguments unknown to the node.
+    /// encoded with field names. `unknown_arg_count` is the number of trailing arguments unknown to
+    /// the node.
     ///
     /// # Errors
     ///
@@ -65,13 +66,13 @@ impl NegotiatedEncoding {
     pub(super) fn encode(
         self,
         (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
-        missing: usize,
+        unknown_arg_count: usize,
         retains_args: bool,
     ) -> Result<(Self, VectoredBody), String> {
         match self {
             Self::Samples(_) => Ok((self, VectoredBody::default())),
-            Self::FieldNames(_) | Self::Legacy(_) if missing > 0 => {
-                self.encode_without_trailing_args((args, payload), missing, retains_args)
+            Self::FieldNames(_) | Self::Legacy(_) if unknown_arg_count > 0 => {
+                self.encode_without_trailing_args((args, payload), unknown_arg_count, retains_args)
             }
             _ => {
                 let (codec, body) = args.encode(payload, self.codec(), retains_args)?;
@@ -86,19 +87,19 @@ impl NegotiatedEncoding {
     fn encode_without_trailing_args(
         self,
         (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
-        missing: usize,
+        unknown_arg_count: usize,
         retains_args: bool,
     ) -> Result<(Self, VectoredBody), String> {
         let (_, named) = args.clone().encode(payload, CallCodec::Cbor, false)?;
         let named = named.join();
-        let Some(shorter) = omit_trailing_args(missing, &named) else {
+        let Some(shorter) = omit_trailing_args(unknown_arg_count, &named) else {
             return Ok((Self::FieldNames(None), named.into()));
         };
         match args.encode(payload, self.codec(), retains_args)? {
             // Postcard encodes each `None` as one byte.
             (CallCodec::Postcard, body) => {
                 let body = body.join();
-                Ok((self, body.slice(..body.len().saturating_sub(missing)).into()))
+                Ok((self, body.slice(..body.len().saturating_sub(unknown_arg_count)).into()))
             }
             (codec, _) => Ok((self.for_body(codec), shorter.into())),
         }
@@ -123,10 +124,10 @@ impl NegotiatedEncoding {
     }
 
     /// Returns the key to send, given the method key.
-    pub(crate) fn key(self, method: [u8; 8]) -> [u8; 8] {
+    pub(crate) fn key(self, method_key: [u8; 8]) -> [u8; 8] {
         match self {
             Self::SameTypes(types) => types,
-            _ => method,
+            _ => method_key,
         }
     }
 
@@ -150,11 +151,11 @@ impl NegotiatedEncoding {
     pub(crate) fn fallback_after(
         self,
         failure: &RpcError,
-        method: [u8; 8],
+        method_key: [u8; 8],
         types: TypesKey,
     ) -> Option<Self> {
         match (self, failure) {
-            (Self::SameTypes(ours), RpcError::Incompatible { theirs }) if *theirs == method => {
+            (Self::SameTypes(ours), RpcError::Incompatible { theirs }) if *theirs == method_key => {
                 Some(Self::Legacy(ours))
             }
             (Self::SameTypes(_), RpcError::Incompatible { theirs }) => {

@@ -102,8 +102,8 @@ fn retry_info(
     executed: rpc::Executed,
     context: &FailureContext,
 ) -> Option<RetryInfo> {
-    let other_node = RetryInfo::new(executed, context.waits_until_accepted);
-    let rejection = RetryInfo { is_rejected: true, ..other_node };
+    let failover = RetryInfo::new(executed, context.waits_until_accepted);
+    let rejection = RetryInfo { is_rejected: true, ..failover };
     let retry = match failure {
         Failure::Refused { refusal, executed: ran } => match (refusal, *ran) {
             (_, false) if refusal.activation_failure().is_some() => return None,
@@ -125,13 +125,13 @@ fn retry_info(
         Failure::TimedOut(..) => {
             return Some(RetryInfo::new(rpc::Executed::Yes, context.waits_until_accepted));
         }
-        Failure::Rpc(RpcError::Deadline { .. }) => return Some(other_node),
+        Failure::Rpc(RpcError::Deadline { .. }) => return Some(failover),
         Failure::Rpc(error) => RetryInfo::from_error(error, executed, context.waits_until_accepted),
         Failure::TooManyStreams { retry_after } => {
-            RetryInfo { overload_delay: Some(*retry_after), ..other_node }
+            RetryInfo { overload_delay: Some(*retry_after), ..failover }
         }
         Failure::IncompatibleArguments { .. } | Failure::IncompatibleReplies { .. } => rejection,
-        Failure::Unencodable(_) => other_node,
+        Failure::Unencodable(_) => failover,
         // The method finished, but its reply is lost, as in a node crash.
         Failure::Undecodable(_) => {
             RetryInfo::new(rpc::Executed::Unknown, context.waits_until_accepted)

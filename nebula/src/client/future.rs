@@ -127,9 +127,9 @@ impl<'a> UnicastState<'a> {
     ) -> Poll<Result<(), CallError>> {
         if let Self::New(spec) = self {
             let kind = if spec.method.client().is_some() { "one" } else { "raw" };
-            if let Some(span) = CallObservers::new(spec, payload, kind) {
+            if let Some(observers) = CallObservers::new(spec, payload, kind) {
                 let call = std::mem::replace(self, Self::Finished);
-                *self = Self::Observed(Box::new((call, span)));
+                *self = Self::Observed(Box::new((call, observers)));
             }
         }
         self.poll_unobserved(payload, cx)
@@ -176,7 +176,7 @@ impl<'a> UnicastState<'a> {
         let result = loop {
             match self {
                 Self::Driven(driver) => match ready!(driver.poll(payload, cx)) {
-                    NextStep::End(result) => {
+                    NextStep::Finished(result) => {
                         driver.record_failure(&result);
                         break result;
                     }
@@ -206,9 +206,9 @@ impl<'a> UnicastState<'a> {
                     Err(error) => break Err(error),
                 },
                 Self::Observed(observed) => {
-                    let (call, span) = &mut **observed;
-                    let result = ready!(span.poll(|| call.poll_unobserved(payload, cx)));
-                    span.finish_call(&result, payload);
+                    let (call, observers) = &mut **observed;
+                    let result = ready!(observers.poll(|| call.poll_unobserved(payload, cx)));
+                    observers.finish_call(&result, payload);
                     break result;
                 }
                 Self::New(_) | Self::Finished => panic!("call polled after completion"),
@@ -244,13 +244,13 @@ fn begin<'a>(
         return ControlFlow::Break(Err(error));
     }
     match CallDispatch::choose(spec) {
-        CallDispatch::Local { local_node, served, position } => {
+        CallDispatch::Local { local_node, served, method_index } => {
             let local_start = match spec.method.contract() {
                 Some((_, method)) if !method.starts_inline() => {
                     cold_path();
                     LocalStart::New(None)
                 }
-                _ => match run_inline((&served, position), local_node, &start, payload, cx) {
+                _ => match run_inline((&served, method_index), local_node, &start, payload, cx) {
                     Ok(headers) => {
                         report_reply(spec, &start, headers, payload);
                         return ControlFlow::Break(Ok(()));
@@ -258,7 +258,7 @@ fn begin<'a>(
                     Err(local_start) => local_start,
                 },
             };
-            let method = (served.into_arc(), position);
+            let method = (served.into_arc(), method_index);
             ControlFlow::Continue(continue_local(spec, start, method, local_start, payload))
         }
         CallDispatch::Cluster { local_node, local } => {
@@ -287,7 +287,7 @@ fn begin<'a>(
 fn continue_local<'a>(
     spec: &mut CallSpec<'a>,
     start: CallStart,
-    (served, position): (Arc<ServedService>, u16),
+    (served, method_index): (Arc<ServedService>, u16),
     mut local_start: LocalStart,
     payload: &mut dyn CallPayload,
 ) -> UnicastState<'a> {
@@ -297,7 +297,9 @@ fn continue_local<'a>(
         permit.observe(spec.method.wire_id(), &control);
     }
     match local_start {
-        LocalStart::Running(call, permit) if InlineCall::is_eligible(spec, &served, position) => {
+        LocalStart::Running(call, permit)
+            if InlineCall::is_eligible(spec, &served, method_index) =>
+        {
             let spec =
                 std::mem::replace(spec, CallSpec::new(spec.client_state, spec.method.clone()));
             UnicastState::Inline(InlineCall::new(spec, start, served, (call, permit)))
@@ -320,7 +322,11 @@ fn drive_local<'a>(
 /// The first step of a call.
 pub(crate) enum CallDispatch<'a> {
     /// The local service runs the call, if it can. There may be no node.
-    Local { local_node: Option<&'a Arc<CallingNode>>, served: ServedServiceRef<'a>, position: u16 },
+    Local {
+        local_node: Option<&'a Arc<CallingNode>>,
+        served: ServedServiceRef<'a>,
+        method_index: u16,
+    },
     /// The candidates are found first; this node may be among them.
     Cluster { local_node: &'a Arc<CallingNode>, local: Option<Arc<ServedService>> },
 }
@@ -331,14 +337,18 @@ impl<'a> CallDispatch<'a> {
         let client_state = spec.client_state;
         match &client_state.backend {
             ClientBackend::InProcess(served) => {
-                let position = spec.method.position_in(served).unwrap_or(u16::MAX);
-                Self::Local { local_node: None, served: ServedServiceRef::First(served), position }
+                let method_index = spec.method.index_in(served).unwrap_or(u16::MAX);
+                Self::Local {
+                    local_node: None,
+                    served: ServedServiceRef::First(served),
+                    method_index,
+                }
             }
             ClientBackend::Node { local_node, local } => match spec.method.find_in(local) {
-                Some((served, position))
+                Some((served, method_index))
                     if !served.is_closed() && runs_locally(spec, local_node, &served) =>
                 {
-                    Self::Local { local_node: Some(local_node), served, position }
+                    Self::Local { local_node: Some(local_node), served, method_index }
                 }
                 found => {
                     Self::Cluster { local_node, local: found.map(|(served, _)| served.into_arc()) }

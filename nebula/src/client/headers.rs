@@ -52,8 +52,8 @@ pub(crate) fn merge(
         Some(call) if merged.is_empty() => merged = call.headers.clone(),
         call => {
             for (key, value) in call.into_iter().flat_map(|call| call.headers.iter()) {
-                if let Err(full) = merged.insert(key, value) {
-                    error.get_or_insert_with(|| full.to_string());
+                if let Err(header_error) = merged.insert(key, value) {
+                    error.get_or_insert_with(|| header_error.to_string());
                 }
             }
         }
@@ -81,9 +81,10 @@ pub(crate) fn propagate_call_chain(headers: &mut Headers, service: &str) -> Resu
     let chain = with_current_call(|current, inherited| {
         let key = current.filter(|current| current.is_keyed()).zip(inherited.get(KEY_HEADER));
         let current = key.map(|(current, key)| actor_hash(current.service_name(), key));
-        let earlier = inherited.get(TURNS_HEADER).into_iter().flat_map(|actors| actors.split(','));
-        let earlier = earlier.filter(|actor| actor.len() == 16).map(str::to_owned);
-        current.into_iter().chain(earlier).take(MAX_CALL_CHAIN).collect::<Vec<_>>()
+        let waiting_actors =
+            inherited.get(TURNS_HEADER).into_iter().flat_map(|actors| actors.split(','));
+        let waiting_actors = waiting_actors.filter(|actor| actor.len() == 16).map(str::to_owned);
+        current.into_iter().chain(waiting_actors).take(MAX_CALL_CHAIN).collect::<Vec<_>>()
     });
     let Some(chain) = chain.filter(|chain| !chain.is_empty()) else { return Ok(()) };
     if headers.get(KEY_HEADER).is_some_and(|key| chain.contains(&actor_hash(service, key))) {

@@ -82,7 +82,7 @@ impl CallSpec<'_> {
     pub(crate) fn why(&self) -> CandidateReport {
         let (service, method) = self.method.names();
         let in_process =
-            || CandidateReport::new(service, method).available(&NodeRef::in_process().name);
+            || CandidateReport::new(service, method).eligible_node(&NodeRef::in_process().name);
         self.inspect(|query, topology| {
             let why = query.report(&query.local_node.mesh.view());
             match selector_error(query.plan, topology) {

@@ -34,8 +34,8 @@ pub fn check_key(key: Option<&str>) -> Result<&str, Refusal> {
 }
 
 #[cold]
-fn bad_key(is_given: bool) -> Refusal {
-    Refusal::Denied(if is_given {
+fn bad_key(has_key: bool) -> Refusal {
+    Refusal::Denied(if has_key {
         Status::new("invalid_key", 400, "the actor key must be 1 to 256 bytes long")
     } else {
         Status::new(

@@ -172,7 +172,7 @@ impl CalledMethod {
     /// The index of the method in a service of this process; `None` if the service does not have
     /// it.
     #[inline]
-    pub(crate) fn position_in(&self, served: &ServedService) -> Option<u16> {
+    pub(crate) fn index_in(&self, served: &ServedService) -> Option<u16> {
         match self {
             Self::Typed(descriptor, info) => {
                 (served.contract() == descriptor.client).then(|| info.position())
@@ -193,8 +193,8 @@ impl CalledMethod {
     #[inline(always)]
     pub(crate) fn find_in<'s>(&self, slot: &'s ServiceSlot) -> Option<(ServedServiceRef<'s>, u16)> {
         let served = slot.get()?;
-        let position = self.position_in(&served)?;
-        Some((served, position))
+        let method_index = self.index_in(&served)?;
+        Some((served, method_index))
     }
 }
 

@@ -150,7 +150,7 @@ fn record(node: &str) {
 }
 
 /// Returns the span outcome of a multicast call.
-pub(crate) fn success<T, E>(result: &Result<T, E>) -> &'static str {
+pub(crate) fn multicast_outcome<T, E>(result: &Result<T, E>) -> &'static str {
     if result.is_ok() { "ok" } else { "failed" }
 }
 
@@ -186,17 +186,19 @@ fn begin_span(
     client_state: &ClientState,
 ) -> Span {
     let parent = match (
-        options.header_or(&client_state.options, trace::PARENT),
+        options.header_or(&client_state.options, trace::TRACEPARENT_HEADER),
         &client_state.handler_context,
     ) {
-        (Some(client), _) if options.continues_trace() => client.parse().ok(),
+        (Some(external_traceparent), _) if options.continues_trace() => {
+            external_traceparent.parse().ok()
+        }
         (Some(call_span), _) => return span(kind, names, call_span.parse().ok(), None),
         (None, Some(handler_context)) => handler_context.trace(),
         (None, None) => TraceContext::current(),
     };
     let call_span = new_span(parent);
     if options.continues_trace() {
-        options.set_header(trace::PARENT, &call_span.to_string())
+        options.set_header(trace::TRACEPARENT_HEADER, &call_span.to_string())
     } else {
         options.set_span(call_span)
     }

@@ -58,12 +58,12 @@ impl FailoverPredicate {
         let is_declined = move |reply: &dyn Any| reply.downcast_ref().is_some_and(&is_declined);
         Self {
             is_declined: AssertUnwindSafe(Box::new(is_declined)),
-            discard: |values| values.answer(&mut None::<R>),
+            discard: |values| values.set_reply_from_any(&mut None::<R>),
         }
     }
 
     /// Removes the reply from the payload if the closure matches it, and returns whether it did.
-    pub(crate) fn discards_reply(&self, payload: &mut dyn CallPayload) -> bool {
+    pub(crate) fn discard_if_declined(&self, payload: &mut dyn CallPayload) -> bool {
         let Some(values) = payload.values() else { return false };
         let evaluate = || values.reply().is_some_and(|reply| (self.is_declined.0)(reply));
         let is_declined = catch_unwind(AssertUnwindSafe(evaluate)).unwrap_or_else(|panic| {

@@ -55,7 +55,7 @@ impl NodeRef {
     }
 
     /// The node's id, or `None` for a placeholder.
-    pub(crate) fn node(&self) -> Option<NodeId> {
+    pub(crate) fn known_id(&self) -> Option<NodeId> {
         (self.id != NodeId::from_bytes([0; 32])).then_some(self.id)
     }
 }
@@ -244,10 +244,10 @@ impl<T, E> Replies<T, E> {
         if let Some(entry) = self.iter().find(|entry| &*entry.node.name == name) {
             return Some(entry);
         }
-        let short = |entry: &&Entry<T, E>| {
+        let has_short_name = |entry: &&Entry<T, E>| {
             entry.node.name.split_once('@').is_some_and(|(short, _)| short == name)
         };
-        let mut found = self.iter().filter(short);
+        let mut found = self.iter().filter(has_short_name);
         let only = found.next()?;
         found.next().is_none().then_some(only)
     }

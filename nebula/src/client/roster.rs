@@ -86,9 +86,10 @@ impl CallRoster {
             node.id != mesh.id() && topology.as_ref().is_none_or(declares)
         };
         let with_hash = |node: &NodeRef| Some((node.clone(), hash_of(&view, &node.id)?));
-        let mut theirs = Vec::from_iter(providers.iter().filter(may_vote).filter_map(with_hash));
+        let mut peer_hashes =
+            Vec::from_iter(providers.iter().filter(may_vote).filter_map(with_hash));
         let mut holders = BTreeMap::<_, Vec<NodeId>>::new();
-        for (node, hash) in theirs.iter().filter(|(_, hash)| Some(*hash) != version.1) {
+        for (node, hash) in peer_hashes.iter().filter(|(_, hash)| Some(*hash) != version.1) {
             holders.entry(*hash).or_default().push(node.id);
         }
 
@@ -108,7 +109,7 @@ impl CallRoster {
         }
         // Without a topology of its own, this node cannot say which side differs.
         if version.1.is_some() || differing.is_empty() {
-            theirs.retain(|(_, hash)| differing.contains(hash));
+            peer_hashes.retain(|(_, hash)| differing.contains(hash));
         }
         // The providers' topology may be about other nodes altogether.
         topology.take_if(|it| version.1.is_none() && it.configured(&selector).is_empty());
@@ -116,7 +117,7 @@ impl CallRoster {
         Self {
             nodes: live.roster(mesh, method, providers, &selector, topology.as_deref()),
             topology,
-            mismatch: TopologyMismatch::compare(version.1, theirs.into_iter()),
+            mismatch: TopologyMismatch::compare(version.1, peer_hashes.into_iter()),
             fetching_since,
             providers: Arc::clone(providers),
             selector: call_selector.cloned(),

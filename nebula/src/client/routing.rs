@@ -33,9 +33,9 @@ impl RoutingTable {
     pub(crate) fn set(&self, service: &str, routing: &Routing) {
         self.has_had_rules.store(true, Relaxed);
         self.rules.rcu(|rules| {
-            let others = rules.iter().filter(|(name, _)| !name.eq_ignore_ascii_case(service));
+            let other_rules = rules.iter().filter(|(name, _)| !name.eq_ignore_ascii_case(service));
             let new = (!routing.is_empty()).then(|| (service.to_owned(), routing.clone()));
-            Vec::from_iter(others.cloned().chain(new))
+            Vec::from_iter(other_rules.cloned().chain(new))
         });
     }
 

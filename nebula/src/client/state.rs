@@ -166,8 +166,9 @@ impl MethodDefaults {
             .provider_wait()
             .or(method.and_then(MethodInfo::provider_wait))
             .or(service.and_then(ServiceInfo::provider_wait));
-        let attributes = || contract.and_then(|(service, method)| service.default_selector(method));
-        let selector = options.selector().cloned().or_else(attributes);
+        let selector_from_attributes =
+            || contract.and_then(|(service, method)| service.default_selector(method));
+        let selector = options.selector().cloned().or_else(selector_from_attributes);
         let policy = policy.unwrap_or_default();
         let is_restricted = selector.is_some()
             || options.version_requirement().is_some()

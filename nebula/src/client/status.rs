@@ -53,14 +53,14 @@ impl IntoStatus for NoTarget {
 /// errors with the same code; otherwise `service_not_available`.
 impl<T, E: IntoStatus + Display> IntoStatus for FirstError<T, E> {
     fn status(&self) -> Status {
-        match unanimous_of_first(self) {
+        match unanimous_first_error(self) {
             Some(error) => error.status(),
             None => first_status(self).with_internal_message(self),
         }
     }
 
     fn shown(&self) -> Option<Status> {
-        match unanimous_of_first(self) {
+        match unanimous_first_error(self) {
             Some(error) => error.shown(),
             None => Some(first_status(self)),
         }
@@ -72,14 +72,14 @@ impl<T, E: IntoStatus + Display> IntoStatus for FirstError<T, E> {
 /// internal error.
 impl<T, E: IntoStatus + Display> IntoStatus for QuorumError<T, E> {
     fn status(&self) -> Status {
-        match unanimous_of_quorum(self) {
+        match unanimous_quorum_error(self) {
             Some(error) => error.status(),
             None => quorum_status(self).with_internal_message(self),
         }
     }
 
     fn shown(&self) -> Option<Status> {
-        match unanimous_of_quorum(self) {
+        match unanimous_quorum_error(self) {
             Some(error) => error.shown(),
             None => Some(quorum_status(self)).filter(Status::is_public),
         }
@@ -179,14 +179,14 @@ fn executed<T, E>(replies: &Replies<T, E>) -> Executed {
     })
 }
 
-fn unanimous_of_first<T, E: IntoStatus>(error: &FirstError<T, E>) -> Option<&E> {
+fn unanimous_first_error<T, E: IntoStatus>(error: &FirstError<T, E>) -> Option<&E> {
     match error {
         FirstError::NoTarget(_) => None,
         FirstError::NoSuccess(replies) => unanimous_app_error(replies),
     }
 }
 
-fn unanimous_of_quorum<T, E: IntoStatus>(error: &QuorumError<T, E>) -> Option<&E> {
+fn unanimous_quorum_error<T, E: IntoStatus>(error: &QuorumError<T, E>) -> Option<&E> {
     match error {
         QuorumError::NotReached(replies) => unanimous_app_error(replies),
         _ => None,

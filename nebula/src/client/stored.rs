@@ -193,19 +193,19 @@ impl StoredCall {
         }
         let (codec, args) = CallCodec::Cbor.write_args(values)?;
         codec.read_args(&args, values)?;
-        let mut trace = match &client_state.handler_context {
+        let mut inherited_headers = match &client_state.handler_context {
             Some(handler_context) => handler_context.inherited_headers(),
             None => OuterCall::current()
                 .map_or_else(Headers::new, |inherited| inherited.inherited_headers),
         };
         // A stored call starts with an empty bridge path, even if the enclosing call has crossed
         // bridges.
-        trace.remove(VIA_HEADER);
+        inherited_headers.remove(VIA_HEADER);
         // A stored call runs in the background, so it does not inherit the enclosing call's
         // priority.
-        trace.remove(PRIORITY_HEADER);
+        inherited_headers.remove(PRIORITY_HEADER);
         let (headers, error) =
-            headers::merge(client_state.options.headers(), options.headers(), &trace);
+            headers::merge(client_state.options.headers(), options.headers(), &inherited_headers);
         error.map_or(Ok(()), Err)?;
         let defaults = spec.defaults().limits;
         let now = Instant::now();
@@ -229,7 +229,7 @@ impl StoredCall {
             inherits_timeout,
             has_default_timeout: inherits_timeout && contract.and_then(declared_timeout).is_none(),
             max_concurrent: contract.map(ConcurrencyLimits::from_contract).unwrap_or_default(),
-            outer: OuterHeaders(trace),
+            outer: OuterHeaders(inherited_headers),
         })
     }
 

@@ -137,10 +137,10 @@ pub(crate) enum UncountedVotesWarning {
 }
 
 impl UncountedVotesWarning {
-    /// The warning for the node `name`, if there is one. `serves` is whether it has a global
+    /// The warning for the node `name`, if there is one. `serves_global` is whether it has a global
     /// service.
-    pub(crate) fn for_node(name: &str, serves: bool, topology: &Topology) -> Option<Self> {
-        match (topology.contains(name), serves) {
+    pub(crate) fn for_node(name: &str, serves_global: bool, topology: &Topology) -> Option<Self> {
+        match (topology.contains(name), serves_global) {
             (true, false) => Some(Self::ServesNothing),
             (false, true) => Some(Self::NotDeclared),
             (true, true) | (false, false) => None,
@@ -224,7 +224,8 @@ mod tests {
     #[test]
     fn topology_warning_needs_a_node_that_is_only_declared_or_only_serving() {
         let topology = Topology::new().node("db@h1", ["db"]).unwrap();
-        let warning = |name, serves| UncountedVotesWarning::for_node(name, serves, &topology);
+        let warning =
+            |name, serves_global| UncountedVotesWarning::for_node(name, serves_global, &topology);
         assert_eq!(warning("db@h1", true), None);
         assert_eq!(warning("db@h1", false), Some(UncountedVotesWarning::ServesNothing));
         assert_eq!(warning("web@h1", true), Some(UncountedVotesWarning::NotDeclared));

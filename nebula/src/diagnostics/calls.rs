@@ -47,11 +47,11 @@ pub(super) fn served_calls(node: &Node) -> (Duration, Vec<MethodReport>) {
 
 fn running_calls(node: &Node) -> BTreeMap<(String, String), RunningSummary> {
     let mut methods = BTreeMap::new();
-    let services = node.calls().slots.all().into_iter();
+    let services = node.calling_node().slots.all().into_iter();
     for served in services.filter(|it| !super::is_internal_service(it.info().service_name())) {
-        let by_position = served.activity().running(Instant::now());
+        let by_method_index = served.activity().running(Instant::now());
         for info in served.info().methods() {
-            let mut summary = by_position[usize::from(info.position())];
+            let mut summary = by_method_index[usize::from(info.position())];
             // Streams may run for days.
             summary.long_running *= u32::from(!info.has_streams());
             let name = (served.info().service_name().to_owned(), info.method_name().to_owned());
@@ -63,7 +63,7 @@ fn running_calls(node: &Node) -> BTreeMap<(String, String), RunningSummary> {
 
 /// Returns the length of the window, and the node's own calls.
 pub(super) fn outgoing_calls(node: &Node) -> (Duration, Vec<OutgoingCalls>) {
-    let histories = &node.calls().histories;
+    let histories = &node.calling_node().histories;
     let (window, mut edges) = histories.statistics.report(Instant::now());
     for edge in &mut edges {
         let router = histories.routers.get(&edge.service, &edge.method);
@@ -85,7 +85,7 @@ pub(super) fn route_view(
     on: Option<Selector>,
 ) -> RouteView {
     let method = CalledMethod::named(service, method, node.contracts().find(service, method));
-    let shared = ClientState::by_name(node.calls(), &method);
+    let client_state = ClientState::by_name(node.calling_node(), &method);
     let options = on.into_iter().fold(Options::default(), Options::on);
-    CallSpec { options, ..CallSpec::new(&shared, method) }.route_view()
+    CallSpec { options, ..CallSpec::new(&client_state, method) }.route_view()
 }

@@ -44,15 +44,15 @@ pub(crate) async fn report(node: &Node, target: NodeId) -> Result<NodeReport, Ca
     // The node may be behind a firewall, yet connected to the nodes that it has dialled.
     // Nodes on one machine usually fail alike, so ask one per machine.
     let mut machines = BTreeSet::new();
-    let others = peers_to_query(node).into_iter().filter(|other| other.id() != target);
-    let others = others.filter(|other| machines.insert(other.machine().map(str::to_owned)));
-    let forward = |other: NodeInfo| {
-        let report = client.report_of(target).to(other.id()).no_wait().into_future();
+    let peers = peers_to_query(node).into_iter().filter(|peer| peer.id() != target);
+    let peers = peers.filter(|peer| machines.insert(peer.machine().map(str::to_owned)));
+    let forward = |peer: NodeInfo| {
+        let report = client.report_of(target).to(peer.id()).no_wait().into_future();
         report.map(move |report| {
-            Some(NodeReport { through: Some(other.name().to_owned()), ..report.ok()?? })
+            Some(NodeReport { through: Some(peer.name().to_owned()), ..report.ok()?? })
         })
     };
-    let mut reports: FuturesUnordered<_> = others.take(FORWARD_FAN_OUT).map(forward).collect();
+    let mut reports: FuturesUnordered<_> = peers.take(FORWARD_FAN_OUT).map(forward).collect();
     while let Some(report) = reports.next().await {
         if let Some(report) = report {
             return Ok(report);
@@ -77,20 +77,20 @@ pub(crate) async fn route_view(
 
 /// The other nodes, ordered for querying: the most informative and cheapest to reach come first.
 fn peers_to_query(node: &Node) -> Vec<NodeInfo> {
-    let mut others: Vec<_> = node.nodes().iter().filter(|other| !other.is_self()).collect();
-    others.sort_by_cached_key(|other| {
-        let is_connected = node.mesh().peer(&other.id()).connected;
-        let uptime = other.runtime().map(|runtime| runtime.uptime);
+    let mut peers: Vec<_> = node.nodes().iter().filter(|peer| !peer.is_self()).collect();
+    peers.sort_by_cached_key(|peer| {
+        let is_connected = node.mesh().peer(&peer.id()).connected;
+        let uptime = peer.runtime().map(|runtime| runtime.uptime);
         // Older releases report neither their machine nor a history.
-        (!other.connected(), other.machine().is_none(), !is_connected, Reverse(uptime))
+        (!peer.connected(), peer.machine().is_none(), !is_connected, Reverse(uptime))
     });
-    others
+    peers
 }
 
 pub(crate) async fn cluster_history(node: &Node) -> ClusterHistory {
     let client = NodeDiagnosticsClient::new(node);
     let fetch =
-        |other: NodeInfo| client.cluster_history().to(other.id()).no_wait().into_future().boxed();
+        |peer: NodeInfo| client.cluster_history().to(peer.id()).no_wait().into_future().boxed();
     let mut replies: FuturesUnordered<_> =
         peers_to_query(node).into_iter().take(HISTORY_FAN_OUT).map(fetch).collect();
     let mut histories = vec![node.history().local_cluster_history(node.mesh())];
@@ -133,15 +133,15 @@ pub(crate) async fn forget(node: &Node, name: &str) -> bool {
     /// How many nodes are notified concurrently.
     const MAX_CONCURRENT_CALLS: usize = 32;
     let client = NodeDiagnosticsClient::new(node);
-    let notify = |other: NodeInfo| {
-        client.forget(name.to_owned()).to(other.id()).no_wait().into_future().boxed()
+    let notify = |peer: NodeInfo| {
+        client.forget(name.to_owned()).to(peer.id()).no_wait().into_future().boxed()
     };
-    let mut others = peers_to_query(node).into_iter();
+    let mut peers = peers_to_query(node).into_iter();
     let mut calls = FuturesUnordered::new();
     node.live().forget(name);
     let mut was_known = node.history().departure_table.lock().forget(name);
     loop {
-        calls.extend(others.by_ref().take(MAX_CONCURRENT_CALLS - calls.len()).map(notify));
+        calls.extend(peers.by_ref().take(MAX_CONCURRENT_CALLS - calls.len()).map(notify));
         match calls.next().await {
             Some(reply) => was_known |= reply.unwrap_or(false),
             None => return was_known,

@@ -2,7 +2,7 @@
 
 use tokio::sync::mpsc;
 
-use super::event_watch::{EventWatch, Tapped, WatchedEvent};
+use super::event_watch::{EventWatch, TapItem, WatchedEvent};
 use crate::builtin::spawn;
 use crate::node::Node;
 use crate::pubsub::WantedEvents;
@@ -62,8 +62,8 @@ async fn run(node: Node, name: String, items: mpsc::Sender<Vec<FeedItem>>) {
     }
 }
 
-fn to_items(tapped: Tapped) -> Vec<FeedItem> {
-    let Tapped::Event(WatchedEvent { key, json, published, missed, .. }) = tapped else {
+fn to_items(tapped: TapItem) -> Vec<FeedItem> {
+    let TapItem::Event(WatchedEvent { key, json, published, missed, .. }) = tapped else {
         return vec![FeedItem::Missed { key: None, count: None }];
     };
     let event = FeedItem::Event { key: Some(key.to_string()), json, published, is_replay: true };

@@ -24,12 +24,12 @@ pub(crate) async fn describe_event(node: &Node, name: &str) -> Option<Value> {
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '@']))
     };
     let services = node.cluster().services().into_iter().filter(is_receiver);
-    let others = services.chain([PUBLISHER.to_owned()]).flat_map(|it| others_serving(node, &it));
+    let peers = services.chain([PUBLISHER.to_owned()]).flat_map(|it| others_serving(node, &it));
     let client = NodeDiagnosticsClient::new(node);
-    let fetch = async |other| {
-        let schema = client.event_schema(name.to_owned()).to(other).no_wait().await;
+    let fetch = async |peer| {
+        let schema = client.event_schema(name.to_owned()).to(peer).no_wait().await;
         serde_json::from_str(&schema.ok()??).ok().filter(Value::is_object)
     };
-    let requests: Vec<_> = others.map(|other| fetch(other.id)).collect();
+    let requests: Vec<_> = peers.map(|peer| fetch(peer.id)).collect();
     stream::iter(requests).buffer_unordered(MAX_CONCURRENT_CALLS).filter_map(ready).next().await
 }

@@ -21,7 +21,7 @@ use crate::cluster::instances::ServiceInstance;
 use crate::codec;
 use crate::node::Node;
 use crate::pubsub::json::json;
-use crate::pubsub::{PUBLISHER, WantedEvents, has_key};
+use crate::pubsub::{PUBLISHER, WantedEvents, key_matches};
 
 /// Events buffered for a slow reader. When the buffer is full, publishers drop the reader's copies.
 const BUFFERED_EVENTS: usize = 256;
@@ -51,14 +51,14 @@ impl WatchedEvent {
     /// Whether the key equals this string or number, or matches this
     /// [pattern](crate::pubsub::Pattern).
     pub fn has_key(&self, wanted: &str) -> bool {
-        codec::encode(&self.key, Format::Cbor).is_ok_and(|key| has_key(&key, wanted))
+        codec::encode(&self.key, Format::Cbor).is_ok_and(|key| key_matches(&key, wanted))
     }
 }
 
 /// Copies of the events of one type: see [`ClusterHandle::watch_events`](crate::ClusterHandle::watch_events).
-pub struct EventWatch(pub(super) mpsc::Receiver<Tapped>);
+pub struct EventWatch(pub(super) mpsc::Receiver<TapItem>);
 
-pub(super) enum Tapped {
+pub(super) enum TapItem {
     Event(WatchedEvent),
     /// A publisher was not tapped for some time.
     Gap,
@@ -88,7 +88,7 @@ impl EventWatch {
     /// Returns the next event, or `None` once the node has stopped. This method is cancel safe.
     pub async fn next(&mut self) -> Option<WatchedEvent> {
         loop {
-            if let Tapped::Event(event) = self.0.recv().await? {
+            if let TapItem::Event(event) = self.0.recv().await? {
                 return Some(event);
             }
         }
@@ -106,7 +106,7 @@ async fn tap_publishers(
     node: Node,
     filter: WantedEvents,
     is_tapped: fn(&ServiceInstance) -> bool,
-    events: mpsc::Sender<Tapped>,
+    events: mpsc::Sender<TapItem>,
 ) {
     let started = Instant::now();
     let mut publishers = node.cluster().watch(move |cluster| {
@@ -159,7 +159,7 @@ async fn tap_publisher(
     publisher: &NodeRef,
     filter: WantedEvents,
     starts_with_gap: bool,
-    events: mpsc::Sender<Tapped>,
+    events: mpsc::Sender<TapItem>,
 ) -> Result<(), CallError> {
     let mut copies = if publisher.id == node.id() {
         service::events(node.clone(), filter).map(Ok).boxed()
@@ -182,7 +182,7 @@ async fn tap_publisher(
     };
     // Sending fails only if the reader is gone, which aborts this task.
     if starts_with_gap {
-        let _ = events.send(Tapped::Gap).await;
+        let _ = events.send(TapItem::Gap).await;
     }
     let result = loop {
         let TimedEvent { event: copy, time } = match copies.next().await {
@@ -198,8 +198,8 @@ async fn tap_publisher(
             published: time.map(|time| SystemTime::UNIX_EPOCH + Duration::from_nanos(time)),
             missed: copy.missed,
         };
-        let _ = events.send(Tapped::Event(event)).await;
+        let _ = events.send(TapItem::Event(event)).await;
     };
-    let _ = events.send(Tapped::Gap).await;
+    let _ = events.send(TapItem::Gap).await;
     result
 }

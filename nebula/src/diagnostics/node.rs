@@ -121,7 +121,7 @@ impl ClusterHandle<'_> {
         client::metrics_history(self.0, node, span).await
     }
 
-    /// Lists the busiest actors of a [keyed](crate::keyed) service on a node. `most` limits their
+    /// Lists the busiest actors of a [keyed](crate::keyed) service on a node. `limit` limits their
     /// number, and is capped at 1000.
     ///
     /// With a key, lists only that actor, if it is active there. Returns `None` if the node has no
@@ -148,9 +148,9 @@ impl ClusterHandle<'_> {
         node: NodeId,
         service: &str,
         key: Option<&str>,
-        most: u32,
+        limit: u32,
     ) -> Result<Option<ObjectsReport>, CallError> {
-        client::actors(self.0, node, (service, key), most).await
+        client::actors(self.0, node, (service, key), limit).await
     }
 
     /// Takes a node out of rotation until it is [resumed](Self::resume) or restarted.

@@ -46,7 +46,7 @@ pub(crate) struct HistoryRecorder {
     /// Sends the departure table's digest to the task that persists the table.
     digest: watch::Sender<u64>,
     /// When other nodes' departure tables began to differ from the local table.
-    differs_since: Option<Duration>,
+    digest_mismatch_since: Option<Duration>,
     /// The number of fetches since the tables last agreed.
     sync_attempts: u32,
     exclusion: Exclusion,
@@ -79,7 +79,7 @@ impl HistoryRecorder {
             unconfirmed_departures: Vec::new(),
             newcomers: Vec::new(),
             digest,
-            differs_since: None,
+            digest_mismatch_since: None,
             sync_attempts: 0,
             exclusion: Exclusion::default(),
         }
@@ -204,14 +204,14 @@ impl HistoryRecorder {
     fn sync_departures(&mut self, node: Node) {
         let local_digest = truncate_digest(*self.digest.borrow());
         let now = self.history.now();
-        let has_different_table = |other: &NodeInfo| {
-            let digest = other.runtime().map_or(0, |runtime| runtime.departures_digest);
-            digest != 0 && digest != local_digest && !other.is_self() && other.path().is_some()
+        let has_different_table = |peer: &NodeInfo| {
+            let digest = peer.runtime().map_or(0, |runtime| runtime.departures_digest);
+            digest != 0 && digest != local_digest && !peer.is_self() && peer.path().is_some()
         };
-        let uptime = |other: &NodeInfo| other.runtime().map(|runtime| runtime.uptime);
-        let others = self.last_snapshot.iter().flat_map(|(_, nodes)| nodes.connected());
-        let Some(other) = others.filter(has_different_table).max_by_key(uptime) else {
-            self.differs_since = None;
+        let uptime = |peer: &NodeInfo| peer.runtime().map(|runtime| runtime.uptime);
+        let connected_nodes = self.last_snapshot.iter().flat_map(|(_, nodes)| nodes.connected());
+        let Some(peer) = connected_nodes.filter(has_different_table).max_by_key(uptime) else {
+            self.digest_mismatch_since = None;
             self.sync_attempts = 0;
             return;
         };
@@ -219,18 +219,18 @@ impl HistoryRecorder {
         // node may be about to observe the same departure itself.
         let factor = if local_digest == 0 { 1 } else { 5 };
         let delay = SYNC_BACKOFF.delay(self.sync_attempts) * factor;
-        if now.saturating_sub(*self.differs_since.get_or_insert(now)) < delay {
+        if now.saturating_sub(*self.digest_mismatch_since.get_or_insert(now)) < delay {
             return;
         }
-        self.differs_since = None;
+        self.digest_mismatch_since = None;
         self.sync_attempts = self.sync_attempts.saturating_add(1);
         let history = Arc::clone(&self.history);
         let sync = async move {
-            match fetch_departures(&node, &other).await {
+            match fetch_departures(&node, &peer).await {
                 Ok(departures) => history.departure_table.lock().merge(departures, history.now()),
                 Err(error) => tracing::warn!(
                     target: "nebula::diagnostics::recorder",
-                    peer = other.name(),
+                    peer = peer.name(),
                     %error,
                     "cannot fetch the departures of a peer; retrying with backoff"
                 ),

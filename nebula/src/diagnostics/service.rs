@@ -180,7 +180,7 @@ pub(super) fn report(node: &Node) -> NodeReport {
         unreachable: unreachable_peers(node),
         trust: Some(node.mesh().trust_status()),
         refused_calls: refused_calls.map(|(reason, count)| (reason.to_owned(), count)).collect(),
-        failed_calls: node.calls().failed_calls.read(),
+        failed_calls: node.calling_node().failed_calls.read(),
         refused_peers: refused_peers
             .map(|(refused, cause)| RefusedPeer {
                 addr: refused.addr.to_string(),
@@ -196,7 +196,9 @@ pub(super) fn report(node: &Node) -> NodeReport {
             })
             .collect(),
         problems: storage_error(node).into_iter().collect(),
-        contract_conflicts: node.live().check_contracts(node.mesh(), &node.calls().contracts),
+        contract_conflicts: node
+            .live()
+            .check_contracts(node.mesh(), &node.calling_node().contracts),
         incidents: Some(incidents),
         services: exported_services(node).map(|service| report_service(node, &service)).collect(),
         ..NodeReport::empty()

@@ -119,7 +119,7 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
                     }
                     // A node answers until its last actor is deactivated, even during shutdown.
                     Err(RpcError::UnknownMethod | RpcError::Draining) => {
-                        self.actors.with_table(|table| table.mark_agreed(self.id, peer));
+                        self.actors.with_table(|table| table.record_claim_ack(self.id, peer));
                         return Ok(());
                     }
                     Err(RpcError::Malformed(reason)) => {

@@ -11,7 +11,7 @@
 use std::future::{pending, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context as Task, Poll, ready};
+use std::task::{Context as TaskContext, Poll, ready};
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -61,13 +61,14 @@ impl RunningMethod {
     fn poll<T: Send + 'static>(
         &mut self,
         actors: &Actors<T>,
-        task: &mut Task<'_>,
+        task_cx: &mut TaskContext<'_>,
         values: &mut dyn TypedPayload,
     ) -> Poll<Result<(), Box<Failure>>> {
-        if let Some(Poll::Ready(failure)) = self.stop.as_mut().map(|stop| stop.poll_unpin(task)) {
+        if let Some(Poll::Ready(failure)) = self.stop.as_mut().map(|stop| stop.poll_unpin(task_cx))
+        {
             return Poll::Ready(Err(failure));
         }
-        let polled = self.future.as_mut().poll(task, values);
+        let polled = self.future.as_mut().poll(task_cx, values);
         if polled.is_ready() || self.stop.is_some() {
             return polled;
         }
@@ -83,7 +84,10 @@ impl RunningMethod {
             }
         };
         // The method may exhaust the task's coop budget on every poll.
-        self.stop.insert(tokio::task::coop::unconstrained(stop).boxed()).poll_unpin(task).map(Err)
+        self.stop
+            .insert(tokio::task::coop::unconstrained(stop).boxed())
+            .poll_unpin(task_cx)
+            .map(Err)
     }
 }
 
@@ -97,12 +101,12 @@ async fn or_pending(event: Option<impl Future<Output = ()>>) {
 impl<T: Send + 'static> KeyedHandler<T> {
     fn poll_start(
         &mut self,
-        task: &mut Task<'_>,
+        task_cx: &mut TaskContext<'_>,
         values: &mut dyn TypedPayload,
     ) -> Poll<Result<RunningMethod, Box<Failure>>> {
         let admitted = match self.admission.take() {
             Some(CallAdmission::Admitted(turn, slot)) => Ok((turn, slot)),
-            Some(CallAdmission::Queued(mut waiting)) => match waiting.poll_unpin(task) {
+            Some(CallAdmission::Queued(mut waiting)) => match waiting.poll_unpin(task_cx) {
                 Poll::Ready(admitted) => admitted,
                 Poll::Pending => {
                     self.admission = Some(CallAdmission::Queued(waiting));
@@ -160,12 +164,12 @@ impl<T: Send + 'static> KeyedHandler<T> {
         let task = async move {
             let method = poll_fn(|cx| running.poll(&actors, cx, &mut *values));
             let method = tokio::time::timeout_at(control.deadline(), in_scope(scope, method));
-            if let Ok(Err(panicked)) = method.await {
+            if let Ok(Err(failure)) = method.await {
                 let key = Safe(&key);
                 let method = info.map(|info| info.method_name());
                 tracing::error!(
                     target: "nebula::keyed::objects",
-                    service = actors.info.service_name(), method, %key, cause = %panicked,
+                    service = actors.info.service_name(), method, %key, cause = %failure,
                     "an actor's method failed after its caller had left"
                 );
             }
@@ -185,16 +189,16 @@ impl<T: Send + 'static> KeyedHandler<T> {
 impl<T: Send + 'static> ErasedHandlerFuture for KeyedHandler<T> {
     fn poll(
         self: Pin<&mut Self>,
-        task: &mut Task<'_>,
+        task_cx: &mut TaskContext<'_>,
         values: &mut dyn TypedPayload,
     ) -> Poll<Result<(), Box<Failure>>> {
         let this = self.get_mut();
         // The method is taken out, so that it is dropped rather than detached if it panics.
         let mut running = match this.running.take() {
             Some(running) => running,
-            None => ready!(this.poll_start(task, values))?,
+            None => ready!(this.poll_start(task_cx, values))?,
         };
-        let polled = running.poll(&this.actors, task, values);
+        let polled = running.poll(&this.actors, task_cx, values);
         match &polled {
             Poll::Pending => this.running = Some(running),
             Poll::Ready(Err(failure)) if matches!(**failure, Failure::Rpc(RpcError::Aborted)) => {

@@ -123,8 +123,8 @@ impl Service {
     ///
     /// Any other service fails to start with this setting.
     #[inline]
-    pub fn max_objects(self, most: usize) -> Self {
-        self.set_keyed("max_objects", |settings| settings.max_objects = most.max(1))
+    pub fn max_objects(self, max: usize) -> Self {
+        self.set_keyed("max_objects", |settings| settings.max_objects = max.max(1))
     }
 
     /// Sets the idle timeout after which an actor of a [keyed](Self::keyed) service is deactivated:
@@ -134,8 +134,8 @@ impl Service {
     ///
     /// Any other service fails to start with this setting.
     #[inline]
-    pub fn idle_after(self, time: Duration) -> Self {
-        self.set_keyed("idle_after", |settings| settings.idle_timeout = time)
+    pub fn idle_after(self, timeout: Duration) -> Self {
+        self.set_keyed("idle_after", |settings| settings.idle_timeout = timeout)
     }
 
     /// Sets how many calls may wait for one actor of a [keyed](Self::keyed) service. The default is

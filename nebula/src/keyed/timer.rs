@@ -115,17 +115,18 @@ impl Key {
             panic!("cannot start a timer: the actor of this key is not a `{}`", type_name::<T>())
         };
         let timer = Timer(stop.clone());
-        let owner = Arc::clone(&actors);
+        let task_actors = Arc::clone(&actors);
         let start = Instant::now();
         let run = async move {
             let mut next = start.checked_add(delay);
             while let Some(due) = next {
-                let Some(turn) = stop.run_until_cancelled(owner.acquire_actor_at(due, &key)).await
+                let Some(turn) =
+                    stop.run_until_cancelled(task_actors.acquire_actor_at(due, &key)).await
                 else {
                     return;
                 };
                 if !stop.is_cancelled() {
-                    owner.fire(turn, &key, &method).await;
+                    task_actors.fire(turn, &key, &method).await;
                 }
                 next = period.and_then(|period| {
                     let missed =

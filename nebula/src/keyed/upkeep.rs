@@ -152,9 +152,10 @@ impl<T: Send + 'static> KeyedPlugin<T> {
                 format!("a keyed service name must be at most {MAX_NAME_BYTES} bytes long");
             return Err(Error::msg(message));
         }
-        let mut others = node.cluster().instances(name).into_iter().filter(|other| !other.local);
-        if let Some(other) =
-            others.find(|it| it.metadata.contains_key(EXCLUSIVE_METADATA) != settings.is_exclusive)
+        let mut remote_instances =
+            node.cluster().instances(name).into_iter().filter(|other| !other.local);
+        if let Some(other) = remote_instances
+            .find(|it| it.metadata.contains_key(EXCLUSIVE_METADATA) != settings.is_exclusive)
         {
             return Err(Error::msg(format!(
                 "this node and {} disagree on `.exclusive()` for `{name}`; to change the \
@@ -190,7 +191,7 @@ impl<T: Send + 'static> Actors<T> {
         self.with_table(|table| {
             table.set_availability(match &service {
                 // The restart of a plugin holds calls back without withdrawing the service.
-                Some((_, served, _)) if !served.is_withdrawn() => Availability::Serving,
+                Some((_, served, _)) if !served.is_fully_closed() => Availability::Serving,
                 Some((service, _, node))
                     if is_suspended(&service.status()) && !node.mesh().is_draining() =>
                 {

@@ -30,7 +30,7 @@ pub(super) enum LockLimit<'n> {
 impl<'n> LockLimit<'n> {
     /// The limit that rejected a request for this lock. `held` is fetched after the rejection, so
     /// this guesses the limit that is closest to being reached.
-    fn reached(name: &'n str, held: &[HeldLockInfo]) -> Self {
+    fn guess_from_held(name: &'n str, held: &[HeldLockInfo]) -> Self {
         let Some(lock) = held.iter().find(|lock| lock.name == name) else { return Self::Locks };
         let total_waiting =
             held.iter().fold(0, |total_waiting, lock| lock.waiting.saturating_add(total_waiting));
@@ -78,7 +78,7 @@ impl RejectionLog {
             let held = voters
                 .call_leader(LOOKUP_TIMEOUT, |voters, target| voters.held().to(target).no_wait());
             if let Ok(Ok(held)) = timeout(LOOKUP_TIMEOUT, held).await {
-                LockLimit::reached(name, &held).log();
+                LockLimit::guess_from_held(name, &held).log();
             }
         }
     }
@@ -100,8 +100,8 @@ mod tests {
             };
             queues.iter().enumerate().map(lock).collect()
         };
-        assert_eq!(LockLimit::reached("new", &held(&[0; 1000])), LockLimit::Locks);
-        assert_eq!(LockLimit::reached("0", &held(&[998, 1000, 7])), LockLimit::Queue("0"));
-        assert_eq!(LockLimit::reached("0", &held(&[500; 20])), LockLimit::AllQueues);
+        assert_eq!(LockLimit::guess_from_held("new", &held(&[0; 1000])), LockLimit::Locks);
+        assert_eq!(LockLimit::guess_from_held("0", &held(&[998, 1000, 7])), LockLimit::Queue("0"));
+        assert_eq!(LockLimit::guess_from_held("0", &held(&[500; 20])), LockLimit::AllQueues);
     }
 }

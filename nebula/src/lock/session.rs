@@ -24,7 +24,7 @@ use super::lease::Lease;
 use super::limits::{LockLimit, RejectionLog};
 use super::standby::Standby;
 use super::voters::VoterClient;
-use crate::builtin::{StopHook, other_services_stopped, spawn};
+use crate::builtin::{StopHook, application_services_stopped, spawn};
 use crate::node::Node;
 use crate::service::instance::{Service, ServiceError};
 
@@ -424,7 +424,7 @@ pub(super) async fn run_until_node_stops(manager: Arc<LockManager>, node: Node) 
 async fn close_session(manager: Arc<LockManager>, node: Option<Node>) -> crate::error::Result<()> {
     if let Some(node) = node {
         // Other services may still need their locks.
-        other_services_stopped(&node).await;
+        application_services_stopped(&node).await;
         manager.stop_jobs().await;
     }
     manager.close().await;

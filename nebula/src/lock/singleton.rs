@@ -35,7 +35,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(crate) struct Election {
     lock: SingletonLock,
     /// Whether the service starts paused, and joins the election only when activated.
-    is_paused: bool,
+    starts_paused: bool,
 }
 
 /// The lock, while this node runs the service.
@@ -43,21 +43,21 @@ type SingletonLock = Arc<watch::Sender<Option<Arc<Lock>>>>;
 
 impl Election {
     /// Prepares a service. It must be started before the election [begins](Self::begin).
-    pub(crate) fn prepare(service: Service, is_paused: bool) -> (Self, Service) {
+    pub(crate) fn prepare(service: Service, starts_paused: bool) -> (Self, Service) {
         let lock = SingletonLock::default();
         let service = service.plugin(Singleton(Arc::clone(&lock))).paused();
-        (Self { lock, is_paused }, service)
+        (Self { lock, starts_paused }, service)
     }
 
     /// Takes part in the election until the service or the node is stopped.
     pub(crate) fn begin(self, node: &Node, service: &ServiceHandle) {
         service.extensions().insert(SingletonMarker);
-        set_standby(service, !self.is_paused);
+        set_standby(service, !self.starts_paused);
         spawn(node, self.run(node.clone(), service.clone()));
     }
 
     async fn run(self, node: Node, service: ServiceHandle) {
-        if self.is_paused {
+        if self.starts_paused {
             // An error means that the service was stopped, which is handled below.
             let _ = service.deactivate("starts paused").await;
         }
@@ -68,7 +68,7 @@ impl Election {
             set_standby(&service, desired_state != DesiredState::Inactive);
             match desired_state {
                 DesiredState::Paused => {}
-                DesiredState::Active => stand_by(&service).await,
+                DesiredState::Active => enter_standby(&service).await,
                 // An operator deactivated the service here, or it was stopped permanently.
                 DesiredState::Inactive => {
                     let served = node.service(service.name());
@@ -130,7 +130,7 @@ impl Election {
         self.lock.send_replace(None);
         if service.status().admin != DesiredState::Inactive {
             set_standby(service, true);
-            stand_by(service).await;
+            enter_standby(service).await;
         }
         drop(lock);
         if !has_started {
@@ -166,7 +166,7 @@ pub(crate) fn stands_by(service: &ServiceHandle) -> bool {
 
 /// Puts the service on standby until this node is elected. Errors mean that it was stopped
 /// permanently or that an operator intervened, which is handled afterwards.
-async fn stand_by(service: &ServiceHandle) {
+async fn enter_standby(service: &ServiceHandle) {
     let _ = service.deactivate(STANDBY_REASON).await;
     if *service.status().reason == *STANDBY_REASON {
         let _ = service.pause(STANDBY_REASON).await;

@@ -123,9 +123,9 @@ impl Standby {
         mode: impl Fn() -> AcquireMode<'static>,
     ) {
         let mut unqueued = self.unqueued.lock();
-        for waiting in names.into_iter().filter_map(|name| unqueued.remove(&**name)).flatten() {
+        for sender in names.into_iter().filter_map(|name| unqueued.remove(&**name)).flatten() {
             // The job may have obtained a permit, or been stopped.
-            let _ = waiting.send(mode());
+            let _ = sender.send(mode());
         }
     }
 }

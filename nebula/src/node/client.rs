@@ -26,12 +26,12 @@ use crate::payload::method::Service;
 impl<S: Service> Handle<S> {
     /// A client that makes its calls through `node`.
     pub fn new(node: &Node) -> Self {
-        Self::from_node(node.calls())
+        Self::from_node(node.calling_node())
     }
 
     /// A client of the service `name`, which makes its calls through `node`.
     pub fn named(node: &Node, name: &str) -> Result<Self, BadServiceName> {
-        Self::for_service(node.calls(), name)
+        Self::for_service(node.calling_node(), name)
     }
 }
 
@@ -87,7 +87,7 @@ impl Node {
         method: impl Into<String>,
         args: Value,
     ) -> RawCall<'_> {
-        RawCall::new(self.calls(), &service.into(), &method.into(), args)
+        RawCall::new(self.calling_node(), &service.into(), &method.into(), args)
     }
 
     /// Like [`call_raw`](Self::call_raw), with arguments and results as raw JSON. Intended for
@@ -114,7 +114,7 @@ impl Node {
         method: impl Into<String>,
         args: Box<RawValue>,
     ) -> RawCall<'_, Box<RawValue>> {
-        RawCall::text(self.calls(), &service.into(), &method.into(), args)
+        RawCall::text(self.calling_node(), &service.into(), &method.into(), args)
     }
 }
 
@@ -131,8 +131,8 @@ impl Node {
 
     fn with_call<R>(&self, service: &str, method: &str, query: fn(&CallSpec<'_>) -> R) -> R {
         let method = CalledMethod::named(service, method, self.contracts().find(service, method));
-        let shared = ClientState::by_name(self.calls(), &method);
-        query(&CallSpec::new(&shared, method))
+        let client_state = ClientState::by_name(self.calling_node(), &method);
+        query(&CallSpec::new(&client_state, method))
     }
 }
 
@@ -151,7 +151,7 @@ impl StoredCall {
     ///
     /// Dropping the future cancels the call. The method may have run, completely or in part.
     pub async fn make(&self, node: &Node, timeout: Duration) -> Result<(), CallError<String>> {
-        self.call_via(node.calls(), timeout, &[]).await.0
+        self.call_via(node.calling_node(), timeout, &[]).await.0
     }
 
     /// Like [`make`](Self::make), but adds `headers` to the call, and also returns the [reply
@@ -167,7 +167,7 @@ impl StoredCall {
         timeout: Duration,
         headers: &[(&str, &str)],
     ) -> (Result<(), CallError<String>>, Headers) {
-        self.call_via(node.calls(), timeout, headers).await
+        self.call_via(node.calling_node(), timeout, headers).await
     }
 
     /// Like [`timeout`](Self::timeout), but if neither the call nor its client set a timeout,
@@ -192,7 +192,7 @@ impl Node {
     /// `None` if the node does not accept calls of the method now, or if the service is keyed.
     #[doc(hidden)]
     pub fn spare_concurrency(&self, service: &str, method: &str) -> Option<ConcurrencyLimits> {
-        let served = self.calls().slots.served(service)?;
+        let served = self.calling_node().slots.served(service)?;
         let info = Some(served.info()).filter(|info| !served.is_closed() && !info.is_keyed())?;
         let method = info.methods().iter().find(|candidate| candidate.method_name() == method)?;
         let gate = served.gate(method.position());

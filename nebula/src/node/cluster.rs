@@ -55,22 +55,23 @@ impl ClusterHandle<'_> {
     pub fn instances(self, service: &str) -> Vec<ServiceInstance> {
         let local_instance = self.local_instance(service);
         let view = self.0.mesh().view();
-        let mut others: Vec<_> = self
+        let mut remote_instances: Vec<_> = self
             .serving_peer_records(&view)
             .flat_map(|record| {
                 let services = record.services.iter().filter(|entry| entry.name == service);
                 services.map(|entry| ServiceInstance::from_record(record, entry, false))
             })
             .collect();
-        others.sort_by(|a, b| (&a.node_name, a.node).cmp(&(&b.node_name, b.node)));
-        local_instance.into_iter().chain(others).collect()
+        remote_instances.sort_by(|a, b| (&a.node_name, a.node).cmp(&(&b.node_name, b.node)));
+        local_instance.into_iter().chain(remote_instances).collect()
     }
 
     /// The names of all services with an instance that can be called now, sorted.
     pub fn services(self) -> Vec<String> {
         let view = self.0.mesh().view();
-        let others = self.serving_peer_records(&view).flat_map(|record| &record.services);
-        let mut names: BTreeSet<String> = others.map(|service| service.name.clone()).collect();
+        let remote_services = self.serving_peer_records(&view).flat_map(|record| &record.services);
+        let mut names: BTreeSet<String> =
+            remote_services.map(|service| service.name.clone()).collect();
         names.extend(self.local_service_names());
         names.into_iter().collect()
     }
@@ -134,7 +135,7 @@ impl ClusterHandle<'_> {
     /// ```
     pub async fn refresh(self, timeout: Duration) -> Vec<NodeRef> {
         let refresh = self.0.mesh().refresh(timeout.min(TIMEOUT_MAX));
-        let missing = in_runtime(Some(Arc::clone(self.0.calls())), refresh).await;
+        let missing = in_runtime(Some(Arc::clone(self.0.calling_node())), refresh).await;
         let name =
             |id| self.0.mesh().record(&id).map_or_else(String::new, |entry| entry.name.clone());
         missing.into_iter().map(|id| NodeRef { id, name: name(id).into() }).collect()
@@ -174,7 +175,7 @@ impl ClusterHandle<'_> {
     /// provider runs a release without reflection.
     #[cfg(feature = "json")]
     pub async fn describe(self, service: &str) -> Result<ServiceDescription, CallError> {
-        if let Some(served) = self.0.calls().slots.served(service) {
+        if let Some(served) = self.0.calling_node().slots.served(service) {
             let described = {
                 let _runtime = self.0.runtime().enter();
                 describe(&served)
@@ -187,7 +188,7 @@ impl ClusterHandle<'_> {
         let method = instances.iter().flat_map(|instance| &instance.methods).next();
         // Without a method, the call fails with an error that lists the known services.
         let method = method.map_or("", |method| &method.name);
-        RawCall::new(self.0.calls(), service, method, Value::Null).describe().await
+        RawCall::new(self.0.calling_node(), service, method, Value::Null).describe().await
     }
 
     /// Watches for changes that may affect service discovery.

@@ -35,7 +35,7 @@ impl ClusterHandle<'_> {
             is_unresponsive: node.id != self.0.id() && mesh.peer(&node.id).suspect,
         });
         let topology = self.0.topology();
-        let seen = match &topology {
+        let previously_served = match &topology {
             Some(topology) => self.0.live().seen(mesh, |name| topology.contains(name)),
             None => Default::default(),
         };
@@ -49,7 +49,7 @@ impl ClusterHandle<'_> {
                 .collect(),
             local_methods: local_methods(self.0),
             nodes: members.collect(),
-            seen,
+            previously_served,
         });
         if mesh.is_hidden() { build::without_hidden_node(routes, self.0.name()) } else { routes }
     }
@@ -138,7 +138,7 @@ fn local_methods(node: &Node) -> BTreeSet<u64> {
 impl Node {
     /// The current topology of this node, if it has one.
     pub fn topology(&self) -> Option<Arc<Topology>> {
-        self.calls().current_topology().map(|declared| Arc::clone(&declared.topology))
+        self.calling_node().current_topology().map(|declared| Arc::clone(&declared.topology))
     }
 
     /// Replaces the topology, or sets the first one. Calls in flight keep the previous topology.
@@ -162,13 +162,18 @@ impl Node {
         let services = self.served_services();
         let infos = || services.iter().map(|served| served.info());
         check(self.name(), self.tags(), infos(), &topology)?;
-        let serves = infos().any(ServiceInfo::is_global);
-        self.calls().topology.replace(self.mesh(), DeclaredTopology::new(topology), |old, new| {
-            let warning = UncountedVotesWarning::for_node(self.name(), serves, &new.topology);
-            let previous = old.and_then(|old| {
-                UncountedVotesWarning::for_node(self.name(), serves, &old.topology)
-            });
-            warning.filter(|warning| previous != Some(*warning))
-        })
+        let serves_global = infos().any(ServiceInfo::is_global);
+        self.calling_node().topology.replace(
+            self.mesh(),
+            DeclaredTopology::new(topology),
+            |old, new| {
+                let warning =
+                    UncountedVotesWarning::for_node(self.name(), serves_global, &new.topology);
+                let previous = old.and_then(|old| {
+                    UncountedVotesWarning::for_node(self.name(), serves_global, &old.topology)
+                });
+                warning.filter(|warning| previous != Some(*warning))
+            },
+        )
     }
 }

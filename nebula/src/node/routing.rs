@@ -30,7 +30,7 @@ impl Node {
     /// Fails if the node already has 16 other gauges, or if the name is not 1 to 32 ASCII letters,
     /// digits, `_`, `.` or `-`.
     pub fn gauge(&self, name: &str) -> Result<Gauge, GaugeError> {
-        self.calls().live.gauges().get_or_create(name)
+        self.calling_node().live.gauges().get_or_create(name)
     }
 
     /// Replaces the routing rules for this node's calls of a service, including those from
@@ -49,6 +49,6 @@ impl Node {
     /// }
     /// ```
     pub fn set_routing(&self, service: &str, routing: Routing) {
-        self.calls().routing.set(service, &routing);
+        self.calling_node().routing.set(service, &routing);
     }
 }

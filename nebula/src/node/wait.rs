@@ -83,7 +83,7 @@ impl Node {
     /// Waits for a change until the deadline.
     async fn wait_for_change(&self, changes: &mut DiscoveryChanges, deadline: Instant) -> bool {
         let changed = async { timeout_at(deadline, changes.changed()).await.unwrap_or(false) };
-        in_runtime(Some(Arc::clone(self.calls())), changed).await
+        in_runtime(Some(Arc::clone(self.calling_node())), changed).await
     }
 }
 

@@ -254,12 +254,12 @@ fn match_names(declared: &[&str], given: &[String]) -> Option<Vec<usize>> {
 #[cfg(feature = "testing")]
 pub(crate) fn join_samples(arguments: &[Vec<Vec<u8>>], names: &[&str]) -> Vec<Vec<u8>> {
     let count = arguments.iter().map(Vec::len).max().unwrap_or(1);
-    let join = |number: usize| {
+    let join = |sample_index: usize| {
         let mut out = Vec::new();
         begin_args(Format::Cbor, arguments.len(), &mut out);
         for (at, samples) in arguments.iter().enumerate() {
             put_text(names.get(at).copied().unwrap_or_default(), &mut out);
-            out.extend(samples.get(number.checked_rem(samples.len())?)?);
+            out.extend(samples.get(sample_index.checked_rem(samples.len())?)?);
         }
         Some(out)
     };
@@ -280,10 +280,10 @@ pub(crate) fn complete_args(
     codec: CallCodec,
     body: Bytes,
 ) -> Result<Bytes, Malformed> {
-    let Some(shorter) = method.shorter_keys().position(|shorter| shorter == key) else {
+    let Some(key_index) = method.shorter_keys().position(|shorter| shorter == key) else {
         return Ok(body);
     };
-    let missing = shorter + 1;
+    let missing = key_index + 1;
     match codec {
         CallCodec::Postcard => Ok([&body[..], &vec![POSTCARD_NONE; missing]].concat().into()),
         CallCodec::Cbor => {

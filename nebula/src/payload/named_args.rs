@@ -23,7 +23,7 @@ pub(crate) struct JsonArgs<'j> {
     given: Vec<Option<&'j RawValue>>,
     names: &'j [&'j str],
     /// The position of the next argument.
-    at: usize,
+    next_index: usize,
 }
 
 impl<'j> JsonArgs<'j> {
@@ -43,7 +43,7 @@ impl<'j> JsonArgs<'j> {
         if given.len() > arity {
             Err(wrong_count(arity, given.len()))
         } else {
-            Ok(Self { given, names, at: 0 })
+            Ok(Self { given, names, next_index: 0 })
         }
     }
 
@@ -55,18 +55,19 @@ impl<'j> JsonArgs<'j> {
             }
             None => Err(self.error_message(json, &error)),
         });
-        self.at += 1;
+        self.next_index += 1;
         value
     }
 
     fn json(&self) -> Option<&'j RawValue> {
-        self.given.get(self.at).copied().flatten()
+        self.given.get(self.next_index).copied().flatten()
     }
 
     #[cold]
     fn error_message(&self, json: &str, error: &serde_json::Error) -> String {
-        let name = self.names.get(self.at).filter(|name| !name.is_empty());
-        let name = name.map_or_else(|| (self.at + 1).to_string(), |name| (*name).to_owned());
+        let name = self.names.get(self.next_index).filter(|name| !name.is_empty());
+        let name =
+            name.map_or_else(|| (self.next_index + 1).to_string(), |name| (*name).to_owned());
         match self.json().map(|_| locate(json, error)) {
             Some((path, reason)) => format!("argument `{name}{}`: {reason}", Safe(&path)),
             None => format!("missing argument `{name}`"),

@@ -125,8 +125,8 @@ impl MethodSchemas {
         let statuses = statuses.into_iter().flatten().reduce(|all, more| &all | &more);
         let error = (!errors.is_empty()).then(|| any_of("anyOf", errors.into_iter()));
         // An error that has a status is hidden from gateway clients, including its type names.
-        let public = error.iter().filter(|_| statuses.is_none());
-        gaps.extend(public.flat_map(|error| definitions.gaps("the error", error)));
+        let visible_error = error.iter().filter(|_| statuses.is_none());
+        gaps.extend(visible_error.flat_map(|error| definitions.gaps("the error", error)));
         let mut seen = BTreeSet::new();
         gaps.retain(|gap| seen.insert(gap.clone()));
         Self { arguments, returns, error, statuses, gaps }

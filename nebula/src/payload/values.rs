@@ -45,7 +45,7 @@ use crate::payload::streams::item_errors::WriteStatus;
 #[cfg(feature = "json")]
 use crate::status::Status;
 #[cfg(feature = "json")]
-use crate::status::withheld::for_service;
+use crate::status::withheld::with_public_reply;
 
 /// The arguments and the reply of one call, on the client side.
 pub(crate) trait CallPayload: Any + Send {
@@ -102,7 +102,7 @@ pub(crate) trait TypedPayload: CallPayload {
     fn value(&mut self) -> Option<&mut dyn Any>;
     /// Moves the reply out of `value`, an `Option<T>`. A no-op unless `T` is the reply type or its
     /// `Ok` type.
-    fn answer(&mut self, value: &mut dyn Any);
+    fn set_reply_from_any(&mut self, value: &mut dyn Any);
     /// Creates an empty container for the values of the same method.
     fn empty(&self) -> Box<dyn TypedPayload>;
     /// Swaps all values with those of another call of the same method.
@@ -241,7 +241,7 @@ impl<M: Method> TypedPayload for CallValues<M> {
             CallCodec::Json => M::Shape::encode_json(reply, out),
             #[cfg(feature = "json")]
             CallCodec::PublicJson => {
-                for_service(M::INFO.service_name(), || match M::Shape::error_status(reply) {
+                with_public_reply(M::INFO.service_name(), || match M::Shape::error_status(reply) {
                     Some(status) => encode_status(status, out),
                     None => M::Shape::encode_json(reply, out),
                 })
@@ -308,7 +308,7 @@ impl<M: Method> TypedPayload for CallValues<M> {
         }
     }
 
-    fn answer(&mut self, value: &mut dyn Any) {
+    fn set_reply_from_any(&mut self, value: &mut dyn Any) {
         if let Some(reply) = value.downcast_mut::<Option<M::Reply>>() {
             std::mem::swap(&mut self.reply, reply);
             *reply = None;

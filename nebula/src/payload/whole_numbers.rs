@@ -45,8 +45,8 @@ fn integer(number: &str) -> Option<String> {
     }
     let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
     let (integer_part, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let all = format!("{integer_part}{fraction}");
-    let significant = all.trim_end_matches('0');
+    let mantissa_digits = format!("{integer_part}{fraction}");
+    let significant = mantissa_digits.trim_end_matches('0');
     let digits = significant.trim_start_matches('0');
     if digits.is_empty() {
         return Some("0".to_owned());

@@ -144,11 +144,12 @@ impl Sessions {
             frames.iter().filter(|frame| range.contains(&frame.seq)).count() as u64
         };
         let sequencer = self.sequencers.entry(id).or_default();
-        let first_start = batch.head.opened.filter(|_| sequencer.next() == 0);
+        let initial_session_start = batch.head.opened.filter(|_| sequencer.next() == 0);
         let ordered = sequencer.accept(batch.clone(), count).ok()?;
         let next = sequencer.next();
         // A publisher that started during a partition has published without knowing of the feed.
-        let unseen = first_start.map_or(0, |start| start.saturating_sub(1 + count(0..start)));
+        let unseen =
+            initial_session_start.map_or(0, |start| start.saturating_sub(1 + count(0..start)));
         let mut items = Vec::from_iter(missed_item(unseen));
         for OrderedBatch { missed, batch, first_new_seq } in &ordered {
             items.extend(missed_item(missed.saturating_add(batch.head.lost)));
@@ -176,14 +177,14 @@ pub(crate) fn missed_item(count: u64) -> Option<FeedItem> {
     (count > 0).then_some(FeedItem::Missed { key: None, count: Some(count) })
 }
 
-fn to_feed_item(frame: &EventFrame<'_>, opened: Option<u64>) -> FeedItem {
+fn to_feed_item(frame: &EventFrame<'_>, session_start: Option<u64>) -> FeedItem {
     let key = to_json(frame.key).ok();
     if let count @ Some(_) = loss_marker_count(frame) {
         return FeedItem::Missed { key, count };
     }
     let Ok(json) = to_json(frame.body) else { return FeedItem::Missed { key, count: Some(1) } };
     let published = SystemTime::UNIX_EPOCH.checked_add(Duration::from_nanos(frame.time));
-    let is_replay = opened.is_some_and(|start| frame.seq < start)
+    let is_replay = session_start.is_some_and(|start| frame.seq < start)
         || frame.origin.is_some_and(|origin| origin.is_retained);
     FeedItem::Event { key, json, published: published.filter(|_| frame.time > 0), is_replay }
 }

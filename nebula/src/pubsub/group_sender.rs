@@ -82,8 +82,8 @@ pub(super) async fn dispatch_to_workers(
             .set(&found.iter().map(|instance| (id(instance), max_concurrent(instance))).collect());
         health.set_workers(&found);
     };
-    let mut versions = node.mesh().watch_view();
-    versions.mark_unchanged();
+    let mut view_changes = node.mesh().watch_view();
+    view_changes.mark_unchanged();
     refresh_workers(&mut workers, &mut health);
     // The deadline at which the queue closes, unless a worker joins first.
     let mut close_at = None;
@@ -156,7 +156,7 @@ pub(super) async fn dispatch_to_workers(
                 topic.notify_changed();
             }
             Some((worker, has_capacity)) = probes.next() => workers.on_reply(worker, has_capacity),
-            Ok(()) = versions.changed() => refresh_workers(&mut workers, &mut health),
+            Ok(()) = view_changes.changed() => refresh_workers(&mut workers, &mut health),
             () = wake.notified() => {}
             () = close_timer => {
                 let Some(abandoned) = topic.outbox.lock().close_unused_group(&group) else { continue };

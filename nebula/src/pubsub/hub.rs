@@ -202,8 +202,8 @@ impl Receivers {
 
     /// Sets the receivers of a topic, and spawns a task for each new one.
     fn apply(&self, topic: &Arc<Topic>, node: &Node) {
-        let none = SubscribingNodes::default();
-        let subscribers = self.subscribers.get(&topic.service).unwrap_or(&none);
+        let no_subscribers = SubscribingNodes::default();
+        let subscribers = self.subscribers.get(&topic.service).unwrap_or(&no_subscribers);
         let feeds = Vec::from_iter(self.feeds.iter().filter(|it| it.event == topic.info.name));
         let retaining = topic.info.keep_last.then(|| retaining_nodes(topic, &self.view));
         let mut outbox = topic.outbox.lock();
@@ -423,7 +423,7 @@ async fn wait_for_outboxes(node: &Node, is_done: impl Fn(&Topic, &Outbox) -> boo
 }
 
 /// Waits until the groups that only this draining node serves have handled its events.
-pub(crate) async fn local_backlog_handled(node: &Node) {
+pub(crate) async fn wait_for_local_backlog(node: &Node) {
     let mut workers = draining_workers(node);
     workers.retain(|worker| others_serving(node, &worker.service).is_empty());
     let is_done = |topic: &Topic, outbox: &Outbox| {

@@ -108,7 +108,7 @@ pub use group_worker::{JoinGroup, StartWorker, WorkerResult};
 pub use hub::SameName;
 #[cfg(feature = "testing")]
 pub(crate) use hub::abort;
-pub(crate) use hub::{close, local_backlog_handled};
+pub(crate) use hub::{close, wait_for_local_backlog};
 pub use logic::buffer::{Missed, MissedReason};
 pub use logic::keys::{BadPattern, Pattern};
 pub use opaque::{OpaqueEvent, OpaqueEvents};
@@ -121,7 +121,7 @@ pub(crate) use schemas::event_schema;
 pub use subscribe::{AllKeys, SomeKeys, Subscribe};
 pub use subscription::{Received, Subscription};
 #[cfg(feature = "json")]
-pub(crate) use tap::has_key;
+pub(crate) use tap::key_matches;
 pub(crate) use tap::{EventCopy, EventTap, WantedEvents, published_events};
 
 #[deprecated(note = "use `node.publish(..)`")]

@@ -358,7 +358,7 @@ impl Topic {
     pub(super) fn notify_observers(&self, publisher: &NodeRef, ordered: &OrderedBatch) -> bool {
         let subscribers = self.subscribers.read();
         let observers = subscribers.observers();
-        let all = subscribers.len();
+        let subscription_count = subscribers.len();
         drop(subscribers);
         let head = ordered.batch.head;
         let frames = frames::read(&ordered.batch.events);
@@ -378,7 +378,7 @@ impl Topic {
             };
             observers.iter().for_each(|observer| observer(&batch));
         }
-        observers.len() < all
+        observers.len() < subscription_count
     }
 
     /// Returns the number of dropped events, or `None` if the event has to wait.

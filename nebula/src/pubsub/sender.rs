@@ -120,11 +120,11 @@ fn with_queue<R>(
     work: impl FnOnce(&mut PeerQueue) -> R,
 ) -> Option<R> {
     let mut outbox = topic.outbox.lock();
-    let (queue, owner) = match recipient {
+    let (queue, queue_wake) = match recipient {
         Recipient::Node(peer) => outbox.peers.get_mut(peer).map(|it| (&mut it.queue, &it.wake)),
         Recipient::Feed(feed) => outbox.feeds.get_mut(&feed.id).map(|it| (&mut it.queue, &it.wake)),
     }?;
-    Arc::ptr_eq(owner, wake).then(|| work(queue))
+    Arc::ptr_eq(queue_wake, wake).then(|| work(queue))
 }
 
 /// Whether the error is permanent, so that retrying the same message would fail again.

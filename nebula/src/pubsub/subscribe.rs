@@ -221,11 +221,11 @@ pub(super) fn register(
     Box::pin(async move {
         let hub = EventHub::for_node(node);
         let registration = SubscriptionGuard::new(&topic, node, subscriber)?;
-        let has_started =
+        let started_receiver =
             run_in_task(node, start_receiver(Arc::clone(&topic), node.clone())).await?;
         hub.watch_publishers(node);
         // A node that starts publishing later discovers this node and notifies it.
-        if has_started {
+        if started_receiver {
             broadcast_record(node).await;
         } else {
             wait_for_directory(node).await;
@@ -245,9 +245,10 @@ pub(super) fn register(
 
 /// Waits, with a short timeout, for the directory records of all nodes.
 async fn wait_for_directory(node: &Node) {
-    let mut versions = node.mesh().watch_view();
-    let complete =
-        async { while !node.mesh().view().is_complete() && versions.changed().await.is_ok() {} };
+    let mut view_changes = node.mesh().watch_view();
+    let complete = async {
+        while !node.mesh().view().is_complete() && view_changes.changed().await.is_ok() {}
+    };
     let _ = timeout(DIRECTORY_TIMEOUT, complete).await;
 }
 
@@ -326,25 +327,25 @@ impl SubscriptionGuard {
         };
         let mut fetches: FuturesUnordered<_> =
             others_serving(&self.node, PUBLISHER).into_iter().map(fetch).collect();
-        let mut all = Vec::new();
+        let mut retained_by_publisher = Vec::new();
         while let Ok(Some(retained)) = timeout_at(deadline, fetches.next()).await {
-            all.extend(retained);
+            retained_by_publisher.extend(retained);
         }
         if self.topic.is_published() && !excludes_local {
             let retained =
                 self.topic.retained_events(self.subscriber.key_selection.interests(), true, true);
-            all.push((NodeRef::clone(&self.topic.this_node), retained));
+            retained_by_publisher.push((NodeRef::clone(&self.topic.this_node), retained));
         }
-        all
+        retained_by_publisher
     }
 
     /// Seeds the subscription with the newest retained event of each key across all publishers.
-    fn seed_retained(&self, all: Vec<(NodeRef, KeptEvents)>) {
+    fn seed_retained(&self, retained_by_publisher: Vec<(NodeRef, KeptEvents)>) {
         let mut start_positions = BTreeMap::new();
         let mut evictions = Vec::new();
         let mut retained_events = Vec::new();
         let mut newest = BTreeMap::new();
-        for (publisher, retained) in all {
+        for (publisher, retained) in retained_by_publisher {
             let publisher = Arc::new(publisher);
             start_positions.insert(publisher.id, (retained.run, retained.next));
             if retained.forgotten > 0 {

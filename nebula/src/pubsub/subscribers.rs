@@ -112,7 +112,8 @@ impl LocalSubscription {
         let mut accepted = false;
         for &DeliveredEvent { publisher, run, seq, event, trace, cluster, bytes, .. } in events {
             let start = state.start_positions.get(&publisher.id);
-            let is_before_start = start.is_some_and(|&(known, first)| known == run && seq < first);
+            let is_before_start =
+                start.is_some_and(|&(start_run, first)| start_run == run && seq < first);
             if self.excluded_node == Some(publisher.id) || is_before_start {
                 continue;
             }
@@ -160,8 +161,8 @@ impl LocalSubscription {
 
     /// Starts the subscription now: earlier losses are not reported.
     pub(super) fn skip_past_losses(&self) {
-        let before = self.state.lock().buffer.skip_past_losses();
-        drop(before);
+        let discarded = self.state.lock().buffer.skip_past_losses();
+        drop(discarded);
     }
 
     /// Moves the next events and losses into `prefetched`, which must be empty. Returns whether the
@@ -237,8 +238,8 @@ impl LocalSubscriptions {
                     self.with_patterns.insert(id, (patterns, Arc::clone(subscriber)));
                 } else {
                     for key in keys(interests) {
-                        let known = self.by_key.entry(key.clone()).or_default();
-                        known.insert(id, Arc::clone(subscriber));
+                        let key_subscriptions = self.by_key.entry(key.clone()).or_default();
+                        key_subscriptions.insert(id, Arc::clone(subscriber));
                     }
                 }
             }
@@ -258,9 +259,9 @@ impl LocalSubscriptions {
             return narrows_filter;
         };
         for key in keys(interests) {
-            if let Some(known) = self.by_key.get_mut(key) {
-                known.remove(&id);
-                if known.is_empty() {
+            if let Some(key_subscriptions) = self.by_key.get_mut(key) {
+                key_subscriptions.remove(&id);
+                if key_subscriptions.is_empty() {
                     self.by_key.remove(key);
                 }
             }

@@ -122,7 +122,7 @@ impl EventTap {
             };
             let Some(topic) = self.topics.get(topic) else { continue };
             let key = (topic.key_to_cbor)(&event.key()).unwrap_or_default();
-            if self.wanted.key.as_deref().is_none_or(|wanted| has_key(&key, wanted)) {
+            if self.wanted.key.as_deref().is_none_or(|wanted| key_matches(&key, wanted)) {
                 let missed = self.sender.missed.swap(0, Ordering::Relaxed);
                 return EventCopy { key, body: event.body(), missed, time: event.time() };
             }
@@ -131,7 +131,7 @@ impl EventTap {
 }
 
 /// Whether a CBOR key matches `wanted`, which may be a literal string, a pattern or an integer.
-pub(crate) fn has_key(key: &[u8], wanted: &str) -> bool {
+pub(crate) fn key_matches(key: &[u8], wanted: &str) -> bool {
     if let Ok(key) = codec::decode::<String>(key, Format::Cbor) {
         return key == wanted
             || wanted.parse::<Pattern>().is_ok_and(|pattern| pattern.matches(&key));
@@ -172,13 +172,15 @@ mod tests {
             ("sensors", false),
             ("", false),
         ] {
-            assert_eq!(has_key(&text, wanted), is_meant, "{wanted}");
+            assert_eq!(key_matches(&text, wanted), is_meant, "{wanted}");
         }
         let number = codec::encode(&42_u8, Format::Cbor).unwrap();
-        assert!(has_key(&number, "42") && !has_key(&number, "4") && !has_key(&number, "#"));
+        assert!(
+            key_matches(&number, "42") && !key_matches(&number, "4") && !key_matches(&number, "#")
+        );
         let negative = codec::encode(&-7_i64, Format::Cbor).unwrap();
-        assert!(has_key(&negative, "-7"));
+        assert!(key_matches(&negative, "-7"));
         let none = codec::encode(&(), Format::Cbor).unwrap();
-        assert!(!has_key(&none, "0") && !has_key(b"", "0"));
+        assert!(!key_matches(&none, "0") && !key_matches(b"", "0"));
     }
 }

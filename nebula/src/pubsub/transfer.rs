@@ -123,9 +123,9 @@ impl Topic {
             return None;
         }
         let mut batch = batch.clone();
-        let numbers = frames::read(&batch.events)
+        let seqs = frames::read(&batch.events)
             .map(|frames| frames.iter().map(|frame| frame.seq).collect::<Vec<_>>());
-        let numbers = numbers.unwrap_or_else(|| {
+        let seqs = seqs.unwrap_or_else(|| {
             tracing::warn!(
                 target: "nebula::pubsub::transfer",
                 %publisher,
@@ -137,7 +137,7 @@ impl Topic {
             Vec::new()
         });
         let count = |range: std::ops::Range<u64>| {
-            numbers.iter().filter(|seq| range.contains(seq)).count() as u64
+            seqs.iter().filter(|seq| range.contains(seq)).count() as u64
         };
         let Ok(ordered) = sequencer.accept(batch, count) else {
             return Some(BatchReply::Reopen);

@@ -24,7 +24,8 @@ impl WorkerHealth {
     pub(super) fn new(node: &Node, event: &str, group: &str) -> Self {
         // The router of the workers' service would count a reply with a handler's error as a
         // success.
-        let router = node.calls().histories.routers.get(&format!("group {group} of {event}"), "");
+        let router =
+            node.calling_node().histories.routers.get(&format!("group {group} of {event}"), "");
         Self { router, nodes: BTreeMap::new() }
     }
 

@@ -86,7 +86,7 @@ use tables::{SharedNameTable, UniqueNameTable};
 pub struct Registry {
     names: Arc<Mutex<UniqueNameTable>>,
     groups: Arc<Mutex<SharedNameTable>>,
-    values: Arc<DomainStore>,
+    domains: Arc<DomainStore>,
 }
 
 impl Registry {
@@ -137,13 +137,13 @@ impl Registry {
 
     /// The domain with this name. It is created with its first value.
     pub fn domain(&self, name: impl Into<Arc<str>>) -> Domain {
-        Domain { name: name.into(), values: Arc::clone(&self.values) }
+        Domain { name: name.into(), values: Arc::clone(&self.domains) }
     }
 
     /// Removes the values of all domains. Unlike names and keys, domain values have no guards that
     /// would remove them.
     pub(crate) fn clear(&self) {
-        let all = self.values.lock().clear();
+        let all = self.domains.lock().clear();
         // Dropped without the lock, since destructors may use the registry.
         drop(all);
     }
@@ -154,7 +154,7 @@ impl fmt::Debug for Registry {
         f.debug_struct("Registry")
             .field("names", &*self.names.lock())
             .field("groups", &*self.groups.lock())
-            .field("values", &self.values)
+            .field("values", &self.domains)
             .finish()
     }
 }

@@ -74,9 +74,9 @@ fn closest(level: &mut [Candidate], rng: &mut impl Rng) {
     let count = level.len();
     let remote = move_local_to_front(level);
     remote.sort_by_key(|candidate| candidate.round_trip.unwrap_or(Duration::MAX));
-    let measured = remote.partition_point(|candidate| candidate.round_trip.is_some());
-    power_of_two_choices(&mut remote[measured..], rng);
-    let mut rest = &mut remote[..measured];
+    let measured_count = remote.partition_point(|candidate| candidate.round_trip.is_some());
+    power_of_two_choices(&mut remote[measured_count..], rng);
+    let mut rest = &mut remote[..measured_count];
     while let Some(nearest) = rest.first().and_then(|candidate| candidate.round_trip) {
         let tie_limit = nearest + nearest / 10 + Duration::from_micros(500);
         let ties = rest.partition_point(|candidate| candidate.round_trip <= Some(tie_limit));
@@ -84,9 +84,9 @@ fn closest(level: &mut [Candidate], rng: &mut impl Rng) {
         rest = &mut rest[ties..];
     }
     // If this node serves the method, no calls are diverted to measure the others.
-    let explores = remote.len() == count && (1..count).contains(&measured);
+    let explores = remote.len() == count && (1..count).contains(&measured_count);
     if explores && rng.random_ratio(1, EXPLORE_ONE_IN) {
-        remote[..=measured].rotate_right(1);
+        remote[..=measured_count].rotate_right(1);
     }
 }
 

@@ -24,7 +24,7 @@ const MAX_CALLS: u32 = 64;
 /// The longest run time of a method whose calls are batched, in microseconds.
 const MAX_BATCHED_RUN_MICROS: u32 = 20;
 /// One in this many calls requests the run time.
-const RUN_TIME_INTERVAL: u32 = 64;
+const CALLS_PER_RUN_TIME_SAMPLE: u32 = 64;
 
 /// Batches the concurrent calls of one method. All calls in a batch go to the same node.
 #[derive(Debug)]
@@ -60,7 +60,7 @@ impl CallBatcher {
     pub(crate) fn requests_run_time(&self) -> bool {
         let calls = self.calls.load(Relaxed);
         self.calls.store(calls.wrapping_add(1), Relaxed);
-        calls.is_multiple_of(RUN_TIME_INTERVAL)
+        calls.is_multiple_of(CALLS_PER_RUN_TIME_SAMPLE)
     }
 
     /// Stores the method's run time on a node, in microseconds. `None` if the handler returned

@@ -79,7 +79,7 @@ impl CallRandomSource {
     }
 
     /// Returns the generator for the jitter of an ejection time.
-    pub(crate) fn jitter(&self) -> SmallRng {
+    pub(crate) fn ejection_rng(&self) -> SmallRng {
         self.stream(1, self.ejections.fetch_add(1, Relaxed))
     }
 
@@ -116,7 +116,7 @@ mod tests {
             let choices = CallRandomSource::new(seed);
             let draw = |method| {
                 let mut draw = choices.draw(Some(RoundRobinKey::for_method(method)));
-                (draw.rng.next_u64(), draw.counter, choices.jitter().next_u64())
+                (draw.rng.next_u64(), draw.counter, choices.ejection_rng().next_u64())
             };
             (0..20).map(|call| draw(call % 3)).collect()
         };
@@ -169,7 +169,7 @@ mod tests {
             std::collections::BTreeSet::from_iter((0..256).map(CallRandomSource::new).map(value))
                 .len()
         };
-        assert_eq!(distinct(&|source| rand::Rng::next_u64(&mut source.jitter())), 256);
+        assert_eq!(distinct(&|source| rand::Rng::next_u64(&mut source.ejection_rng())), 256);
         assert_eq!(distinct(&|source| source.counter(key)), 256);
         let source = CallRandomSource::new(7);
         let [db, web] =

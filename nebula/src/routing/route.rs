@@ -107,7 +107,7 @@ impl Route {
             policy @ (Policy::LocalFirst | Policy::LeastLoaded | Policy::Random)
                 if self.count > SAMPLING_THRESHOLD && !providers.has_rules() =>
             {
-                let rng = &mut draw(&mut self.random, providers).rng;
+                let rng = &mut get_or_init_random(&mut self.random, providers).rng;
                 let sampled = sample(rng, self.count, SAMPLE_SIZE);
                 let local = providers.local().filter(|_| policy == Policy::LocalFirst);
                 self.rank(providers, sampled.iter().filter(|at| Some(*at) != local).chain(local));
@@ -133,7 +133,7 @@ impl Route {
         self.ranked.extend(indices.map(|index| providers.describe(index)));
         let candidates = &mut self.ranked[ranked_count..];
         let policy = providers.policy();
-        let CallRandom { rng, counter } = draw(&mut self.random, providers);
+        let CallRandom { rng, counter } = get_or_init_random(&mut self.random, providers);
         providers.router().assess(candidates, policy, providers.now(), rng);
         balance::sort(candidates, policy, *counter, rng);
     }
@@ -225,7 +225,7 @@ impl Route {
             return None;
         }
         let remaining = deadline.saturating_duration_since(now);
-        let rng = &mut draw(&mut self.random, providers).rng;
+        let rng = &mut get_or_init_random(&mut self.random, providers).rng;
         let decision = self.failover.on_failure(failed, has_next, remaining, router.retries(), rng);
         (decision != RetryDecision::GiveUp || !has_other_attempt).then_some(decision)
     }
@@ -239,7 +239,10 @@ impl Route {
     }
 }
 
-fn draw<'a>(random: &'a mut Option<CallRandom>, providers: &impl Providers) -> &'a mut CallRandom {
+fn get_or_init_random<'a>(
+    random: &'a mut Option<CallRandom>,
+    providers: &impl Providers,
+) -> &'a mut CallRandom {
     random.get_or_insert_with(|| providers.router().random.draw(providers.round_robin_key()))
 }
 

@@ -139,7 +139,7 @@ impl Router {
         self.pauses.is_in_pause_or_recovery(time)
     }
 
-    fn needs_table(&self) -> bool {
+    fn needs_health_table(&self) -> bool {
         self.is_adaptive || self.service.has_failures.load(Relaxed)
     }
 
@@ -147,7 +147,7 @@ impl Router {
     #[inline]
     pub(crate) fn begin(&self, node: &NodeId, mut ticket: Ticket) -> Ticket {
         ticket.requests_load &= self.is_adaptive;
-        if self.needs_table() {
+        if self.needs_health_table() {
             let mut health = self.service.health.lock();
             let instance = health.instance(node, ticket.began);
             if ticket.is_local {
@@ -174,8 +174,11 @@ impl Router {
         let is_reply = matches!(outcome, Succeeded | MethodError | Completed);
         let (now, clock) = if is_reply { (began, Some(clock)) } else { (clock(), None) };
         let is_callers_fault = || {
-            let is_unfair = deadline < began + MIN_TIMEOUT || now >= deadline + MAX_TIMER_LAG;
-            (now >= deadline && is_unfair) || self.was_paused(began) || self.was_paused(now)
+            let is_timeout_unreliable =
+                deadline < began + MIN_TIMEOUT || now >= deadline + MAX_TIMER_LAG;
+            (now >= deadline && is_timeout_unreliable)
+                || self.was_paused(began)
+                || self.was_paused(now)
         };
         let outcome = match outcome {
             Dropped if now < deadline => Inconclusive,
@@ -187,12 +190,12 @@ impl Router {
             outcome => outcome,
         };
         let is_failure = matches!(outcome, Lost | TimedOut | Panicked);
-        if !is_failure && !ticket.is_counted && !self.needs_table() {
+        if !is_failure && !ticket.is_counted_in_flight && !self.needs_health_table() {
             return None;
         }
         let mut health = self.service.health.lock();
         let clock = || clock.map_or(now, |clock| clock());
-        let change = health.end(node, self.method, ticket, outcome, clock, &self.random);
+        let change = health.record_outcome(node, self.method, ticket, outcome, clock, &self.random);
         if is_failure || change.is_some() {
             self.service.has_failures.store(true, Relaxed);
         }
@@ -233,7 +236,8 @@ impl Router {
         if !self.is_adaptive || !self.service.has_failures.load(Relaxed) {
             return Vec::new();
         }
-        let mut all = Vec::from_iter(nodes.enumerate().map(|(at, node)| Candidate::new(at, node)));
+        let mut all =
+            Vec::from_iter(nodes.enumerate().map(|(index, node)| Candidate::new(index, node)));
         self.service.health.lock().eject(&mut all, self.method, true, clock());
         all.iter().filter(|it| it.is_failing()).map(|it| it.node).collect()
     }

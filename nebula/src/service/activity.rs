@@ -44,57 +44,57 @@ pub(crate) struct RunningSummary {
 pub(super) struct RunningGuard {
     activity: Arc<ServiceActivity>,
     entry: usize,
-    position: u16,
+    method_index: u16,
 }
 
 impl ServiceActivity {
-    pub(super) fn new(positions: usize) -> Arc<Self> {
-        let errors = (0..positions).map(|_| AtomicU64::new(0)).collect();
-        let counts = (0..positions).map(|_| AtomicUsize::new(0)).collect();
+    pub(super) fn new(method_count: usize) -> Arc<Self> {
+        let errors = (0..method_count).map(|_| AtomicU64::new(0)).collect();
+        let counts = (0..method_count).map(|_| AtomicUsize::new(0)).collect();
         Arc::new(Self { running: Mutex::default(), counts, errors })
     }
 
     /// The running calls of a method.
-    pub(super) fn count(&self, position: u16) -> usize {
-        self.counts.get(usize::from(position)).map_or(0, |count| count.load(Relaxed))
+    pub(super) fn count(&self, method_index: u16) -> usize {
+        self.counts.get(usize::from(method_index)).map_or(0, |count| count.load(Relaxed))
     }
 
     #[inline]
-    fn add_to_count(&self, position: u16, change: isize) {
-        if let Some(count) = self.counts.get(usize::from(position)) {
+    fn add_to_count(&self, method_index: u16, change: isize) {
+        if let Some(count) = self.counts.get(usize::from(method_index)) {
             count.store(count.load(Relaxed).wrapping_add_signed(change), Relaxed);
         }
     }
 
     #[inline]
-    pub(super) fn begin(self: &Arc<Self>, position: u16) -> RunningGuard {
+    pub(super) fn begin(self: &Arc<Self>, method_index: u16) -> RunningGuard {
         let mut slab = self.running.lock();
         let entry = slab.free.pop().unwrap_or_else(|| {
             slab.entries.push(None);
             slab.entries.len() - 1
         });
-        slab.entries[entry] = Some((position, None));
-        self.add_to_count(position, 1);
-        RunningGuard { activity: Arc::clone(self), entry, position }
+        slab.entries[entry] = Some((method_index, None));
+        self.add_to_count(method_index, 1);
+        RunningGuard { activity: Arc::clone(self), entry, method_index }
     }
 
-    pub(super) fn count_error(&self, position: u16) {
-        if let Some(errors) = self.errors.get(usize::from(position)) {
+    pub(super) fn count_error(&self, method_index: u16) {
+        if let Some(errors) = self.errors.get(usize::from(method_index)) {
             errors.fetch_add(1, Relaxed);
         }
     }
 
     /// Returns and resets the error count of a method.
-    pub(crate) fn take_errors(&self, position: u16) -> u64 {
-        self.errors.get(usize::from(position)).map_or(0, |errors| errors.swap(0, Relaxed))
+    pub(crate) fn take_errors(&self, method_index: u16) -> u64 {
+        self.errors.get(usize::from(method_index)).map_or(0, |errors| errors.swap(0, Relaxed))
     }
 
     /// Returns the running calls by position, and stamps those that are new.
     pub(crate) fn running(&self, now: Instant) -> Vec<RunningSummary> {
         let mut methods = vec![RunningSummary::default(); self.errors.len()];
-        for (position, since) in self.running.lock().entries.iter_mut().flatten() {
+        for (method_index, since) in self.running.lock().entries.iter_mut().flatten() {
             let age = now.saturating_duration_since(*since.get_or_insert(now));
-            if let Some(method) = methods.get_mut(usize::from(*position)) {
+            if let Some(method) = methods.get_mut(usize::from(*method_index)) {
                 method.count += 1;
                 method.long_running += u32::from(age >= LONG_RUNNING_THRESHOLD);
                 method.oldest = method.oldest.max(age);
@@ -106,7 +106,7 @@ impl ServiceActivity {
 
 impl RunningGuard {
     pub(super) fn count_error(&self) {
-        self.activity.count_error(self.position);
+        self.activity.count_error(self.method_index);
     }
 }
 
@@ -116,6 +116,6 @@ impl Drop for RunningGuard {
         let mut slab = self.activity.running.lock();
         slab.entries[self.entry] = None;
         slab.free.push(self.entry);
-        self.activity.add_to_count(self.position, -1);
+        self.activity.add_to_count(self.method_index, -1);
     }
 }

@@ -138,9 +138,9 @@ impl ServiceEventBus {
         old: Arc<ServiceStatus>,
         new: Arc<ServiceStatus>,
     ) {
-        let mut at_old_time = ServiceStatus::clone(&new);
-        at_old_time.since = old.since;
-        if at_old_time == *old {
+        let mut new_with_old_since = ServiceStatus::clone(&new);
+        new_with_old_since.since = old.since;
+        if new_with_old_since == *old {
             return;
         }
         let event = ServiceEvent { service: Arc::clone(service), old, new, at: SystemTime::now() };

@@ -129,7 +129,7 @@ impl ExportedService {
             .filter(|wants| *wants)
             .and_then(|_| self.accepting_service().zip(self.indices.get(method)))
         {
-            Some((served, position)) => with_load(handled, served.into_arc(), *position),
+            Some((served, method_index)) => with_load(handled, served.into_arc(), *method_index),
             None => handled,
         }
     }
@@ -150,8 +150,8 @@ impl ExportedService {
             _ => {}
         }
         let encoding = self.encoding(&mut call, key)?;
-        let position = self.indices.get(call.method).copied().unwrap_or(u16::MAX);
-        let method = served.info().at(position);
+        let method_index = self.indices.get(call.method).copied().unwrap_or(u16::MAX);
+        let method = served.info().at(method_index);
         if let Some(method) =
             method.filter(|method| method.has_streams() && encoding.codec().is_json())
             && let Some(reason) = method.call_by_name_rejection(call.headers.remove(STREAM_HEADER))
@@ -168,12 +168,12 @@ impl ExportedService {
                 .map_err(|error| HandlerError::Malformed(error.to_string()))?,
             None => call.body,
         };
-        start_call((served.into_arc(), position), cx, (encoding, &body), waker)
+        start_call((served.into_arc(), method_index), cx, (encoding, &body), waker)
     }
 
     /// Returns the current service, if it accepts calls.
     fn accepting_service(&self) -> Option<ServedServiceRef<'_>> {
-        self.slot.open().filter(|served| Arc::ptr_eq(served.core(), &self.core))
+        self.slot.get_if_open().filter(|served| Arc::ptr_eq(served.core(), &self.core))
     }
 
     /// Returns the types key of a method, by its position in the exported list.
@@ -189,8 +189,8 @@ impl ExportedService {
     /// Returns an empty container for the values of a method.
     fn values(&self, method: usize) -> Option<Box<dyn TypedPayload>> {
         let served = self.accepting_service()?;
-        let position = *self.indices.get(method)?;
-        served.dispatch().empty_values(position).ok()
+        let method_index = *self.indices.get(method)?;
+        served.dispatch().empty_values(method_index).ok()
     }
 
     /// Returns samples of the replies of a method.
@@ -246,9 +246,9 @@ fn description(served: &ServedService) -> rpc::HandlerFuture {
 
 /// Adds the load of the method at the time of the reply, unless the reply headers are full.
 #[cold]
-fn with_load(handled: Handled, served: Arc<ServedService>, position: u16) -> Handled {
+fn with_load(handled: Handled, served: Arc<ServedService>, method_index: u16) -> Handled {
     let add = move |mut answer: rpc::Answer| {
-        let (other_calls, is_congested) = served.method_load(position);
+        let (other_calls, is_congested) = served.method_load(method_index);
         // The caller still counts this call as in flight.
         let report = load_report::write(other_calls + 1, is_congested);
         answer.headers.insert_optional(LOAD_HEADER, &report);

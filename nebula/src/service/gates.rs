@@ -19,7 +19,7 @@ pub(crate) struct ServiceGates {
     /// from the others (a bulkhead).
     pub(crate) shared: Arc<Gate>,
     /// The dedicated gates, by method position and as a list.
-    by_position: Box<[Option<Arc<Gate>>]>,
+    by_method_index: Box<[Option<Arc<Gate>>]>,
     pub(super) dedicated: Vec<Arc<Gate>>,
 }
 
@@ -31,7 +31,7 @@ impl ServiceGates {
         // have their own flow control.
         let is_adaptive = !info.is_keyed() && !is_internal_service(info.service_name());
         let shared = Gate::new(running, queue);
-        let by_position = info.by_index(|method| {
+        let by_method_index = info.by_index(|method| {
             let bounded = method.concurrency().is_some() || method.queue_len().is_some();
             let (method_running, method_queue) =
                 limits_or_default(method.concurrency(), method.queue_len());
@@ -44,8 +44,8 @@ impl ServiceGates {
                 None => Some(Gate::new(running, queue)),
             }
         });
-        let dedicated = by_position.iter().flatten().cloned().collect();
-        Self { shared, by_position: by_position.into(), dedicated }
+        let dedicated = by_method_index.iter().flatten().cloned().collect();
+        Self { shared, by_method_index: by_method_index.into(), dedicated }
     }
 
     /// Creates the gate through which calls enter a keyed service. It only bounds their total,
@@ -58,7 +58,7 @@ impl ServiceGates {
         let waiting =
             queue.max(DEFAULT_QUEUE as usize).saturating_mul(TOTAL_MAILBOX_CAPACITY_FACTOR);
         let total = methods.fold(running.saturating_add(waiting), usize::saturating_add);
-        Self { shared: Gate::new(total, 0), by_position: Box::default(), dedicated: Vec::new() }
+        Self { shared: Gate::new(total, 0), by_method_index: Box::default(), dedicated: Vec::new() }
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = &Gate> {
@@ -66,8 +66,11 @@ impl ServiceGates {
     }
 
     #[inline]
-    pub(crate) fn for_method(&self, position: u16) -> &Arc<Gate> {
-        self.by_position.get(usize::from(position)).and_then(Option::as_ref).unwrap_or(&self.shared)
+    pub(crate) fn for_method(&self, method_index: u16) -> &Arc<Gate> {
+        self.by_method_index
+            .get(usize::from(method_index))
+            .and_then(Option::as_ref)
+            .unwrap_or(&self.shared)
     }
 }
 

@@ -8,7 +8,7 @@ use std::fmt;
 use std::future::Future;
 use std::marker::PhantomData;
 use std::pin::Pin;
-use std::task::{Context as Task, Poll, ready};
+use std::task::{Context as TaskContext, Poll, ready};
 
 use pin_project_lite::pin_project;
 
@@ -197,7 +197,7 @@ pub(crate) trait ErasedHandlerFuture: Send {
     /// values that the handler was started with.
     fn poll(
         self: Pin<&mut Self>,
-        task: &mut Task<'_>,
+        task: &mut TaskContext<'_>,
         values: &mut dyn TypedPayload,
     ) -> Poll<Result<(), Box<Failure>>>;
 }
@@ -219,7 +219,7 @@ where
 {
     fn poll(
         self: Pin<&mut Self>,
-        task: &mut Task<'_>,
+        task: &mut TaskContext<'_>,
         values: &mut dyn TypedPayload,
     ) -> Poll<Result<(), Box<Failure>>> {
         let returned = ready!(self.project().future.poll(task));

@@ -58,18 +58,18 @@ impl CallEncoding {
 /// Without a `waker`, the call is not polled.
 #[inline]
 pub(super) fn start_call(
-    (served, position): (Arc<ServedService>, u16),
+    (served, method_index): (Arc<ServedService>, u16),
     mut cx: Context,
     (encoding, args): (CallEncoding, &Bytes),
     waker: Option<&Waker>,
 ) -> Result<Handled, HandlerError> {
-    let mut values = decode(&served, position, encoding.codec(), args).map_err(|failure| {
-        if let Some(span) = ServerSpan::new(&served, position, &mut cx) {
+    let mut values = decode(&served, method_index, encoding.codec(), args).map_err(|failure| {
+        if let Some(span) = ServerSpan::new(&served, method_index, &mut cx) {
             span.record_rejection();
         }
         failure.into_handler_error()
     })?;
-    if let Some(method) = served.info().at(position).filter(|method| method.has_streams()) {
+    if let Some(method) = served.info().at(method_index).filter(|method| method.has_streams()) {
         let mut running = start_streaming(served, method, cx, encoding, values);
         // A short stream that is ready needs no task.
         let poll = |waker| running.as_mut().poll(&mut task::Context::from_waker(waker));
@@ -80,7 +80,7 @@ pub(super) fn start_call(
     }
     let control = cx.control();
     let Some(waker) = waker.filter(|_| !spans_enabled() && !served.has_earlier_call(&cx)) else {
-        let call = RunningCall::new(served, position, cx, false);
+        let call = RunningCall::new(served, method_index, cx, false);
         return Ok(schedule_first_poll(
             poll_to_reply(Box::new(call), control, encoding, values),
             waker,
@@ -88,10 +88,10 @@ pub(super) fn start_call(
     };
     let scope = cx.scope();
     let task = &mut task::Context::from_waker(waker);
-    match poll_in_place((&served, position, false), || cx, scope, &mut *values, task) {
+    match poll_in_place((&served, method_index, false), || cx, scope, &mut *values, task) {
         Ok(headers) => {
             if values.is_error() {
-                served.activity().count_error(position);
+                served.activity().count_error(method_index);
             }
             Ok(Handled::Done(encode(&control, encoding, &mut *values, headers)))
         }
@@ -118,18 +118,18 @@ fn start_streaming(
 ) -> rpc::HandlerFuture {
     let control = cx.control();
     let codec = encoding.codec();
-    let position = method.position();
+    let method_index = method.position();
     let dropped_fields = served.dropped_fields().cloned();
     values.receive_input(&control, ItemDecoder { codec, method, dropped_fields });
-    let items = HandlerOutput::for_node(&mut cx, codec, ItemErrors::new(codec, &*values));
-    let stop = StopWatcher::new(&served, position, values.input());
-    let call = RunningCall::new(served, position, cx, false);
+    let items = HandlerOutput::for_remote_caller(&mut cx, codec, ItemErrors::new(codec, &*values));
+    let stop = StopWatcher::new(&served, method_index, values.input());
+    let call = RunningCall::new(served, method_index, cx, false);
     let mut call =
         StreamingCall { control, call, values, items, idle_timeout: method.idle_timeout(), stop };
     Box::pin(async move {
         match call.run().await? {
             Some(headers) => {
-                call.call.count_reply(&mut *call.values);
+                call.call.count_if_error(&mut *call.values);
                 encode(&call.control, encoding, &mut *call.values, headers)
             }
             None => Ok(Bytes::new().into()),
@@ -147,7 +147,7 @@ fn poll_to_reply(
     Box::pin(poll_fn(move |cx| {
         let headers =
             ready!(call.poll(&mut *values, cx)).map_err(|failure| failure.into_handler_error())?;
-        call.count_reply(&mut *values);
+        call.count_if_error(&mut *values);
         Poll::Ready(encode(&control, encoding, &mut *values, headers))
     }))
 }

@@ -5,7 +5,7 @@ use std::hint::cold_path;
 use std::mem::forget;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context as Task, Poll, ready};
+use std::task::{Context as TaskContext, Poll, ready};
 use std::thread;
 
 use bytes::Bytes;
@@ -37,7 +37,7 @@ pub(crate) enum HandlerExecution {
 fn poll_execution(
     execution: &mut Option<HandlerExecution>,
     values: &mut dyn TypedPayload,
-    task: &mut Task<'_>,
+    task: &mut TaskContext<'_>,
 ) -> Poll<Result<(), Box<Failure>>> {
     match execution {
         None => Poll::Ready(Ok(())),
@@ -60,20 +60,21 @@ pub(crate) enum Unfinished {
 // Inlined into the caller: benchmarks count the instructions of this path.
 #[inline(always)]
 pub(crate) fn poll_in_place(
-    (served, position, local): (&Arc<ServedService>, u16, bool),
+    (served, method_index, local): (&Arc<ServedService>, u16, bool),
     cx: impl FnOnce() -> Context,
     mut scope: HandlerScope,
     values: &mut dyn TypedPayload,
-    task: &mut Task<'_>,
+    task: &mut TaskContext<'_>,
 ) -> Result<Headers, Unfinished> {
     scope.set_service(served.info());
     if !served.chain().has_no_call_hooks() {
         cold_path();
-        return poll_with_plugins((served, position, local), cx, scope, values, task);
+        return poll_with_plugins((served, method_index, local), cx, scope, values, task);
     }
     let mut handler = None;
     let first_poll = || {
-        let handler = handler.insert(served.dispatch().start_handler(position, cx(), values)?);
+        let handler =
+            handler.insert(served.dispatch().start_handler(method_index, cx(), values)?);
         handler.as_mut().poll(task, values)
     };
     let polled = scope.enter(first_poll);
@@ -86,22 +87,22 @@ pub(crate) fn poll_in_place(
         polled,
         handler.map(HandlerExecution::Handler),
         scope,
-        (served, position, local),
+        (served, method_index, local),
     ))
 }
 
 /// Like `poll_in_place`, but with plugins.
 #[inline(never)]
 fn poll_with_plugins(
-    (served, position, local): (&Arc<ServedService>, u16, bool),
+    (served, method_index, local): (&Arc<ServedService>, u16, bool),
     cx: impl FnOnce() -> Context,
     mut scope: HandlerScope,
     values: &mut dyn TypedPayload,
-    task: &mut Task<'_>,
+    task: &mut TaskContext<'_>,
 ) -> Result<Headers, Unfinished> {
     let mut execution = None;
     let first_poll = || {
-        begin_with_plugins(&mut execution, served, position, cx(), (&mut *values, local))?;
+        begin_with_plugins(&mut execution, served, method_index, cx(), (&mut *values, local))?;
         poll_execution(&mut execution, values, task)
     };
     let polled = scope.enter(first_poll);
@@ -109,7 +110,7 @@ fn poll_with_plugins(
         forget(polled);
         return Ok(scope.end());
     }
-    Err(unfinished(polled, execution, scope, (served, position, local)))
+    Err(unfinished(polled, execution, scope, (served, method_index, local)))
 }
 
 /// Converts the result of a first poll that produced no reply.
@@ -118,9 +119,9 @@ fn unfinished(
     polled: thread::Result<Poll<Result<(), Box<Failure>>>>,
     execution: Option<HandlerExecution>,
     scope: HandlerScope,
-    (served, position, local): (&ServedService, u16, bool),
+    (served, method_index, local): (&ServedService, u16, bool),
 ) -> Unfinished {
-    let running = served.activity().begin(position);
+    let running = served.activity().begin(method_index);
     // Only a local call is polled again immediately, with the waker that is now registered.
     let call = RunningCall {
         start: None,
@@ -140,16 +141,16 @@ fn unfinished(
 /// Decodes the arguments of a call of this method.
 pub(crate) fn decode(
     served: &ServedService,
-    position: u16,
+    method_index: u16,
     codec: CallCodec,
     args: &Bytes,
 ) -> Result<Box<dyn TypedPayload>, Box<Failure>> {
-    let mut values = served.dispatch().empty_values(position)?;
+    let mut values = served.dispatch().empty_values(method_index)?;
     let mut read = || codec.read_args(args, &mut *values);
     let decoded = if codec == CallCodec::Cbor {
         DroppedFieldLog::check_call(
             served.dropped_fields(),
-            served.info().at(position),
+            served.info().at(method_index),
             codec,
             read,
         )
@@ -175,7 +176,7 @@ pub(crate) struct RunningCall {
 
 struct UnstartedCall {
     served: Arc<ServedService>,
-    position: u16,
+    method_index: u16,
     cx: Context,
     local: bool,
     /// Released after the first poll, in which a keyed call enters its mailbox.
@@ -190,16 +191,19 @@ impl UnstartedCall {
         execution: &mut Option<HandlerExecution>,
         values: &mut dyn TypedPayload,
     ) -> Result<(), Box<Failure>> {
-        let Self { served, position, cx, local, .. } = self;
+        let Self { served, method_index, cx, local, .. } = self;
         if served.info().is_keyed() && cx.remaining().is_zero() {
             // Aborting the method at its deadline would discard its actor.
             return Err(Failure::refused(Refusal::Expired, false));
         }
         if !served.chain().has_no_call_hooks() {
-            return begin_with_plugins(execution, &served, position, cx, (values, local));
+            return begin_with_plugins(execution, &served, method_index, cx, (values, local));
         }
-        *execution =
-            Some(HandlerExecution::Handler(served.dispatch().start_handler(position, cx, values)?));
+        *execution = Some(HandlerExecution::Handler(served.dispatch().start_handler(
+            method_index,
+            cx,
+            values,
+        )?));
         Ok(())
     }
 }
@@ -208,27 +212,27 @@ impl RunningCall {
     /// Creates a call for a `local` or remote caller. Nothing runs before the first poll.
     pub(crate) fn new(
         served: Arc<ServedService>,
-        position: u16,
+        method_index: u16,
         mut cx: Context,
         local: bool,
     ) -> Self {
-        let span = ServerSpan::new(&served, position, &mut cx);
+        let span = ServerSpan::new(&served, method_index, &mut cx);
         let mut scope = cx.scope();
         scope.set_service(served.info());
-        let running = served.activity().begin(position);
+        let running = served.activity().begin(method_index);
         let ticket = served.ticket(&cx);
-        let start = Some(UnstartedCall { served, position, cx, local, ticket });
+        let start = Some(UnstartedCall { served, method_index, cx, local, ticket });
         Self { start, execution: None, scope, span, is_waker_registered: false, running }
     }
 
     /// The wire id of the method. `None` after the first poll.
     pub(crate) fn method_id(&self) -> Option<u64> {
         let start = self.start.as_ref()?;
-        Some(start.served.info().at(start.position)?.wire_id())
+        Some(start.served.info().at(start.method_index)?.wire_id())
     }
 
     /// Counts the reply to a remote caller if it is a method error.
-    pub(super) fn count_reply(&self, values: &mut dyn TypedPayload) {
+    pub(super) fn count_if_error(&self, values: &mut dyn TypedPayload) {
         if values.is_error() {
             self.running.count_error();
         }
@@ -243,7 +247,7 @@ impl RunningCall {
     pub(crate) fn poll(
         &mut self,
         values: &mut dyn TypedPayload,
-        task: &mut Task<'_>,
+        task: &mut TaskContext<'_>,
     ) -> Poll<Result<Headers, Box<Failure>>> {
         if std::mem::take(&mut self.is_waker_registered) {
             return Poll::Pending;
@@ -261,7 +265,7 @@ impl RunningCall {
     fn poll_in_scope(
         &mut self,
         values: &mut dyn TypedPayload,
-        task: &mut Task<'_>,
+        task: &mut TaskContext<'_>,
     ) -> Poll<Result<Headers, Box<Failure>>> {
         let Self { start, execution, scope, .. } = self;
         let mut _ticket = None;

@@ -59,12 +59,12 @@ impl Sequencer {
 
 impl Ticket {
     /// Resolves when all earlier tickets of the key have been dropped.
-    pub(crate) fn poll_oldest(&self, task: &Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_oldest(&self, cx: &Context<'_>) -> Poll<()> {
         let mut tickets = self.sequencer.tickets.lock();
         if tickets.first(self.key_hash).is_some_and(|(first, _)| first == self.sequence) {
             return Poll::Ready(());
         }
-        tickets.wakers.insert((self.key_hash, self.sequence), Some(task.waker().clone()));
+        tickets.wakers.insert((self.key_hash, self.sequence), Some(cx.waker().clone()));
         Poll::Pending
     }
 }
@@ -88,14 +88,13 @@ mod tests {
 
     #[test]
     fn ticket_waits_for_all_earlier_tickets_of_its_key_only() {
-        let (sequencer, task) =
-            (Arc::new(Sequencer::default()), Context::from_waker(Waker::noop()));
+        let (sequencer, cx) = (Arc::new(Sequencer::default()), Context::from_waker(Waker::noop()));
         let [first, second, third, other] = [1, 1, 1, 2].map(|key_hash| sequencer.ticket(key_hash));
-        assert!(first.poll_oldest(&task).is_ready() && other.poll_oldest(&task).is_ready());
+        assert!(first.poll_oldest(&cx).is_ready() && other.poll_oldest(&cx).is_ready());
         drop(second);
-        assert!(third.poll_oldest(&task).is_pending());
+        assert!(third.poll_oldest(&cx).is_pending());
         drop(first);
-        assert!(third.poll_oldest(&task).is_ready());
+        assert!(third.poll_oldest(&cx).is_ready());
         drop(third);
         assert!(!sequencer.is_busy(|| 1) && sequencer.is_busy(|| 2));
     }

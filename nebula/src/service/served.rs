@@ -199,7 +199,7 @@ impl ServedService {
     }
 
     /// Rejects all but [nested calls](Self::accepts_local).
-    pub(crate) fn restrict_to_nested(&self) {
+    pub(crate) fn restrict_to_admitted_work(&self) {
         self.core.closed.fetch_or(NESTED_ONLY, SeqCst);
         self.core.closing.notify_waiters();
     }
@@ -213,7 +213,7 @@ impl ServedService {
     }
 
     /// Whether the service is closed, as opposed to [suspended](Self::suspend).
-    pub(crate) fn is_withdrawn(&self) -> bool {
+    pub(crate) fn is_fully_closed(&self) -> bool {
         self.core.closed.load(SeqCst) & CLOSED != 0
     }
 
@@ -229,7 +229,7 @@ impl ServedService {
     }
 
     /// Waits until the service is closed for nested calls too.
-    pub(crate) async fn withdrawn(&self) {
+    pub(crate) async fn fully_closed(&self) {
         self.wait_for_any_flag(CLOSED).await;
     }
 
@@ -285,17 +285,17 @@ impl ServedService {
     }
 
     /// The running calls of one method plus its backlog, and whether that method falls behind.
-    pub(crate) fn method_load(&self, position: u16) -> (usize, bool) {
-        let method = self.info().at(position).map_or(0, |method| method.wire_id());
-        let (queued, is_congested) = self.gate(position).backlog(method);
-        (self.activity().count(position) + queued, is_congested)
+    pub(crate) fn method_load(&self, method_index: u16) -> (usize, bool) {
+        let method = self.info().at(method_index).map_or(0, |method| method.wire_id());
+        let (queued, is_congested) = self.gate(method_index).backlog(method);
+        (self.activity().count(method_index) + queued, is_congested)
     }
 
     /// Whether the method falls behind. Takes no lock unless its gate is congested.
     #[inline]
-    pub(crate) fn is_congested(&self, position: u16) -> bool {
-        (self.gate(position).is_congested() || self.core.gates.shared.is_congested())
-            && self.method_load(position).1
+    pub(crate) fn is_congested(&self, method_index: u16) -> bool {
+        (self.gate(method_index).is_congested() || self.core.gates.shared.is_congested())
+            && self.method_load(method_index).1
     }
 
     /// Turns off adaptive limits and fair load shedding.
@@ -309,8 +309,8 @@ impl ServedService {
 
     /// The concurrency limit and queue capacity for methods that set no limits of their own.
     pub(crate) fn limits(&self) -> (u32, u32) {
-        let running = self.info.concurrency().unwrap_or(DEFAULT_CONCURRENT);
-        (running, self.info.queue_len().unwrap_or(DEFAULT_QUEUE))
+        let max_concurrent = self.info.concurrency().unwrap_or(DEFAULT_CONCURRENT);
+        (max_concurrent, self.info.queue_len().unwrap_or(DEFAULT_QUEUE))
     }
 
     /// Waits until no call is running or queued.
@@ -330,13 +330,13 @@ impl ServiceCore {
         } else {
             (ServiceGates::new(info), None)
         };
-        let positions = info.methods().last().map_or(0, |last| usize::from(last.position()) + 1);
+        let method_count = info.methods().last().map_or(0, |last| usize::from(last.position()) + 1);
         let closed = AtomicU8::new(0);
         let owner = Mutex::new(Some(service));
         Self {
             gates,
             sequencer,
-            activity: ServiceActivity::new(positions),
+            activity: ServiceActivity::new(method_count),
             closed,
             closing: Notify::new(),
             owner,

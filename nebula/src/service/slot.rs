@@ -54,7 +54,7 @@ impl ServiceSlot {
 
     /// Returns the current service, if it accepts calls.
     #[inline]
-    pub(crate) fn open(&self) -> Option<ServedServiceRef<'_>> {
+    pub(crate) fn get_if_open(&self) -> Option<ServedServiceRef<'_>> {
         self.get().filter(|served| !served.is_closed())
     }
 

@@ -27,16 +27,16 @@ impl ServerSpan {
     #[inline]
     pub(crate) fn new(
         served: &ServedService,
-        position: u16,
+        method_index: u16,
         cx: &mut Context,
     ) -> Option<Box<Self>> {
-        if spans_enabled() { Self::begin(served, position, cx) } else { None }
+        if spans_enabled() { Self::begin(served, method_index, cx) } else { None }
     }
 
     #[cold]
     #[inline(never)]
-    fn begin(served: &ServedService, position: u16, cx: &mut Context) -> Option<Box<Self>> {
-        let method = served.info().at(position)?;
+    fn begin(served: &ServedService, method_index: u16, cx: &mut Context) -> Option<Box<Self>> {
+        let method = served.info().at(method_index)?;
         if !span_enabled!(target: TARGET, Level::DEBUG) {
             return None;
         }

@@ -2,7 +2,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Context as Task, Poll};
+use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
 use macula::rpc::{CallControl, HandlerError, Headers, ItemWriter, ItemsError, StopReason};
@@ -52,16 +52,16 @@ impl StreamingCall {
         Ok(None)
     }
 
-    fn poll(&mut self, task: &mut Task<'_>) -> Poll<Result<Headers, HandlerError>> {
-        let polled = self.call.poll(&mut *self.values, task);
-        match self.stop.poll_input(task) {
+    fn poll(&mut self, cx: &mut TaskContext<'_>) -> Poll<Result<Headers, HandlerError>> {
+        let polled = self.call.poll(&mut *self.values, cx);
+        match self.stop.poll_input(cx) {
             Poll::Ready(reason) => Poll::Ready(Err(self.record_stop(reason))),
             Poll::Pending => polled.map_err(|failure| failure.into_handler_error()),
         }
     }
 
-    fn poll_stop(&mut self, sent: Option<u64>, task: &mut Task<'_>) -> Poll<HandlerError> {
-        self.stop.poll(sent, task).map(|reason| self.record_stop(reason))
+    fn poll_stop(&mut self, sent: Option<u64>, cx: &mut TaskContext<'_>) -> Poll<HandlerError> {
+        self.stop.poll(sent, cx).map(|reason| self.record_stop(reason))
     }
 
     /// Records why the handler was stopped, and returns a placeholder error. The caller receives
@@ -117,10 +117,10 @@ impl StreamingCall {
     fn poll_items(
         &mut self,
         polled: &mut Option<Poll<Result<Headers, HandlerError>>>,
-        task: &mut Task<'_>,
+        cx: &mut TaskContext<'_>,
     ) -> Option<Result<(), HandlerError>> {
         let has_capacity = !self.items.lock().items.is_full();
-        let polled = polled.take().or_else(|| has_capacity.then(|| self.poll(task)));
+        let polled = polled.take().or_else(|| has_capacity.then(|| self.poll(cx)));
         let mut encoded = self.items.lock();
         if let Some(reason) = encoded.failure.take() {
             return Some(Err(HandlerError::Unwritable(reason)));

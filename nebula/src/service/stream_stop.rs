@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context as Task, Poll, ready};
+use std::task::{Context as TaskContext, Poll, ready};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -34,13 +34,13 @@ pub(crate) struct StopWatcher {
 }
 
 impl StopWatcher {
-    /// Creates the watcher for a call to the method at index `position`.
+    /// Creates the watcher for a call to the method at index `method_index`.
     pub(crate) fn new(
         served: &Arc<ServedService>,
-        position: u16,
+        method_index: u16,
         input: Option<Arc<dyn InputSlot>>,
     ) -> Self {
-        let idle_timeout = served.info().at(position).and_then(|method| method.idle_timeout());
+        let idle_timeout = served.info().at(method_index).and_then(|method| method.idle_timeout());
         let grace = served.grace();
         let served = Arc::clone(served);
         Self {
@@ -57,47 +57,52 @@ impl StopWatcher {
 
     /// Resolves if the input fails. Poll this right after the handler: the failure ends the call
     /// even if the method has returned, since the method may not know that its input was aborted.
-    pub(crate) fn poll_input(&self, task: &Task<'_>) -> Poll<StopReason> {
+    pub(crate) fn poll_input(&self, cx: &TaskContext<'_>) -> Poll<StopReason> {
         let Some(input) = self.input.as_ref().map(|input| input.progress()) else {
             return Poll::Pending;
         };
-        input.register_end_waker(task);
+        input.register_end_waker(cx);
         input
             .failure()
             .map_or(Poll::Pending, |reason| Poll::Ready(StopReason::Input(reason.to_owned())))
     }
 
-    /// Resolves when the handler must be stopped because of a timeout. `sent` is the output
-    /// stream's progress counter, or `None` until the handler has opened that stream.
-    pub(crate) fn poll(&mut self, sent: Option<u64>, task: &mut Task<'_>) -> Poll<StopReason> {
+    /// Resolves when the handler must be stopped because of a timeout. `output_progress` is the
+    /// output stream's progress counter, or `None` until the handler has opened that stream.
+    pub(crate) fn poll(
+        &mut self,
+        output_progress: Option<u64>,
+        cx: &mut TaskContext<'_>,
+    ) -> Poll<StopReason> {
         let input = self.input.as_ref().map(|input| input.progress());
-        if sent.is_none() {
+        if output_progress.is_none() {
             // Once no input is left to read, the normal call deadline applies.
             let Some(input) = input.filter(|input| input.finished_at().is_none()) else {
                 return Poll::Pending;
             };
-            while input.items() > 0 && self.unread_input_timer.poll(input.items(), task).is_ready()
-            {
+            while input.items() > 0 && self.unread_input_timer.poll(input.items(), cx).is_ready() {
                 if !input.take_is_awaited() {
                     return Poll::Ready(StopReason::Idle);
                 }
                 self.unread_input_timer.reset();
             }
         }
-        self.poll_closing(sent, task).map(|()| StopReason::Closing)
+        self.poll_closing(output_progress, cx).map(|()| StopReason::Closing)
     }
 
     /// Resolves when the stream must be stopped so that its service can close. An active stream has
     /// 90 % of the grace period to finish. An idle stream, such as one waiting for updates, is
     /// stopped sooner.
-    fn poll_closing(&mut self, sent: Option<u64>, task: &mut Task<'_>) -> Poll<()> {
+    fn poll_closing(&mut self, output_progress: Option<u64>, cx: &mut TaskContext<'_>) -> Poll<()> {
         if self.grace_timer.is_none() {
-            ready!(self.closed.poll_unpin(task));
+            ready!(self.closed.poll_unpin(cx));
         }
         let grace_timer =
             self.grace_timer.get_or_insert_with(|| Box::pin(sleep(self.grace / 10 * 9)));
-        match (grace_timer.as_mut().poll(task), sent) {
-            (Poll::Pending, Some(sent)) => self.closing_idle_timer.poll(sent, task),
+        match (grace_timer.as_mut().poll(cx), output_progress) {
+            (Poll::Pending, Some(output_progress)) => {
+                self.closing_idle_timer.poll(output_progress, cx)
+            }
             (polled, _) => polled,
         }
     }
@@ -126,7 +131,7 @@ impl IdleTimer {
 
     /// Resolves when there has been no progress for the whole limit. `progress` is a counter, and
     /// any change to it resets the timer.
-    pub(crate) fn poll(&mut self, progress: u64, task: &mut Task<'_>) -> Poll<()> {
+    pub(crate) fn poll(&mut self, progress: u64, cx: &mut TaskContext<'_>) -> Poll<()> {
         let Some(timeout) = self.timeout else { return Poll::Pending };
         if std::mem::replace(&mut self.progress, progress) != progress {
             self.reset();
@@ -137,6 +142,6 @@ impl IdleTimer {
         {
             timer.as_mut().reset(deadline);
         }
-        timer.as_mut().poll(task)
+        timer.as_mut().poll(cx)
     }
 }

@@ -133,15 +133,17 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
         let wait = async move {
             let deadline = Instant::now() + ACK_TIMEOUT;
             self.wait_until(|| !self.with(|state| state.is_buffering())).await?;
-            let last = self.with(|state| {
+            let last_change = self.with(|state| {
                 state.flush_buffered();
                 state.last_change()
             });
             self.notify_changed();
-            let reached = || self.with(|state| state.peers().count_acked(last));
-            match timeout_at(deadline, self.wait_until(|| reached() >= nodes)).await {
+            let acked_peer_count = || self.with(|state| state.peers().count_acked(last_change));
+            match timeout_at(deadline, self.wait_until(|| acked_peer_count() >= nodes)).await {
                 Ok(result) => result,
-                Err(_) => Err(SharedError::NotConfirmed { reached: reached(), wanted: nodes }),
+                Err(_) => {
+                    Err(SharedError::NotConfirmed { reached: acked_peer_count(), wanted: nodes })
+                }
             }
         };
         run_in_task(node, wait).await
@@ -280,7 +282,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
             if self.check_open().is_err() {
                 return;
             }
-            let (next, last) = self.with(|state| {
+            let (next, last_change) = self.with(|state| {
                 // A restarted peer has its own send task.
                 let is_present = state.peers().has(&peer);
                 let next = if is_present { state.next(peer.id) } else { SendDecision::Left };
@@ -307,7 +309,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
             let (is_progress, is_caught_up, peers) = self.with(|state| {
                 let is_progress = state.peers().has(&peer) && state.on_reply(peer.id, answer);
                 let acked = state.peers().get(peer.id).and_then(|peer| peer.acked);
-                (is_progress, acked >= Some(last), state.peers().len())
+                (is_progress, acked >= Some(last_change), state.peers().len())
             });
             // A reply that acknowledges nothing new may still complete a handover.
             self.notify_progress();

@@ -100,10 +100,10 @@ impl KeyEncodings {
         name: &str,
     ) {
         if let Some(local) = self.local_encodings.remove(&key)
-            && let Some(others) = self.foreign_encodings.get_mut(&local)
+            && let Some(foreign_forms) = self.foreign_encodings.get_mut(&local)
         {
-            others.remove(&key);
-            if others.is_empty() {
+            foreign_forms.remove(&key);
+            if foreign_forms.is_empty() {
                 self.foreign_encodings.remove(&local);
             }
         }
@@ -146,9 +146,9 @@ impl KeyEncodings {
 
     /// The number of distinct decodable keys. `stored` is the number of stored keys.
     pub(super) fn count(&self, stored: usize, is_stored: impl Fn(&Encoded) -> bool) -> usize {
-        let duplicates = self.foreign_encodings.iter().map(|(local, others)| {
+        let duplicates = self.foreign_encodings.iter().map(|(local, foreign_forms)| {
             let is_local_stored = is_stored(local) && !self.undecodable.contains(local);
-            others.len() + usize::from(is_local_stored) - 1
+            foreign_forms.len() + usize::from(is_local_stored) - 1
         });
         stored - self.undecodable.len() - duplicates.sum::<usize>()
     }

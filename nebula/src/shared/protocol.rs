@@ -128,8 +128,8 @@ impl<P: Default> ExchangePeers<P> {
     }
 
     /// The number of peers that have acknowledged all changes up to this sequence number.
-    pub(super) fn count_acked(&self, number: u64) -> usize {
-        self.all.values().filter(|peer| peer.acked >= Some(number)).count()
+    pub(super) fn count_acked(&self, sequence: u64) -> usize {
+        self.all.values().filter(|peer| peer.acked >= Some(sequence)).count()
     }
 }
 

@@ -18,7 +18,7 @@ use super::encoded::Encoded;
 /// The watchers of an object.
 #[derive(Debug, Default)]
 pub(super) struct Watchers {
-    all: BTreeMap<u64, Watcher>,
+    by_id: BTreeMap<u64, Watcher>,
     next_id: u64,
 }
 
@@ -44,7 +44,7 @@ struct Watcher {
 
 impl Watchers {
     pub(super) fn is_empty(&self) -> bool {
-        self.all.is_empty()
+        self.by_id.is_empty()
     }
 
     /// Adds a watcher that receives the existing keys, and then `initial_key`. Returns its id.
@@ -55,12 +55,12 @@ impl Watchers {
         }
         let id = self.next_id;
         self.next_id += 1;
-        self.all.insert(id, watcher);
+        self.by_id.insert(id, watcher);
         id
     }
 
     pub(super) fn remove(&mut self, id: u64) {
-        self.all.remove(&id);
+        self.by_id.remove(&id);
     }
 
     /// Marks a key as changed. `was_present` and `is_present` are whether the key had a value
@@ -72,7 +72,7 @@ impl Watchers {
         is_present: bool,
         wakers: &mut Vec<Waker>,
     ) {
-        for watcher in self.all.values_mut() {
+        for watcher in self.by_id.values_mut() {
             watcher.mark_changed(key, was_present, is_present);
             wakers.extend(watcher.waker.take());
         }
@@ -86,7 +86,7 @@ impl Watchers {
         keys: &BTreeMap<Encoded, E>,
         waker: &Waker,
     ) -> Option<PendingChange> {
-        let watcher = self.all.get_mut(&id)?;
+        let watcher = self.by_id.get_mut(&id)?;
         if let Some(key) = watcher.next_unreported(keys) {
             return Some(PendingChange { key, was_present: false });
         }
@@ -103,13 +103,13 @@ impl Watchers {
 
     /// Adds all waiting tasks to `wakers`.
     pub(super) fn wake_all(&mut self, wakers: &mut Vec<Waker>) {
-        wakers.extend(self.all.values_mut().filter_map(|watcher| watcher.waker.take()));
+        wakers.extend(self.by_id.values_mut().filter_map(|watcher| watcher.waker.take()));
     }
 
     /// The number of keys that the watchers keep.
     #[cfg(test)]
     pub(super) fn kept_keys(&self) -> usize {
-        self.all.values().map(|watcher| watcher.order.len().max(watcher.changed.len())).sum()
+        self.by_id.values().map(|watcher| watcher.order.len().max(watcher.changed.len())).sum()
     }
 }
 

@@ -143,7 +143,7 @@ struct BinaryStatus<'a> {
 /// Deserializes both formats.
 #[derive(serde::Deserialize)]
 #[serde(rename = "Status", expecting = "struct Status")]
-struct Read {
+struct UncheckedStatus {
     code: String,
     http: u16,
     #[serde(default)]
@@ -180,8 +180,8 @@ impl Serialize for Status {
 /// Returns an error for a code or an HTTP status code that [`Status::new`] would change.
 impl<'de> Deserialize<'de> for Status {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let Read { code, http, message, data, reference, internal } =
-            Read::deserialize(deserializer)?;
+        let UncheckedStatus { code, http, message, data, reference, internal } =
+            UncheckedStatus::deserialize(deserializer)?;
         if !is_valid_code(&code) {
             return Err(D::Error::custom(MalformedStatus::Code));
         }

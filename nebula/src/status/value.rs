@@ -18,7 +18,7 @@ pub(super) const MAX_CODE_BYTES: usize = 64;
 const MESSAGE_VISIBILITY_KEY: &str = "nebula.sentence";
 const INTERNAL_MESSAGE_MARKER: &str = "internal";
 /// The code of a withheld status.
-pub(super) const INTERNAL: &str = "internal_error";
+pub(super) const INTERNAL_ERROR_CODE: &str = "internal_error";
 
 /// The outcome of a request: a machine-readable code, an HTTP status code, a human-readable
 /// message, and data.
@@ -88,7 +88,7 @@ impl Status {
     /// The status that replaces an internal one for clients outside the cluster. It contains only
     /// the reference.
     pub fn withheld(reference: Reference) -> Self {
-        let mut status = Self::new(INTERNAL, 500, "");
+        let mut status = Self::new(INTERNAL_ERROR_CODE, 500, "");
         status.0.reference = Some(reference);
         status
     }
@@ -160,7 +160,7 @@ impl Status {
     /// Whether the status may be shown outside the cluster: it is not marked as internal, and if it
     /// is an `internal_error`, its details are already withheld.
     pub fn is_public(&self) -> bool {
-        !self.0.internal && (self.0.code != INTERNAL || self.0.reference.is_some())
+        !self.0.internal && (self.0.code != INTERNAL_ERROR_CODE || self.0.reference.is_some())
     }
 }
 

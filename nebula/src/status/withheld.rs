@@ -19,7 +19,7 @@ pub(crate) fn is_public_reply() -> bool {
 
 /// Runs code that writes a reply of this service for a client outside the cluster. Withheld details
 /// are logged with the service name.
-pub(crate) fn for_service<T>(service: &'static str, run: impl FnOnce() -> T) -> T {
+pub(crate) fn with_public_reply<T>(service: &'static str, run: impl FnOnce() -> T) -> T {
     struct OuterServiceGuard(Option<&'static str>);
     impl Drop for OuterServiceGuard {
         fn drop(&mut self) {

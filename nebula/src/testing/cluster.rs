@@ -363,7 +363,7 @@ impl SimulatedCluster {
                 let mut machines = self.machines.lock();
                 let running = machines.iter().filter(|machine| machine.running().is_some());
                 let running: Vec<_> = running.map(|machine| machine.addr).collect();
-                machines[machine_index].next_incarnation(
+                machines[machine_index].builder_for_next_start(
                     &self.network,
                     &running,
                     self.created_at.elapsed(),

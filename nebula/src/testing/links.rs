@@ -58,9 +58,9 @@ impl<'a> Links<'a> {
         self.each(|faults| faults.delay(delay))
     }
 
-    /// Delays each datagram by an additional random duration of up to `most`.
-    pub fn jitter(self, most: Duration) -> Self {
-        self.each(|faults| faults.jitter(most))
+    /// Delays each datagram by an additional random duration of up to `max_jitter`.
+    pub fn jitter(self, max_jitter: Duration) -> Self {
+        self.each(|faults| faults.jitter(max_jitter))
     }
 
     /// Duplicates this share of the datagrams.

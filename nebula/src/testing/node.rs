@@ -270,7 +270,7 @@ impl SimulatedMachine {
 
     /// The builder for the next start. `running` has the addresses of the running nodes, and `age`
     /// is the time since the cluster was created.
-    pub(super) fn next_incarnation(
+    pub(super) fn builder_for_next_start(
         &mut self,
         network: &MemoryNetwork,
         running: &[SocketAddr],

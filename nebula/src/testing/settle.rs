@@ -96,8 +96,8 @@ fn format_mismatches(mismatches: &[(String, Vec<String>)]) -> String {
 fn components(reachability: &[Vec<bool>]) -> Vec<usize> {
     let mut components: Vec<usize> = (0..reachability.len()).collect();
     for (from, row) in reachability.iter().enumerate() {
-        for (to, open) in row.iter().enumerate() {
-            if *open && components[from] != components[to] {
+        for (to, is_reachable) in row.iter().enumerate() {
+            if *is_reachable && components[from] != components[to] {
                 let new_label = components[from];
                 let old_label = components[to];
                 components

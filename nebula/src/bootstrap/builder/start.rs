@@ -106,8 +106,8 @@ impl NodeBuilder {
             let mut warning = None;
             if let Some(topology) = &settings.topology {
                 topology_cell::check(&settings.name, &node_tags, infos(), topology)?;
-                let serves = !is_client_only && infos().any(ServiceInfo::is_global);
-                warning = UncountedVotesWarning::for_node(&settings.name, serves, topology);
+                let serves_global = !is_client_only && infos().any(ServiceInfo::is_global);
+                warning = UncountedVotesWarning::for_node(&settings.name, serves_global, topology);
             }
             if is_client_only {
                 services.clear();
@@ -188,10 +188,10 @@ impl NodeBuilder {
                 policy: settings.policy,
             };
             let changes = watch::Sender::new(());
-            let calls = Arc::new(CallingNode {
+            let calling_node = Arc::new(CallingNode {
                 mesh,
                 live,
-                local_services: changes.subscribe(),
+                local_services_changed: changes.subscribe(),
                 handle: Handle::current(),
                 started: Instant::now(),
                 name,
@@ -212,17 +212,17 @@ impl NodeBuilder {
                 stragglers: Arc::default(),
                 undefined_total_warnings: Mutex::default(),
                 cast_windows: Arc::default(),
-                order: Arc::default(),
+                sequencer: Arc::default(),
                 defaults,
                 encodes_local_calls: settings.encode_local_calls,
                 refresh_task: refresh_task.abort_handle(),
                 stopped: AtomicBool::new(false),
             });
             let server = Arc::new(ServingNode {
-                mesh: calls.mesh.clone(),
-                slots: Arc::clone(&calls.slots),
-                contracts: Arc::clone(&calls.contracts),
-                dropped_fields: Arc::clone(&calls.dropped_fields),
+                mesh: calling_node.mesh.clone(),
+                slots: Arc::clone(&calling_node.slots),
+                contracts: Arc::clone(&calling_node.contracts),
+                dropped_fields: Arc::clone(&calling_node.dropped_fields),
                 services: LocalServiceRegistry::default(),
                 changes,
                 events: Arc::default(),
@@ -236,7 +236,7 @@ impl NodeBuilder {
             let weak = Arc::downgrade(&server);
             server.callers.set_lookup(move |id| find_caller(&weak.upgrade()?.mesh, id));
             let node = Node::from_shared(SharedNodeState {
-                calls,
+                calling_node,
                 server,
                 is_client_only,
                 registry: Registry::default(),

@@ -6,7 +6,7 @@
 use std::hint::cold_path;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context as Task, Poll};
+use std::task::{Context as TaskContext, Poll};
 
 use futures_util::FutureExt;
 use macula::rpc::admission::Permit;
@@ -38,11 +38,11 @@ use crate::service::served::ServedService;
 /// Returns the state from which the call resumes, or its error.
 #[inline(always)]
 pub(crate) fn run_inline(
-    (served, position): (&Arc<ServedService>, u16),
+    (served, method_index): (&Arc<ServedService>, u16),
     local_node: Option<&Arc<CallingNode>>,
     start: &CallStart,
     payload: &mut dyn CallPayload,
-    task: &mut Task<'_>,
+    task: &mut TaskContext<'_>,
 ) -> Result<Headers, LocalStart> {
     // The work of plugins and of the handler belongs to the client span of the call, if it has one.
     // A handler may also need a runtime, which only the slow path enters.
@@ -50,7 +50,7 @@ pub(crate) fn run_inline(
         cold_path();
         return Err(LocalStart::New(None));
     };
-    let Some(permit) = served.gate(position).pass() else {
+    let Some(permit) = served.gate(method_index).pass() else {
         cold_path();
         return Err(LocalStart::New(None));
     };
@@ -67,7 +67,7 @@ pub(crate) fn run_inline(
     let scope = HandlerScope::new(*time_budget, None, headers.clone());
     let caller = || local_node.map(|node| Arc::clone(&node.caller));
     let cx = || Context::new(caller(), *time_budget, None, headers.clone());
-    let polled = poll_in_place((served, position, true), cx, scope, values, task);
+    let polled = poll_in_place((served, method_index, true), cx, scope, values, task);
     if needs_round_trip && polled.is_ok() {
         round_trip_reply(values).map_err(LocalStart::Failed)?;
     }
@@ -89,10 +89,14 @@ pub(crate) struct InlineCall<'a> {
 
 impl<'a> InlineCall<'a> {
     /// Whether a call needs neither a cancellation token nor reports to its router.
-    pub(crate) fn is_eligible(spec: &CallSpec<'_>, served: &ServedService, position: u16) -> bool {
+    pub(crate) fn is_eligible(
+        spec: &CallSpec<'_>,
+        served: &ServedService,
+        method_index: u16,
+    ) -> bool {
         spec.client_state.handler_context.is_none()
             && !is_local_suspect(spec)
-            && !served.is_congested(position)
+            && !served.is_congested(method_index)
     }
 
     pub(crate) fn new(
@@ -110,7 +114,7 @@ impl<'a> InlineCall<'a> {
     pub(crate) fn poll(
         &mut self,
         payload: &mut dyn CallPayload,
-        task: &mut Task<'_>,
+        task: &mut TaskContext<'_>,
     ) -> Poll<Result<Headers, LocalStart>> {
         let local_node = self.spec.client_state.backend.node().map(Arc::as_ref);
         let _entered = enter(local_node);

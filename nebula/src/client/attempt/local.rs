@@ -7,7 +7,7 @@
 
 use std::future::ready;
 use std::sync::Arc;
-use std::task::{Context as Task, Poll, ready};
+use std::task::{Context as TaskContext, Poll, ready};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -107,8 +107,9 @@ impl LocalAttempt {
                 }
             }
             Some(router) => {
-                let position = plan.method.position_in(&attempt.served);
-                if position.is_some_and(|position| attempt.served.is_congested(position))
+                let method_index = plan.method.index_in(&attempt.served);
+                if method_index
+                    .is_some_and(|method_index| attempt.served.is_congested(method_index))
                     && attempt
                         .local_node
                         .as_ref()
@@ -142,10 +143,10 @@ impl LocalAttempt {
         &mut self,
         plan: &CallPlan,
         payload: &mut dyn CallPayload,
-        task: &mut Task<'_>,
+        cx: &mut TaskContext<'_>,
     ) -> Poll<AttemptResult> {
         let _entered = enter(self.local_node.as_deref());
-        let result = match ready!(self.future.poll_unpin(task)) {
+        let result = match ready!(self.future.poll_unpin(cx)) {
             LocalOutcome::Replied(values, headers) => {
                 self.store_reply(values, plan, payload).map(|()| headers)
             }
@@ -227,7 +228,7 @@ impl LocalAttempt {
             Failure::Rpc(RpcError::UnknownMethod) if self.served.is_closed() => unavailable(),
             Failure::Rpc(RpcError::UnknownMethod) => {
                 let theirs =
-                    plan.method.position_in(&self.served).and_then(|at| self.served.info().at(at));
+                    plan.method.index_in(&self.served).and_then(|at| self.served.info().at(at));
                 Failure::Rpc(RpcError::Incompatible {
                     theirs: theirs.map_or([0; 8], |method| method.key()),
                 })

@@ -43,7 +43,7 @@ pub(super) struct UnadmittedCall {
     served: Arc<ServedService>,
     method: CalledMethod,
     /// The index of the method in the service.
-    position: u16,
+    method_index: u16,
     time_budget: DeadlineBudget,
     headers: Headers,
     codec: CallCodec,
@@ -62,7 +62,7 @@ impl UnadmittedCall {
         if codec.is_json() {
             headers.remove(STREAM_HEADER);
         }
-        let position = plan.method.position_in(&served).unwrap_or(u16::MAX);
+        let method_index = plan.method.index_in(&served).unwrap_or(u16::MAX);
         let method = plan.method.clone();
         let time_budget = plan.time_budget;
         let streams = plan.streams;
@@ -71,7 +71,7 @@ impl UnadmittedCall {
             local_node,
             served,
             method,
-            position,
+            method_index,
             time_budget,
             headers,
             codec,
@@ -90,10 +90,10 @@ impl UnadmittedCall {
             return Err(RpcError::Draining.into());
         }
         if let Some(stored) = self.method.stored_signature() {
-            let method = self.served.info().at(self.position).ok_or(RpcError::UnknownMethod)?;
+            let method = self.served.info().at(self.method_index).ok_or(RpcError::UnknownMethod)?;
             let (codec, args) = CallCodec::Cbor.write_args(payload).map_err(RpcError::Malformed)?;
             let args = stored.args_for(method, args).map_err(RpcError::Malformed)?;
-            return decode(&self.served, self.position, codec, &args);
+            return decode(&self.served, self.method_index, codec, &args);
         }
         let (codec, args) = match payload.values() {
             Some(values) => match encoded.filter(|_| values.args().is_none()) {
@@ -110,7 +110,7 @@ impl UnadmittedCall {
             #[cfg(not(feature = "json"))]
             None => return Err(RpcError::UnknownMethod.into()),
         };
-        decode(&self.served, self.position, codec, &args)
+        decode(&self.served, self.method_index, codec, &args)
     }
 
     pub(super) async fn run(
@@ -126,30 +126,31 @@ impl UnadmittedCall {
             stored::admit(&mut self.headers, &deadline.control);
         }
         permit.observe(self.method.wire_id(), &deadline.control);
-        let Self { local_node, served, position, time_budget, headers, codec, streams, .. } = self;
+        let Self { local_node, served, method_index, time_budget, headers, codec, streams, .. } =
+            self;
         record_attempt(local_node.as_ref().map_or(IN_PROCESS, |node| &node.name));
         let caller = local_node.map(|node| Arc::clone(&node.caller));
         let control = deadline.control.clone();
         let mut cx = Context::new(caller, time_budget, Some(control.clone()), headers);
         let streams = streams.map(|options| {
             let errors = ItemErrors::new(codec, &*values);
-            LocalStreams::new(options, (&served, position), &mut cx, values.input(), errors)
+            LocalStreams::new(options, (&served, method_index), &mut cx, values.input(), errors)
         });
-        let is_spawned = served.info().at(position).is_some_and(|method| method.is_spawned());
+        let is_spawned = served.info().at(method_index).is_some_and(|method| method.is_spawned());
         // A spawned handler may be waiting for a thread, and may start at any moment.
-        let is_waiting = Arc::new(AtomicBool::new(is_spawned));
+        let is_queued = Arc::new(AtomicBool::new(is_spawned));
         let executed = executed_while_pending(&served);
-        let call = Box::new(RunningCall::new(served, position, cx, true));
+        let call = Box::new(RunningCall::new(served, method_index, cx, true));
         let handler = AdmittedHandler { call, values, permit };
         let mut handler = if is_spawned {
-            handler.spawn(control.clone(), Arc::clone(&is_waiting)).boxed()
+            handler.spawn(control.clone(), Arc::clone(&is_queued)).boxed()
         } else {
             handler.run().boxed()
         };
         if let Some(streams) = streams {
             handler = streams.run(handler, control).boxed();
         }
-        let executed = move || if is_waiting.load(Relaxed) { Executed::Unknown } else { executed };
+        let executed = move || if is_queued.load(Relaxed) { Executed::Unknown } else { executed };
         deadline.watch(handler, executed).await
     }
 
@@ -161,7 +162,7 @@ impl UnadmittedCall {
     async fn until_shutdown(&self) {
         self.served.closed().await;
         if !self.is_rejected() {
-            self.served.withdrawn().await;
+            self.served.fully_closed().await;
         }
         if !self.local_node.as_ref().is_some_and(|local_node| local_node.mesh.is_draining()) {
             pending().await
@@ -170,7 +171,7 @@ impl UnadmittedCall {
 
     /// Waits for a permit to run the method.
     async fn admit(&mut self, deadline: &DeadlineWatch) -> Result<Permit, Box<Failure>> {
-        let gate = self.served.gate(self.position);
+        let gate = self.served.gate(self.method_index);
         let call = || {
             let remaining = self.time_budget.deadline().saturating_duration_since(Instant::now());
             (gate.flow(self.method.wire_id(), LOCAL_CALLER, &self.headers), remaining)

@@ -126,11 +126,11 @@ impl AdmittedHandler {
     pub(super) async fn spawn(
         self,
         control: CallControl,
-        is_waiting: Arc<AtomicBool>,
+        is_queued: Arc<AtomicBool>,
     ) -> LocalOutcome {
         let method = self.call.method_id().unwrap_or_default();
         let run = async move {
-            is_waiting.store(false, Relaxed);
+            is_queued.store(false, Relaxed);
             self.run().await
         };
         let task = tokio::spawn(run_blocking_method(method, run).boxed());
@@ -192,13 +192,13 @@ impl LocalStreams {
     /// Adds the sink for the handler's items to its context.
     pub(super) fn new(
         options: StreamOptions,
-        (served, position): (&Arc<ServedService>, u16),
+        (served, method_index): (&Arc<ServedService>, u16),
         cx: &mut CallContext,
         input: Option<Arc<dyn InputSlot>>,
         errors: ItemErrors,
     ) -> Self {
-        let (sent, opened) = HandlerOutput::for_caller(cx, errors);
-        let stop = StopWatcher::new(served, position, input.clone());
+        let (sent, opened) = HandlerOutput::for_local_caller(cx, errors);
+        let stop = StopWatcher::new(served, method_index, input.clone());
         let StreamOptions { idle_timeout, reply_timeout } = options;
         let upload_timeouts = |input| UploadTimeouts {
             input,

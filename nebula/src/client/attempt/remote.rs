@@ -106,19 +106,20 @@ impl RemoteAttempt {
             extension,
             sent: (is_raced || plan.cancellation.is_some()).then(SentFlag::default),
         };
-        let now = task.map(|task| (began, task.waker()));
-        let response_future =
-            request.send(plan, (args, payload), retains_args, now).inspect_err(|_| {
-                if let Some((router, ticket)) = plan.router().zip(ticket) {
-                    tracked::report(
-                        router,
-                        target,
-                        ticket,
-                        plan.time_budget.deadline(),
-                        Outcome::Inconclusive,
-                    );
-                }
-            })?;
+        let send_immediately = task.map(|task| (began, task.waker()));
+        let response_future = request
+            .send(plan, (args, payload), retains_args, send_immediately)
+            .inspect_err(|_| {
+            if let Some((router, ticket)) = plan.router().zip(ticket) {
+                tracked::report(
+                    router,
+                    target,
+                    ticket,
+                    plan.time_budget.deadline(),
+                    Outcome::Inconclusive,
+                );
+            }
+        })?;
         let needs_barrier = plan.policy.is_keyed() && !response_future.is_sent();
         Ok(Box::new(Self {
             barrier: needs_barrier.then(|| request.barrier()),

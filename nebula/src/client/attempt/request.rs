@@ -41,8 +41,8 @@ pub(super) struct RemoteRequest {
 }
 
 impl RemoteRequest {
-    /// Sends the request: immediately if `now` supplies the time and the task, otherwise on the
-    /// first poll. All requests are created here.
+    /// Sends the request: immediately if `send_immediately` supplies the time and the task,
+    /// otherwise on the first poll. All requests are created here.
     ///
     /// # Errors
     ///
@@ -53,7 +53,7 @@ impl RemoteRequest {
         plan: &CallPlan,
         (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
         retains_args: bool,
-        now: Option<(Instant, &Waker)>,
+        send_immediately: Option<(Instant, &Waker)>,
     ) -> Result<ResponseFuture, String> {
         let missing = plan.missing_args(self.key);
         let (encoding, body) = self.encoding.encode((args, payload), missing, retains_args)?;
@@ -78,7 +78,7 @@ impl RemoteRequest {
         let mesh = &self.local_node.mesh;
         let node = self.target.id;
         Ok(match plan.streams {
-            None => mesh.call_vectored(node, request, body.tail, now),
+            None => mesh.call_vectored(node, request, body.tail, send_immediately),
             Some(options) => {
                 // Samples are requested without the input.
                 let input =

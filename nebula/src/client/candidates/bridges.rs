@@ -49,7 +49,7 @@ pub(crate) struct ClusterTargets {
     /// The wire id of the method for each of `nodes`.
     pub(crate) method_ids: Vec<u64>,
     /// The number of clusters that export the service, including those that are unreachable.
-    pub(crate) known: usize,
+    pub(crate) known_cluster_count: usize,
 }
 
 /// Why a bridge does not offer `service`, if `record` belongs to a bridge with missing imports.
@@ -126,7 +126,7 @@ impl Candidates {
             |offered: &str| prefix.map_or(offered == name, |it| offered.starts_with(it));
         let bridges = self.providers(Some(local_node), plan).map(|it| Route::preview(&it));
         let mut targets = BTreeMap::new();
-        let mut known = 0;
+        let mut known_cluster_count = 0;
         for record in
             bridges.iter().flatten().filter_map(|it| view.node(&it.node)?.record.as_deref())
         {
@@ -134,7 +134,8 @@ impl Candidates {
                 let id = method_id(&service.name, method);
                 if prefix.is_some() && is_bridged_name(&service.name, name) {
                     let count = service.metadata.get(KNOWN_CLUSTERS_METADATA);
-                    known = known.max(count.and_then(|count| count.parse().ok()).unwrap_or(0));
+                    known_cluster_count = known_cluster_count
+                        .max(count.and_then(|count| count.parse().ok()).unwrap_or(0));
                 } else if is_called(&service.name)
                     && service.methods.iter().any(|it| it.id == id)
                     && query.offer_exclusion_reason(service, id).is_none()
@@ -146,7 +147,11 @@ impl Candidates {
             }
         }
         let (nodes, method_ids): (Vec<_>, _) = targets.into_values().unzip();
-        ClusterTargets { known: known.max(nodes.len()), nodes, method_ids }
+        ClusterTargets {
+            known_cluster_count: known_cluster_count.max(nodes.len()),
+            nodes,
+            method_ids,
+        }
     }
 
     fn are_unresponsive(&self, local_node: &CallingNode) -> bool {
@@ -159,7 +164,7 @@ impl ProviderQuery<'_> {
     fn find_bridges(&self, view: &View, id: u64) -> Arc<[NodeRef]> {
         let bridge = |provider: &Provider| {
             let record = view.node(&provider.node)?.record.as_deref()?;
-            let (name, exclusion) = self.bridge(record)?;
+            let (name, exclusion) = self.bridge_eligibility(record)?;
             exclusion.is_none().then(|| NodeRef { id: record.node, name: name.into() })
         };
         let mut nodes: Vec<_> = view.providers(id).iter().filter_map(bridge).collect();
@@ -175,7 +180,7 @@ impl ProviderQuery<'_> {
         view: &View,
         record: &NodeRecord,
     ) -> Option<(String, Option<String>)> {
-        let (name, exclusion) = self.bridge(record)?;
+        let (name, exclusion) = self.bridge_eligibility(record)?;
         let local = || {
             let local = Candidates::from_nodes(self.local_node, self.find(view).nodes);
             let reason =
@@ -186,7 +191,7 @@ impl ProviderQuery<'_> {
     }
 
     /// The name of a bridge that offers the method, and the reason if the bridge is ineligible.
-    fn bridge(&self, record: &NodeRecord) -> Option<(String, Option<String>)> {
+    fn bridge_eligibility(&self, record: &NodeRecord) -> Option<(String, Option<String>)> {
         let Self { local_node, plan } = self;
         let (name, method) = plan.method.names();
         let id = bridged_method_id(name, method);

@@ -57,7 +57,7 @@ impl NoCandidates {
     /// Returns the candidate report, in which an incompatible node is one reason among others.
     pub(crate) fn into_report(self, plan: &CallPlan) -> CandidateReport {
         match self {
-            Self::Transient(why) | Self::Final(why) => why,
+            Self::Transient(report) | Self::Final(report) => report,
             Self::Cancelled => {
                 plan.empty_report().with_fatal_error("the call was cancelled before it was sent")
             }
@@ -76,8 +76,8 @@ impl NoCandidates {
         match self {
             Self::Cancelled => CallError::Cancelled(log),
             _ if !log.attempts().iter().all(is_rejection) => CallError::Disconnected(log),
-            Self::Transient(why) | Self::Final(why) => {
-                CallError::NoProvider(why.with_attempts(&log))
+            Self::Transient(report) | Self::Final(report) => {
+                CallError::NoProvider(report.with_attempts(&log))
             }
             Self::Incompatible(node, theirs) => {
                 let details = (Phase::Resolve, Outcome::Incompatible, Executed::No);
@@ -168,8 +168,8 @@ impl Candidates {
                 if !nodes.is_empty() {
                     let position = |_| nodes.iter().position(|node| node.id == local_node.id());
                     let local_index = plan.local.as_ref().and_then(position);
-                    let local = Self { nodes, local_index, bridged_id: None };
-                    return Ok(local.or_bridges_if_unresponsive(local_node, plan, view));
+                    let candidates = Self { nodes, local_index, bridged_id: None };
+                    return Ok(candidates.or_bridges_if_unresponsive(local_node, plan, view));
                 }
                 // Only the reason is of interest.
                 FoundProviders { nodes: Vec::new(), ..query.find(view) }
@@ -215,22 +215,22 @@ pub(crate) async fn cancelled(token: Option<&CancellationToken>) {
 pub(crate) fn add_join_attempts(
     local_node: &CallingNode,
     plan: &CallPlan,
-    why: CandidateReport,
+    report: CandidateReport,
 ) -> CandidateReport {
     let joining = local_node.mesh.joining();
     let joining = joining.borrow();
     if joining.joined {
         // The mesh may have met a node just now.
-        let has_no_peers = plan.method.is_global() && !joining.met && why.nodes().len() < 2;
-        let why = if has_no_peers { why.with_no_peers() } else { why };
+        let has_no_peers = plan.method.is_global() && !joining.met && report.nodes().len() < 2;
+        let report = if has_no_peers { report.with_no_peers() } else { report };
         joining
             .tried
             .iter()
-            .fold(why, |why, tried| why.failed_address(&tried.target, &tried.outcome))
+            .fold(report, |report, tried| report.failed_address(&tried.target, &tried.outcome))
     } else if joining.tried.is_empty() {
-        why.joining("its seeds", "no answer yet")
+        report.tried_address("its seeds", "no answer yet")
     } else {
         let tried = joining.tried.iter();
-        tried.fold(why, |why, tried| why.joining(&tried.target, &tried.outcome))
+        tried.fold(report, |report, tried| report.tried_address(&tried.target, &tried.outcome))
     }
 }

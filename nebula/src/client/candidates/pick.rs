@@ -108,9 +108,9 @@ impl Candidates {
                 (Vec::new(), format!("the `pick` closure panicked: {message}"))
             }
         };
-        let mut serving: BTreeMap<_, _> =
+        let mut unpicked: BTreeMap<_, _> =
             self.nodes.iter().map(|node| (node.id, Some(node))).collect();
-        let chosen = chosen.iter().filter_map(|info| serving.get_mut(&info.id())?.take().cloned());
+        let chosen = chosen.iter().filter_map(|info| unpicked.get_mut(&info.id())?.take().cloned());
         let chosen: Vec<_> = chosen.collect();
         plan.targets = TargetFilter::Picked(chosen.iter().map(|node| node.id).collect());
         if chosen.is_empty() {

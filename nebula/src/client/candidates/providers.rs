@@ -52,9 +52,9 @@ impl CallProviders<'_> {
 
     fn describe_local(&self, index: usize) -> Candidate {
         let Self { local_node, plan, router, .. } = self;
-        let local = plan.local.as_ref().and_then(|it| Some((it, plan.method.position_in(it)?)));
+        let local = plan.local.as_ref().and_then(|it| Some((it, plan.method.index_in(it)?)));
         let (load, is_congested) = match local {
-            Some((served, position)) if router.is_adaptive => served.method_load(position),
+            Some((served, method_index)) if router.is_adaptive => served.method_load(method_index),
             _ => {
                 (local.map_or(0, |(served, _)| served.load()).max(local_node.mesh.serving()), false)
             }

@@ -95,18 +95,18 @@ impl ProviderQuery<'_> {
     fn find_among(&self, targets: &TargetFilter, view: &View) -> FoundProviders {
         let Self { local_node, plan } = self;
         let mut other_signature = None;
-        let mut named = Vec::new();
+        let mut eligible = Vec::new();
         let matching = |id: &NodeId| {
             let record = view.node(id)?.record.as_ref()?;
             let is_match = targets.matches(record) && self.accepts_version(record);
             is_match.then(|| (record.name.clone(), *id))
         };
         if plan.accepting_local().is_some() {
-            named.extend(matching(&local_node.id()));
+            eligible.extend(matching(&local_node.id()));
         }
         if plan.method.names().0 == DIAGNOSTICS_SERVICE {
             let others = view.nodes().iter().filter(|node| node.id != local_node.id());
-            named.extend(others.filter_map(|node| matching(&node.id)));
+            eligible.extend(others.filter_map(|node| matching(&node.id)));
         }
         for provider in view.providers(plan.method.wire_id()) {
             if provider.node == local_node.id() || is_bridged(view, provider, plan.method.wire_id())
@@ -115,15 +115,15 @@ impl ProviderQuery<'_> {
             }
             let Some(target) = matching(&provider.node) else { continue };
             if plan.accepts_signature(provider.key) {
-                named.push(target);
+                eligible.push(target);
             } else {
                 other_signature = Some((target, SignatureKey::from_bytes(provider.key)));
             }
         }
         let node = |(name, id): (String, NodeId)| NodeRef { id, name: name.into() };
         let other_signature = other_signature.map(|(target, theirs)| (node(target), theirs));
-        let named = BTreeSet::from_iter(named);
-        FoundProviders { nodes: named.into_iter().map(node).collect(), other_signature }
+        let eligible = BTreeSet::from_iter(eligible);
+        FoundProviders { nodes: eligible.into_iter().map(node).collect(), other_signature }
     }
 
     /// Lists each known node as eligible, or with the reason for its exclusion. Eligible nodes come
@@ -145,14 +145,13 @@ impl ProviderQuery<'_> {
         reasons.sort_by(|(a, a_reason), (b, b_reason)| {
             a_reason.is_some().cmp(&b_reason.is_some()).then_with(|| a.cmp(b))
         });
-        let why =
-            reasons.into_iter().fold(
-                self.plan.empty_report(),
-                |why, (name, reason)| match reason {
-                    Some(reason) => why.node(&name, &reason),
-                    None => why.available(&name),
-                },
-            );
+        let report = reasons.into_iter().fold(
+            self.plan.empty_report(),
+            |report, (name, reason)| match reason {
+                Some(reason) => report.node(&name, &reason),
+                None => report.eligible_node(&name),
+            },
+        );
         let absent = self.plan.targets.node_ids().iter().filter(|id| view.node(id).is_none());
         let mut absent = Vec::from_iter(absent.map(NodeId::short));
         if let TargetFilter::Among(replicas) = &self.plan.targets {
@@ -161,7 +160,9 @@ impl ProviderQuery<'_> {
             let names = replicas.names.iter().map(|name| &**name);
             absent.extend(names.filter(|name| !live.contains(name)).map(str::to_owned));
         }
-        absent.iter().fold(why, |why, name| why.node(name, "is not a live member of this cluster"))
+        absent
+            .iter()
+            .fold(report, |report, name| report.node(name, "is not a live member of this cluster"))
     }
 
     fn exclusion_reason(
@@ -310,10 +311,13 @@ impl<'a> SameContractServices<'a> {
     }
 }
 
-fn describe<'n>(mut others: impl Iterator<Item = &'n str>) -> String {
-    let named: Vec<_> =
-        others.by_ref().take(MAX_NAMES_IN_MESSAGE).map(|other| format!("`{other}`")).collect();
-    let more = match others.count() {
+fn describe<'n>(mut service_names: impl Iterator<Item = &'n str>) -> String {
+    let named: Vec<_> = service_names
+        .by_ref()
+        .take(MAX_NAMES_IN_MESSAGE)
+        .map(|other| format!("`{other}`"))
+        .collect();
+    let more = match service_names.count() {
         0 => String::new(),
         more => format!(" and {more} more"),
     };

@@ -46,9 +46,9 @@ fn wait_deadline(
         }
         ProviderWaitLimit::WhileLikely => {
             let settle_end = local_node.mesh.view_changed_at().min(began) + SETTLE_TIMEOUT;
-            let started = local_node.started + STARTUP_WINDOW;
-            if started > began && has_missing_nodes(local_node, plan, view) {
-                started.max(settle_end)
+            let startup_window_end = local_node.started + STARTUP_WINDOW;
+            if startup_window_end > began && has_missing_nodes(local_node, plan, view) {
+                startup_window_end.max(settle_end)
             } else {
                 settle_end
             }
@@ -104,8 +104,8 @@ impl NoCandidates {
         }
         let mut text = format!("waited {}.{} s for a provider", tenths / 10, tenths % 10);
         let missing = missing_nodes(local_node, plan, view);
-        for (at, name) in missing.iter().take(MAX_NAMES_IN_MESSAGE).enumerate() {
-            let separator = if at == 0 { "; topology nodes that are not up: " } else { ", " };
+        for (index, name) in missing.iter().take(MAX_NAMES_IN_MESSAGE).enumerate() {
+            let separator = if index == 0 { "; topology nodes that are not up: " } else { ", " };
             let _ = write!(text, "{separator}{}", Safe(name));
         }
         if let more @ 1.. = missing.len().saturating_sub(MAX_NAMES_IN_MESSAGE) {
@@ -132,7 +132,7 @@ impl Candidates {
         plan: &mut CallPlan,
     ) -> Result<Self, NoCandidates> {
         let mut view_changes = local_node.mesh.watch_view();
-        let mut service_changes = local_node.local_services.clone();
+        let mut service_changes = local_node.local_services_changed.clone();
         let mut joining = local_node.mesh.joining();
         let began = Instant::now();
         let accepts_partial_view_at = began + SETTLE_TIMEOUT;

@@ -120,13 +120,13 @@ pub trait SendsItems<S> {
     type Shape: ShapeOf<Self::Item>;
 
     /// Sends all items.
-    fn send<'a>(cx: &'a Context, stream: S) -> BoxFuture<'a, Opened<Self, S>>
+    fn send<'a>(cx: &'a Context, stream: S) -> BoxFuture<'a, CallerStream<Self, S>>
     where
         S: 'a;
 }
 
 /// The stream that the caller gets.
-type Opened<C, S> = Streaming<
+type CallerStream<C, S> = Streaming<
     <<C as SendsItems<S>>::Shape as ShapeOf<<C as SendsItems<S>>::Item>>::Value,
     <<C as SendsItems<S>>::Shape as ShapeOf<<C as SendsItems<S>>::Item>>::Error,
 >;
@@ -142,7 +142,7 @@ where
     type Item = Sent;
     type Shape = <ReplyForm<false, ITEMS> as Unary<S::Item>>::Shape;
 
-    fn send<'a>(cx: &'a Context, stream: S) -> BoxFuture<'a, Opened<Self, S>>
+    fn send<'a>(cx: &'a Context, stream: S) -> BoxFuture<'a, CallerStream<Self, S>>
     where
         S: 'a,
     {
@@ -155,7 +155,7 @@ impl<S, const ITEMS: u8> Returns<S> for ReplyForm<false, VALUE, ITEMS>
 where
     Code<ITEMS>: IsItemCode + SendsItems<S>,
 {
-    type Reply = Opened<Code<ITEMS>, S>;
+    type Reply = CallerStream<Code<ITEMS>, S>;
     type Shape = StreamShape<false, ItemShape<ITEMS, S>, Item<ITEMS, S>>;
 
     fn reply<'a>(
@@ -166,8 +166,8 @@ where
         S: 'a,
     {
         Box::pin(async move {
-            let sent = Code::<ITEMS>::send(cx, method.await);
-            sent.await
+            let sending = Code::<ITEMS>::send(cx, method.await);
+            sending.await
         })
     }
 }
@@ -178,7 +178,7 @@ where
     Code<CODE>: IsErrorCode + SendsError<E>,
     Code<ITEMS>: IsItemCode + SendsItems<S>,
 {
-    type Reply = Result<Opened<Code<ITEMS>, S>, SentError<CODE, E>>;
+    type Reply = Result<CallerStream<Code<ITEMS>, S>, SentError<CODE, E>>;
     type Shape = StreamShape<true, ItemShape<ITEMS, S>, Item<ITEMS, S>, Codec<CODE, E>>;
 
     fn reply<'a>(
@@ -189,11 +189,11 @@ where
         Result<S, E>: 'a,
     {
         Box::pin(async move {
-            let sent = match method.await {
+            let sending = match method.await {
                 Ok(stream) => <Code<ITEMS> as SendsItems<S>>::send(cx, stream),
                 Err(error) => return Err(<Code<CODE> as SendsError<E>>::send(error)),
             };
-            Ok(sent.await)
+            Ok(sending.await)
         })
     }
 }

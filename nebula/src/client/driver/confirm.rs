@@ -47,7 +47,7 @@ impl CallDriver {
 
     /// Drops the attempt if it still waits for its dial while another candidate has answered.
     #[inline]
-    pub(super) fn loses_dial_race(&mut self, cx: &mut Context<'_>) -> bool {
+    pub(super) fn abandon_if_dial_race_lost(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(race) = &mut self.dial_race else { return false };
         if matches!(&self.running, Some(RunningAttempt::Remote(attempt)) if !attempt.has_sent()) {
             let _entered = enter(self.local_node.as_deref());

@@ -65,7 +65,7 @@ impl CallDriver {
         // The decision of the actor's node is final, because no other node would run the call.
         let is_retryable = |retry: &RetryInfo| retry.may_retry_node || !self.plan.policy.is_keyed();
         let retry = error.retry.filter(is_retryable);
-        let Some(failed) = retry.filter(|_| can_resend && !is_input_taken) else {
+        let Some(retry_info) = retry.filter(|_| can_resend && !is_input_taken) else {
             let running = self.running.iter().chain(self.hedged.as_deref());
             running.for_each(|attempt| self.log.push(attempt.cancelled_entry()));
             return Some(self.fail_call(error));
@@ -74,8 +74,8 @@ impl CallDriver {
             self.find_other_candidates();
         }
         if !has_other_attempt {
-            self.pick_again_after(failed);
-            self.fail_over_to_bridges_after(failed);
+            self.pick_again_after(retry_info);
+            self.fail_over_to_bridges_after(retry_info);
         }
         let Self { local_node: Some(local_node), plan, candidates, route, .. } = self else {
             return Some(self.fail_call(error));
@@ -87,7 +87,7 @@ impl CallDriver {
         let deadline = plan.time_budget.deadline();
         let decision = route.after_failure(
             &providers,
-            failed,
+            retry_info,
             error.attempt.elapsed,
             deadline,
             has_other_attempt,
@@ -115,7 +115,7 @@ impl CallDriver {
                 return Some(self.fail_call(error));
             }
             None => None,
-            Some(RetryDecision::TryNext) if failed.lost && !has_other_attempt => {
+            Some(RetryDecision::TryNext) if retry_info.lost && !has_other_attempt => {
                 Some(NextStep::PingCandidates)
             }
             Some(RetryDecision::TryNext) => {
@@ -157,7 +157,7 @@ impl CallDriver {
         let log = self.log.take(&self.plan.method);
         self.running = None;
         self.hedged = None;
-        NextStep::End(Err(error.into_call_error(&self.plan.method, log)))
+        NextStep::Finished(Err(error.into_call_error(&self.plan.method, log)))
     }
 }
 
@@ -171,8 +171,9 @@ pub(super) fn have_others_declined(
     log: &AttemptLog,
 ) -> bool {
     let has_declined = |node| {
-        let is_reply = |it: &Attempt| it.node == Some(node) && it.outcome == Outcome::Declined;
-        node == last.id || log.attempts().iter().any(is_reply)
+        let is_declined_attempt =
+            |it: &Attempt| it.node == Some(node) && it.outcome == Outcome::Declined;
+        node == last.id || log.attempts().iter().any(is_declined_attempt)
     };
     let has_untried = match &plan.targets {
         TargetFilter::Among(set) => (1..set.names.len()).contains(&candidates.nodes.len()),

@@ -26,16 +26,18 @@ impl CallDriver {
     /// Whether an earlier call to the same actor may not have been delivered yet.
     #[inline]
     pub(crate) fn has_earlier_calls(&self) -> bool {
-        let is_busy = |order: &Sequencer| order.is_busy(|| self.actor().unwrap_or_default());
-        self.plan.policy.is_keyed() && self.local_node.as_ref().is_some_and(|it| is_busy(&it.order))
+        let is_busy =
+            |sequencer: &Sequencer| sequencer.is_busy(|| self.actor().unwrap_or_default());
+        self.plan.policy.is_keyed()
+            && self.local_node.as_ref().is_some_and(|it| is_busy(&it.sequencer))
     }
 
     /// Makes later calls to the same actor wait for this one.
     pub(super) fn take_ticket(&mut self) {
-        if self.ticket.is_none()
+        if self.sequencer_ticket.is_none()
             && let Some((local_node, actor)) = self.local_node.as_ref().zip(self.actor())
         {
-            self.ticket = Some(Box::new(local_node.order.ticket(actor)));
+            self.sequencer_ticket = Some(Box::new(local_node.sequencer.ticket(actor)));
         }
     }
 
@@ -45,9 +47,9 @@ impl CallDriver {
         self.take_ticket();
         let node = self.local_node.clone();
         let wait = async move {
-            if let Some(ticket) = &self.ticket {
-                let first = poll_fn(|cx| ticket.poll_oldest(cx));
-                if timeout_at(self.plan.time_budget.deadline(), first).await.is_err() {
+            if let Some(ticket) = &self.sequencer_ticket {
+                let until_oldest = poll_fn(|cx| ticket.poll_oldest(cx));
+                if timeout_at(self.plan.time_budget.deadline(), until_oldest).await.is_err() {
                     let result = Err(CallError::Deadline(self.log.take(&self.plan.method)));
                     self.record_failure(&result);
                     return result.map(|()| self);
@@ -65,7 +67,7 @@ impl CallDriver {
     pub(super) fn keep_order(&mut self) {
         match &self.running {
             Some(RunningAttempt::Remote(attempt)) if !attempt.is_on_lane() => self.take_ticket(),
-            Some(_) => self.ticket = None,
+            Some(_) => self.sequencer_ticket = None,
             None => {}
         }
     }

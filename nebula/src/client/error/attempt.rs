@@ -45,13 +45,13 @@ impl Attempt {
         (phase, outcome, executed): (Phase, Outcome, Executed),
     ) -> Self {
         let name = Arc::clone(&node.name);
-        Self { node: node.node(), name, path, phase, elapsed, outcome, executed }
+        Self { node: node.known_id(), name, path, phase, elapsed, outcome, executed }
     }
 
     /// Creates an attempt that sent nothing. `caller` is the calling node, if any.
     pub(crate) fn unsent(caller: Option<&NodeRef>, elapsed: Duration, outcome: Outcome) -> Self {
         Self {
-            node: caller.and_then(NodeRef::node),
+            node: caller.and_then(NodeRef::known_id),
             name: caller.map_or_else(|| "".into(), |caller| Arc::clone(&caller.name)),
             path: Path::Local,
             phase: Phase::Resolve,

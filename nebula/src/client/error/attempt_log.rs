@@ -32,7 +32,7 @@ struct AttemptLogInner {
     /// The service and method that were called: `Users.find`.
     method: Option<Box<str>>,
     /// The message of an error that was deserialized, and so has lost its attempts.
-    summary: Option<Box<str>>,
+    deserialized_message: Option<Box<str>>,
 }
 
 impl PartialEq for AttemptLog {
@@ -42,7 +42,7 @@ impl PartialEq for AttemptLog {
             && omitted(self) == omitted(other)
             && self.executed() == other.executed()
             && self.is_budget_exhausted() == other.is_budget_exhausted()
-            && self.summary() == other.summary()
+            && self.deserialized_message() == other.deserialized_message()
     }
 }
 
@@ -61,13 +61,20 @@ impl AttemptLog {
     }
 
     /// Creates the log of an error that was deserialized.
-    pub(super) fn from_summary(summary: &str, executed: Executed) -> Self {
-        let summary = Some(summary.into());
-        Self(Some(Box::new(AttemptLogInner { summary, executed, ..AttemptLogInner::default() })))
+    pub(super) fn from_deserialized_message(
+        deserialized_message: &str,
+        executed: Executed,
+    ) -> Self {
+        let deserialized_message = Some(deserialized_message.into());
+        Self(Some(Box::new(AttemptLogInner {
+            deserialized_message,
+            executed,
+            ..AttemptLogInner::default()
+        })))
     }
 
-    pub(super) fn summary(&self) -> Option<&str> {
-        self.0.as_ref()?.summary.as_deref()
+    pub(super) fn deserialized_message(&self) -> Option<&str> {
+        self.0.as_ref()?.deserialized_message.as_deref()
     }
 
     /// Adds an attempt after the existing ones.
@@ -129,7 +136,7 @@ impl AttemptLog {
     }
 
     /// The name of the last node tried.
-    pub(crate) fn last_name(&self) -> Option<&str> {
+    pub(crate) fn last_node_name(&self) -> Option<&str> {
         self.attempts().last().map(|attempt| &*attempt.name)
     }
 }
@@ -165,7 +172,7 @@ impl fmt::Display for AttemptLog {
 
 impl fmt::Debug for AttemptLog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.summary()).entries(self.attempts()).finish()
+        f.debug_list().entries(self.deserialized_message()).entries(self.attempts()).finish()
     }
 }
 

@@ -38,8 +38,8 @@ struct CandidateReportInner {
     fatal_error: Option<Box<str>>,
     nodes: NodeReasons,
     /// The number of eligible nodes.
-    available: usize,
-    joining: NodeReasons,
+    eligible_count: usize,
+    tried_addresses: NodeReasons,
     /// This node has joined although some addresses failed.
     joined: bool,
     /// This node has never found a peer, although a remote node could have served the call.
@@ -47,7 +47,7 @@ struct CandidateReportInner {
     /// A message that says how long the call waited and which nodes are missing.
     waited: Option<Box<str>>,
     /// The message of a report that was deserialized, and so has lost its other fields.
-    summary: Option<Box<str>>,
+    deserialized_message: Option<Box<str>>,
 }
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -67,9 +67,12 @@ impl CandidateReport {
     }
 
     /// Creates the report of an error that was deserialized.
-    pub(super) fn from_summary(summary: &str) -> Self {
-        let summary = Some(summary.into());
-        Self(Box::new(CandidateReportInner { summary, ..CandidateReportInner::default() }))
+    pub(super) fn from_deserialized_message(deserialized_message: &str) -> Self {
+        let deserialized_message = Some(deserialized_message.into());
+        Self(Box::new(CandidateReportInner {
+            deserialized_message,
+            ..CandidateReportInner::default()
+        }))
     }
 
     /// Adds a known node, and the reason that excluded it: `lacks the tag db`.
@@ -79,8 +82,8 @@ impl CandidateReport {
     }
 
     /// Adds an eligible node.
-    pub(crate) fn available(mut self, name: &str) -> Self {
-        self.0.available += 1;
+    pub(crate) fn eligible_node(mut self, name: &str) -> Self {
+        self.0.eligible_count += 1;
         self.node(name, ELIGIBLE_LABEL)
     }
 
@@ -99,7 +102,7 @@ impl CandidateReport {
     }
 
     /// Whether no node can ever match.
-    pub(crate) fn is_final(&self) -> bool {
+    pub(crate) fn has_fatal_error(&self) -> bool {
         self.0.fatal_error.is_some()
     }
 
@@ -113,12 +116,12 @@ impl CandidateReport {
 
     /// Like [`node`](Self::node), but replaces the earlier reason of the node.
     pub(crate) fn replace_reason(mut self, name: &str, reason: &str) -> Self {
-        self.add(name, reason);
+        self.set_reason(name, reason);
         self
     }
 
     /// Like `replace_reason`, but by reference.
-    pub(crate) fn add(&mut self, name: &str, reason: &str) {
+    pub(crate) fn set_reason(&mut self, name: &str, reason: &str) {
         match self.0.nodes.pairs.iter_mut().find(|(known, _)| **known == *name) {
             Some((_, known)) => *known = reason.into(),
             None => self.0.nodes.add_by_name(name, reason),
@@ -127,8 +130,8 @@ impl CandidateReport {
 
     /// Adds an address that this node tried while it is still joining, and the result: `connection
     /// refused`.
-    pub(crate) fn joining(mut self, address: &str, reason: &str) -> Self {
-        self.0.joining.add(address, reason);
+    pub(crate) fn tried_address(mut self, address: &str, reason: &str) -> Self {
+        self.0.tried_addresses.add(address, reason);
         self
     }
 
@@ -136,7 +139,7 @@ impl CandidateReport {
     /// a different cluster secret.
     pub(crate) fn failed_address(mut self, address: &str, reason: &str) -> Self {
         self.0.joined = true;
-        self.joining(address, reason)
+        self.tried_address(address, reason)
     }
 
     /// Records that this node has joined, but has never found a peer that might be a candidate.
@@ -169,20 +172,20 @@ impl CandidateReport {
 
     /// The number of known eligible nodes. Zero if the report explains a failure.
     pub fn askable(&self) -> usize {
-        if self.0.fatal_error.is_some() { 0 } else { self.0.available }
+        if self.0.fatal_error.is_some() { 0 } else { self.0.eligible_count }
     }
 
     /// Addresses (at most 256) that this node tried without success while joining the cluster or
     /// discovering more nodes, each with the reason.
     pub fn tried(&self) -> impl ExactSizeIterator<Item = (&str, &str)> {
-        self.0.joining.iter()
+        self.0.tried_addresses.iter()
     }
 }
 
 impl fmt::Display for CandidateReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(summary) = &self.0.summary {
-            return Safe(summary).fmt(f);
+        if let Some(deserialized_message) = &self.0.deserialized_message {
+            return Safe(deserialized_message).fmt(f);
         }
         self.write_reasons(f)?;
         match &self.0.waited {
@@ -196,7 +199,8 @@ impl fmt::Display for CandidateReport {
 impl CandidateReport {
     fn write_reasons(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let CandidateReportInner { service, method, suggestion, fatal_error, nodes, .. } = &*self.0;
-        let CandidateReportInner { available, joining, joined, has_no_peers, .. } = &*self.0;
+        let CandidateReportInner { eligible_count, tried_addresses, joined, has_no_peers, .. } =
+            &*self.0;
         let dot = if method.is_empty() { "" } else { "." };
         let requested = fmt::from_fn(|f| match suggestion {
             None => write!(f, "`{service}{dot}{method}`"),
@@ -206,21 +210,21 @@ impl CandidateReport {
             write!(f, "no eligible node for {requested}: {error}")?;
             return if f.alternate() { nodes.write_lines(f) } else { Ok(()) };
         }
-        if *available > 0 {
+        if *eligible_count > 0 {
             match nodes.total() {
                 1 => f.write_str("the only known node is")?,
-                known => write!(f, "{available} of {known} known nodes")?,
+                known => write!(f, "{eligible_count} of {known} known nodes")?,
             }
             write!(f, " eligible for {requested}: ")?;
             return nodes.write(f);
         }
-        if joining.total() > 0 && !joined {
+        if tried_addresses.total() > 0 && !joined {
             write!(
                 f,
                 "no eligible node for {requested}: this node is still joining the cluster; \
                  check the seeds and the cluster secret (`cookie`); tried "
             )?;
-            joining.write(f)?;
+            tried_addresses.write(f)?;
             if f.alternate() && nodes.total() > 0 {
                 nodes.write_lines(f)?;
             }
@@ -242,16 +246,16 @@ impl CandidateReport {
                 nodes.write(f)
             }
         }?;
-        if !*has_no_peers && joining.total() == 0 {
+        if !*has_no_peers && tried_addresses.total() == 0 {
             return Ok(());
         }
         f.write_str(if f.alternate() { "\n  " } else { "; " })?;
-        match (has_no_peers, joining.total()) {
+        match (has_no_peers, tried_addresses.total()) {
             (true, 0) => return f.write_str(NO_PEERS),
             (true, _) => write!(f, "{NO_PEERS}, tried: ")?,
             (false, _) => f.write_str("tried without success: ")?,
         }
-        joining.write(f)
+        tried_addresses.write(f)
     }
 }
 
@@ -416,7 +420,7 @@ mod tests {
     fn candidate_report_names_the_tried_seeds_instead_of_nodes_while_joining() {
         let why = CandidateReport::new("Users", "find")
             .node("web@h", "does not serve it")
-            .joining("10.0.0.1:9443", "connection refused");
+            .tried_address("10.0.0.1:9443", "connection refused");
         let sentence = "no eligible node for `Users.find`: this node is still joining the \
             cluster; check the seeds and the cluster secret (`cookie`); tried 10.0.0.1:9443 \
             (connection refused)";
@@ -457,7 +461,8 @@ mod tests {
             long.contains(&format!("\n  this node has found no other node in its realm, {tried}"))
         );
         // While the node is joining, no other reason is added.
-        let why = CandidateReport::new("Users", "find").joining("10.0.0.1:9443", "no answer yet");
+        let why =
+            CandidateReport::new("Users", "find").tried_address("10.0.0.1:9443", "no answer yet");
         assert_eq!(why.clone().with_no_peers().to_string(), why.to_string());
     }
 
@@ -475,7 +480,7 @@ mod tests {
 
     #[test]
     fn candidate_report_lists_eligible_nodes_first() {
-        let why = CandidateReport::new("Users", "find").available("b@h");
+        let why = CandidateReport::new("Users", "find").eligible_node("b@h");
         assert_eq!(
             why.to_string(),
             "the only known node is eligible for `Users.find`: b@h (eligible)"

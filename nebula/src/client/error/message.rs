@@ -31,13 +31,13 @@ impl<E> CallError<E> {
             Self::NoProvider(why) => return fmt::Display::fmt(why, f),
             _ => self.log(),
         };
-        if let Some(summary) = log.and_then(AttemptLog::summary) {
-            return fmt::Display::fmt(&Safe(summary), f);
+        if let Some(deserialized_message) = log.and_then(AttemptLog::deserialized_message) {
+            return fmt::Display::fmt(&Safe(deserialized_message), f);
         }
         if let Some(method) = log.and_then(AttemptLog::method) {
             write!(f, "`{}`: ", Safe(method))?;
         }
-        let node = Safe(log.and_then(AttemptLog::last_name).unwrap_or("the target node"));
+        let node = Safe(log.and_then(AttemptLog::last_node_name).unwrap_or("the target node"));
         let executed = self.executed();
         match self {
             Self::App(_) | Self::NoProvider(_) => {}
@@ -72,7 +72,7 @@ impl<E> CallError<E> {
                     retry_advice(executed)
                 )?
             }
-            Self::Deadline(_) => match log.and_then(AttemptLog::last_name) {
+            Self::Deadline(_) => match log.and_then(AttemptLog::last_node_name) {
                 Some(_) => write!(
                     f,
                     "timed out waiting for a reply from {node}, and the method {executed}; allow \
@@ -144,7 +144,7 @@ impl<E> CallError<E> {
                 )?,
             },
             Self::Denied(log) => match self.denial() {
-                Some(status) if log.last_name() == Some("") => write!(
+                Some(status) if log.last_node_name() == Some("") => write!(
                     f,
                     "the call was rejected before it was sent, and the method {executed}: {status}"
                 )?,
@@ -235,7 +235,7 @@ fn type_advice(why: &str) -> &'static str {
         ("does not know the argument", "; pass `None` until all nodes are upgraded"),
     ];
     let known = table.iter().find(|(reason, _)| why.contains(reason));
-    known.map_or("", |(_, retry_advice)| retry_advice)
+    known.map_or("", |(_, remedy)| remedy)
 }
 
 /// Returns advice on retrying the call.

@@ -117,7 +117,7 @@ impl<E> CallError<E> {
     fn split_as<F>(self) -> Result<E, CallError<F>> {
         Err(match self {
             Self::App(error) => return Ok(error),
-            Self::NoProvider(why) => CallError::NoProvider(why),
+            Self::NoProvider(report) => CallError::NoProvider(report),
             Self::Deadline(log) => CallError::Deadline(log),
             Self::Cancelled(log) => CallError::Cancelled(log),
             Self::Disconnected(log) => CallError::Disconnected(log),
@@ -208,8 +208,8 @@ impl CallError {
 }
 
 impl<E> From<NoTarget> for CallError<E> {
-    fn from(NoTarget(why): NoTarget) -> Self {
-        Self::NoProvider(why)
+    fn from(NoTarget(report): NoTarget) -> Self {
+        Self::NoProvider(report)
     }
 }
 

@@ -78,9 +78,11 @@ impl Serialized {
             Some(true) => Executed::Yes,
             None => Executed::Unknown,
         };
-        let mut log = AttemptLog::from_summary(&self.message, executed);
+        let mut log = AttemptLog::from_deserialized_message(&self.message, executed);
         match self.kind.as_str() {
-            "no_provider" => CallError::NoProvider(CandidateReport::from_summary(&self.message)),
+            "no_provider" => {
+                CallError::NoProvider(CandidateReport::from_deserialized_message(&self.message))
+            }
             "deadline" => CallError::Deadline(log),
             "cancelled" => CallError::Cancelled(log),
             "disconnected" => CallError::Disconnected(log),

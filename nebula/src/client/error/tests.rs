@@ -194,7 +194,7 @@ fn call_error_text_contains_no_control_characters_from_other_nodes() {
     all.extend([
         CallError::Panicked { message: evil.into(), log: log() },
         CallError::NoProvider(
-            CandidateReport::new("Users", "find").node(evil, evil).joining(evil, evil),
+            CandidateReport::new("Users", "find").node(evil, evil).tried_address(evil, evil),
         ),
         CallError::NoProvider(CandidateReport::new("Users", "find").with_attempts(&log())),
         CallError::Disconnected(failed(Outcome::Unreachable(evil.into()))),

@@ -12,7 +12,7 @@ use super::targets::FanoutKind;
 use crate::client::error::CallError;
 use crate::client::error::attempt::Outcome;
 use crate::client::not_a_future::not_a_future;
-use crate::client::observe::success;
+use crate::client::observe::multicast_outcome;
 use crate::client::reply::Entry;
 use crate::client::strategy::agreement::{Agreement, AgreementError, AgreementMachine};
 use crate::client::strategy::fanout::TargetResult;
@@ -58,7 +58,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> IntoFuture for Agreed<'a, T, E> {
         let Self { call, threshold, is_equal } = self;
         call.run(
             FanoutKind::Quorum(Arc::clone(&threshold)),
-            success,
+            multicast_outcome,
             move |mut call, classifier| async move {
                 let required = call.required(&*threshold).map_err(AgreementError::NotSent)?;
                 let mut machine = AgreementMachine::new(call.targets.nodes.to_vec(), required)
@@ -69,7 +69,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> IntoFuture for Agreed<'a, T, E> {
                         classifier.classify_all(pending_results)
                     {
                         machine.add(index, (result, is_success), elapsed, |a, b| {
-                            equal(&*is_equal, a, b)
+                            equal_catching_panics(&*is_equal, a, b)
                         });
                     }
                 }
@@ -85,7 +85,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> IntoFuture for Agreed<'a, T, E> {
     }
 }
 
-fn equal<T>(is_equal: &dyn Fn(&T, &T) -> bool, a: &T, b: &T) -> bool {
+fn equal_catching_panics<T>(is_equal: &dyn Fn(&T, &T) -> bool, a: &T, b: &T) -> bool {
     catch_unwind(AssertUnwindSafe(|| is_equal(a, b))).unwrap_or_else(|panic| {
         let message = panic_message(panic);
         tracing::warn!(

@@ -230,7 +230,7 @@ impl FanoutCall {
     }
 
     fn path_to(&self, target: &NodeRef) -> Path {
-        let is_local = target.node().is_none_or(|id| {
+        let is_local = target.known_id().is_none_or(|id| {
             self.local_node.as_ref().is_some_and(|local_node| local_node.id() == id)
         });
         if is_local { Path::Local } else { Path::Direct }

@@ -18,7 +18,7 @@ use super::{FanoutCall, ReplyClassifier, ReplyDecoder, SuccessPredicate};
 use crate::client::call_spec::UnsentCall;
 use crate::client::calling_node::{CallingNode, in_runtime};
 use crate::client::error::candidate_report::NoTarget;
-use crate::client::observe::{CallObservers, in_span, success};
+use crate::client::observe::{CallObservers, in_span, multicast_outcome};
 use crate::client::reply::fanout_error::{FirstError, QuorumError};
 use crate::client::reply::{Entry, Replies, Reply, Votes};
 use crate::client::strategy::fanout::FanoutMachine;
@@ -104,7 +104,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     ///
     /// Dropping the future cancels the calls in flight. The method may have run on some nodes.
     pub fn first(self) -> BoxFuture<'a, Result<Reply<T>, FirstError<T, E>>> {
-        self.run(FanoutKind::First, success, |mut call, classifier| async move {
+        self.run(FanoutKind::First, multicast_outcome, |mut call, classifier| async move {
             let machine = FanoutMachine::first(call.targets.nodes.to_vec(), || call.why())?;
             let first =
                 call.run(machine, classifier, |it, elapsed, log| it.into_first(elapsed, log)).await;
@@ -136,7 +136,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     ) -> BoxFuture<'a, QuorumResult<T, E>> {
         self.run(
             FanoutKind::Quorum(Arc::clone(&threshold)),
-            success,
+            multicast_outcome,
             move |mut call, classifier| async move {
                 let machine = call.quorum_machine(&*threshold)?;
                 let decode = classifier.decode;

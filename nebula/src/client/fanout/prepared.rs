@@ -268,18 +268,18 @@ impl Drop for TimeoutGuard<'_> {
     }
 }
 
-/// Runs the attempt on the target with this index. Its reply is stored in `values`.
+/// Runs the attempt on the target with this index. Its reply is stored in `reply_payload`.
 async fn run_attempt(
     index: usize,
     attempt: RunningAttempt,
-    mut values: Box<dyn CallPayload>,
+    mut reply_payload: Box<dyn CallPayload>,
     plan: Arc<CallPlan>,
 ) -> FanoutAttemptResult {
     let mut guard = TimeoutGuard { attempt, plan: &plan, is_finished: false };
-    let result = poll_fn(|cx| guard.attempt.poll(&plan, &mut *values, cx)).await;
+    let result = poll_fn(|cx| guard.attempt.poll(&plan, &mut *reply_payload, cx)).await;
     guard.is_finished = true;
     let result = match result {
-        Ok(headers) => Ok((values, headers)),
+        Ok(headers) => Ok((reply_payload, headers)),
         Err(failed) => {
             plan.recorder().inspect(|recorder| recorder.unanswered(&failed.attempt));
             Err(failed.into_call_error(&plan.method, AttemptLog::default()))

@@ -124,18 +124,18 @@ impl FanoutCall {
         &self,
         threshold: &dyn Required,
     ) -> Result<usize, QuorumError<T, E>> {
-        if self.targets.why.as_ref().is_some_and(|why| why.is_final()) {
+        if self.targets.why.as_ref().is_some_and(|why| why.has_fatal_error()) {
             return Err(QuorumError::NoTarget(self.why()));
         }
         if threshold.counts_configured() {
-            self.check_total()?;
+            self.check_topology_agreement()?;
         }
         self.largest_quorum(threshold)
             .map_err(|(workers, required)| QuorumError::Unreachable { workers, required })
     }
 
     /// Checks that other callers would count a majority of the same nodes.
-    fn check_total(&self) -> Result<(), TopologyMismatch> {
+    fn check_topology_agreement(&self) -> Result<(), TopologyMismatch> {
         let Some((roster, local_node)) = self.targets.roster.as_ref().zip(self.local_node.as_ref())
         else {
             return Ok(());
@@ -180,7 +180,7 @@ impl FanoutCall {
             }
             let mut why = self.why();
             for name in self.targets.coverage.missing.iter() {
-                why.add(name, "is not up, or not eligible for this call");
+                why.set_reason(name, "is not up, or not eligible for this call");
             }
             // A report without per-node reasons would wrongly claim that no node is known.
             let why = (why.nodes().len() > 0 || live == 0).then(|| why.to_string());

@@ -151,7 +151,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> IntoFuture for Rolling<'a, T, E> {
             replies.coverage = call.scheduler.prepared.call.targets.coverage.clone();
             if call.scheduler.prepared.call.targets.replicas.is_some() {
                 // An absent member may have returned before its turn.
-                let absent = call.scheduler.nodes.iter().filter(|node| node.node().is_none());
+                let absent = call.scheduler.nodes.iter().filter(|node| node.known_id().is_none());
                 replies.coverage.set_missing(absent.map(|node| node.name.to_string()).collect());
             }
             if call.scheduler.stop.is_none() {

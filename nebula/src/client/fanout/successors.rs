@@ -52,7 +52,7 @@ impl Successors {
         let timeout = plan.time_budget.deadline().saturating_duration_since(plan.started);
         let max_wait = match plan.wait {
             ProviderWaitLimit::UntilDeadline => timeout,
-            ProviderWaitLimit::WhileLikely if target.node().is_some() => {
+            ProviderWaitLimit::WhileLikely if target.known_id().is_some() => {
                 timeout.min(RESTART_TIMEOUT)
             }
             ProviderWaitLimit::WhileLikely | ProviderWaitLimit::NoWait => Duration::ZERO,

@@ -125,7 +125,7 @@ impl Targets {
         no_candidates: NoCandidates,
     ) -> Self {
         let why = no_candidates.into_report(plan);
-        if why.is_final() {
+        if why.has_fatal_error() {
             return Self { why: Some(why), ..Self::default() };
         }
         Self { why: Some(why), ..Self::new(local_node, plan, kind, &Arc::default()) }
@@ -205,20 +205,20 @@ impl Targets {
         Self {
             nodes: clusters.nodes.into(),
             bridged_ids: clusters.method_ids,
-            coverage: Coverage { total: clusters.known, ..Coverage::default() },
+            coverage: Coverage { total: clusters.known_cluster_count, ..Coverage::default() },
             ..Self::default()
         }
     }
 
     /// Whether this is a member of a replica set that is not eligible.
     pub(super) fn is_absent(&self, node: &NodeRef) -> bool {
-        self.replicas.is_some() && node.node().is_none()
+        self.replicas.is_some() && node.known_id().is_none()
     }
 
     /// The numbers of live nodes and of required successes, for each set that needs a quorum.
     pub(super) fn quorums(&self, threshold: &dyn Required) -> impl Iterator<Item = (usize, usize)> {
         let sets = self.replicas.iter().flat_map(|replicas| &replicas.sets).map(|set| {
-            (set.len(), set.iter().filter(|at| !self.is_absent(&self.nodes[**at])).count())
+            (set.len(), set.iter().filter(|index| !self.is_absent(&self.nodes[**index])).count())
         });
         let all = self.replicas.is_none().then_some((self.coverage.total, self.nodes.len()));
         sets.chain(all).map(|(total, live)| (live, threshold.required(total, live)))
@@ -247,8 +247,9 @@ impl Targets {
             _ => {}
         }
         let lacks_topology = roster.is_some_and(|roster| roster.topology.is_none());
-        let topology = fetching_since.filter(|_| lacks_topology).map(|at| at + TOPOLOGY_TIMEOUT);
-        let join = (!local_node.live.has_synced(&local_node.mesh)).then(|| {
+        let topology_deadline =
+            fetching_since.filter(|_| lacks_topology).map(|at| at + TOPOLOGY_TIMEOUT);
+        let join_deadline = (!local_node.live.has_synced(&local_node.mesh)).then(|| {
             let has_fixed_total =
                 self.replicas.is_some() || roster.is_some_and(|it| it.nodes.has_fixed_total);
             let is_complete = has_fixed_total && self.coverage.missing.is_empty();
@@ -256,7 +257,7 @@ impl Targets {
             local_node.live.joined_at().unwrap_or(plan.started) + timeout
         });
         // The call can do without either, so it keeps half of its time.
-        let until = topology.max(join)?;
+        let until = topology_deadline.max(join_deadline)?;
         Some(until.min(plan.started + deadline.saturating_duration_since(plan.started) / 2))
     }
 }

@@ -186,9 +186,9 @@ impl ForwardedCall<'_> {
                 continue;
             }
             // Resending costs the caller two round trips once, and then spreads its load evenly.
-            let is_busier =
+            let is_busier_than_skipped =
                 errors.mismatched_types.is_some_and(|(_, it)| it < load.saturating_sub(1));
-            if self.hints.can_use_names && is_busier {
+            if self.hints.can_use_names && is_busier_than_skipped {
                 break;
             }
             if step > 0 {

@@ -107,15 +107,15 @@ impl ForwardedAttempt<'_> {
             }
         };
         let idle_timeout = self.return_type().and_then(|return_type| return_type.idle_timeout);
-        let mut is_waiting = false;
+        let mut is_source_pending = false;
         let next = |_: &mut ItemWriter, cx: &mut Context<'_>| {
             let polled = items.poll_next(cx);
             if let Poll::Ready(Ok(Some(item))) = &polled {
                 self.record_item(item);
             }
-            if idle_timeout.is_some() && is_waiting != polled.is_pending() {
-                is_waiting = !is_waiting;
-                self.set_caller_timeout(idle_timeout.filter(|_| is_waiting));
+            if idle_timeout.is_some() && is_source_pending != polled.is_pending() {
+                is_source_pending = !is_source_pending;
+                self.set_caller_timeout(idle_timeout.filter(|_| is_source_pending));
             }
             polled.map_err(Interrupted::Source)
         };

@@ -5,7 +5,7 @@ use metrics::{Histogram, Unit, describe_histogram, histogram};
 
 use crate::client::intercept::{FinishedCall, Interceptor};
 
-const NAME: &str = "nebula_client_call_duration_seconds";
+const DURATION_METRIC: &str = "nebula_client_call_duration_seconds";
 /// The maximum number of methods that have their own series.
 const MAX_METHODS: usize = 1024;
 
@@ -58,7 +58,11 @@ struct DurationSeries {
 impl ClientMetrics {
     /// Creates the interceptor for the currently installed recorder.
     pub fn new() -> Self {
-        describe_histogram!(NAME, Unit::Seconds, "duration of this node's outgoing calls");
+        describe_histogram!(
+            DURATION_METRIC,
+            Unit::Seconds,
+            "duration of this node's outgoing calls"
+        );
         Self { methods: RwLock::default() }
     }
 
@@ -140,7 +144,7 @@ impl DurationSeries {
         let kind = call.kind();
         let outcome = call.outcome();
         let seconds = histogram!(
-            NAME,
+            DURATION_METRIC,
             "service" => service.to_owned(),
             "method" => method.to_owned(),
             "kind" => kind.to_owned(),

@@ -88,7 +88,7 @@ impl<'a> RawCall<'a> {
     pub(crate) async fn describe(mut self) -> Result<ServiceDescription, CallError> {
         // No method accepts a string in place of its arguments, so no method can run.
         self.args = Value::from(DESCRIBE);
-        let no_description = self.unsent("the node replied without a service description");
+        let no_description = self.unsent_error("the node replied without a service description");
         let (mut payload, _) = self.idempotent().send(RawRequest::Describe).await?;
         payload.description.take().ok_or(no_description)
     }
@@ -260,18 +260,18 @@ impl<'a, V: Wire> RawCall<'a, V> {
         if !self.has_valid_args {
             let advice = "the arguments must be a JSON array with one value per argument, as in \
              `json!([1])`, or an object with their names, as in `json!({\"id\": 1})`";
-            return Err(self.unsent(advice).widen());
+            return Err(self.unsent_error(advice).widen());
         }
         let info = self.method.contract().map(|(_, method)| method);
         let reads_stream = request == RawRequest::Stream;
         match info.and_then(|info| info.call_by_name_rejection(reads_stream)) {
-            Some(reason) => Err(self.unsent(reason).widen()),
+            Some(reason) => Err(self.unsent_error(reason).widen()),
             None => Ok(()),
         }
     }
 
     /// Creates the error of a call that is rejected, for `reason`, before it is sent.
-    fn unsent(&self, reason: &str) -> CallError {
+    fn unsent_error(&self, reason: &str) -> CallError {
         let outcome = Outcome::Unwritable(reason.into());
         let unsent = Attempt::unsent(Some(&self.local_node.node_ref()), Duration::ZERO, outcome);
         CallError::Protocol(unsent.into())

@@ -65,13 +65,13 @@ impl<T, E: fmt::Display> fmt::Display for QuorumError<T, E> {
                  `at_least(1)` or more",
             ),
             Self::Unreachable { workers, required } => {
-                let is = if *workers == 1 { "is" } else { "are" };
-                let needed = if *required == 1 { "is" } else { "are" };
+                let workers_verb = if *workers == 1 { "is" } else { "are" };
+                let required_verb = if *required == 1 { "is" } else { "are" };
                 write!(
                     f,
                     "quorum of {required} rejected before any call was sent: {workers} of the \
-                     targeted nodes {is} live, {required} {needed} required; `.why()` on the same \
-                     call shows why each node is excluded"
+                     targeted nodes {workers_verb} live, {required} {required_verb} required; \
+                     `.why()` on the same call shows why each node is excluded"
                 )
             }
             Self::NoTarget(why) => why.fmt(f),

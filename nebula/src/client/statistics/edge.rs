@@ -87,7 +87,7 @@ impl CallEdge {
 
     #[inline]
     pub(super) fn record(&mut self, calls: FinishedCalls, message: &mut dyn FnMut() -> String) {
-        let interrupt = |episode: &mut Option<Box<Episode>>| {
+        let reset_consecutive = |episode: &mut Option<Box<Episode>>| {
             episode.iter_mut().for_each(|episode| episode.consecutive = 0);
         };
         match calls.outcome {
@@ -96,15 +96,15 @@ impl CallEdge {
         }
         match calls.outcome {
             CallOutcome::Succeeded => {
-                interrupt(&mut self.failures);
-                interrupt(&mut self.errors);
+                reset_consecutive(&mut self.failures);
+                reset_consecutive(&mut self.errors);
             }
             CallOutcome::MethodError => {
-                interrupt(&mut self.failures);
-                extend(&mut self.errors, calls, FailureCause::MethodError, message);
+                reset_consecutive(&mut self.failures);
+                record_in_episode(&mut self.errors, calls, FailureCause::MethodError, message);
             }
             CallOutcome::Failed(cause) | CallOutcome::Unanswered(cause) => {
-                extend(&mut self.failures, calls, cause, message);
+                record_in_episode(&mut self.failures, calls, cause, message);
             }
         }
     }
@@ -145,7 +145,7 @@ impl CallEdge {
 }
 
 #[cold]
-fn extend(
+fn record_in_episode(
     episode: &mut Option<Box<Episode>>,
     calls: FinishedCalls,
     cause: FailureCause,

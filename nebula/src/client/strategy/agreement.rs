@@ -164,7 +164,7 @@ pub(crate) struct AgreementMachine<T, E> {
     pending: Vec<Option<NodeRef>>,
     outstanding: usize,
     /// The size of the largest group.
-    largest: usize,
+    largest_group_size: usize,
     answers: Answers<T, E>,
 }
 
@@ -176,7 +176,7 @@ impl<T, E> AgreementMachine<T, E> {
         Self {
             outstanding: targets.len(),
             pending: targets.into_iter().map(Some).collect(),
-            largest: 0,
+            largest_group_size: 0,
             answers,
         }
     }
@@ -201,18 +201,18 @@ impl<T, E> AgreementMachine<T, E> {
         match result {
             (Ok(value), true) => {
                 let found = groups.iter().position(|group| is_equal(&group[0].value, &value));
-                let at = found.unwrap_or(groups.len());
+                let group_index = found.unwrap_or(groups.len());
                 groups.extend(found.is_none().then(Vec::new));
-                groups[at].push(Reply { node, value, elapsed });
-                self.largest = self.largest.max(groups[at].len());
+                groups[group_index].push(Reply { node, value, elapsed });
+                self.largest_group_size = self.largest_group_size.max(groups[group_index].len());
             }
             (result, _) => failures.push(Entry { node, result, elapsed }),
         }
     }
 
     pub(crate) fn is_decided(&self) -> bool {
-        self.largest >= self.answers.required
-            || self.largest + self.outstanding < self.answers.required
+        self.largest_group_size >= self.answers.required
+            || self.largest_group_size + self.outstanding < self.answers.required
     }
 
     /// Returns the result. `unanswered` creates the entry of a target without a result.
@@ -220,10 +220,10 @@ impl<T, E> AgreementMachine<T, E> {
         self,
         unanswered: impl FnMut(NodeRef) -> Entry<T, E>,
     ) -> Result<Agreement<T, E>, AgreementError<T, E>> {
-        let Self { pending, mut answers, largest, .. } = self;
+        let Self { pending, mut answers, largest_group_size, .. } = self;
         answers.failures.extend(pending.into_iter().flatten().map(unanswered));
         answers.groups.sort_by_key(|group| Reverse(group.len()));
-        if largest >= answers.required.max(1) {
+        if largest_group_size >= answers.required.max(1) {
             Ok(Agreement(answers))
         } else {
             Err(AgreementError::NotReached(answers))

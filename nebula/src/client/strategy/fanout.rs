@@ -65,7 +65,7 @@ pub(crate) struct FanoutMachine<T, E> {
     /// The successes and the other results, each with the target's index and in the order of
     /// arrival.
     successes: Vec<(usize, Reply<T>)>,
-    others: Vec<(usize, Entry<T, E>)>,
+    non_votes: Vec<(usize, Entry<T, E>)>,
     reply_headers: ReplyHeadersByNode,
     decision: Option<FanoutDecision>,
     is_expired: bool,
@@ -88,7 +88,7 @@ impl<T, E> FanoutMachine<T, E> {
             sets: Vec::new(),
             coverage: Coverage::default(),
             successes: Vec::new(),
-            others: Vec::new(),
+            non_votes: Vec::new(),
             reply_headers: ReplyHeadersByNode::default(),
             decision: None,
             is_expired: false,
@@ -160,21 +160,21 @@ impl<T, E> FanoutMachine<T, E> {
         if self.decision.is_some() || self.is_expired {
             return None;
         }
-        let is_reached = results.into_iter().any(|(target_result, success)| {
-            self.accept(target_result, success);
+        let is_threshold_met = results.into_iter().any(|(target_result, success)| {
+            self.record_result(target_result, success);
             self.needed() == 0
         });
-        let can_reach = self.outstanding >= self.needed()
+        let can_meet_threshold = self.outstanding >= self.needed()
             && self.sets.iter().all(|set| set.outstanding >= set.needed);
-        self.decision = if is_reached {
+        self.decision = if is_threshold_met {
             Some(FanoutDecision::Reached)
         } else {
-            (!can_reach).then_some(FanoutDecision::CannotReach)
+            (!can_meet_threshold).then_some(FanoutDecision::CannotReach)
         };
         self.decision
     }
 
-    fn accept(&mut self, target_result: TargetResult<T, E>, success: bool) {
+    fn record_result(&mut self, target_result: TargetResult<T, E>, success: bool) {
         let TargetResult { index, result, elapsed, headers } = target_result;
         let (Some(answered), Some(node)) = (self.answered.get_mut(index), self.targets.get(index))
         else {
@@ -194,7 +194,7 @@ impl<T, E> FanoutMachine<T, E> {
             Ok(value) if success && self.required.is_some() => {
                 self.successes.push((index, Reply { node, value, elapsed }));
             }
-            result => self.others.push((index, Entry { node, result, elapsed })),
+            result => self.non_votes.push((index, Entry { node, result, elapsed })),
         }
         self.outstanding -= 1;
     }
@@ -206,7 +206,7 @@ impl<T, E> FanoutMachine<T, E> {
 
     /// Drains the results of `all` so far, in arrival order.
     pub(crate) fn drain(&mut self) -> impl Iterator<Item = Entry<T, E>> {
-        self.others.drain(..).map(|(_, entry)| entry)
+        self.non_votes.drain(..).map(|(_, entry)| entry)
     }
 
     /// Returns one entry for each target that was not drained, in target order. A target that has
@@ -221,7 +221,7 @@ impl<T, E> FanoutMachine<T, E> {
         let tally = self.required.map(|required| QuorumTally { required, successes });
         let unanswered_error =
             if self.decision.is_some() { CallError::Cancelled } else { CallError::Deadline };
-        let mut entries = self.others;
+        let mut entries = self.non_votes;
         entries.extend(self.successes.into_iter().map(|(index, reply)| (index, reply.into())));
         for (index, (node, answered)) in self.targets.into_iter().zip(self.answered).enumerate() {
             if !answered {
@@ -259,7 +259,7 @@ impl<T, E> FanoutMachine<T, E> {
         let required = self.required.unwrap_or(0);
         if self.decision == Some(FanoutDecision::Reached) {
             let successes = self.successes.into_iter().map(|(_, reply)| reply).collect();
-            let failures = self.others.into_iter().map(|(_, entry)| entry).collect();
+            let failures = self.non_votes.into_iter().map(|(_, entry)| entry).collect();
             let Self { coverage, reply_headers, .. } = self;
             return Ok(Votes {
                 successes,
@@ -271,12 +271,13 @@ impl<T, E> FanoutMachine<T, E> {
             });
         }
         // A node whose timer fired before the caller's counts as timed out, not as failed.
-        let results = self.others.iter().map(|(_, entry)| &entry.result);
+        let results = self.non_votes.iter().map(|(_, entry)| &entry.result);
         let timeouts =
             results.filter(|result| matches!(result, Err(CallError::Deadline(_)))).count();
-        let was_reachable = self.successes.len() + self.outstanding + timeouts >= required
+        let could_meet_threshold = self.successes.len() + self.outstanding + timeouts >= required
             && self.sets.iter().all(|set| set.outstanding + set.timed_out >= set.needed);
-        let error = if was_reachable { QuorumError::Deadline } else { QuorumError::NotReached };
+        let error =
+            if could_meet_threshold { QuorumError::Deadline } else { QuorumError::NotReached };
         Err(error(self.into_replies(elapsed, log)))
     }
 }

@@ -9,7 +9,7 @@ use std::convert::Infallible;
 use std::fmt;
 use std::marker::PhantomData;
 use std::pin::Pin;
-use std::task::{Context as Task, Poll};
+use std::task::{Context as TaskContext, Poll};
 
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
@@ -119,9 +119,9 @@ impl<V: Wire> Streaming<V, V> {
 impl<T, E> Stream for Streaming<T, E> {
     type Item = Result<T, CallError<E>>;
 
-    fn poll_next(mut self: Pin<&mut Self>, task: &mut Task<'_>) -> Poll<Option<Self::Item>> {
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<Option<Self::Item>> {
         match &mut self.items {
-            Some(items) => items.as_mut().poll_next(task),
+            Some(items) => items.as_mut().poll_next(cx),
             None => Poll::Ready(None),
         }
     }

@@ -113,12 +113,13 @@ impl LiveCluster {
                 let methods = record.services.iter().flat_map(|service| &service.methods);
                 let methods: BTreeSet<_> = methods.map(|method| method.id).collect();
                 // The replacement of a crashed node may start its services one by one.
-                let same_node = previous.filter(|seen| {
+                let same_or_replaced = previous.filter(|seen| {
                     seen.record.node == record.node
                         || (seen.record.tags == record.tags && !seen.is_forgotten)
                 });
-                let previous_methods =
-                    same_node.into_iter().flat_map(|seen| seen.methods.union(&seen.withdrawn));
+                let previous_methods = same_or_replaced
+                    .into_iter()
+                    .flat_map(|seen| seen.methods.union(&seen.withdrawn));
                 let withdrawn =
                     previous_methods.filter(|id| !methods.contains(id)).take(MAX_METHODS);
                 let withdrawn = withdrawn.copied().collect();

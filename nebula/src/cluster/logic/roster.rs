@@ -71,9 +71,11 @@ impl Roster {
 
         // Without a selector, the topology also yields nodes that are known to have other roles.
         let has_selector = *selector != Selector::any();
-        let roles = BTreeSet::from_iter(seen.values().filter(|it| it.serves).map(|it| it.tags));
-        let has_role =
-            |it: &SeenNode<'_>| it.serves || (it.may_be_starting && roles.contains(it.tags));
+        let provider_tag_sets =
+            BTreeSet::from_iter(seen.values().filter(|it| it.serves).map(|it| it.tags));
+        let has_role = |it: &SeenNode<'_>| {
+            it.serves || (it.may_be_starting && provider_tag_sets.contains(it.tags))
+        };
         let may_serve = |name: &&str| has_selector || seen.get(name).is_none_or(has_role);
         let mut expected = named;
         expected.extend(declared.into_iter().filter(may_serve));

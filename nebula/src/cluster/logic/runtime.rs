@@ -113,7 +113,7 @@ impl Runtime {
         );
         let version = if self.version.len() > MAX_VERSION_BYTES { "" } else { &self.version };
         // These fields take at most 3 and 33 bytes. Older versions omit them.
-        let tail = (self.parallelism, version);
+        let parallelism_and_version = (self.parallelism, version);
         let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         let calls: CallMetricsWire = (
             self.calls_per_second,
@@ -123,7 +123,7 @@ impl Runtime {
         );
         // These fields take at most 4 bytes. 0.1.0-beta omits them.
         let drain_and_departures = (self.is_drained, self.departures_digest);
-        let fields = (wire, tail, calls, drain_and_departures);
+        let fields = (wire, parallelism_and_version, calls, drain_and_departures);
         // Writing integers and strings into a vector cannot fail.
         let bytes = postcard::to_extend(&fields, Vec::with_capacity(MAX_BYTES)).unwrap_or_default();
         // 0.1.0 omits the errors, which take at most 3 bytes. One more is for the length prefix.
@@ -148,8 +148,8 @@ impl Runtime {
             return None;
         }
         let (wire, rest) = postcard::take_from_bytes::<UsageWire>(bytes).ok()?;
-        let tail = postcard::take_from_bytes::<(u16, &str)>(rest);
-        let ((parallelism, version), rest) = tail.unwrap_or_default();
+        let parallelism_and_version = postcard::take_from_bytes::<(u16, &str)>(rest);
+        let ((parallelism, version), rest) = parallelism_and_version.unwrap_or_default();
         let calls = postcard::take_from_bytes::<CallMetricsWire>(rest);
         let ((calls_per_second, failed_per_second, p50, p99), rest) = calls.unwrap_or_default();
         let drain_and_machine = postcard::take_from_bytes::<((bool, u16), &str)>(rest);

@@ -35,7 +35,7 @@ pub(crate) struct LiveRoutesInput<'a> {
     pub(crate) nodes: Vec<LiveNode>,
     /// The wire ids of the methods that each node of the topology has served, by name, unless the
     /// node has left gracefully.
-    pub(crate) seen: BTreeMap<String, BTreeSet<u64>>,
+    pub(crate) previously_served: BTreeMap<String, BTreeSet<u64>>,
 }
 
 /// A method whose attributes are known.
@@ -172,7 +172,7 @@ fn columns<'a>(input: &'a LiveRoutesInput<'_>) -> (BTreeMap<String, NodeColumn<'
         }
         let column = columns.entry(name).or_default();
         column.members.push(member);
-        let Some(record) = member.serving().filter(|_| member.id != input.local_id) else {
+        let Some(record) = member.serving_record().filter(|_| member.id != input.local_id) else {
             continue;
         };
         for method in record.services.iter().flat_map(|service| &service.methods) {
@@ -194,7 +194,8 @@ fn rows<'a>(input: &'a LiveRoutesInput<'_>) -> (MethodRows<'a>, usize) {
             omitted.insert(names);
         }
     }
-    for service in input.nodes.iter().filter_map(LiveNode::serving).flat_map(|r| &r.services) {
+    for service in input.nodes.iter().filter_map(LiveNode::serving_record).flat_map(|r| &r.services)
+    {
         for method in &service.methods {
             let names = (service.name.as_str(), method.name.as_str());
             // Calls use the id: a method whose name does not match its id cannot be called.
@@ -260,17 +261,19 @@ impl LiveRoutesInput<'_> {
             (Some(_), _) => return RouteCell::Available,
             (None, _) => {}
         }
-        let declared = known.and_then(|known| known.selector.as_ref()).is_some_and(|selector| {
+        let is_expected = known.and_then(|known| known.selector.as_ref()).is_some_and(|selector| {
             let tags = self.topology.and_then(|topology| topology.tags_of(name));
             tags.is_some_and(|tags| selector.matches(name, tags))
         });
         let has_record = name == self.node || column.members.iter().any(|m| m.record.is_some());
         if has_record {
-            if declared { RouteCell::WorkerDown } else { RouteCell::NotServed }
+            if is_expected { RouteCell::WorkerDown } else { RouteCell::NotServed }
         } else if !column.members.is_empty() || !self.joined {
             // The node is live but its record has not arrived, or this node has not joined yet.
             RouteCell::Unknown
-        } else if declared || self.seen.get(name).is_some_and(|ids| ids.contains(&id)) {
+        } else if is_expected
+            || self.previously_served.get(name).is_some_and(|ids| ids.contains(&id))
+        {
             RouteCell::Down
         } else {
             RouteCell::NotServed
@@ -280,7 +283,7 @@ impl LiveRoutesInput<'_> {
 
 impl LiveNode {
     /// The node's record, if the node accepts calls.
-    fn serving(&self) -> Option<&NodeRecord> {
+    fn serving_record(&self) -> Option<&NodeRecord> {
         self.record.as_deref().filter(|record| record.status == NodeStatus::Serving)
     }
 }

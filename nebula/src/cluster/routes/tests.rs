@@ -66,7 +66,7 @@ fn alone(topology: Option<&Topology>) -> LiveRoutesInput<'_> {
         methods: Vec::new(),
         local_methods: BTreeSet::new(),
         nodes: vec![member(1, "a@h1", &["db"], &[])],
-        seen: BTreeMap::new(),
+        previously_served: BTreeMap::new(),
     }
 }
 
@@ -265,8 +265,8 @@ fn map_text_marks_draining_unresponsive_idle_and_equally_named_nodes() {
 #[test]
 fn map_shows_methods_of_a_crashed_node_as_down() {
     let topology = topology();
-    let seen = [("b@h2".to_owned(), [wire_id("Jobs.run")].into())].into();
-    let map = build::live(&LiveRoutesInput { seen, ..cluster(&topology) });
+    let previously_served = [("b@h2".to_owned(), [wire_id("Jobs.run")].into())].into();
+    let map = build::live(&LiveRoutesInput { previously_served, ..cluster(&topology) });
     assert_eq!(map.cell("Jobs", "run", "b@h2"), Some(RouteCell::Down));
     assert_eq!(map.cell("Users", "find", "b@h2"), Some(RouteCell::NotServed));
 }

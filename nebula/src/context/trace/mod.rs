@@ -33,7 +33,7 @@ pub(crate) fn random() -> u64 {
 }
 
 /// The key of the header with the parent span of a call.
-pub(crate) const PARENT: &str = "traceparent";
+pub(crate) const TRACEPARENT_HEADER: &str = "traceparent";
 /// The key of the header with vendor data, which accompanies `traceparent`.
 const TRACESTATE_HEADER: &str = "tracestate";
 /// The header with the actor key of a call to a [keyed](crate::keyed) service.
@@ -47,7 +47,7 @@ pub const TURNS_HEADER: &str = "nebula-turns";
 
 /// The parent span in these headers; `None` if it is absent or invalid.
 pub(crate) fn parent_span(headers: &Headers) -> Option<TraceContext> {
-    headers.get(PARENT)?.parse().ok()
+    headers.get(TRACEPARENT_HEADER)?.parse().ok()
 }
 
 /// Builds the headers of a call: the caller's `explicit` headers, and a new child of the
@@ -68,13 +68,13 @@ pub(crate) fn propagate(
             explicit.insert_optional(key, value);
         }
     }
-    if explicit.get(PARENT).is_some() {
+    if explicit.get(TRACEPARENT_HEADER).is_some() {
         return explicit;
     }
     let parent = parent_span(inherited_headers);
     let span = span.or_else(|| Some(parent?.child(random)));
     if let Some(span) = span
-        && explicit.insert_optional(PARENT, &span.to_string())
+        && explicit.insert_optional(TRACEPARENT_HEADER, &span.to_string())
         && parent.is_some()
         && explicit.get(TRACESTATE_HEADER).is_none()
         && let Some(state) = valid_tracestate(inherited_headers)
@@ -90,7 +90,7 @@ pub(crate) fn propagate(
 pub(crate) fn inherited(headers: &Headers, span: &TraceContext) -> Headers {
     let mut inherited_headers = Headers::new();
     // These two headers always fit.
-    let _ = inherited_headers.insert(PARENT, &span.to_string());
+    let _ = inherited_headers.insert(TRACEPARENT_HEADER, &span.to_string());
     if parent_span(headers).is_some()
         && let Some(state) = valid_tracestate(headers)
     {
@@ -102,7 +102,8 @@ pub(crate) fn inherited(headers: &Headers, span: &TraceContext) -> Headers {
         }
     }
     // Nested calls do not send the other headers, but a stored call can ask for them.
-    for (key, value) in headers.iter().filter(|(key, _)| ![PARENT, TRACESTATE_HEADER].contains(key))
+    for (key, value) in
+        headers.iter().filter(|(key, _)| ![TRACEPARENT_HEADER, TRACESTATE_HEADER].contains(key))
     {
         inherited_headers.insert_optional(key, value);
     }
@@ -128,7 +129,7 @@ mod tests {
     #[test]
     fn nested_call_continues_the_outer_trace() {
         let inherited_headers =
-            headers(&[(PARENT, TEXT), (TRACESTATE_HEADER, "a=1"), ("tenant", "acme")]);
+            headers(&[(TRACEPARENT_HEADER, TEXT), (TRACESTATE_HEADER, "a=1"), ("tenant", "acme")]);
         let propagated = propagate(headers(&[("k", "v")]), &inherited_headers, None);
         let (parent, span) =
             (parent_span(&inherited_headers).unwrap(), parent_span(&propagated).unwrap());
@@ -146,25 +147,28 @@ mod tests {
         );
         assert_eq!(
             inherited(&propagated, &parent),
-            headers(&[(PARENT, TEXT), (TRACESTATE_HEADER, "a=1")])
+            headers(&[(TRACEPARENT_HEADER, TEXT), (TRACESTATE_HEADER, "a=1")])
         );
     }
 
     #[test]
     fn explicit_trace_headers_win_and_invalid_ones_are_dropped() {
-        let inherited_headers = headers(&[(PARENT, TEXT), (TRACESTATE_HEADER, "a=1")]);
-        let explicit = headers(&[(PARENT, "mine")]);
+        let inherited_headers = headers(&[(TRACEPARENT_HEADER, TEXT), (TRACESTATE_HEADER, "a=1")]);
+        let explicit = headers(&[(TRACEPARENT_HEADER, "mine")]);
         assert_eq!(
             propagate(explicit.clone(), &inherited_headers, Some(TraceContext::root(|| 7))),
             explicit
         );
         // A `tracestate` is not combined with another trace, and an invalid one is dropped.
-        let wrong = headers(&[(PARENT, "wrong"), (TRACESTATE_HEADER, "a=1")]);
+        let wrong = headers(&[(TRACEPARENT_HEADER, "wrong"), (TRACESTATE_HEADER, "a=1")]);
         assert!(propagate(Headers::new(), &wrong, None).is_empty());
         let propagated = propagate(Headers::new(), &wrong, Some(TraceContext::root(|| 7)));
         assert_eq!((propagated.len(), propagated.get(TRACESTATE_HEADER)), (1, None));
-        let propagated =
-            propagate(Headers::new(), &headers(&[(PARENT, TEXT), (TRACESTATE_HEADER, "A")]), None);
+        let propagated = propagate(
+            Headers::new(),
+            &headers(&[(TRACEPARENT_HEADER, TEXT), (TRACESTATE_HEADER, "A")]),
+            None,
+        );
         assert_eq!((propagated.len(), propagated.get(TRACESTATE_HEADER)), (1, None));
         let span = propagate(headers(&[(TRACESTATE_HEADER, "b=2")]), &inherited_headers, None);
         assert_eq!((span.len(), span.get(TRACESTATE_HEADER)), (2, Some("b=2")));
@@ -174,7 +178,7 @@ mod tests {
     fn trace_headers_are_omitted_when_they_exceed_the_size_limit() {
         let keys: Vec<_> = (0..macula::rpc::MAX_HEADERS).map(|at| format!("k{at}")).collect();
         let full: Vec<_> = keys.iter().map(|key| (key.as_str(), "v")).collect();
-        let inherited_headers = headers(&[(PARENT, TEXT), (TRACESTATE_HEADER, "a=1")]);
+        let inherited_headers = headers(&[(TRACEPARENT_HEADER, TEXT), (TRACESTATE_HEADER, "a=1")]);
         let explicit = headers(&full);
         assert_eq!(propagate(explicit.clone(), &inherited_headers, None), explicit);
         let explicit = headers(&full[1..]);

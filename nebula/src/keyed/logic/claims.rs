@@ -70,8 +70,10 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     /// Updates the set of peers that the directory lists.
     pub(crate) fn set_listed(&mut self, listed: &[DirectoryEntry<N>]) {
         let local_node = self.local_node.0;
-        let mut others = listed.iter().filter(|listing| listing.id != local_node);
-        if others.any(|listing| self.peers.get(listing.id).is_none_or(|peer| !peer.is_listed)) {
+        let mut remote_listings = listed.iter().filter(|listing| listing.id != local_node);
+        if remote_listings
+            .any(|listing| self.peers.get(listing.id).is_none_or(|peer| !peer.is_listed))
+        {
             self.record_reconnect();
         }
         listed.iter().for_each(|listing| {
@@ -172,7 +174,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             peer.has_ceded = true;
         }
         match answer.verdict {
-            Verdict::Free => self.mark_agreed(id, responder),
+            Verdict::Free => self.record_claim_ack(id, responder),
             Verdict::Soon => {}
             Verdict::Mine => self.deactivate(id, LeaveReason::Moved),
         }
@@ -183,13 +185,13 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         let is_lost = self.peers.is_lost(responder, liveness, self.now);
         if is_lost {
             self.bypass(id, responder);
-            self.mark_agreed(id, responder);
+            self.record_claim_ack(id, responder);
         }
         is_lost
     }
 
     /// Skips a peer that has no actor for the key, or does not have the service.
-    pub(crate) fn mark_agreed(&mut self, id: u32, node: N) {
+    pub(crate) fn record_claim_ack(&mut self, id: u32, node: N) {
         if let Some(claim_acks) = self.entry(id).and_then(|entry| entry.claim_acks.as_mut()) {
             claim_acks.push(node);
         }

@@ -29,15 +29,18 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     /// They have just joined, or were presumed lost.
     pub(crate) fn new_owners(&self) -> impl Iterator<Item = N> {
         let serving = self.peers.0.iter().filter(|peer| peer.serves);
-        serving.filter(|it| it.misplaced_keys > 0 || !it.bypassed.is_empty()).map(|peer| peer.id)
+        serving
+            .filter(|it| it.misplaced_keys > 0 || !it.keys_taken_while_lost.is_empty())
+            .map(|peer| peer.id)
     }
 
     /// Some of the keys that are or were on this node although `new_owner` ranks higher. That peer
     /// is [notified](Self::on_misplaced_report), and the keys are [released](Self::release_keys) if
     /// it replies that it is serving. The search starts at the entry `cursor`, and advances it.
     pub(crate) fn misplaced_actors(&mut self, new_owner: N, cursor: &mut usize) -> Vec<Arc<str>> {
-        let bypassed = self.peers.get(new_owner).into_iter().flat_map(|peer| &peer.bypassed);
-        let mut keys = Vec::from_iter(bypassed.take(MAX_MISPLACED_KEYS).cloned());
+        let keys_taken_while_lost =
+            self.peers.get(new_owner).into_iter().flat_map(|peer| &peer.keys_taken_while_lost);
+        let mut keys = Vec::from_iter(keys_taken_while_lost.take(MAX_MISPLACED_KEYS).cloned());
         let pinned = self.pinned_shards();
         while keys.len() < MAX_MISPLACED_KEYS
             && let Some(slot) = self.slots.get(*cursor)
@@ -74,7 +77,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
 
     pub(crate) fn release_keys(&mut self, new_owner: N, keys: &[Arc<str>]) {
         for key in keys {
-            self.peers.get(new_owner).map(|peer| peer.bypassed.remove(key));
+            self.peers.get(new_owner).map(|peer| peer.keys_taken_while_lost.remove(key));
             if let Some(id) = self.find(key) {
                 self.deactivate(id, LeaveReason::Moved);
             }
@@ -97,8 +100,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             self.entry(id).filter(|it| !is_exclusive && peer.outranks(local_node, it.key_hash));
         let Some(key) = entry.map(|entry| Arc::clone(&entry.key)) else { return };
         if let Some(peer) = self.peers.get(peer) {
-            let has_capacity = peer.bypassed.len() < MAX_BYPASSED_KEYS;
-            peer.bypassed.insert(if has_capacity { key } else { ALL_KEYS.into() });
+            let has_capacity = peer.keys_taken_while_lost.len() < MAX_BYPASSED_KEYS;
+            peer.keys_taken_while_lost.insert(if has_capacity { key } else { ALL_KEYS.into() });
         }
     }
 

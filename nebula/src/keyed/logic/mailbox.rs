@@ -33,7 +33,7 @@ pub(crate) struct Mailbox<W> {
 }
 
 struct MethodLoad {
-    position: u16,
+    method_index: u16,
     queued: u32,
     run_time: MeanHoldTime,
     /// The longest run time, which decays with each later sample.
@@ -97,7 +97,7 @@ impl<W: Waiter> Mailbox<W> {
     fn has_capacity(&self, method: u16, timeout: Duration, capacity: usize) -> bool {
         let mean = |load: &MethodLoad| load.run_time.reliable_mean().unwrap_or_default();
         let method_mean =
-            self.methods.iter().find(|it| it.position == method).map(mean).unwrap_or_default();
+            self.methods.iter().find(|it| it.method_index == method).map(mean).unwrap_or_default();
         let backlog = self.methods.iter().map(|load| mean(load).saturating_mul(load.queued));
         let wait = backlog.fold(Duration::ZERO, Duration::saturating_add);
         self.len() < capacity && fits(wait, method_mean, timeout)
@@ -143,7 +143,7 @@ impl<W: Waiter> Mailbox<W> {
     }
 
     pub(crate) fn run_time(&self, method: u16) -> RunTime {
-        let load = self.methods.iter().find(|load| load.position == method);
+        let load = self.methods.iter().find(|load| load.method_index == method);
         load.map_or_else(RunTime::default, |load| RunTime {
             mean: load.run_time.mean().unwrap_or_default(),
             peak: if self.is_overloaded { load.peak } else { Duration::ZERO },
@@ -156,16 +156,16 @@ impl<W: Waiter> Mailbox<W> {
         }
     }
 
-    fn load(&mut self, position: u16) -> Option<&mut MethodLoad> {
-        if self.methods.iter().all(|load| load.position != position) {
+    fn load(&mut self, method_index: u16) -> Option<&mut MethodLoad> {
+        if self.methods.iter().all(|load| load.method_index != method_index) {
             self.methods.push(MethodLoad {
-                position,
+                method_index,
                 queued: 0,
                 run_time: MeanHoldTime::default(),
                 peak: Duration::ZERO,
             });
         }
-        self.methods.iter_mut().find(|load| load.position == position)
+        self.methods.iter_mut().find(|load| load.method_index == method_index)
     }
 }
 

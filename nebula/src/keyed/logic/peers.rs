@@ -82,7 +82,7 @@ pub(super) struct Peer<N> {
     /// Number of keys that this node holds although the peer ranks higher.
     pub(super) misplaced_keys: usize,
     /// The keys that this node has activated while it presumed the peer lost.
-    pub(super) bypassed: BTreeSet<Arc<str>>,
+    pub(super) keys_taken_while_lost: BTreeSet<Arc<str>>,
 }
 
 #[derive(Debug)]
@@ -116,7 +116,7 @@ impl<N: Member> Peers<N> {
                 last_reported_at: now,
                 has_ceded: false,
                 misplaced_keys: misplaced_keys(),
-                bypassed: BTreeSet::new(),
+                keys_taken_while_lost: BTreeSet::new(),
             };
             self.0.insert(index, peer);
         }

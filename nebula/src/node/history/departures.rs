@@ -158,11 +158,11 @@ impl DepartureTable {
         let mut bytes: usize =
             self.by_name.values().map(|(departure, _)| departure.string_bytes()).sum();
         while bytes > MAX_BYTES || self.by_name.len() > MAX_COUNT {
-            let first = self
+            let victim = self
                 .by_name
                 .values()
                 .min_by_key(|(departure, departed_at)| (departure.is_missed(), *departed_at));
-            let Some(name) = first.map(|(departure, _)| departure.name.clone()) else { return };
+            let Some(name) = victim.map(|(departure, _)| departure.name.clone()) else { return };
             bytes -=
                 self.by_name.remove(&name).map_or(0, |(departure, _)| departure.string_bytes());
         }

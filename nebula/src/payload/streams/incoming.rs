@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
-use std::task::{Context as Task, Poll, ready};
+use std::task::{Context as TaskContext, Poll, ready};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -103,7 +103,7 @@ struct ReadingCall {
 }
 
 impl ReadingCall {
-    fn poll_call_finished(&mut self, task: &mut Task<'_>) -> Poll<()> {
+    fn poll_call_finished(&mut self, cx: &mut TaskContext<'_>) -> Poll<()> {
         let control = &self.control;
         let finished = || {
             let finished = control.over().clone();
@@ -114,7 +114,7 @@ impl ReadingCall {
                 }
             }
         };
-        self.finished.get_or_insert_with(|| finished().boxed()).poll_unpin(task)
+        self.finished.get_or_insert_with(|| finished().boxed()).poll_unpin(cx)
     }
 }
 
@@ -241,24 +241,24 @@ impl<T: Send + 'static> Incoming<T> {
     }
 
     /// Like `poll_item`, but yields to other tasks even if the caller always has an item ready.
-    fn poll_read(&mut self, task: &mut Task<'_>) -> Poll<Option<Result<T, String>>> {
+    fn poll_read(&mut self, cx: &mut TaskContext<'_>) -> Poll<Option<Result<T, String>>> {
         if self.uncharged_reads == READS_PER_BUDGET {
-            ready!(poll_proceed(task)).made_progress();
+            ready!(poll_proceed(cx)).made_progress();
             self.uncharged_reads = 0;
         }
         self.uncharged_reads += 1;
-        self.poll_item(task)
+        self.poll_item(cx)
     }
 
-    fn poll_item(&mut self, task: &mut Task<'_>) -> Poll<Option<Result<T, String>>> {
+    fn poll_item(&mut self, cx: &mut TaskContext<'_>) -> Poll<Option<Result<T, String>>> {
         if let Some(result) = &self.result {
             return Poll::Ready(result.clone().err().map(Err));
         }
-        let item = match self.poll_items(task) {
+        let item = match self.poll_source(cx) {
             Poll::Ready(item) => item,
             Poll::Pending => {
-                self.calls.iter().for_each(|call| call.progress.record_wait(task));
-                ready!(self.poll_call_finished(task));
+                self.calls.iter().for_each(|call| call.progress.record_wait(cx));
+                ready!(self.poll_call_finished(cx));
                 Some(Err("the call finished before its input stream".to_owned()))
             }
         };
@@ -275,10 +275,10 @@ impl<T: Send + 'static> Incoming<T> {
         Poll::Ready(item)
     }
 
-    fn poll_items(&mut self, task: &mut Task<'_>) -> Poll<Option<Result<T, String>>> {
+    fn poll_source(&mut self, cx: &mut TaskContext<'_>) -> Poll<Option<Result<T, String>>> {
         let Some(items) = &mut self.items else { return Poll::Ready(None) };
         // The stream belongs to the caller, so its panic must not count as a handler panic.
-        catch_unwind(AssertUnwindSafe(|| items.as_mut().poll_next(task))).unwrap_or_else(|panic| {
+        catch_unwind(AssertUnwindSafe(|| items.as_mut().poll_next(cx))).unwrap_or_else(|panic| {
             Poll::Ready(Some(Err(format!("the stream panicked: {}", panic_message(panic)))))
         })
     }
@@ -286,9 +286,9 @@ impl<T: Send + 'static> Incoming<T> {
 
 impl<T> Incoming<T> {
     /// Resolves when one of the reading calls has ended and its handler was dropped.
-    fn poll_call_finished(&mut self, task: &mut Task<'_>) -> Poll<()> {
+    fn poll_call_finished(&mut self, cx: &mut TaskContext<'_>) -> Poll<()> {
         self.is_call_finished = self.is_call_finished
-            || self.calls.iter_mut().any(|call| call.poll_call_finished(task).is_ready());
+            || self.calls.iter_mut().any(|call| call.poll_call_finished(cx).is_ready());
         if self.is_call_finished { Poll::Ready(()) } else { Poll::Pending }
     }
 
@@ -329,15 +329,15 @@ impl<T: Wire> Incoming<T> {
 impl<T: Send + 'static> Stream for Incoming<T> {
     type Item = T;
 
-    fn poll_next(mut self: Pin<&mut Self>, task: &mut Task<'_>) -> Poll<Option<T>> {
-        let reason = match ready!(self.poll_read(task)) {
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<Option<T>> {
+        let reason = match ready!(self.poll_read(cx)) {
             Some(Ok(item)) => return Poll::Ready(Some(item)),
             None => return Poll::Ready(None),
             Some(Err(reason)) => reason,
         };
         assert!(!self.calls.is_empty(), "input stream failed: {reason}");
         // The call's task has been woken and will drop the handler.
-        ready!(self.poll_call_finished(task));
+        ready!(self.poll_call_finished(cx));
         if cfg!(panic = "unwind") {
             // Bypasses the panic hook, because this is not a local fault.
             resume_unwind(Box::new(format!("input stream aborted: {reason}")));
@@ -351,9 +351,9 @@ impl<T: Wire> EncodeItems for Incoming<T> {
         &mut self,
         codec: CallCodec,
         items: &mut ItemBuffer,
-        task: &mut Task<'_>,
+        cx: &mut TaskContext<'_>,
     ) -> Poll<Option<Result<(), String>>> {
-        let item = ready!(self.poll_item(task));
+        let item = ready!(self.poll_item(cx));
         Poll::Ready(item.map(|item| {
             let item = item?;
             catch_panic(|| write_item::<Shape<false>, T>(item, codec, items))
@@ -380,8 +380,8 @@ pub struct InputProgress {
 
 impl InputProgress {
     /// Registers the call's task to be woken when the input ends.
-    pub(crate) fn register_end_waker(&self, task: &Task<'_>) {
-        self.call.register(task.waker());
+    pub(crate) fn register_end_waker(&self, cx: &TaskContext<'_>) {
+        self.call.register(cx.waker());
     }
 
     /// When the reader reached end of stream or dropped the stream; `None` until then.
@@ -407,7 +407,7 @@ impl InputProgress {
         is_awaited
     }
 
-    pub(super) fn record_wait(&self, reader: &Task<'_>) {
+    pub(super) fn record_wait(&self, reader: &TaskContext<'_>) {
         self.reader.register(reader.waker());
         self.is_awaited.store(true, Relaxed);
     }

@@ -22,7 +22,7 @@ use crate::payload::dropped_fields::DroppedFieldLog;
 use crate::payload::shape::ShapeOf;
 
 pub(super) const CALL_ENCODING: u8 = 0;
-const NAMED: u8 = 1;
+const CBOR_ENCODING: u8 = 1;
 
 /// Minimum length of a byte string that is sent zero-copy. Shorter strings are copied and batched
 /// with other items.
@@ -56,7 +56,7 @@ pub(super) fn write_item<S: ShapeOf<R>, R>(
         })
     };
     match write(CALL_ENCODING, codec) {
-        Err(_) if needs_names.get() => write(NAMED, CallCodec::Cbor),
+        Err(_) if needs_names.get() => write(CBOR_ENCODING, CallCodec::Cbor),
         written => written,
     }
 }
@@ -84,7 +84,7 @@ fn encode<S: ShapeOf<R>, R>(
 pub(crate) fn split(item: &Bytes, codec: CallCodec) -> Result<(CallCodec, Bytes), Malformed> {
     match item.first() {
         Some(&CALL_ENCODING) => Ok((codec, item.slice(1..))),
-        Some(&NAMED) => Ok((CallCodec::Cbor, item.slice(1..))),
+        Some(&CBOR_ENCODING) => Ok((CallCodec::Cbor, item.slice(1..))),
         _ => Err(Malformed::of("unknown item encoding")),
     }
 }

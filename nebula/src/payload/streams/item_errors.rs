@@ -6,7 +6,7 @@ use macula::rpc::ItemBuffer;
 
 use crate::payload::codec::CallCodec;
 use crate::payload::values::TypedPayload;
-use crate::status::withheld::for_service;
+use crate::status::withheld::with_public_reply;
 
 /// Appends the public status of an item as JSON. Returns whether the item is an error with a public
 /// status.
@@ -40,7 +40,7 @@ impl ItemErrors {
         write: impl FnOnce(R, &mut ItemBuffer) -> Result<(), String>,
     ) -> Result<(), String> {
         let Some((service, write_status)) = self.0 else { return write(item, items) };
-        for_service(service, || {
+        with_public_reply(service, || {
             if push_status(write_status, &item, format_byte, items)? {
                 Ok(())
             } else {

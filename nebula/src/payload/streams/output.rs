@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Context as Task, Poll, ready};
+use std::task::{Context as TaskContext, Poll, ready};
 
 use futures_util::{Stream, StreamExt};
 use macula::rpc::ItemBuffer;
@@ -33,7 +33,7 @@ pub trait EncodeItems: Any + Send {
         &mut self,
         codec: CallCodec,
         items: &mut ItemBuffer,
-        task: &mut Task<'_>,
+        task: &mut TaskContext<'_>,
     ) -> Poll<Option<Result<(), String>>>;
 }
 
@@ -49,7 +49,7 @@ impl<S: ShapeOf<R>, R: Send + 'static> EncodeItems for HandlerItems<S, R> {
         &mut self,
         codec: CallCodec,
         items: &mut ItemBuffer,
-        task: &mut Task<'_>,
+        task: &mut TaskContext<'_>,
     ) -> Poll<Option<Result<(), String>>> {
         let item = ready!(self.items.poll_recv(task));
         Poll::Ready(item.map(|item| write_output::<S, R>(item, codec, self.errors, items)))
@@ -65,9 +65,9 @@ pub(crate) struct HandlerOutput {
 
 enum OutputReader {
     /// The caller is in this process, and takes the items unencoded.
-    Caller(Mutex<Option<oneshot::Sender<Box<dyn EncodeItems>>>>),
+    Local(Mutex<Option<oneshot::Sender<Box<dyn EncodeItems>>>>),
     /// The caller is on another node.
-    Node(Arc<Mutex<EncodedItems>>),
+    Remote(Arc<Mutex<EncodedItems>>),
 }
 
 /// The items of a handler for a caller on another node.
@@ -84,23 +84,23 @@ pub(crate) struct EncodedItems {
 impl HandlerOutput {
     /// Adds the sink to the context of an in-process call. Returns the counter of sent items and
     /// the receiving end.
-    pub(crate) fn for_caller(
+    pub(crate) fn for_local_caller(
         cx: &mut Context,
         errors: ItemErrors,
     ) -> (Arc<AtomicU64>, oneshot::Receiver<Box<dyn EncodeItems>>) {
         let (sender, receiver) = oneshot::channel();
-        (Self::add_to(cx, OutputReader::Caller(Mutex::new(Some(sender))), errors), receiver)
+        (Self::add_to(cx, OutputReader::Local(Mutex::new(Some(sender))), errors), receiver)
     }
 
     /// Adds the sink to the context of a remote call. Returns the buffer of items, which are
     /// encoded with `codec`.
-    pub(crate) fn for_node(
+    pub(crate) fn for_remote_caller(
         cx: &mut Context,
         codec: CallCodec,
         errors: ItemErrors,
     ) -> Arc<Mutex<EncodedItems>> {
         let items = Arc::new(Mutex::new(EncodedItems { codec, ..EncodedItems::default() }));
-        Self::add_to(cx, OutputReader::Node(Arc::clone(&items)), errors);
+        Self::add_to(cx, OutputReader::Remote(Arc::clone(&items)), errors);
         items
     }
 
@@ -125,7 +125,7 @@ pub(crate) async fn send_all<S: ShapeOf<R>, R: Send + 'static>(
     // From here on, the caller has no deadline for reading.
     cx.control().lift_deadline();
     match &output.reader {
-        OutputReader::Caller(reader) => {
+        OutputReader::Local(reader) => {
             let reader = reader.lock().take();
             let (sender, items) = mpsc::channel(READ_AHEAD);
             let items = HandlerItems::<S, R> { items, errors: output.errors, shape: PhantomData };
@@ -140,7 +140,7 @@ pub(crate) async fn send_all<S: ShapeOf<R>, R: Send + 'static>(
                 output.sent.fetch_add(1, Relaxed);
             }
         }
-        OutputReader::Node(items) => {
+        OutputReader::Remote(items) => {
             items.lock().has_begun = true;
             let mut stream = pin!(stream);
             poll_fn(|cx| poll_encode::<S, R>(stream.as_mut(), items, output, cx)).await;
@@ -154,7 +154,7 @@ fn poll_encode<S: ShapeOf<R>, R: 'static>(
     mut stream: std::pin::Pin<&mut impl Stream<Item = R>>,
     encoded: &Mutex<EncodedItems>,
     HandlerOutput { sent, errors, .. }: &HandlerOutput,
-    task: &mut Task<'_>,
+    task: &mut TaskContext<'_>,
 ) -> Poll<()> {
     let mut encoded = encoded.lock();
     let EncodedItems { codec, items, failure, .. } = &mut *encoded;

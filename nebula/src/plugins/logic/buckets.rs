@@ -43,12 +43,12 @@ struct TokenBucket(u64);
 impl TokenBucket {
     /// Takes a token, or returns the nanoseconds until one is available.
     fn take(&mut self, rate: &TokenBucketConfig, now: u64) -> Result<(), u64> {
-        let latest = now.saturating_add(rate.refill_time);
+        let max_full_at = now.saturating_add(rate.refill_time);
         // Clamp, so that reducing the capacity cannot leave a negative token count.
-        self.0 = self.0.clamp(now, latest);
+        self.0 = self.0.clamp(now, max_full_at);
         let full_at = self.0.saturating_add(rate.token_interval);
-        if full_at > latest {
-            return Err(full_at - latest);
+        if full_at > max_full_at {
+            return Err(full_at - max_full_at);
         }
         self.0 = full_at;
         Ok(())

@@ -119,13 +119,14 @@ impl<E> SubscriptionBuffer<E> {
         self.max_events += retained.len();
         self.max_bytes += retained.iter().map(|(_, event)| event.bytes).sum::<usize>();
         let id = |event: &BufferedEvent<E>| (event.publisher.id, event.seq);
-        let mut missing: BTreeSet<_> =
+        let mut unbuffered_retained: BTreeSet<_> =
             retained.iter().filter(|(time, _)| *time > 0).map(|(_, event)| id(event)).collect();
         let (rest, mut replaced): (VecDeque<_>, VecDeque<_>) =
             std::mem::take(&mut self.entries).into_iter().partition(|entry| match entry {
                 Ok(event) => {
                     let start = start_positions.get(&event.publisher.id);
-                    start.is_none_or(|next| event.seq >= *next) || missing.remove(&id(event))
+                    start.is_none_or(|next| event.seq >= *next)
+                        || unbuffered_retained.remove(&id(event))
                 }
                 Err(missed) => !start_positions.contains_key(&missed.publisher.id),
             });
@@ -133,7 +134,7 @@ impl<E> SubscriptionBuffer<E> {
         self.lost_before.retain(|missed| !start_positions.contains_key(&missed.publisher.id));
         evictions.into_iter().for_each(|missed| merge(&mut self.lost_before, missed));
         for (time, event) in retained.into_iter().rev() {
-            if time == 0 || missing.contains(&id(&event)) {
+            if time == 0 || unbuffered_retained.contains(&id(&event)) {
                 self.entries.push_front(Ok(event));
             } else {
                 replaced.push_back(Ok(event));
@@ -171,14 +172,14 @@ impl<E> SubscriptionBuffer<E> {
 
 /// Merges a loss into the entry of the same kind. Beyond [`MAX_LOSS_ENTRIES`], losses of several
 /// publishers are counted together.
-fn merge(all: &mut Vec<Missed>, missed: Missed) {
-    let is_full = all.len() >= MAX_LOSS_ENTRIES;
+fn merge(losses: &mut Vec<Missed>, missed: Missed) {
+    let is_full = losses.len() >= MAX_LOSS_ENTRIES;
     let can_merge = |known: &&mut Missed| {
         is_same_kind(known, &missed) || (is_full && known.reason == missed.reason)
     };
-    match all.iter_mut().find(can_merge) {
+    match losses.iter_mut().find(can_merge) {
         Some(known) => known.add(missed.count),
-        None => all.push(missed),
+        None => losses.push(missed),
     }
 }
 

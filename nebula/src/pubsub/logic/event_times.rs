@@ -16,7 +16,7 @@ const MAX_KEYS: usize = 16_384;
 #[derive(Debug, Default)]
 pub(crate) struct NewestEventTimes {
     times: BTreeMap<Bytes, u64>,
-    keys: BTreeSet<(u64, Bytes)>,
+    keys_by_time: BTreeSet<(u64, Bytes)>,
 }
 
 impl NewestEventTimes {
@@ -29,18 +29,19 @@ impl NewestEventTimes {
             if time < *known {
                 return false;
             }
-            let Some((_, key)) = self.keys.take(&(*known, Bytes::copy_from_slice(key))) else {
+            let Some((_, key)) = self.keys_by_time.take(&(*known, Bytes::copy_from_slice(key)))
+            else {
                 return true;
             };
             *known = time;
-            self.keys.insert((time, key));
+            self.keys_by_time.insert((time, key));
             return true;
         }
         let key = Bytes::copy_from_slice(key);
-        self.keys.insert((time, key.clone()));
+        self.keys_by_time.insert((time, key.clone()));
         self.times.insert(key, time);
         if self.times.len() > MAX_KEYS
-            && let Some((_, oldest)) = self.keys.pop_first()
+            && let Some((_, oldest)) = self.keys_by_time.pop_first()
         {
             self.times.remove(&oldest);
         }
@@ -99,7 +100,7 @@ mod tests {
         for time in 1..3 * MAX_KEYS as u64 {
             newest.add(&(time / 2).to_be_bytes(), time);
         }
-        assert_eq!((newest.times.len(), newest.keys.len()), (MAX_KEYS, MAX_KEYS));
+        assert_eq!((newest.times.len(), newest.keys_by_time.len()), (MAX_KEYS, MAX_KEYS));
         assert!(!newest.add(&(3 * MAX_KEYS as u64 / 2 - 1).to_be_bytes(), 1));
     }
 }

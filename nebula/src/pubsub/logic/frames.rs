@@ -190,8 +190,8 @@ impl EncodedEvent {
     pub(crate) fn write(&self, seq: u64, supports_timestamps: bool, out: &mut Vec<u8>) {
         out.put_u64(seq);
         let flags = self.0.first().copied().unwrap_or_default();
-        let time = HEADER_BYTES + if flags & HAS_TRACE != 0 { TRACE_BYTES } else { 0 };
-        let parts = (self.0.get(1..time), self.0.get(time + TIME_BYTES..));
+        let time_offset = HEADER_BYTES + if flags & HAS_TRACE != 0 { TRACE_BYTES } else { 0 };
+        let parts = (self.0.get(1..time_offset), self.0.get(time_offset + TIME_BYTES..));
         match parts {
             (Some(head), Some(rest)) if flags & HAS_TIME != 0 && !supports_timestamps => {
                 out.put_u8(flags & !HAS_TIME);

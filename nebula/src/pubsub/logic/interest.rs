@@ -72,7 +72,7 @@ pub(crate) struct NodeInterests {
     /// The number of unfiltered subscriptions.
     unfiltered_count: usize,
     /// The number of subscriptions that apply backpressure to publishers.
-    lossless: usize,
+    lossless_count: usize,
     /// How many subscriptions want each key or pattern. Zero for an unused entry that is still in
     /// the publishers' filters.
     counts: BTreeMap<Interest, usize>,
@@ -106,7 +106,7 @@ impl NodeInterests {
     /// Adds a subscription's interests.
     pub(crate) fn add(&mut self, selection: &KeySelection, lossless: bool) {
         let before = self.mode();
-        self.lossless += usize::from(lossless);
+        self.lossless_count += usize::from(lossless);
         match selection {
             KeySelection::Everything => self.unfiltered_count += 1,
             KeySelection::Only(interests) => {
@@ -133,7 +133,7 @@ impl NodeInterests {
     pub(crate) fn remove(&mut self, selection: &KeySelection, lossless: bool) -> bool {
         let before = self.mode();
         let epoch = self.epoch;
-        self.lossless -= usize::from(lossless);
+        self.lossless_count -= usize::from(lossless);
         match selection {
             KeySelection::Everything => {
                 self.unfiltered_count = self.unfiltered_count.saturating_sub(1)
@@ -160,7 +160,7 @@ impl NodeInterests {
 
     /// The settings that can change only by replacing the publishers' filters.
     fn mode(&self) -> (bool, bool) {
-        (self.wants_everything(), self.lossless > 0)
+        (self.wants_everything(), self.lossless_count > 0)
     }
 
     /// Drops unused keys, and makes all publishers replace their filter.
@@ -188,7 +188,7 @@ impl NodeInterests {
         let added = self.insertion_order.get(from..).unwrap_or_default();
         let only = (!everything).then(|| added.to_vec());
         let replaces = known.is_none();
-        let lossless = self.lossless > 0;
+        let lossless = self.lossless_count > 0;
         Some((FilterUpdate { epoch: self.epoch, since: 0, replaces, lossless, only }, current))
     }
 }
@@ -259,8 +259,8 @@ impl KeyFilter {
 
 /// Decodes a string key from postcard: a varint length followed by the bytes.
 pub(crate) fn decode_string_key(key: &[u8]) -> Option<&str> {
-    let length = key.iter().position(|byte| byte & 0x80 == 0)? + 1;
-    std::str::from_utf8(key.get(length..)?).ok()
+    let prefix_len = key.iter().position(|byte| byte & 0x80 == 0)? + 1;
+    std::str::from_utf8(key.get(prefix_len..)?).ok()
 }
 
 #[cfg(test)]

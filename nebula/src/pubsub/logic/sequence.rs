@@ -78,7 +78,7 @@ impl BatchSequencer {
                 let next = batch.head.first;
                 let out_of_order = BTreeMap::new();
                 let session = self.0.insert(ReceiveSession { run, next, out_of_order });
-                return Ok(vec![session.take(batch, 0)]);
+                return Ok(vec![session.advance_past(batch, 0)]);
             }
             (None, None) => return Err(UnknownSession),
         };
@@ -93,9 +93,9 @@ impl BatchSequencer {
             return Err(UnknownSession);
         }
         if batch.head.end > session.next {
-            ordered.push(session.take(batch, 0));
+            ordered.push(session.advance_past(batch, 0));
             while let Some(batch) = session.out_of_order.remove(&session.next) {
-                ordered.push(session.take(batch, 0));
+                ordered.push(session.advance_past(batch, 0));
             }
         }
         Ok(ordered)
@@ -116,16 +116,16 @@ impl ReceiveSession {
         while let Some((first, out_of_order)) = self.out_of_order.pop_first() {
             if out_of_order.head.end > self.next {
                 let missed = first.saturating_sub(self.next);
-                ordered.push(self.take(out_of_order, missed));
+                ordered.push(self.advance_past(out_of_order, missed));
             }
         }
         let retained = if start > self.next { count(self.next..start) } else { 0 };
         let missed = start.saturating_sub(self.next).saturating_sub(retained);
-        ordered.push(self.take(batch, missed));
+        ordered.push(self.advance_past(batch, missed));
         ordered
     }
 
-    fn take(&mut self, batch: EventBatch, missed: u64) -> OrderedBatch {
+    fn advance_past(&mut self, batch: EventBatch, missed: u64) -> OrderedBatch {
         let first_new_seq = self.next;
         self.next = self.next.max(batch.head.end);
         OrderedBatch { missed, batch, first_new_seq }

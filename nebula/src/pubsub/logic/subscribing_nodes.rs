@@ -96,7 +96,7 @@ pub(crate) fn read_subscribing_nodes(
     // While this node drains, its own workers still handle its events.
     for record in records.filter(|it| it.status == NodeStatus::Serving || it.node == this_node) {
         for service in
-            record.services.iter().filter(|known| known.name.starts_with(EVENT_SERVICE_PREFIX))
+            record.services.iter().filter(|service| service.name.starts_with(EVENT_SERVICE_PREFIX))
         {
             let (name, group) = match split_group_service(&service.name) {
                 Some((name, group)) => (name, Some(group)),
@@ -105,9 +105,9 @@ pub(crate) fn read_subscribing_nodes(
             if service_filter.is_some_and(|service_filter| service_filter != name) {
                 continue;
             }
-            let known = all.entry(name.to_owned()).or_default();
+            let subscribers = all.entry(name.to_owned()).or_default();
             if let Some(group) = group {
-                known.groups.insert(group.to_owned());
+                subscribers.groups.insert(group.to_owned());
             } else if record.node != this_node {
                 let read = |key: &str| u64::from_str_radix(service.metadata.get(key)?, 16).ok();
                 let type_keys =
@@ -116,7 +116,7 @@ pub(crate) fn read_subscribing_nodes(
                 let is_legacy = service.metadata.get(KEY_TYPE_METADATA).is_none();
                 let started_at_ms = service.started;
                 let supports_origins = service.metadata.get(ORIGINS_METADATA).is_some();
-                known.nodes.push(SubscribingNode {
+                subscribers.nodes.push(SubscribingNode {
                     node,
                     type_keys,
                     is_legacy,
@@ -126,6 +126,6 @@ pub(crate) fn read_subscribing_nodes(
             }
         }
     }
-    all.values_mut().for_each(|known| known.nodes.sort_by_key(|other| other.node.id));
+    all.values_mut().for_each(|subscribers| subscribers.nodes.sort_by_key(|other| other.node.id));
     all
 }

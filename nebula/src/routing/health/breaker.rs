@@ -71,7 +71,7 @@ impl Breaker {
     }
 
     /// Records a success, and returns whether that ends an ejection.
-    pub(super) fn succeed(&mut self, began: Instant) -> bool {
+    pub(super) fn record_success(&mut self, began: Instant) -> bool {
         // A node with a high error rate also has successes, so only a probe counts there.
         let is_ignored = |it: &Ejection| it.cause == Cause::ErrorRate && began < it.until;
         self.has_failed()
@@ -81,7 +81,7 @@ impl Breaker {
 
     /// Records a failure, and returns the ejection time if that ejects the node. Ignores calls that
     /// were in flight when the node was ejected.
-    pub(super) fn fail(
+    pub(super) fn record_failure(
         &mut self,
         cause: Cause,
         began: Instant,

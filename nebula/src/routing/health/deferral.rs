@@ -58,11 +58,11 @@ impl HealthTable {
     /// Whether most calls of the instance fail, and its peers are not known to do better.
     pub(super) fn needs_exploration(&self, node: &NodeId, now: Instant) -> bool {
         self.errors(node, now).warrants_exploration()
-            && self.exploration(now).1 < MAX_EXPLORATION_CALLS
+            && self.current_exploration_window(now).1 < MAX_EXPLORATION_CALLS
             && !self.is_error_outlier(node, now)
     }
 
-    fn exploration(&self, now: Instant) -> (Instant, u32) {
+    fn current_exploration_window(&self, now: Instant) -> (Instant, u32) {
         self.exploration_window
             .filter(|(since, _)| now < *since + EXPLORATION_INTERVAL)
             .unwrap_or((now, 0))
@@ -72,7 +72,7 @@ impl HealthTable {
     /// A preferred zone gets all calls, so nothing else would show that other nodes do better.
     pub(in crate::routing) fn explore(&mut self, candidates: &mut [Candidate], now: Instant) {
         if candidates.iter().any(|it| it.is_available() && self.needs_exploration(&it.node, now)) {
-            let (since, calls) = self.exploration(now);
+            let (since, calls) = self.current_exploration_window(now);
             self.exploration_window = Some((since, calls + 1));
             for candidate in candidates {
                 candidate.defer_if(self.errors(&candidate.node, now).is_at_least_half_errors());

@@ -32,7 +32,7 @@ pub(crate) struct Ticket {
     pub(crate) is_local: bool,
     /// Whether the request asks for a load report. The router clears this if none is due.
     pub(crate) requests_load: bool,
-    pub(in crate::routing) is_counted: bool,
+    pub(in crate::routing) is_counted_in_flight: bool,
     is_probe: bool,
 }
 
@@ -47,7 +47,7 @@ impl Ticket {
             counts_for_error_rate,
             is_local: true,
             requests_load: false,
-            is_counted: false,
+            is_counted_in_flight: false,
             is_probe: false,
         }
     }
@@ -69,7 +69,7 @@ pub(in crate::routing) struct MethodState {
     id: u64,
     /// This caller's calls, including open streams and calls that wait for a connection.
     pub(super) in_flight: u32,
-    pub(super) timeouts: Breaker,
+    pub(super) timeout_breaker: Breaker,
     pub(super) shedding_until: Option<Instant>,
     report_requested_at: Option<Instant>,
     /// The last report, without this caller's calls, and its time.
@@ -106,8 +106,9 @@ impl Instance {
 
     /// The ejections that concern a method, until a probe has succeeded.
     pub(super) fn ejections(&self, method: u64) -> impl Iterator<Item = &Ejection> {
-        let timeouts = self.find(method).and_then(|method| method.timeouts.ejection.as_deref());
-        self.breaker.ejection.as_deref().into_iter().chain(timeouts)
+        let timeout_ejection =
+            self.find(method).and_then(|method| method.timeout_breaker.ejection.as_deref());
+        self.breaker.ejection.as_deref().into_iter().chain(timeout_ejection)
     }
 
     /// Records successes that were counted elsewhere.
@@ -126,8 +127,8 @@ impl Instance {
         }
         let method = self.method(method);
         method.in_flight += 1;
-        ticket.is_counted = true;
-        ticket.is_probe |= method.timeouts.begin(now);
+        ticket.is_counted_in_flight = true;
+        ticket.is_probe |= method.timeout_breaker.begin(now);
         ticket.requests_load = ticket.requests_load
             && method.report_requested_at.is_none_or(|at| now >= at + REPORT_INTERVAL);
         if ticket.requests_load {
@@ -138,9 +139,9 @@ impl Instance {
     /// Undoes [`begin`](Self::begin).
     pub(super) fn release(&mut self, method: u64, ticket: Ticket) {
         let method = self.method(method);
-        method.in_flight = method.in_flight.saturating_sub(ticket.is_counted.into());
+        method.in_flight = method.in_flight.saturating_sub(ticket.is_counted_in_flight.into());
         if ticket.is_probe {
-            method.timeouts.end_probe(ticket.began);
+            method.timeout_breaker.end_probe(ticket.began);
             self.breaker.end_probe(ticket.began);
         }
     }

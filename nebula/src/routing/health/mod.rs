@@ -69,7 +69,7 @@ impl HealthTable {
         self.instances.entry(*node).or_insert_with(|| Instance::new(now))
     }
 
-    pub(super) fn end(
+    pub(super) fn record_outcome(
         &mut self,
         node: &NodeId,
         method: u64,
@@ -90,7 +90,7 @@ impl HealthTable {
         let (breaker, cause) = match outcome {
             _ if is_outlier => (&mut instance.breaker, Cause::ErrorRate),
             Outcome::Panicked | Outcome::Lost => (&mut instance.breaker, Cause::Failures),
-            Outcome::TimedOut => (&mut instance.method(method).timeouts, Cause::Timeouts),
+            Outcome::TimedOut => (&mut instance.method(method).timeout_breaker, Cause::Timeouts),
             Outcome::Rejected(retry_after) => {
                 instance.method(method).shedding_until =
                     Some(clock() + retry_after.min(MAX_BACKOFF));
@@ -101,15 +101,16 @@ impl HealthTable {
                 if outcome == Outcome::Succeeded {
                     instance.errors.add(began, false);
                 }
-                let had_timeouts = instance.method(method).timeouts.succeed(began);
-                return (instance.breaker.succeed(began) || had_timeouts).then(|| {
+                let had_timeouts = instance.method(method).timeout_breaker.record_success(began);
+                return (instance.breaker.record_success(began) || had_timeouts).then(|| {
                     instance.recovered_at = Some(began);
                     HealthChange::Recovered
                 });
             }
         };
-        let time = breaker.fail(cause, began, clock(), &mut random.jitter())?;
-        Some(HealthChange::Ejected(cause, time))
+        let ejection_duration =
+            breaker.record_failure(cause, began, clock(), &mut random.ejection_rng())?;
+        Some(HealthChange::Ejected(cause, ejection_duration))
     }
 
     fn errors(&self, node: &NodeId, now: Instant) -> ErrorRate {
@@ -132,7 +133,7 @@ impl HealthTable {
         InstanceStatus {
             in_flight: instance.methods.iter().map(|method| method.in_flight).sum(),
             has_failed: instance.breaker.has_failed()
-                || state.is_some_and(|state| state.timeouts.has_failed()),
+                || state.is_some_and(|state| state.timeout_breaker.has_failed()),
             is_ejected: instance.ejections(method).next().is_some(),
             is_shedding: state.is_some_and(|state| state.is_shedding(now)),
         }
@@ -157,14 +158,14 @@ impl HealthTable {
         now: Instant,
     ) {
         let mut ejected = Vec::new();
-        for (at, candidate) in candidates.iter_mut().enumerate() {
+        for (index, candidate) in candidates.iter_mut().enumerate() {
             let Some(instance) = self.instances.get(&candidate.node) else { continue };
             let active = instance.ejections(method).filter(|it| it.is_active(now));
             let active = active.filter(|it| includes_error_rate || it.cause != Cause::ErrorRate);
             if let Some(severity) = active.map(|it| (it.prior_ejections, it.until)).max() {
                 candidate.health = Health::Ejected;
                 ejected.extend(
-                    candidate.is_reachable_within_share().then_some((Reverse(severity), at)),
+                    candidate.is_reachable_within_share().then_some((Reverse(severity), index)),
                 );
             }
         }
@@ -172,18 +173,18 @@ impl HealthTable {
             instance.ejections(method).next().is_none()
                 && instance.recovered_at.is_none_or(|at| now >= at + STABLE_AFTER)
         };
-        let mut contenders =
+        let mut eligible =
             candidates.iter().filter(|candidate| candidate.is_reachable_within_share());
-        let half = contenders.clone().count() / 2;
+        let half = eligible.clone().count() / 2;
         if ejected.len() > half
-            && !contenders.any(|it| self.instances.get(&it.node).is_none_or(is_stable))
+            && !eligible.any(|it| self.instances.get(&it.node).is_none_or(is_stable))
         {
             let worst_preference =
                 candidates.iter().map(|it| it.preference).max().unwrap_or_default();
             ejected.sort_unstable();
-            for (_, at) in ejected.drain(half..) {
-                candidates[at].health = Health::Good;
-                candidates[at].preference = worst_preference;
+            for (_, index) in ejected.drain(half..) {
+                candidates[index].health = Health::Good;
+                candidates[index].preference = worst_preference;
             }
         }
     }
@@ -192,7 +193,11 @@ impl HealthTable {
     pub(super) fn expire(&mut self, now: Instant, is_member: impl Fn(&NodeId) -> bool) -> bool {
         self.instances.retain(|node, _| is_member(node));
         let breakers = self.instances.values_mut().flat_map(|instance| {
-            instance.methods.iter_mut().map(|it| &mut it.timeouts).chain([&mut instance.breaker])
+            instance
+                .methods
+                .iter_mut()
+                .map(|it| &mut it.timeout_breaker)
+                .chain([&mut instance.breaker])
         });
         breakers.fold(false, |any, breaker| breaker.expire(now) | any)
     }

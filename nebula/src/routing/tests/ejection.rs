@@ -100,7 +100,7 @@ fn without_overload_protection_only_lost_nodes_and_timeouts_count() {
     let caller = Caller::without_overload_protection(2);
     let status = |node| caller.router.status(&caller.id(node), caller.now);
     let early = caller.begin(0);
-    assert!(!early.requests_load && !early.is_counted);
+    assert!(!early.requests_load && !early.is_counted_in_flight);
     caller.eject(0, Lost);
     assert_eq!(caller.with(Health::Ejected), [0]);
     assert!(caller.ejected().is_empty());

@@ -23,12 +23,12 @@ use crate::service::plugin::order::resolve;
 pub(super) const HOOK_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Instance {
-    /// Returns the configuration sections of these plugins. If `is_known` accepts a plugin, its
+    /// Returns the configuration sections of these plugins. If `is_installed` accepts a plugin, its
     /// section is copied from `known`.
     pub(super) fn sections(
         plugins: &[Arc<dyn ErasedPlugin>],
         known: &SectionDefinitions,
-        is_known: impl Fn(&Arc<dyn ErasedPlugin>) -> bool,
+        is_installed: impl Fn(&Arc<dyn ErasedPlugin>) -> bool,
     ) -> Result<SectionDefinitions, ServiceError> {
         let mut sections = SectionDefinitions::new();
         if let Some(section) = known.get(&SectionId::Service) {
@@ -37,7 +37,7 @@ impl Instance {
         for plugin in plugins {
             let section_id = SectionId::Plugin(plugin.name().into());
             let section: Option<SectionDefinition> = match known.get(&section_id) {
-                Some(section) if is_known(plugin) => Some(section.clone()),
+                Some(section) if is_installed(plugin) => Some(section.clone()),
                 _ => plugin.config().map(|schema| schema.section(&section_id)).transpose()?,
             };
             sections.extend(section.map(|section| (section_id, section)));

@@ -198,8 +198,8 @@ impl ServiceHandle {
     }
 
     /// Withdraws the service, except for the local calls of admitted work.
-    pub(crate) fn restrict_to_nested(&self) {
-        self.instance.core().restrict_to_nested();
+    pub(crate) fn restrict_to_admitted_work(&self) {
+        self.instance.core().restrict_to_admitted_work();
         self.instance.set_advertised(false);
         self.instance.notify_node();
     }

@@ -322,7 +322,7 @@ impl ManagedService for Instance {
     fn idle(&self) -> BoxFuture<'_, ()> {
         async move {
             if self.is_closed_by_shutdown() {
-                self.core().withdrawn().await;
+                self.core().fully_closed().await;
             }
             self.core().idle().await;
         }

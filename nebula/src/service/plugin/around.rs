@@ -68,8 +68,8 @@ async fn run_method(service: &ServedService, call: &mut Inbound<'_>) -> Result<(
     }
     let mut cx = call.cx.local_clone();
     let headers_guard = ReplyHeadersGuard::new(&mut cx, call.cx);
-    let position = call.method.position();
-    let Ok(mut handler) = service.dispatch().start_handler(position, cx, call.values) else {
+    let method_index = call.method.position();
+    let Ok(mut handler) = service.dispatch().start_handler(method_index, cx, call.values) else {
         return Err(Refusal::Unavailable("is not accepting calls".into()));
     };
     call.progress.method_started = true;

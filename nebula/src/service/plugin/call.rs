@@ -138,7 +138,7 @@ impl Inbound<'_> {
     /// Returns the value if the method has a different return type.
     pub fn answer<T: 'static>(&mut self, value: T) -> Result<(), WrongType<T>> {
         let mut value = Some(value);
-        self.values.answer(&mut value);
+        self.values.set_reply_from_any(&mut value);
         value.map_or(Ok(()), |value| Err(WrongType(value)))
     }
 
@@ -150,8 +150,8 @@ impl Inbound<'_> {
     pub fn answer_encoded(&mut self, reply: &[u8]) -> Result<(), WrongType<String>> {
         let values = &mut *self.values;
         let bytes = Bytes::copy_from_slice(reply);
-        if let Some(named) = reply.strip_prefix(SELF_DESCRIBED_CBOR_TAG)
-            && CallCodec::Cbor.read_reply(&bytes.slice_ref(named), values).is_ok()
+        if let Some(cbor) = reply.strip_prefix(SELF_DESCRIBED_CBOR_TAG)
+            && CallCodec::Cbor.read_reply(&bytes.slice_ref(cbor), values).is_ok()
         {
             return Ok(());
         }

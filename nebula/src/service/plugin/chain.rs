@@ -108,20 +108,23 @@ impl fmt::Debug for PluginChain {
 pub(crate) fn begin_with_plugins(
     execution: &mut Option<HandlerExecution>,
     served: &Arc<ServedService>,
-    position: u16,
+    method_index: u16,
     mut cx: Context,
     (values, local): (&mut dyn TypedPayload, bool),
 ) -> Result<(), Box<Failure>> {
     let chain = served.chain();
     let info = served.info();
-    let Some(method) = info.at(position) else { return Err(RpcError::UnknownMethod.into()) };
+    let Some(method) = info.at(method_index) else { return Err(RpcError::UnknownMethod.into()) };
     let mut progress = HookProgress::new(local && info.is_global());
     let started_at = (!chain.after.is_empty()).then(Instant::now);
     let result = chain.before(method, &mut cx, values, &mut progress);
     let is_short_circuited = result.is_err() || values.reply().is_some();
     if started_at.is_none() && !is_short_circuited && !chain.has_around_hooks() {
-        *execution =
-            Some(HandlerExecution::Handler(served.dispatch().start_handler(position, cx, values)?));
+        *execution = Some(HandlerExecution::Handler(served.dispatch().start_handler(
+            method_index,
+            cx,
+            values,
+        )?));
         return Ok(());
     }
     let mut after_hooks = AfterHooksGuard { service: Arc::clone(served), method, cx, started_at };
@@ -137,7 +140,7 @@ pub(crate) fn begin_with_plugins(
             HandlerExecution::Handler(Arc::clone(&outermost.plugin).wrap(call))
         }
         None => HandlerExecution::WithAfterHooks(
-            served.dispatch().start_handler(position, after_hooks.cx.local_clone(), values)?,
+            served.dispatch().start_handler(method_index, after_hooks.cx.local_clone(), values)?,
             after_hooks,
         ),
     });

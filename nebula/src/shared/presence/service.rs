@@ -8,7 +8,7 @@ use macula::identity::NodeId;
 use macula_macros::{api, service};
 
 use super::state::{Answer, Message, PresenceState};
-use crate::builtin::{StopHook, other_services_stopped, spawn};
+use crate::builtin::{StopHook, application_services_stopped, spawn};
 use crate::client::error::CallError;
 use crate::client::reply::NodeRef;
 use crate::context::Context;
@@ -21,17 +21,17 @@ use crate::shared::{MAX_RECEIVED_BYTES, SharedError};
 /// The presence hub of a node. The first call starts replication.
 pub(super) fn presence_hub(node: &Node) -> Arc<ObjectHub<PresenceState>> {
     let mut is_new = false;
-    let run = rand::random();
+    let run_id = rand::random();
     let hub = node.extensions().get_or_insert_with(|| {
         is_new = true;
         let this_node = NodeRef { id: node.id(), name: node.name().into() };
-        ObjectHub::new(PresenceState::new(this_node, run), node, "presence")
+        ObjectHub::new(PresenceState::new(this_node, run_id), node, "presence")
     });
     if is_new {
         let stop = StopHook::new("CloseOnStop", &hub, close_on_shutdown);
         let service = Service::new(PresenceService(Arc::clone(&hub))).plugin(stop);
         let client = PresenceExchangeClient::new(node);
-        spawn(node, Arc::clone(&hub).replicate(node.clone(), service, run, client));
+        spawn(node, Arc::clone(&hub).replicate(node.clone(), service, run_id, client));
     }
     hub
 }
@@ -43,7 +43,7 @@ async fn close_on_shutdown(
     node: Option<Node>,
 ) -> crate::error::Result<()> {
     if let Some(node) = node {
-        other_services_stopped(&node).await;
+        application_services_stopped(&node).await;
     }
     hub.close(SharedError::NodeStopped);
     Ok(())

@@ -80,7 +80,7 @@ pub(super) async fn borrow_id(
         hub.wait_until(|| node.service(SERVICE).is_some()).await.ok()?;
         let reply = ReplicaContractClient::new(node).borrow_id().to(lender).no_wait().await;
         let last = reply.inspect_err(log_failure).ok()??;
-        hub.with(|state| state.add_borrowed_id(last));
+        hub.with(|state| state.add_unfetched_id(last));
         Some(lender)
     };
     let lender = borrow.await;

@@ -99,9 +99,9 @@ impl DiskCopy {
     /// Flushes the remaining changes, and closes the file.
     async fn finish(&self) -> Result<(), SharedError> {
         let mut saved = self.saved.lock().await;
-        let Some(mut last) = saved.take() else { return Ok(()) };
-        match self.save_to(&mut last).await {
-            Err(_) => self.save_to(&mut last).await,
+        let Some(mut saved_file) = saved.take() else { return Ok(()) };
+        match self.save_to(&mut saved_file).await {
+            Err(_) => self.save_to(&mut saved_file).await,
             saved => saved,
         }
     }

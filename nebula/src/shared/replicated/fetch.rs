@@ -122,13 +122,13 @@ async fn fetch_at_start(hub: &ReplicatedHub, node: &Node, client: &ReplicaContra
     hub.with(|state| leaving.into_iter().for_each(|peer| state.sources.add(peer, true)));
     let lender = borrow_id(hub, node, &unresponsive).await;
     while hub.check_open().is_ok() {
-        let mut others = others_serving(node, SERVICE);
-        others.shuffle(&mut rand::rng());
+        let mut peers = others_serving(node, SERVICE);
+        peers.shuffle(&mut rand::rng());
         // Another peer may hold its changes until it has fetched from this node.
-        others.sort_by_key(|other| Some(other.id) != lender);
+        peers.sort_by_key(|peer| Some(peer.id) != lender);
         let mut has_failed = false;
-        for other in others {
-            let fetched = fetch(hub, client, other.id).await;
+        for peer in peers {
+            let fetched = fetch(hub, client, peer.id).await;
             hub.finalize_writer_id().await;
             match fetched {
                 Ok(true) => return,
@@ -141,7 +141,7 @@ async fn fetch_at_start(hub: &ReplicatedHub, node: &Node, client: &ReplicaContra
                     );
                     has_failed = true;
                     let has_unfetched = !matches!(error, FetchError::Call(_));
-                    hub.with(|state| state.sources.add(other, has_unfetched));
+                    hub.with(|state| state.sources.add(peer, has_unfetched));
                 }
             }
         }
@@ -159,11 +159,11 @@ async fn compare(
     node: &Node,
     client: &ReplicaContractClient,
 ) -> Result<(), FetchError> {
-    let mut others = others_serving(node, SERVICE);
-    others.shuffle(&mut rand::rng());
+    let mut peers = others_serving(node, SERVICE);
+    peers.shuffle(&mut rand::rng());
     let mut result = Ok(());
-    for other in others.into_iter().take(MAX_COMPARED_PEERS) {
-        result = compare_with(hub, client, other.id).await;
+    for peer in peers.into_iter().take(MAX_COMPARED_PEERS) {
+        result = compare_with(hub, client, peer.id).await;
         if result.is_ok() {
             break;
         }
@@ -176,12 +176,12 @@ async fn compare(
 async fn compare_with(
     hub: &ReplicatedHub,
     client: &ReplicaContractClient,
-    other: NodeId,
+    peer: NodeId,
 ) -> Result<(), FetchError> {
     let message = hub.with(|state| state.comparison());
-    let answer = client.exchange(message).to(other).no_wait().await?;
+    let answer = client.exchange(message).to(peer).no_wait().await?;
     if answer == Answer::Different || hub.with(|state| state.sources.any_unfetched()) {
-        fetch(hub, client, other).await?;
+        fetch(hub, client, peer).await?;
     }
     Ok(())
 }
@@ -245,12 +245,11 @@ impl OutgoingTransfers {
     }
 
     /// The chunk of a transfer that starts at this position. The last chunk ends the transfer.
-    pub(super) fn next(&self, to: NodeId, id: u64, position: u64) -> Option<Bytes> {
+    pub(super) fn next(&self, to: NodeId, id: u64, offset: u64) -> Option<Bytes> {
         let mut transfers = self.0.lock();
         let transfer = transfers.get_mut(&to).filter(|transfer| transfer.id == id)?;
         transfer.last_used = Instant::now();
-        let begin =
-            usize::try_from(position).ok().filter(|begin| *begin <= transfer.bytes.len())?;
+        let begin = usize::try_from(offset).ok().filter(|begin| *begin <= transfer.bytes.len())?;
         let end = transfer.bytes.len().min(begin + CHUNK_BYTES);
         let chunk = transfer.bytes.slice(begin..end);
         if end == transfer.bytes.len() {

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use super::custody::retire_ids;
 use super::service::{ReplicatedHub, SERVICE};
-use crate::builtin::{DIRECTORY_TIMEOUT, other_services_stopped, since_epoch};
+use crate::builtin::{DIRECTORY_TIMEOUT, application_services_stopped, since_epoch};
 use crate::client::reply::NodeRef;
 use crate::node::Node;
 use crate::shared::SharedError;
@@ -54,7 +54,7 @@ pub(super) async fn finish(
         hub.close(SharedError::NodeStopped);
         return Ok(());
     };
-    other_services_stopped(&node).await;
+    application_services_stopped(&node).await;
     let unresponsive = wait_for_peers(&hub, &node, true).await;
     hub.close(SharedError::NodeStopped);
     retire_ids(&hub, &node, &unresponsive).await;
@@ -109,8 +109,8 @@ async fn wait_for_peers(hub: &ReplicatedHub, node: &Node, is_push_only: bool) ->
 /// The peers that participate, or are about to, and still lack some state.
 fn lagging_peers(hub: &ReplicatedHub, node: &Node, has_values: bool) -> Vec<NodeRef> {
     let view = node.mesh().view();
-    let others = view.nodes().iter().filter(|other| other.id != node.id());
-    let records = others.filter_map(|other| other.record.as_deref());
+    let peers = view.nodes().iter().filter(|other| other.id != node.id());
+    let records = peers.filter_map(|other| other.record.as_deref());
     let lagging_peers = records.filter(|record| {
         let participates = record.services.iter().any(|service| service.name == SERVICE);
         record.status == NodeStatus::Serving

@@ -123,16 +123,17 @@ impl ReplicatedObject {
         let missing = |node: &Node, hub: &ObjectHub<ReplicatedState>| {
             let view = node.mesh().view();
             let is_present = |node| view.node(&node).is_some();
-            let others = others_serving(node, SERVICE);
+            let remote_providers = others_serving(node, SERVICE);
             hub.with(|state| {
                 if state.is_synced {
                     let mut missing = state.sources.live(is_present);
                     // Another node may have a copy of the lost state.
-                    let lost = state.sources.lost(is_present).filter(|_| !others.is_empty());
+                    let lost =
+                        state.sources.lost(is_present).filter(|_| !remote_providers.is_empty());
                     missing.extend(lost);
                     Some(missing).filter(|missing| !missing.is_empty())
                 } else {
-                    Some(others.clone())
+                    Some(remote_providers.clone())
                 }
             })
         };

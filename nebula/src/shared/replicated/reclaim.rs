@@ -42,7 +42,7 @@ pub(in super::super) async fn request_reclaim(node: &Node) -> Result<usize, Shar
 pub(super) async fn reclaim(hub: &ReplicatedHub, node: &Node) -> Result<u64, String> {
     let _guard = hub.reclaim_lock.try_lock().map_err(|_| "another reclaim is in progress")?;
     let owners = collect_owned_ids(hub, node).await?;
-    let earlier = hub.with(|state| state.replica.seen().clone());
+    let seen_at_first_survey = hub.with(|state| state.replica.seen().clone());
     sleep(COLLECTION_INTERVAL).await;
     if collect_owned_ids(hub, node).await? != owners
         || nodes_by_age(node).first() != Some(&node.id())
@@ -50,7 +50,7 @@ pub(super) async fn reclaim(hub: &ReplicatedHub, node: &Node) -> Result<u64, Str
         return Err("a node has started or stopped meanwhile; try again".into());
     }
     let owned: BTreeSet<_> = owners.into_values().flatten().collect();
-    Ok(hub.with(|state| state.reclaim_ids(&earlier, &owned)) as u64)
+    Ok(hub.with(|state| state.reclaim_ids(&seen_at_first_survey, &owned)) as u64)
 }
 
 /// Returns the ids that each node owns, and fetches the changes that each node has seen.

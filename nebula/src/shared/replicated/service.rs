@@ -73,8 +73,8 @@ impl ReplicatedHub {
             let service =
                 Service::new(ReplicaService(Arc::clone(&hub), node.downgrade())).plugin(stop);
             let client = ReplicaContractClient::new(node);
-            let run = hub.with(|state| state.replica.writer());
-            spawn(node, Arc::clone(&hub.hub).replicate(node.clone(), service, run, client));
+            let writer_id = hub.with(|state| state.replica.writer());
+            spawn(node, Arc::clone(&hub.hub).replicate(node.clone(), service, writer_id, client));
             spawn(node, run_anti_entropy(Arc::clone(&hub), node.clone()));
             spawn(node, run_maintenance(Arc::clone(&hub), node.clone()));
             spawn(node, Arc::clone(&hub).flush_counters());

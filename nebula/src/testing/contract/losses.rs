@@ -36,7 +36,7 @@ impl Incompatibilities {
         rules: FieldChangeRules<'_>,
     ) {
         let names = &(ty.samples)().names;
-        let seen = &mut BTreeSet::new();
+        let compared_structs = &mut BTreeSet::new();
         for text in &released.samples {
             let sample = from_hex(text).unwrap_or_default();
             let Some(old) = &CborTree::parse(&mut &sample[..]) else {
@@ -50,7 +50,7 @@ impl Incompatibilities {
                         released,
                         ty,
                         names,
-                        seen,
+                        compared_structs,
                         rules,
                         old,
                         new,
@@ -75,7 +75,7 @@ struct Comparison<'a> {
     ty: &'a SampledType,
     names: &'a Names,
     /// The structs whose defaults were compared. Samples repeat most of them.
-    seen: &'a mut BTreeSet<Vec<String>>,
+    compared_structs: &'a mut BTreeSet<Vec<String>>,
     rules: FieldChangeRules<'a>,
     old: &'a CborTree<'a>,
     new: &'a CborTree<'a>,
@@ -98,7 +98,7 @@ impl<'a> Comparison<'a> {
         let position = |name| new.entries().iter().position(|(key, _)| key.as_text() == name);
         let mut added =
             BTreeSet::from_iter(new.entries().iter().filter_map(|(key, _)| key.as_text()));
-        let is_first = self.seen.insert(old.struct_id(old_path));
+        let is_unseen_struct = self.compared_structs.insert(old.struct_id(old_path));
         let mut removed = Vec::new();
         let mut omits_a_field = false;
         for (key, value) in old.entries() {
@@ -130,14 +130,15 @@ impl<'a> Comparison<'a> {
             let new_name = new_key.as_text().unwrap_or_default();
             added.remove(new_name);
             omits_a_field |= self.old_fields(&path).any(|field| field.omitted);
-            if is_first && self.old_fields(&path).next().is_some() {
+            if is_unseen_struct && self.old_fields(&path).next().is_some() {
                 self.compare_defaults(&path, &round_tripped.field(&new_path, new_name, self.names));
             }
             self.compare_values((&path, value), (&new_path, new_value));
         }
         let unknown = added.first().or(removed.first().map(|(_, name)| name));
-        let lacks_a_field = omits_a_field || !(added.is_empty() || removed.is_empty());
-        if let Some(name) = unknown.filter(|_| self.rules.denies_dropped_fields && lacks_a_field) {
+        let may_lack_a_field = omits_a_field || !(added.is_empty() || removed.is_empty());
+        if let Some(name) = unknown.filter(|_| self.rules.denies_dropped_fields && may_lack_a_field)
+        {
             let path = self.display_path(&format!("{old_path}/{name}"));
             self.incompatibilities.reasons.insert(format!(
                 "one release does not know `{path}`, and another field of that struct may be \

@@ -74,15 +74,16 @@ impl RemoteAttempt {
         &mut self,
         plan: &CallPlan,
         payload: &mut dyn CallPayload,
-        task: &Context<'_>,
+        cx: &Context<'_>,
     ) -> Result<(), String> {
         self.resends += 1;
         if !matches!(self.request.encoding, NegotiatedEncoding::Samples(_)) {
             self.cache_encoding(plan);
         }
         let args = self.args.get_or_insert_default();
-        let now = (Instant::now(), task.waker());
-        self.response_future = self.request.send(plan, (args, payload), false, Some(now))?;
+        let time_and_waker = (Instant::now(), cx.waker());
+        self.response_future =
+            self.request.send(plan, (args, payload), false, Some(time_and_waker))?;
         self.is_waker_registered = self.response_future.is_sent();
         Ok(())
     }

@@ -178,7 +178,7 @@ fn shown(entry: &Entry<usize, usize>) -> (usize, FinalResult) {
     let index = usize::from(entry.node.id.as_bytes()[0]);
     let step = entry.elapsed.as_millis() as u32;
     let its_own = |log: &AttemptLog| {
-        assert_eq!((log.last_name(), step), (Some(&*entry.node.name), END), "{entry:?}");
+        assert_eq!((log.last_node_name(), step), (Some(&*entry.node.name), END), "{entry:?}");
     };
     let reply = match &entry.result {
         Ok(value) if *value == index => ReplyKind::Success,

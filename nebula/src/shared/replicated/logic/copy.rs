@@ -53,8 +53,9 @@ impl Replica {
         }
         for (location, version) in self.store.removed.take().into_iter().flatten() {
             let ChangeId { writer, number } = version.change;
-            let is_ahead = copy.value_cursors.get(&writer).is_some_and(|after| number > *after);
-            if is_ahead && copy.until.contains(version.change) {
+            let is_past_cursor =
+                copy.value_cursors.get(&writer).is_some_and(|after| number > *after);
+            if is_past_cursor && copy.until.contains(version.change) {
                 copy.add(&location, &version);
             }
         }
@@ -68,12 +69,13 @@ impl Replica {
 impl DeltaCopy {
     fn new(since: &Seen, seen: &Seen) -> Option<Self> {
         let newer = seen.iter().filter(|&(writer, last)| last > since.last(writer));
-        let next: BTreeMap<_, _> = newer.map(|(writer, _)| (writer, since.last(writer))).collect();
-        (!next.is_empty()).then(|| Self {
+        let cursors: BTreeMap<_, _> =
+            newer.map(|(writer, _)| (writer, since.last(writer))).collect();
+        (!cursors.is_empty()).then(|| Self {
             since: since.clone(),
             until: seen.clone(),
-            removal_cursors: next.clone(),
-            value_cursors: next,
+            removal_cursors: cursors.clone(),
+            value_cursors: cursors,
             values: DeltaBuilder::default(),
             removed: Removed::These(Vec::new()),
         })
@@ -98,10 +100,10 @@ impl DeltaCopy {
                 return;
             };
             count = count.saturating_sub(removals.len());
-            let is_earlier = |removal: &Removal| {
+            let is_in_snapshot = |removal: &Removal| {
                 self.until.contains(removal.by) && self.until.contains(removal.of)
             };
-            copied.extend(removals.into_iter().filter(is_earlier));
+            copied.extend(removals.into_iter().filter(is_in_snapshot));
             if end < last {
                 self.removal_cursors.insert(writer, end);
             }
@@ -127,8 +129,8 @@ impl DeltaCopy {
 
     fn add(&mut self, location: &ValueLocation, version: &Version) {
         match &mut self.removed {
-            Removed::AllBut(others) if self.since.contains(version.change) => {
-                others.push(version.change);
+            Removed::AllBut(surviving) if self.since.contains(version.change) => {
+                surviving.push(version.change);
             }
             _ => self.values.add(location, version),
         }

@@ -189,11 +189,14 @@ impl ReplicatedState {
     /// Starts the handover of the state that must outlive this node. With `is_push_only`, peers can
     /// no longer fetch it. Returns whether there is anything to hand over.
     pub(crate) fn begin_hand_over(&mut self, is_push_only: bool) -> bool {
-        let local = self.replica.writer();
+        let local_writer_id = self.replica.writer();
         let seen = self.replica.seen();
-        let new = || HandOverState { seen: seen.without_writer(local), ..HandOverState::default() };
+        let new = || HandOverState {
+            seen: seen.without_writer(local_writer_id),
+            ..HandOverState::default()
+        };
         let target = self.hand_over.get_or_insert_with(new);
-        target.last = self.replica.last();
+        target.last = self.replica.last_seq();
         target.is_push_only = is_push_only;
         seen.len() > 0
     }
@@ -263,7 +266,7 @@ impl ExchangeProtocol for ReplicatedState {
     }
 
     fn last_change(&self) -> u64 {
-        self.replica.last()
+        self.replica.last_seq()
     }
 
     fn next(&mut self, peer: NodeId) -> SendDecision<Message> {
@@ -274,7 +277,7 @@ impl ExchangeProtocol for ReplicatedState {
         if writer_ids.is_buffering {
             return SendDecision::Idle;
         }
-        let last = replica.last();
+        let last = replica.last_seq();
         let Some(acked) = acked.filter(|acked| *acked <= last) else {
             return SendDecision::Send(self.message(Content::Ask));
         };

@@ -70,7 +70,7 @@ impl HandOverProgress {
     ) -> Option<Delta> {
         if !target.is_push_only
             || !self.is_different
-            || self.has_reached(target) && acked == replica.last()
+            || self.has_reached(target) && acked == replica.last_seq()
         {
             return None;
         }
@@ -152,8 +152,8 @@ impl SyncSources {
 
     /// The sources that are still live.
     pub(crate) fn live(&self, is_present: impl Fn(NodeId) -> bool) -> Vec<NodeRef> {
-        let expected = self.0.values().filter(|source| is_present(source.node.id));
-        expected.map(|source| source.node.clone()).collect()
+        let live = self.0.values().filter(|source| is_present(source.node.id));
+        live.map(|source| source.node.clone()).collect()
     }
 
     /// A source that left before its state was received.

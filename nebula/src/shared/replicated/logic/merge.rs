@@ -77,9 +77,9 @@ impl Merge {
         let mut values: Vec<_> = values.collect();
         let removals = match removed {
             Removed::These(removals) => Removals::Explicit(removals.into_iter()),
-            Removed::AllBut(others) => {
+            Removed::AllBut(unsent_live) => {
                 let sent = values.iter().map(|(_, version)| version.change);
-                let live = others.into_iter().chain(sent).collect();
+                let live = unsent_live.into_iter().chain(sent).collect();
                 Removals::AllBut { live, next: Bound::Unbounded }
             }
         };

@@ -12,8 +12,8 @@ use super::versions::{ChangeId, Removal, Seen};
 
 /// The log capacity for this many values: one removal per value, and at least 16,384. Tests use a
 /// tiny capacity, so that they often hit discarded removals.
-fn max_removals(values: usize) -> usize {
-    if cfg!(test) { 4 } else { values.max(16 << 10) }
+fn max_removals(value_count: usize) -> usize {
+    if cfg!(test) { 4 } else { value_count.max(16 << 10) }
 }
 
 /// The most removals that one [trim](RemovalLog::trim) discards, because readers wait meanwhile.
@@ -33,30 +33,31 @@ pub(crate) struct RemovalLog {
     /// and those that removed their values.
     discarded: Seen,
     /// The number of removals added since the last trim, and in the period before it.
-    recent: [usize; 2],
+    recent_add_counts: [usize; 2],
 }
 
 impl RemovalLog {
-    /// Records a removal. `values` is the total number of values.
-    pub(crate) fn add(&mut self, removal: Removal, values: usize) {
+    /// Records a removal. `value_count` is the total number of values.
+    pub(crate) fn add(&mut self, removal: Removal, value_count: usize) {
         let Removal { by, of } = removal;
         if !self.by_remover.insert((by, of)) {
             return;
         }
         self.by_removed.insert((of, by));
         self.order.push_back(removal);
-        self.recent[0] = self.recent[0].saturating_add(1);
-        if self.order.len() > max_removals(values) {
+        self.recent_add_counts[0] = self.recent_add_counts[0].saturating_add(1);
+        if self.order.len() > max_removals(value_count) {
             self.discard_oldest();
         }
     }
 
     /// Discards the removals from before the last two trims, beyond one per value. Called
     /// periodically, so that the capacity for bursts does not fill up over time.
-    pub(crate) fn trim(&mut self, values: usize) {
-        let [current, previous] = self.recent;
-        self.recent = [0, current];
-        let surplus = self.order.len().saturating_sub(values.max(current.saturating_add(previous)));
+    pub(crate) fn trim(&mut self, value_count: usize) {
+        let [current, previous] = self.recent_add_counts;
+        self.recent_add_counts = [0, current];
+        let surplus =
+            self.order.len().saturating_sub(value_count.max(current.saturating_add(previous)));
         (0..surplus.min(MAX_TRIMMED)).for_each(|_| self.discard_oldest());
         self.order.shrink_to(4 * self.order.len());
     }

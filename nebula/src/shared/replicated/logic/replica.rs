@@ -53,7 +53,7 @@ impl Replica {
     }
 
     /// The sequence number of the last change under this node's id.
-    pub(crate) fn last(&self) -> u64 {
+    pub(crate) fn last_seq(&self) -> u64 {
         self.seen.last(self.writer)
     }
 
@@ -83,7 +83,7 @@ impl Replica {
 
     /// Switches to the unused id `fresh`. Returns the last change under the former id.
     pub(crate) fn retire(&mut self, fresh: u64) -> Option<ChangeId> {
-        let last = ChangeId { writer: self.writer, number: self.last() };
+        let last = ChangeId { writer: self.writer, number: self.last_seq() };
         self.writer = fresh;
         self.last_inherited_seq = 0;
         (last.number > 0).then_some(last)
@@ -107,9 +107,10 @@ impl Replica {
         now: u64,
         value: Encoded,
     ) -> Result<(), SharedError> {
-        let before = self.store.objects.get(&*location.object, &location.key).iter();
-        let before = before.map(|version| accounted_bytes(&location, &version.value)).sum();
-        let added = accounted_bytes(&location, &value).saturating_sub(before);
+        let replaced_versions = self.store.objects.get(&*location.object, &location.key).iter();
+        let replaced_bytes =
+            replaced_versions.map(|version| accounted_bytes(&location, &version.value)).sum();
+        let added = accounted_bytes(&location, &value).saturating_sub(replaced_bytes);
         if added > 0 && self.store.bytes() + added > MAX_BYTES {
             return Err(SharedError::Full { limit: MAX_BYTES });
         }
@@ -155,7 +156,7 @@ impl Replica {
     }
 
     fn begin_change(&mut self) -> ChangeId {
-        let change = ChangeId { writer: self.writer, number: self.last() + 1 };
+        let change = ChangeId { writer: self.writer, number: self.last_seq() + 1 };
         self.seen.add(change.writer, change.number);
         change
     }
@@ -185,14 +186,14 @@ impl Replica {
             }
             values.add(location, version);
         }
-        let removals = self.removals.for_writer(self.writer, after, self.last())?;
+        let removals = self.removals.for_writer(self.writer, after, self.last_seq())?;
         if bytes + VALUE_OVERHEAD_BYTES * removals.len() > MAX_PUSH_BYTES {
             return None;
         }
         let mut since = Seen::default();
         let mut until = Seen::default();
         since.add(self.writer, after);
-        until.add(self.writer, self.last());
+        until.add(self.writer, self.last_seq());
         Some(values.into_delta(since, until, Removed::These(removals)))
     }
 }

@@ -94,8 +94,8 @@ impl VersionStore {
         writer: u64,
         number: u64,
     ) -> impl Iterator<Item = (&ValueLocation, &Version)> {
-        let least = ChangeId { writer, number: number.saturating_add(1) };
-        let range = self.by_change.range(least..=ChangeId { writer, number: u64::MAX });
+        let range_start = ChangeId { writer, number: number.saturating_add(1) };
+        let range = self.by_change.range(range_start..=ChangeId { writer, number: u64::MAX });
         range.filter_map(|(change, location)| {
             let mut versions = self.objects.get(&*location.object, &location.key).iter();
             versions.find(|version| version.change == *change).map(|version| (location, version))

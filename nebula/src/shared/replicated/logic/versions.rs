@@ -181,7 +181,7 @@ pub(crate) enum Removed {
 /// Collects the values of a delta, deduplicating their objects.
 #[derive(Debug, Default)]
 pub(crate) struct DeltaBuilder {
-    positions: BTreeMap<Arc<ObjectId>, u32>,
+    object_indices: BTreeMap<Arc<ObjectId>, u32>,
     values: Vec<DeltaValue>,
 }
 
@@ -191,14 +191,14 @@ impl DeltaBuilder {
     }
 
     pub(crate) fn add(&mut self, location: &ValueLocation, version: &Version) {
-        let next = self.positions.len() as u32;
-        let object = *self.positions.entry(Arc::clone(&location.object)).or_insert(next);
+        let next = self.object_indices.len() as u32;
+        let object = *self.object_indices.entry(Arc::clone(&location.object)).or_insert(next);
         let Version { change, time, value } = version.clone();
         self.values.push(DeltaValue(object, location.key.clone(), change, time, value));
     }
 
     pub(crate) fn into_delta(self, since: Seen, until: Seen, removed: Removed) -> Delta {
-        let mut objects: Vec<_> = self.positions.into_iter().collect();
+        let mut objects: Vec<_> = self.object_indices.into_iter().collect();
         objects.sort_unstable_by_key(|(_, position)| *position);
         let objects = objects.into_iter().map(|(object, _)| Arc::unwrap_or_clone(object)).collect();
         Delta { since, until, objects, values: self.values, removed }

@@ -42,7 +42,7 @@ impl ReplicatedState {
     #[cfg(feature = "persist")]
     pub(crate) fn stop_buffering_if_written(&mut self) {
         if self.writer_ids.is_buffering
-            && (self.replica.last() > 0 || self.counters.has_unflushed())
+            && (self.replica.last_seq() > 0 || self.counters.has_unflushed())
         {
             self.stop_buffering();
         }
@@ -51,7 +51,7 @@ impl ReplicatedState {
     /// Continues the sequence of a spare id, unless this node's id is final. No merge may be in
     /// progress.
     pub(crate) fn inherit_writer_id(&mut self) {
-        let is_final = !self.writer_ids.is_buffering && self.replica.last() > 0;
+        let is_final = !self.writer_ids.is_buffering && self.replica.last_seq() > 0;
         if is_final || self.is_stopping() {
             return;
         }
@@ -72,7 +72,7 @@ impl ReplicatedState {
     }
 
     /// Takes ownership of an id whose changes this node has yet to fetch.
-    pub(crate) fn add_borrowed_id(&mut self, last: ChangeId) {
+    pub(crate) fn add_unfetched_id(&mut self, last: ChangeId) {
         self.writer_ids.spare.insert(last.writer, last.number);
     }
 
@@ -94,12 +94,12 @@ impl ReplicatedState {
         std::mem::take(&mut self.writer_ids.spare).iter().map(to_change_id).collect()
     }
 
-    /// Gives up all ids, including the one in use. Any later change is made under `fresh`.
-    pub(crate) fn retire_ids(&mut self, fresh: u64) -> Vec<ChangeId> {
+    /// Gives up all ids, including the one in use. Any later change is made under `new_writer_id`.
+    pub(crate) fn retire_ids(&mut self, new_writer_id: u64) -> Vec<ChangeId> {
         if std::mem::replace(&mut self.writer_ids.is_retired, true) {
             return Vec::new();
         }
-        let local = self.replica.retire(fresh);
+        let local = self.replica.retire(new_writer_id);
         self.counters.change_writer(&self.replica);
         self.take_spare_ids().into_iter().chain(local).collect()
     }
@@ -117,10 +117,10 @@ impl ReplicatedState {
         self.replica.seen().len().saturating_sub(owned)
     }
 
-    /// Takes ownership of the ids in `earlier` that are not `owned`, and have made no change since.
-    /// Returns their number.
-    pub(crate) fn reclaim_ids(&mut self, earlier: &Seen, owned: &BTreeSet<u64>) -> usize {
-        let abandoned = earlier.iter().filter(|(writer, _)| !owned.contains(writer));
+    /// Takes ownership of the ids in `seen_snapshot` that are not `owned`, and have made no change
+    /// since. Returns their number.
+    pub(crate) fn reclaim_ids(&mut self, seen_snapshot: &Seen, owned: &BTreeSet<u64>) -> usize {
+        let abandoned = seen_snapshot.iter().filter(|(writer, _)| !owned.contains(writer));
         let ids: Vec<_> = abandoned.map(|(writer, number)| ChangeId { writer, number }).collect();
         let before = self.writer_ids.spare.len();
         self.accept_ids(&ids);

@@ -77,13 +77,13 @@ impl World {
         if self.rng.random_bool(0.7) {
             let value = Encoded::from(&self.rng.random::<i64>().to_le_bytes()[..]);
             node.put(location.clone(), self.rng.random_range(0..5), value.clone()).unwrap();
-            let change = ChangeId { writer: *writer, number: node.last() };
+            let change = ChangeId { writer: *writer, number: node.last_seq() };
             self.written.insert(change, (location, value));
         } else if !node.remove(&location) {
             assert_eq!(before, []);
             return;
         }
-        let change = ChangeId { writer: *writer, number: node.last() };
+        let change = ChangeId { writer: *writer, number: node.last_seq() };
         before.into_iter().for_each(|one| self.removed_by.entry(one).or_default().push(change));
     }
 
@@ -93,7 +93,7 @@ impl World {
         let (writer, node) = &self.nodes[from];
         let delta = if !only_own {
             node.delta(seen)
-        } else if seen.last(*writer) == node.last() {
+        } else if seen.last(*writer) == node.last_seq() {
             None
         } else {
             node.local_changes(seen.last(*writer))

@@ -43,7 +43,7 @@ fn start_and_write(writer: u64, custodian: &mut ReplicatedState) -> ReplicatedSt
     let object = Arc::new(ObjectId { kind: Kind::REGISTER, name: "newest".into() });
     let location = ValueLocation { object, key: [][..].into() };
     node.replica.put(location.clone(), writer, writer.to_le_bytes()[..].into()).unwrap();
-    custodian.take_spare_id().into_iter().for_each(|last| node.add_borrowed_id(last));
+    custodian.take_spare_id().into_iter().for_each(|last| node.add_unfetched_id(last));
     fetch(&mut node, custodian);
     node.inherit_writer_id();
     node.stop_buffering();
@@ -107,7 +107,7 @@ fn id_is_usable_only_with_exactly_its_changes() {
     add(&mut writer, 1);
     let ids = writer.retire_ids(3);
     custodian.accept_ids(&ids);
-    custodian.add_borrowed_id(ChangeId { writer: 2, number: 2 });
+    custodian.add_unfetched_id(ChangeId { writer: 2, number: 2 });
     assert_eq!(custodian.take_spare_id(), None);
     fetch(&mut custodian, &writer);
     assert_eq!(custodian.take_spare_id(), Some(ids[0]));
