@@ -355,9 +355,9 @@ impl JoinTask {
             Some(PeerMark { id: node.id, addr: node.addr, incarnation, is_marked })
         }));
         let is_peer_confirmed = self.marked_peers.update(&peers);
-        let seeds = self.attempts.iter().filter_map(|(target, attempts)| {
-            matches!(target, JoinTarget::Seed(_)).then(|| attempts.known_addrs())
-        });
+        let seeds =
+            self.attempts.iter().filter(|(target, _)| matches!(target, JoinTarget::Seed(_)));
+        let seeds = seeds.map(|(_, attempts)| attempts.known_addrs());
         (self.join_status.is_provisional() || !self.marked_peers.is_empty())
             && !is_peer_confirmed
             && !knows_most_seeds(seeds, me.addr, known_members, &peers)
