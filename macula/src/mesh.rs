@@ -124,11 +124,11 @@ impl Mesh {
         self.0.core.local.me().addr
     }
 
-    /// Returns when this node's tasks with this period next run, so that another periodic task can
-    /// share their wakeup.
+    /// Returns when the tasks that this node runs each second are next due, so that another such
+    /// task can share their wakeup.
     #[doc(hidden)]
-    pub fn next_tick(&self, period: Duration) -> Instant {
-        self.0.core.local.tasks.next_tick(period)
+    pub fn next_second(&self) -> Instant {
+        self.0.core.local.tasks.next_tick(Duration::from_secs(1))
     }
 
     /// Returns the known live nodes and their services, including this node unless it is

@@ -33,7 +33,8 @@ use crate::cluster::logic::snapshot::{Path, path_to};
 use crate::context::Caller;
 use crate::contract::by_name::ContractRegistry;
 
-/// The interval in which the node samples its machine and refreshes the snapshot.
+/// The interval of [`Mesh::next_second`], in which the node samples its machine and refreshes the
+/// snapshot.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a refresh is this value times the node count or the largest per-node service
 /// count, whichever is greater. The pause is more than ten times as long as the refresh itself.
@@ -275,7 +276,7 @@ pub(crate) async fn run_refresh_loop(
                 }
             }
             () = tokio::time::sleep_until(sample_at) => {
-                sample_at = mesh.next_tick(REFRESH_INTERVAL);
+                sample_at = mesh.next_second();
                 let serving = u32::try_from(mesh.serving()).unwrap_or(u32::MAX);
                 let mut sample = sampler.sample(serving, 0);
                 observer.flush_calls(&live.served_calls);
