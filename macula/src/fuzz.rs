@@ -80,6 +80,12 @@ pub const TARGETS: &[Target] = &[
         samples: trust::revocation_samples,
         memory: (16, 64 << 10),
     },
+    Target {
+        name: "policy",
+        run: trust::policy,
+        samples: trust::policies,
+        memory: (2048, 64 << 10),
+    },
 ];
 
 fn key() -> SecretKey {

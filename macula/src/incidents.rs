@@ -130,14 +130,18 @@ named_enum! {
     /// The named node has disconnected this node, because it no longer accepts this node's
     /// certificate or cluster secret.
     Distrusted = "distrusted",
-    /// The changed files with this node's `cluster secret`, `certificates` or `revocations` are
-    /// invalid, so the node keeps the previous ones.
+    /// The changed files with this node's `cluster secret`, `certificates`, `revocations` or
+    /// `policy` are invalid, so the node keeps the previous ones.
     ReloadFailed = "reload_failed",
     /// Crashed nodes have left many writer ids in shared state. The detail is their number.
     AbandonedWriterIds = "abandoned_writer_ids",
     /// A message of this method (such as `Stock.put`) or event had an unknown field, which was
     /// dropped, while a missing field got its default. A renamed field loses its value that way.
     DroppedField = "dropped_field",
+    /// This node's `policy.toml` has denied an action. The subject names the node and the action.
+    Denied = "denied",
+    /// Like `Denied`, but the action was permitted, because the policy has the mode `audit`.
+    WouldDeny = "would_deny",
 }
 
 impl IncidentKind {

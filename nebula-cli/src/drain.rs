@@ -140,6 +140,7 @@ async fn resume_one(node: &Node, peer: &NodeInfo, output: Output) -> CommandResu
 }
 
 pub(crate) async fn forget(node: &Node, names: &[String], output: Output) -> CommandResult {
+    crate::policy::require_admin(node, "forget")?;
     for name in names {
         wait_until_departed(node, name).await?;
         let departures = node.cluster().history().await.departures;

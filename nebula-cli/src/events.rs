@@ -85,6 +85,7 @@ pub(crate) async fn follow(
     if let Some(Err(error)) = key.map(str::parse::<Pattern>) {
         return Err(CommandError::Usage(format!("invalid `--key`: {error}")));
     }
+    crate::policy::require_admin(node, "events")?;
     let mut events = node.cluster().watch_events(name, key);
     if !is_published(node, name).await {
         eprintln!("nebula: no node has published `{}` yet; waiting", output::escaped(name));

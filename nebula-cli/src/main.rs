@@ -23,6 +23,7 @@ mod locate;
 mod lock;
 mod multicast;
 mod output;
+mod policy;
 mod private_file;
 mod routes;
 mod rows;
@@ -68,6 +69,7 @@ async fn run(cli: &Cli) -> CommandResult {
         CliCommand::Cookie { command } => return trust::cookie(command),
         CliCommand::Ca { command } => return trust::issue::ca(command, &cli.cluster),
         CliCommand::Cert { command } => return trust::issue::cert(command, &cli.cluster, output),
+        CliCommand::Policy { command } => return policy::run(command, output),
         CliCommand::Completions { shell } => return complete::print_script(*shell),
         CliCommand::Context { command } => {
             return locate::context::run(command.as_ref(), &cli.cluster, output);
@@ -172,6 +174,7 @@ async fn dispatch(
         | CliCommand::Cookie { .. }
         | CliCommand::Ca { .. }
         | CliCommand::Cert { .. }
+        | CliCommand::Policy { .. }
         | CliCommand::Completions { .. } => Ok(()),
     }
 }

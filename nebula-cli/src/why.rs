@@ -144,6 +144,7 @@ fn unavailable_reason(response: &ReportResponse, service: &str) -> Option<String
         "stands by" => "on standby for the lock of this singleton".to_owned(),
         "draining" => "drained; `nebula resume` returns it to service".to_owned(),
         "failed" => format!("the service has failed: {}", service.reason),
-        state => format!("the service is {state}"),
+        state if service.reason.is_empty() => format!("the service is {state}"),
+        state => format!("the service is {state}: {}", service.reason),
     })
 }

@@ -20,6 +20,8 @@ pub(crate) struct Route {
     pub(crate) clusters: Vec<String>,
     pub(crate) audience: Audience,
     pub(crate) forwarder: Forwarder,
+    /// The names under which the providers serve the service.
+    services: Vec<String>,
     /// For each method, its wire id in each of the clusters.
     method_ids: Vec<Vec<u64>>,
     /// A route is dropped once its offer is withdrawn and its last call has finished.
@@ -38,6 +40,7 @@ impl Route {
             direction,
             clusters: offer.targets.keys().cloned().collect(),
             audience: offer.audience.clone(),
+            services: offer.targets.values().cloned().collect(),
             forwarder: forwarder(bridge.provider_side(direction), service, &methods, is_last_hop),
             method_ids: methods.iter().map(method_ids).collect(),
             _drain: DrainGuard::new(&bridge.inner),
@@ -65,7 +68,9 @@ impl Route {
         let trusts_all =
             self.direction == Direction::Export || !self.mesh().requires_certificates();
         let cluster_of = |node| self.bridge.cluster_of(view.node(node)?.record.as_deref()?);
-        let all = view.providers(method).iter();
+        let is_service = |name: &str| self.services.iter().any(|it| it == name);
+        let all =
+            view.providers(method).iter().filter(move |it| view.permits(&it.node, is_service));
         all.filter(move |it| trusts_all || cluster_of(&it.node) == Some(cluster))
     }
 

@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula::trust::access::Permission;
 use nebula::{CallError, Executed, Node};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -151,6 +152,7 @@ impl Voters {
              directory, free disk space, and a release newer than 0.1.0-beta";
             return Err(VoterError::NotChanged(reason.to_owned()));
         };
+        self.authorize_if_local(target, "recover")?;
         let survivor_ids: BTreeSet<_> = survivors.iter().map(|info| info.id).collect();
         let client = VoterExchangeClient::new(&self.node);
         match client.recover(survivor_ids.clone()).to(target.node).no_wait().await {
@@ -162,6 +164,20 @@ impl Voters {
             }
             Err(error) => Err(VoterError::Unconfirmed(error.to_string())),
         }
+    }
+
+    /// Local calls bypass the access policy, but the result must not depend on who is the leader.
+    fn authorize_if_local(
+        &self,
+        voter: &nebula::ServiceInstance,
+        method: &str,
+    ) -> Result<(), VoterError> {
+        if !voter.local {
+            return Ok(());
+        }
+        let authorized =
+            self.node.mesh().authorize(voter.node, Permission::Administer(SERVICE, method));
+        authorized.map_err(|denial| VoterError::NotChanged(denial.to_string()))
     }
 
     async fn query_all(&self) -> Vec<DiscoveredVoter> {
@@ -191,6 +207,7 @@ impl Voters {
         while leaderless_since.elapsed() < FIND_LEADER_TIMEOUT && Instant::now() < deadline {
             // Only the leader acts on the request.
             for voter in self.node.cluster().instances(SERVICE) {
+                self.authorize_if_local(&voter, "change")?;
                 let sent_at = Instant::now();
                 let remaining = deadline.saturating_duration_since(sent_at);
                 match client
@@ -209,6 +226,9 @@ impl Voters {
                     }
                     Err(CallError::App(rejection)) => {
                         return Err(VoterError::NotChanged(rejection.to_string()));
+                    }
+                    Err(error @ CallError::Denied(_)) if !may_have_run => {
+                        return Err(VoterError::NotChanged(error.to_string()));
                     }
                     Err(error) => {
                         if error.executed() != Executed::No {

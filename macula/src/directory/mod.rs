@@ -33,6 +33,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub(crate) mod credential;
+pub(crate) mod denied;
 pub(crate) mod encoding;
 pub(crate) mod facts;
 pub(crate) mod record;

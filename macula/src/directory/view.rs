@@ -16,6 +16,8 @@ pub struct View {
     providers: BTreeMap<u64, Arc<[Provider]>>,
     /// The number of live nodes whose records have not arrived.
     missing_records: usize,
+    /// The records lack the services that the access policy denies to their nodes.
+    pub(crate) has_enforced_policy: bool,
 }
 
 /// The nodes that changed since a view, with `None` for removed nodes.
@@ -98,7 +100,7 @@ impl View {
         }
         nodes.extend(old.cloned());
         let missing_records = nodes.iter().filter(|node| node.record.is_none()).count();
-        Self { nodes, providers, missing_records }
+        Self { nodes, providers, missing_records, has_enforced_policy: self.has_enforced_policy }
     }
 
     /// Creates a view of these nodes, for tests of code that reads views. For duplicate ids, the
@@ -129,6 +131,16 @@ impl View {
     /// changes. Returns `None` if no node serves the method.
     pub fn provider_list(&self, method: u64) -> Option<&Arc<[Provider]>> {
         self.providers.get(&method)
+    }
+
+    /// Whether the access policy lets a provider receive the calls of the service whose name
+    /// `is_service` accepts. Being a provider is not enough: the policy grants names, and a node
+    /// can list any wire id under a name that it may serve.
+    #[doc(hidden)]
+    pub fn permits(&self, provider: &NodeId, is_service: impl Fn(&str) -> bool) -> bool {
+        let lists = |record: &NodeRecord| record.services.iter().any(|it| is_service(&it.name));
+        !self.has_enforced_policy
+            || self.node(provider).and_then(|node| node.record.as_deref()).is_some_and(lists)
     }
 
     /// Returns whether the record of each live node has arrived.

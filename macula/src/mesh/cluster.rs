@@ -11,6 +11,7 @@ use tokio::sync::{Notify, broadcast, watch};
 use tokio::time::Instant;
 
 use super::local::LocalNode;
+use crate::directory::denied::{DeniedServices, filter_record};
 use crate::directory::facts::LoadReportTable;
 use crate::directory::record::SignedRecord;
 use crate::directory::replica::{DirectoryReplica, RecordInsertResult};
@@ -21,6 +22,8 @@ use crate::reports::MemberEvent;
 use crate::sync::{Mutex, MutexGuard};
 use crate::text::Safe;
 use crate::trust::Certificate;
+use crate::trust::access::Principal;
+use crate::trust::policy::TrustPolicy;
 
 /// Maximum size of a broadcast fact, in bytes.
 const MAX_BROADCAST_BYTES: usize = 768;
@@ -202,6 +205,7 @@ impl Cluster {
     /// Publishes a view with all changes, and then sends the membership events.
     pub(super) fn publish(&self) {
         let guard = self.publish_lock.lock();
+        let trust = self.local.trust.policy.load();
         let (changes, events) = {
             let me = self.local.me();
             let mut state = self.state();
@@ -209,13 +213,12 @@ impl Cluster {
             let node_view = |id: NodeId| {
                 let is_listed = id == me.id && !self.local.is_hidden;
                 let member = if is_listed { Some(&me) } else { state.members.get(&id) };
-                let node = member.map(|member| NodeView {
+                let addr = member.map(|member| member.addr);
+                state.denied.remove(&id);
+                let node = addr.map(|addr| NodeView {
                     id,
-                    addr: member.addr,
-                    record: state
-                        .replica
-                        .get(&id)
-                        .map(|signed_record| signed_record.record().clone()),
+                    addr,
+                    record: state.permitted_record(id, &trust),
                 });
                 (id, node)
             };
@@ -223,7 +226,8 @@ impl Cluster {
             (changes, std::mem::take(&mut state.events))
         };
         if !changes.is_empty() {
-            let next = self.view.load().after(changes);
+            let mut next = self.view.load().after(changes);
+            next.has_enforced_policy = trust.access.as_ref().is_some_and(|it| it.is_enforced());
             *self.changed_at.lock() = Instant::now();
             self.view.store(Arc::new(next));
             self.version.send_modify(|version| *version += 1);
@@ -233,6 +237,19 @@ impl Cluster {
             // There may be no receivers.
             let _ = self.events.send(event);
         }
+    }
+
+    /// Publishes all records again, because the access policy has changed.
+    pub(super) fn republish(&self) {
+        {
+            let ClusterState { unpublished, members, local_record, .. } = &mut *self.state();
+            unpublished.extend(members.keys().chain([&local_record.record().node]));
+        }
+        self.publish();
+    }
+
+    pub(super) fn denied_services(&self) -> BTreeMap<NodeId, Arc<DeniedServices>> {
+        self.state().denied.clone()
     }
 
     pub(super) async fn publish_changes(self: Arc<Self>) {
@@ -249,6 +266,8 @@ pub(super) struct ClusterState {
     replica: DirectoryReplica,
     /// The certificates that prove the records of other nodes.
     certificates: BTreeMap<NodeId, Arc<Certificate>>,
+    /// What the nodes in the view offer without permission.
+    denied: BTreeMap<NodeId, Arc<DeniedServices>>,
     load_reports: LoadReportTable,
     broadcasts: LoadReportTable,
     /// The live members other than this node.
@@ -277,6 +296,7 @@ impl ClusterState {
             local_record,
             replica,
             certificates: BTreeMap::new(),
+            denied: BTreeMap::new(),
             load_reports,
             broadcasts,
             members: BTreeMap::new(),
@@ -316,15 +336,31 @@ impl ClusterState {
         self.certificates.get(node).cloned()
     }
 
-    /// Keeps the certificates that still have a record, and that `keep` accepts.
+    /// Returns a node's record without the services that the access policy denies it.
+    fn permitted_record(&mut self, node: NodeId, trust: &TrustPolicy) -> Option<Arc<NodeRecord>> {
+        let record = self.replica.get(&node)?.record();
+        let Some(policy) = &trust.access else { return Some(Arc::clone(record)) };
+        let own = trust.certs.as_ref().filter(|_| node == self.local_record.record().node);
+        let certificate = own.map(|it| Arc::clone(&it.certificate)).or(self.certificate(&node));
+        let (record, denied) = filter_record(record, &Principal { node, certificate }, policy);
+        if !denied.denials.is_empty() {
+            self.denied.insert(node, Arc::new(denied));
+        }
+        Some(record)
+    }
+
+    /// Keeps the certificates that still have a record, and that `keep` accepts. The caller must
+    /// [`publish`](Cluster::publish) the change.
     pub(super) fn retain_certificates(
         &mut self,
         mut keep: impl FnMut(&Arc<NodeRecord>, &Arc<Certificate>) -> bool,
     ) {
         self.certificates.retain(|node, certificate| {
-            self.replica
-                .get(node)
-                .is_some_and(|signed_record| keep(signed_record.record(), certificate))
+            let Some(signed_record) = self.replica.get(node) else { return false };
+            let is_kept = keep(signed_record.record(), certificate);
+            // A node that stays by its cluster secret loses the grants of its certificate.
+            self.unpublished.extend((!is_kept).then_some(*node));
+            is_kept
         });
     }
 

@@ -43,7 +43,11 @@ impl Mesh {
     /// # }
     /// ```
     pub fn incidents(&self) -> Vec<Incident> {
-        self.0.core.reporter.incidents.lock().read(Instant::now())
+        let now = Instant::now();
+        let mut incidents = self.0.core.reporter.incidents.lock().read(now);
+        incidents.extend(self.0.core.local.trust.audit.incidents.lock().read(now));
+        incidents.sort_by_key(|incident| incident.last);
+        incidents
     }
 
     /// Records an [incident](Self::incidents).

@@ -132,7 +132,9 @@ pub(super) fn start(
         let service_records = services.records();
         let log = Arc::<PeerLogThrottle>::default();
         let executor = CallSpawner::new(io.as_ref());
-        let server = RpcServer::new(builder.limits.clone(), services, executor, log.clone());
+        let trust = Arc::new(trust);
+        let server =
+            RpcServer::new(builder.limits.clone(), services, executor, log.clone(), trust.clone());
         let (membership, inputs) = MembershipHandle::new();
         let local = Arc::new(LocalNode {
             name: builder.name.clone(),
@@ -141,7 +143,7 @@ pub(super) fn start(
             realm_tag: policy.tag,
             limits: builder.limits,
             identity: CurrentIdentity::new(me),
-            trust: Arc::new(trust),
+            trust,
             tasks: Tasks::new(io),
             endpoint,
             membership,

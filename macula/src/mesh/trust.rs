@@ -1,5 +1,6 @@
 //! Enforces the [trust policy](crate::trust) on open connections and on the directory.
 
+mod access;
 mod reload;
 mod revocations;
 #[cfg(test)]
@@ -135,6 +136,9 @@ impl TrustEnforcer {
                 let policy = self.local.trust.policy.load_full();
                 let needs_verification = policy.must_verify(&channel.link.trust.lock().proofs);
                 self.check_link(&policy, &channel.link);
+                if policy.certs.is_some() {
+                    channel.reauthorize();
+                }
                 if needs_verification {
                     tokio::task::yield_now().await;
                 }
@@ -142,6 +146,7 @@ impl TrustEnforcer {
             let policy = self.local.trust.policy.load_full();
             if let Some(certs) = &policy.certs {
                 self.sweep_records(&policy);
+                self.sweep_providers();
                 self.warn_of_expiry(&certs.certificate, &mut expiry_warnings);
                 self.report_exclusion(&mut is_excluded);
             }
@@ -297,6 +302,7 @@ impl TrustEnforcer {
             self.declare_dead(record.node, &error);
             self.cluster.remove_uncertified(&record);
         }
+        self.cluster.publish();
     }
 
     /// Declares a member dead without waiting for the failure detector.

@@ -36,6 +36,7 @@ struct CallControlInner {
     state: Mutex<CallLifecycle>,
     /// The call has an input or output stream.
     has_streams: AtomicBool,
+    is_aborted: AtomicBool,
     /// Created lazily, because most calls finish without any task waiting on the token.
     token: OnceLock<CancellationToken>,
     /// Like `token`, but also cancelled when the call finishes. Created lazily.
@@ -110,6 +111,7 @@ impl CallControl {
             extension_micros: AtomicU64::new(0),
             state: Mutex::new(state),
             has_streams: AtomicBool::new(false),
+            is_aborted: AtomicBool::new(false),
             token: OnceLock::new(),
             finished_token: OnceLock::new(),
             caller,
@@ -200,6 +202,16 @@ impl CallControl {
             token.cancel();
         }
         waker.inspect(Waker::wake_by_ref);
+    }
+
+    /// Cancels a call whose caller still waits, and so needs a reply.
+    pub(super) fn abort(&self) {
+        self.0.is_aborted.store(true, Ordering::Release);
+        self.cancel();
+    }
+
+    pub(super) fn is_aborted(&self) -> bool {
+        self.0.is_aborted.load(Ordering::Acquire)
     }
 
     /// Whether the call has been cancelled.

@@ -5,6 +5,7 @@
 
 mod call_table;
 mod go_away;
+mod grants;
 mod health;
 mod pending_calls;
 mod port_probe;
@@ -19,6 +20,7 @@ use tokio::time::Instant;
 
 use self::call_table::CallTable;
 use self::go_away::{GracefulClose, LastCallTime};
+use self::grants::Grants;
 pub(crate) use self::health::TICK;
 pub(super) use self::pending_calls::{CompletedCall, PendingCall};
 use self::pending_calls::{DeadlineTimer, PeerLoad};
@@ -45,6 +47,7 @@ pub(crate) struct Channel {
     deadlines: DeadlineTimer,
     /// Incoming requests.
     pub(super) running: IncomingCalls,
+    grants: Mutex<Grants>,
     pub(super) tasks: Arc<TaskPool>,
     peer_health: PeerHealth,
     go_away: GracefulClose,
@@ -61,6 +64,7 @@ impl Channel {
         control: impl ControlMessageHandler,
     ) -> Arc<Self> {
         let channel = Arc::new(Self {
+            grants: Mutex::new(Grants::new(&link, &server.trust)),
             server,
             calls: Mutex::new(CallTable::new()),
             deadlines: DeadlineTimer::new(link.since),

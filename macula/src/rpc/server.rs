@@ -22,15 +22,16 @@ use tokio_util::sync::CancellationToken;
 
 use self::call::IncomingCall;
 use self::error_reply::handler_error_reply;
+use super::Method;
 use super::activity::Activity;
 use super::logic::service_table::ServiceTable;
-use super::{LEAF_DENIAL, Method};
 use crate::io::CallSpawner;
 use crate::limits::{LANE_THRESHOLD, Limits, MAX_TIME_LEFT};
 use crate::rpc::admission::Admission;
 use crate::rpc::channel::Channel;
 use crate::rpc::{Answer, CallControl, Caller, DeadlineBudget, HandlerError, Incoming, Service};
 use crate::transport::link::ProtocolViolation;
+use crate::trust::store::TrustStore;
 use crate::util::log_throttle::PeerLogThrottle;
 use crate::wire::{Message, ReplyStatus};
 
@@ -47,6 +48,7 @@ pub(crate) struct RpcServer {
     pub(crate) activity: Activity,
     /// Rate-limits log lines about peers.
     pub(super) log: Arc<PeerLogThrottle>,
+    pub(super) trust: Arc<TrustStore>,
     executor: CallSpawner,
     /// Running and queued requests of peers.
     serving: AtomicUsize,
@@ -64,6 +66,7 @@ impl RpcServer {
         services: ServiceTable,
         executor: CallSpawner,
         log: Arc<PeerLogThrottle>,
+        trust: Arc<TrustStore>,
     ) -> Self {
         Self {
             limits,
@@ -72,6 +75,7 @@ impl RpcServer {
             rejected_without_method: AtomicU64::new(0),
             activity: Activity::default(),
             log,
+            trust,
             executor,
             serving: AtomicUsize::new(0),
             idle: Notify::new(),
@@ -167,9 +171,9 @@ impl Channel {
             return reject(ReplyStatus::UnknownMethod);
         };
         let reject = |status| self.reject(id, Some(method), status, Answer::default());
-        if self.link.is_leaf && !service.handler.is_open_to_leaves() {
-            let reason = Bytes::from_static(LEAF_DENIAL).into();
-            return self.reject(id, Some(method), ReplyStatus::Denied, reason);
+        if let Err(reason) = self.authorize(&services, service, method) {
+            let (status, body) = handler_error_reply(HandlerError::Denied(reason));
+            return self.reject(id, Some(method), status, body.into());
         }
         if method.key != key && !method.more_keys.contains(&key) {
             let type_fingerprint = types_key(service, method_index);
@@ -217,7 +221,7 @@ impl Channel {
         let body = if must_copy { Bytes::copy_from_slice(&body) } else { body };
         let incoming =
             Incoming { method: method_index, body, headers, caller, lease: control.clone() };
-        let call = IncomingCall::new(self.clone(), id, key, control);
+        let call = IncomingCall::new(self.clone(), id, method.id, key, control);
         if let Some(status) = self.draining_status(method.id) {
             // The node or the connection started draining before this call was counted.
             call.reject(status, Some(method));

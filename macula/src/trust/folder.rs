@@ -104,12 +104,16 @@ fn read_key(path: &Path) -> Result<Arc<dyn SigningKey>, TrustError> {
 
 /// Reads a text file that is not secret. Returns `None` if it does not exist.
 pub(super) fn read_text(path: &Path, limit: usize) -> Result<Option<String>, TrustError> {
+    read_bytes(path, limit)?.map(|bytes| decode(path, &bytes)).transpose()
+}
+
+pub(super) fn read_bytes(path: &Path, limit: usize) -> Result<Option<Vec<u8>>, TrustError> {
     let mut bytes = Vec::new();
     match File::open(path).and_then(|file| file.take(limit as u64 + 1).read_to_end(&mut bytes)) {
         Ok(length) if length > limit => {
             Err(FileError::TooLarge { path: path.to_owned(), limit }.into())
         }
-        Ok(_) => decode(path, &bytes).map(Some),
+        Ok(_) => Ok(Some(bytes)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(failed("read", path, error).into()),
     }

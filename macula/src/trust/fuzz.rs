@@ -1,5 +1,6 @@
-//! The fuzz targets for credentials, SPIFFE ids and revocations.
+//! The fuzz targets for credentials, SPIFFE ids, revocations and policies.
 
+use super::access::file::parse as parse_policy;
 use super::revocation::{Entry, RevocationSet};
 use super::signed::Statement;
 use super::{SpiffeId, revocation_file, samples};
@@ -48,4 +49,18 @@ pub(crate) fn revocations(bytes: &[u8]) {
 pub(crate) fn revocation_samples() -> Vec<Vec<u8>> {
     let entries = revocation_file::decode(samples::REVOCATIONS).unwrap_or_default();
     entries.into_iter().map(Vec::from).chain([samples::REVOCATIONS.into()]).collect()
+}
+
+pub(crate) fn policy(bytes: &[u8]) {
+    match (parse_policy(bytes), crate::text::decode(bytes)) {
+        (Ok(policy), Ok(text)) => {
+            let commented = parse_policy(format!("{text}\n# A comment.").as_bytes());
+            assert_eq!(commented.map(|it| it.status), Ok(policy.status));
+        }
+        (parsed, _) => assert!(parsed.is_err_and(|it| it.starts_with("line ")), "it names no line"),
+    }
+}
+
+pub(crate) fn policies() -> Vec<Vec<u8>> {
+    vec![samples::POLICY.into(), "mode = 'audit'".into()]
 }

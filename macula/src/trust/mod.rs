@@ -43,6 +43,8 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
+#[doc(hidden)]
+pub mod access;
 mod certificate;
 mod error;
 pub(crate) mod folder;
@@ -62,6 +64,8 @@ pub(crate) mod store;
 mod tests;
 mod time;
 
+#[doc(inline)]
+pub use access::{PolicyMode, PolicyStatus};
 pub use certificate::Certificate;
 pub use error::{CertificateError, RevokeError, TrustError};
 pub use revocation::Revocation;

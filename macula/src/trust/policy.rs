@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::access::AccessPolicy;
 use super::folder::CertFolder;
 use super::revocation::RevocationSet;
 use super::signed::Statement;
@@ -26,6 +27,8 @@ pub(crate) struct TrustPolicy {
     pub(crate) certs: Option<Arc<CertFolder>>,
     /// The signature of the node id by the certificate's key. Empty without certificates.
     pub(crate) credential: Bytes,
+    /// What the admitted nodes may do. `None` if they may do anything.
+    pub(crate) access: Option<Arc<AccessPolicy>>,
 }
 
 /// The values that bind the proofs of a cluster secret to one connection.
@@ -120,6 +123,7 @@ impl TrustPolicy {
             cookies: Vec::new(),
             certs: None,
             credential: Bytes::new(),
+            access: None,
         }
     }
 

@@ -11,3 +11,5 @@ pub(crate) fn verifier() -> Verifier {
     let anchors = webpki::anchor_from_trusted_cert(&ca).map(|anchor| anchor.to_owned());
     Verifier::new(anchors.into_iter().collect(), "shop", "test.example")
 }
+
+pub(super) const POLICY: &str = include_str!("samples/policy.toml");

@@ -6,10 +6,12 @@ use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use zeroize::Zeroizing;
 
+use super::access::{AccessPolicy, load};
 use super::folder::{
     CA_FILE, CHAIN_FILE, CertFolder, KEY_FILE, MAX_FILE_BYTES, REVOCATIONS_FILE, invalid,
 };
@@ -167,6 +169,12 @@ impl TrustSources {
         Ok(Some(certs))
     }
 
+    /// Reads the policy in the certificate directory, if there is one.
+    pub(crate) fn read_access_policy(&self) -> Result<Option<Arc<AccessPolicy>>, TrustError> {
+        let Some(dir) = &self.certs else { return Ok(None) };
+        Ok(load::read(&load::path_in(dir))?.map(Arc::new))
+    }
+
     /// Wraps the reason why the node cannot use its own certificate.
     pub(crate) fn certificate_error(&self, source: CertificateError) -> TrustError {
         TrustError::Certificate { dir: self.certs.clone().unwrap_or_default(), source }
@@ -211,7 +219,8 @@ impl TrustSources {
             _ => None,
         });
         let names = [CA_FILE, CHAIN_FILE, KEY_FILE, REVOCATIONS_FILE];
-        cookies.chain(self.certs.iter().flat_map(|dir| names.map(|name| dir.join(name)))).collect()
+        let certs = self.certs.iter().flat_map(|dir| names.map(|name| dir.join(name)));
+        cookies.chain(certs).chain(self.certs.as_deref().map(load::path_in)).collect()
     }
 
     /// A hash that changes when one of the [files](Self::files) does. It includes their content,

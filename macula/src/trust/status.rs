@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
 
-use super::Certificate;
 use super::store::TrustStore;
+use super::{Certificate, PolicyStatus};
 use crate::identity::{NodeId, Realm};
 
 /// What a node currently proves and accepts. It contains no secret. See
@@ -32,6 +32,9 @@ pub struct TrustStatus {
     /// most 1280. `None` from nodes up to 0.1.1, which also ignore the revocation of a key.
     #[serde(default)]
     pub hidden_peers: Option<Vec<(NodeId, Certificate)>>,
+    /// The `policy.toml` that is in force, if any. Nodes up to 0.1.1 ignore that file.
+    #[serde(default)]
+    pub policy: Option<PolicyStatus>,
 }
 
 impl TrustStore {
@@ -48,6 +51,7 @@ impl TrustStore {
             revocations_hash: revocations.set_hash(),
             has_stored_revocations: self.stored.load(Ordering::Relaxed) == revocations.set_hash(),
             hidden_peers: None,
+            policy: policy.access.as_ref().map(|access| access.status.clone()),
         }
     }
 }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::access::audit::AuditLog;
 use super::policy::{PeerProofs, ProofError, TrustPolicy};
 use super::revocation::{Entry, RevocationSet};
 use super::{Certificate, CertificateError, Revocation, RevokeError, Utc, unix_seconds};
@@ -24,6 +25,7 @@ pub(crate) struct TrustStore {
     pub(crate) stored: AtomicU64,
     /// Notified when the policy or the revocations change.
     pub(crate) changed: watch::Sender<()>,
+    pub(crate) audit: AuditLog,
     /// On an in-memory network, the wall clock follows the runtime's clock, which tests pause.
     virtual_start: Option<(SystemTime, Instant)>,
 }
@@ -35,6 +37,7 @@ impl TrustStore {
             revocations: Mutex::default(),
             stored: AtomicU64::new(0),
             changed: watch::Sender::new(()),
+            audit: AuditLog::default(),
             virtual_start: has_virtual_time.then(|| (SystemTime::now(), Instant::now())),
         }
     }

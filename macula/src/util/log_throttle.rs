@@ -28,6 +28,8 @@ pub(crate) enum LogSubject {
     Node(NodeId),
     /// This node, for events that peers trigger.
     ThisNode,
+    /// The hash of a node and of what it has attempted.
+    Action(u64),
 }
 
 /// The event that a line reports.
@@ -53,6 +55,7 @@ pub(crate) enum LogTopic {
     Proxy,
     Distrusted,
     BadRevocation,
+    Denied,
 }
 
 impl LogTopic {
@@ -60,6 +63,7 @@ impl LogTopic {
     /// and leave when a cluster starts; for errors, a few examples are enough.
     const fn max_peers(self) -> usize {
         match self {
+            Self::Denied => 1024,
             Self::Up | Self::Down => 512,
             Self::Unresponsive | Self::Recovered => 64,
             _ => 16,

@@ -184,6 +184,9 @@ pub(super) fn examples(path: &str) -> &'static [Example] {
                 "nebula bridge shop --outer-realm world --outer-seed hq.example:9444 --import Stock@hq",
             ),
         ],
+        "nebula policy" | "nebula policy check" => {
+            &[("Validate a policy before you roll it out", "nebula policy check policy.toml")]
+        }
         "nebula cookie" => &[("Generate a cluster secret", "nebula cookie new")],
         "nebula cookie new" => &[("Generate a cluster secret", "nebula cookie new")],
         "nebula cookie fingerprint" => &[(

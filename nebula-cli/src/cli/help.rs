@@ -15,7 +15,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Monitor and troubleshoot", &["doctor", "why", "calls", "history", "top", "dashboard"]),
     ("Operate the cluster", &["drain", "resume", "forget", "reclaim", "voters", "jobs"]),
     ("Run infrastructure", &["gateway", "relay", "bridge"]),
-    ("Manage trust", &["cookie", "ca", "cert", "revoke"]),
+    ("Manage trust", &["cookie", "ca", "cert", "revoke", "policy"]),
     ("Configure the CLI", &["context", "completions"]),
 ];
 

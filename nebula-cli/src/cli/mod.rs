@@ -257,6 +257,11 @@ pub(crate) enum CliCommand {
     /// the outer realm in NEBULA_OUTER_COOKIE or with `--outer-cookie-file`, or use `--outer-certs`.
     /// Only the services and events that you export or import are forwarded.
     Bridge(Box<crate::bridge::BridgeCommand>),
+    /// Validate an access policy
+    Policy {
+        #[command(subcommand)]
+        command: crate::policy::PolicyCommand,
+    },
     /// Manage cluster secrets (cookies)
     Cookie {
         #[command(subcommand)]

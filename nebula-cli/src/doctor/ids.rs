@@ -113,8 +113,16 @@ finding_ids! {
         RevocationsDiffer = "revocations-differ": "Nodes have different revocations",
         RevocationsNotStored = "revocations-not-stored": "Some nodes cannot store the revocations",
     }
+    "policy" {
+        PolicyDiffers = "policy-differs": "Nodes have different access policies",
+        PolicyUnsupported = "policy-unsupported": "A node is too old to enforce the policy",
+        PolicyAuditOnly = "policy-audit-only": "The policy is not enforced yet",
+        PolicyNotInCli = "policy-not-in-cli": "The CLI lacks the policy of the nodes",
+        PolicyDenied = "policy-denied": "The policy has denied an action",
+        PolicyWouldDeny = "policy-would-deny": "The policy would deny an action",
+    }
     "files" {
-        ReloadFailed = "reload-failed": "A changed secret or certificate file is invalid",
+        ReloadFailed = "reload-failed": "A changed secret, certificate or policy is invalid",
     }
     "relays" {
         NoRelay = "no-relay": "No relay responds to a node behind a NAT",

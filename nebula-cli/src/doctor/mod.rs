@@ -6,6 +6,7 @@ mod finding;
 mod ids;
 mod jobs;
 mod nodes;
+mod policy;
 mod setup;
 mod symptoms;
 mod trust;
@@ -97,6 +98,7 @@ fn run_checks(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         symptoms::check_signatures(snapshot),
         setup::check_topology(snapshot),
         trust::check_trust(snapshot),
+        policy::check_policy(snapshot),
         symptoms::check_stuck_calls(snapshot),
         symptoms::check_slow_errors(snapshot),
         warnings::check_warnings(snapshot),

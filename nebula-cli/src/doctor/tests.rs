@@ -68,6 +68,8 @@ fn warning_is_a_problem_while_ongoing_and_then_expires() {
         ("abandoned_writer_ids", (60, 20), None),
         ("dropped_field", (80_000, 80_000), Some("! contracts: `X` may have lost data…alias")),
         ("storage", (1, 1), Some("✗ storage")),
+        ("denied", (1, 1), Some("! policy: denied by a: X: why")),
+        ("would_deny", (1, 1), Some("! policy: would be denied by a: X: why…add a rule")),
         ("service_failed", (1, 1), Some("✗ failures")),
         ("of_a_later_release", (1, 1), Some("! nodes")),
         ("moved", (1, 1), None),
@@ -107,6 +109,35 @@ fn versions_are_named_with_their_nodes() {
         versions(json!({ "incidents": null }), ["0.1.0", "0.1.0"]),
         "the nodes run several versions: 0.1.0 on b; 0.1.0-beta on a"
     );
+}
+
+#[test]
+fn nodes_with_another_policy_or_an_old_release_are_named() {
+    let trust = |hidden_peers: Value, mode: Option<&str>| {
+        let policy = mode.map(|mode| json!({ "mode": mode, "fingerprint": "f1" }));
+        let status = json!({
+            "authorities": [], "revocations": 0, "revocations_hash": 0,
+            "has_stored_revocations": true, "hidden_peers": hidden_peers, "policy": policy,
+        });
+        Some(serde_json::from_value(status).unwrap())
+    };
+    let current = |mode| trust(json!([]), mode);
+    let differs = "✗ policy…no policy on b; the policy f1 (deny) on a";
+    let too_old = "✗ policy: too old to enforce a policy: b";
+    for (statuses, expected) in [
+        ([current(Some("deny")), current(Some("deny"))], None),
+        ([current(Some("audit")), current(Some("audit"))], Some("! policy…f1 (audit)")),
+        ([current(Some("deny")), current(None)], Some(differs)),
+        ([current(Some("deny")), trust(Value::Null, None)], Some(too_old)),
+        ([current(Some("deny")), None], Some(too_old)),
+        ([current(None), None], None),
+    ] {
+        let mut snapshot = snapshot(json!({}), Vec::new());
+        for (response, status) in snapshot.responses.iter_mut().zip(statuses) {
+            response.report.as_mut().unwrap().trust = status;
+        }
+        assert_found(&snapshot, expected.as_slice());
+    }
 }
 
 #[test]

@@ -194,6 +194,18 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
             ONGOING_SECONDS,
             "correct the file; the node works with its previous content, but may not restart",
         ),
+        IncidentKind::Denied => (
+            FindingId::PolicyDenied,
+            None,
+            RETENTION_SECONDS,
+            "add a rule if the action is legitimate; otherwise find out why that node attempts it",
+        ),
+        IncidentKind::WouldDeny => (
+            FindingId::PolicyWouldDeny,
+            None,
+            RETENTION_SECONDS,
+            "if the action is legitimate, add a rule before you set `mode = \"deny\"`",
+        ),
         IncidentKind::DroppedField => (
             FindingId::DroppedField,
             None,

@@ -258,6 +258,8 @@ impl IncidentRow {
             IncidentKind::UnscopedEvents => {
                 format!("every authenticated client of {nodes} can read all `{subject}` events")
             }
+            IncidentKind::Denied => format!("denied by {nodes}: {subject}: {detail}"),
+            IncidentKind::WouldDeny => format!("would be denied by {nodes}: {subject}: {detail}"),
             IncidentKind::DroppedField => {
                 format!("`{subject}` may have lost data on {nodes}{times}: {detail}")
             }

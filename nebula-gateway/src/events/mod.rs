@@ -17,6 +17,7 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures_util::{Stream, StreamExt as _, stream};
 use macula::sync::Mutex;
+use macula::trust::access::Permission;
 use nebula::bridging::{FeedItem, event_feed};
 use nebula::{Node, Status};
 use serde::Deserialize;
@@ -63,6 +64,9 @@ pub(crate) async fn handle(
     let (_, scope) = route.access.authorize_request(&request).await?;
     let forbidden = || Status::forbidden("this client may not read these events");
     let filter = Filter::new(scope.event_keys(&route.name).ok_or_else(forbidden)?, key.as_deref())?;
+    if !route.may_subscribe() {
+        return Err(Status::forbidden("the gateway may not subscribe to these events").into());
+    }
     let feed = route.get_or_start_feed();
     // If the node has stopped, the stream is empty. After an error, a browser would not reconnect.
     let _ = feed.is_subscribed.clone().wait_for(|is_subscribed| *is_subscribed).await;
@@ -75,6 +79,10 @@ pub(crate) async fn handle(
 impl ExposedEvents {
     pub(crate) fn new(node: Node, name: String, access: Arc<AccessControl>) -> Self {
         Self { node, name, access, running: Mutex::default() }
+    }
+
+    fn may_subscribe(&self) -> bool {
+        self.node.mesh().authorize(self.node.id(), Permission::Subscribe(&self.name)).is_ok()
     }
 
     /// Returns the running feed, starting it if necessary.
@@ -90,7 +98,7 @@ impl ExposedEvents {
         Arc::clone(current)
     }
 
-    /// Buffers events until the node stops, or no client can resume any more.
+    /// Buffers events until the node stops or loses its grant, or no client can resume any more.
     async fn run_feed(self: Arc<Self>, running: Arc<RunningFeed>, subscribed: watch::Sender<bool>) {
         let mut feed = event_feed(&self.node, &self.name);
         let mut sweeps = interval(IDLE_TIMEOUT / 4);
@@ -105,6 +113,9 @@ impl ExposedEvents {
                     }
                 }
                 _ = sweeps.tick() => {
+                    if !self.may_subscribe() {
+                        break;
+                    }
                     let mut current = self.running.lock();
                     // This task and the route hold one reference each.
                     let has_clients = Arc::strong_count(&running) > 2;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::rpc::{self, DeadlineBudget, RpcError};
+use macula::trust::access::Denial;
 
 use crate::client::error::CallError;
 use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
@@ -188,7 +189,9 @@ fn classify(failure: Failure, context: &FailureContext) -> (Outcome, MakeCallErr
             (Outcome::Denied(Some(Status::forbidden(reason))), from_log(Denied))
         }
         Rpc(RpcError::Denied(why)) => {
-            (Outcome::Denied(Status::from_bytes(&why).ok()), from_log(Denied))
+            let by_policy =
+                Denial::message_in_reply(&why).map(|it| Status::forbidden(it.to_owned()));
+            (Outcome::Denied(by_policy.or_else(|| Status::from_bytes(&why).ok())), from_log(Denied))
         }
         Rpc(RpcError::Overloaded { retry_after }) => (Outcome::Overloaded, overloaded(retry_after)),
         Failure::TooManyStreams { retry_after } => {

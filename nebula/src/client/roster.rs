@@ -113,7 +113,7 @@ impl CallRoster {
         }
         // The providers' topology may be about other nodes altogether.
         topology.take_if(|it| version.1.is_none() && it.configured(&selector).is_empty());
-        let method = plan.method.wire_id();
+        let method = (plan.method.names().0, plan.method.wire_id());
         Self {
             nodes: live.roster(mesh, method, providers, &selector, topology.as_deref()),
             topology,

@@ -72,7 +72,8 @@ impl CallSpec<'_> {
             };
             let order = Route::preview(&found.providers(Some(local_node), plan)?).into_iter();
             let order = order.take(MAX_CANDIDATES).filter_map(|it| found.nodes.get(it.index));
-            Some(order.map(describe).collect())
+            let is_denied = query.call_denial().is_some();
+            Some(order.filter(|it| !is_denied || it.id == local_node.id()).map(describe).collect())
         });
         let candidates: Vec<RouteCandidate> = candidates.flatten().unwrap_or_default();
         let why = self.why();

@@ -29,7 +29,7 @@ pub fn event_feed(node: &Node, name: &str) -> EventFeed {
 async fn run(node: Node, name: String, items: mpsc::Sender<Vec<FeedItem>>) {
     let service = match subscribe(&node, &name, &items).await {
         Ok(service) => Some(service),
-        Err(ServiceError::NodeStopped) => return,
+        Err(ServiceError::NodeStopped | ServiceError::Denied(_)) => return,
         Err(error) => {
             tracing::warn!(
                 target: "nebula::diagnostics::event_watch",

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::{FutureExt as _, StreamExt as _};
 use macula::identity::NodeId;
+use macula::trust::access::Permission;
 use nebula_codec::Format;
 use serde_json::Value;
 use tokio::sync::mpsc;
@@ -161,6 +162,7 @@ async fn tap_publisher(
     starts_with_gap: bool,
     events: mpsc::Sender<TapItem>,
 ) -> Result<(), CallError> {
+    let event_name = filter.name.clone();
     let mut copies = if publisher.id == node.id() {
         service::events(node.clone(), filter).map(Ok).boxed()
     } else {
@@ -189,6 +191,9 @@ async fn tap_publisher(
             Some(Ok(copy)) => copy,
             end => break end.transpose().map(drop),
         };
+        if node.mesh().authorize(publisher.id, Permission::Publish(&event_name)).is_err() {
+            continue;
+        }
         let body_json = json(&copy.body);
         let event = WatchedEvent {
             publisher: publisher.name.to_string(),

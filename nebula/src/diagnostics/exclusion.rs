@@ -1,5 +1,6 @@
 //! Stops the actors and singletons of a node whose certificate is expired or revoked, and restores
-//! them when the node is readmitted.
+//! them when the node is readmitted. Likewise stops each service that the access policy no longer
+//! lets the node serve.
 //!
 //! The cluster has moved that work to other nodes, so here it would run twice. Each round compares
 //! the services with the node's state, which also covers those that are started or activated
@@ -9,10 +10,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use macula::Mesh;
+use macula::trust::access::Permission;
 use nebula_supervisor::lifecycle::DesiredState;
 use tokio::time::Instant;
 
-use crate::builtin::spawn;
+use crate::builtin::{is_application_service, spawn};
 use crate::lock::singleton::is_singleton;
 use crate::node::Node;
 use crate::service::instance::ServiceHandle;
@@ -23,6 +25,8 @@ const REJOIN_TIMEOUT: Duration = Duration::from_secs(40);
 
 const EXCLUDED_REASON: &str = "the node's certificate is expired or revoked";
 const READMITTED_REASON: &str = "the node has been readmitted";
+const DENIED_REASON: &str = "the policy does not let the node serve it";
+const GRANTED_REASON: &str = "the policy lets the node serve it again";
 
 /// Decides whether the node [is excluded](Node::is_excluded), and applies that to its services.
 #[derive(Default)]
@@ -46,7 +50,13 @@ impl Exclusion {
             return;
         }
         for service in node.local_services() {
-            let change = if is_excluded { stop(node, &service) } else { restore(node, &service) };
+            let change = if is_denied(node, &service) {
+                stop(&service, DENIED_REASON)
+            } else if is_excluded {
+                stop(&service, EXCLUDED_REASON).filter(|_| must_be_unique(node, &service))
+            } else {
+                restore(node, &service)
+            };
             if let Some((state, reason)) = change {
                 // The service logs a failure, and retries its start.
                 spawn(node, async move { drop(service.set_admin(state, reason).await) });
@@ -61,27 +71,39 @@ fn has_rejoined(mesh: &Mesh) -> bool {
     !has_met_peer || mesh.view().nodes().iter().any(|member| mesh.peer(&member.id).connected)
 }
 
-fn stop(node: &Node, service: &ServiceHandle) -> Option<(DesiredState, &'static str)> {
+/// Also keeps the denial in the audit log while it lasts.
+fn is_denied(node: &Node, service: &ServiceHandle) -> bool {
+    let needed = Permission::to_serve(service.name(), |_| None);
+    let needed = needed.filter(|_| service.is_global() && is_application_service(service.name()));
+    needed.is_some_and(|needed| node.mesh().authorize(node.id(), needed).is_err())
+}
+
+fn must_be_unique(node: &Node, service: &ServiceHandle) -> bool {
+    is_singleton(service) || node.served(service.name()).is_some_and(|it| it.info().is_keyed())
+}
+
+fn stop(service: &ServiceHandle, reason: &'static str) -> Option<(DesiredState, &'static str)> {
     let status = service.status();
     let must_stop = if is_singleton(service) {
         status.admin != DesiredState::Inactive
     } else {
         // A service that is paused or drained has no actors, and keeps the operator's state.
-        let is_keyed = node.served(service.name()).is_some_and(|it| it.info().is_keyed());
-        is_keyed && status.admin == DesiredState::Active && !status.draining
+        status.admin == DesiredState::Active && !status.draining
     };
-    must_stop.then_some((DesiredState::Inactive, EXCLUDED_REASON))
+    must_stop.then_some((DesiredState::Inactive, reason))
 }
 
 fn restore(node: &Node, service: &ServiceHandle) -> Option<(DesiredState, &'static str)> {
     let status = service.status();
-    if status.admin != DesiredState::Inactive
-        || *status.reason != *EXCLUDED_REASON
-        || node.is_drained()
-    {
+    let reason = match &*status.reason {
+        EXCLUDED_REASON => READMITTED_REASON,
+        DENIED_REASON => GRANTED_REASON,
+        _ => return None,
+    };
+    if status.admin != DesiredState::Inactive || node.is_drained() {
         return None;
     }
     // A singleton that is paused takes part in the election.
     let state = if is_singleton(service) { DesiredState::Paused } else { DesiredState::Active };
-    Some((state, READMITTED_REASON))
+    Some((state, reason))
 }

@@ -185,7 +185,13 @@ impl ClusterHandle<'_> {
         }
         let bridged = self.instances(&any_cluster(without_wildcard(service)));
         let instances = [self.instances(service), bridged].concat();
-        let method = instances.iter().flat_map(|instance| &instance.methods).next();
+        // The request is addressed to a method, and the access policy may grant only some.
+        let is_denied = |method| {
+            let needed = macula::trust::access::Permission::to_call(service, method, |_| None);
+            needed.is_some_and(|it| !self.0.mesh().is_granted(self.0.id(), it))
+        };
+        let methods = instances.iter().flat_map(|instance| &instance.methods);
+        let method = methods.min_by_key(|method| is_denied(&method.name));
         // Without a method, the call fails with an error that lists the known services.
         let method = method.map_or("", |method| &method.name);
         RawCall::new(self.0.calling_node(), service, method, Value::Null).describe().await

@@ -3,19 +3,17 @@
 use std::borrow::Cow;
 
 use macula::identity::NodeId;
+use macula::trust::access::{MAX_RULES, Subject};
+pub use macula::trust::access::{MalformedRule, Rule, Verdict, Who};
 use nebula_config::{Invalid, Schema};
 use nebula_supervisor::children::Children;
 use serde::{Deserialize, Serialize};
 
 use super::common::{PluginSettings, require_methods};
-pub use super::logic::rule::{MalformedRule, Rule, Verdict, Who};
 use crate::context::Caller;
 use crate::error::Result;
 use crate::service::plugin::{Host, Inbound, Plugin, Refusal, Updated};
 use crate::status::Status;
-
-/// The maximum number of rules.
-const MAX_RULES: usize = 256;
 
 /// Rejects calls based on the caller, as [`Denied`](crate::CallError::Denied) with the status
 /// `forbidden` and the rule that applied. Rejected calls have not been executed.
@@ -36,6 +34,10 @@ const MAX_RULES: usize = 256;
 /// implementation directly. [`judge_this_node`](Self::judge_this_node) checks its id, name and tags
 /// like those of other nodes. A caller without a node is not authenticated, and is rejected as
 /// `unauthorized` unless a rule for all callers ([`Who::Anyone`]) allows it.
+///
+/// A stream is checked when it opens. It is aborted if its caller's certificate gets another name
+/// or other tags, but not if these rules change. An [access policy](crate::guide::policy) checks
+/// streams again, and also restricts who serves.
 ///
 /// The plugin is named `access`. Its configuration section, [`AuthorizeConfig`], is
 /// `[plugins.access]`, and may be changed while the service runs:
@@ -88,7 +90,7 @@ impl AuthorizeConfig {
     fn decide(&self, caller: Option<&Caller>, method: &str) -> Option<(Verdict, Option<usize>)> {
         let is_unknown = caller.is_some_and(|node| node.name.is_empty());
         for (index, rule) in self.rules.iter().enumerate() {
-            if rule.matches(caller, method) {
+            if rule.matches(caller.map(|it| it as _), method) {
                 return Some((rule.verdict(), Some(index)));
             }
             if is_unknown && rule.needs_name_or_tags(method) {
@@ -163,6 +165,21 @@ impl Authorize {
     pub fn judge_this_node(mut self) -> Self {
         self.settings.change(|config| config.judge_this_node = true);
         self
+    }
+}
+
+#[doc(hidden)]
+impl Subject for Caller {
+    fn id(&self) -> NodeId {
+        self.id
+    }
+
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn has_tag(&self, tag: &str) -> bool {
+        self.tags.iter().any(|announced| **announced == *tag)
     }
 }
 

@@ -78,6 +78,10 @@ pub enum PublishError {
     /// The node has stopped. The event was not published.
     #[error("event not published: the node has stopped")]
     NodeStopped,
+    /// The node's [access policy](crate::guide::policy) does not let it publish events of this
+    /// type. The event was not published.
+    #[error("event not published: {0}")]
+    Denied(Box<str>),
 }
 
 /// A receiver that has not acknowledged an event. `Display` describes the delivery status.
@@ -134,8 +138,8 @@ fn list(all: &[NotReceived]) -> String {
     all.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Oversized events, invalid topics and slow subscribers map to specific statuses. Everything else
-/// is an internal error.
+/// Oversized events, invalid topics, slow subscribers and denials map to specific statuses.
+/// Everything else is an internal error.
 impl IntoStatus for PublishError {
     fn status(&self) -> Status {
         let message = self.to_string();
@@ -145,6 +149,7 @@ impl IntoStatus for PublishError {
             Self::NoRoom { .. } | Self::NoSubscribers { .. } | Self::NodeStopped => {
                 Status::service_not_available(message)
             }
+            Self::Denied(_) => Status::forbidden(message),
             _ => Status::internal_error(message),
         }
     }
@@ -225,10 +230,14 @@ pub enum SubscribeError {
     /// The node has stopped.
     #[error("the node has stopped")]
     NodeStopped,
+    /// The node's [access policy](crate::guide::policy) does not let it subscribe to events of this
+    /// type.
+    #[error("{0}")]
+    Denied(Box<str>),
 }
 
-/// Invalid keys, invalid patterns and too many subscriptions map to specific statuses. Everything
-/// else is an internal error.
+/// Invalid keys, invalid patterns, too many subscriptions and denials map to specific statuses.
+/// Everything else is an internal error.
 impl IntoStatus for SubscribeError {
     fn status(&self) -> Status {
         let message = self.to_string();
@@ -240,6 +249,7 @@ impl IntoStatus for SubscribeError {
             Self::TooMany { .. } | Self::TooManyPatterns { .. } | Self::NodeStopped => {
                 Status::service_not_available(message)
             }
+            Self::Denied(_) => Status::forbidden(message),
             _ => Status::internal_error(message),
         }
     }

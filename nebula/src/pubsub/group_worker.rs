@@ -179,6 +179,7 @@ impl<'n> IntoFuture for StartWorker<'n> {
             in_runtime(self.node, start).await.map_err(|error| match error {
                 ServiceError::NameTaken(_) => SubscribeError::InGroup(self.group),
                 ServiceError::Name(_) => SubscribeError::GroupName(self.group),
+                ServiceError::Denied(reason) => SubscribeError::Denied(reason),
                 error => error.into(),
             })
         })

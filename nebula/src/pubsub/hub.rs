@@ -9,6 +9,7 @@ use std::time::Duration;
 use macula::directory::View;
 use macula::identity::NodeId;
 use macula::sync::RwLock;
+use macula::trust::access::Permission;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -205,7 +206,7 @@ impl Receivers {
         let no_subscribers = SubscribingNodes::default();
         let subscribers = self.subscribers.get(&topic.service).unwrap_or(&no_subscribers);
         let feeds = Vec::from_iter(self.feeds.iter().filter(|it| it.event == topic.info.name));
-        let retaining = topic.info.keep_last.then(|| retaining_nodes(topic, &self.view));
+        let retaining = topic.info.keep_last.then(|| retaining_nodes(topic, node, &self.view));
         let mut outbox = topic.outbox.lock();
         if !outbox.accepts_version(self.version) {
             return;
@@ -259,6 +260,14 @@ fn is_listed(node: &Node, caller: NodeId, event: &str, since: u64) -> bool {
 impl EventSource for PublisherService {
     async fn subscribe(&self, cx: &Context, event: String, update: FilterUpdate) -> bool {
         let Some(caller) = cx.caller() else { return false };
+        // The receiver of a denied caller would never appear in the view.
+        let mesh = self.node.mesh();
+        let needed = Permission::to_serve(&event, |_| None);
+        if mesh.record(&caller.id).is_some()
+            && needed.is_some_and(|it| mesh.denial(caller.id, it).is_some())
+        {
+            return false;
+        }
         let mut versions = self.node.mesh().watch_view();
         // Without a topic, the reply depends on the caller's record, which may not have arrived.
         let (topic, group) = loop {
@@ -301,6 +310,7 @@ impl EventSource for PublisherService {
     ) -> Option<KeptEvents> {
         let topic = self.topic(&event)?;
         let caller = cx.caller()?;
+        self.node.mesh().authorize(caller.id, Permission::Subscribe(topic.info.name)).ok()?;
         let peer =
             topic.outbox.lock().peers.get(&caller.id).map(|peer| peer.subscribing_node.clone());
         let peer = peer.filter(|peer| !peer.is_legacy);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use macula::directory::View;
 use macula::identity::NodeId;
+use macula::trust::access::Permission;
 use nebula_util::backoff::Backoff;
 use nebula_util::fnv::{FNV_OFFSET, fnv1a, method_id};
 use tokio::sync::Notify;
@@ -29,14 +30,20 @@ fn service_name(topic: &Topic) -> String {
 }
 
 /// The nodes that retain events of this type.
-pub(super) fn retaining_nodes(topic: &Topic, view: &View) -> BTreeSet<NodeId> {
+pub(super) fn retaining_nodes(topic: &Topic, node: &Node, view: &View) -> BTreeSet<NodeId> {
     let providers = view.providers(method_id(&service_name(topic), "claim"));
-    providers.iter().map(|provider| provider.node).collect()
+    let needed = Permission::Publish(topic.info.name);
+    providers
+        .iter()
+        .map(|it| it.node)
+        .filter(|it| node.mesh().denial(*it, needed).is_none())
+        .collect()
 }
 
 /// Starts the service that receives claims. Publishing works without it.
 pub(super) async fn receive_claims(topic: &Arc<Topic>, node: &Node) {
-    let service = Service::new(RetainerService(Arc::clone(topic))).name(service_name(topic));
+    let service =
+        Service::new(RetainerService(Arc::clone(topic), node.clone())).name(service_name(topic));
     match node.serve(service).await {
         Ok(_) | Err(ServiceError::NameTaken(_) | ServiceError::NodeStopped) => {}
         Err(error) => tracing::warn!(
@@ -48,11 +55,14 @@ pub(super) async fn receive_claims(topic: &Arc<Topic>, node: &Node) {
     }
 }
 
-struct RetainerService(Arc<Topic>);
+struct RetainerService(Arc<Topic>, Node);
 
 impl EventRetainer for RetainerService {
     async fn claim(&self, cx: &Context, claims: Vec<Claim>) {
         let Some(caller) = cx.caller() else { return };
+        if self.1.mesh().authorize(caller.id, Permission::Publish(self.0.info.name)).is_err() {
+            return;
+        }
         for claim @ (key, time) in &claims {
             // This node's next event of the key is then newer, even if its clock lags.
             self.0.newest_event_times.lock().add(key, *time);

@@ -9,6 +9,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use macula::trust::access::Permission;
 use nebula_codec::Format;
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
@@ -200,7 +201,8 @@ fn publish_now<E: Event>(
         PendingPublish { topic, event, encode, options }
     };
     let must_wait = options.needs_acks || options.min_receivers > 0;
-    if must_wait || !topic.is_published() || are_spans_enabled() {
+    let is_granted = node.mesh().is_granted(node.id(), Permission::Publish(topic.info.name));
+    if must_wait || !is_granted || !topic.is_published() || are_spans_enabled() {
         return Ok(Err(defer(Arc::new(event))));
     }
     let trace = TraceContext::current();
@@ -252,12 +254,14 @@ pub(super) async fn publish_encoded(
     PendingPublish { topic, event, encode, options }.publish_in_span(node, None).await.map(drop)
 }
 
-/// Opens the queues of a topic before its first event.
+/// Checks that the node may publish, and opens the queues of a topic before its first event.
 pub(super) async fn ensure_publishing(
     node: &Node,
     topic: &Arc<Topic>,
     deadline: Instant,
 ) -> Result<(), PublishError> {
+    let authorized = node.mesh().authorize(node.id(), Permission::Publish(topic.info.name));
+    authorized.map_err(|denial| PublishError::Denied(denial.to_string().into()))?;
     if !topic.is_published() {
         let begin = start_publishing(EventHub::for_node(node), Arc::clone(topic), node.clone());
         let started = timeout_at(deadline, run_in_task(node, begin)).await;

@@ -23,6 +23,7 @@ use crate::node::Node;
 
 /// Delay before a failed batch is retransmitted.
 const RETRANSMIT_DELAY: Duration = Duration::from_millis(50);
+const DENIED_RETRANSMIT_DELAY: Duration = Duration::from_secs(1);
 
 /// The receiver of a send queue.
 pub(super) enum Recipient {
@@ -129,7 +130,7 @@ fn with_queue<R>(
 
 /// Whether the error is permanent, so that retrying the same message would fail again.
 pub(super) fn is_permanent_error(error: &CallError) -> bool {
-    matches!(error, CallError::TooLarge { .. } | CallError::Protocol(_))
+    matches!(error, CallError::TooLarge { .. } | CallError::Protocol(_) | CallError::Denied(_))
 }
 
 /// Sends a batch, and returns it with the reply and the elapsed time. After a failure, sleeps
@@ -150,6 +151,10 @@ async fn send(
     match &reply {
         Ok((BatchReply::Next(_), _)) => return (batch, reply, elapsed),
         Ok((BatchReply::Reopen, _)) => {}
+        // An abandoned batch is resent without its events, to report their loss.
+        Err(CallError::Denied(_)) if batch.events.is_empty() => {
+            tokio::time::sleep(DENIED_RETRANSMIT_DELAY).await;
+        }
         Err(error) if is_permanent_error(error) => {
             tracing::warn!(target: "nebula::pubsub::transfer", %error, "cannot send event batch");
         }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use macula::trust::access::Permission;
 use nebula_codec::Format;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -219,6 +220,8 @@ pub(super) fn register(
     excludes_local: bool,
 ) -> BoxFuture<'_, Result<SubscriptionGuard, SubscribeError>> {
     Box::pin(async move {
+        let authorized = node.mesh().authorize(node.id(), Permission::Subscribe(topic.info.name));
+        authorized.map_err(|denial| SubscribeError::Denied(denial.to_string().into()))?;
         let hub = EventHub::for_node(node);
         let registration = SubscriptionGuard::new(&topic, node, subscriber)?;
         let started_receiver =
@@ -314,7 +317,12 @@ impl SubscriptionGuard {
                 self.subscriber.key_selection.interests().filter(|_| has_same_key_type);
             let call = client.last_events(self.topic.service.clone(), key_selection);
             match call.to(publisher.id).no_wait().await {
-                Ok(retained) => Some((publisher, retained?)),
+                Ok(retained) => {
+                    let retained = retained?;
+                    let needed = Permission::Publish(self.topic.info.name);
+                    self.node.mesh().authorize(publisher.id, needed).ok()?;
+                    Some((publisher, retained))
+                }
                 Err(error) => {
                     tracing::debug!(
                         target: "nebula::pubsub::subscribe",

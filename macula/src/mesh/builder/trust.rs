@@ -34,7 +34,7 @@ impl MeshBuilder {
     /// Authenticates nodes by [certificates](crate::trust) instead of a cluster secret. The default
     /// is the directory in `MACULA_CERTS`, if that is set.
     ///
-    /// The directory has these PEM files, which are reloaded every two seconds:
+    /// The directory has these files, which are reloaded every two seconds:
     ///
     /// | file | content |
     /// |---|---|
@@ -42,6 +42,7 @@ impl MeshBuilder {
     /// | `tls.crt` | the node's certificate with its [`SpiffeId`](crate::trust::SpiffeId), and then any intermediates |
     /// | `tls.key` | its private key, which must not be world-readable |
     /// | `revoked.pem` | optional: [revocations](crate::Mesh::export_revocations) |
+    /// | `policy.toml` | optional: what each node may do; see the page "Access policy" of the manual |
     ///
     /// Startup fails unless the certificate has the node's realm, and for a node that is not
     /// hidden, its name and tags. A certificate with the role `leaf` makes the node

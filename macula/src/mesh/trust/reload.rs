@@ -9,6 +9,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::TrustEnforcer;
+use super::access::log_policy;
 use crate::directory::credential;
 use crate::error::StartError;
 use crate::identity::cookie::default_config_dir;
@@ -16,6 +17,7 @@ use crate::identity::{NodeId, Realm};
 use crate::incidents::IncidentKind;
 use crate::mesh::builder::{KeySource, MeshBuilder};
 use crate::text::Safe;
+use crate::trust::access::AccessPolicy;
 use crate::trust::folder::CertFolder;
 use crate::trust::policy::TrustPolicy;
 use crate::trust::revocation::{Entry, RevocationSet, check_own};
@@ -35,6 +37,7 @@ pub(in crate::mesh) struct LoadedTrust {
     files: WatchedFiles,
     cookies: Vec<Realm>,
     certs: Option<CertFolder>,
+    access: Option<Arc<AccessPolicy>>,
     revocations: RevocationSet,
 }
 
@@ -52,6 +55,8 @@ impl LoadedTrust {
         let mut cookies = sources.read_cookies()?;
         cookies.dedup_by(|a, b| a.has_same_cookie(b));
         warn_of_suspect_cookies(&cookies);
+        let access = sources.read_access_policy()?;
+        access.iter().for_each(|policy| log_policy(&policy.status));
         let certs = sources.read_certs(unix_seconds(SystemTime::now()))?;
         let mut revocations = RevocationSet::default();
         if let Some(CertFolder { certificate, verifier, .. }) = &certs {
@@ -82,6 +87,7 @@ impl LoadedTrust {
             files: WatchedFiles { sources: Arc::new(sources), hash },
             cookies,
             certs,
+            access,
             revocations,
         })
     }
@@ -91,7 +97,11 @@ impl LoadedTrust {
         node: NodeId,
         builder: &MeshBuilder,
     ) -> Result<(TrustStore, WatchedFiles), TrustError> {
-        let mut policy = TrustPolicy { cookies: self.cookies, ..TrustPolicy::new(&builder.realm) };
+        let mut policy = TrustPolicy {
+            cookies: self.cookies,
+            access: self.access,
+            ..TrustPolicy::new(&builder.realm)
+        };
         if let Some(certs) = self.certs {
             policy
                 .set_certs(certs, node)
@@ -157,6 +167,7 @@ fn log_ignored(error: Option<impl std::fmt::Display>) {
 struct Reloaded {
     cookies: Result<Vec<Realm>, String>,
     certs: Result<Option<CertFolder>, TrustError>,
+    access: Result<Option<Arc<AccessPolicy>>, TrustError>,
     revocations: Result<Vec<Bytes>, TrustError>,
 }
 
@@ -214,6 +225,7 @@ impl TrustEnforcer {
             let reloaded = Reloaded {
                 cookies: sources.reread_cookies(&policy.cookies),
                 certs: sources.read_certs(now),
+                access: sources.read_access_policy(),
                 revocations: policy
                     .certs
                     .as_ref()
@@ -236,6 +248,10 @@ impl TrustEnforcer {
         match reloaded.cookies {
             Ok(cookies) => policy.cookies = cookies,
             Err(error) => errors.push(("cluster secret", error)),
+        }
+        match reloaded.access {
+            Ok(access) => policy.access = access,
+            Err(error) => errors.push(("policy", error.to_string())),
         }
         let in_files = reloaded.revocations.as_deref().unwrap_or_default();
         let renewed = reloaded.certs.and_then(|certs| {
@@ -323,6 +339,9 @@ impl TrustEnforcer {
             warn_of_suspect_cookies(&self.local.trust.policy.load().cookies);
             let accepted = status.accepted_cookie;
             tracing::info!(target: "macula::trust", secret = status.cookie, accepted, "cluster secrets reloaded");
+        }
+        if status.policy != before.policy {
+            self.on_access_policy_changed(status.policy.as_ref());
         }
         if status.authorities != before.authorities {
             let dropped = self.local.trust.revocations.lock().set_authorities(&status.authorities);

@@ -26,8 +26,8 @@ pub(in crate::rpc) struct IncomingCalls {
 /// Maps a peer's cancellations to its requests.
 #[derive(Debug, Default)]
 struct Cancellations {
-    /// The controls of requests that did not complete on their first poll.
-    running: BTreeMap<u64, CallControl>,
+    /// The methods and controls of requests that did not complete on their first poll.
+    running: BTreeMap<u64, (u64, CallControl)>,
     /// The most recent requests that were cancelled before they arrived: a cancellation is small
     /// and may overtake its request.
     early: VecDeque<u64>,
@@ -63,9 +63,10 @@ impl IncomingCalls {
     pub(in crate::rpc) fn begin(
         &self,
         id: u64,
+        method: u64,
         control: CallControl,
     ) -> Result<(), ProtocolViolation> {
-        match self.register(id, control) {
+        match self.register(id, method, control) {
             None => Ok(()),
             Some(earlier) => {
                 earlier.cancel();
@@ -75,8 +76,14 @@ impl IncomingCalls {
     }
 
     /// Registers a request whose reply is being sent, so that it can still be cancelled.
-    pub(in crate::rpc) fn register_reply(&self, id: u64, control: CallControl) {
-        drop(self.register(id, control));
+    pub(in crate::rpc) fn register_reply(&self, id: u64, method: u64, control: CallControl) {
+        drop(self.register(id, method, control));
+    }
+
+    /// The methods and controls of the requests that have opened a stream.
+    pub(super) fn streams(&self) -> Vec<(u64, CallControl)> {
+        let cancellations = self.cancellations.lock();
+        cancellations.running.values().filter(|(_, it)| it.has_streams()).cloned().collect()
     }
 
     /// Unregisters a request.
@@ -98,7 +105,7 @@ impl IncomingCalls {
             }
             control
         };
-        if let Some(control) = control {
+        if let Some((_, control)) = control {
             control.cancel();
         }
     }
@@ -116,19 +123,19 @@ impl IncomingCalls {
             cancellations.closed = true;
             std::mem::take(&mut cancellations.running)
         };
-        running.into_values().for_each(|control| control.cancel());
+        running.into_values().for_each(|(_, control)| control.cancel());
     }
 
     /// Stores the control of a request, or cancels it if the request is already cancelled. Returns
     /// the previous control with the same id.
-    fn register(&self, id: u64, control: CallControl) -> Option<CallControl> {
+    fn register(&self, id: u64, method: u64, control: CallControl) -> Option<CallControl> {
         let mut cancellations = self.cancellations.lock();
         if cancellations.closed || (has_dedicated_stream(id) && cancellations.take_early(id)) {
             drop(cancellations);
             control.cancel();
             return None;
         }
-        cancellations.running.insert(id, control)
+        cancellations.running.insert(id, (method, control)).map(|(_, earlier)| earlier)
     }
 }
 

@@ -45,7 +45,7 @@ impl Handler for Echo {
 /// A node that only sends and handles calls.
 struct Peer {
     key: SecretKey,
-    trust: TrustStore,
+    trust: Arc<TrustStore>,
     endpoint: Endpoint,
     me: Member,
     server: Arc<RpcServer>,
@@ -83,8 +83,10 @@ impl Peer {
         let identity = TlsIdentity::new(&key);
         let cookies = vec![Realm::new("test", Cookie::new("of a test").unwrap()).unwrap()];
         let services = ServiceTable::new(services).unwrap();
+        let trust =
+            Arc::new(TrustStore::new(TrustPolicy { cookies, ..TrustPolicy::new("test") }, true));
         Self {
-            trust: TrustStore::new(TrustPolicy { cookies, ..TrustPolicy::new("test") }, true),
+            trust: Arc::clone(&trust),
             endpoint: Endpoint::bind(addr, Some(network), &identity, &limits, None).unwrap(),
             me: Member { id: key.id(), addr, generation: 1 },
             server: Arc::new(RpcServer::new(
@@ -92,6 +94,7 @@ impl Peer {
                 services,
                 CallSpawner::default(),
                 Arc::<PeerLogThrottle>::default(),
+                trust,
             )),
             key,
         }

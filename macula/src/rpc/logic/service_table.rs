@@ -13,6 +13,8 @@ use crate::rpc::{Method, Service};
 /// Services, indexed by method wire id.
 #[derive(Default)]
 pub(crate) struct ServiceTable {
+    /// Increases with each replacement.
+    pub(crate) version: u64,
     services: Vec<Arc<Service>>,
     /// The size of each service in the node record, in bytes.
     sizes: Vec<usize>,
@@ -59,7 +61,7 @@ impl ServiceTable {
                 }
             }
         }
-        Ok(Self { services: services.to_vec(), sizes, methods })
+        Ok(Self { version: self.version + 1, services: services.to_vec(), sizes, methods })
     }
 
     /// The size of all services in the node record, in bytes.

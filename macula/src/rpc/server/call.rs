@@ -30,6 +30,8 @@ use crate::wire::ReplyStatus;
 pub(super) struct IncomingCall {
     channel: Arc<Channel>,
     id: u64,
+    /// The wire id of the method.
+    method: u64,
     /// The signature hash in the request.
     signature_hash: [u8; 8],
     control: CallControl,
@@ -50,6 +52,7 @@ impl IncomingCall {
     pub(super) fn new(
         channel: Arc<Channel>,
         id: u64,
+        method: u64,
         signature_hash: [u8; 8],
         control: CallControl,
     ) -> Self {
@@ -59,6 +62,7 @@ impl IncomingCall {
         Self {
             channel,
             id,
+            method,
             signature_hash,
             control,
             registered: false,
@@ -187,7 +191,7 @@ impl IncomingCall {
     /// Allows the peer to cancel the call while it runs.
     fn register(&mut self) -> Result<(), ProtocolViolation> {
         self.registered = true;
-        self.channel.running.begin(self.id, self.control.clone())
+        self.channel.running.begin(self.id, self.method, self.control.clone())
     }
 
     async fn run(self, service: &Arc<Service>, incoming: Incoming, mut permit: Permit) {
@@ -232,8 +236,13 @@ impl IncomingCall {
         let control = &self.control;
         let mut token = None;
         // The task pool polls this future at the cancellation and at the deadline.
-        let outcome =
-            poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| future.poll_unpin(cx))) {
+        let outcome = poll_fn(|cx| {
+            // Checked first, because a handler that sees the cancellation may end its stream as if
+            // it were complete.
+            if control.is_aborted() {
+                return Poll::Ready(HandlerOutcome::Cancelled);
+            }
+            match catch_unwind(AssertUnwindSafe(|| future.poll_unpin(cx))) {
                 Ok(Poll::Ready(result)) => Poll::Ready(HandlerOutcome::Returned(result)),
                 // A panic of the handler fails only its own call.
                 Err(panic) => Poll::Ready(HandlerOutcome::Returned(Err(panic_error(&*panic)))),
@@ -242,11 +251,14 @@ impl IncomingCall {
                 }
                 _ if may_expire && control.expire() => Poll::Ready(HandlerOutcome::Expired),
                 _ => Poll::Pending,
-            })
-            .await;
+            }
+        })
+        .await;
         drop(future);
         let status = match outcome {
             HandlerOutcome::Returned(result) => self.finish(result, permit),
+            // Dropping the call sends the reply.
+            HandlerOutcome::Cancelled if control.is_aborted() => ReplyStatus::Aborted,
             HandlerOutcome::Cancelled => {
                 let is_timed_out =
                     is_nearly_expired(started_at, control.deadline(), Instant::now())

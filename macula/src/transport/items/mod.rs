@@ -154,6 +154,11 @@ impl ItemStreams {
         self.state.lock().calls.insert(call, method);
     }
 
+    /// Whether an outgoing streaming call has a method that `is_wanted` accepts.
+    pub(crate) fn has_call(&self, is_wanted: impl Fn(u64) -> bool) -> bool {
+        self.state.lock().calls.methods().any(is_wanted)
+    }
+
     /// Unregisters an expected stream, so that its items are rejected from now on.
     pub(crate) fn forget(&self, id: ItemStreamId) {
         let mut state = self.state.lock();

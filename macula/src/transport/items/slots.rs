@@ -21,8 +21,11 @@ impl CallSlots {
             return false;
         }
         let free = (RESERVED_STREAMING_CALLS as usize).saturating_sub(self.reserved.len());
-        let methods = self.reserved.values().chain(self.shared.values());
-        methods.filter(|other| **other == method).take(free).count() == free
+        self.methods().filter(|other| *other == method).take(free).count() == free
+    }
+
+    pub(super) fn methods(&self) -> impl Iterator<Item = u64> {
+        self.reserved.values().chain(self.shared.values()).copied()
     }
 
     pub(super) fn insert(&mut self, call: u64, method: u64) {

@@ -5,6 +5,7 @@
 //! closure choose, and [`bridges`] finds bridges to other clusters.
 
 pub(crate) mod bridges;
+mod denials;
 pub(crate) mod names;
 pub(crate) mod pick;
 mod providers;

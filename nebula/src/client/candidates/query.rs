@@ -114,6 +114,9 @@ impl ProviderQuery<'_> {
                 continue;
             }
             let Some(target) = matching(&provider.node) else { continue };
+            if !view.permits(&provider.node, |service| service == plan.method.names().0) {
+                continue;
+            }
             if plan.accepts_signature(provider.key) {
                 eligible.push(target);
             } else {
@@ -141,7 +144,13 @@ impl ProviderQuery<'_> {
                 )
             }),
         };
-        let mut reasons: Vec<_> = view.nodes().iter().map(reason).collect();
+        let call_denial = self.call_denial();
+        let with_denial = |node_view: &NodeView| {
+            let (name, reason) = reason(node_view);
+            let denial = call_denial.as_ref().filter(|_| node_view.id != self.local_node.id());
+            (name, reason.or_else(|| Some(format!("would deny the call: {}", denial?))))
+        };
+        let mut reasons: Vec<_> = view.nodes().iter().map(with_denial).collect();
         reasons.sort_by(|(a, a_reason), (b, b_reason)| {
             a_reason.is_some().cmp(&b_reason.is_some()).then_with(|| a.cmp(b))
         });
@@ -198,6 +207,9 @@ impl ProviderQuery<'_> {
                 "is a remote node, and `{service}` is not `#[service(global)]`, so it accepts \
                  only local calls"
             ));
+        }
+        if let Some(denial) = self.provider_denial(record) {
+            return Some(format!("is ignored: {denial}"));
         }
         let mut signatures = served_keys(view, plan.method.wire_id(), &node_view.id).peekable();
         if signatures.peek().is_none() {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use macula::Mesh;
 use macula::directory::{MAX_METHODS, NodeRecord, NodeStatus, View};
 use macula::identity::NodeId;
+use macula::trust::access::Permission;
 use tokio::time::Instant;
 
 use super::LiveCluster;
@@ -38,7 +39,7 @@ impl LiveCluster {
     pub(crate) fn roster(
         &self,
         mesh: &Mesh,
-        method: u64,
+        (service, method): (&str, u64),
         providers: &[NodeRef],
         selector: &Selector,
         topology: Option<&Topology>,
@@ -47,13 +48,20 @@ impl LiveCluster {
         let nodes = self.nodes();
         let drained = nodes.iter().filter(|it| it.runtime().is_some_and(|it| it.is_drained));
         let drained = BTreeSet::from_iter(drained.map(|node| node.id()));
+        // A live node that the access policy denies the service is not expected to serve it.
+        let view = mesh.view();
+        let needed = Permission::to_serve(service, |_| None);
+        let is_denied = |id: &NodeId| needed.is_some_and(|it| mesh.denial(*id, it).is_some());
+        let known = view.nodes().iter().filter(|it| it.record.is_some());
+        let denied = BTreeSet::from_iter(known.map(|it| it.id).filter(is_denied));
         let seen = self.seen.lock();
         let seen = seen.iter().map(|(name, node)| {
-            let serves = node.methods.contains(&method);
+            let may_serve = !denied.contains(&node.record.node);
+            let serves = may_serve && node.methods.contains(&method);
             // A node that was drained before this node joined may have served anything.
             let has_withdrawn = node.withdrawn.contains(&method)
                 || (node.withdrawn.is_empty() && drained.contains(&node.record.node));
-            let is_expected = (serves || has_withdrawn) && !node.is_forgotten;
+            let is_expected = may_serve && (serves || has_withdrawn) && !node.is_forgotten;
             SeenNode {
                 name,
                 tags: &node.record.tags,

@@ -4,4 +4,3 @@
 
 pub(super) mod buckets;
 pub(super) mod lru;
-pub(super) mod rule;

@@ -92,6 +92,9 @@ pub enum ServiceError {
         /// The error message of the plugin.
         message: String,
     },
+    /// The node's [access policy](crate::guide::policy) does not let it serve the service.
+    #[error("{0}")]
+    Denied(Box<str>),
 }
 
 impl From<ServiceError> for Error {

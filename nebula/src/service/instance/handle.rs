@@ -34,6 +34,10 @@ pub struct ServiceHandle {
 }
 
 impl ServiceHandle {
+    pub(crate) fn is_global(&self) -> bool {
+        self.instance.global
+    }
+
     /// Aborts the service immediately, in any state and without calling hooks, because its node is
     /// gone.
     pub(crate) fn abandon(&self) {

@@ -9,6 +9,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::sync::Mutex;
 use macula::text::Safe;
+use macula::trust::access::Permission;
 use nebula_config::{ConfigCell, ConfigChange, LayerValues, SectionId, read_layers};
 use nebula_supervisor::lifecycle::managed::StatusCell;
 use nebula_supervisor::lifecycle::{
@@ -86,6 +87,11 @@ impl Service {
         }
         let Self { source, version, class, metadata, plugins: requested, .. } = self;
         let name: Arc<str> = info.service_name().into();
+        let needed = Permission::to_serve(&name, |key| metadata.get(key).map(String::as_str));
+        if let Some(needed) = needed.filter(|_| info.is_global()) {
+            let authorized = node.mesh.authorize(node.mesh.id(), needed);
+            authorized.map_err(|denial| ServiceError::Denied(denial.to_string().into()))?;
+        }
         let plugins = resolve(&requested, &[])?;
         let mut sections = Instance::sections(&plugins, &Default::default(), |_| false)?;
         if let Some(schema) = self.config {

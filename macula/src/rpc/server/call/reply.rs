@@ -59,6 +59,9 @@ impl IncomingCall {
                     return self.finish_unknown_for_old_release();
                 }
                 self.channel.server.rejections.record(status);
+                if status == ReplyStatus::Denied {
+                    self.channel.log_denied_call(self.method, "the service has denied the call");
+                }
                 let mut answer = Answer::from(body);
                 if let (ReplyStatus::Draining, Some(reason)) = (status, headers.get(REASON_HEADER))
                 {
@@ -106,7 +109,7 @@ impl IncomingCall {
         self.has_replied = true;
         // From here on, a cancellation stops the reply.
         self.registered = true;
-        self.channel.running.register_reply(self.id, self.control.clone());
+        self.channel.running.register_reply(self.id, self.method, self.control.clone());
         self.unsent_bytes = length;
         let unsent_bytes = self.channel.running.add_unsent(self.unsent_bytes);
         if unsent_bytes > self.channel.server.limits.max_body.saturating_mul(MAX_UNSENT_REPLIES) {

@@ -1,14 +1,26 @@
 //! One authorization rule, and its syntax.
 
-#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::fmt;
 use std::str::FromStr;
 
-use macula::identity::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::context::Caller;
+use crate::identity::NodeId;
+
+/// The maximum number of rules in a list.
+pub const MAX_RULES: usize = 256;
+
+/// The node that a rule is matched against.
+pub trait Subject {
+    /// Its id.
+    fn id(&self) -> NodeId;
+    /// Its name, or an empty string if that is unknown.
+    fn name(&self) -> &str;
+    /// Whether it has the tag.
+    fn has_tag(&self, tag: &str) -> bool;
+}
 
 /// A rule that allows or denies methods to callers.
 ///
@@ -17,6 +29,7 @@ use crate::context::Caller;
 /// in 64 hexadecimal digits, `@` and a name, or `&` and a tag.
 ///
 /// ```
+/// # mod nebula { pub use macula::trust::access as plugins; }
 /// use nebula::plugins::{Rule, Who};
 ///
 /// let rule: Rule = "allow &web: find, list_*".parse()?;
@@ -51,9 +64,9 @@ pub enum Who {
     /// The node with this id, authenticated by its key.
     Node(NodeId),
     /// Nodes that announce this name: `web-1@h1`, or `web-1` on any host. A trailing `*` matches
-    /// full names by prefix. Any node can announce any name.
+    /// full names by prefix. Only a certificate proves a name.
     Name(String),
-    /// Nodes that announce this tag. Any node can announce any tag.
+    /// Nodes that announce this tag. Only a certificate proves a tag.
     Tag(String),
 }
 
@@ -82,14 +95,20 @@ impl Rule {
     }
 
     /// Whether the rule matches this call.
-    pub(crate) fn matches(&self, caller: Option<&Caller>, method: &str) -> bool {
+    #[doc(hidden)]
+    pub fn matches(&self, caller: Option<&dyn Subject>, method: &str) -> bool {
         self.applies_to(method) && self.who.matches(caller)
     }
 
     /// Whether the rule applies to the method, and depends on the announced name or tags of the
     /// caller.
-    pub(crate) fn needs_name_or_tags(&self, method: &str) -> bool {
+    #[doc(hidden)]
+    pub fn needs_name_or_tags(&self, method: &str) -> bool {
         self.applies_to(method) && matches!(self.who, Who::Name(_) | Who::Tag(_))
+    }
+
+    pub(super) fn has_methods(&self) -> bool {
+        !self.methods.is_empty()
     }
 
     fn applies_to(&self, method: &str) -> bool {
@@ -98,7 +117,8 @@ impl Rule {
     }
 
     /// The method names without `*`.
-    pub(crate) fn exact_methods(&self) -> impl Iterator<Item = &String> {
+    #[doc(hidden)]
+    pub fn exact_methods(&self) -> impl Iterator<Item = &String> {
         self.methods.iter().filter(|method| !method.ends_with('*'))
     }
 }
@@ -126,16 +146,16 @@ impl Who {
         }
     }
 
-    fn matches(&self, caller: Option<&Caller>) -> bool {
+    fn matches(&self, caller: Option<&dyn Subject>) -> bool {
         let Some(caller) = caller else { return *self == Self::Anyone };
         match self {
             Self::Anyone => true,
-            Self::Node(id) => caller.id == *id,
+            Self::Node(id) => caller.id() == *id,
             Self::Name(pattern) => {
-                let short = caller.name.split('@').next().unwrap_or_default();
-                matches_pattern(&caller.name, pattern) || short == pattern
+                let short = caller.name().split('@').next().unwrap_or_default();
+                matches_pattern(caller.name(), pattern) || short == pattern
             }
-            Self::Tag(tag) => caller.tags.iter().any(|announced| **announced == **tag),
+            Self::Tag(tag) => caller.has_tag(tag),
         }
     }
 }
@@ -251,11 +271,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-
-    fn caller(name: &str, tags: &[&str]) -> Caller {
-        let tags: Vec<Box<str>> = tags.iter().map(|tag| (*tag).into()).collect();
-        Caller { id: NodeId::from_bytes([7; 32]), name: name.into(), tags: tags.into() }
-    }
+    use crate::trust::access::tests::principal;
 
     fn rule(text: &str) -> Rule {
         text.parse().unwrap()
@@ -263,7 +279,7 @@ mod tests {
 
     #[test]
     fn rules_match_the_callers_they_name() {
-        let web = caller("web-1@h1", &["web", "eu"]);
+        let web = principal("member/web-1@h1/web/eu");
         let seven = format!("allow #{}", NodeId::from_bytes([7; 32]));
         let eight = format!("allow #{}", NodeId::from_bytes([8; 32]));
         for (text, matches) in [

@@ -1,0 +1,147 @@
+//! Authorizes the requests of a peer, and aborts its streams when it loses their permission.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Channel;
+use crate::rpc::logic::service_table::ServiceTable;
+use crate::rpc::{LEAF_DENIAL, Method, Service};
+use crate::transport::link::PeerLink;
+use crate::trust::access::audit::log_admin_call;
+use crate::trust::access::{AccessPolicy, Denial, Permission, Principal};
+use crate::trust::store::TrustStore;
+
+/// What the peer of a channel may call. It is replaced when the policy or the peer's certificate
+/// changes.
+#[derive(Debug)]
+pub(super) struct Grants {
+    principal: Principal,
+    policy: Option<Arc<AccessPolicy>>,
+    /// A cache of the methods that are permitted and need no entry in the audit log.
+    permitted: BTreeSet<u64>,
+    /// The version of the service table that `permitted` is valid for.
+    table_version: u64,
+}
+
+impl Grants {
+    pub(super) fn new(link: &PeerLink, trust: &TrustStore) -> Self {
+        let policy = trust.policy.load();
+        // A peer that has proved a cluster secret stays connected when its certificate expires.
+        let certificate = link.trust.lock().proofs.certificate.clone();
+        let certificate = certificate
+            .filter(|it| policy.recheck(it, &trust.revocations.lock(), trust.now()).is_ok());
+        Self {
+            principal: Principal { node: link.peer.id, certificate },
+            policy: policy.access.clone(),
+            permitted: BTreeSet::new(),
+            table_version: 0,
+        }
+    }
+
+    fn check(&self, permission: Option<Permission<'_>>) -> Result<(), Denial> {
+        let needed = self.policy.as_ref().zip(permission);
+        needed.map_or(Ok(()), |(policy, permission)| policy.check(&self.principal, permission))
+    }
+}
+
+fn permission<'a>(service: &'a Service, method: &'a Method) -> Option<Permission<'a>> {
+    let metadata = |key: &str| service.metadata.get(key).map(String::as_str);
+    Permission::to_call(&service.name, &method.name, metadata)
+}
+
+impl Channel {
+    /// Checks that the peer may call the method. The error is the reason for the reply.
+    #[inline]
+    pub(in crate::rpc) fn authorize(
+        &self,
+        table: &ServiceTable,
+        service: &Service,
+        method: &Method,
+    ) -> Result<(), Bytes> {
+        if self.link.is_leaf && !service.handler.is_open_to_leaves() {
+            self.log_denied_call(method.id, "the service is not open to leaves");
+            return Err(Bytes::from_static(LEAF_DENIAL));
+        }
+        let grants = self.grants.lock();
+        if grants.table_version == table.version && grants.permitted.contains(&method.id) {
+            return Ok(());
+        }
+        drop(grants);
+        self.authorize_uncached(table, service, method)
+    }
+
+    #[cold]
+    fn authorize_uncached(
+        &self,
+        table: &ServiceTable,
+        service: &Service,
+        method: &Method,
+    ) -> Result<(), Bytes> {
+        let permission = permission(service, method);
+        let is_admin_call = matches!(permission, Some(Permission::Administer(..)));
+        let mut grants = self.grants.lock();
+        let checked = grants.check(permission);
+        if std::mem::replace(&mut grants.table_version, table.version) != table.version {
+            grants.permitted.clear();
+        }
+        if checked.is_ok() && !is_admin_call {
+            grants.permitted.insert(method.id);
+        }
+        let principal = grants.principal.clone();
+        drop(grants);
+        if let Err(denial) = checked {
+            self.server.trust.audit.record(&denial);
+            if denial.is_enforced {
+                return Err(denial.to_reply());
+            }
+        }
+        if is_admin_call {
+            log_admin_call(&principal, &service.name, &method.name);
+        }
+        Ok(())
+    }
+
+    /// Logs a denial of the method with this wire id that is not due to the policy.
+    #[cold]
+    pub(in crate::rpc) fn log_denied_call(&self, method: u64, reason: &str) {
+        if let Some((service, _, method)) = self.server.services.load().find(method) {
+            let principal = self.grants.lock().principal.clone();
+            let call = Permission::Call(&service.name, &method.name);
+            self.server.trust.audit.log_denied_call(principal, call, reason);
+        }
+    }
+
+    /// Adopts the current policy and certificate, and checks the peer's open streams. Call this
+    /// periodically, because a call that was admitted before a change can open its stream later.
+    pub(crate) fn reauthorize(&self) {
+        let current = Grants::new(&self.link, &self.server.trust);
+        let has_policy = current.policy.is_some();
+        let mut grants = self.grants.lock();
+        let certificates =
+            grants.principal.certificate.as_ref().zip(current.principal.certificate.as_ref());
+        let has_new_identity = certificates.is_some_and(|(old, new)| old.id != new.id);
+        let policy = |it: &Grants| it.policy.as_ref().map(Arc::as_ptr);
+        if grants.principal != current.principal || policy(&grants) != policy(&current) {
+            *grants = current;
+        }
+        drop(grants);
+        if !has_policy && !has_new_identity {
+            return;
+        }
+        let services = self.server.services.load();
+        for (method, control) in self.running.streams() {
+            let needed = services.find(method).and_then(|(service, _, it)| permission(service, it));
+            let denial = self.grants.lock().check(needed).err();
+            denial.iter().for_each(|denial| self.server.trust.audit.record(denial));
+            // A plugin or the handler may have authorized the stream by the former name or tags.
+            if has_new_identity {
+                self.log_denied_call(method, "the caller's identity has changed during its stream");
+            }
+            if has_new_identity || denial.is_some_and(|it| it.is_enforced) {
+                control.abort();
+            }
+        }
+    }
+}

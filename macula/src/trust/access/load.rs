@@ -1,0 +1,45 @@
+//! Finds and reads `policy.toml`.
+
+use std::path::{Path, PathBuf};
+
+use super::{AccessPolicy, PolicyStatus, file};
+use crate::trust::TrustError;
+use crate::trust::folder::{MAX_FILE_BYTES, invalid, read_bytes};
+
+const POLICY_FILE: &str = "policy.toml";
+
+impl PolicyStatus {
+    /// Validates a policy file of at most 256 KiB, as a node would.
+    ///
+    /// ```no_run
+    /// let policy = macula::trust::PolicyStatus::read("policy.toml")?;
+    /// println!("{} {}", policy.mode, policy.fingerprint);
+    /// # Ok::<(), macula::trust::TrustError>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The file cannot be read, or is invalid. In that case the error names the line.
+    pub fn read(path: impl AsRef<Path>) -> Result<Self, TrustError> {
+        let path = path.as_ref();
+        Ok(read(path)?.ok_or_else(|| invalid(path, "it does not exist"))?.status)
+    }
+}
+
+/// The policy file of a certificate directory. The case of its name is ignored on all systems,
+/// because a file that is overlooked would permit everything.
+pub(in crate::trust) fn path_in(dir: &Path) -> PathBuf {
+    let names = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.file_name());
+    // Lowercase sorts last.
+    let found = names.filter(|name| name.eq_ignore_ascii_case(POLICY_FILE)).max();
+    dir.join(found.unwrap_or_else(|| POLICY_FILE.into()))
+}
+
+/// Returns `None` if the file does not exist.
+pub(in crate::trust) fn read(path: &Path) -> Result<Option<AccessPolicy>, TrustError> {
+    match read_bytes(path, MAX_FILE_BYTES)? {
+        Some(bytes) => file::parse(&bytes).map(Some).map_err(|reason| invalid(path, reason)),
+        None if path.is_symlink() => Err(invalid(path, "it links to a file that does not exist")),
+        None => Ok(None),
+    }
+}

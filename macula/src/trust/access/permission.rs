@@ -1,0 +1,159 @@
+//! The permission that is needed to serve a service, or to call one of its methods.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+use std::fmt;
+
+use crate::text::Safe;
+
+/// Something that a policy can grant.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Permission<'a> {
+    /// Call this service's method.
+    Call(&'a str, &'a str),
+    /// Serve this service, or host its actors.
+    Serve(&'a str),
+    /// Publish the events with this name.
+    Publish(&'a str),
+    /// Receive the events with this name.
+    Subscribe(&'a str),
+    /// Call this administrative method of a built-in service.
+    Administer(&'a str, &'a str),
+    /// Be a Raft voter.
+    Vote,
+    /// Run background jobs.
+    RunJobs,
+    /// Be a bridge.
+    Bridge,
+}
+
+impl<'a> Permission<'a> {
+    /// Returns what a provider of the service needs, or `None` if any member may serve it.
+    /// `metadata` looks up a key in the service's metadata.
+    pub fn to_serve(service: &'a str, metadata: impl Fn(&str) -> Option<&'a str>) -> Option<Self> {
+        match ServiceKind::new(service, metadata) {
+            ServiceKind::Application(name) | ServiceKind::ActorClaims(name) => {
+                Some(Self::Serve(name))
+            }
+            ServiceKind::EventReceiver(event) => Some(Self::Subscribe(event)),
+            ServiceKind::EventLog(event) => Some(Self::Publish(event)),
+            ServiceKind::Raft | ServiceKind::Locks => Some(Self::Vote),
+            ServiceKind::JobAdmin => Some(Self::RunJobs),
+            ServiceKind::Bridge => Some(Self::Bridge),
+            ServiceKind::Diagnostics | ServiceKind::SharedState | ServiceKind::Open => None,
+        }
+    }
+
+    /// Returns what a caller of the method needs, or `None` if any member may call it.
+    pub fn to_call(
+        service: &'a str,
+        method: &'a str,
+        metadata: impl Fn(&str) -> Option<&'a str>,
+    ) -> Option<Self> {
+        // The harmless methods are listed, so that a new method is restricted by default.
+        match (ServiceKind::new(service, metadata), method) {
+            (ServiceKind::Application(name), _) => Some(Self::Call(name, method)),
+            (ServiceKind::ActorClaims(name), _) => Some(Self::Serve(name)),
+            (ServiceKind::EventReceiver(event), _) => Some(Self::Publish(event)),
+            (ServiceKind::EventLog(event), _) => Some(Self::Subscribe(event)),
+            (ServiceKind::Bridge, _) => Some(Self::Bridge),
+            (ServiceKind::Raft, "send" | "would_elect" | "hears_leader") => Some(Self::Vote),
+            (ServiceKind::Raft, "describe")
+            | (ServiceKind::JobAdmin, "counts" | "paused" | "problems")
+            | (
+                ServiceKind::Diagnostics,
+                "report" | "report_of" | "cluster_history" | "departures" | "figures"
+                | "event_schema" | "route_view",
+            ) => None,
+            (ServiceKind::Raft | ServiceKind::JobAdmin | ServiceKind::Diagnostics, _)
+            | (ServiceKind::SharedState, "reclaim_ids") => Some(Self::Administer(service, method)),
+            (ServiceKind::Locks | ServiceKind::SharedState | ServiceKind::Open, _) => None,
+        }
+    }
+
+    /// Rules apply to all versions of an event, such as `Sold:2`.
+    pub(super) fn without_version(self) -> Self {
+        match self {
+            Self::Publish(event) => Self::Publish(without_version(event)),
+            Self::Subscribe(event) => Self::Subscribe(without_version(event)),
+            other => other,
+        }
+    }
+}
+
+impl fmt::Display for Permission<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Call(service, method) => write!(f, "call `{}.{}`", Safe(service), Safe(method)),
+            Self::Serve(service) => write!(f, "serve `{}`", Safe(service)),
+            Self::Publish(event) => write!(f, "publish `{}`", Safe(event)),
+            Self::Subscribe(event) => write!(f, "subscribe to `{}`", Safe(event)),
+            Self::Administer(service, method) => {
+                write!(f, "administer (`{}.{}`)", Safe(service), Safe(method))
+            }
+            Self::Vote => f.write_str("be a voter"),
+            Self::RunJobs => f.write_str("run jobs"),
+            Self::Bridge => f.write_str("be a bridge"),
+        }
+    }
+}
+
+/// Whether an event only makes job runners read their table, so that it needs no grant.
+pub(super) fn is_open_event(event: &str) -> bool {
+    matches!(event, "nebula.jobs" | "nebula.cancelled-jobs")
+}
+
+/// The purpose of a service, by the names that the protocol reserves.
+enum ServiceKind<'a> {
+    /// Also an unknown built-in service, which therefore needs a grant.
+    Application(&'a str),
+    /// The providers of a keyed service claim keys from each other.
+    ActorClaims(&'a str),
+    /// A subscription, a worker of a queue group, or the feed of a gateway.
+    EventReceiver(&'a str),
+    /// The events that a bridge exports, in the outer realm.
+    EventLog(&'a str),
+    Raft,
+    Locks,
+    JobAdmin,
+    Bridge,
+    Diagnostics,
+    SharedState,
+    /// It needs no protection, or its handlers check the event that a request names.
+    Open,
+}
+
+impl<'a> ServiceKind<'a> {
+    fn new(service: &'a str, metadata: impl Fn(&str) -> Option<&'a str>) -> Self {
+        if let Some(event) = service.strip_prefix("event:") {
+            return Self::EventReceiver(before_at_sign(event));
+        }
+        let built_in = service.strip_prefix("nebula.").unwrap_or_default();
+        match built_in.split_once('.').unwrap_or((built_in, "")) {
+            ("bridged", name) => Self::Application(name),
+            ("keys", name) => Self::ActorClaims(before_at_sign(name)),
+            ("feed", _) => Self::EventReceiver(metadata("event").unwrap_or_default()),
+            ("events", event) => Self::EventLog(event),
+            ("votes", "") => Self::Raft,
+            ("locks", "") => Self::Locks,
+            ("jobs", _) => Self::JobAdmin,
+            ("bridge" | "importer", "") | ("imports", _) => Self::Bridge,
+            ("node", "") => Self::Diagnostics,
+            ("replica" | "presence", "") => Self::SharedState,
+            ("publisher" | "topology" | "job-tables", "") | ("retained" | "certificate", _) => {
+                Self::Open
+            }
+            _ => Self::Application(before_at_sign(service)),
+        }
+    }
+}
+
+/// Removes the cluster of an import, or the queue group of a worker.
+fn before_at_sign(name: &str) -> &str {
+    name.split_once('@').map_or(name, |(name, _)| name)
+}
+
+fn without_version(event: &str) -> &str {
+    let versioned = event.rsplit_once(':').filter(|(_, version)| version.parse::<u32>().is_ok());
+    versioned.map_or(event, |(name, _)| name)
+}

@@ -1,0 +1,70 @@
+//! Checks that all members enforce the same access policy.
+
+use std::collections::BTreeMap;
+
+use nebula::trust::{PolicyMode, PolicyStatus};
+
+use super::finding::{Finding, notice, passed, problem};
+use super::ids::FindingId;
+use crate::output::join_limited;
+use crate::survey::ClusterSnapshot;
+
+pub(super) fn check_policy(snapshot: &ClusterSnapshot) -> Vec<Finding> {
+    let mut holders = BTreeMap::<String, Vec<&str>>::new();
+    let mut policies = Vec::new();
+    let mut too_old = Vec::new();
+    let mut unknown = Vec::new();
+    for response in &snapshot.responses {
+        match response.report.as_ref().map(|report| &report.trust) {
+            // Policies came in the same release as that field.
+            Ok(Some(status)) if status.hidden_peers.is_some() => {
+                holders.entry(describe(status.policy.as_ref())).or_default().push(&response.name);
+                policies.extend(&status.policy);
+            }
+            Ok(_) => too_old.push(&response.name),
+            Err(_) => unknown.push(&response.name),
+        }
+    }
+    let own = snapshot.cli.as_ref().map(|cli| cli.status.policy.as_ref());
+    if policies.is_empty() && own.flatten().is_none() {
+        return Vec::new();
+    }
+    let mut findings = Vec::new();
+    if !too_old.is_empty() {
+        let text = format!("too old to enforce a policy: {}", join_limited(&too_old, 8));
+        let remedy = "upgrade these nodes; until then, they serve any caller and call any provider";
+        findings.push(problem(FindingId::PolicyUnsupported, text, remedy));
+    }
+    if holders.len() > 1 {
+        let each = holders.iter().map(|(it, names)| format!("{it} on {}", join_limited(names, 8)));
+        let text = format!("the nodes differ: {}", Vec::from_iter(each).join("; "));
+        let remedy = "copy the same `policy.toml` into the certificate directory of each node";
+        findings.push(problem(FindingId::PolicyDiffers, text, remedy));
+    }
+    if !findings.is_empty() || holders.is_empty() {
+        return findings;
+    }
+    let common = policies.first().copied();
+    let mut text = format!("all nodes have {}", describe(common));
+    if !unknown.is_empty() {
+        text += &format!(", except perhaps {}", join_limited(&unknown, 8));
+    }
+    findings.push(if common.is_some_and(|it| it.mode == PolicyMode::Audit) {
+        let remedy = "set `mode = \"deny\"` once the audit log shows no legitimate action";
+        notice(FindingId::PolicyAuditOnly, text, remedy)
+    } else {
+        passed("policy", text)
+    });
+    if let Some(own) = own.filter(|own| *own != common) {
+        let text = format!("this CLI has {}, unlike the nodes", describe(own));
+        let remedy = "give its certificate directory the same `policy.toml`; it decides which \
+            providers the CLI calls";
+        findings.push(notice(FindingId::PolicyNotInCli, text, remedy));
+    }
+    findings
+}
+
+fn describe(policy: Option<&PolicyStatus>) -> String {
+    let describe = |it: &PolicyStatus| format!("the policy {} ({})", it.fingerprint, it.mode);
+    policy.map_or_else(|| "no policy".to_owned(), describe)
+}

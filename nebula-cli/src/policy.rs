@@ -1,0 +1,38 @@
+//! The `policy` command, and the check that this CLI may administer.
+
+use std::path::PathBuf;
+
+use clap::Subcommand;
+use macula::trust::PolicyStatus;
+use macula::trust::access::Permission;
+use nebula::Node;
+use serde_json::json;
+
+use crate::error::{CommandError, CommandResult};
+use crate::output::{self, Output};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum PolicyCommand {
+    /// Validate a policy file, and print its mode and the fingerprint that `doctor` shows
+    Check {
+        /// The file
+        #[arg(default_value = "policy.toml")]
+        file: PathBuf,
+    },
+}
+
+pub(crate) fn run(PolicyCommand::Check { file }: &PolicyCommand, output: Output) -> CommandResult {
+    let PolicyStatus { mode, fingerprint, .. } =
+        PolicyStatus::read(file).map_err(|error| CommandError::Failed(error.to_string()))?;
+    if output == Output::Json {
+        return output::json(&json!({ "mode": mode, "fingerprint": fingerprint }), output);
+    }
+    output::text(&format!("valid: mode {mode}, fingerprint {fingerprint}"))
+}
+
+/// For the commands that would otherwise mistake a denial for an empty result.
+pub(crate) fn require_admin(node: &Node, diagnostics_method: &str) -> CommandResult {
+    let needed = Permission::Administer("nebula.node", diagnostics_method);
+    let denial = node.mesh().denial(node.id(), needed);
+    denial.map_or(Ok(()), |denial| Err(CommandError::NotRun(denial.to_string())))
+}
