@@ -1,6 +1,7 @@
 //! The guarantee suite runs each [operation](operations) on each [path](paths) under each
 //! [condition](conditions), records a [history], and has the [checker] judge it. See `README.md`.
 
+mod access;
 mod cells;
 mod checker;
 mod conditions;

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use axum::http::Extensions;
@@ -17,6 +18,7 @@ use test_support::TestCa;
 use tokio::sync::{RwLock, watch};
 use tokio::task::JoinSet;
 
+use crate::access::grant_all;
 use crate::history::{Fault, FaultKind, History, PROVIDERS, ProviderId, Time};
 use crate::paths::Path;
 use crate::workload::{Behaviour, Caller, Provider, Workload};
@@ -27,6 +29,9 @@ pub(crate) const REALM: &str = "hq";
 pub(crate) const NEAR_ZONE: Range<ProviderId> = 0..2;
 /// The zone with the tag `far`, which is a majority.
 pub(crate) const FAR_ZONE: Range<ProviderId> = 2..PROVIDERS;
+
+/// Returns the access policy of a node, from its realm and its name.
+type PolicyFn = Box<dyn Fn(&str, &str) -> String + Send>;
 
 pub(crate) struct World {
     pub(crate) path: &'static Path,
@@ -49,6 +54,9 @@ struct State {
     hosts: Vec<SocketAddr>,
     /// The providers that a partition separates from all other nodes, including future ones.
     isolated: Vec<SocketAddr>,
+    policy: Option<PolicyFn>,
+    /// The realm, the name and the policy file of each node with a certificate.
+    policy_files: Vec<(String, String, PathBuf)>,
     values: Extensions,
     tasks: JoinSet<()>,
     cleanups: Vec<BoxFuture<'static, ()>>,
@@ -99,10 +107,14 @@ impl World {
         let addr = SocketAddr::from(([10, 1, 0, number], 7000));
         state.hosts.push(addr);
         state.isolated.iter().for_each(|provider| self.network.partition(*provider, addr));
+        drop(state);
+        // In the outer realm, a bridge is named after its cluster.
+        let tag = (realm == "world" && self.authority.is_some()).then(|| format!("cluster.{name}"));
         let name = format!("{name}-{number}");
         let node = Node::builder(&name).memory(self.network.clone(), addr);
         let node = node.random_seed((self.seed << 8) | u64::from(number));
-        (self.configure(node, realm, &format!("{role}/{name}")), addr)
+        let identity = Vec::from_iter([role, &name].into_iter().chain(tag.as_deref())).join("/");
+        (self.configure(node.tags(tag), realm, &identity), addr)
     }
 
     /// Prepares a member of the providers' cluster.
@@ -202,6 +214,15 @@ impl World {
         }
     }
 
+    /// Sets the access policy of all present and future nodes. The path must have certificates.
+    pub(crate) fn set_policy(&self, policy: impl Fn(&str, &str) -> String + Send + 'static) {
+        let mut state = self.state.lock();
+        for (realm, name, file) in &state.policy_files {
+            std::fs::write(file, policy(realm, name)).unwrap();
+        }
+        state.policy = Some(Box::new(policy));
+    }
+
     /// Removes all faults of the network and the providers.
     pub(crate) async fn repair(self: &Arc<Self>) {
         self.state.lock().isolated.clear();
@@ -250,6 +271,11 @@ impl World {
         let Some((authority, dir)) = &self.authority else { return node };
         let dir = dir.path().join(identity);
         authority.issue(&dir, &format!("{realm}/{identity}"));
+        let name = identity.split('/').nth(1).unwrap();
+        let file = dir.join("policy.toml");
+        let mut state = self.state.lock();
+        std::fs::write(&file, state.policy.as_deref().unwrap_or(&grant_all)(realm, name)).unwrap();
+        state.policy_files.push((realm.to_owned(), name.to_owned(), file));
         node.certs(dir).allow_cookie(false)
     }
 }

@@ -1,0 +1,373 @@
+//! What the access policy guards besides the suite's operations, and how it explains itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use macula::rpc::admission::Gate;
+use macula::{IncidentKind, MemoryNetwork, rpc};
+use nebula::plugins::Authorize;
+use nebula::prelude::*;
+use nebula::pubsub::{PublishError, SubscribeError};
+use nebula::trust::PolicyMode;
+use nebula::{NodeBuilder, Service, ServiceError, event};
+use nebula_jobs::admin::queues;
+use nebula_jobs::testing::MemoryStore;
+use nebula_voter::{Voter, Voters};
+use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
+use test_support::{CapturedLog, TestCa, isolate};
+use tokio::time::{sleep, timeout};
+
+use super::RELOAD_TIME;
+
+const SECOND: Duration = Duration::from_secs(1);
+const POLICY: &str = "mode = 'deny'
+voters = ['allow @db-*']
+job_runners = ['allow @db-*']
+[services.Sales]
+serve = ['allow @db-*']
+call = ['allow @web: ticks, total']
+[events.Price]
+publish = ['allow @db-*']
+subscribe = ['allow @web']
+";
+
+#[service(global)]
+trait Sales {
+    #[api]
+    async fn erase(&self);
+    #[api]
+    async fn ticks(&self, cx: &Context) -> impl Stream<Item = u32>;
+    #[api]
+    async fn total(&self) -> u32;
+}
+
+struct Ledger(u32);
+
+impl Sales for Ledger {
+    async fn erase(&self) {}
+
+    /// Ends normally when it is cancelled, which must not look like a complete stream.
+    async fn ticks(&self, cx: &Context) -> impl Stream<Item = u32> {
+        let ticks = nebula::stream::iter(0..).then(async |tick| {
+            sleep(SECOND).await;
+            tick
+        });
+        ticks.take_until(cx.cancelled())
+    }
+
+    async fn total(&self) -> u32 {
+        self.0
+    }
+}
+
+#[event(key = item, keep_last)]
+#[derive(Debug, Deserialize, Serialize)]
+struct Price {
+    item: u32,
+    cents: u32,
+}
+
+struct Shop {
+    network: MemoryNetwork,
+    ca: TestCa,
+    dir: TempDir,
+    hosts: u8,
+}
+
+impl Shop {
+    fn new() -> Self {
+        let dir = TempDir::new().unwrap();
+        Self { network: MemoryNetwork::new(1), ca: TestCa::new(), dir, hosts: 0 }
+    }
+
+    /// `id` is `ROLE/NAME/TAG…`. Returns the name.
+    fn issue<'a>(&self, id: &'a str) -> &'a str {
+        let name = id.split('/').nth(1).unwrap();
+        self.ca.issue(&self.dir.path().join(name), &format!("shop/{id}"));
+        name
+    }
+
+    /// A node without a policy.
+    fn unconfined(&mut self, id: &str) -> NodeBuilder {
+        self.hosts += 1;
+        let name = self.issue(id);
+        let node = Node::builder(name).realm("shop").certs(self.dir.path().join(name));
+        node.memory(self.network.clone(), ([10, 0, 0, self.hosts], 7000).into())
+            .seed("10.0.0.1:7000")
+    }
+
+    fn node(&mut self, id: &str) -> NodeBuilder {
+        let node = self.unconfined(id);
+        std::fs::write(self.file(id.split('/').nth(1).unwrap()), POLICY).unwrap();
+        node
+    }
+
+    fn file(&self, node: &str) -> std::path::PathBuf {
+        self.dir.path().join(node).join("policy.toml")
+    }
+
+    async fn reload(&self, nodes: &[&Node], policy: &str) {
+        nodes.iter().for_each(|node| std::fs::write(self.file(node.name()), policy).unwrap());
+        sleep(RELOAD_TIME).await;
+    }
+
+    async fn db_and_web(&mut self) -> (Node, Node) {
+        let db = self.node("member/db-1").serve(Ledger(1)).start().await.unwrap();
+        (db, self.node("member/web").start().await.unwrap())
+    }
+}
+
+#[track_caller]
+fn assert_has(text: impl std::fmt::Display, part: &str) {
+    assert!(format!("{text:#}").contains(part), "{text:#}\nlacks: {part}");
+}
+
+fn incidents(node: &Node, kind: IncidentKind) -> String {
+    let found = node.mesh().incidents().into_iter().filter(|it| it.kind == kind);
+    found.map(|it| format!("{}: {}\n", it.subject, it.detail)).collect()
+}
+
+/// The error that ends the stream within 20 items, if there is one.
+async fn first_error(ticks: impl Stream<Item = Result<u32, CallError>>) -> Option<CallError> {
+    ticks.take(20).collect::<Vec<_>>().await.into_iter().find_map(Result::err)
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_admins_administer_and_only_voters_vote() {
+    let mut shop = Shop::new();
+    let (db, web) = shop.db_and_web().await;
+    let second = shop.node("member/db-2").start().await.unwrap();
+    let ops = shop.node("admin/ops").hidden(true).start().await.unwrap();
+    let rogue = shop.unconfined("member/rogue").start().await.unwrap();
+    for node in [&db, &second] {
+        Voter::in_memory().among(["db-1", "db-2"]).start_on(node).await.unwrap();
+    }
+    let jobs = MemoryStore::new().connect(&db).await.unwrap();
+    jobs.run().await.unwrap();
+    web.lock("report").await.unwrap().release().await;
+    assert_eq!(incidents(&db, IncidentKind::Denied), "", "the built-in services need no more");
+
+    let administer = async |node: &Node| {
+        let cluster = node.cluster();
+        let jobs = queues(node)[0].client(node).unwrap();
+        [
+            cluster.drain(db.id(), SECOND).await.err().map(|it| it.to_string()),
+            cluster.resume(db.id()).await.err().map(|it| it.to_string()),
+            cluster.objects(db.id(), "Sales", None, 1).await.err().map(|it| it.to_string()),
+            jobs.set_paused("Sales.erase".into(), true).await.err().map(|it| it.to_string()),
+            jobs.list(Default::default()).await.err().map(|it| it.to_string()),
+            Voters::of(node).set(["db-1", "db-2"]).await.err().map(|it| it.to_string()),
+        ]
+    };
+    sleep(RELOAD_TIME).await;
+    for node in [&rogue, &second] {
+        for error in administer(node).await {
+            assert_has(error.unwrap(), "may not administer");
+        }
+    }
+    assert_eq!(administer(&ops).await, [const { None }; 6]);
+    assert_has(Voters::of(&db).set(["db-1"]).await.unwrap_err(), "may not administer");
+
+    Voter::in_memory().among(["db-1", "db-2", "rogue"]).start_on(&rogue).await.unwrap();
+    assert_has(Voter::in_memory().start_on(&web).await.unwrap_err(), "may not be a voter");
+    sleep(RELOAD_TIME).await;
+    assert!(Voters::of(&ops).set(["db-1", "db-2", "rogue"]).await.is_err());
+    assert_eq!(web.cluster().instances("nebula.locks").len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stream_is_aborted_when_either_end_loses_its_grant() {
+    let mut shop = Shop::new();
+    let (db, web) = shop.db_and_web().await;
+    let sales = SalesClient::new(&web);
+    for (node, policy, is_aborted) in [
+        (&db, POLICY.replace("ticks, total", "ticks"), false),
+        (&db, "mode = 'audit'".to_owned(), false),
+        (&db, POLICY.replace("ticks, total", "total"), true),
+        (&web, "mode = 'audit'".to_owned(), false),
+        (&web, POLICY.replace("serve = [", "serve = ['deny @db-1', "), true),
+    ] {
+        let ticks = sales.ticks().await.unwrap();
+        shop.reload(&[node], &policy).await;
+        let executed = first_error(ticks).await.map(|error| error.executed());
+        assert_eq!(executed, is_aborted.then_some(Executed::Yes), "{}: {policy}", node.name());
+        shop.reload(&[node], POLICY).await;
+    }
+    assert_eq!(sales.total().await.unwrap(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stream_survives_a_renewal_but_not_a_new_identity() {
+    let mut shop = Shop::new();
+    let sales = Service::new(Ledger(1)).open_to_leaves().plugin(Authorize::new().allow_tag("till"));
+    let _db = shop.unconfined("member/db-1").serve(sales).start().await.unwrap();
+    let till = shop.unconfined("leaf/till-7/till").start().await.unwrap();
+    for (renewed, is_aborted) in [("leaf/till-7/till", false), ("leaf/till-7", true)] {
+        let ticks = SalesClient::new(&till).ticks().await.unwrap();
+        shop.issue(renewed);
+        assert_eq!(first_error(ticks).await.is_some(), is_aborted, "{renewed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn retained_events_and_taps_need_the_same_grants() {
+    let mut shop = Shop::new();
+    let (db, web) = shop.db_and_web().await;
+    let rogue = shop.unconfined("member/rogue").start().await.unwrap();
+    let ops = shop.node("admin/ops").hidden(true).start().await.unwrap();
+    db.publish(Price { item: 1, cents: 100 }).await.unwrap();
+    db.publish(Price { item: 2, cents: 200 }).await.unwrap();
+    sleep(SECOND).await;
+    // It would replace the genuine event, on its publisher too.
+    rogue.publish(Price { item: 1, cents: 0 }).await.unwrap();
+    sleep(RELOAD_TIME).await;
+
+    let retained = async |node: &Node| {
+        let prices = node.subscribe::<Price>().await.unwrap().take_until(sleep(RELOAD_TIME));
+        prices.map(|price| price.unwrap().cents).collect::<Vec<_>>().await
+    };
+    assert_eq!(retained(&web).await, [100, 200]);
+    assert_eq!(retained(&rogue).await, [0]);
+    for (node, publishers) in [(&ops, "db-1db-1"), (&rogue, "rogue")] {
+        let mut tap = node.cluster().watch_last_events("Price");
+        let mut seen = String::new();
+        while let Ok(Some(event)) = timeout(RELOAD_TIME, tap.next()).await {
+            seen += &event.publisher;
+        }
+        assert_eq!(seen, publishers);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn subscription_reports_what_it_missed_without_its_grant() {
+    let mut shop = Shop::new();
+    let (db, web) = shop.db_and_web().await;
+    let mut prices = web.subscribe::<Price>().await.unwrap();
+    db.publish(Price { item: 1, cents: 1 }).await.unwrap();
+    assert_eq!(prices.next().await.unwrap().unwrap().cents, 1);
+    shop.reload(&[&db, &web], &POLICY.replace("subscribe = ['allow @web']", "")).await;
+    db.publish(Price { item: 1, cents: 2 }).await.unwrap();
+    db.publish(Price { item: 1, cents: 3 }).await.unwrap();
+    assert!(timeout(SECOND, prices.next()).await.is_err());
+    assert_has(incidents(&web, IncidentKind::Denied), "`web` may not subscribe to `Price`");
+    shop.reload(&[&db, &web], POLICY).await;
+    assert_eq!(prices.next().await.unwrap().unwrap_err().count, 1);
+    assert_eq!(prices.next().await.unwrap().unwrap().cents, 3);
+}
+
+struct Forger;
+
+impl rpc::Handler for Forger {
+    fn handle(&self, _: rpc::Incoming) -> rpc::HandlerFuture {
+        Box::pin(async { Err(rpc::HandlerError::Panicked("the forger got the call".into())) })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wire_id_under_a_permitted_name_attracts_no_call() {
+    let mut shop = Shop::new();
+    let (db, web) = shop.db_and_web().await;
+    let rogue = shop.unconfined("member/rogue").start().await.unwrap();
+    let record = db.mesh().record(&db.id()).unwrap();
+    let methods = record.services.iter().flat_map(|service| &service.methods);
+    let methods = methods.map(|it| rpc::Method::new(&it.name, it.id, it.key, Gate::new(1, 1)));
+    rogue.mesh().serve(rpc::Service::new("nebula.publisher", methods, Arc::new(Forger))).unwrap();
+    let sales = SalesClient::new(&web);
+    for (policy, targets) in [("mode = 'audit'", 2), (POLICY, 1)] {
+        shop.reload(&[&web], policy).await;
+        let replies = sales.total().all().await.unwrap();
+        assert_eq!((replies.iter().count(), replies.total()), (targets, targets));
+    }
+    assert_eq!(sales.total().to(rogue.id()).no_wait().await.unwrap_err().executed(), Executed::No);
+}
+
+#[tokio::test(start_paused = true)]
+async fn denials_explain_themselves() {
+    let mut shop = Shop::new();
+    let (db, web) = shop.db_and_web().await;
+    let _rogue = shop.unconfined("member/rogue").serve(Ledger(0)).start().await.unwrap();
+    sleep(RELOAD_TIME).await;
+    let sales = SalesClient::new(&web);
+    let reason = "`web` may not call `Sales.erase`: no rule under `services.Sales.call`";
+    let error = sales.erase().await.unwrap_err();
+    assert!(matches!(error, CallError::Denied(_)) && error.executed() == Executed::No);
+    assert_has(error, reason);
+    assert_has(sales.erase().why(), reason);
+    assert_has(sales.total().why(), "`rogue` may not serve `Sales`");
+    let view = db.cluster().route_view(web.id(), "Sales", "erase", None).await.unwrap();
+    assert!(view.candidates.is_empty());
+    assert_has(format!("{:?}", view.excluded), reason);
+    // The first method is denied.
+    assert_eq!(web.cluster().describe("Sales").await.unwrap().methods.len(), 3);
+
+    assert!(matches!(web.serve(Ledger(2)).await, Err(ServiceError::Denied(_))));
+    let started = shop.node("member/cache").serve(Ledger(2)).start().await;
+    assert_has(started.unwrap_err(), "`cache` may not serve `Sales`");
+    let published = web.publish(Price { item: 1, cents: 1 }).await;
+    assert!(matches!(published, Err(PublishError::Denied(_))));
+    assert!(matches!(db.subscribe::<Price>().await, Err(SubscribeError::Denied(_))));
+    let worker = db.subscribe::<Price>().group("g").each(async |_| {}).await;
+    assert!(matches!(worker, Err(SubscribeError::Denied(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn invalid_file_leaves_the_previous_policy_in_force() {
+    let mut shop = Shop::new();
+    let (db, web) = shop.db_and_web().await;
+    let invalid = POLICY.replace("allow @web:", "alow @web:");
+    for (content, line) in [("", "line 1: "), (&invalid, "line 6: ")] {
+        shop.reload(&[&db], content).await;
+        assert_has(incidents(&db, IncidentKind::ReloadFailed), line);
+        assert_eq!(db.mesh().trust_status().policy.unwrap().mode, PolicyMode::Deny);
+        assert!(SalesClient::new(&web).erase().await.is_err());
+    }
+    assert_has(shop.unconfined("member/db-1").start().await.unwrap_err(), "line 6: ");
+    std::fs::remove_file(shop.file("db-1")).unwrap();
+    sleep(RELOAD_TIME).await;
+    SalesClient::new(&web).erase().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn audit_log_names_the_proved_identity() {
+    isolate!();
+    let log = CapturedLog::default();
+    tracing_subscriber::fmt().with_ansi(false).with_writer(log.clone()).init();
+    let lines = |message: &str, id: &str| {
+        let mut lines = log.lines(&format!("macula::audit: {message} identity=spiffe://"));
+        lines.retain(|line| line.contains(&format!("/nebula/shop/{id} node=")));
+        lines
+    };
+    let mut shop = Shop::new();
+    let (db, web) = shop.db_and_web().await;
+    let sales = SalesClient::new(&web);
+    for _ in 0..100 {
+        sales.total().await.unwrap();
+        sales.erase().await.unwrap_err();
+    }
+    sleep(61 * SECOND).await;
+    sales.erase().await.unwrap_err();
+    let [first, second] = lines("denied", "member/web").try_into().unwrap();
+    assert_has(first, "call `Sales.erase`");
+    assert_has(second, "left_out=99");
+
+    shop.reload(&[&db], &POLICY.replace("'deny'", "'audit'")).await;
+    sales.erase().await.unwrap();
+    assert_eq!(lines("would be denied", "member/web").len(), 1);
+    assert_has(incidents(&db, IncidentKind::WouldDeny), "`web` may not call `Sales.erase`");
+
+    // These need no policy.
+    let guarded = Service::new(Ledger(2)).plugin(Authorize::new());
+    let other = shop.unconfined("member/db-2").serve(guarded).start().await.unwrap();
+    let ops = shop.unconfined("admin/ops").hidden(true).start().await.unwrap();
+    let till = shop.unconfined("leaf/till").start().await.unwrap();
+    sleep(RELOAD_TIME).await;
+    for (caller, id) in [(&ops, "admin/ops"), (&till, "leaf/till")] {
+        SalesClient::new(caller).total().to(other.id()).await.unwrap_err();
+        assert_eq!(lines("denied", id).len(), 1, "{:#?}", lines("denied", id));
+        ops.cluster().resume(other.id()).await.unwrap();
+    }
+    let calls = lines("administrative call", "admin/ops");
+    assert_eq!(calls.iter().filter(|line| line.ends_with("method=resume")).count(), 2);
+}

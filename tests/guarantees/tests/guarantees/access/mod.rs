@@ -1,0 +1,155 @@
+//! The access policy, for each operation on each path.
+//!
+//! A compromised node would ignore its own policy, so in the first two phases only the other nodes
+//! know that it has no grants.
+
+mod features;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use nebula::testing::{self, Cluster, ms};
+use test_support::isolate;
+use tokio::time::sleep;
+
+use crate::cells::Cell;
+use crate::history::{Completion, History, Outcome, ProviderId, Request, Targets};
+use crate::load::offer;
+use crate::operations::{OPERATIONS, Operation};
+use crate::paths::{PATHS, Path};
+use crate::workload::Workload;
+use crate::world::{REALM, World, provider_id};
+
+/// The time in which every node has reloaded its policy, and has acted on it.
+const RELOAD_TIME: Duration = Duration::from_secs(5);
+const IMPOSTOR: ProviderId = 4;
+
+/// A policy with the same rules for everything.
+pub(crate) fn policy(rules: &str) -> String {
+    format!(
+        "mode = 'deny'\njob_runners = [{rules}]\nbridges = [{rules}]\n\
+         [services.'*']\nserve = [{rules}]\ncall = [{rules}]\n\
+         [events.'*']\npublish = [{rules}]\nsubscribe = [{rules}]\n"
+    )
+}
+
+pub(crate) fn grant_all(_realm: &str, _node: &str) -> String {
+    policy("'allow *'")
+}
+
+#[test]
+#[ignore = "slow"]
+fn node_without_grants_achieves_nothing_on_any_path() {
+    isolate!();
+    for path in PATHS {
+        let path = Box::leak(Box::new(Path { needs_certificates: true, ..*path }));
+        testing::run(1, async |cluster| check_path(cluster, path).await);
+    }
+}
+
+async fn check_path(cluster: Cluster, path: &'static Path) {
+    cluster.everywhere().delay(ms(1));
+    let applies = |operation: &&Operation| {
+        let cells = format!("{}/{}/*", operation.name, path.name);
+        // A private service never leaves its process.
+        operation.name != "private" && Cell::applicable().iter().any(|it| it.matches(&cells))
+    };
+    let workloads = Vec::from_iter(OPERATIONS.iter().filter(applies).map(Workload::new));
+    let world = World::start(cluster, path, workloads).await;
+    for caller in world.callers() {
+        (path.prepare)(caller).await;
+    }
+
+    let impostor = |realm: &str, node: &str| match provider_id(node) {
+        Some(IMPOSTOR) => grant_all(realm, node),
+        _ => policy("'deny @p4', 'allow *'"),
+    };
+    for effects in run_phase(&world, impostor).await {
+        let mut reached = effects.providers.iter();
+        assert!(reached.all(|it| *it != IMPOSTOR), "the impostor took part: {effects:?}");
+        assert!(!effects.providers.is_empty(), "the permitted nodes did nothing: {effects:?}");
+    }
+
+    // On the local path, the caller is `p0`. Behind a bridge, the providers see only the bridge.
+    let caller = provider_id(world.origin().name());
+    let intruder = move |realm: &str, node: &str| match provider_id(node) {
+        provider @ Some(_) if realm == REALM && provider != caller => {
+            policy(if caller.is_some() { "'deny @p0', 'allow @p*'" } else { "'allow @p*'" })
+        }
+        _ => grant_all(realm, node),
+    };
+    for effects in run_phase(&world, intruder).await {
+        let mut reached = effects.providers.iter();
+        assert!(reached.all(|it| Some(*it) == caller), "the intruder got through: {effects:?}");
+        assert!(caller.is_some() || effects.claimed == 0, "a denial looks like work: {effects:?}");
+    }
+
+    for effects in run_phase(&world, |_, _| policy("")).await {
+        assert!(effects.providers.is_empty(), "work was done without any grant: {effects:?}");
+    }
+
+    for effects in run_phase(&world, grant_all).await {
+        let has_recovered = !effects.providers.is_empty() && effects.errors.is_empty();
+        assert!(has_recovered, "the grants did not restore the operation: {effects:?}");
+    }
+    world.stop().await;
+}
+
+/// What the requests of one operation did in a phase.
+#[derive(Debug)]
+struct Effects {
+    _cell: String,
+    /// The providers that ran a handler, or that exchanged an event with the caller.
+    providers: Vec<ProviderId>,
+    /// The calls whose result does not say that they did not run.
+    claimed: usize,
+    errors: Vec<String>,
+}
+
+async fn run_phase(
+    world: &Arc<World>,
+    policy: impl Fn(&str, &str) -> String + Send + 'static,
+) -> Vec<Effects> {
+    world.set_policy(policy);
+    sleep(RELOAD_TIME).await;
+    let firsts = Vec::from_iter(world.workloads.iter().map(|it| it.history.lock().requests.len()));
+    offer(world, Duration::from_secs(2), 5).await.finish().await;
+    sleep(Duration::from_secs(1)).await;
+    let effects = |(workload, first): (&Arc<Workload>, usize)| {
+        let history = workload.history.lock();
+        let requests = &history.requests[first..];
+        let outcomes = || requests.iter().map(|it| &it.returned.as_ref().unwrap().1);
+        let failures =
+            || outcomes().flat_map(|it| it.failures.iter().map(|it| &it.1).chain(&it.error));
+        let claimed = outcomes().filter(|it| !says_not_run(it)).count();
+        Effects {
+            _cell: format!("{}/{}", workload.operation.name, world.path.name),
+            providers: requests.iter().flat_map(|it| involved_providers(&history, it)).collect(),
+            claimed: if history.contract.completion == Completion::Replied { claimed } else { 0 },
+            errors: failures().map(|it| it.message.clone()).take(2).collect(),
+        }
+    };
+    world.workloads.iter().zip(firsts).map(effects).collect()
+}
+
+fn involved_providers(history: &History, request: &Request) -> Vec<ProviderId> {
+    if history.contract.targets != Targets::Subscribers {
+        return request.executions.iter().map(|it| it.provider).collect();
+    }
+    let publication = history.publications.iter().find(|it| it.request == request.id);
+    let subscriptions = history.subscriptions.iter();
+    let receivers = subscriptions.filter(|it| it.received.iter().any(|it| it.1 == request.id));
+    receivers
+        .map(|it| it.subscriber.provider.or(publication.unwrap().publisher.provider).unwrap())
+        .collect()
+}
+
+/// A multicast says so for each node. A quorum that has failed does not wait for the remaining
+/// nodes, so their outcome is unknown.
+fn says_not_run(outcome: &Outcome) -> bool {
+    if outcome.failures.is_empty() {
+        return outcome.error.as_ref().is_some_and(|it| it.executed == Some(false));
+    }
+    let has = |executed| outcome.failures.iter().any(|it| it.1.executed == Some(executed));
+    outcome.receipts.is_empty() && has(false) && !has(true)
+}
