@@ -117,6 +117,23 @@ impl MemoryNetwork {
         }
     }
 
+    /// Waits for the path to recover. Returns false if the receiver is dropped first, because a
+    /// path that stays down would otherwise keep the connection's task alive forever.
+    async fn until_deliverable(
+        &self,
+        (from, to): LinkDirection,
+        receiver: &mut WriteHalf<DuplexStream>,
+    ) -> bool {
+        while !self.is_open(from, to) {
+            // An empty write fails only if the other end has been dropped.
+            if receiver.write(&[]).await.is_err() {
+                return false;
+            }
+            sleep(STALL_CHECK_INTERVAL).await;
+        }
+        true
+    }
+
     /// Forwards the bytes of one direction until EOF.
     async fn forward_bytes(
         &self,
@@ -144,12 +161,37 @@ impl MemoryNetwork {
                 if due > Instant::now() {
                     sleep_until(due).await;
                 }
-                self.until_open(direction).await;
-                if writer.write_all(&bytes).await.is_err() {
+                let is_deliverable = self.until_deliverable(direction, &mut writer).await;
+                if is_deliverable && writer.write_all(&bytes).await.is_err() {
                     return;
                 }
             }
         };
         tokio::join!(send, deliver);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::runtime::Handle;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_connection_keeps_its_task_until_both_ends_are_dropped() {
+        let network = MemoryNetwork::new(1);
+        let [a, b] = [1, 2].map(|host| SocketAddr::from(([10, 0, 0, host], 7000)));
+        let _sockets = [a, b].map(|addr| network.bind(addr).unwrap());
+        let mut listener = network.listen(b, b).unwrap();
+        let mut client = network.connect_stream(a, b).await.unwrap();
+        let (mut server, _) = listener.accept().await;
+        network.partition(a, b);
+        client.write_all(b"request").await.unwrap();
+        server.write_all(b"reply").await.unwrap();
+        for (end, tasks) in [(client, 1), (server, 0)] {
+            drop(end);
+            sleep(2 * STALL_CHECK_INTERVAL).await;
+            assert_eq!(Handle::current().metrics().num_alive_tasks(), tasks);
+        }
     }
 }
