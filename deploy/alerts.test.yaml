@@ -361,3 +361,19 @@ tests:
         exp_samples:
           - labels: '{alertname="NebulaCertificateExpiring", node="db-1"}'
             value: 1
+
+  - name: an expired certificate raises its alert, but a valid one or a stopped node does not
+    interval: 1m
+    input_series:
+      - series: 'nebula_certificate_expiry_seconds{node="db-1"}'
+        values: 600-60x20
+      - series: 'nebula_certificate_expiry_seconds{node="db-2"}'
+        values: 3600-60x20
+      - series: 'nebula_certificate_expiry_seconds{node="db-3"}'
+        values: 0x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="NebulaCertificateExpired", node="db-1"}'
+            value: 1

@@ -79,6 +79,17 @@ groups:
             Other nodes disconnect it when the certificate expires. `nebula doctor` prints the time. Check the issuer, or
             run `nebula cert renew`.
 
+      - alert: NebulaCertificateExpired
+        expr: min by (namespace, job, node) (nebula_certificate_expiry_seconds) < 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The certificate of {{ $labels.node }} has expired"
+          description: >-
+            Other nodes reject the certificate. Check the issuer and the node's clock, or run `nebula cert renew`. The
+            node reloads its files without a restart.
+
       # The kinds that are left out have alerts of their own. `max_over_time` bridges the pauses between two attempts.
       - alert: NebulaLastingWarning
         expr: |

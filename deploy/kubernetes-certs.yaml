@@ -61,7 +61,7 @@ spec:
     - spiffe://cluster.local/nebula/shop/member/shop-
   # It is renewed after two thirds of this time, and nodes warn after three quarters.
   duration: 720h
-  usages: [digital signature, client auth]
+  usages: [digital signature, server auth, client auth]
   privateKey:
     algorithm: ECDSA
     rotationPolicy: Always
@@ -77,7 +77,7 @@ spec:
   uris:
     - spiffe://cluster.local/nebula/shop/admin/ops
   duration: 2160h
-  usages: [digital signature, client auth]
+  usages: [digital signature, server auth, client auth]
   privateKey:
     algorithm: ECDSA
     rotationPolicy: Always

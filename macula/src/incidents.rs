@@ -142,6 +142,9 @@ named_enum! {
     Denied = "denied",
     /// Like `Denied`, but the action was permitted, because the policy has the mode `audit`.
     WouldDeny = "would_deny",
+    /// The certificate of this node or of a peer violates the X509-SVID rules, or this node's
+    /// `ca.crt` needs attention. The subject is the warning.
+    CertificateFlawed = "certificate_flawed",
 }
 
 impl IncidentKind {

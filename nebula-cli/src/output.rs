@@ -158,7 +158,8 @@ pub(crate) fn line(text: &str) -> CommandResult {
 
 /// Maximum cell length in characters: for the last column, and for the other columns.
 const MAX_LAST_CELL_CHARS: usize = 1000;
-const MAX_CELL_CHARS: usize = 64;
+/// The fingerprint of a key fits.
+const MAX_CELL_CHARS: usize = 71;
 /// Columns shrink to `NARROW_COLUMN_WIDTH` before any are dropped, and then to `MIN_COLUMN_WIDTH`.
 const NARROW_COLUMN_WIDTH: usize = 28;
 const MIN_COLUMN_WIDTH: usize = 8;

@@ -35,7 +35,8 @@ pub enum FileError {
     },
     /// The secret is readable by other users and may have leaked. Nothing was changed.
     #[error(
-        "secret file `{}` is readable by other users (mode {mode:03o}); run `chmod 600 '{}'`",
+        "secret file `{}` is readable by other users (mode {mode:03o}); run `chmod 600 '{}'`, or \
+         in Kubernetes give its volume `defaultMode: 0440` and the pod an `fsGroup`",
         path.display(), path.display()
     )]
     Exposed {
@@ -195,7 +196,7 @@ fn check_mode(path: &Path, meta: &fs::Metadata) -> Result<(), FileError> {
     if mode & 0o007 != 0 {
         return Err(FileError::Exposed { path: path.to_owned(), mode });
     }
-    if mode & 0o070 != 0 && user_id().is_ok_and(|uid| uid == meta.uid()) {
+    if mode & 0o070 != 0 && user_id().is_ok_and(|uid| uid == meta.uid()) && should_warn(path) {
         tracing::warn!(
             target: "macula::identity::file",
             path = %path.display(),
@@ -203,6 +204,19 @@ fn check_mode(path: &Path, meta: &fs::Metadata) -> Result<(), FileError> {
         );
     }
     Ok(())
+}
+
+/// Whether to warn of a group-readable file: once, although each renewal reads it again, and never
+/// in a Kubernetes volume, which has the link `..data` and in which `chmod` does not work.
+#[cfg(unix)]
+fn should_warn(path: &Path) -> bool {
+    use std::collections::BTreeSet;
+    use std::sync::LazyLock;
+
+    use crate::sync::Mutex;
+
+    static WARNED: LazyLock<Mutex<BTreeSet<PathBuf>>> = LazyLock::new(Mutex::default);
+    !path.with_file_name("..data").is_symlink() && WARNED.lock().insert(path.to_owned())
 }
 
 #[cfg(not(unix))]
@@ -249,6 +263,15 @@ pub(crate) fn failed(action: &'static str, path: &Path, source: io::Error) -> Fi
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[cfg(unix)]
+    #[test]
+    fn group_readable_file_is_reported_once_and_never_in_a_kubernetes_volume() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!([(); 2].map(|()| should_warn(&dir.path().join("a"))), [true, false]);
+        std::os::unix::fs::symlink(".", dir.path().join("..data")).unwrap();
+        assert!(!should_warn(&dir.path().join("b")));
+    }
 
     #[test]
     fn concurrent_creators_get_one_content_and_leave_no_temporary_files() {
@@ -300,6 +323,7 @@ mod tests {
             let error = PrivateFile::new(&path).read(9).unwrap_err();
             assert!(matches!(error, FileError::Exposed { mode, .. } if mode == exposed));
             assert!(error.to_string().contains("chmod 600"), "{error}");
+            assert!(error.to_string().contains("defaultMode: 0440"), "{error}");
         }
         // Kubernetes volumes with an `fsGroup` have these modes.
         for of_group in [0o640, 0o660, 0o440] {

@@ -44,6 +44,8 @@ impl CertificateError {
             | Self::Invalid(_)
             | Self::UriCount(_)
             | Self::Id(_)
+            | Self::Unmapped(_)
+            | Self::Nonconforming { .. }
             | Self::Signature => Cause::CertificateInvalid,
         }
     }

@@ -157,6 +157,7 @@ impl Cluster {
                 Some(certificate) => state.certificates.insert(node, certificate),
                 None => state.certificates.remove(&node),
             };
+            state.revoked.remove(&node);
             state.record_changed_at = Instant::now();
             self.mark_changed(&mut state, node);
         }
@@ -268,6 +269,8 @@ pub(super) struct ClusterState {
     certificates: BTreeMap<NodeId, Arc<Certificate>>,
     /// What the nodes in the view offer without permission.
     denied: BTreeMap<NodeId, Arc<DeniedServices>>,
+    /// The nodes whose records were removed because of a revocation, until they are readmitted.
+    revoked: BTreeSet<NodeId>,
     load_reports: LoadReportTable,
     broadcasts: LoadReportTable,
     /// The live members other than this node.
@@ -297,6 +300,7 @@ impl ClusterState {
             replica,
             certificates: BTreeMap::new(),
             denied: BTreeMap::new(),
+            revoked: BTreeSet::new(),
             load_reports,
             broadcasts,
             members: BTreeMap::new(),
@@ -336,6 +340,18 @@ impl ClusterState {
         self.certificates.get(node).cloned()
     }
 
+    pub(super) fn mark_revoked(&mut self, node: NodeId) {
+        const MAX_REVOKED_MEMBERS: usize = 1024;
+        if self.revoked.len() >= MAX_REVOKED_MEMBERS {
+            self.revoked.pop_first();
+        }
+        self.revoked.insert(node);
+    }
+
+    pub(super) fn revoked_members(&self) -> Vec<NodeId> {
+        self.revoked.iter().copied().collect()
+    }
+
     /// Returns a node's record without the services that the access policy denies it.
     fn permitted_record(&mut self, node: NodeId, trust: &TrustPolicy) -> Option<Arc<NodeRecord>> {
         let record = self.replica.get(&node)?.record();
@@ -353,13 +369,15 @@ impl ClusterState {
     /// [`publish`](Cluster::publish) the change.
     pub(super) fn retain_certificates(
         &mut self,
-        mut keep: impl FnMut(&Arc<NodeRecord>, &Arc<Certificate>) -> bool,
+        mut keep: impl FnMut(&Arc<NodeRecord>, &mut Arc<Certificate>) -> bool,
     ) {
         self.certificates.retain(|node, certificate| {
             let Some(signed_record) = self.replica.get(node) else { return false };
+            let previous = Arc::clone(certificate);
             let is_kept = keep(signed_record.record(), certificate);
             // A node that stays by its cluster secret loses the grants of its certificate.
-            self.unpublished.extend((!is_kept).then_some(*node));
+            let has_changed = !is_kept || !Arc::ptr_eq(&previous, certificate);
+            self.unpublished.extend(has_changed.then_some(*node));
             is_kept
         });
     }

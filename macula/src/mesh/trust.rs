@@ -1,6 +1,7 @@
 //! Enforces the [trust policy](crate::trust) on open connections and on the directory.
 
 mod access;
+mod adoption;
 mod reload;
 mod revocations;
 #[cfg(test)]
@@ -28,6 +29,7 @@ use crate::incidents::IncidentKind;
 use crate::membership::{MembershipInput, MembershipOutput};
 use crate::text::Safe;
 use crate::transport::link::PeerLink;
+use crate::trust::folder::CertFolder;
 use crate::trust::policy::TrustPolicy;
 use crate::trust::signed::MAX_SIGNED_BYTES;
 use crate::trust::{Certificate, CertificateError, Role, TrustStatus, Utc};
@@ -131,13 +133,15 @@ impl TrustEnforcer {
         let mut changed = self.local.trust.changed.subscribe();
         let mut expiry_warnings = None;
         let mut is_excluded = false;
+        let mut logged_flaws = Vec::new();
         loop {
             for channel in self.connections.all_channels() {
                 let policy = self.local.trust.policy.load_full();
                 let needs_verification = policy.must_verify(&channel.link.trust.lock().proofs);
                 self.check_link(&policy, &channel.link);
-                if policy.certs.is_some() {
+                if let Some(certs) = &policy.certs {
                     channel.reauthorize();
+                    self.report_peer_flaw(certs, &channel.link);
                 }
                 if needs_verification {
                     tokio::task::yield_now().await;
@@ -148,6 +152,7 @@ impl TrustEnforcer {
                 self.sweep_records(&policy);
                 self.sweep_providers();
                 self.warn_of_expiry(&certs.certificate, &mut expiry_warnings);
+                self.report_own_flaws(certs, &mut logged_flaws);
                 self.report_exclusion(&mut is_excluded);
             }
             let _ = timeout_at(self.local.tasks.next_tick(SWEEP_INTERVAL), changed.changed()).await;
@@ -253,9 +258,14 @@ impl TrustEnforcer {
             same.and_then(|_| state.certificate(&record.node))
         };
         let verify = || policy.verify_credential(&presented, record.node, now);
-        let checked = known.map_or_else(verify, Ok).and_then(|certificate| {
-            policy.recheck(&certificate, &self.local.trust.revocations.lock(), now)?;
-            certificate.check_member(&record.name, &record.tags)?;
+        let checked = known.map_or_else(verify, Ok).and_then(|mut certificate| {
+            let revocations = self.local.trust.revocations.lock();
+            policy.recheck_member(
+                &mut certificate,
+                (&record.name, &record.tags),
+                &revocations,
+                now,
+            )?;
             Ok(certificate)
         });
         match checked {
@@ -281,7 +291,7 @@ impl TrustEnforcer {
         }
     }
 
-    /// Removes the nodes whose certificates have expired, were revoked or have lost their CA.
+    /// Removes the nodes whose certificates have expired, were revoked, or lost their CA or rule.
     fn sweep_records(self: &Arc<Self>, policy: &TrustPolicy) {
         let now = self.local.trust.now();
         let mut distrusted = Vec::new();
@@ -289,7 +299,9 @@ impl TrustEnforcer {
             let mut state = self.cluster.state();
             let revocations = self.local.trust.revocations.lock();
             state.retain_certificates(|record, certificate| {
-                let Err(error) = policy.recheck(certificate, &revocations, now) else {
+                let member = (&*record.name, &record.tags);
+                let Err(error) = policy.recheck_member(certificate, member, &revocations, now)
+                else {
                     return true;
                 };
                 if !policy.tolerates(&error) {
@@ -299,6 +311,9 @@ impl TrustEnforcer {
             });
         }
         for (record, error) in distrusted {
+            if error.is_revoked() {
+                self.cluster.state().mark_revoked(record.node);
+            }
             self.declare_dead(record.node, &error);
             self.cluster.remove_uncertified(&record);
         }
@@ -329,6 +344,26 @@ impl TrustEnforcer {
         {
             tracing::error!(target: "macula::trust", %error, "this node is excluded until its certificate is replaced");
         }
+    }
+
+    /// Leaves and older releases cannot report their own certificates.
+    fn report_peer_flaw(&self, certs: &CertFolder, link: &PeerLink) {
+        let certificate = link.trust.lock().proofs.certificate.clone();
+        let now = self.local.trust.now();
+        if let Some(flaw) = certificate.and_then(|it| certs.verifier.violation(&it, now)) {
+            self.reporter.note_incident(IncidentKind::CertificateFlawed, &flaw.to_string(), "");
+        }
+    }
+
+    fn report_own_flaws(&self, certs: &CertFolder, logged: &mut Vec<String>) {
+        let flaws = certs.warnings(self.local.trust.now());
+        for flaw in &flaws {
+            self.reporter.note_incident(IncidentKind::CertificateFlawed, flaw, "");
+            if !logged.contains(flaw) {
+                tracing::warn!(target: "macula::trust", %flaw, "certificate files need attention");
+            }
+        }
+        *logged = flaws;
     }
 
     fn warn_of_expiry(

@@ -26,6 +26,13 @@ pub struct Certificate {
     /// 0.1.1.
     #[serde(default)]
     pub key: String,
+    /// The foreign SPIFFE id and the DNS names in the certificate, if a rule of `policy.toml` has
+    /// mapped one of them to `id`. Empty if the certificate itself has that id.
+    #[serde(default)]
+    pub foreign_names: Vec<String>,
+    /// The first X509-SVID rule that the certificate or its intermediates violate, as a message.
+    #[serde(default)]
+    pub violation: Option<String>,
 }
 
 impl Certificate {

@@ -113,6 +113,20 @@ pub enum CertificateError {
         /// What its holder tried to do.
         action: &'static str,
     },
+    /// No rule of `policy.toml` maps these foreign names.
+    #[error("no `[[identities]]` rule in the verifier's `policy.toml` matches `{}`", Safe(.0))]
+    Unmapped(String),
+    /// The certificate violates the X509-SVID specification, and the policy has the mode `deny`.
+    #[error(
+        "certificate `{}` is not a valid X509-SVID, which a policy in mode `deny` requires: {rule}",
+        Safe(name)
+    )]
+    Nonconforming {
+        /// The name in the certificate.
+        name: String,
+        /// The rule that it violates.
+        rule: String,
+    },
 }
 
 impl CertificateError {

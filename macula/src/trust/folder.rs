@@ -7,12 +7,16 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use rustls::pki_types::pem::{self, PemObject as _};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, TrustAnchor};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::SigningKey;
 use zeroize::Zeroizing;
 
-use super::signed::{Signer, Statement, Verifier, unverified_id};
-use super::{Certificate, CertificateError, TrustError, unix_seconds};
+use super::access::load;
+use super::authorities::CaBundle;
+use super::signed::{CertificateRules, Signer, Statement, Verifier, unverified_id};
+use super::time::system_time;
+use super::x509::{Fields, ec_key_defect};
+use super::{Certificate, CertificateError, TrustError, Utc, unix_seconds};
 use crate::identity::crypto::provider;
 use crate::identity::file::{PrivateFile, failed};
 use crate::identity::{FileError, NodeId};
@@ -35,7 +39,7 @@ pub(crate) struct CertFolder {
 
 impl Certificate {
     /// Reads the certificate in a [directory](crate::MeshBuilder::certs), and verifies it against
-    /// the CAs and the key there. An expired certificate is not an error.
+    /// the CAs, the key and the policy there. An expired certificate is not an error.
     ///
     /// ```no_run
     /// let certificate = macula::trust::Certificate::read("/etc/shop/certs")?;
@@ -50,35 +54,146 @@ impl Certificate {
         let folder = CertFolder::read(dir.as_ref(), unix_seconds(SystemTime::UNIX_EPOCH))?;
         Ok(Arc::unwrap_or_clone(folder.certificate))
     }
+
+    /// Like [`read`](Self::read), but needs no key, and also returns the warnings that a node with
+    /// these files would log. A violation of the X509-SVID rules is a warning under any policy.
+    ///
+    /// ```no_run
+    /// let (certificate, warnings) = macula::trust::Certificate::inspect("db-1")?;
+    /// println!("{}: {warnings:?}", certificate.id);
+    /// # Ok::<(), macula::trust::TrustError>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// A file is missing or invalid, or no CA in `ca.crt` has issued the certificate.
+    pub fn inspect(dir: impl AsRef<Path>) -> Result<(Self, Vec<String>), TrustError> {
+        let dir = dir.as_ref();
+        let chain = read_chain(&dir.join(CHAIN_FILE))?;
+        let verifier =
+            verifier_for(dir, &chain, read_bundle(&dir.join(CA_FILE))?, read_rules(dir)?)?;
+        let verified = verifier.verify_chain(&chain, 0);
+        let (certificate, _) = verified.map_err(|it| rejected(dir, &verifier.bundle, it))?;
+        let warnings = warnings(&verifier, &certificate, unix_seconds(SystemTime::now()));
+        Ok((certificate, warnings))
+    }
 }
 
 impl CertFolder {
     pub(crate) fn read(dir: &Path, now: u64) -> Result<Self, TrustError> {
-        let rejected = |source| TrustError::Certificate { dir: dir.to_owned(), source };
-        let chain = read_certificates(&dir.join(CHAIN_FILE))?;
-        let anchors = read_anchors(&dir.join(CA_FILE))?;
+        Self::read_with(dir, read_rules(dir)?, now)
+    }
+
+    pub(crate) fn read_with(
+        dir: &Path,
+        rules: CertificateRules,
+        now: u64,
+    ) -> Result<Self, TrustError> {
+        let chain = read_chain(&dir.join(CHAIN_FILE))?;
+        let bundle = read_bundle(&dir.join(CA_FILE))?;
         let signer = Signer { chain, key: read_key(&dir.join(KEY_FILE))? };
-        let id = signer.chain.first().ok_or(CertificateError::Missing).and_then(unverified_id);
-        let id = id.map_err(rejected)?;
-        let verifier = Verifier::new(anchors, &id.realm, &id.trust_domain);
-        // Verify what peers will verify, so that errors appear on the node that can fix them.
+        Self::new(dir, verifier_for(dir, &signer.chain, bundle, rules)?, signer, now)
+    }
+
+    /// The same files under other rules. An expired certificate is not an error.
+    pub(crate) fn with_rules(
+        &self,
+        dir: &Path,
+        rules: CertificateRules,
+        now: u64,
+    ) -> Result<Self, TrustError> {
+        let verifier = verifier_for(dir, &self.signer.chain, self.verifier.bundle.clone(), rules)?;
+        Self::new(
+            dir,
+            verifier,
+            self.signer.clone(),
+            now.min(unix_seconds(self.certificate.expires)),
+        )
+    }
+
+    /// Verifies what peers will verify, so that errors appear on the node that can fix them.
+    fn new(dir: &Path, verifier: Verifier, signer: Signer, now: u64) -> Result<Self, TrustError> {
         let statement = Statement::NodeKey(NodeId::from_bytes([0; 32]));
-        let signed = signer.sign(&id.realm, statement).map_err(rejected)?;
-        let certificate = verifier.verify(&signed, statement, now).map_err(rejected)?;
+        let signed = signer.sign(&verifier.realm, statement);
+        let certificate = signed.and_then(|signed| verifier.verify(&signed, statement, now));
+        let certificate = certificate.map_err(|it| rejected(dir, &verifier.bundle, it))?;
         Ok(Self { verifier, signer, certificate: Arc::new(certificate) })
+    }
+
+    pub(crate) fn warnings(&self, now: u64) -> Vec<String> {
+        warnings(&self.verifier, &self.certificate, now)
     }
 }
 
-fn read_anchors(path: &Path) -> Result<Vec<TrustAnchor<'static>>, TrustError> {
-    let anchor = |der: &CertificateDer<'_>| match webpki::anchor_from_trusted_cert(der) {
-        Ok(anchor) => Ok(anchor.to_owned()),
-        Err(error) => Err(invalid(path, format!("cannot parse a CA certificate: {error}"))),
-    };
-    read_certificates(path)?.iter().map(anchor).collect()
+/// Creates the verifier for the realm and trust domain of the chain's holder.
+fn verifier_for(
+    dir: &Path,
+    chain: &[CertificateDer<'_>],
+    bundle: CaBundle,
+    rules: CertificateRules,
+) -> Result<Verifier, TrustError> {
+    let id =
+        chain.first().ok_or(CertificateError::Missing).and_then(|it| unverified_id(it, &rules));
+    let id = id.map_err(|error| rejected(dir, &bundle, error))?;
+    Ok(Verifier::new(bundle, rules, &id.realm, &id.trust_domain))
 }
 
-fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TrustError> {
+fn rejected(dir: &Path, bundle: &CaBundle, source: CertificateError) -> TrustError {
+    if source == CertificateError::UnknownIssuer && bundle.has_node_certificate {
+        let reason = "none of its CAs has issued `tls.crt`, and the node's certificate in it cannot \
+            act as an issuer; use a CA with `basicConstraints=CA:TRUE` and without a node's id";
+        return invalid(&dir.join(CA_FILE), reason);
+    }
+    TrustError::Certificate { dir: dir.to_owned(), source }
+}
+
+/// What an operator should correct in files that work.
+fn warnings(verifier: &Verifier, certificate: &Certificate, now: u64) -> Vec<String> {
+    let mut warnings =
+        Vec::from_iter(verifier.violation(certificate, now).map(|it| it.to_string()));
+    if let Some(authority) = verifier.bundle.get(&certificate.authority)
+        && authority.is_expiring(now)
+        && authority.expires < unix_seconds(certificate.expires)
+    {
+        let expires = Utc(system_time(authority.expires));
+        warnings.push(format!(
+            "the CA in `ca.crt` expires at {expires}, before `tls.crt`; a policy in mode `deny` \
+             then rejects its certificates"
+        ));
+    }
+    if verifier.bundle.has_crl {
+        warnings.push("`ca.crt` has a CRL, which is not enforced; use `nebula revoke`".to_owned());
+    }
+    if verifier.bundle.has_node_certificate {
+        warnings.push("`ca.crt` has a node's certificate, which is not trusted as a CA".to_owned());
+    }
+    warnings
+}
+
+fn read_rules(dir: &Path) -> Result<CertificateRules, TrustError> {
+    Ok(CertificateRules::from_policy(load::read(&load::path_in(dir))?.as_ref()))
+}
+
+fn read_bundle(path: &Path) -> Result<CaBundle, TrustError> {
     let text = read_text(path, MAX_FILE_BYTES)?.ok_or_else(|| missing(path))?;
+    let mut bundle = CaBundle::new(&parse_certificates(path, &text)?)
+        .map_err(|error| invalid(path, format!("cannot parse a CA certificate: {error}")))?;
+    bundle.has_crl = text.lines().any(|line| line == "-----BEGIN X509 CRL-----");
+    Ok(bundle)
+}
+
+fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TrustError> {
+    let text = read_text(path, MAX_FILE_BYTES)?.ok_or_else(|| missing(path))?;
+    let chain = parse_certificates(path, &text)?;
+    let is_ca = |der: &CertificateDer<'_>| Fields::parse(der).is_some_and(|fields| fields.is_ca);
+    if chain.first().is_some_and(is_ca) && !chain.iter().all(is_ca) {
+        let reason = "the chain is in the wrong order; put the node's certificate before its CAs";
+        return Err(invalid(path, reason));
+    }
+    Ok(chain)
+}
+
+fn parse_certificates(path: &Path, text: &str) -> Result<Vec<CertificateDer<'static>>, TrustError> {
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     match certificates {
         Ok(certificates) if certificates.is_empty() => Err(invalid(
@@ -97,9 +212,9 @@ fn read_key(path: &Path) -> Result<Arc<dyn SigningKey>, TrustError> {
     }
     let key = PrivateKeyDer::from_pem_slice(text.as_bytes());
     let key = key.map_err(|error| invalid_pem(path, &error))?;
-    provider().key_provider.load_private_key(key).map_err(|_| {
-        invalid(path, "expected an Ed25519, P-256 or P-384 key, or an RSA key of 2048 to 4096 bits")
-    })
+    let reason = ec_key_defect(&key)
+        .unwrap_or("expected an Ed25519, P-256 or P-384 key, or an RSA key of 2048 to 4096 bits");
+    provider().key_provider.load_private_key(key).map_err(|_| invalid(path, reason))
 }
 
 /// Reads a text file that is not secret. Returns `None` if it does not exist.
@@ -122,10 +237,15 @@ pub(super) fn read_bytes(path: &Path, limit: usize) -> Result<Option<Vec<u8>>, T
 fn decode(path: &Path, bytes: &[u8]) -> Result<String, TrustError> {
     let not_text = |_| invalid(path, "expected PEM text; convert DER with `openssl … -inform DER`");
     let text = Zeroizing::new(text::decode(bytes).map_err(not_text)?);
-    // Files that were joined with `cat` may have byte order marks between their blocks, or nothing.
-    let text = Zeroizing::new(text.replace("----------BEGIN", "-----\n-----BEGIN"));
-    let lines = text.split(['\r', '\n', '\u{feff}']).map(str::trim).filter(|it| !it.is_empty());
-    Ok(Vec::from_iter(lines).join("\n"))
+    // Files that were joined may have byte order marks between their blocks, blanks, or nothing.
+    let mut lines = Vec::new();
+    for line in text.split(['\r', '\n', '\u{feff}']).map(str::trim).filter(|it| !it.is_empty()) {
+        match line.find("-----BEGIN").and_then(|start| line.split_at_checked(start)) {
+            Some((end, begin)) if end.starts_with("-----END") => lines.extend([end.trim(), begin]),
+            _ => lines.push(line),
+        }
+    }
+    Ok(lines.join("\n"))
 }
 
 /// Omits the details of the parser's error, which may quote a private key.

@@ -3,10 +3,15 @@
 use super::access::file::parse as parse_policy;
 use super::revocation::{Entry, RevocationSet};
 use super::signed::Statement;
+use super::x509::Fields;
 use super::{SpiffeId, revocation_file, samples};
 use crate::identity::NodeId;
 
 pub(crate) fn credential(bytes: &[u8]) {
+    // The verifier reads these fields only after a CA's signature, which a fuzzer cannot forge.
+    if let Ok(((_, first), _)) = postcard::take_from_bytes::<(usize, &[u8])>(bytes) {
+        Fields::parse(first);
+    }
     let statement = Statement::NodeKey(NodeId::from_bytes([1; 32]));
     if let Ok(certificate) = samples::verifier().verify(bytes, statement, 0) {
         assert_eq!(certificate.id.name, "ops", "a forged certificate was accepted");

@@ -19,25 +19,28 @@
 //! A credential is at most 6 KiB, with at most four intermediate certificates. `notBefore` is not
 //! enforced, so that a device without a clock can join. A node holds at most 4096 revocations.
 //!
-//! A node whose clock is far ahead isolates itself. The expiry of the CAs in `ca.crt` is ignored.
+//! A node whose clock is far ahead isolates itself.
 //!
 //! | subject | accepted |
 //! |---|---|
-//! | `ca.crt` | the trusted CAs |
+//! | `ca.crt` | the trusted CAs; a node's certificate or a CRL is ignored with a warning |
 //! | `tls.crt` | the node's certificate, followed by any intermediate CAs |
 //! | `tls.key` | unencrypted PEM that is not world-readable |
 //! | keys | Ed25519, ECDSA with P-256 or P-384, RSA with 2048 to 4096 bits |
 //! | extended key usage | absent, or including `clientAuth` |
 //! | names and tags in the URI | percent-encoded, except for letters, digits and `._-` |
 //!
-//! CRLs, OCSP, CAs with URI name constraints, ECDSA signatures with SHA-512 and the fixed ids of
-//! csi-driver-spiffe are not supported. The key usage extension is not checked.
+//! CRLs, OCSP, CAs with URI name constraints and ECDSA signatures with SHA-512 are not supported.
+//! A certificate that violates the X509-SVID rules, or whose CA has expired, causes a warning. A
+//! policy in mode `deny` rejects it, but still accepts the revocations that it has signed.
 //!
 //! # Reloading
 //! A node keeps its previous certificate if the new files are invalid or half-written, or have
 //! another name or other tags; if the new certificate is revoked; or if the new CAs have certified
 //! none of the other members. It keeps its previous secrets if a file is invalid, if both files
 //! have the same secret, or if it has accepted neither of the new secrets before. It logs why.
+//! It keeps its previous policy if the new one would reject its own certificate, or those of all
+//! other members.
 //!
 //! The cluster never sends a new secret, because a thief of the old one would receive it too.
 
@@ -45,11 +48,13 @@
 
 #[doc(hidden)]
 pub mod access;
+mod authorities;
 mod certificate;
 mod error;
 pub(crate) mod folder;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzz;
+mod identities;
 pub(crate) mod policy;
 pub(crate) mod revocation;
 pub(crate) mod revocation_file;
@@ -60,9 +65,11 @@ pub(crate) mod sources;
 mod spiffe;
 mod status;
 pub(crate) mod store;
+mod svid;
 #[cfg(test)]
 mod tests;
 mod time;
+mod x509;
 
 #[doc(inline)]
 pub use access::{PolicyMode, PolicyStatus};

@@ -3,6 +3,7 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -183,6 +184,9 @@ impl TrustPolicy {
         peer.cookie_index = self.cookies.iter().position(is_proved);
         peer.verified_policy_version = self.version;
         peer.error = None;
+        if let Some(certs) = &self.certs {
+            peer.certificate.take_if(|certificate| certs.verifier.remap(certificate).is_err());
+        }
         if self.certs.is_some() && !peer.credential.is_empty() {
             match self.verify_credential(&peer.credential, peer.session.peer, now) {
                 Ok(certificate) => peer.certificate = Some(certificate),
@@ -211,6 +215,20 @@ impl TrustPolicy {
     ) -> Result<(), CertificateError> {
         revocations.check(certificate)?;
         self.certs.as_ref().ok_or(CertificateError::Missing)?.verifier.recheck(certificate, now)
+    }
+
+    /// Like [`recheck`](Self::recheck), for the certificate of a member with this name and these
+    /// tags. It first applies the current identity rules to the certificate.
+    pub(crate) fn recheck_member(
+        &self,
+        certificate: &mut Arc<Certificate>,
+        (name, tags): (&str, &BTreeSet<String>),
+        revocations: &RevocationSet,
+        now: u64,
+    ) -> Result<(), CertificateError> {
+        self.certs.as_ref().ok_or(CertificateError::Missing)?.verifier.remap(certificate)?;
+        self.recheck(certificate, revocations, now)?;
+        certificate.check_member(name, tags)
     }
 
     /// Whether a directory record whose certificate has this error is accepted as unproved.

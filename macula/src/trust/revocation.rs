@@ -8,6 +8,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
@@ -76,6 +77,11 @@ pub(crate) struct Entry {
     /// Signatures and encodings are malleable, so only the statement identifies an entry.
     statement_id: EntryId,
     encoding_id: EntryId,
+    /// This process has signed the entry. A signature alone does not prove that, because the key
+    /// may have been stolen.
+    is_own: bool,
+    /// The signer's certificate, if it is an admin's only through a rule of the policy.
+    mapped_signer: Option<Arc<Certificate>>,
 }
 
 impl Entry {
@@ -91,7 +97,8 @@ impl Entry {
         let statement = Statement::Revocation { name, issued_until };
         let signed = &certs.signer.sign(&certs.certificate.id.realm, statement)?;
         let bytes = postcard::to_stdvec(&EncodedEntry { name, issued_until, signed });
-        Self::verify(&bytes.map_err(|_| RevokeError::Name)?, &certs.verifier)
+        let entry = Self::verify(&bytes.map_err(|_| RevokeError::Name)?, &certs.verifier)?;
+        Ok(Self { is_own: true, ..entry })
     }
 
     /// Verifies an entry as of its own time, so that it outlasts its signer's certificate.
@@ -108,14 +115,16 @@ impl Entry {
         let revocation = Revocation {
             name: name.to_owned(),
             issued_until: system_time(issued_until),
-            signer: signer.id.name,
-            authority: signer.authority,
+            signer: signer.id.name.clone(),
+            authority: signer.authority.clone(),
         };
         Ok(Self {
             revocation,
             bytes: Bytes::copy_from_slice(bytes),
             statement_id: hash(&[b"s", &issued_until.to_le_bytes(), name.as_bytes()]),
             encoding_id: encoding_id(bytes),
+            is_own: false,
+            mapped_signer: (!signer.foreign_names.is_empty()).then(|| Arc::new(signer)),
         })
     }
 
@@ -229,6 +238,33 @@ impl RevocationSet {
         self.rejected.insert(encoding_id(bytes));
     }
 
+    /// The revocations that this process has signed with the certificate of another CA than this.
+    pub(crate) fn own_under_other_ca(&self, authority: &str) -> Vec<Revocation> {
+        let own = self.entries.values().filter(|it| it.is_own).map(|it| &it.revocation);
+        own.filter(|it| it.authority != authority).cloned().collect()
+    }
+
+    /// Replaces an entry by another signature of the same statement, unless it is superseded.
+    pub(crate) fn replace_signature(&mut self, entry: Entry) {
+        if let Some(known) = self.entries.get_mut(&entry.revocation.name)
+            && known.statement_id == entry.statement_id
+        {
+            *known = entry;
+        }
+    }
+
+    /// Follows a change of the identity rules, and returns the revocations whose signer is no
+    /// longer an admin. They stay in force, but a node that starts cannot verify them.
+    pub(crate) fn recheck_signers(&mut self, verifier: &Verifier) -> Vec<Revocation> {
+        self.rejected.clear();
+        let is_demoted = |mut signer: Arc<Certificate>| {
+            verifier.remap(&mut signer).is_err() || signer.id.role != Role::Admin
+        };
+        let entries =
+            self.entries.values().filter(|it| it.mapped_signer.clone().is_some_and(is_demoted));
+        entries.map(|entry| entry.revocation.clone()).collect()
+    }
+
     /// Drops and returns the entries whose signer's CA is not among these. This undoes what a
     /// stolen admin key has revoked.
     pub(crate) fn set_authorities(&mut self, authorities: &[String]) -> Vec<Revocation> {
@@ -290,6 +326,8 @@ mod tests {
             bytes: Bytes::new(),
             statement_id: EntryId::default(),
             encoding_id: EntryId::default(),
+            is_own: false,
+            mapped_signer: None,
         }
     }
 

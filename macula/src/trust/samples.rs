@@ -1,15 +1,16 @@
 //! A CA, the credential of its admin `ops` for the node id `[1; 32]`, and a revocation by that admin.
 //! They are the samples of format 1, and must never change.
 
-use super::signed::Verifier;
+use super::authorities::CaBundle;
+use super::signed::{CertificateRules, Verifier};
 
 pub(crate) const CREDENTIAL: &[u8] = include_bytes!("samples/credential");
 pub(crate) const REVOCATIONS: &str = include_str!("samples/revoked.pem");
 
 pub(crate) fn verifier() -> Verifier {
     let ca = include_bytes!("samples/ca.der")[..].into();
-    let anchors = webpki::anchor_from_trusted_cert(&ca).map(|anchor| anchor.to_owned());
-    Verifier::new(anchors.into_iter().collect(), "shop", "test.example")
+    let bundle = CaBundle::new(&[ca]).unwrap_or_default();
+    Verifier::new(bundle, CertificateRules::default(), "shop", "test.example")
 }
 
 pub(super) const POLICY: &str = include_str!("samples/policy.toml");

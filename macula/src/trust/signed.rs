@@ -11,19 +11,24 @@ use std::time::Duration;
 
 use rustls::SignatureScheme;
 use rustls::crypto::hash::HashAlgorithm;
-use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::sign::SigningKey;
 use serde::{Deserialize, Serialize};
 use webpki::{EndEntityCert, KeyUsage};
 
+use super::authorities::{CaBundle, fingerprint};
+use super::identities::{self, IdentityRule};
 use super::time::{MAX_TIME, system_time};
-use super::{Certificate, CertificateError, SpiffeId};
+use super::x509::Fields;
+use super::{Certificate, CertificateError, SpiffeId, svid};
 use crate::identity::NodeId;
 use crate::identity::crypto::provider;
 
 /// Maximum size of a signature with its chain, in bytes.
 pub(crate) const MAX_SIGNED_BYTES: usize = 6 << 10;
 const MAX_CHAIN_LENGTH: usize = 5;
+/// The algorithm identifier `ecdsa-with-SHA512` of RFC 5758, in DER.
+const ECDSA_WITH_SHA512: &[u8] = &[6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 4];
 /// The schemes that both TLS providers support.
 const SCHEMES: [SignatureScheme; 4] = [
     SignatureScheme::ED25519,
@@ -64,6 +69,7 @@ struct Signed<'a> {
 }
 
 /// A certificate chain, starting with the holder's certificate, and its private key.
+#[derive(Clone)]
 pub(crate) struct Signer {
     pub(super) chain: Vec<CertificateDer<'static>>,
     pub(super) key: Arc<dyn SigningKey>,
@@ -90,21 +96,36 @@ impl fmt::Debug for Signer {
     }
 }
 
+/// What `policy.toml` says about certificates.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(crate) struct CertificateRules {
+    pub(crate) identities: Vec<IdentityRule>,
+    /// Certificates that violate the X509-SVID rules are rejected.
+    pub(crate) is_strict: bool,
+}
+
 /// The CAs that a node trusts, for one realm and trust domain.
 #[derive(Debug)]
 pub(crate) struct Verifier {
-    anchors: Vec<TrustAnchor<'static>>,
+    pub(super) bundle: CaBundle,
+    pub(crate) rules: CertificateRules,
     /// See [`Certificate::authority`].
     pub(crate) authorities: Vec<String>,
-    realm: String,
+    pub(super) realm: String,
     trust_domain: String,
 }
 
 impl Verifier {
-    pub(crate) fn new(anchors: Vec<TrustAnchor<'static>>, realm: &str, trust_domain: &str) -> Self {
+    pub(crate) fn new(
+        bundle: CaBundle,
+        rules: CertificateRules,
+        realm: &str,
+        trust_domain: &str,
+    ) -> Self {
         Self {
-            authorities: anchors.iter().map(fingerprint).collect(),
-            anchors,
+            authorities: bundle.anchors.iter().map(fingerprint).collect(),
+            bundle,
+            rules,
             realm: realm.to_owned(),
             trust_domain: trust_domain.to_owned(),
         }
@@ -128,16 +149,7 @@ impl Verifier {
             return Err(malformed());
         };
         let chain = Vec::from_iter(signed.chain.into_iter().map(CertificateDer::from));
-        let (first, intermediates) = chain.split_first().ok_or_else(malformed)?;
-        let end_entity = EndEntityCert::try_from(first).map_err(invalid)?;
-        let certificate = self.verify_chain(&end_entity, intermediates, now)?;
-        let id = &certificate.id;
-        if id.trust_domain != self.trust_domain {
-            return Err(CertificateError::OtherDomain(certificate.id.trust_domain));
-        }
-        if id.realm != self.realm {
-            return Err(CertificateError::OtherRealm(certificate.id.realm));
-        }
+        let (certificate, end_entity) = self.verify_chain(&chain, now)?;
         let scheme = SignatureScheme::from(signed.scheme);
         let mapping = provider().signature_verification_algorithms.mapping;
         let algorithms = mapping.iter().find(|(it, _)| *it == scheme && SCHEMES.contains(it));
@@ -148,15 +160,20 @@ impl Verifier {
             return Err(CertificateError::Signature);
         }
         certificate.check_expiry(now)?;
+        // A stricter policy must not undo revocations.
+        if matches!(statement, Statement::NodeKey(_)) {
+            self.check_conformance(&certificate, now)?;
+        }
         Ok(certificate)
     }
 
-    fn verify_chain(
+    pub(super) fn verify_chain<'c>(
         &self,
-        end_entity: &EndEntityCert<'_>,
-        intermediates: &[CertificateDer<'_>],
+        chain: &'c [CertificateDer<'c>],
         now: u64,
-    ) -> Result<Certificate, CertificateError> {
+    ) -> Result<(Certificate, EndEntityCert<'c>), CertificateError> {
+        let (first, intermediates) = chain.split_first().ok_or_else(malformed)?;
+        let end_entity = EndEntityCert::try_from(first).map_err(invalid)?;
         let (issued, mut expires) = validity(&end_entity.der())?;
         let mut valid_from = issued;
         for intermediate in intermediates {
@@ -169,7 +186,7 @@ impl Verifier {
         let path = end_entity
             .verify_for_usage(
                 algorithms,
-                &self.anchors,
+                &self.bundle.anchors,
                 intermediates,
                 unix_time(time),
                 usage,
@@ -177,16 +194,76 @@ impl Verifier {
                 None,
             )
             .map_err(invalid)?;
-        for intermediate in path.intermediate_certificates() {
-            expires = expires.min(validity(&intermediate.der())?.1);
+        let holder = Fields::parse(first).ok_or_else(malformed)?;
+        let mut violation = svid::holder_violation(&holder).map(|rule| format!("it {rule}"));
+        for der in path.intermediate_certificates().map(webpki::Cert::der) {
+            expires = expires.min(validity(&der)?.1);
+            let issuer = Fields::parse(&der).ok_or_else(malformed)?;
+            if svid::belongs_to_node(&issuer) {
+                return Err(CertificateError::Invalid(
+                    "its issuer has the id of a node".to_owned(),
+                ));
+            }
+            let rule = svid::intermediate_violation(&issuer);
+            violation = violation.or(rule.map(|rule| format!("its intermediate CA {rule}")));
         }
-        Ok(Certificate {
-            id: parse_spiffe_id(end_entity)?,
+        let (id, foreign_names) = identify(&end_entity, &self.rules.identities)?;
+        self.check_scope(&id)?;
+        let certificate = Certificate {
+            id,
             issued: system_time(issued),
             expires: system_time(expires),
             authority: fingerprint(path.anchor()),
-            key: key_fingerprint(end_entity).ok_or_else(unsupported_algorithm)?,
-        })
+            key: key_fingerprint(&end_entity).ok_or_else(unsupported_algorithm)?,
+            foreign_names,
+            violation,
+        };
+        Ok((certificate, end_entity))
+    }
+
+    fn check_scope(&self, id: &SpiffeId) -> Result<(), CertificateError> {
+        if id.trust_domain != self.trust_domain {
+            return Err(CertificateError::OtherDomain(id.trust_domain.clone()));
+        }
+        if id.realm != self.realm {
+            return Err(CertificateError::OtherRealm(id.realm.clone()));
+        }
+        Ok(())
+    }
+
+    /// Gives a certificate that was verified earlier the identity that the current rules assign.
+    pub(crate) fn remap(&self, certificate: &mut Arc<Certificate>) -> Result<(), CertificateError> {
+        if certificate.foreign_names.is_empty() {
+            return Ok(());
+        }
+        let id = identities::map(&self.rules.identities, &certificate.foreign_names)?;
+        self.check_scope(&id)?;
+        if id != certificate.id {
+            Arc::make_mut(certificate).id = id;
+        }
+        Ok(())
+    }
+
+    /// The error for a certificate whose chain or CA violates an X509-SVID rule.
+    pub(crate) fn violation(
+        &self,
+        certificate: &Certificate,
+        now: u64,
+    ) -> Option<CertificateError> {
+        let of_authority = || self.bundle.get(&certificate.authority)?.violation(now);
+        let rule = certificate.violation.clone().or_else(of_authority)?;
+        Some(CertificateError::Nonconforming { name: certificate.id.name.clone(), rule })
+    }
+
+    fn check_conformance(
+        &self,
+        certificate: &Certificate,
+        now: u64,
+    ) -> Result<(), CertificateError> {
+        if !self.rules.is_strict {
+            return Ok(());
+        }
+        self.violation(certificate, now).map_or(Ok(()), Err)
     }
 
     /// Checks that a certificate that was verified earlier is still trusted at `now`.
@@ -198,20 +275,43 @@ impl Verifier {
         if !self.authorities.contains(&certificate.authority) {
             return Err(CertificateError::UnknownIssuer);
         }
-        certificate.check_expiry(now)
+        certificate.check_expiry(now)?;
+        self.check_conformance(certificate, now)
     }
 }
 
 /// Returns the id in a certificate, without verifying the certificate.
-pub(super) fn unverified_id(der: &CertificateDer<'_>) -> Result<SpiffeId, CertificateError> {
-    parse_spiffe_id(&EndEntityCert::try_from(der).map_err(invalid)?)
+pub(super) fn unverified_id(
+    der: &CertificateDer<'_>,
+    rules: &CertificateRules,
+) -> Result<SpiffeId, CertificateError> {
+    if Fields::parse(der).is_some_and(|fields| fields.is_ca) {
+        return Err(invalid(webpki::Error::CaUsedAsEndEntity));
+    }
+    Ok(identify(&EndEntityCert::try_from(der).map_err(invalid)?, &rules.identities)?.0)
 }
 
-fn parse_spiffe_id(certificate: &EndEntityCert<'_>) -> Result<SpiffeId, CertificateError> {
-    match Vec::from_iter(certificate.valid_uri_names())[..] {
-        [uri] => Ok(uri.parse()?),
-        ref uris => Err(CertificateError::UriCount(uris.len())),
+/// Returns the id and the [foreign names](Certificate::foreign_names) of a certificate.
+fn identify(
+    certificate: &EndEntityCert<'_>,
+    rules: &[IdentityRule],
+) -> Result<(SpiffeId, Vec<String>), CertificateError> {
+    let uris = Vec::from_iter(certificate.valid_uri_names());
+    let error = match uris[..] {
+        [] => CertificateError::UriCount(0),
+        [uri] => match uri.parse() {
+            Ok(id) => return Ok((id, Vec::new())),
+            Err(error) => CertificateError::Id(error),
+        },
+        _ => return Err(CertificateError::UriCount(uris.len())),
+    };
+    // Another kind of URI could be mistaken for a DNS name.
+    let ids = uris.into_iter().filter(|uri| uri.starts_with("spiffe://")).map(str::to_owned);
+    let names = Vec::from_iter(ids.chain(certificate.valid_dns_names().map(str::to_lowercase)));
+    if rules.is_empty() || names.is_empty() {
+        return Err(error);
     }
+    Ok((identities::map(rules, &names)?, names))
 }
 
 /// Returns `notBefore` and `notAfter`. webpki reveals them only in errors, and checks them before
@@ -234,13 +334,6 @@ fn validity(der: &CertificateDer<'_>) -> Result<(u64, u64), CertificateError> {
 
 fn unix_time(seconds: u64) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(seconds))
-}
-
-fn fingerprint(anchor: &TrustAnchor<'_>) -> String {
-    let mut hash = blake3::Hasher::new_derive_key("macula 2026-12 CA fingerprint, version 1");
-    hash.update(&(anchor.subject.len() as u64).to_le_bytes());
-    hash.update(&anchor.subject).update(&anchor.subject_public_key_info);
-    hash.finalize().to_hex().chars().take(32).collect()
 }
 
 /// See [`Certificate::key`]. rustls exposes hash functions only through its cipher suites.
@@ -270,6 +363,18 @@ fn invalid(error: webpki::Error) -> CertificateError {
         // The latter is an issuer with the same name, but another key.
         Error::UnknownIssuer | Error::InvalidSignatureForPublicKey => {
             return CertificateError::UnknownIssuer;
+        }
+        Error::UnsupportedSignatureAlgorithmContext(context)
+            if context.signature_algorithm_id == ECDSA_WITH_SHA512 =>
+        {
+            "its chain is signed with ECDSA and SHA-512, which is not supported; make the CA sign \
+             with SHA-256 or SHA-384"
+                .to_owned()
+        }
+        Error::UnsupportedCriticalExtension => {
+            "its chain has an unsupported critical extension, such as `certificatePolicies`; issue \
+             it without `critical`"
+                .to_owned()
         }
         Error::UnsupportedSignatureAlgorithmContext(_)
         | Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {

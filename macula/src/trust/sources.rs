@@ -15,6 +15,7 @@ use super::access::{AccessPolicy, load};
 use super::folder::{
     CA_FILE, CHAIN_FILE, CertFolder, KEY_FILE, MAX_FILE_BYTES, REVOCATIONS_FILE, invalid,
 };
+use super::signed::CertificateRules;
 use super::{Certificate, CertificateError, TrustError, revocation_file};
 use crate::error::StartError;
 use crate::identity::realm::check_name;
@@ -158,9 +159,13 @@ impl TrustSources {
     }
 
     /// Reads the certificates, if the node has any, and checks that they are for its realm.
-    pub(crate) fn read_certs(&self, now: u64) -> Result<Option<CertFolder>, TrustError> {
+    pub(crate) fn read_certs(
+        &self,
+        policy: Option<&AccessPolicy>,
+        now: u64,
+    ) -> Result<Option<CertFolder>, TrustError> {
         let Some(dir) = &self.certs else { return Ok(None) };
-        let certs = CertFolder::read(dir, now)?;
+        let certs = CertFolder::read_with(dir, CertificateRules::from_policy(policy), now)?;
         let realm = &certs.certificate.id.realm;
         if *realm != self.realm {
             let reason = format!("it is for realm `{realm}`, but the node has `{}`", self.realm);
@@ -178,6 +183,11 @@ impl TrustSources {
     /// Wraps the reason why the node cannot use its own certificate.
     pub(crate) fn certificate_error(&self, source: CertificateError) -> TrustError {
         TrustError::Certificate { dir: self.certs.clone().unwrap_or_default(), source }
+    }
+
+    /// The error for a valid policy that this node cannot adopt.
+    pub(crate) fn unusable_policy(&self, reason: &str) -> TrustError {
+        invalid(&load::path_in(&self.certs.clone().unwrap_or_default()), reason)
     }
 
     /// The error for CAs that would reject all other members.
@@ -263,6 +273,9 @@ pub(crate) fn check_renewal(
 ) -> Result<(), CertificateError> {
     if new.id.trust_domain != old.id.trust_domain {
         return Err(CertificateError::OtherDomain(new.id.trust_domain.clone()));
+    }
+    if new.id.realm != old.id.realm {
+        return Err(CertificateError::OtherRealm(new.id.realm.clone()));
     }
     if new.is_leaf() != old.is_leaf() {
         let action = "replace the current role without a restart";

@@ -135,8 +135,8 @@ impl SpiffeId {
     }
 
     fn parse(text: &str) -> Result<Self, &'static str> {
-        const FORMAT_ERROR: &str =
-            "expected `spiffe://DOMAIN/nebula/REALM/ROLE/NAME`, followed by the tags";
+        const FORMAT_ERROR: &str = "expected `spiffe://DOMAIN/nebula/REALM/ROLE/NAME`, followed by the tags, or an \
+             `[[identities]]` rule in `policy.toml`";
         if text.len() > MAX_URI_BYTES {
             return Err("it must have at most 2048 bytes");
         }

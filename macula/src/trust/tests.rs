@@ -1,5 +1,6 @@
 //! Tests of the checks of certificates, their files and revocations.
 
+mod conformance;
 mod policy;
 mod revocations;
 
@@ -151,7 +152,8 @@ fn files_are_read_however_they_were_saved() {
     let dir = tempfile::tempdir().unwrap();
     TestCa::new().intermediate(SystemTime::now() + DAY).issue(dir.path(), "shop/member/db-1");
     let clean = Certificate::read(dir.path()).unwrap();
-    let encodings: [fn(&str) -> Vec<u8>; 5] = [
+    let encodings: [fn(&str) -> Vec<u8>; 6] = [
+        |text| text.replace("-----\n-----", "-----\t-----").into(),
         |text| text.replace('\n', "\r\n").into(),
         |text| text.replace("-----BEGIN", "\u{feff}-----BEGIN").into(),
         |text| format!("Bag Attributes\n  friendlyName: db\n{}", text.trim_end()).into(),

@@ -58,6 +58,9 @@ pub(crate) enum CertCommand {
         /// Validity, such as `30d`, or `forever` [default: forever, or 90d for an admin]
         #[arg(long, value_name = "DURATION", value_parser = validity)]
         valid: Option<Validity>,
+        /// Certify the key of this signing request instead of a new key; its names are ignored
+        #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+        csr: Option<PathBuf>,
         /// Directory to write to [default: NAME]
         #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
         out: Option<PathBuf>,
@@ -72,6 +75,9 @@ pub(crate) enum CertCommand {
         /// Validity, such as `30d`, or `forever` [default: that of the current certificate]
         #[arg(long, value_name = "DURATION", value_parser = validity)]
         valid: Option<Validity>,
+        /// Certify the key of this signing request instead of a new key; its names are ignored
+        #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+        csr: Option<PathBuf>,
         #[command(flatten)]
         ca: CaOption,
     },
@@ -80,6 +86,9 @@ pub(crate) enum CertCommand {
         /// Directory with the certificate
         #[arg(value_hint = ValueHint::DirPath)]
         directory: PathBuf,
+        /// Do not check `tls.key`, which a directory lacks after `--csr`
+        #[arg(long)]
+        no_key: bool,
     },
 }
 

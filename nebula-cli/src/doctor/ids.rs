@@ -101,6 +101,8 @@ finding_ids! {
             "The cluster secret is accepted besides certificates",
         CertificateRejected = "certificate-rejected": "A node's certificate was rejected",
         CertificateExpiring = "certificate-expiring": "A certificate is due for renewal",
+        CertificateFlawed = "certificate-flawed":
+            "A certificate is not a valid X509-SVID, or `ca.crt` needs attention",
         NodeDistrusted = "node-distrusted": "A peer no longer trusts a node",
     }
     "CAs" {
@@ -227,7 +229,7 @@ mod tests {
             duplicate-key duplicate-address loopback-address clock-skew contract-conflict dropped-field \
             mixed-signatures topology-conflict node-rejected peer-not-admitted \
             secret-not-accepted secret-rotating certificate-migration \
-            certificate-rejected certificate-expiring node-distrusted ca-untrusted \
+            certificate-rejected certificate-expiring certificate-flawed node-distrusted ca-untrusted \
             ca-unused ca-has-revocations revocations-volatile revocations-differ revocations-not-stored \
             reload-failed no-relay proxy-failed write-failed abandoned-writer-ids \
             locks-unavailable voter-unhealthy voter-not-member voter-disk-low \

@@ -108,6 +108,7 @@ pub(super) fn check_departures(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         !departure.is_missed()
             && !departure.has_left
             && !departure.is_forgotten
+            && !departure.is_revoked
             && departure.ago < NOTICE_RETENTION
     };
     let exited =

@@ -16,6 +16,8 @@ pub(super) const RELAY_REMEDY: &str = "start a relay that all nodes can reach: n
     need one to connect to each other";
 const UNREACHABLE_RELAY_REMEDY: &str = "a relay is running: check that those nodes can reach its \
     address, and that its port is open";
+const REVOKED_REMEDY: &str = "the revocation is in force: stop that node, or give it a new \
+    certificate to readmit it";
 const SECRET_REMEDY: &str = "give that node the realm and secret of this cluster, or stop it";
 
 /// Seconds without an occurrence after which an ongoing incident counts as over.
@@ -182,6 +184,13 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
             ONGOING_SECONDS,
             "run `nebula cert renew`, or check the issuer that should have renewed it",
         ),
+        IncidentKind::CertificateFlawed => (
+            FindingId::CertificateFlawed,
+            None,
+            ONGOING_SECONDS,
+            "correct the issuer's template and renew, or correct `ca.crt`; `nebula cert show` \
+             checks the result",
+        ),
         IncidentKind::Distrusted => (
             FindingId::NodeDistrusted,
             None,
@@ -275,6 +284,13 @@ fn is_unresolved(seed: &IncidentRow) -> bool {
     }
 }
 
+fn is_revoked(rejection: &IncidentRow) -> bool {
+    match rejection.cause {
+        Some(cause) => cause == IncidentCause::CertificateRevoked,
+        None => rejection.detail.contains("is revoked"),
+    }
+}
+
 fn classify(incident: &IncidentRow, snapshot: &ClusterSnapshot) -> Option<Finding> {
     let seconds_since_first = incident.first_ms / 1000;
     let seconds_since_last = incident.last_ms / 1000;
@@ -310,6 +326,7 @@ fn classify(incident: &IncidentRow, snapshot: &ClusterSnapshot) -> Option<Findin
     };
     let remedy = match incident.kind {
         IncidentKind::NoRelay if relays().next().is_some() => UNREACHABLE_RELAY_REMEDY,
+        IncidentKind::NotAdmitted if is_revoked(incident) => REVOKED_REMEDY,
         _ => rule.remedy,
     };
     let finding = notice(rule.id, format!("{} ({when})", incident.text), remedy);

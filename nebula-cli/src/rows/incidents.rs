@@ -116,14 +116,15 @@ fn is_startup_noise(incident: &Incident) -> bool {
 /// Whether incidents of this kind are recorded periodically while the condition persists.
 fn is_ongoing(kind: IncidentKind) -> bool {
     use IncidentKind::{
-        AbandonedWriterIds, CertificateExpiring, LoopbackAddress, MissingImport, NoRelay, NoSeed,
-        ReloadFailed, SameKey, ServiceFailed, SilentSeed, Storage, UnpublishedExport,
-        UnscopedEvents, VoterStopped, VoterWaits,
+        AbandonedWriterIds, CertificateExpiring, CertificateFlawed, LoopbackAddress, MissingImport,
+        NoRelay, NoSeed, ReloadFailed, SameKey, ServiceFailed, SilentSeed, Storage,
+        UnpublishedExport, UnscopedEvents, VoterStopped, VoterWaits,
     };
     matches!(
         kind,
         NoRelay
             | CertificateExpiring
+            | CertificateFlawed
             | ReloadFailed
             | AbandonedWriterIds
             | LoopbackAddress
@@ -242,6 +243,7 @@ impl IncidentRow {
                     "certificate `{subject}` of {nodes} expires at {detail}, and is due for renewal"
                 )
             }
+            IncidentKind::CertificateFlawed => format!("on {nodes}: {subject}"),
             IncidentKind::Distrusted => format!("{subject} disconnected {nodes}{times}: {detail}"),
             IncidentKind::ReloadFailed => format!("{nodes} cannot reload its {subject}: {detail}"),
             IncidentKind::Storage => format!("{nodes} cannot write {subject}: {detail}"),

@@ -22,6 +22,9 @@ pub(crate) struct NodeRow {
     pub(crate) name: String,
     pub(crate) id: String,
     pub(crate) state: MemberState,
+    /// Why a node is [`MemberState::Left`]. It is no state, because scripts match the states.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_revoked: bool,
     pub(crate) tags: Vec<String>,
     pub(crate) services: Vec<String>,
     /// For a node behind a NAT, its private address.
@@ -151,6 +154,7 @@ impl NodeRow {
                 Some(runtime) if runtime.is_drained => MemberState::Drained,
                 _ => MemberState::Up,
             },
+            is_revoked: false,
             tags: node.tags().iter().cloned().collect(),
             services: services.map(str::to_owned).collect(),
             address: node.addr(),
@@ -169,11 +173,12 @@ impl NodeRow {
             name: node.name.clone(),
             id: node.id.to_string(),
             // A forgotten node is not expected back.
-            state: if node.has_left || node.is_forgotten {
+            state: if node.has_left || node.is_forgotten || node.is_revoked {
                 MemberState::Left
             } else {
                 MemberState::Lost
             },
+            is_revoked: node.is_revoked,
             tags: node.tags.clone(),
             services: node.services.clone(),
             address: node.addr,
@@ -259,6 +264,7 @@ impl NodeRow {
     /// `up`, or `lost 3 min ago`.
     pub(crate) fn state_text(&self) -> String {
         match self.gone_seconds {
+            Some(seconds) if self.is_revoked => format!("revoked {} ago", age(seconds)),
             Some(seconds) => format!("{} {} ago", self.state, age(seconds)),
             None => self.state.to_string(),
         }
@@ -311,6 +317,7 @@ impl NodeRow {
             name: name.to_owned(),
             id: name.to_owned(),
             state: MemberState::Up,
+            is_revoked: false,
             tags: Vec::new(),
             services: Vec::new(),
             address: Some(([10, 0, 0, machine], 9443).into()),

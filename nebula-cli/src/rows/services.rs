@@ -263,7 +263,13 @@ fn unserved_row(name: &str, stats: &ServiceStats<'_>) -> Option<ServiceRow> {
         stats.departed.iter().filter(|departed| !departed.is_forgotten).collect();
     departed.sort_by_key(|departed| departed.ago);
     reasons.extend(departed.iter().take(3).map(|departed| {
-        let verb = if departed.has_left { "left" } else { "was lost" };
+        let verb = if departed.is_revoked {
+            "was revoked"
+        } else if departed.has_left {
+            "left"
+        } else {
+            "was lost"
+        };
         format!("{} {verb} {} ago", departed.name, age(departed.ago.as_secs()))
     }));
     let mut causes =

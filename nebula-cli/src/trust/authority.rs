@@ -14,6 +14,7 @@ use rcgen::{
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::request::RequestedKey;
 use crate::cli::Validity;
 use crate::error::{CommandError, CommandResult, usage};
 use crate::private_file::{self, access_error};
@@ -73,8 +74,23 @@ impl Authority {
         Ok(Self { settings, certificate: read_text(&dir.join("ca.crt"))?, key })
     }
 
-    /// Writes a new key and its certificate to `dir`, and this CA if `dir` has no `ca.crt`.
-    pub(super) fn issue(&self, id: &SpiffeId, validity: Validity, dir: &Path) -> CommandResult {
+    /// Writes a certificate to `dir`, for the key in `csr` or else with a new key. Also writes this
+    /// CA if `dir` has no `ca.crt`.
+    pub(super) fn issue(
+        &self,
+        id: &SpiffeId,
+        validity: Validity,
+        csr: Option<&Path>,
+        dir: &Path,
+    ) -> CommandResult {
+        let requested = csr.map(RequestedKey::read).transpose()?;
+        if requested.is_some() && dir.join("tls.key").exists() {
+            return Err(CommandError::NotRun(format!(
+                "{} has a `tls.key`, which the new certificate may not match; with `--csr`, use a \
+                 directory without a key",
+                dir.display()
+            )));
+        }
         self.ensure_trusted(&dir.join("ca.crt"))?;
         let mut params = params(&id.name, validity);
         params.is_ca = IsCa::ExplicitNoCa;
@@ -84,8 +100,14 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         let uri = id.to_string().try_into().map_err(signing_error)?;
         params.subject_alt_names = vec![SanType::URI(uri)];
-        let key = KeyPair::generate().map_err(signing_error)?;
+        // The default is a hash of the key, which a request may reuse.
+        params.serial_number = Some(rand::random::<[u8; 16]>().to_vec().into());
         let issuer = Issuer::new(self.settings.params(), &self.key);
+        if let Some(key) = requested {
+            let certificate = params.signed_by(&key, &issuer).map_err(signing_error)?;
+            return private_file::write(&dir.join("tls.crt"), &certificate.pem());
+        }
+        let key = KeyPair::generate().map_err(signing_error)?;
         let certificate = params.signed_by(&key, &issuer).map_err(signing_error)?;
         private_file::write(&dir.join("tls.key"), &key.serialize_pem())?;
         private_file::write(&dir.join("tls.crt"), &certificate.pem())
@@ -158,7 +180,7 @@ fn read_text(path: &Path) -> Result<String, CommandError> {
     macula::text::decode(&bytes).map_err(|error| invalid_file_error(path, error))
 }
 
-fn invalid_file_error(path: &Path, error: impl std::fmt::Display) -> CommandError {
+pub(super) fn invalid_file_error(path: &Path, error: impl std::fmt::Display) -> CommandError {
     CommandError::NotRun(format!("invalid file {}: {error}", path.display()))
 }
 

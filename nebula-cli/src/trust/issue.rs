@@ -36,7 +36,7 @@ pub(crate) fn cert(
 ) -> CommandResult {
     let realm = options.realm.as_deref();
     match command {
-        CertCommand::New { name, tags, role, valid, out, ca } => {
+        CertCommand::New { name, tags, role, valid, csr, out, ca } => {
             let authority = open_ca(ca, realm)?;
             let settings = &authority.settings;
             let id =
@@ -44,7 +44,7 @@ pub(crate) fn cert(
             let id = id.map_err(usage)?;
             check_limits(&id)?;
             let dir = out.clone().unwrap_or_else(|| PathBuf::from(name));
-            if ["tls.crt", "tls.key"].iter().any(|file| dir.join(file).exists()) {
+            if dir.join("tls.crt").exists() || (csr.is_none() && dir.join("tls.key").exists()) {
                 return Err(CommandError::NotRun(format!(
                     "{} has a certificate already; use `nebula cert renew`, or another `--out`",
                     dir.display()
@@ -55,11 +55,19 @@ pub(crate) fn cert(
             } else {
                 Validity::Forever
             };
-            authority.issue(&id, valid.unwrap_or(default), &dir)?;
+            authority.issue(&id, valid.unwrap_or(default), csr.as_deref(), &dir)?;
             show(&dir, output)
         }
-        CertCommand::Renew { directory, valid, ca } => {
-            let old = Certificate::read(directory)?;
+        CertCommand::Renew { directory, valid, csr, ca } => {
+            let old = match csr {
+                Some(_) => Certificate::inspect(directory)?.0,
+                None => Certificate::read(directory)?,
+            };
+            if let Some(name) = old.foreign_names.first() {
+                return Err(CommandError::NotRun(format!(
+                    "the certificate has the foreign identity `{name}`; renew it with its issuer"
+                )));
+            }
             let authority = open_ca(ca, Some(&old.id.realm))?;
             if authority.settings.trust_domain != old.id.trust_domain {
                 return Err(CommandError::NotRun(format!(
@@ -71,10 +79,20 @@ pub(crate) fn cert(
                 Ok(time) if !never_expires(old.expires) => Validity::For(time),
                 _ => Validity::Forever,
             };
-            authority.issue(&old.id, valid.unwrap_or(previous_validity), directory)?;
+            authority.issue(
+                &old.id,
+                valid.unwrap_or(previous_validity),
+                csr.as_deref(),
+                directory,
+            )?;
             show(directory, output)
         }
-        CertCommand::Show { directory } => show(directory, output),
+        CertCommand::Show { directory, no_key } => {
+            if !no_key {
+                Certificate::read(directory)?;
+            }
+            show(directory, output)
+        }
     }
 }
 
@@ -107,7 +125,8 @@ fn check_limits(id: &SpiffeId) -> CommandResult {
 
 /// Fails for an expired certificate, after showing it.
 fn show(dir: &Path, output: Output) -> CommandResult {
-    let Certificate { id, issued, expires, authority, key, .. } = Certificate::read(dir)?;
+    let (certificate, warnings) = Certificate::inspect(dir)?;
+    let Certificate { id, issued, expires, authority, key, foreign_names, .. } = certificate;
     let has_expired = expires < SystemTime::now();
     let issued = Utc(issued).to_string();
     let expires = (!never_expires(expires)).then(|| Utc(expires).to_string());
@@ -116,7 +135,7 @@ fn show(dir: &Path, output: Output) -> CommandResult {
             let value = json!({
                 "directory": dir.to_string_lossy(), "id": id.to_string(), "realm": id.realm, "name": id.name,
                 "role": id.role, "tags": id.tags, "issued": issued, "expires": expires, "ca": authority,
-                "key": key,
+                "key": key, "foreign_names": foreign_names, "warnings": warnings,
             });
             output::json(&value, output)?;
         }
@@ -131,7 +150,13 @@ fn show(dir: &Path, output: Output) -> CommandResult {
             ] {
                 output::line(&escaped(&format!("{label:10} {value}")))?;
             }
+            if !foreign_names.is_empty() {
+                output::text(&format!("{:10} from {}", "mapped", foreign_names.join(", ")))?;
+            }
         }
+    }
+    for warning in warnings {
+        output::note(&format!("warning: {warning}"));
     }
     if has_expired {
         return Err(CommandError::Failed("the certificate has expired".to_owned()));

@@ -3,6 +3,7 @@
 mod authority;
 mod holders;
 pub(crate) mod issue;
+mod request;
 pub(crate) mod revoke;
 
 use macula::identity::Cookie;

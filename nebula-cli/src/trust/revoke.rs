@@ -221,7 +221,9 @@ async fn print_all(node: &Node, command: &RevokeCommand, output: Output) -> Comm
             output::json(&rows.map(value).collect(), output)
         }
         Output::Table => {
-            output::table(&["NAME", "ISSUED UP TO", "REVOKED BY"], &[], Vec::from_iter(rows))
+            // A key is copied from here, so it stays whole even in a narrow terminal.
+            let headings = ["NAME", "ISSUED UP TO", "REVOKED BY"];
+            output::line(&output::render_table(&headings, &[], rows, usize::MAX).join("\n"))
         }
     }
 }

@@ -12,6 +12,13 @@ use crate::common::{Store, UsersClient};
 use crate::{assert_output, output, text};
 
 const GUIDE: &str = include_str!("../../../docs/operations/certificates.md");
+const P256: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
+
+/// The first code block of this language in a section of the guide.
+fn guide_block(heading: &str, language: &str) -> &'static str {
+    let section = GUIDE.split("## ").find(|it| it.starts_with(heading)).unwrap();
+    section.split(&format!("```{language}\n")).nth(1).unwrap().split("```").next().unwrap()
+}
 
 /// An operator's working directory.
 struct Workstation(TempDir);
@@ -36,9 +43,7 @@ impl Workstation {
 
     /// Runs the first shell block of a section of the guide.
     async fn run_guide(&self, heading: &str, change: impl FnOnce(&str) -> String) {
-        let section = GUIDE.split("\n## ").find(|it| it.starts_with(heading)).unwrap();
-        let block = section.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
-        self.expect(&change(block), 0, "").await;
+        self.expect(&change(guide_block(heading, "sh")), 0, "").await;
     }
 
     /// Starts a node with the certificate in the directory of its name.
@@ -69,6 +74,9 @@ async fn operator_issues_certificates_and_revokes_a_node() {
     assert!(db.mesh().revocations().is_empty());
     ops.expect("nebula revoke web-1 --yes --table", 0, "is revoked on 1 node: db-1").await;
     assert!(db.nodes().get(web.id()).is_none());
+    ops.expect("nebula nodes --table", 0, "web-1 revoked").await;
+    ops.expect("nebula nodes --all", 0, r#""is_revoked":true"#).await;
+    ops.expect("nebula doctor --table", 0, "the revocation is in force").await;
     web.shutdown().await.unwrap();
     ops.expect("nebula revoke --list", 0, r#""name":"web-1""#).await;
     ops.expect("nebula --certs web-1 nodes", 3, "certificate `web-1` is revoked").await;
@@ -121,6 +129,7 @@ async fn revoke_counts_leaves_and_doctor_guards_the_revocation() {
     let key = till.mesh().trust_status().certificate.unwrap().key;
     ops.expect("nebula cert show till-7", 0, &key).await;
     ops.expect(&revoke(&format!("{key} --yes")), 0, "disconnected 1 hidden node").await;
+    ops.expect(&format!("COLUMNS=80 {}", revoke("--list --table")), 0, &key).await;
 
     let script = "nebula cert renew ops --ca next; nebula --certs ops doctor --table";
     ops.expect(script, 1, &format!("would drop the revocations of `{key}`, `till-7`")).await;
@@ -170,12 +179,11 @@ async fn certificates_of_openssl_work_with_each_key_type_and_an_intermediate() {
            -subj /CN=issuer -CA root.crt -CAkey root.key -addext basicConstraints=critical,CA:TRUE"
     );
     ops.expect(&script, 0, "").await;
-    let p256 = "ec -pkeyopt ec_paramgen_curve:P-256";
-    let keys = [p256, "rsa:2048", "rsa:4096", "ed25519", &p256.replace("256", "384")];
+    let keys = [P256, "rsa:2048", "rsa:4096", "ed25519", &P256.replace("256", "384")];
     let mut nodes = Vec::new();
     for (number, key) in keys.into_iter().enumerate() {
         let name = format!("db-{number}");
-        ops.run_guide("Use your own CA", |it| it.replace("db-1", &name).replace(p256, key)).await;
+        ops.run_guide("Use your own CA", |it| it.replace("db-1", &name).replace(P256, key)).await;
         if number < 2 {
             // cert-manager writes PKCS #1 and SEC 1 by default.
             let script = format!("cd {name}; openssl pkey -traditional -in tls.key -out new.key");
@@ -190,4 +198,93 @@ async fn certificates_of_openssl_work_with_each_key_type_and_an_intermediate() {
     let script = "nebula ca new --realm shop --ca own; nebula cert new a --ca own
         openssl verify -x509_strict -purpose sslclient -CAfile a/ca.crt a/tls.crt";
     ops.expect(script, 0, "a/tls.crt: OK").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs openssl"]
+async fn requests_of_each_key_type_get_the_identity_that_the_signer_names() {
+    test_support::require("openssl");
+    let ops = Workstation::new();
+    ops.expect("nebula ca new --realm shop", 0, "").await;
+    ops.run_guide("Keep keys on their nodes", str::to_owned).await;
+    let request = "openssl req -new -noenc -subj /CN=ops -keyout new.key -out new.csr \
+        -addext subjectAltName=URI:spiffe://cluster.local/nebula/shop/admin/ops \
+        -addext basicConstraints=CA:TRUE -addext 1.2.3.4=critical,ASN1:NULL -newkey";
+    let install = "test ! -e db-1/tls.key; mkdir -p node; cp db-1/* node; cp new.key node/tls.key
+        openssl verify -x509_strict -purpose sslclient -CAfile node/ca.crt node/tls.crt
+        echo 'mode = \"deny\"' > node/policy.toml; nebula cert show node";
+    let renew = "nebula cert renew db-1 --csr new.csr > /dev/null";
+    for key in [P256, &P256.replace("256", "384"), "ed25519 -outform DER", "rsa:2048 -sha512"] {
+        let script = format!("{request} {key}; {renew}; {install}");
+        ops.expect(&script, 0, "nebula/shop/member/db-1/db\"").await;
+    }
+    ops.expect("nebula cert renew node --csr new.csr", 4, "a directory without a key").await;
+    ops.expect("nebula cert new db-2 --csr new.key", 4, "expected a certificate signing").await;
+    for (key, expected) in [
+        ("rsa:1024", "2048 to 4096 bits"),
+        (&P256.replace("256", "521"), "P-256 or P-384"),
+        (&format!("{P256} -sha1"), "sign the request with SHA-256"),
+    ] {
+        ops.expect(&format!("{request} {key}; {renew}"), 4, expected).await;
+    }
+    let unchanged = "test ! -e db-2; cmp db-1/tls.crt node/tls.crt; nebula cert show db-1 --no-key";
+    ops.expect(unchanged, 0, r#""warnings":[]"#).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs openssl"]
+async fn errors_in_files_of_openssl_name_their_cause() {
+    test_support::require("openssl");
+    let ops = Workstation::new();
+    let p384 = P256.replace("256", "384");
+    let script = format!(
+        "openssl req -x509 -noenc -days 99 -newkey {p384} -keyout issuer.key -subj /CN=ca \
+         | tee root.crt > issuer.crt"
+    );
+    ops.expect(&script, 0, "").await;
+    let issue = format!("rm -rf db-1; {}", guide_block("Use your own CA", "sh"));
+    ops.expect(&issue, 0, r#""warnings":[]"#).await;
+    let sec1 = |option| format!("openssl ec -in db-1/tls.key {option} -out bad/tls.key");
+    let pkcs8 =
+        |option| format!("openssl ec -in db-1/tls.key {option} | openssl pkey -out bad/tls.key");
+    for (change, expected) in [
+        (sec1("-no_public"), "lacks its public part"),
+        (pkcs8("-no_public"), "lacks its public part"),
+        (sec1("-param_enc explicit"), "explicit curve parameters"),
+        (pkcs8("-param_enc explicit"), "explicit curve parameters"),
+        ("cat issuer.crt db-1/tls.crt > bad/tls.crt".to_owned(), "wrong order"),
+        ("cp issuer.crt bad/tls.crt".to_owned(), "it is a CA certificate"),
+        ("chmod 644 bad/tls.key".to_owned(), "defaultMode"),
+    ] {
+        let script = format!("rm -rf bad; cp -r db-1 bad; {change}; nebula cert show bad");
+        ops.expect(&script, 4, expected).await;
+    }
+    for (option, expected) in [
+        ("-sha512", "ECDSA and SHA-512"),
+        ("-addext certificatePolicies=critical,1.2.3", "unsupported critical extension"),
+    ] {
+        ops.expect(&issue.replace("-days 30", option), 4, expected).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn foreign_certificates_are_shown_examined_and_revoked_by_their_mapped_names() {
+    let (ops, ca) = (Workstation::new(), test_support::TestCa::new());
+    let dir = |name| ops.0.path().join(name);
+    ca.issue_with(&dir("ops"), &["spiffe://cluster.local/nebula/shop/admin/ops"], |_| ());
+    ca.issue_with(&dir("web-1"), &["spiffe://cluster.local/ns/shop/sa/web"], |_| ());
+    ca.issue_with(&dir("db-1"), &["db-1.db.example.org"], |it| it.key_usages.clear());
+    ops.expect("nebula cert show web-1", 4, "`[[identities]]` rule").await;
+    for name in ["ops", "web-1", "db-1"] {
+        let policy = guide_block("Use existing identities", "toml");
+        fs::write(dir(name).join("policy.toml"), policy).unwrap();
+    }
+    ops.expect("nebula cert show web-1", 0, "nebula/shop/member/web-/web").await;
+    ops.expect("nebula cert show db-1 --table", 0, "from db-1.db.example.org").await;
+    ops.expect("nebula cert show db-1", 0, "`db-1` is not a valid X509-SVID").await;
+    ops.expect("nebula cert renew db-1", 4, "renew it with its issuer").await;
+
+    let _nodes = (ops.start("db-1", "db").await, ops.start("web-1", "web").await);
+    ops.expect("nebula --certs web-1 doctor --table", 0, "[certificate-flawed]").await;
+    ops.expect("nebula --certs ops revoke web- --yes", 0, "disconnected web-1").await;
 }

@@ -2,7 +2,7 @@
 //! `docs/reference/metrics.md`.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use macula::{IncidentKind, Mesh, Transport};
 use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
@@ -22,6 +22,8 @@ pub(crate) struct PeriodicNodeMetrics {
     lost_nodes: Gauge,
     crash_loops: Gauge,
     unreachable: Gauge,
+    /// Registered only on a node with a certificate.
+    certificate_expiry: Option<Gauge>,
     warnings: Vec<(IncidentKind, Gauge)>,
     /// Sent bytes and messages, by kind.
     sent: [(Counter, Counter); 3],
@@ -60,6 +62,7 @@ impl PeriodicNodeMetrics {
             }),
             link_failures: counter!("nebula_link_failures_total", "node" => node.clone()),
             dials: counter!("nebula_dials_total", "node" => node.clone()),
+            certificate_expiry: None,
             rejected_calls: BTreeMap::new(),
             services: BTreeMap::new(),
             sent,
@@ -69,6 +72,15 @@ impl PeriodicNodeMetrics {
 
     pub(crate) fn refresh(&mut self, mesh: &Mesh, slots: &ServiceSlots, lost_nodes: usize) {
         self.lost_nodes.set(lost_nodes as f64);
+        if let Some(certificate) = mesh.certificate(&mesh.id()) {
+            let seconds = match certificate.expires.duration_since(SystemTime::now()) {
+                Ok(left) => left.as_secs_f64(),
+                Err(expired) => -expired.duration().as_secs_f64(),
+            };
+            let register =
+                || gauge!("nebula_certificate_expiry_seconds", "node" => self.node.clone());
+            self.certificate_expiry.get_or_insert_with(register).set(seconds);
+        }
         let incidents = mesh.incidents();
         let recent = incidents.iter().take_while(|incident| incident.last < WARNING_WINDOW);
         for (kind, gauge) in &self.warnings {
@@ -133,6 +145,7 @@ impl Drop for PeriodicNodeMetrics {
         self.lost_nodes.set(0.0);
         self.crash_loops.set(0.0);
         self.unreachable.set(0.0);
+        self.certificate_expiry.iter().for_each(|gauge| gauge.set(0.0));
         self.warnings.iter().for_each(|(_, gauge)| gauge.set(0.0));
         self.set_services(&BTreeMap::new());
     }
@@ -144,6 +157,8 @@ fn describe() {
     describe_gauge!("nebula_nodes_crash_looping", "nodes that keep getting lost and returning");
     describe_gauge!("nebula_peers_unreachable", "live members that this node cannot reach");
     describe_gauge!("nebula_warnings", "incidents on this node in the last minute");
+    let expiry = "time until this node's certificate expires";
+    describe_gauge!("nebula_certificate_expiry_seconds", Unit::Seconds, expiry);
     describe_gauge!("nebula_connections", "connections to other nodes");
     describe_gauge!("nebula_links", "connections whose calls use a TCP or Unix link");
     describe_counter!("nebula_link_failures_total", "links that failed, so that QUIC took over");

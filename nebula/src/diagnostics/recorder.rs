@@ -130,7 +130,9 @@ impl HistoryRecorder {
             self.record_departures(mesh, previous, &nodes);
             self.record_arrivals(mesh, previous, &nodes);
         }
+        let revoked = mesh.revoked_members();
         let mut table = self.history.departure_table.lock();
+        table.mark_revoked(&revoked);
         self.newcomers.retain(|(id, joined_at)| {
             let is_unmatched = |node: NodeInfo| !table.mark_replaced_by(&node, *joined_at);
             now.saturating_sub(*joined_at) < REPLACEMENT_STARTUP_WINDOW

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use metrics::{
     Counter, CounterFn, Gauge, GaugeFn, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder,
@@ -11,6 +11,7 @@ use metrics::{
 use nebula::plugin::{Hooks, Inbound, Plugin, Refusal};
 use nebula::prelude::*;
 use nebula::{NodeInfo, Service};
+use test_support::TestCa;
 
 use crate::fixture::{Site, until};
 use crate::span_recorder::{InnerClient, InnerHandler};
@@ -300,4 +301,23 @@ async fn calls_rejected_by_a_concurrency_limit_are_counted() {
     let raw = first.call_raw("Narrow", "waits", serde_json::json!([])).await;
     assert!(matches!(raw, Err(CallError::Overloaded { .. })), "{raw:?}");
     assert_eq!(counted().await, 4.0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn time_to_expiry_follows_a_renewal() {
+    const DAY: Duration = Duration::from_secs(24 * 3600);
+    let recorder = TestRecorder::default();
+    let _guard = set_default_local_recorder(&recorder);
+    let (ca, dir, now) = (TestCa::new(), tempfile::tempdir().unwrap(), SystemTime::now());
+    let issue = |days| ca.issue_between(dir.path(), "shop/member/db", now, now + DAY * days);
+    let seconds = || recorder.get("nebula_certificate_expiry_seconds,node=db");
+    let days = || (seconds() / DAY.as_secs_f64()).round() as u32;
+    issue(2);
+    let node = Node::builder("db").realm("shop").certs(dir.path());
+    let node = node.memory(macula::MemoryNetwork::new(1), ([10, 0, 0, 1], 7000).into());
+    let _node = node.start().await.unwrap();
+    until("the first certificate is reported", || days() == 2).await;
+    issue(30);
+    until("the renewal is reported", || days() == 30).await;
+    recorder.assert_names_are_documented();
 }

@@ -6,7 +6,10 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, SystemTime};
 
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, KeyUsagePurpose,
+    SanType,
+};
 
 /// A root or intermediate CA that writes certificate directories.
 pub struct TestCa {
@@ -19,14 +22,24 @@ pub struct TestCa {
 impl TestCa {
     #[allow(clippy::new_without_default)]
     pub fn new() -> Self {
-        let issuer =
-            CertifiedIssuer::self_signed(ca_params(), KeyPair::generate().unwrap()).unwrap();
+        Self::with(|_| ())
+    }
+
+    /// A root whose certificate differs from a usual one.
+    pub fn with(change: impl FnOnce(&mut CertificateParams)) -> Self {
+        let mut params = ca_params();
+        change(&mut params);
+        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
         Self { root: issuer.pem(), intermediates: String::new(), issuer }
     }
 
     pub fn intermediate(&self, expires: SystemTime) -> Self {
+        self.intermediate_with(|params| params.not_after = expires.into())
+    }
+
+    pub fn intermediate_with(&self, change: impl FnOnce(&mut CertificateParams)) -> Self {
         let mut params = ca_params();
-        params.not_after = expires.into();
+        change(&mut params);
         let key = KeyPair::generate().unwrap();
         let issuer = CertifiedIssuer::signed_by(params, key, &self.issuer).unwrap();
         Self { root: self.root.clone(), intermediates: issuer.pem() + &self.intermediates, issuer }
@@ -44,13 +57,24 @@ impl TestCa {
         self.issue_uris(dir, &[&format!("spiffe://test.example/nebula/{id}")], issued, expires);
     }
 
-    /// Writes `tls.crt` and `tls.key`, and `ca.crt` unless it exists.
     pub fn issue_uris(&self, dir: &Path, uris: &[&str], issued: SystemTime, expires: SystemTime) {
+        self.issue_with(dir, uris, |params| {
+            params.not_before = issued.into();
+            params.not_after = expires.into();
+        });
+    }
+
+    /// Writes `tls.crt` and `tls.key`, and `ca.crt` unless it exists.
+    pub fn issue_with(
+        &self,
+        dir: &Path,
+        names: &[&str],
+        change: impl FnOnce(&mut CertificateParams),
+    ) {
         let mut params = CertificateParams::default();
-        params.not_before = issued.into();
-        params.not_after = expires.into();
-        params.subject_alt_names =
-            uris.iter().map(|uri| SanType::URI((*uri).try_into().unwrap())).collect();
+        params.subject_alt_names = alternative_names(names);
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        change(&mut params);
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         if !dir.join("ca.crt").exists() {
@@ -61,10 +85,17 @@ impl TestCa {
     }
 }
 
+/// Converts URIs and DNS names.
+pub fn alternative_names(names: &[&str]) -> Vec<SanType> {
+    let kind = |name: &str| if name.contains("://") { SanType::URI } else { SanType::DnsName };
+    names.iter().map(|name| kind(name)((*name).try_into().unwrap())).collect()
+}
+
 fn ca_params() -> CertificateParams {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     let name = format!("test CA {}", COUNT.fetch_add(1, Ordering::Relaxed));
     params.distinguished_name.push(DnType::CommonName, name);
     params

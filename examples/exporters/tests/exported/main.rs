@@ -21,8 +21,8 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 /// How many times a condition is polled, at intervals of 100 ms.
 const TRIES: usize = 300;
 
-/// Metrics that only exist after their first increment, and event metrics, which are not used here.
-const ABSENT_METRICS: [&str; 12] = [
+/// Metrics that only exist after their first increment, and those of features not used here.
+const ABSENT_METRICS: [&str; 13] = [
     "nebula_retries_total",
     "nebula_hedges_total",
     "nebula_attempts_failed_total",
@@ -35,6 +35,7 @@ const ABSENT_METRICS: [&str; 12] = [
     "nebula_shared_sent_total",
     "nebula_shared_received_total",
     "nebula_shared_storage_failing",
+    "nebula_certificate_expiry_seconds",
 ];
 
 /// The counter of calls that failed because of an unknown article.

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::TrustEnforcer;
 use super::access::log_policy;
-use crate::directory::credential;
+use super::adoption::Candidates;
 use crate::error::StartError;
 use crate::identity::cookie::default_config_dir;
 use crate::identity::{NodeId, Realm};
@@ -20,8 +20,8 @@ use crate::text::Safe;
 use crate::trust::access::AccessPolicy;
 use crate::trust::folder::CertFolder;
 use crate::trust::policy::TrustPolicy;
-use crate::trust::revocation::{Entry, RevocationSet, check_own};
-use crate::trust::sources::{TrustSources, absolute, check_renewal};
+use crate::trust::revocation::{Entry, RevocationSet};
+use crate::trust::sources::{TrustSources, absolute};
 use crate::trust::store::TrustStore;
 use crate::trust::{CertificateError, RevokeError, Role, TrustError, Utc, unix_seconds};
 
@@ -57,7 +57,7 @@ impl LoadedTrust {
         warn_of_suspect_cookies(&cookies);
         let access = sources.read_access_policy()?;
         access.iter().for_each(|policy| log_policy(&policy.status));
-        let certs = sources.read_certs(unix_seconds(SystemTime::now()))?;
+        let certs = sources.read_certs(access.as_deref(), unix_seconds(SystemTime::now()))?;
         let mut revocations = RevocationSet::default();
         if let Some(CertFolder { certificate, verifier, .. }) = &certs {
             for bytes in sources.read_revocations()? {
@@ -166,8 +166,7 @@ fn log_ignored(error: Option<impl std::fmt::Display>) {
 /// The content of the files after a change.
 struct Reloaded {
     cookies: Result<Vec<Realm>, String>,
-    certs: Result<Option<CertFolder>, TrustError>,
-    access: Result<Option<Arc<AccessPolicy>>, TrustError>,
+    candidates: Candidates,
     revocations: Result<Vec<Bytes>, TrustError>,
 }
 
@@ -224,8 +223,7 @@ impl TrustEnforcer {
         let read = move || {
             let reloaded = Reloaded {
                 cookies: sources.reread_cookies(&policy.cookies),
-                certs: sources.read_certs(now),
-                access: sources.read_access_policy(),
+                candidates: Candidates::read(&sources, &policy, now),
                 revocations: policy
                     .certs
                     .as_ref()
@@ -249,22 +247,11 @@ impl TrustEnforcer {
             Ok(cookies) => policy.cookies = cookies,
             Err(error) => errors.push(("cluster secret", error)),
         }
-        match reloaded.access {
-            Ok(access) => policy.access = access,
-            Err(error) => errors.push(("policy", error.to_string())),
-        }
         let in_files = reloaded.revocations.as_deref().unwrap_or_default();
-        let renewed = reloaded.certs.and_then(|certs| {
-            let Some(certs) = certs else { return Ok(()) };
-            let renewed =
-                self.renew(&policy, certs, in_files).map_err(|it| sources.certificate_error(it))?;
-            if self.would_isolate(&policy, &renewed) {
-                return Err(sources.isolating_authorities());
-            }
-            policy = renewed;
-            Ok(())
-        });
-        errors.extend(renewed.err().map(|error| ("certificates", error.to_string())));
+        errors.extend(self.adopt(&mut policy, sources, reloaded.candidates, in_files));
+        if let Some(certs) = &policy.certs {
+            self.sign_revocations_again(certs).await;
+        }
         self.replace_policy(&old, policy);
         match reloaded.revocations {
             Ok(entries) => {
@@ -289,51 +276,30 @@ impl TrustEnforcer {
         self.local.trust.revocations.lock().insert_private(entry)
     }
 
-    /// Returns the policy with the new certificates. `in_files` has the revocations that were read
-    /// with them.
-    fn renew(
-        &self,
-        policy: &TrustPolicy,
-        certs: CertFolder,
-        in_files: &[Bytes],
-    ) -> Result<TrustPolicy, CertificateError> {
-        let record = Arc::clone(self.cluster.state().local_record().record());
-        let member = (!self.local.is_hidden).then(|| (&*record.name, &record.tags));
-        let old = policy.certs.as_ref().ok_or(CertificateError::Missing)?;
-        check_renewal(&old.certificate, &certs.certificate, member)?;
-        // A node that is already revoked still follows the changes of its CAs.
-        if certs.certificate != old.certificate {
-            self.local.trust.revocations.lock().check(&certs.certificate)?;
-            check_own(&certs, in_files)?;
+    fn on_rules_changed(&self, certs: &CertFolder) {
+        let orphaned = self.local.trust.revocations.lock().recheck_signers(&certs.verifier);
+        if let Some(first) = orphaned.first() {
+            tracing::warn!(
+                target: "macula::trust",
+                count = orphaned.len(),
+                first = %Safe(&first.name),
+                "the signer of revocations is no longer an admin; repeat them, or a restart \
+                 drops them"
+            );
         }
-        let mut renewed = policy.clone();
-        renewed.set_certs(certs, record.node)?;
-        Ok(renewed)
-    }
-
-    /// Whether the new CAs would reject every other member. The credentials are verified again,
-    /// because a new CA may be the root of the previous one.
-    fn would_isolate(&self, old: &TrustPolicy, new: &TrustPolicy) -> bool {
-        let Some((old_certs, new_certs)) = old.certs.as_ref().zip(new.certs.as_ref()) else {
-            return false;
-        };
-        let is_kept = |authority| new_certs.verifier.authorities.contains(authority);
-        if !new.requires_certificates() || old_certs.verifier.authorities.iter().all(is_kept) {
-            return false;
-        }
-        let view = self.cluster.view();
-        let others = view.nodes().iter().filter(|node| node.id != self.local.me().id);
-        let mut records = others.filter_map(|node| node.record.as_deref()).peekable();
-        let now = self.local.trust.now();
-        records.peek().is_some()
-            && !records
-                .any(|it| new.verify_credential(&credential::extract(it), it.node, now).is_ok())
+        self.cluster.forget_rejections();
     }
 
     fn replace_policy(&self, old: &TrustPolicy, policy: TrustPolicy) {
         let before = self.local.trust.status();
         let is_renewed = policy.credential != old.credential;
+        let certs = old.certs.as_ref().zip(policy.certs.clone());
         self.local.trust.policy.store(Arc::new(policy));
+        if let Some((old, new)) = certs
+            && old.verifier.rules != new.verifier.rules
+        {
+            self.on_rules_changed(&new);
+        }
         let status = self.local.trust.status();
         if (&status.cookie, &status.accepted_cookie) != (&before.cookie, &before.accepted_cookie) {
             warn_of_suspect_cookies(&self.local.trust.policy.load().cookies);
@@ -346,6 +312,8 @@ impl TrustEnforcer {
         if status.authorities != before.authorities {
             let dropped = self.local.trust.revocations.lock().set_authorities(&status.authorities);
             if let Some(first) = dropped.first() {
+                // Their admin may have signed them again.
+                self.request_revocations();
                 tracing::warn!(
                     target: "macula::trust",
                     count = dropped.len(),

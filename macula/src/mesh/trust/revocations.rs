@@ -8,13 +8,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
+use bytes::Bytes;
 use rand::seq::IndexedRandom as _;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::TrustEnforcer;
+use crate::identity::NodeId;
 use crate::mesh::Mesh;
 use crate::transport::link::PeerLink;
+use crate::trust::folder::CertFolder;
 use crate::trust::revocation::Entry;
 use crate::trust::sources::TrustSources;
 use crate::trust::{Revocation, RevokeError, revocation_file, unix_seconds};
@@ -63,7 +66,8 @@ impl Mesh {
     /// - The holder's locks expire, but its writes to shared state stay. If it is readmitted, so do
     ///   those that it made while it was revoked.
     /// - An admin's revocations stay valid after that admin is revoked. Only a change of the CA
-    ///   drops them.
+    ///   drops them. If this node's certificate is renewed by the new CA while it runs, it signs
+    ///   its own revocations again, and nodes fetch them from it when they remove the old CA.
     pub fn revoke(&self, name: &str, issued_until: SystemTime) -> Result<(), RevokeError> {
         let policy = self.0.core.local.trust.policy.load();
         let certs = policy.certs.as_ref().ok_or(RevokeError::NoCertificate)?;
@@ -77,6 +81,12 @@ impl Mesh {
         self.0.core.local.trust.revocations.lock().iter().cloned().collect()
     }
 
+    /// Returns up to 1024 former members that this node has removed as revoked, sorted by id.
+    #[doc(hidden)]
+    pub fn revoked_members(&self) -> Vec<NodeId> {
+        self.0.core.cluster.state().revoked_members()
+    }
+
     /// Returns the [revocations](Self::revocations) as the content of the file `revoked.pem` in a
     /// [certificate directory](crate::MeshBuilder::certs). It is signed and not secret.
     pub fn export_revocations(&self) -> String {
@@ -86,6 +96,34 @@ impl Mesh {
 }
 
 impl TrustEnforcer {
+    /// Signs this process's revocations with a certificate of a new CA, so that they outlast the
+    /// old CA. Those of others are left alone, because a thief of an admin's key may have signed
+    /// them.
+    pub(super) async fn sign_revocations_again(&self, certs: &CertFolder) {
+        let trust = &self.local.trust;
+        let own = trust.revocations.lock().own_under_other_ca(&certs.certificate.authority);
+        for Revocation { name, issued_until, .. } in own {
+            // This fails if the node is no longer an admin. Removing the old CA then logs the loss.
+            if let Ok(entry) = Entry::sign(certs, &name, unix_seconds(issued_until)) {
+                trust.revocations.lock().replace_signature(entry);
+                trust.stored.store(0, Ordering::Relaxed);
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+
+    /// Asks all peers for the entries that this node lacks, without waiting for their summaries.
+    pub(super) fn request_revocations(&self) {
+        let digest = Bytes::from(self.local.trust.revocations.lock().digest());
+        for channel in self.connections.all_channels() {
+            if channel.link.supports_trust_messages() && !channel.link.is_leaf {
+                let digest = Message::Trust(TrustMessage::RevocationDigest(digest.clone()));
+                // Anti-entropy repairs a request that is lost.
+                let _ = self.connections.send_counted(&channel.link, digest);
+            }
+        }
+    }
+
     pub(super) fn on_revocation_summary(&self, link: &Arc<PeerLink>, remote_summary: u64) {
         let mut revocations = self.local.trust.revocations.lock();
         if revocations.set_hash() != remote_summary {

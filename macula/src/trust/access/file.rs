@@ -12,6 +12,7 @@ use toml::Spanned;
 use super::policy::{NumberedRule, Rules};
 use super::{AccessPolicy, MAX_RULES, PolicyMode, PolicyStatus, Rule};
 use crate::text::{self, Safe, is_hidden};
+use crate::trust::identities::{IdentityRule, IdentityTable};
 
 /// Maximum length of a rule in bytes. A denial quotes it.
 const MAX_RULE_BYTES: usize = 2048;
@@ -28,6 +29,7 @@ struct PolicyFile {
     bridges: RuleList,
     services: BTreeMap<Spanned<String>, ServiceTable>,
     events: BTreeMap<Spanned<String>, EventTable>,
+    identities: Vec<Spanned<IdentityTable>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -70,9 +72,11 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<AccessPolicy, String> {
         rules.publish.insert(name, source.node_rules(&table.publish)?);
         rules.subscribe.insert(name, source.node_rules(&table.subscribe)?);
     }
-    let canonical = postcard::to_stdvec(&(mode, &rules)).map_err(|error| error.to_string())?;
+    let identities = source.identities(file.identities)?;
+    let canonical =
+        postcard::to_stdvec(&(mode, &rules, &identities)).map_err(|error| error.to_string())?;
     let fingerprint = format!("{:.16}", blake3::hash(&canonical).to_hex().as_str());
-    Ok(AccessPolicy { status: PolicyStatus { mode, fingerprint }, rules })
+    Ok(AccessPolicy { status: PolicyStatus { mode, fingerprint }, rules, identities })
 }
 
 /// Validates the values of a file, and finds their lines.
@@ -114,6 +118,18 @@ impl Source {
             return Ok(text);
         };
         Err(self.error(name.span(), format_args!("invalid name `{text:.128}`: {reason}")))
+    }
+
+    fn identities(&self, tables: Vec<Spanned<IdentityTable>>) -> Result<Vec<IdentityRule>, String> {
+        if let Some(excess) = tables.get(MAX_RULES) {
+            let message = format!("there must be at most {MAX_RULES} identities; use placeholders");
+            return Err(self.error(excess.span(), message));
+        }
+        let validate = |table: Spanned<IdentityTable>| {
+            let span = table.span();
+            IdentityRule::new(table.into_inner()).map_err(|error| self.error(span, error))
+        };
+        tables.into_iter().map(validate).collect()
     }
 
     fn rules(&self, list: &RuleList) -> Result<Vec<NumberedRule>, String> {

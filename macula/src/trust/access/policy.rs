@@ -14,6 +14,8 @@ use super::permission::is_open_event;
 use super::{Permission, Rule, Subject, Verdict};
 use crate::identity::NodeId;
 use crate::text::Safe;
+use crate::trust::identities::IdentityRule;
+use crate::trust::signed::CertificateRules;
 use crate::trust::{Certificate, Role};
 
 /// Marks the reason in a reply with the status `Denied` as the message of a [`Denial`].
@@ -161,6 +163,16 @@ pub(super) struct Rules {
 pub(crate) struct AccessPolicy {
     pub(crate) status: PolicyStatus,
     pub(super) rules: Rules,
+    pub(super) identities: Vec<IdentityRule>,
+}
+
+impl CertificateRules {
+    pub(crate) fn from_policy(policy: Option<&AccessPolicy>) -> Self {
+        Self {
+            identities: policy.map(|it| it.identities.clone()).unwrap_or_default(),
+            is_strict: policy.is_some_and(AccessPolicy::is_enforced),
+        }
+    }
 }
 
 impl AccessPolicy {

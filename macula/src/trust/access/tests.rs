@@ -135,7 +135,11 @@ fn file_reads_alike_however_it_was_saved() {
     ] {
         assert_eq!(status(&variant), status(POLICY.as_bytes()));
     }
-    for changed in [POLICY.replace("till-9", "till-8"), POLICY.replace("\"deny\"", "'audit'")] {
+    for changed in [
+        POLICY.replace("member", "admin"),
+        POLICY.replace("till-9", "till-8"),
+        POLICY.replace("\"deny\"", "'audit'"),
+    ] {
         assert_ne!(status(changed.as_bytes()).fingerprint, status(POLICY.as_bytes()).fingerprint);
     }
 }

@@ -1,6 +1,6 @@
 //! What replicas of the revocation set request from each other.
 
-use test_support::TestCa;
+use test_support::{TestCa, write_private};
 
 use super::{issued, now};
 use crate::trust::CertificateError;
@@ -84,4 +84,36 @@ fn private_entry_is_enforced_until_its_ca_is_removed_but_never_replicated() {
     assert!(set.check(&admin.certificate).is_err());
     set.set_authorities(&[]);
     assert_eq!(set.check(&admin.certificate), Ok(()));
+}
+
+#[test]
+fn new_signature_replaces_only_the_same_statement() {
+    let (old, new) = (admin(), admin());
+    let mut set = revoke(&old, &[("a", 1), ("b", 2)]);
+    let received = Entry::sign(&old, "c", 1).unwrap().bytes;
+    set.insert(Entry::verify(&received, &old.verifier).unwrap()).unwrap();
+    for name in ["a", "b"] {
+        set.replace_signature(Entry::sign(&new, name, 1).unwrap());
+    }
+    let remaining = set.own_under_other_ca(&new.certificate.authority);
+    assert_eq!(Vec::from_iter(remaining.into_iter().map(|it| it.name)), ["b"]);
+}
+
+#[test]
+fn revocation_is_reported_but_kept_when_its_signer_loses_the_rule_of_an_admin() {
+    let dir = tempfile::tempdir().unwrap();
+    let mapped = |dns: &str, role: &str| {
+        let rule = format!("{{ dns = '{dns}', realm = 'shop', role = '{role}', name = 'ops' }}");
+        let policy = format!("mode = 'audit'\nidentities = [{rule}]");
+        write_private(&dir.path().join("policy.toml"), policy);
+        let ca = TestCa::new();
+        write_private(&dir.path().join("ca.crt"), &ca.root);
+        ca.issue_with(dir.path(), &[dns], |_| ());
+        CertFolder::read(dir.path(), now()).unwrap()
+    };
+    let mut set = revoke(&mapped("ops", "admin"), &[("a", 1)]);
+    for (dns, role, reported) in [("ops", "admin", 0), ("ops", "member", 1), ("dev", "admin", 1)] {
+        assert_eq!(set.recheck_signers(&mapped(dns, role).verifier).len(), reported);
+    }
+    assert_eq!(set.iter().len(), 1);
 }

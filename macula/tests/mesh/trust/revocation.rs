@@ -183,3 +183,36 @@ async fn revocation_by_the_admin_of_another_ca_is_ignored() {
     call_all_for(RELOAD_TIME, &nodes).await;
     assert!(nodes[0].revocations().is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn renewed_admin_carries_only_its_own_revocations_over_to_the_new_ca() {
+    let (hosts, next) = (Hosts::new(), TestCa::new());
+    (1..=3).for_each(|host| hosts.write(host, "ca.crt", &(hosts.ca.root.clone() + &next.root)));
+    hosts.ca.issue(&hosts.dir(1), "shop/admin/n1");
+    next.issue(&hosts.dir(2), "shop/member/n2");
+    next.issue(&hosts.dir(3), "shop/member/n3");
+    let nodes = start_all((1..=3).map(|host| hosts.server(host))).await;
+    nodes[0].revoke("n3", SystemTime::now()).unwrap();
+    let same_key = hosts.builder(9, "copy").certs(hosts.dir(1)).hidden(true).start().await.unwrap();
+    same_key.revoke("healthy", SystemTime::now()).unwrap();
+    sleep(RELOAD_TIME).await;
+    same_key.shutdown(SECOND).await;
+    assert_eq!(nodes[1].revocations().len(), 2);
+
+    next.issue(&hosts.dir(1), "shop/admin/n1");
+    sleep(RELOAD_TIME).await;
+    let stored = fs::read_to_string(hosts.dir(1).join("shop.revoked")).unwrap();
+    assert_eq!(stored, nodes[0].export_revocations());
+    for (host, node) in [(2, &nodes[1]), (1, &nodes[0])] {
+        hosts.write(host, "ca.crt", &next.root);
+        let removal = async {
+            while node.trust_status().authorities.len() > 1 {
+                sleep(SECOND / 10).await;
+            }
+        };
+        tokio::time::timeout(RELOAD_TIME, removal).await.unwrap();
+        sleep(SECOND / 10).await;
+        assert_eq!(Vec::from_iter(node.revocations().into_iter().map(|it| it.name)), ["n3"]);
+    }
+    rejection(&nodes[2], &nodes[..2]).await;
+}

@@ -63,6 +63,9 @@ pub struct Departure {
     pub replaced_by: Option<String>,
     /// Whether an operator has marked it as [not expected back](crate::ClusterHandle::forget).
     pub is_forgotten: bool,
+    /// Whether it was removed because its certificate is revoked. Not reported by nodes up to 0.1.1.
+    #[serde(default)]
+    pub is_revoked: bool,
 }
 
 impl Departure {
@@ -83,15 +86,17 @@ impl Departure {
             uptime: node.runtime().map_or(Duration::ZERO, |runtime| runtime.uptime),
             replaced_by: None,
             is_forgotten: false,
+            is_revoked: false,
         }
     }
 
-    /// Whether the departure needs attention: the node was lost, and neither replaced nor
+    /// Whether the departure needs attention: the node was lost, and not replaced, revoked or
     /// forgotten. Returns `false` for a node that exposed no services and ran for less than a
     /// minute.
     pub fn is_missed(&self) -> bool {
         let had_role = !self.services.is_empty() || self.was_relay || self.was_voter;
-        let is_resolved = self.has_left || self.is_forgotten || self.replaced_by.is_some();
+        let is_resolved =
+            self.has_left || self.is_forgotten || self.is_revoked || self.replaced_by.is_some();
         !is_resolved && (had_role || self.uptime >= MAX_SCRIPT_UPTIME)
     }
 
@@ -142,6 +147,7 @@ impl DepartureTable {
                 {
                     departure.has_left |= new.has_left;
                     departure.is_forgotten |= new.is_forgotten;
+                    departure.is_revoked |= new.is_revoked;
                     departure.replaced_by = departure.replaced_by.take().or(new.replaced_by);
                     *recorded_at = departed_at.min(*recorded_at);
                 }
@@ -185,6 +191,13 @@ impl DepartureTable {
     pub(crate) fn mark_graceful(&mut self, name: &str, id: NodeId) {
         if let Some((departure, _)) = self.by_name.get_mut(name) {
             departure.has_left |= departure.id == id;
+        }
+    }
+
+    /// Marks the departures of these nodes, which are sorted, as caused by a revocation.
+    pub(crate) fn mark_revoked(&mut self, nodes: &[NodeId]) {
+        for (departure, _) in self.by_name.values_mut() {
+            departure.is_revoked |= nodes.binary_search(&departure.id).is_ok();
         }
     }
 

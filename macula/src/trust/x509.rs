@@ -1,0 +1,128 @@
+//! Reads the parts of certificates and keys that rustls does not expose. It verifies nothing.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+use der::asn1::{AnyRef, BitStringRef, GeneralizedTime, UtcTime};
+use der::{Decode as _, Tag, Tagged as _};
+use rustls::pki_types::PrivateKeyDer;
+
+/// The object identifiers of RFC 5280 and RFC 5480, in DER.
+const KEY_USAGE: &[u8] = &[0x55, 0x1d, 15];
+const ALTERNATIVE_NAMES: &[u8] = &[0x55, 0x1d, 17];
+const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 19];
+const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 37];
+const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
+const EC_PUBLIC_KEY: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 2, 1];
+
+/// The fields of a certificate that the X509-SVID rules concern (RFC 5280, section 4).
+#[derive(Debug, Default)]
+pub(super) struct Fields<'a> {
+    /// `notBefore` and `notAfter`, unless one is before 1970.
+    pub(super) validity: Option<(u64, u64)>,
+    pub(super) is_ca: bool,
+    pub(super) key_usage: Option<KeyUsage>,
+    /// There is an extended key usage, and it does not include `serverAuth`.
+    pub(super) lacks_server_auth: bool,
+    pub(super) has_alternative_names: bool,
+    pub(super) uris: Vec<&'a str>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KeyUsage {
+    pub(super) is_critical: bool,
+    pub(super) digital_signature: bool,
+    pub(super) key_cert_sign: bool,
+    pub(super) crl_sign: bool,
+}
+
+impl<'a> Fields<'a> {
+    pub(super) fn parse(certificate: &'a [u8]) -> Option<Self> {
+        let signed = elements(sequence(certificate)?.first()?)?;
+        // The version is optional. The serial number, the algorithm and the issuer follow it.
+        let validity = signed.iter().filter(|it| !it.tag().is_context_specific()).nth(3)?;
+        let [not_before, not_after] = elements(validity)?[..] else { return None };
+        let mut fields =
+            Self { validity: time(not_before).zip(time(not_after)), ..Self::default() };
+        let Some(extensions) = tagged(&signed, 3).next() else { return Some(fields) };
+        for extension in sequence(extensions)? {
+            let extension = elements(&extension)?;
+            let value = extension.last()?.value();
+            // A malformed value counts as empty, so that it cannot hide the other extensions.
+            let list = || sequence(value).unwrap_or_default();
+            match extension.first()?.value() {
+                BASIC_CONSTRAINTS => fields.is_ca = list().first().is_some_and(is_true),
+                KEY_USAGE => {
+                    let bits = BitStringRef::from_der(value);
+                    let has = |bit| bits.is_ok_and(|it| it.bits().nth(bit) == Some(true));
+                    fields.key_usage = Some(KeyUsage {
+                        is_critical: extension.get(1).is_some_and(is_true),
+                        digital_signature: has(0),
+                        key_cert_sign: has(5),
+                        crl_sign: has(6),
+                    });
+                }
+                EXTENDED_KEY_USAGE => {
+                    fields.lacks_server_auth = list().iter().all(|it| it.value() != SERVER_AUTH);
+                }
+                ALTERNATIVE_NAMES => {
+                    fields.has_alternative_names = true;
+                    fields.uris = tagged(&list(), 6).flat_map(str::from_utf8).collect();
+                }
+                _ => {}
+            }
+        }
+        Some(fields)
+    }
+}
+
+/// Says why an elliptic curve key (RFC 5915) cannot be loaded, if its encoding is the cause.
+pub(super) fn ec_key_defect(key: &PrivateKeyDer<'_>) -> Option<&'static str> {
+    let outer = sequence(key.secret_der())?;
+    let (curve, fields) = match key {
+        PrivateKeyDer::Sec1(_) => {
+            let curve = AnyRef::from_der(tagged(&outer, 0).next()?).ok()?;
+            (curve, outer)
+        }
+        _ => match elements(outer.get(1)?)?[..] {
+            [kind, curve] if kind.value() == EC_PUBLIC_KEY => {
+                (curve, sequence(outer.get(2)?.value())?)
+            }
+            _ => return None,
+        },
+    };
+    if curve.tag() == Tag::Sequence {
+        return Some(
+            "the key has explicit curve parameters instead of a curve's name; convert it with \
+             `openssl ec -param_enc named_curve`, and certify the result",
+        );
+    }
+    tagged(&fields, 1).next().is_none().then_some(
+        "the key lacks its public part; export it with the public key, or create a new key",
+    )
+}
+
+fn sequence(der: &[u8]) -> Option<Vec<AnyRef<'_>>> {
+    Vec::from_der(der).ok()
+}
+
+fn elements<'a>(sequence: &AnyRef<'a>) -> Option<Vec<AnyRef<'a>>> {
+    sequence.decode_as().ok()
+}
+
+/// The contents of the elements with the tag `[number]`.
+fn tagged<'a>(elements: &[AnyRef<'a>], number: u8) -> impl Iterator<Item = &'a [u8]> {
+    let has_number = move |tag: Tag| tag.is_context_specific() && tag.number().value() == number;
+    elements.iter().filter(move |it| has_number(it.tag())).map(|it| it.value())
+}
+
+fn is_true(value: &AnyRef<'_>) -> bool {
+    value.decode_as() == Ok(true)
+}
+
+fn time(value: AnyRef<'_>) -> Option<u64> {
+    let time = match value.tag() {
+        Tag::UtcTime => value.decode_as::<UtcTime>().ok()?.to_unix_duration(),
+        _ => value.decode_as::<GeneralizedTime>().ok()?.to_unix_duration(),
+    };
+    Some(time.as_secs())
+}
