@@ -19,7 +19,7 @@ impl Mesh {
         if denial.is_enforced { Err(denial) } else { Ok(()) }
     }
 
-    /// Returns the error of [`authorize`](Self::authorize) for an action that nobody has attempted.
+    /// Returns the error of [`authorize`](Self::authorize) without auditing it.
     #[doc(hidden)]
     pub fn denial(&self, node: NodeId, permission: Permission<'_>) -> Option<Denial> {
         self.check_rules(node, permission).filter(|denial| denial.is_enforced)

@@ -113,7 +113,7 @@ impl Denial {
     }
 }
 
-/// A rule and its place in the file.
+/// A rule and its line in the file.
 #[derive(Debug, Serialize)]
 pub(super) struct NumberedRule {
     pub(super) rule: Rule,
