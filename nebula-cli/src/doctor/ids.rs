@@ -221,7 +221,7 @@ mod tests {
             addresses versions clocks contracts signatures topology cookies refusals \
             rotation certificates cas revocations files relays proxies storage voters \
             services failures actors overload handlers stuck-calls calls bridges jobs \
-            gateways nodes";
+            gateways nodes policy";
         let findings = "udp-blocked cluster-unreachable cli-seed-unresponsive seed-unresponsive \
             no-seed node-unresponsive node-needs-relay node-indirect no-response \
             node-lost node-exited departures-unknown node-drained crash-loop \
@@ -238,7 +238,8 @@ mod tests {
             single-bridge missing-import unpublished-export unscoped-events queue-unreadable \
             runner-errors job-overdue recurring-job-failing jobs-paused jobs-failed \
             jobs-blocked unknown-incident \
-            jobs-without-runner jobs-migrating";
+            jobs-without-runner jobs-migrating policy-differs policy-unsupported policy-audit-only \
+            policy-not-in-cli policy-denied policy-would-deny";
         let ids = CHECKS.iter().map(|check| check_id(check));
         let ids = BTreeSet::from_iter(ids.chain(FINDINGS.iter().map(|(id, _)| *id)));
         assert_eq!(ids, checks.split(' ').chain(findings.split(' ')).collect());

@@ -133,6 +133,7 @@ fn nodes_with_another_policy_or_an_old_release_are_named() {
         ([current(None), None], None),
     ] {
         let mut snapshot = snapshot(json!({}), Vec::new());
+        snapshot.responses.push(response("b", json!({})));
         for (response, status) in snapshot.responses.iter_mut().zip(statuses) {
             response.report.as_mut().unwrap().trust = status;
         }
