@@ -3,17 +3,18 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use rustls::pki_types::{CertificateDer, TrustAnchor};
+use webpki::EndEntityCert;
 
 use super::time::{MAX_TIME, system_time};
 use super::x509::Fields;
-use super::{Utc, svid};
+use super::{SpiffeId, Utc, svid};
 
 /// Trust anchors, and the fields of their certificates that an anchor lacks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CaBundle {
     pub(super) anchors: Vec<TrustAnchor<'static>>,
     authorities: Vec<Authority>,
-    /// The certificate of a node was left out.
+    /// The file has the certificate of a node, which is not trusted as a CA.
     pub(super) has_node_certificate: bool,
     /// The file also has a certificate revocation list, which is not enforced.
     pub(super) has_crl: bool,
@@ -25,6 +26,8 @@ pub(super) struct Authority {
     issued: u64,
     pub(super) expires: u64,
     violation: Option<&'static str>,
+    /// The id in a node's self-signed certificate, which vouches only for that id and its own key.
+    pinned_id: Option<SpiffeId>,
 }
 
 impl CaBundle {
@@ -33,17 +36,41 @@ impl CaBundle {
         for der in certificates {
             let anchor = webpki::anchor_from_trusted_cert(der)?.to_owned();
             let fields = Fields::parse(der).ok_or(webpki::Error::BadDer)?;
+            let pinned_id = self_signed_id(der, &fields);
             if svid::belongs_to_node(&fields) {
                 bundle.has_node_certificate = true;
-                continue;
+                if pinned_id.is_none() {
+                    continue;
+                }
             }
             let (issued, expires) = fields.validity.unwrap_or((0, MAX_TIME));
             let violation = svid::authority_violation(&fields);
             let fingerprint = fingerprint(&anchor);
-            bundle.authorities.push(Authority { fingerprint, issued, expires, violation });
+            bundle.authorities.push(Authority {
+                fingerprint,
+                issued,
+                expires,
+                violation,
+                pinned_id,
+            });
             bundle.anchors.push(anchor);
         }
         Ok(bundle)
+    }
+
+    /// Whether the anchor of a verified path may certify this holder.
+    pub(super) fn may_certify(
+        &self,
+        anchor: &TrustAnchor<'_>,
+        holder: &EndEntityCert<'_>,
+        id: &SpiffeId,
+    ) -> bool {
+        // An anchor stores its key without the header of the DER sequence.
+        let has_same_key =
+            holder.subject_public_key_info().ends_with(&anchor.subject_public_key_info);
+        let fingerprint = fingerprint(anchor);
+        let mut copies = self.authorities.iter().filter(|it| it.fingerprint == fingerprint);
+        copies.any(|it| it.pinned_id.as_ref().is_none_or(|pinned| pinned == id && has_same_key))
     }
 
     /// A renewed CA keeps its fingerprint, so the best of its certificates counts.
@@ -69,6 +96,12 @@ impl Authority {
     pub(super) fn is_expiring(&self, now: u64) -> bool {
         (self.expires - self.expires.saturating_sub(self.issued) / 4..=self.expires).contains(&now)
     }
+}
+
+fn self_signed_id(der: &CertificateDer<'_>, fields: &Fields<'_>) -> Option<SpiffeId> {
+    let certificate = EndEntityCert::try_from(der).ok()?;
+    let [uri] = fields.uris[..] else { return None };
+    uri.parse().ok().filter(|_| !fields.is_ca && certificate.issuer() == certificate.subject())
 }
 
 /// See [`Certificate::authority`](super::Certificate::authority).

@@ -208,6 +208,9 @@ impl Verifier {
             violation = violation.or(rule.map(|rule| format!("its intermediate CA {rule}")));
         }
         let (id, foreign_names) = identify(&end_entity, &self.rules.identities)?;
+        if !self.bundle.may_certify(path.anchor(), &end_entity, &id) {
+            return Err(CertificateError::UnknownIssuer);
+        }
         self.check_scope(&id)?;
         let certificate = Certificate {
             id,

@@ -5,7 +5,9 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use test_support::rcgen::KeyUsagePurpose::{CrlSign, DigitalSignature, KeyAgreement, KeyCertSign};
-use test_support::rcgen::{CertificateParams, CustomExtension, ExtendedKeyUsagePurpose, IsCa};
+use test_support::rcgen::{
+    CertificateParams, CustomExtension, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+};
 use test_support::{TestCa, alternative_names, write_private};
 
 use super::{DAY, NODE, credential, issued, now, read_error};
@@ -130,6 +132,37 @@ fn certificate_of_a_node_never_acts_as_an_issuer() {
 
         ca.intermediate_with(change).issue(dir.path(), "shop/admin/ops");
         assert!(read_error(dir.path()).contains("invalid certificate: its issuer"));
+    }
+}
+
+#[test]
+fn self_signed_certificate_vouches_only_for_its_own_id_and_key() {
+    let params = |id| {
+        let mut params = CertificateParams::default();
+        params.subject_alt_names = alternative_names(&[id]);
+        params.key_usages = vec![DigitalSignature];
+        params
+    };
+    let member = "spiffe://test.example/nebula/shop/member/shop-";
+    let [key, other_key] = [(); 2].map(|()| KeyPair::generate().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    write_private(&dir.path().join("ca.crt"), params(member).self_signed(&key).unwrap().pem());
+    let issuer = Issuer::new(params(member), &key);
+    let issue = |id, key: &KeyPair| {
+        write_private(
+            &dir.path().join("tls.crt"),
+            params(id).signed_by(key, &issuer).unwrap().pem(),
+        );
+        write_private(&dir.path().join("tls.key"), key.serialize_pem());
+    };
+
+    issue(member, &key);
+    let certs = CertFolder::read(dir.path(), now()).unwrap();
+    assert_eq!(certs.verifier.recheck(&certs.certificate, now()), Ok(()));
+    assert!(read_strictly(dir.path()).unwrap_err().contains("CA:TRUE"));
+    for (id, key) in [(ID, &key), (member, &other_key)] {
+        issue(id, key);
+        assert!(read_error(dir.path()).contains("cannot act as an issuer"));
     }
 }
 
