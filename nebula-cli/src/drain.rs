@@ -145,9 +145,14 @@ pub(crate) async fn forget(node: &Node, names: &[String], output: Output) -> Com
         wait_until_departed(node, name).await?;
         let departures = node.cluster().history().await.departures;
         if !node.cluster().forget(name).await {
-            return Err(CommandError::NotRun(format!(
-                "cannot forget {name}: no lost node has this name; see `nebula nodes`"
-            )));
+            let is_lost =
+                departures.iter().any(|it| it.name == *name && !it.has_left && !it.is_forgotten);
+            let reason = if is_lost {
+                "no node has accepted the request; under a policy, it needs admin rights"
+            } else {
+                "no lost node has this name; see `nebula nodes`"
+            };
+            return Err(CommandError::NotRun(format!("cannot forget {name}: {reason}")));
         }
         print(name, "forgotten", output)?;
         if departures.iter().any(|departure| departure.name == *name && departure.was_voter) {

@@ -7,7 +7,7 @@ use nebula::pubsub::Pattern;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, request_error};
 use crate::output::{self, Output, join_limited, truncate};
 use crate::rows::NamedReport;
 use crate::survey::{query_all, reports};
@@ -90,7 +90,7 @@ pub(crate) async fn follow(
     if !is_published(node, name).await {
         eprintln!("nebula: no node has published `{}` yet; waiting", output::escaped(name));
     }
-    while let Some(event) = events.next().await {
+    while let Some(event) = events.try_next().await.map_err(|error| request_error(&error))? {
         if event.missed > 0 {
             eprintln!(
                 "nebula: {} events of {} were missed",

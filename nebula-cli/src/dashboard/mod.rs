@@ -176,17 +176,19 @@ async fn stream_live_updates(
     Sse::new(messages).keep_alive(KeepAlive::default())
 }
 
-/// Streams events as they arrive.
+/// Streams events and denials as they arrive.
 async fn events(
     State(dashboard): State<Arc<Dashboard>>,
     Path(name): Path<String>,
 ) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
     let watch = dashboard.node.cluster().watch_events(name, None);
     let messages = stream::unfold(watch, |mut watch| async move {
-        let event = watch.next().await?;
-        let message = json!({
-            "publisher": event.publisher, "key": event.key, "value": event.value, "missed": event.missed,
-        });
+        let message = match watch.try_next().await.transpose()? {
+            Ok(event) => json!({
+                "publisher": event.publisher, "key": event.key, "value": event.value, "missed": event.missed,
+            }),
+            Err(error) => json!({ "error": error.to_string() }),
+        };
         Some((Ok(Event::default().data(message.to_string())), watch))
     });
     Sse::new(messages).keep_alive(KeepAlive::default())

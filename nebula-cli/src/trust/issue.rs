@@ -61,7 +61,7 @@ pub(crate) fn cert(
         CertCommand::Renew { directory, valid, csr, ca } => {
             let old = match csr {
                 Some(_) => Certificate::inspect(directory)?.0,
-                None => Certificate::read(directory)?,
+                None => read_with_key(directory, "--csr FILE")?,
             };
             if let Some(name) = old.foreign_names.first() {
                 return Err(CommandError::NotRun(format!(
@@ -89,7 +89,7 @@ pub(crate) fn cert(
         }
         CertCommand::Show { directory, no_key } => {
             if !no_key {
-                Certificate::read(directory)?;
+                read_with_key(directory, "--no-key")?;
             }
             show(directory, output)
         }
@@ -121,6 +121,17 @@ fn check_limits(id: &SpiffeId) -> CommandResult {
         return Err(usage(format!("a node has at most {MAX_TAGS} tags of {MAX_TAG_BYTES} bytes")));
     }
     Ok(())
+}
+
+/// `keyless_option` is the command's option for a directory that was issued for a CSR.
+fn read_with_key(dir: &Path, keyless_option: &str) -> Result<Certificate, CommandError> {
+    if dir.join("tls.crt").exists() && !dir.join("tls.key").exists() {
+        return Err(CommandError::NotRun(format!(
+            "{} has no `tls.key`; if the key stays on its node, use `{keyless_option}`",
+            dir.display()
+        )));
+    }
+    Ok(Certificate::read(dir)?)
 }
 
 /// Fails for an expired certificate, after showing it.

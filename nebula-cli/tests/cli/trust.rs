@@ -8,7 +8,7 @@ use std::time::Duration;
 use nebula::prelude::*;
 use tempfile::TempDir;
 
-use crate::common::{Store, UsersClient};
+use crate::common::{Message, Store, UsersClient};
 use crate::{assert_output, output, text};
 
 const GUIDE: &str = include_str!("../../../docs/operations/certificates.md");
@@ -85,6 +85,20 @@ async fn operator_issues_certificates_and_revokes_a_node() {
     assert_eq!(text(&exported.stdout), stored);
 
     ops.expect("nebula cert renew web-1; nebula --certs web-1 nodes", 0, "db-1").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn following_events_without_admin_rights_fails_although_the_cli_lacks_the_policy() {
+    let ops = Workstation::new();
+    ops.run_guide("Issue certificates", str::to_owned).await;
+    let policy = "mode = 'deny'
+        services.Users.serve = ['allow &db']
+        events.Message.publish = ['allow &db']";
+    fs::write(ops.0.path().join("db-1/policy.toml"), policy).unwrap();
+    ops.expect("nebula policy check db-1/policy.toml --table", 0, "valid: mode deny").await;
+    let db = ops.start("db-1", "db").await;
+    db.publish(Message { room: "kitchen".into(), text: "hello".into() }).await.unwrap();
+    ops.expect("nebula --certs web-1 events Message", 4, "`web-1` may not administer").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -227,6 +241,8 @@ async fn requests_of_each_key_type_get_the_identity_that_the_signer_names() {
     ] {
         ops.expect(&format!("{request} {key}; {renew}"), 4, expected).await;
     }
+    ops.expect("nebula cert show db-1", 4, "use `--no-key`").await;
+    ops.expect("nebula cert renew db-1", 4, "use `--csr FILE`").await;
     let unchanged = "test ! -e db-2; cmp db-1/tls.crt node/tls.crt; nebula cert show db-1 --no-key";
     ops.expect(unchanged, 0, r#""warnings":[]"#).await;
 }

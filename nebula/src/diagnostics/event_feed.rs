@@ -2,7 +2,7 @@
 
 use tokio::sync::mpsc;
 
-use super::event_watch::{EventWatch, TapItem, WatchedEvent};
+use super::event_watch::{EventWatch, TapItem, WatchedEvent, log_denial};
 use crate::builtin::spawn;
 use crate::node::Node;
 use crate::pubsub::WantedEvents;
@@ -63,6 +63,9 @@ async fn run(node: Node, name: String, items: mpsc::Sender<Vec<FeedItem>>) {
 }
 
 fn to_items(tapped: TapItem) -> Vec<FeedItem> {
+    if let TapItem::Denied(error) = &tapped {
+        log_denial(error);
+    }
     let TapItem::Event(WatchedEvent { key, json, published, missed, .. }) = tapped else {
         return vec![FeedItem::Missed { key: None, count: None }];
     };

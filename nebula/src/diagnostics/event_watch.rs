@@ -1,6 +1,6 @@
 //! Taps the events that all nodes publish.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
@@ -63,6 +63,8 @@ pub(super) enum TapItem {
     Event(WatchedEvent),
     /// A publisher was not tapped for some time.
     Gap,
+    /// A publisher has started to deny the tap.
+    Denied(CallError),
 }
 
 impl EventWatch {
@@ -87,10 +89,40 @@ impl EventWatch {
     }
 
     /// Returns the next event, or `None` once the node has stopped. This method is cancel safe.
+    ///
+    /// A denial is only logged; [`try_next`](Self::try_next) returns it.
     pub async fn next(&mut self) -> Option<WatchedEvent> {
         loop {
-            if let TapItem::Event(event) = self.0.recv().await? {
-                return Some(event);
+            match self.try_next().await {
+                Ok(event) => return event,
+                Err(error) => log_denial(&error),
+            }
+        }
+    }
+
+    /// Like [`next`](Self::next), but reports denials. This method is cancel safe.
+    ///
+    /// ```no_run
+    /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
+    /// let mut sales = node.cluster().watch_events("Sold", None);
+    /// while let Some(sale) = sales.try_next().await? {
+    ///     println!("{}", sale.value);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns [`CallError::Denied`] once for each publisher whose [policy](crate::guide::policy)
+    /// starts to deny the tap. The watch stays usable, and retries that publisher every second.
+    pub async fn try_next(&mut self) -> Result<Option<WatchedEvent>, CallError> {
+        loop {
+            match self.0.recv().await {
+                Some(TapItem::Event(event)) => return Ok(Some(event)),
+                Some(TapItem::Denied(error)) => return Err(error),
+                Some(TapItem::Gap) => {}
+                None => return Ok(None),
             }
         }
     }
@@ -100,6 +132,10 @@ impl fmt::Debug for EventWatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("EventWatch").finish_non_exhaustive()
     }
+}
+
+pub(super) fn log_denial(error: &CallError) {
+    tracing::warn!(target: "nebula::diagnostics::event_watch", %error, "tap of events denied");
 }
 
 /// Reads the events of every publisher until the receiver is dropped.
@@ -115,6 +151,7 @@ async fn tap_publishers(
     });
     let mut current_publishers = BTreeMap::<NodeId, NodeRef>::new();
     let mut tapped = BTreeMap::new();
+    let mut denying = BTreeSet::new();
     let mut streams = JoinSet::new();
     loop {
         for (id, publisher) in &current_publishers {
@@ -124,18 +161,25 @@ async fn tap_publishers(
                 let publisher = publisher.clone();
                 let events = events.clone();
                 let starts_with_gap = started.elapsed() >= RESUBSCRIBE_DELAY;
+                let was_denied = denying.remove(id);
                 let stream = async move {
-                    if let Err(error) =
-                        tap_publisher(&node, &publisher, filter, starts_with_gap, events).await
-                    {
-                        tracing::debug!(
+                    let result =
+                        tap_publisher(&node, &publisher, filter, starts_with_gap, &events).await;
+                    let is_denied = matches!(result, Err(CallError::Denied(_)));
+                    match result {
+                        Err(error) if is_denied && !was_denied => {
+                            // Sending fails only if the reader is gone.
+                            let _ = events.send(TapItem::Denied(error)).await;
+                        }
+                        Err(error) => tracing::debug!(
                             target: "nebula::diagnostics::event_watch",
                             %error,
                             "cannot tap the events of a node"
-                        );
+                        ),
+                        Ok(()) => {}
                     }
                     sleep(RESUBSCRIBE_DELAY).await;
-                    publisher.id
+                    (publisher.id, is_denied)
                 };
                 streams.spawn(stream.boxed());
             });
@@ -146,8 +190,11 @@ async fn tap_publishers(
                 None => return,
             },
             Some(joined) = streams.join_next() => {
-                if let Ok(id) = joined {
+                if let Ok((id, is_denied)) = joined {
                     tapped.remove(&id);
+                    if is_denied && current_publishers.contains_key(&id) {
+                        denying.insert(id);
+                    }
                 }
             }
             () = events.closed() => return,
@@ -160,7 +207,7 @@ async fn tap_publisher(
     publisher: &NodeRef,
     filter: WantedEvents,
     starts_with_gap: bool,
-    events: mpsc::Sender<TapItem>,
+    events: &mpsc::Sender<TapItem>,
 ) -> Result<(), CallError> {
     let event_name = filter.name.clone();
     let mut copies = if publisher.id == node.id() {

@@ -32,6 +32,9 @@ const item = (event) =>
     h("span.dim", exactClock(event.time)), " ", nameLink(event.publisher), " ", h("code", JSON.stringify(event.value)),
     event.missed > 0 && h("p.bad", `${plural(event.missed, "event")} missed before this event`));
 
+const denial = ({ number, time, error }) =>
+  h("li", { key: number }, h("span.dim", exactClock(time)), " ", h("span.bad", `cannot follow events: ${error}`));
+
 export const eventPage = (name) => {
   const { stream, events, held } = followed;
   const rows = pollSummary().data?.events.filter((one) => one.name === name) ?? [];
@@ -46,6 +49,6 @@ export const eventPage = (name) => {
     heading("Event", name),
     rows.length > 0 && section({ id: "events", title: "Totals" }, eventTable(rows)),
     section({ id: "follow", title: "Live events", aside, controls },
-      shown.length ? h("ol", shown.map(item)) : note("waiting for the next event …")),
+      shown.length ? h("ol", shown.map((one) => (one.error ? denial(one) : item(one)))) : note("waiting for the next event …")),
   ];
 };

@@ -238,6 +238,10 @@ async fn retained_events_and_taps_need_the_same_grants() {
         }
         assert_eq!(seen, publishers);
     }
+    let mut tap = rogue.cluster().watch_events("Price", None);
+    let denial = timeout(RELOAD_TIME, tap.try_next()).await.unwrap().unwrap_err();
+    assert!(denial.to_string().contains("`rogue` may not administer"), "{denial}");
+    assert!(timeout(RELOAD_TIME, tap.try_next()).await.is_err(), "the denial is repeated");
 }
 
 #[tokio::test(start_paused = true)]

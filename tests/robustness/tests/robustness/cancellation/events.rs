@@ -55,19 +55,22 @@ pub(super) fn rows() -> Vec<Case> {
             let first = local.next().await.unwrap().unwrap().0;
             assert_eq!(remote.next().await.unwrap().unwrap().0, first);
         }),
-        row("Subscription Subscription::next EventWatch::next", async |w, cut| {
-            w.db.publish(Sold(0)).await.unwrap();
-            let mut sold = w.web.subscribe::<Sold>().await.unwrap();
-            let mut tap = w.web.cluster().watch_events("Sold", None);
-            let publish = async {
-                sleep(2 * SECOND).await;
-                w.db.publish(Sold(1)).await.unwrap();
-            };
-            let read = cut.next(async || sold.next().await);
-            let ((), read, tapped) =
-                tokio::join!(publish, read, cut.next(async || tap.next().await));
-            assert_eq!((read.unwrap().unwrap().0, tapped.unwrap().value), (1, 1.into()));
-        }),
+        row(
+            "Subscription Subscription::next EventWatch::next EventWatch::try_next",
+            async |w, cut| {
+                w.db.publish(Sold(0)).await.unwrap();
+                let mut sold = w.web.subscribe::<Sold>().await.unwrap();
+                let mut tap = w.web.cluster().watch_events("Sold", None);
+                let publish = async {
+                    sleep(2 * SECOND).await;
+                    w.db.publish(Sold(1)).await.unwrap();
+                };
+                let read = cut.next(async || sold.next().await);
+                let ((), read, tapped) =
+                    tokio::join!(publish, read, cut.next(async || tap.next().await));
+                assert_eq!((read.unwrap().unwrap().0, tapped.unwrap().value), (1, 1.into()));
+            },
+        ),
         row(
             "OpaqueEvents::start_publishing OpaqueEvents::publish OpaqueEvents::republish \
              OpaqueEvents::delivered",
