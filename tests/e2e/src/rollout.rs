@@ -44,6 +44,11 @@ impl Rollout {
         Self { site, servers, client, traffic, outcomes: Vec::new() }
     }
 
+    /// The node that makes the calls.
+    pub fn client(&self) -> &Node {
+        &self.client
+    }
+
     /// Replaces a file of each node.
     pub fn write(&self, file: &str, content: &str) {
         for name in Five::NAMES.into_iter().chain([CLIENT]) {

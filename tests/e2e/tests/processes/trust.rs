@@ -1,18 +1,28 @@
-//! Five processes under load rotate the cluster secret, migrate to certificates, renew them and
-//! change the CA. No call fails.
+//! Five processes under load rotate the cluster secret, migrate to certificates, renew them, change
+//! the CA and roll out an access policy. No permitted call fails.
 
 use std::time::{Duration, SystemTime};
 
-use e2e::{Rollout, Site};
+use e2e::{Five, LedgerClient, Rollout, Site, until};
 use macula::identity::Cookie;
+use nebula::CallError;
+use nebula::trust::PolicyMode;
 use test_support::TestCa;
 
 const OLD: &str = "the old secret of the test";
 const NEW: &str = "the new secret of the test";
+/// Grants the methods of the load, but not `whoami`.
+const GRANTS: &str = r#"
+[services."*"]
+serve = ["allow &ledger"]
+
+[services.Ledger]
+call = ["allow @client: add, add_slowly"]
+"#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn no_call_fails_from_a_rotation_to_a_change_of_ca() {
+async fn no_call_fails_from_a_rotation_to_an_enforced_policy() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_node"));
     let mut cluster = Rollout::start(&site, site.clone(), OLD).await;
@@ -47,5 +57,24 @@ async fn no_call_fails_from_a_rotation_to_a_change_of_ca() {
     cluster.wait_for("a certificate of the new CA", is_reissued).await;
     cluster.write("ca.crt", &new_ca.root);
     cluster.wait_for("only the new CA", |it| it.authorities.len() == 1).await;
+
+    for mode in [PolicyMode::Audit, PolicyMode::Deny] {
+        cluster.write("policy.toml", &format!("mode = '{mode}'{GRANTS}"));
+        cluster
+            .wait_for("the policy", |it| it.policy.as_ref().is_some_and(|it| it.mode == mode))
+            .await;
+        let ledger = LedgerClient::new(cluster.client());
+        for name in Five::NAMES {
+            let server = cluster.client().nodes().by_name(name).unwrap().id();
+            until(&format!("{name} applies the mode {mode}"), async || {
+                match ledger.whoami().to(server).await {
+                    Ok(_) => mode == PolicyMode::Audit,
+                    Err(CallError::Denied(_)) if mode == PolicyMode::Deny => true,
+                    Err(error) => panic!("{name}, mode {mode}: {error}"),
+                }
+            })
+            .await;
+        }
+    }
     println!("{} calls, none failed", cluster.finish().await);
 }
