@@ -18,7 +18,9 @@ use harness::args::Args;
 use tokio::runtime::{Builder, Runtime};
 
 use self::local::{here, snapshots_and_selectors, through, waiting};
-use self::remote::{over_udp, remote, with_keys, with_names, with_relay_sockets, workload};
+use self::remote::{
+    over_udp, remote, with_certificates, with_keys, with_names, with_relay_sockets, workload,
+};
 
 /// The operations, and the number of repetitions of each.
 const OPERATIONS: &[(&str, u32)] = &[
@@ -42,6 +44,8 @@ const OPERATIONS: &[(&str, u32)] = &[
     ("remote-waits", 500),
     ("remote-64-names", 500),
     ("remote-64-relays", 500),
+    ("remote-64-certs", 2_000),
+    ("remote-64-policy", 2_000),
     ("remote-64-by-64", 30),
     ("remote-64k", 30),
     ("remote-sticky-by-64", 30),
@@ -189,6 +193,8 @@ pub fn count(mut args: Args) -> Result<(), Failure> {
         "remote-64" => runtime.block_on(remote(times, 1, 64)),
         "remote-64-names" => runtime.block_on(with_names(times)),
         "remote-64-relays" => runtime.block_on(with_relay_sockets(times)),
+        "remote-64-certs" => runtime.block_on(with_certificates(times, false)),
+        "remote-64-policy" => runtime.block_on(with_certificates(times, true)),
         "remote-64-by-64" => runtime.block_on(remote(times, 64, 64)),
         "remote-64k" => runtime.block_on(remote(times, 1, 64 << 10)),
         "remote-sticky-by-64" => runtime.block_on(with_keys(times, false)),

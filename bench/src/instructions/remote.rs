@@ -10,6 +10,7 @@ use nebula::prelude::*;
 use nebula::{NodeBuilder, Policy, Reach, Service};
 use peers::backend::Backend;
 use peers::workloads::{SERVERS, Workload};
+use test_support::{TestCa, write_private};
 use tokio::runtime::Builder;
 
 use super::in_task;
@@ -101,6 +102,33 @@ pub async fn remote(times: u32, callers: usize, bytes: usize) -> Result<(), Fail
 /// remote connections.
 pub async fn with_relay_sockets(times: u32) -> Result<(), Failure> {
     let (_server, client) = pair(|node| node.reach(Reach::Auto)).await?;
+    let (echoer, payload) = (EchoerClient::new(&client), Bytes::from(vec![7; 64]));
+    for _ in 0..times + WARM_UP {
+        echoer.echo(payload.clone()).await?;
+    }
+    Ok(())
+}
+
+/// Calls between nodes with certificates, and optionally with a policy in the mode `deny`.
+pub async fn with_certificates(times: u32, has_policy: bool) -> Result<(), Failure> {
+    const POLICY: &str = "mode = 'deny'
+        [services.Echoer]
+        serve = ['allow @node-0']
+        call = ['deny &guest', 'allow @ops', 'allow @node-*: echo']";
+    let network = MemoryNetwork::new(1);
+    let ca = TestCa::new();
+    let dir = tempfile::tempdir()?;
+    let certified = |number: usize| {
+        let certs = dir.path().join(number.to_string());
+        ca.issue(&certs, &format!("bench/member/node-{number}"));
+        if has_policy {
+            write_private(&certs.join("policy.toml"), POLICY);
+        }
+        node(&network, number).realm("bench").certs(certs).allow_cookie(false)
+    };
+    let server = certified(0).serve(Parrot).start().await?;
+    assert_eq!(server.mesh().trust_status().policy.is_some(), has_policy);
+    let client = certified(1).seed(addr(0).to_string()).start().await?;
     let (echoer, payload) = (EchoerClient::new(&client), Bytes::from(vec![7; 64]));
     for _ in 0..times + WARM_UP {
         echoer.echo(payload.clone()).await?;
