@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 
+use crate::dht::fuzz as dht;
 use crate::directory::facts::{LoadReportBatchEntry, decode_batch, decode_broadcast, encode_batch};
 use crate::directory::record::{MethodRecord, NodeRecord, ServiceRecord, SignedRecord};
 use crate::directory::replica::{
@@ -60,6 +61,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "cookie", run: cookie, samples: cookies, memory: PEER_MEMORY_LIMIT },
     Target { name: "identity", run: identity, samples: identities, memory: PEER_MEMORY_LIMIT },
     Target { name: "address", run: address, samples: addresses, memory: PEER_MEMORY_LIMIT },
+    Target { name: "dht", run: dht::run, samples: dht::samples, memory: (128, 128 << 10) },
     Target { name: "relay", run: relay, samples: relay_frames, memory: PEER_MEMORY_LIMIT },
     Target { name: "tunnel", run: tunnel, samples: tunnel_samples, memory: (16, 64 << 10) },
     Target {

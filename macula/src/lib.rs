@@ -20,6 +20,7 @@
 #[doc(hidden)]
 #[path = "fuzz.rs"]
 pub mod __fuzz;
+pub mod dht;
 pub mod directory;
 #[doc(hidden)]
 pub mod disk;

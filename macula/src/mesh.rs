@@ -33,6 +33,7 @@ mod causes;
 mod cluster;
 mod components;
 mod connections;
+mod dht;
 mod dial;
 mod directory_sync;
 mod dispatch;

@@ -21,6 +21,7 @@ mod jobs;
 mod keys;
 mod locate;
 mod lock;
+mod lookup;
 mod multicast;
 mod output;
 mod policy;
@@ -148,6 +149,7 @@ async fn dispatch(
         CliCommand::Events { name: None, .. } => events::list(node, output).await,
         CliCommand::Jobs(command) => jobs::jobs(node, command, output).await,
         CliCommand::Keys(options) => keys::keys(node, options, output).await,
+        CliCommand::Lookup { key } => lookup::lookup(node, key, output).await,
         CliCommand::Locks => voters::locks(node, output).await,
         CliCommand::Voters { command } => voters::voters(node, command.as_ref(), output).await,
         CliCommand::History { about, since } => {

@@ -56,6 +56,7 @@
 //! | send many items or a file | [`stream`] | [Streams](guide::streams) |
 //! | publish and subscribe | [`#[event]`](macro@event), [`pubsub`] | [Events](guide::events) |
 //! | share state between nodes | [`shared`] | [Shared state](guide::shared_state) |
+//! | find the nodes that have a key | [`dht`] | [Distributed hash table](guide::dht) |
 //! | do something on one node at a time | [`lock`], [`Node::every`] | [Locks](guide::locks) |
 //! | keep a call in Postgres until it has run | the crate `nebula-jobs`, [`call::StoredCall`] | [Background jobs](guide::jobs) |
 //! | have one actor for each user, room or order | [`Service::keyed`], [`keyed`] | [Actors](guide::actors) |
@@ -119,6 +120,7 @@ pub mod codec;
 pub mod config;
 mod context;
 mod contract;
+pub mod dht;
 pub mod diagnostics;
 mod error;
 pub mod keyed;
@@ -266,6 +268,8 @@ mod pages {
     struct Readme;
     #[doc = include_str!("../../docs/features/actors.md")]
     struct Actors;
+    #[doc = include_str!("../../docs/features/dht.md")]
+    struct Dht;
     #[doc = include_str!("../../docs/features/events.md")]
     struct Events;
     #[doc = include_str!("../../docs/features/shared-state.md")]

@@ -192,7 +192,7 @@ pub(crate) fn decode_list<'a, T: Deserialize<'a>>(
 /// Decodes a list whose declared length is at most `MAX`, preallocating that many entries. A
 /// truncated list aborts decoding, so at most one preallocation of each kind (256 services and 256
 /// methods: 44 KiB) is wasted.
-pub(super) fn deserialize_bounded<
+pub(crate) fn deserialize_bounded<
     'de,
     D: Deserializer<'de>,
     T: Deserialize<'de>,

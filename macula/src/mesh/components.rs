@@ -27,6 +27,7 @@ use super::shutdown::Shutdown;
 use super::trust::TrustEnforcer;
 use super::upkeep::ConnectionSupervisor;
 use super::verify::ClaimVerifier;
+use crate::dht::DhtState;
 use crate::directory::record::SignedRecord;
 use crate::identity::SecretKey;
 use crate::join::local_peers::PublishedAddressFiles;
@@ -62,6 +63,7 @@ impl Core {
 
 /// The components of a node. Only startup and the methods of [`crate::Mesh`] see all of them.
 pub(super) struct MeshInner {
+    pub(super) dht: Arc<DhtState>,
     pub(super) core: Core,
     pub(super) dialler: Arc<Dialler>,
     pub(super) publisher: Arc<RecordPublisher>,
@@ -113,6 +115,7 @@ impl MeshInner {
                 &follower,
             );
             Self {
+                dht: DhtState::new(core.local.me().id),
                 core,
                 dialler,
                 publisher,

@@ -129,6 +129,7 @@ pub(super) fn examples(path: &str) -> &'static [Example] {
         ],
         "nebula resume" => &[("Return a node to service after maintenance", "nebula resume db-2")],
         "nebula forget" => &[("Forget two decommissioned nodes", "nebula forget db-3 db-4")],
+        "nebula lookup" => &[("List the nodes that have a file", "nebula lookup file/7")],
         "nebula reclaim" => &[("Stop shared state from growing after crashes", "nebula reclaim")],
         "nebula context" => &[
             ("List contexts", "nebula context"),

@@ -10,7 +10,10 @@ pub(super) const MAX_WIDTH: usize = 100;
 
 /// The sections of the top-level help. clap cannot group subcommands itself.
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
-    ("Inspect the cluster", &["nodes", "services", "routes", "describe", "keys", "locks"]),
+    (
+        "Inspect the cluster",
+        &["nodes", "services", "routes", "describe", "keys", "lookup", "locks"],
+    ),
     ("Use services", &["call", "events", "lock"]),
     ("Monitor and troubleshoot", &["doctor", "why", "calls", "history", "top", "dashboard"]),
     ("Operate the cluster", &["drain", "resume", "forget", "reclaim", "voters", "jobs"]),
@@ -28,7 +31,8 @@ const ENVIRONMENT: &str = "  \
 const EXIT_STATUS: &str = "  \
   0   Success
   1   The method returned an application error, `doctor` or `voters` found a
-      problem, `drain` left work in flight, or `jobs` did not find or change a job
+      problem, `drain` left work in flight, `jobs` did not find or change a job,
+      or `lookup` found no provider
   2   Usage error
   3   No node was found
   4   The command failed or was interrupted, and no method ran

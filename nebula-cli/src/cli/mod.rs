@@ -158,6 +158,13 @@ pub(crate) enum CliCommand {
     ///
     /// CALLS/S covers the last 10 to 20 seconds. LOAD is the number of running and queued calls.
     Keys(KeysCommand),
+    /// List the providers of a key in the distributed hash table
+    ///
+    /// Exits with 1 if the key has no provider, and with 4 if that cannot be determined.
+    Lookup {
+        /// Key that nodes have published, such as `file/7`
+        key: String,
+    },
     /// List locks and singletons with their holders
     #[command(alias = "leaders")]
     Locks,

@@ -135,6 +135,7 @@ finding_ids! {
     "storage" {
         WriteFailed = "write-failed": "A node cannot write a file",
         AbandonedWriterIds = "abandoned-writer-ids": "Crashed nodes have left many writer ids",
+        DhtNotReplicated = "dht-not-replicated": "A node cannot replicate its DHT records",
     }
     "voters" {
         LocksUnavailable = "locks-unavailable": "The voters grant no locks",
@@ -231,7 +232,7 @@ mod tests {
             secret-not-accepted secret-rotating certificate-migration \
             certificate-rejected certificate-expiring certificate-flawed node-distrusted ca-untrusted \
             ca-unused ca-has-revocations revocations-volatile revocations-differ revocations-not-stored \
-            reload-failed no-relay proxy-failed write-failed abandoned-writer-ids \
+            reload-failed no-relay proxy-failed write-failed abandoned-writer-ids dht-not-replicated \
             locks-unavailable voter-unhealthy voter-not-member voter-disk-low \
             no-provider service-failed activation-failed method-overloaded slow-errors \
             thread-blocked node-stalled calls-not-finishing calls-failing error-outlier \

@@ -64,6 +64,11 @@ fn warning_is_a_problem_while_ongoing_and_then_expires() {
         ("loopback_address", (60, 0), Some("! addresses: a listens on all…`advertise`")),
         ("no_tcp_link", (60, 0), Some("! links: a has no TCP link to X…`tcp_links = false`")),
         ("unpublished_export", (60, 0), Some("! bridges: a exports the event `X`…`nebula events`")),
+        (
+            "dht_not_replicated",
+            (60, 1),
+            Some("✗ storage: …cannot replicate DHT records…`max_body`"),
+        ),
         ("abandoned_writer_ids", (60, 10), Some("! storage: crashed nodes…`nebula reclaim`")),
         ("abandoned_writer_ids", (60, 20), None),
         ("dropped_field", (80_000, 80_000), Some("! contracts: `X` may have lost data…alias")),

@@ -130,6 +130,13 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
              of the remote cluster is running and exports it, and that both bridges have \
              the same outer realm and secret",
         ),
+        IncidentKind::DhtNotReplicated => (
+            FindingId::DhtNotReplicated,
+            Some(ONGOING_SECONDS),
+            ONGOING_SECONDS,
+            "check that the two nodes can reach each other, and that their `max_body` is at least \
+             64 KiB; until then, lookups are slower or fail",
+        ),
         IncidentKind::UnscopedEvents => (
             FindingId::UnscopedEvents,
             None,

@@ -116,9 +116,9 @@ fn is_startup_noise(incident: &Incident) -> bool {
 /// Whether incidents of this kind are recorded periodically while the condition persists.
 fn is_ongoing(kind: IncidentKind) -> bool {
     use IncidentKind::{
-        AbandonedWriterIds, CertificateExpiring, CertificateFlawed, LoopbackAddress, MissingImport,
-        NoRelay, NoSeed, ReloadFailed, SameKey, ServiceFailed, SilentSeed, Storage,
-        UnpublishedExport, UnscopedEvents, VoterStopped, VoterWaits,
+        AbandonedWriterIds, CertificateExpiring, CertificateFlawed, DhtNotReplicated,
+        LoopbackAddress, MissingImport, NoRelay, NoSeed, ReloadFailed, SameKey, ServiceFailed,
+        SilentSeed, Storage, UnpublishedExport, UnscopedEvents, VoterStopped, VoterWaits,
     };
     matches!(
         kind,
@@ -127,6 +127,7 @@ fn is_ongoing(kind: IncidentKind) -> bool {
             | CertificateFlawed
             | ReloadFailed
             | AbandonedWriterIds
+            | DhtNotReplicated
             | LoopbackAddress
             | MissingImport
             | NoSeed
@@ -256,6 +257,9 @@ impl IncidentRow {
             IncidentKind::MissingImport => format!("{nodes} cannot offer `{subject}`: {detail}"),
             IncidentKind::UnpublishedExport => {
                 format!("{nodes} exports the event `{subject}`, which no node has published")
+            }
+            IncidentKind::DhtNotReplicated => {
+                format!("{nodes} cannot replicate DHT records to {subject}: {detail}")
             }
             IncidentKind::UnscopedEvents => {
                 format!("every authenticated client of {nodes} can read all `{subject}` events")

@@ -54,6 +54,21 @@ async fn forget_rejects_a_running_node_and_waits_for_a_killed_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn lookup_lists_the_providers_of_a_key() {
+    use nebula::dht::Record;
+
+    let cluster = TestCluster::start(&format!("cli-lookup-{}", std::process::id())).await;
+    let dht = cluster.node.dht();
+    let _text = dht.publish(Record::new("text").metadata("ssd")).unwrap();
+    let _binary = dht.publish(Record::new("binary").metadata([0xff, 1])).unwrap();
+    dht.flush().await.unwrap();
+    assert_output(&run(&cluster, &["lookup", "text", "--json"]).await, 0, r#""metadata":"ssd""#);
+    assert_output(&run(&cluster, &["lookup", "binary", "--table"]).await, 0, "0xff01");
+    assert_output(&run(&cluster, &["lookup", "other"]).await, 1, "no node has published `other`");
+    assert_output(&run(&cluster, &["lookup", ""]).await, 2, "invalid DHT key");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn reclaim_needs_a_node_with_shared_state() {
     use nebula::shared::{Counter, Key};
 

@@ -1,6 +1,7 @@
 //! Nodes of a cluster: connections, NATs, roles, topology, and what they report about each other.
 
 mod connections;
+mod dht;
 mod introspection;
 mod nat;
 mod roles;

@@ -139,7 +139,7 @@ impl<'a> ServiceKind<'a> {
             ("jobs", _) => Self::JobAdmin,
             ("bridge" | "importer", "") | ("imports", _) => Self::Bridge,
             ("node", "") => Self::Diagnostics,
-            ("replica" | "presence", "") => Self::SharedState,
+            ("replica" | "presence" | "dht", "") => Self::SharedState,
             ("publisher" | "topology" | "job-tables", "") | ("retained" | "certificate", _) => {
                 Self::Open
             }

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod delivery;
+mod dht;
 mod identities;
 mod revocation;
 mod rotation;

@@ -15,6 +15,7 @@ const INAPPLICABLE: &[(&str, &str)] = &[
     ("all,first,quorum,keyed,event,feed,*group/preferred/*", "they ignore routing rules"),
     ("all,first,quorum/bridged/*", "a multicast cannot address the nodes of another cluster"),
     ("among*/bridged/*", "a replica set names nodes of the local cluster"),
+    ("among_dht/leaf/*", "leaves cannot use the DHT"),
     ("acked_group/bridged/*", "the bridge acknowledges the event, not the worker"),
     ("private/!local,nested/*", "only the local node can call the service"),
     ("private/*/zone_*,*crash,shutdown,restart,partition", "no other provider is involved"),

@@ -1,6 +1,7 @@
 //! The first dimension: what a user does.
 
 pub(crate) mod calls;
+mod dht;
 pub(crate) mod events;
 mod jobs;
 pub(crate) mod keyed;
@@ -33,6 +34,7 @@ pub(crate) const OPERATIONS: &[Operation] = &[
     events::FEED,
     queue_groups::GROUP,
     queue_groups::ACKED_GROUP,
+    dht::AMONG_DHT,
 ];
 
 pub(crate) struct Operation {

@@ -116,6 +116,13 @@ pub(super) fn rows() -> Vec<Case> {
             cut.run(tracked.on(2)).await;
             until("the entry is replicated", || w.web.shared(ONLINE).contains(1)).await;
         }),
+        row("Dht::flush Dht::lookup Dht::lookup_fresh", async |w, cut| {
+            let _held = w.db.dht().publish("key").unwrap();
+            cut.next(async || w.db.dht().flush().await).await.unwrap();
+            cut.run(w.web.dht().lookup("key")).await;
+            cut.run(w.web.dht().lookup_fresh("key")).await;
+            assert_eq!(w.web.dht().lookup("key").await.unwrap()[0].node, w.db.id());
+        }),
         row("Node::reclaim_writer_ids", async |w, cut| {
             w.db.shared(SALES).add(1).unwrap();
             w.web.shared(SALES).synced().await.unwrap();

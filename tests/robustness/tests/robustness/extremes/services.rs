@@ -91,6 +91,9 @@ impl Bounds for Counting {
 
 pub(super) fn rows() -> Vec<Case> {
     vec![
+        row("Record::ttl", ["must be 1 s to 24 h"; 2], async |w, x| {
+            Ok(w.db.dht().publish(nebula::dht::Record::new("key").ttl(x.time())).map(drop)?)
+        }),
         row("[attributes]", [WORKS; 2], async |w, x| {
             w.db.serve(Counting).await?;
             let (bounds, numbers) = (BoundsClient::new(&w.db), stream::iter([1, 2]));
