@@ -61,6 +61,8 @@ use proc_macro::TokenStream;
 /// - `singleton`: the service runs on one node of the cluster at a time, which requires Raft
 ///   voters. Its calls default to `timeout = "15s"` and `wait_for_provider`, unless you override
 ///   them.
+/// - `leaves`: like `global`, but devices serve it through their hubs, and members cannot. See the
+///   page "Fleets" of the manual.
 /// - `keyed`: the service has one actor per key, whose methods may take `&mut self`. Adds `key(..)`
 ///   to the client and `on_leave` to the trait. Serve it with `Service::keyed`.
 /// - `name = "users"`: the wire name; defaults to the trait's name.

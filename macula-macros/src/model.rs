@@ -105,7 +105,7 @@ impl ApiMethod {
     }
 }
 
-const SERVICE_OPTIONS: &str = "global, singleton, keyed, name, version, on, policy, timeout, max_extensions, max_concurrent, \
+const SERVICE_OPTIONS: &str = "global, leaves, singleton, keyed, name, version, on, policy, timeout, max_extensions, max_concurrent, \
                        queue, stragglers, wait_for_provider, no_wait, deny_dropped_fields, transparent, client, types, crate";
 const API_OPTIONS: &str = "idempotent, timeout, idle, max_extensions, max_concurrent, queue, on, policy, stragglers, \
                    wait_for_provider, no_wait, spawn, name, version";
@@ -114,6 +114,8 @@ const API_OPTIONS: &str = "idempotent, timeout, idle, max_extensions, max_concur
 #[derive(Default)]
 pub(crate) struct ServiceArgs {
     pub(crate) global: bool,
+    /// The `leaves` token, if present.
+    pub(crate) leaves: Option<Ident>,
     pub(crate) singleton: bool,
     /// The `keyed` token, if present.
     pub(crate) keyed: Option<Ident>,
@@ -168,6 +170,7 @@ pub(crate) fn parse_service_args(tokens: TokenStream, errors: &mut CompileErrors
     for option in options(tokens, errors) {
         match option.name.unraw().to_string().as_str() {
             "global" => args.global = option.flag(errors),
+            "leaves" => args.leaves = option.flag(errors).then(|| option.name.clone()),
             "singleton" => args.singleton = option.flag(errors),
             "keyed" => args.keyed = option.flag(errors).then(|| option.name.clone()),
             "name" => args.name = option.wire_name(errors),
@@ -185,6 +188,10 @@ pub(crate) fn parse_service_args(tokens: TokenStream, errors: &mut CompileErrors
                 errors,
             ),
         }
+    }
+    args.global |= args.leaves.is_some();
+    if let Some(leaves) = args.leaves.as_ref().filter(|_| args.singleton || args.keyed.is_some()) {
+        errors.at(leaves, "a `leaves` service cannot be `keyed` or a `singleton`, because leaves do not know each other");
     }
     args
 }

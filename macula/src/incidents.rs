@@ -147,6 +147,10 @@ named_enum! {
     CertificateFlawed = "certificate_flawed",
     /// This node has failed for 20 s to replicate its [DHT](crate::dht) records to the named node.
     DhtNotReplicated = "dht_not_replicated",
+    /// This hub has rejected a leaf, because it has its maximum number of leaves.
+    HubFull = "hub_full",
+    /// This hub has rejected the named leaf, or this node is no hub and knows none.
+    LeafRejected = "leaf_rejected",
 }
 
 impl IncidentKind {

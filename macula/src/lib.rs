@@ -43,6 +43,17 @@ pub mod trust;
 mod util;
 mod wire;
 
+/// The parts from which `nebula` builds fleets. Not a stable API.
+#[doc(hidden)]
+pub mod fleet {
+    pub use crate::mesh::fleet::batch::Batches;
+    pub use crate::mesh::fleet::forward::NextHop;
+    pub use crate::mesh::fleet::send::{Address, Recipient, hub_request};
+    pub use crate::mesh::fleet::table::Leaf;
+    pub use crate::mesh::fleet::{FORWARD, HUB, MULTICAST, is_hub};
+    pub use crate::rpc::signed::{NodeClock, Origin};
+}
+
 pub use error::{ServeError, StartError};
 pub use incidents::{Incident, IncidentCause, IncidentKind};
 pub use io::Io;

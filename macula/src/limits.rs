@@ -50,6 +50,16 @@ pub struct Limits {
     /// Maximum number of nodes in a cluster: 16 384. It can only be lowered. Further nodes are
     /// rejected, with a warning.
     pub max_members: usize,
+    /// Maximum number of leaves that a hub attaches: 16 384, and at most 65 536. Further leaves
+    /// are told that the hub is full, and try other hubs.
+    pub max_leaves: usize,
+    /// The calls per second that a hub accepts from each attached leaf: 200. Each 16 KiB of
+    /// arguments counts as another call, and bursts can use two seconds' worth. The same number of
+    /// calls may be in flight. Further calls are rejected as overloaded; with zero, all are.
+    pub leaf_calls_per_second: u32,
+    /// The interval at which a hidden node fetches the members' metrics once it has made no call
+    /// for a minute: 5 s. Otherwise, and at most, it does so every second.
+    pub idle_metrics_interval: Duration,
 }
 
 impl Default for Limits {
@@ -64,6 +74,9 @@ impl Default for Limits {
             unused_connection_time: Duration::from_secs(20),
             max_calls_per_peer: 8192,
             max_members: 16_384,
+            max_leaves: 16_384,
+            leaf_calls_per_second: 200,
+            idle_metrics_interval: Duration::from_secs(5),
         }
     }
 }
@@ -85,6 +98,7 @@ impl Limits {
             dial_timeout: self.dial_timeout.min(MAX_WAIT),
             idle_timeout: idle_timeout.min(MAX_WAIT),
             unused_connection_time: self.unused_connection_time.min(MAX_WAIT),
+            max_leaves: self.max_leaves.min(1 << 16),
             ..self
         }
     }
@@ -173,7 +187,7 @@ pub const MAX_DENIED_BYTES: usize = 4 << 10;
 pub(crate) const MAX_TIME_LEFT: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of hidden nodes connected to one node: 256.
 pub(crate) const MAX_HIDDEN_PEERS: usize = 256;
-/// Maximum number of leaves connected to one node, in addition to other hidden nodes: 1024.
+/// Maximum number of leaves connected to one node, excluding those attached to it as a hub: 1024.
 pub(crate) const MAX_LEAF_PEERS: usize = 1024;
 /// Maximum number of seeds per node: 1024.
 pub(crate) const MAX_SEEDS: usize = 1024;

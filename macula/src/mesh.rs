@@ -15,7 +15,8 @@
 //! 2. **Actions:** `Dialler`, `RecordPublisher`, `SocketNegotiator`, `Shutdown`.
 //! 3. **Protocols:** `ClaimVerifier`, `Refresher`, `PartialMesh`, `RelayKeeper`, `MemberTracker`,
 //!    `IncidentMonitor`, `SeedDialler`, `JoinTask`, `TrustEnforcer`, `DirectorySync`.
-//! 4. **Handlers:** `ConnectionSupervisor`, `ClusterFollower`, `HiddenPeers`, `Dispatcher`, `Acceptor`.
+//! 4. **Handlers:** `ConnectionSupervisor`, `ClusterFollower`, `Attachment`, `HubSearch`, `Hub`,
+//!    `HiddenPeers`, `Dispatcher`, `Acceptor`.
 //!
 //! The one exception is the trait `ChannelOpener`, through which the `Dialler` hands a new
 //! connection up to the `Dispatcher`. `docs/internals/architecture.md` lists what each one owns.
@@ -37,6 +38,7 @@ mod dht;
 mod dial;
 mod directory_sync;
 mod dispatch;
+pub(crate) mod fleet;
 mod hidden;
 mod hidden_peers;
 mod join;
@@ -221,7 +223,8 @@ impl Mesh {
 
     /// Returns the number of connections of this node, including those that are being closed.
     pub fn connections(&self) -> usize {
-        self.0.core.connections.pool().all().count()
+        let pool = self.0.core.connections.pool();
+        pool.all().count() + pool.attached().len()
     }
 
     /// Gossips a small fact about this node, such as its load, to all other nodes. The fact is at

@@ -123,6 +123,8 @@ mod contract;
 pub mod dht;
 pub mod diagnostics;
 mod error;
+mod fleet;
+mod hubs;
 pub mod keyed;
 pub mod lock;
 mod node;
@@ -272,6 +274,8 @@ mod pages {
     struct Dht;
     #[doc = include_str!("../../docs/features/events.md")]
     struct Events;
+    #[doc = include_str!("../../docs/features/fleets.md")]
+    struct Fleets;
     #[doc = include_str!("../../docs/features/shared-state.md")]
     struct SharedState;
     #[doc = include_str!("../../docs/guarantees.md")]

@@ -111,6 +111,7 @@ pub(super) fn service_info(service: &ServiceTrait) -> TokenStream {
     builder.extend(docs_setter(&service.item.attrs));
     builder.extend(args.global.then(|| quote!(.global_in(::core::module_path!()))));
     builder.extend(args.singleton.then(|| quote!(.singleton())));
+    builder.extend(args.leaves.is_some().then(|| quote!(.leaves())));
     builder.extend(args.keyed.is_some().then(|| quote!(.keyed())));
     builder.extend(setter("version", args.version.as_ref()));
     builder.extend(setter("on", call_settings.on.as_ref()));

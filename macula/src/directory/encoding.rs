@@ -203,7 +203,7 @@ pub(crate) fn deserialize_bounded<
     deserializer.deserialize_seq(BoundedListVisitor::<T, MAX>(PhantomData))
 }
 
-pub(super) fn deserialize_tags<'de, D: Deserializer<'de>>(
+pub(crate) fn deserialize_tags<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<BTreeSet<String>, D::Error> {
     Ok(deserialize_bounded::<D, String, MAX_TAGS>(deserializer)?.into_iter().collect())

@@ -85,7 +85,7 @@ pub(super) fn derive_public_key(key: &dyn SigningKey) -> NodeId {
     id.expect("an Ed25519 public key is 32 bytes")
 }
 
-pub(super) fn sign(key: &dyn SigningKey, message: &[u8]) -> [u8; 64] {
+pub(crate) fn sign(key: &dyn SigningKey, message: &[u8]) -> [u8; 64] {
     let signer = key.choose_scheme(&[SignatureScheme::ED25519]);
     let signature = signer.and_then(|signer| signer.sign(message).ok()?.try_into().ok());
     signature.expect("Ed25519 signing cannot fail and yields 64 bytes")

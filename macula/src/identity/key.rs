@@ -95,7 +95,7 @@ impl SecretKey {
     }
 
     /// Returns the key in the TLS provider's representation.
-    pub(super) fn signing_key(&self) -> Arc<dyn SigningKey> {
+    pub(crate) fn signing_key(&self) -> Arc<dyn SigningKey> {
         crypto::signing_key(&self.seed)
     }
 

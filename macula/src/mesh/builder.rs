@@ -47,6 +47,7 @@ pub struct MeshBuilder {
     pub(crate) tcp_links: bool,
     pub(crate) unix_links: bool,
     pub(crate) hidden: bool,
+    pub(crate) via_hub: bool,
     pub(crate) partial_mesh: bool,
     #[cfg(feature = "lan")]
     pub(crate) lan: bool,
@@ -94,6 +95,7 @@ impl MeshBuilder {
             tcp_links: true,
             unix_links: true,
             hidden: false,
+            via_hub: false,
             partial_mesh: false,
             #[cfg(feature = "lan")]
             lan: false,
@@ -417,6 +419,13 @@ impl MeshBuilder {
     /// are.
     pub fn hidden(mut self, on: bool) -> Self {
         self.hidden = on;
+        self
+    }
+
+    /// Sets whether the node is a leaf that attaches to a hub. Not a stable API.
+    #[doc(hidden)]
+    pub fn via_hub(mut self, on: bool) -> Self {
+        self.via_hub = on;
         self
     }
 

@@ -309,7 +309,10 @@ impl Mesh {
     pub fn peer(&self, node: &NodeId) -> PeerState {
         let (channel, failing) = {
             let pool = self.0.core.connections.pool();
-            (pool.channel(node).cloned(), pool.is_failing(node))
+            (
+                pool.channel(node).or_else(|| pool.attached_channel(node)).cloned(),
+                pool.is_failing(node),
+            )
         };
         let Some(channel) = channel else {
             return PeerState { suspect: failing, ..PeerState::default() };

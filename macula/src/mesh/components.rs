@@ -12,6 +12,8 @@ use super::connections::Connections;
 use super::dial::{ChannelOpener, Dialler};
 use super::directory_sync::DirectorySync;
 use super::dispatch::Dispatcher;
+use super::fleet::attachment::Attachment;
+use super::fleet::hub::Hub;
 use super::hidden::ClusterFollower;
 use super::hidden_peers::HiddenPeers;
 use super::join_status::JoinStatus;
@@ -76,6 +78,8 @@ pub(super) struct MeshInner {
     pub(super) directory: Arc<DirectorySync>,
     pub(super) supervisor: Arc<ConnectionSupervisor>,
     pub(super) follower: Arc<ClusterFollower>,
+    pub(super) attachment: Arc<Attachment>,
+    pub(super) hub: Arc<Hub>,
     pub(super) hidden_peers: Arc<HiddenPeers>,
     pub(super) dispatcher: Arc<Dispatcher>,
 }
@@ -104,7 +108,9 @@ impl MeshInner {
                 ConnectionSupervisor::new(&core, &dialler, &sockets, &members, &enforcer);
             let follower =
                 ClusterFollower::new(&core, &dialler, &members, &enforcer, &directory, &supervisor);
-            let hidden_peers = HiddenPeers::new(&core, &enforcer, &directory, &supervisor);
+            let attachment = Attachment::new(&core, &publisher, &enforcer, &supervisor);
+            let hub = Hub::new(&core);
+            let hidden_peers = HiddenPeers::new(&core, &enforcer, &directory, &supervisor, &hub);
             let dispatcher = Dispatcher::new(
                 &core,
                 &dialler,
@@ -128,6 +134,8 @@ impl MeshInner {
                 directory,
                 supervisor,
                 follower,
+                attachment,
+                hub,
                 hidden_peers,
                 dispatcher,
             }
@@ -141,6 +149,10 @@ impl ChannelOpener for MeshInner {
         connection: Connection,
         admitted: AdmittedPeer,
     ) -> BoxFuture<'_, Arc<Channel>> {
+        if self.core.local.is_via_hub {
+            let link = self.supervisor.link(connection, admitted, true);
+            return Box::pin(std::future::ready(self.attachment.open_channel(link)));
+        }
         Box::pin(self.dispatcher.open_channel(connection, admitted, true))
     }
 }

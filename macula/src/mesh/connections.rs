@@ -74,7 +74,17 @@ impl Connections {
 
     /// Returns the active and the draining channels.
     pub(super) fn all_channels(&self) -> Vec<Arc<Channel>> {
-        self.pool().all().cloned().collect()
+        let pool = self.pool();
+        pool.all().chain(pool.attached()).cloned().collect()
+    }
+
+    /// Uses the channel between a hub and a leaf for new calls.
+    pub(super) fn attach(&self, channel: &Arc<Channel>) {
+        let previous = self.pool().attach(channel);
+        if let Some(previous) = previous {
+            let successor = channel.clone();
+            self.close_if_dead(previous, move || Some(successor.clone()));
+        }
     }
 
     /// Returns the peer's current identity, unless another connection is now active for the peer.

@@ -221,7 +221,8 @@ impl Dialler {
 
 impl ChannelProvider for Dialler {
     fn channel(&self, node: &NodeId) -> Option<Arc<Channel>> {
-        self.connections.pool().channel_for_call(node).cloned()
+        let mut pool = self.connections.pool();
+        pool.channel_for_call(node).cloned().or_else(|| pool.wake(node))
     }
 
     fn connect(

@@ -174,6 +174,7 @@ impl ControlMessageHandler for PeerMessageHandler {
             | Message::StreamReply { .. }
             // Only hidden nodes ask for these.
             | Message::GetMembers
+            | Message::Fleet(_)
             | Message::LoadReports(_)
             | Message::Items(_)
             | Message::Credit { .. } => {}

@@ -3,7 +3,7 @@
 //! A hidden node has one *contact*: a member that it polls once a second, and whose view of the
 //! cluster it adopts. The hidden node announces nothing about itself, and connects to other members
 //! only to call them. A member that the contact does not list stays in the view as long as it
-//! responds on such a connection.
+//! responds on such a connection. The contact sends its member table only if it differs.
 //!
 //! A hidden node with a certificate also stays connected to a second member. If its contact is
 //! revoked and withholds that, the second member sends the revocation.
@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use nebula_util::fnv::{FNV_OFFSET, fnv1a};
 use rand::seq::IteratorRandom;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -31,10 +32,13 @@ use crate::identity::NodeId;
 use crate::membership::{Member, MembershipOutput, read_members};
 use crate::rpc::channel::{Channel, ControlMessageHandler};
 use crate::transport::link::{LaneStream, PeerLink};
-use crate::wire::Message;
+use crate::wire::signed_call::encode;
+use crate::wire::{FleetMessage, Message};
 
 /// The interval at which the contact's view is polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The time without calls after which metrics are fetched less often.
+const IDLE_AFTER: Duration = Duration::from_secs(60);
 /// The number of members that are dialled in a round to find another contact.
 const CONTACT_ATTEMPTS: usize = 4;
 /// The minimum time between two dials for a second member.
@@ -95,7 +99,7 @@ impl ClusterFollower {
         self.members.on_membership(MembershipOutput::Up(channel.link.peer));
         self.cluster.publish();
         if !self.join_status.has_member_table() {
-            self.request_view(&channel.link);
+            self.request_view(&channel.link, true);
         }
         channel
     }
@@ -106,19 +110,29 @@ impl ClusterFollower {
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let has_certificate = self.local.trust.policy.load().certs.is_some();
         let mut next_dial = Instant::now();
+        let mut metrics_at = Instant::now();
         loop {
             rounds.tick().await;
             self.directory.run_maintenance();
             let is_responsive =
                 |channel: &&Arc<Channel>| channel.is_open() && !channel.is_unresponsive();
-            let contact = self.connections.pool().channels().find(is_responsive).cloned();
-            match contact {
+            // Starting at this node's id spreads hidden nodes over the members.
+            let channels = self.connections.pool().next_channels(&self.local.me().id, usize::MAX);
+            match channels.iter().find(is_responsive) {
                 Some(channel) => {
                     // The last poll got no response, and there may be no call that would notice.
                     if channel.link.time_since_received() > POLL_INTERVAL * 3 / 2 {
                         channel.check_peer();
                     }
-                    self.request_view(&channel.link);
+                    let is_active =
+                        channels.iter().any(|it| it.time_since_last_call() < IDLE_AFTER);
+                    let wants_metrics = is_active
+                        || metrics_at.elapsed() + POLL_INTERVAL / 2
+                            >= self.local.limits.idle_metrics_interval;
+                    if wants_metrics {
+                        metrics_at = Instant::now();
+                    }
+                    self.request_view(&channel.link, wants_metrics);
                     if has_certificate && next_dial <= Instant::now() && self.dial_second_member() {
                         next_dial = Instant::now() + SECOND_MEMBER_INTERVAL;
                     }
@@ -128,9 +142,15 @@ impl ClusterFollower {
         }
     }
 
-    fn request_view(&self, contact: &Arc<PeerLink>) {
+    fn request_view(&self, contact: &Arc<PeerLink>, wants_metrics: bool) {
+        let request = if contact.supports_fleets() && self.join_status.has_member_table() {
+            let members = hash_members(self.cluster.state().members().values());
+            FleetMessage::Poll { members, wants_metrics }.into()
+        } else {
+            Message::GetMembers
+        };
         // If the link closes in the meantime, the next round asks another member.
-        let _ = contact.send(Message::GetMembers);
+        let _ = contact.send(request);
         let _ = contact.send(Message::Summary(self.cluster.state().replica().summary()));
     }
 
@@ -217,6 +237,11 @@ impl ClusterFollower {
         to_member
             .any(|channel| channel.is_open() && !channel.is_unresponsive() && !channel.is_idle())
     }
+}
+
+/// A hash of a member table that does not depend on its order.
+pub(super) fn hash_members<'a>(members: impl Iterator<Item = &'a Member>) -> u64 {
+    members.map(|member| fnv1a(FNV_OFFSET, &encode(member))).fold(0, u64::wrapping_add)
 }
 
 /// Handles messages from members to this hidden node.

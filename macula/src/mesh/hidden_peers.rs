@@ -13,6 +13,8 @@ use super::cluster::Cluster;
 use super::components::Core;
 use super::connections::Connections;
 use super::directory_sync::DirectorySync;
+use super::fleet::hub::Hub;
+use super::hidden::hash_members;
 use super::local::LocalNode;
 use super::reporter::Reporter;
 use super::trust::TrustEnforcer;
@@ -25,7 +27,7 @@ use crate::rpc::channel::{Channel, ControlMessageHandler};
 use crate::sync::Mutex;
 use crate::transport::link::{LaneStream, PeerLink};
 use crate::trust::Certificate;
-use crate::wire::Message;
+use crate::wire::{FleetMessage, Message};
 
 /// Maximum total size of the load reports sent to a hidden node.
 const MAX_REPORTS_BYTES: usize = MAX_BATCH_ENTRIES * (MAX_LOAD_REPORT_BYTES + 64);
@@ -39,6 +41,7 @@ pub(super) struct HiddenPeers {
     enforcer: Arc<TrustEnforcer>,
     directory: Arc<DirectorySync>,
     supervisor: Arc<ConnectionSupervisor>,
+    hub: Arc<Hub>,
     hidden_permits: Arc<Semaphore>,
     /// Separate permits for leaves, so that they cannot lock out the CLI.
     leaf_permits: Arc<Semaphore>,
@@ -52,6 +55,7 @@ impl HiddenPeers {
         enforcer: &Arc<TrustEnforcer>,
         directory: &Arc<DirectorySync>,
         supervisor: &Arc<ConnectionSupervisor>,
+        hub: &Arc<Hub>,
     ) -> Arc<Self> {
         Arc::new(Self {
             local: core.local.clone(),
@@ -61,6 +65,7 @@ impl HiddenPeers {
             enforcer: enforcer.clone(),
             directory: directory.clone(),
             supervisor: supervisor.clone(),
+            hub: hub.clone(),
             hidden_permits: Arc::new(Semaphore::new(MAX_HIDDEN_PEERS)),
             leaf_permits: Arc::new(Semaphore::new(MAX_LEAF_PEERS)),
             links: Mutex::default(),
@@ -87,7 +92,8 @@ impl HiddenPeers {
         let handler = HiddenPeerHandler {
             hidden_peers: Arc::clone(self),
             has_left: false.into(),
-            _permit: permit,
+            has_asked_to_attach: false.into(),
+            permit: Mutex::new(Some(permit)),
         };
         let channel = Channel::start(link, self.local.server.clone(), handler);
         tracing::debug!(
@@ -117,20 +123,23 @@ impl HiddenPeers {
             let Some(table) = this.local.membership.ask(MembershipInput::GetTable).await else {
                 return;
             };
-            let now = Instant::now().into_std();
-            let reports = this.cluster.state().load_reports_mut().batch(
-                MAX_REPORTS_BYTES,
-                now,
-                &mut rand::rng(),
-            );
-            let reports = encode_batch(&reports).unwrap_or_default();
-            // Send the broadcast facts first, so that they usually arrive before the load reports.
-            this.directory.send_broadcasts(&link);
-            // If the link closes in the meantime, these messages are not needed.
+            this.local.traffic.membership.add(table.len());
+            // If the link closes in the meantime, the table is not needed.
             let _ = link.send(Message::Members(table));
-            let _ = link.send(Message::LoadReports(reports.into()));
+            this.send_metrics(&link);
             drop(transfer);
         });
+    }
+
+    fn send_metrics(&self, link: &Arc<PeerLink>) {
+        let now = Instant::now().into_std();
+        let reports =
+            self.cluster.state().load_reports_mut().batch(MAX_REPORTS_BYTES, now, &mut rand::rng());
+        let reports = encode_batch(&reports).unwrap_or_default();
+        // Send the broadcast facts first, so that they usually arrive before the load reports.
+        self.directory.send_broadcasts(link);
+        // If the link closes in the meantime, the reports are not needed.
+        let _ = link.send(Message::LoadReports(reports.into()));
     }
 
     /// Returns the verified certificate on the newest connection of a hidden node.
@@ -151,7 +160,56 @@ impl HiddenPeers {
 struct HiddenPeerHandler {
     hidden_peers: Arc<HiddenPeers>,
     has_left: AtomicBool,
-    _permit: OwnedSemaphorePermit,
+    has_asked_to_attach: AtomicBool,
+    /// `None` while the peer is attached, and so counts towards the hub's limit instead.
+    permit: Mutex<Option<OwnedSemaphorePermit>>,
+}
+
+impl HiddenPeerHandler {
+    fn on_fleet_message(&self, channel: &Arc<Channel>, message: FleetMessage) {
+        let HiddenPeers { hub, local, cluster, leaf_permits, .. } = &*self.hidden_peers;
+        match message {
+            FleetMessage::Attach { offer, clock, current } => {
+                let is_first = !self.has_asked_to_attach.swap(true, Ordering::Relaxed);
+                if is_first && hub.attach(channel, offer, clock, current) {
+                    *self.permit.lock() = None;
+                }
+            }
+            FleetMessage::Offer(offer) => hub.update(channel, offer),
+            FleetMessage::Heartbeat { clock } => hub.heartbeat(channel, clock),
+            FleetMessage::Detach => {
+                hub.detach(channel);
+                match Arc::clone(leaf_permits).try_acquire_owned() {
+                    Ok(permit) => *self.permit.lock() = Some(permit),
+                    Err(_) => self.on_goodbye(channel),
+                }
+            }
+            FleetMessage::Poll { members, wants_metrics } => {
+                let me = local.me();
+                let is_current =
+                    hash_members(cluster.state().members().values().chain([&me])) == members;
+                if !is_current {
+                    self.hidden_peers.send_members(&channel.link);
+                } else if wants_metrics {
+                    self.hidden_peers.send_metrics(&channel.link);
+                } else {
+                    // Any message shows that the contact is alive.
+                    let _ = channel.link.send(Message::Pong(0));
+                }
+            }
+            FleetMessage::Attached { .. }
+            | FleetMessage::Rejected { .. }
+            | FleetMessage::Redirect { .. } => {}
+        }
+    }
+
+    /// A repeated goodbye has no effect.
+    fn on_goodbye(&self, channel: &Arc<Channel>) {
+        if !self.has_left.swap(true, Ordering::Relaxed) {
+            self.hidden_peers.hub.detach(channel);
+            self.hidden_peers.connections.close_after_replies(channel.clone());
+        }
+    }
 }
 
 impl ControlMessageHandler for HiddenPeerHandler {
@@ -162,10 +220,8 @@ impl ControlMessageHandler for HiddenPeerHandler {
             Message::GetMembers => hidden_peers.send_members(link),
             Message::Summary(summary) => hidden_peers.directory.on_summary(link, summary),
             Message::Pull(nodes) => hidden_peers.directory.on_pull(link, &nodes),
-            // A repeated goodbye has no effect.
-            Message::Goodbye if !self.has_left.swap(true, Ordering::Relaxed) => {
-                hidden_peers.connections.close_after_replies(channel.clone());
-            }
+            Message::Goodbye => self.on_goodbye(channel),
+            Message::Fleet(message) => self.on_fleet_message(channel, *message),
             Message::Trust(message) => hidden_peers.enforcer.on_trust_message(link, message),
             _ => {}
         }
@@ -181,6 +237,7 @@ impl ControlMessageHandler for HiddenPeerHandler {
                 links.remove();
             }
         }
+        self.hidden_peers.hub.detach(channel);
         self.hidden_peers.supervisor.remove_channel(channel);
     }
 }

@@ -54,6 +54,8 @@ const MAX_REPORTED_SEEDS: usize = 8;
 #[derive(Debug)]
 pub(crate) struct DiscoverySources {
     pub(crate) seeds: SeedLists,
+    /// The errors from the last read of the seed files.
+    pub(crate) file_errors: Vec<String>,
     /// How long a node that is one of its seeds waits for the others.
     pub(crate) bootstrap_timeout: Duration,
     pub(crate) resolver: Arc<dyn NameResolver>,
@@ -63,8 +65,21 @@ pub(crate) struct DiscoverySources {
 }
 
 impl DiscoverySources {
+    /// Reads the seed files again. Each error is logged once.
+    pub(super) async fn reread_files(&mut self) {
+        let lists = self.seeds.clone();
+        let read = tokio::task::spawn_blocking(move || lists.reread()).await;
+        let Ok((lists, errors)) = read else { return };
+        let errors: Vec<String> = errors.iter().map(SeedError::to_string).collect();
+        for error in errors.iter().filter(|error| !self.file_errors.contains(error)) {
+            tracing::warn!(target: "macula::mesh::join", %error, "cannot reload seed file; keeping its previous seeds");
+        }
+        self.file_errors = errors;
+        self.seeds = lists;
+    }
+
     /// Returns the nodes discovered on the LAN, as seeds.
-    fn lan_seeds(&mut self) -> Vec<Seed> {
+    pub(super) fn lan_seeds(&mut self) -> Vec<Seed> {
         #[cfg(feature = "lan")]
         if let Some(lan) = &mut self.lan {
             let seeds = lan.addrs().into_iter();
@@ -74,14 +89,13 @@ impl DiscoverySources {
     }
 }
 
-/// Starts the join task and waits up to `max_wait` for it to succeed. Attempts continue for as long
-/// as the node runs, so that a lost seed or local node is found again.
-pub(super) async fn join(
+/// Starts the join task. Attempts continue for as long as the node runs, so that a lost seed or
+/// local node is found again.
+pub(super) fn start_joining(
     core: &Core,
     publisher: Arc<RecordPublisher>,
     seed_dialler: Arc<SeedDialler>,
     sources: DiscoverySources,
-    max_wait: Duration,
 ) {
     let joiner = JoinTask {
         local: core.local.clone(),
@@ -94,12 +108,16 @@ pub(super) async fn join(
         sources,
         started_at: Instant::now(),
         files_read_at: Instant::now(),
-        errors: Vec::new(),
+
         attempts: BTreeMap::new(),
         has_met_peer: false,
         marked_peers: MarkedPeers::default(),
     };
     core.local.tasks.spawn(joiner.run());
+}
+
+/// Waits up to `max_wait` until the node has joined.
+pub(super) async fn wait_until_joined(core: &Core, max_wait: Duration) {
     let mut joining = core.join_status.watch_joining();
     let log_delay = max_wait.min(WAITING_LOG_DELAY);
     if timeout(log_delay, joining.wait_for(|joining| joining.joined)).await.is_err()
@@ -128,8 +146,7 @@ struct JoinTask {
     started_at: Instant,
     /// The time at which the files were last read.
     files_read_at: Instant,
-    /// The errors from the last read of the seed files.
-    errors: Vec<String>,
+
     attempts: BTreeMap<JoinTarget, JoinRetries>,
     /// A member has joined or left.
     has_met_peer: bool,
@@ -195,22 +212,14 @@ impl JoinTask {
         }
     }
 
-    /// Reads the seed files again, if that is due. Each error is logged once.
+    /// Reads the seed files again, if that is due.
     async fn read_files(&mut self) {
         if !self.sources.seeds.has_files() || self.files_read_at.elapsed() < SEED_FILE_INTERVAL {
             return;
         }
         self.files_read_at = Instant::now();
-        let lists = self.sources.seeds.clone();
-        let read = tokio::task::spawn_blocking(move || lists.reread()).await;
-        let Ok((lists, errors)) = read else { return };
-        let errors: Vec<String> = errors.iter().map(SeedError::to_string).collect();
-        for error in errors.iter().filter(|error| !self.errors.contains(error)) {
-            tracing::warn!(target: "macula::mesh::join", %error, "cannot reload seed file; keeping its previous seeds");
-        }
-        self.errors = errors;
-        self.seeds = lists.seeds();
-        self.sources.seeds = lists;
+        self.sources.reread_files().await;
+        self.seeds = self.sources.seeds.seeds();
     }
 
     /// Updates the list of seeds and local nodes.

@@ -46,8 +46,8 @@ impl Mesh {
         self.0
             .core
             .connections
-            .pool()
-            .all()
+            .all_channels()
+            .iter()
             .filter(|channel| channel.link.socket.transport() == transport)
             .count()
     }

@@ -16,6 +16,9 @@ pub(super) struct LocalNode {
     pub(super) name: String,
     /// The node is not a cluster member: see [`crate::MeshBuilder::hidden`].
     pub(super) is_hidden: bool,
+    /// The node is hidden, and [attaches](super::fleet) to a hub instead of following the cluster.
+    pub(super) is_via_hub: bool,
+    pub(super) is_hub: bool,
     /// The node connects only to its neighbours: see [`crate::MeshBuilder::partial_mesh`].
     pub(super) is_partial: bool,
     pub(super) realm_tag: [u8; 8],

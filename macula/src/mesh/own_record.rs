@@ -4,6 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use rustls::sign::SigningKey;
+use tokio::sync::Notify;
+
 use super::Mesh;
 use super::cluster::Cluster;
 use super::components::Core;
@@ -15,7 +18,7 @@ use super::shared_key::DuplicateKeyVerdict;
 use crate::directory::record::{NodeRecord, RecordError, ServiceRecord, SignedRecord};
 use crate::directory::{MAX_RECORD_BYTES, MAX_SERVICES, credential};
 use crate::error::ServeError;
-use crate::identity::SecretKey;
+use crate::identity::{SecretKey, crypto};
 use crate::join::provisional::PROVISIONAL_MARK;
 use crate::membership::{MembershipInput, RecordVersionHint};
 use crate::rpc::Service;
@@ -30,7 +33,9 @@ pub(super) struct RecordPublisher {
     join_status: Arc<JoinStatus>,
     reporter: Arc<Reporter>,
     connections: Arc<Connections>,
-    key: SecretKey,
+    key: Arc<dyn SigningKey>,
+    /// Notified instead of publishing a record, if this node is hidden.
+    pub(super) leaf_changed: Notify,
     /// Held across each read-modify-write of the service table.
     services_lock: Mutex<()>,
     /// While nonzero, service changes are not published to other nodes.
@@ -45,10 +50,16 @@ impl RecordPublisher {
             join_status: core.join_status.clone(),
             reporter: core.reporter.clone(),
             connections: core.connections.clone(),
-            key,
+            key: key.signing_key(),
+            leaf_changed: Notify::new(),
             services_lock: Mutex::default(),
             service_holds: AtomicUsize::default(),
         })
+    }
+
+    /// Signs with the node's identity key.
+    pub(super) fn sign(&self, message: &[u8]) -> [u8; 64] {
+        crypto::sign(&*self.key, message)
     }
 
     /// Changes the record of this node, and publishes it. If the new record is invalid, the old one
@@ -89,6 +100,7 @@ impl RecordPublisher {
         if self.local.is_hidden {
             // A hidden node publishes no record.
             before_publish();
+            self.leaf_changed.notify_one();
             return Ok(());
         }
         let encoded = {
@@ -104,7 +116,7 @@ impl RecordPublisher {
             credential::embed(&self.local.trust.policy.load().credential, &mut record.services);
             record.version += 1;
             let signed_record =
-                SignedRecord::sign(record, self.local.realm_tag, |bytes| self.key.sign(bytes))?;
+                SignedRecord::sign(record, self.local.realm_tag, |bytes| self.sign(bytes))?;
             let encoded = signed_record.bytes().clone();
             state.set_local_record(signed_record);
             before_publish();
@@ -232,7 +244,7 @@ impl RecordPublisher {
         change(&mut services)?;
         old = self.local.server.services.load_full();
         let grows = services.len() > old.services().len();
-        if grows && self.local.is_hidden {
+        if grows && self.local.is_hidden && !self.local.is_via_hub {
             return Err(ServeError::Hidden);
         }
         next = Arc::new(old.with(&services)?);
@@ -259,13 +271,14 @@ impl RecordPublisher {
     /// Whether the record has exactly these services, apart from the credential.
     fn is_published(&self, records: &[ServiceRecord]) -> bool {
         let state = self.cluster.state();
-        state
-            .local_record()
-            .record()
-            .services
-            .iter()
-            .filter(|it| !credential::is_credential_chunk(it))
-            .eq(records)
+        !self.local.is_via_hub
+            && state
+                .local_record()
+                .record()
+                .services
+                .iter()
+                .filter(|it| !credential::is_credential_chunk(it))
+                .eq(records)
     }
 
     /// Checks that all these services fit into the record, advertised or not, so that each can be

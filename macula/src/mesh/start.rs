@@ -11,7 +11,9 @@ use tokio::sync::mpsc;
 use super::accept::Acceptor;
 use super::builder::{KeySource, MeshBuilder};
 use super::components::{Core, MeshInner};
-use super::join::{DiscoverySources, join};
+use super::fleet::HUB;
+use super::fleet::search::HubSearch;
+use super::join::{DiscoverySources, start_joining, wait_until_joined};
 use super::local::{CurrentIdentity, LocalNode};
 use super::monitor::IncidentMonitor;
 use super::own_record::{now_ms, set_start_time};
@@ -37,6 +39,7 @@ use crate::join::local_peers::{LocalDiscovery, PublishedAddressFiles};
 use crate::membership::{Member, MembershipHandle, MembershipInput, MembershipMachine};
 use crate::rpc::logic::service_table::ServiceTable;
 use crate::rpc::server::RpcServer;
+use crate::rpc::signed::CallVerifier;
 use crate::transport::endpoint::{Endpoint, RelayConfig};
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::transport::socket::handshake::SocketConfig;
@@ -53,6 +56,7 @@ pub(super) fn start(
             return Err(StartError::Advertise { addr });
         }
         builder.limits = builder.limits.checked();
+        builder.hidden |= builder.via_hub;
         // Environment variables apply only to real networks.
         let env = (builder.memory.is_none() && builder.seeds_from_env)
             .then(|| std::env::var_os(SEEDS_VARIABLE))
@@ -64,7 +68,8 @@ pub(super) fn start(
         let (key, generation, key_lock) = identity(source).await?;
         let (trust, trust_files) = trust.into_store(key.id(), &builder)?;
         let policy = trust.policy.load_full();
-        if builder.hidden && !builder.services.is_empty() {
+        let is_hub = !builder.hidden && builder.tags.iter().any(|tag| tag == HUB);
+        if builder.hidden && !builder.via_hub && !builder.services.is_empty() {
             return Err(ServeError::Hidden.into());
         }
         let mut services = builder.services;
@@ -120,6 +125,9 @@ pub(super) fn start(
             bind(addr).or_else(|error| bind(any_port.or_else(|| without_ipv6(addr)).ok_or(error)?))
         });
         let listener = listener.transpose().inspect_err(|_| endpoint.close())?;
+        if let Some(listener) = listener.as_ref().filter(|_| is_hub) {
+            listener.add_capacity(builder.limits.max_leaves);
+        }
         let mapped_port = builder.advertise.filter(|_| tunnels_at_own_port).map(|addr| addr.port());
         let tcp_port = listener.as_ref().map(|listener| mapped_port.unwrap_or(listener.port));
         let route_targets = infers_advertised_addr
@@ -133,12 +141,22 @@ pub(super) fn start(
         let log = Arc::<PeerLogThrottle>::default();
         let executor = CallSpawner::new(io.as_ref());
         let trust = Arc::new(trust);
-        let server =
-            RpcServer::new(builder.limits.clone(), services, executor, log.clone(), trust.clone());
+        let verifier =
+            CallVerifier::new(&me.id, &builder.name, builder.tags.iter().cloned().collect());
+        let server = RpcServer::new(
+            builder.limits.clone(),
+            services,
+            executor,
+            log.clone(),
+            trust.clone(),
+            verifier,
+        );
         let (membership, inputs) = MembershipHandle::new();
         let local = Arc::new(LocalNode {
             name: builder.name.clone(),
             is_hidden: builder.hidden,
+            is_via_hub: builder.via_hub,
+            is_hub,
             is_partial: builder.partial_mesh && !builder.hidden,
             realm_tag: policy.tag,
             limits: builder.limits,
@@ -195,15 +213,22 @@ pub(super) fn start(
         });
         let sources = DiscoverySources {
             seeds: lists,
+            file_errors: Vec::new(),
             bootstrap_timeout: builder.bootstrap_timeout,
             resolver: builder.resolver,
             local_peers,
             #[cfg(feature = "lan")]
             lan: builder.lan.then(|| start_lan_discovery(&local, bound.port())).flatten(),
         };
-        let seed_dialler = SeedDialler::new(&inner.core, &inner.dialler, &inner.members);
-        join(&inner.core, inner.publisher.clone(), seed_dialler, sources, builder.join_timeout)
-            .await;
+        if local.is_via_hub {
+            local.tasks.spawn(
+                HubSearch::new(&inner.core, &inner.dialler, &inner.attachment, sources).run(),
+            );
+        } else {
+            let seed_dialler = SeedDialler::new(&inner.core, &inner.dialler, &inner.members);
+            start_joining(&inner.core, inner.publisher.clone(), seed_dialler, sources);
+        }
+        wait_until_joined(&inner.core, builder.join_timeout).await;
         inner.dialler.announce_replacement().await;
         abort.disarm();
         Ok(inner)
@@ -253,7 +278,11 @@ fn spawn_tasks(inner: &Arc<MeshInner>, inputs: mpsc::Receiver<MembershipInput>) 
     });
     if local.is_hidden {
         local.tasks.spawn(inner.follower.clone().reject_peers());
-        local.tasks.spawn(inner.follower.clone().follow_cluster());
+        if local.is_via_hub {
+            local.tasks.spawn(inner.attachment.clone().keep_alive());
+        } else {
+            local.tasks.spawn(inner.follower.clone().follow_cluster());
+        }
     } else {
         inner.publisher.announce();
         let acceptor =
@@ -265,6 +294,12 @@ fn spawn_tasks(inner: &Arc<MeshInner>, inputs: mpsc::Receiver<MembershipInput>) 
     }
     local.tasks.spawn(cluster.clone().publish_changes());
     local.tasks.spawn(inner.supervisor.clone().watch_health());
+    if local.is_hub || local.is_via_hub {
+        local.tasks.spawn(inner.supervisor.clone().watch_attached());
+    }
+    if local.is_hub {
+        local.tasks.spawn(inner.hub.clone().check_certificates());
+    }
     if local.endpoint.tunnels.is_some() {
         local.tasks.spawn(inner.dialler.clone().report_proxy_failures());
     }

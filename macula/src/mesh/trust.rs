@@ -27,6 +27,7 @@ use crate::directory::{NodeRecord, NodeStatus, credential};
 use crate::identity::NodeId;
 use crate::incidents::IncidentKind;
 use crate::membership::{MembershipInput, MembershipOutput};
+use crate::rpc::channel::Channel;
 use crate::text::Safe;
 use crate::transport::link::PeerLink;
 use crate::trust::folder::CertFolder;
@@ -138,7 +139,7 @@ impl TrustEnforcer {
             for channel in self.connections.all_channels() {
                 let policy = self.local.trust.policy.load_full();
                 let needs_verification = policy.must_verify(&channel.link.trust.lock().proofs);
-                self.check_link(&policy, &channel.link);
+                self.check_link(&policy, &channel);
                 if let Some(certs) = &policy.certs {
                     channel.reauthorize();
                     self.report_peer_flaw(certs, &channel.link);
@@ -146,6 +147,7 @@ impl TrustEnforcer {
                 if needs_verification {
                     tokio::task::yield_now().await;
                 }
+                tokio::task::coop::consume_budget().await;
             }
             let policy = self.local.trust.policy.load_full();
             if let Some(certs) = &policy.certs {
@@ -160,7 +162,8 @@ impl TrustEnforcer {
     }
 
     /// Closes a link whose peer is no longer trusted. The TCP or Unix socket closes with it.
-    fn check_link(&self, policy: &TrustPolicy, link: &Arc<PeerLink>) {
+    fn check_link(&self, policy: &TrustPolicy, channel: &Channel) {
+        let link = &channel.link;
         let checked = {
             let proofs = &mut link.trust.lock().proofs;
             self.local.trust.check_peer(policy, proofs).and_then(|()| match &proofs.certificate {
@@ -172,7 +175,7 @@ impl TrustEnforcer {
             })
         };
         match checked {
-            Ok(()) => self.send_trust_changes(policy, link),
+            Ok(()) => self.send_trust_changes(policy, link, channel.has_attached_leaf()),
             Err(reason) => {
                 link.close_distrusted(&reason.to_string());
                 self.reporter.report_admission_failure(
@@ -185,7 +188,12 @@ impl TrustEnforcer {
     }
 
     /// Sends the peer this node's proofs and the summary of its revocations, if they have changed.
-    pub(super) fn send_trust_changes(&self, policy: &TrustPolicy, link: &Arc<PeerLink>) {
+    pub(super) fn send_trust_changes(
+        &self,
+        policy: &TrustPolicy,
+        link: &Arc<PeerLink>,
+        is_attached: bool,
+    ) {
         if !link.supports_trust_messages() {
             return;
         }
@@ -199,7 +207,10 @@ impl TrustEnforcer {
             messages.push(TrustMessage::Proofs { cookies, credential: policy.credential.clone() });
         }
         let summary = self.local.trust.revocations.lock().set_hash();
-        if std::mem::replace(&mut trust.sent_revocations_hash, summary) != summary {
+        let shares_revocations = !is_attached && !self.local.is_via_hub;
+        if shares_revocations
+            && std::mem::replace(&mut trust.sent_revocations_hash, summary) != summary
+        {
             messages.push(TrustMessage::RevocationSummary(summary));
         }
         drop(trust);

@@ -77,7 +77,7 @@ impl ConnectionSupervisor {
         if let Some(socket) = self.local.endpoint.tunnels.as_ref().filter(|_| link.0.is_tunnelled) {
             socket.admit(link.0.remote_addr());
         }
-        self.enforcer.send_trust_changes(&self.local.trust.policy.load(), &link.0);
+        self.enforcer.send_trust_changes(&self.local.trust.policy.load(), &link.0, false);
         link
     }
 
@@ -127,7 +127,7 @@ impl ConnectionSupervisor {
     /// Checks the connections at each tick while the node is active, and rarely while it is idle.
     pub(super) async fn watch_health(self: Arc<Self>) {
         let LocalNode { server, tasks, .. } = &*self.local;
-        let needs_ticks = || self.connections.all_channels().iter().any(|it| it.needs_ticks());
+        let needs_ticks = || self.ticked_channels().iter().any(|it| it.needs_ticks());
         loop {
             let mut ticks = interval_at(tasks.next_tick(TICK), TICK);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -138,15 +138,39 @@ impl ConnectionSupervisor {
                 }
             }
             match timeout_at(tasks.next_tick(IDLE_INTERVAL), server.activity.wait()).await {
-                Ok(()) => self.connections.all_channels().iter().for_each(|it| it.resume_ticks()),
+                Ok(()) => self.ticked_channels().iter().for_each(|it| it.resume_ticks()),
                 Err(_) => self.check_channels(true),
+            }
+        }
+    }
+
+    fn ticked_channels(&self) -> Vec<Arc<Channel>> {
+        self.connections.pool().ticked()
+    }
+
+    /// Checks the idle channels between a hub and its leaves, which get no ticks.
+    pub(super) async fn watch_attached(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep_until(self.local.tasks.next_tick(IDLE_INTERVAL)).await;
+            let channels = Vec::from_iter(self.connections.pool().attached().cloned());
+            for channel in channels {
+                if channel.needs_ticks() {
+                    self.connections.pool().wake(&channel.link.peer.id);
+                    self.local.server.activity.set();
+                } else {
+                    channel.link.lane.trim();
+                    if channel.check_health() == PeerHealthChange::Exited {
+                        channel.link.close();
+                    }
+                }
+                tokio::task::coop::consume_budget().await;
             }
         }
     }
 
     /// Checks whether the peers with in-flight calls still respond, and maintains their sockets.
     fn check_channels(self: &Arc<Self>, trims_buffers: bool) {
-        let channels = self.connections.all_channels();
+        let channels = self.ticked_channels();
         let mut has_lost_peer = false;
         for channel in &channels {
             if trims_buffers {
@@ -155,8 +179,8 @@ impl ConnectionSupervisor {
             self.sockets.maintain_socket(&channel.link);
             let peer = channel.link.peer.id;
             let change = channel.check_health();
-            if channel.link.has_hidden_node && !self.local.is_hidden {
-                // The peer is a hidden node: it calls this node, but is never called.
+            if self.local.is_via_hub || (channel.link.has_hidden_node && !self.local.is_hidden) {
+                // The peer is not in this node's view, and is not redialled.
                 if matches!(change, PeerHealthChange::Exited) {
                     channel.link.close();
                 }

@@ -16,6 +16,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use super::RpcError;
 use super::logic::call_terms::{DeadlineBudget, NotExtended, ReplyHeaderCollector};
+use super::signed::Origin;
 use crate::limits::MAX_TIME_LEFT;
 use crate::sync::Mutex;
 use crate::transport::items::{ItemReader, ItemWriter, ItemsError};
@@ -43,6 +44,7 @@ struct CallControlInner {
     finished_token: OnceLock<CancellationToken>,
     /// The caller's link, and the call id on that link.
     caller: Option<(Weak<PeerLink>, u64)>,
+    origin: Option<Arc<Origin>>,
 }
 
 /// Why a node stopped a running handler.
@@ -83,17 +85,28 @@ struct CallLifecycle {
 impl CallControl {
     /// Creates the handle for an in-process call.
     pub fn new(budget: DeadlineBudget) -> Self {
-        Self::with_caller(budget, None, true)
+        Self::with_caller(budget, None, None, true)
     }
 
     /// Creates the handle for a peer's request.
-    pub(crate) fn remote(budget: DeadlineBudget, link: &Arc<PeerLink>, id: u64) -> Self {
-        Self::with_caller(budget, Some((Arc::downgrade(link), id)), link.supports_long_headers())
+    pub(crate) fn remote(
+        budget: DeadlineBudget,
+        link: &Arc<PeerLink>,
+        id: u64,
+        origin: Option<Arc<Origin>>,
+    ) -> Self {
+        Self::with_caller(
+            budget,
+            Some((Arc::downgrade(link), id)),
+            origin,
+            link.supports_long_headers(),
+        )
     }
 
     fn with_caller(
         budget: DeadlineBudget,
         caller: Option<(Weak<PeerLink>, u64)>,
+        origin: Option<Arc<Origin>>,
         long_headers: bool,
     ) -> Self {
         let state = CallLifecycle {
@@ -115,7 +128,15 @@ impl CallControl {
             token: OnceLock::new(),
             finished_token: OnceLock::new(),
             caller,
+            origin,
         }))
+    }
+
+    /// The node that has signed the call, if it is from or to a leaf.
+    #[doc(hidden)]
+    #[inline]
+    pub fn origin(&self) -> Option<&Origin> {
+        self.0.origin.as_deref()
     }
 
     /// The current deadline. Takes no lock.

@@ -9,10 +9,11 @@ mod grants;
 mod health;
 mod pending_calls;
 mod port_probe;
+mod quota;
 mod running;
 mod silence;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -24,6 +25,7 @@ use self::grants::Grants;
 pub(crate) use self::health::TICK;
 pub(super) use self::pending_calls::{CompletedCall, PendingCall};
 use self::pending_calls::{DeadlineTimer, PeerLoad};
+use self::quota::LeafQuota;
 use self::running::IncomingCalls;
 use self::silence::PeerHealth;
 pub(crate) use self::silence::PeerHealthChange;
@@ -48,6 +50,7 @@ pub(crate) struct Channel {
     /// Incoming requests.
     pub(super) running: IncomingCalls,
     grants: Mutex<Grants>,
+    quota: OnceLock<LeafQuota>,
     pub(super) tasks: Arc<TaskPool>,
     peer_health: PeerHealth,
     go_away: GracefulClose,
@@ -69,6 +72,7 @@ impl Channel {
             calls: Mutex::new(CallTable::new()),
             deadlines: DeadlineTimer::new(link.since),
             running: IncomingCalls::default(),
+            quota: OnceLock::new(),
             tasks: Arc::default(),
             peer_health: PeerHealth::default(),
             go_away: GracefulClose::default(),

@@ -113,7 +113,7 @@ impl Channel {
 }
 
 /// Converts the status of a reply into the result of the call.
-pub(super) fn reply_to_result(status: ReplyStatus, body: Bytes) -> Result<Bytes, RpcError> {
+pub(crate) fn reply_to_result(status: ReplyStatus, body: Bytes) -> Result<Bytes, RpcError> {
     let text = || String::from_utf8_lossy(body.get(..512).unwrap_or(&body)).into_owned();
     let size = |limit| usize::try_from(limit).unwrap_or(usize::MAX);
     Err(match status {

@@ -25,6 +25,7 @@ mod response_future;
 mod rpc_error;
 pub(crate) mod server;
 mod service;
+pub(crate) mod signed;
 mod streaming_call;
 
 use bytes::Bytes;
@@ -40,7 +41,7 @@ pub use logic::call_counters::{CallCounts, is_nearly_expired};
 pub use logic::call_terms::{DeadlineBudget, NotExtended};
 pub use request_progress::{DeadlineExtension, SentFlag};
 pub use response_future::ResponseFuture;
-pub(crate) use response_future::VectoredRequest;
+pub(crate) use response_future::{VectoredRequest, error_response};
 pub use rpc_error::{Executed, Phase, RpcError};
 pub use server::polls::threads::{run_blocking, run_blocking_method};
 pub use service::{

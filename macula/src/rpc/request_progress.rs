@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use tokio::sync::mpsc::UnboundedSender;
+
 use super::CallControl;
 
 /// Tracks a request's deadline extension, for a caller that awaits several requests concurrently.
@@ -16,6 +18,8 @@ struct SharedExtension {
     micros: AtomicU64,
     /// The incoming call that the request forwards.
     forwarded_call: Option<CallControl>,
+    /// Receives each extension, with the number that identifies the request.
+    observer: Option<(UnboundedSender<(u64, Duration)>, u64)>,
 }
 
 impl DeadlineExtension {
@@ -25,6 +29,15 @@ impl DeadlineExtension {
         Self(Arc::new(SharedExtension {
             micros: AtomicU64::new(0),
             forwarded_call: Some(forwarded_call),
+            observer: None,
+        }))
+    }
+
+    /// The request's budget bounds the number of messages.
+    pub(crate) fn observed(observer: UnboundedSender<(u64, Duration)>, request: u64) -> Self {
+        Self(Arc::new(SharedExtension {
+            observer: Some((observer, request)),
+            ..Default::default()
         }))
     }
 
@@ -36,6 +49,10 @@ impl DeadlineExtension {
     pub(crate) fn add(&self, granted: Duration) {
         let micros = u64::try_from(granted.as_micros()).unwrap_or(u64::MAX);
         self.0.micros.fetch_add(micros, Ordering::AcqRel);
+        if let Some((observer, request)) = &self.0.observer {
+            // The receiver is dropped together with the request.
+            let _ = observer.send((*request, granted));
+        }
         if let Some(forwarded_call) = &self.0.forwarded_call {
             // If the outer call has finished, that cancels the request anyway.
             let _ = forwarded_call.extend(granted);

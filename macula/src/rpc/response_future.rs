@@ -66,6 +66,11 @@ impl ResponseFuture {
         Self(ResponseStage::Start(connector, node, request))
     }
 
+    /// The response to a request that is sent as part of another.
+    pub(crate) fn from_future(response: BoxFuture<'static, Response>) -> Self {
+        Self(ResponseStage::SlowPath(response))
+    }
+
     pub(crate) fn opening(
         connector: Arc<dyn ChannelProvider>,
         node: NodeId,
@@ -187,7 +192,7 @@ impl Future for ResponseFuture {
     }
 }
 
-pub(super) fn error_response(error: RpcError, budget: DeadlineBudget) -> Response {
+pub(crate) fn error_response(error: RpcError, budget: DeadlineBudget) -> Response {
     Response { result: Err(error), headers: Headers::new(), load: None, term: budget }
 }
 

@@ -2,8 +2,9 @@
 //! all connections, and does not depend on a mesh.
 
 mod call;
-mod error_reply;
+pub(crate) mod error_reply;
 pub(crate) mod polls;
+mod signed;
 pub(super) mod task_pool;
 
 use std::collections::BTreeMap;
@@ -25,6 +26,7 @@ use self::error_reply::handler_error_reply;
 use super::Method;
 use super::activity::Activity;
 use super::logic::service_table::ServiceTable;
+use super::signed::{CallVerifier, DELIVER, Origin};
 use crate::io::CallSpawner;
 use crate::limits::{LANE_THRESHOLD, Limits, MAX_TIME_LEFT};
 use crate::rpc::admission::Admission;
@@ -49,6 +51,7 @@ pub(crate) struct RpcServer {
     /// Rate-limits log lines about peers.
     pub(super) log: Arc<PeerLogThrottle>,
     pub(super) trust: Arc<TrustStore>,
+    pub(crate) verifier: CallVerifier,
     executor: CallSpawner,
     /// Running and queued requests of peers.
     serving: AtomicUsize,
@@ -67,6 +70,7 @@ impl RpcServer {
         executor: CallSpawner,
         log: Arc<PeerLogThrottle>,
         trust: Arc<TrustStore>,
+        verifier: CallVerifier,
     ) -> Self {
         Self {
             limits,
@@ -76,6 +80,7 @@ impl RpcServer {
             activity: Activity::default(),
             log,
             trust,
+            verifier,
             executor,
             serving: AtomicUsize::new(0),
             idle: Notify::new(),
@@ -140,9 +145,27 @@ const PEER_LIMIT_RETRY_AFTER: Duration = Duration::from_millis(50);
 
 impl Channel {
     /// Runs a [`Message::Request`] of the peer, or rejects it with a reason.
+    #[inline]
     pub(super) fn on_request(
         self: &Arc<Self>,
         request: Message,
+        now: &mut Instant,
+    ) -> Result<(), ProtocolViolation> {
+        let Message::Request { id, method, body, .. } = &request else { return Ok(()) };
+        if let Err(retry_after) = self.charge_quota(body.len(), *now) {
+            self.reject(*id, None, ReplyStatus::Overloaded { retry_after }, Answer::default())
+        } else if *method == DELIVER {
+            self.on_signed_request(request, now)
+        } else {
+            self.admit_request(request, None, now)
+        }
+    }
+
+    /// The caller is the `origin` if there is one, and otherwise the peer.
+    fn admit_request(
+        self: &Arc<Self>,
+        request: Message,
+        origin: Option<Arc<Origin>>,
         now: &mut Instant,
     ) -> Result<(), ProtocolViolation> {
         let Message::Request {
@@ -171,7 +194,11 @@ impl Channel {
             return reject(ReplyStatus::UnknownMethod);
         };
         let reject = |status| self.reject(id, Some(method), status, Answer::default());
-        if let Err(reason) = self.authorize(&services, service, method) {
+        let (caller, authorized) = match &origin {
+            None => (self.link.peer.id, self.authorize(&services, service, method)),
+            Some(origin) => (origin.principal.node, self.authorize_origin(origin, service, method)),
+        };
+        if let Err(reason) = authorized {
             let (status, body) = handler_error_reply(HandlerError::Denied(reason));
             return self.reject(id, Some(method), status, body.into());
         }
@@ -198,7 +225,7 @@ impl Channel {
             return self.reject(id, Some(method), status, body.into());
         }
         let flow = || {
-            let node = self.link.peer.id.as_bytes().first_chunk().copied().unwrap_or_default();
+            let node = caller.as_bytes().first_chunk().copied().unwrap_or_default();
             method.gate.flow(method.id, u64::from_le_bytes(node), &headers)
         };
         let admission = match method.gate.admit(|| (flow(), remaining)) {
@@ -213,8 +240,9 @@ impl Channel {
             DeadlineBudget::new(deadline, extension_budget, extensions),
             &self.link,
             id,
+            origin,
         );
-        let caller = Caller { node: self.link.peer.id };
+        let caller = Caller { node: caller };
         // A small body shares the whole read buffer, which must not stay alive while the call is
         // queued.
         let must_copy = matches!(admission, Admission::Queued(_)) && body.len() <= LANE_THRESHOLD;
@@ -267,7 +295,7 @@ impl Channel {
 }
 
 /// The method's alternative signature hash, or `None` if the handler panics.
-fn types_key(service: &Service, method: usize) -> Option<[u8; 8]> {
+pub(crate) fn types_key(service: &Service, method: usize) -> Option<[u8; 8]> {
     catch_unwind(AssertUnwindSafe(|| service.handler.types_key(method))).unwrap_or(None)
 }
 

@@ -46,8 +46,8 @@ use crate::limits;
 use crate::sync::Mutex;
 use crate::util::wake_filter::WakeFilter;
 use crate::wire::{
-    FrameDecoder, Headers, LINKS_VERSION, LONG_HEADERS_VERSION, Message, UNKNOWN_OUTCOME_VERSION,
-    WireError,
+    FLEET_VERSION, FleetMessage, FrameDecoder, Headers, LINKS_VERSION, LONG_HEADERS_VERSION,
+    Message, UNKNOWN_OUTCOME_VERSION, WireError,
 };
 
 /// The TLS exporter label from which both ends derive the link's token.
@@ -280,6 +280,11 @@ impl PeerLink {
         self.version >= LINKS_VERSION
     }
 
+    /// Whether the peer supports fleet messages. Older peers close the connection on receiving one.
+    pub(crate) fn supports_fleets(&self) -> bool {
+        self.version >= FLEET_VERSION
+    }
+
     /// Whether the peer is a member that supports sockets, on a short and direct path.
     pub(crate) fn is_eligible_for_socket(&self) -> bool {
         self.supports_links()
@@ -378,6 +383,9 @@ impl PeerLink {
             }
             Message::Trust(message) if !self.supports_trust_messages() => {
                 Err(WireError::UnknownKind(message.kind()))
+            }
+            Message::Fleet(_) if !self.supports_fleets() => {
+                Err(WireError::UnknownKind(FleetMessage::KIND))
             }
             message if message.headers().is_some_and(|headers| !self.accepts_headers(headers)) => {
                 Err(WireError::BadField)

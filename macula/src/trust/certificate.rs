@@ -71,6 +71,15 @@ impl Certificate {
         tags: &BTreeSet<String>,
     ) -> Result<(), CertificateError> {
         self.check_role()?;
+        self.check_holder(name, tags)
+    }
+
+    /// Checks that the certificate has this name and these tags.
+    pub(crate) fn check_holder(
+        &self,
+        name: &str,
+        tags: &BTreeSet<String>,
+    ) -> Result<(), CertificateError> {
         if !self.id.covers(name) {
             let certified = self.id.name.clone();
             return Err(CertificateError::Name { certified, node: name.to_owned() });

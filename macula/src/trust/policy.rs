@@ -65,7 +65,7 @@ impl Session {
 pub(crate) struct PeerProofs {
     pub(crate) session: Session,
     cookie_proofs: Vec<[u8; 32]>,
-    credential: Bytes,
+    pub(crate) credential: Bytes,
     /// The policy version under which the proofs were verified, or 0.
     verified_policy_version: u64,
     /// The position of the proved secret in [`TrustPolicy::cookies`].

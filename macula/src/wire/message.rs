@@ -3,7 +3,9 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes};
 
 use super::frame::{FieldReader, put_micros, put_varint, total_len};
-use super::{Headers, LinkMessage, ReplyStatus, TrustMessage, WireError, trust_message};
+use super::{
+    FleetMessage, Headers, LinkMessage, ReplyStatus, TrustMessage, WireError, trust_message,
+};
 use crate::identity::NodeId;
 
 /// A message between two admitted peers.
@@ -80,6 +82,8 @@ pub(crate) enum Message {
     Link(LinkMessage),
     /// Concerns the proofs of the connection, or revocations.
     Trust(TrustMessage),
+    /// Concerns a leaf or a hidden node.
+    Fleet(Box<FleetMessage>),
 }
 
 /// Whether more items follow those in a [`Message::StreamReply`].
@@ -219,6 +223,7 @@ impl Message {
             }
             Self::Link(message) => message.encode(out),
             Self::Trust(message) => message.encode(out),
+            Self::Fleet(message) => message.encode(out),
         }
     }
 
@@ -353,6 +358,7 @@ impl Message {
             trust_message::FIRST_KIND..=trust_message::LAST_KIND => {
                 return TrustMessage::decode(kind, fields).map(Self::Trust);
             }
+            FleetMessage::KIND => return FleetMessage::decode(&fields.rest()).map(Self::from),
             other => return LinkMessage::decode(other, fields).map(Self::Link),
         };
         fields.end()?;

@@ -12,17 +12,20 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
+pub(crate) mod fleet_message;
 mod frame;
 mod handshake;
 pub(crate) mod headers;
 mod link_message;
 mod message;
 mod reply_status;
+pub(crate) mod signed_call;
 mod trust_message;
 
+pub(crate) use fleet_message::FleetMessage;
 pub(crate) use frame::{FrameDecoder, put_frame, total_len};
 pub(crate) use handshake::{
-    Hello, Introduction, LINKS_VERSION, LONG_HEADERS_VERSION, TRUST_VERSION,
+    FLEET_VERSION, Hello, Introduction, LINKS_VERSION, LONG_HEADERS_VERSION, TRUST_VERSION,
     UNKNOWN_OUTCOME_VERSION, VERSIONS, Welcome, common_version,
 };
 pub(crate) use headers::Headers;
@@ -46,4 +49,9 @@ pub(crate) enum WireError {
     BadField,
     #[error("not the macula protocol")]
     NotMacula,
+}
+
+/// Appends a value whose `Serialize` is derived, which cannot fail.
+fn put_postcard(out: &mut Vec<u8>, value: &impl serde::Serialize) {
+    *out = postcard::to_extend(value, std::mem::take(out)).unwrap_or_default();
 }

@@ -222,6 +222,21 @@ impl NodeBuilder {
         self
     }
 
+    /// Sets whether the node is a leaf of a [fleet](crate::guide::fleets), which keeps one connection
+    /// to a hub and knows no other node. It is so anyway if a `#[service(leaves)]` contract is passed
+    /// to [`serve`](Self::serve). Set this for a device that only calls, or that serves later.
+    ///
+    /// Such a node is [hidden](Self::hidden), and can call only services that are
+    /// [open to leaves](Service::open_to_leaves).
+    ///
+    /// ```
+    /// let sensor = nebula::Node::builder("sensor-7").seed("hubs.example.org").via_hub(true);
+    /// ```
+    pub fn via_hub(mut self, on: bool) -> Self {
+        self.settings.via_hub = on;
+        self
+    }
+
     /// Sets whether the node connects only to the members that it needs: see
     /// [`MeshBuilder::partial_mesh`](macula::MeshBuilder::partial_mesh). Defaults to `false`.
     ///

@@ -18,6 +18,7 @@ use crate::cluster::live::ClusterObserver;
 use crate::cluster::{Nodes, Runtime};
 use crate::contract::is_internal_service;
 use crate::diagnostics::HistoryRecorder;
+use crate::hubs::cache::Locations;
 use crate::routing::router::Routers;
 use crate::service::served::ServedService;
 use crate::service::slot::ServiceSlots;
@@ -27,6 +28,7 @@ pub(super) struct NodeMonitor {
     slots: Arc<ServiceSlots>,
     routers: Arc<Routers>,
     statistics: Arc<CallStatistics>,
+    locations: Arc<Locations>,
     /// The services and methods that had an adaptive limit at the last sample.
     limited_methods: BTreeSet<(&'static str, &'static str)>,
     recorder: HistoryRecorder,
@@ -42,6 +44,7 @@ impl NodeMonitor {
         slots: Arc<ServiceSlots>,
         routers: Arc<Routers>,
         statistics: Arc<CallStatistics>,
+        locations: Arc<Locations>,
         recorder: HistoryRecorder,
     ) -> Self {
         let _ = node;
@@ -49,6 +52,7 @@ impl NodeMonitor {
             slots,
             routers,
             statistics,
+            locations,
             limited_methods: BTreeSet::new(),
             recorder,
             #[cfg(feature = "metrics")]
@@ -135,7 +139,9 @@ impl ClusterObserver for NodeMonitor {
         self.recorder.add_sample(mesh, sample);
         self.log_limits();
         let view = mesh.view();
-        self.routers.tick(Instant::now(), |node| view.node(node).is_some());
+        let behind_hubs = self.locations.expire();
+        self.routers
+            .tick(Instant::now(), |node| view.node(node).is_some() || behind_hubs.contains(node));
         #[cfg(feature = "metrics")]
         {
             self.gauges.refresh(mesh, &self.slots, self.recorder.missing_node_count());
@@ -145,6 +151,7 @@ impl ClusterObserver for NodeMonitor {
     }
 
     fn on_refresh(&mut self, mesh: &Mesh, nodes: Nodes) {
+        self.locations.roster.refresh(mesh);
         self.recorder.refresh(mesh, nodes);
     }
 }

@@ -48,7 +48,7 @@ impl Node {
     /// nodes, so that a standby can take over.
     ///
     /// [Keyed](crate::keyed) services are drained first, within the same grace period, so that
-    /// `on_leave` can still make calls and publish events.
+    /// `on_leave` can still make calls and publish events. Meanwhile, a hub hands its leaves over.
     ///
     /// If this node has shared state that other nodes lack, it first waits for that state to
     /// replicate: at most a minute, or 5 seconds without progress.
@@ -79,7 +79,10 @@ impl Node {
             let ServingNode { services: managed, grace, .. } = &**server;
             let CallingNode { mesh, slots, refresh_task, background, .. } = &**calling_node;
             let started_at = Instant::now();
-            let actors = self.drain_keyed_services(*grace).await;
+            let (actors, ()) = tokio::join!(
+                self.drain_keyed_services(*grace),
+                crate::fleet::hub::stop(&self, *grace)
+            );
             let grace_left =
                 grace.saturating_sub(started_at.elapsed()).max(MIN_GRACE_LEFT.min(*grace));
             crate::shared::hand_over(&self).await;

@@ -18,6 +18,7 @@ use crate::cluster::Selector;
 use crate::context::current_service;
 use crate::contract::policy::Policy;
 use crate::contract::{MethodInfo, ServiceInfo, Stragglers};
+use crate::hubs::protocol::NodeKind;
 use crate::payload::method::Method;
 use crate::payload::types::TypesKey;
 use crate::payload::values::CallPayload;
@@ -66,7 +67,13 @@ impl<'a> CallSpec<'a> {
     /// Returns the recorder for a call that ends in its first poll, if the call is counted.
     pub(crate) fn recorder(&self, started: Instant, deadline: Instant) -> Option<CallRecorder<'a>> {
         let statistics = self.defaults().history.as_ref()?.statistics.as_deref()?;
-        Some(CallRecorder { statistics, origin: current_service(), started, deadline })
+        Some(CallRecorder {
+            statistics,
+            is_per_node: true,
+            origin: current_service(),
+            started,
+            deadline,
+        })
     }
 
     pub(crate) fn new(client_state: &'a ClientState, method: CalledMethod) -> Self {
@@ -100,6 +107,17 @@ impl<'a> CallSpec<'a> {
     /// Returns the node that makes the call, if there is one.
     pub(crate) fn node(&self) -> Option<Arc<CallingNode>> {
         self.client_state.backend.node().cloned()
+    }
+
+    /// Returns the kind of nodes that the call reaches through hubs, if it is from or to a leaf.
+    #[inline]
+    pub(crate) fn via_hubs(&self) -> Option<NodeKind> {
+        let is_leaf = self.client_state.backend.node()?.mesh.is_via_hub();
+        if self.method.is_served_by_leaves() {
+            Some(NodeKind::Leaves)
+        } else {
+            (is_leaf && self.method.is_global()).then_some(NodeKind::Members)
+        }
     }
 
     /// Returns the policy by which the call chooses a node.

@@ -35,6 +35,7 @@ use crate::cluster::topology_cell::{DeclaredTopology, TopologyCell};
 use crate::context::Caller;
 use crate::contract::by_name::ContractRegistry;
 use crate::contract::policy::Policy;
+use crate::hubs::cache::Locations;
 use crate::payload::dropped_fields::DroppedFieldLog;
 use crate::service::sequencer::Sequencer;
 use crate::service::served::ServedService;
@@ -67,6 +68,7 @@ pub(crate) struct CallingNode {
     pub(crate) local_routes: ProviderCache,
     /// Like `routes`, for bridges.
     pub(crate) bridged_routes: ProviderCache,
+    pub(crate) locations: Arc<Locations>,
     pub(crate) histories: MethodHistories,
     pub(crate) interceptors: InterceptorChain,
     /// The last calls that failed.

@@ -187,6 +187,7 @@ impl CallDriver {
     fn begin_round(&mut self, candidates: Candidates) {
         let Self { local_node: Some(local_node), plan, route, .. } = self else { return };
         plan.bridged_id = candidates.bridged_id;
+        plan.located.clone_from(&candidates.located);
         plan.pin_signature(local_node, &candidates.nodes);
         route.failover.idempotent = plan.idempotent;
         if let Some(providers) = candidates.providers(Some(local_node), plan) {
@@ -302,8 +303,10 @@ impl CallDriver {
         let (Some(local_node), Some(node)) = (local_node, node) else {
             return Err(CallError::Disconnected(log.take(&plan.method)));
         };
-        // A second, relayed path to the same node is also a failover target.
+        // A second, relayed path to the same node is also a failover target, and so is whatever the
+        // hubs list when they are asked again.
         let has_other_target = candidates.nodes.len() > 1
+            || candidates.located.is_some()
             || self.repick.as_ref().is_some_and(|pick| pick.has_untried)
             || local_node.mesh.has_relayed_path(&node.id);
         // Abandoning the last node when it stalls would only fail the call.

@@ -13,6 +13,8 @@ pub(crate) struct EncodedArgs {
     /// A copy for later attempts, including a local attempt after an earlier handler has consumed
     /// the payload's arguments.
     pub(crate) retained: Option<(CallCodec, VectoredBody)>,
+    /// The copy in another encoding, so that targets with different types share two copies.
+    previous: Option<Box<(CallCodec, VectoredBody)>>,
     /// The error message, if the arguments cannot be encoded.
     error: Option<String>,
 }
@@ -31,15 +33,18 @@ impl EncodedArgs {
         codec: CallCodec,
         retains_args: bool,
     ) -> Result<(CallCodec, VectoredBody), String> {
-        if let Some((retained, body)) = &self.retained
-            && *retained == codec
+        if let Some(copy) =
+            self.retained.iter().chain(self.previous.as_deref()).find(|it| it.0 == codec)
         {
-            return Ok((*retained, body.clone()));
+            return Ok(copy.clone());
         }
         let error = match self.error.take() {
             Some(error) => error,
             None => match self.write(payload, codec) {
-                Ok(args) if retains_args => return Ok(self.retained.insert(args).clone()),
+                Ok(args) if retains_args => {
+                    self.previous = self.retained.replace(args.clone()).map(Box::new);
+                    return Ok(args);
+                }
                 Ok(args) => return Ok(args),
                 Err(error) => error,
             },

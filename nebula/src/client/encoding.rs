@@ -70,7 +70,13 @@ impl NegotiatedEncoding {
         retains_args: bool,
     ) -> Result<(Self, VectoredBody), String> {
         match self {
-            Self::Samples(_) => Ok((self, VectoredBody::default())),
+            Self::Samples(_) => {
+                // An attempt of a multicast call has no other access to the arguments later.
+                if retains_args {
+                    args.encode(payload, self.codec(), true)?;
+                }
+                Ok((self, VectoredBody::default()))
+            }
             Self::FieldNames(_) | Self::Legacy(_) if unknown_arg_count > 0 => {
                 self.encode_without_trailing_args((args, payload), unknown_arg_count, retains_args)
             }

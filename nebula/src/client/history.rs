@@ -6,10 +6,12 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use macula::Mesh;
 use macula::directory::{Provider, View};
 use macula::identity::NodeId;
 use macula::sync::Mutex;
+use nebula_util::fnv::{FNV_OFFSET, fnv1a};
 use tokio::time::Instant;
 
 use crate::client::encoding::NegotiatedEncoding;
@@ -55,6 +57,7 @@ impl MethodHistories {
             latency: LatencyEstimate::default(),
             rosters: RosterCache::default(),
             encodings: Mutex::default(),
+            checked_samples: Mutex::default(),
             has_encodings: AtomicBool::new(false),
         })
     }
@@ -62,6 +65,10 @@ impl MethodHistories {
 
 /// A node, and the types key of a client that calls it.
 type EncodingKey = (NodeId, [u8; 8]);
+
+/// The hash of sample replies, and why this node cannot read them, if so.
+type CheckedSamples = (u64, Result<(), String>);
+const MAX_CHECKED_SAMPLES: usize = 256;
 
 /// State accumulated from earlier calls of one method.
 #[derive(Debug)]
@@ -75,6 +82,9 @@ pub(crate) struct MethodHistory {
     /// Two clients of one method may have different types, so encodings are kept per types key.
     encodings: Mutex<BTreeMap<EncodingKey, (u64, NegotiatedEncoding)>>,
     has_encodings: AtomicBool,
+    /// For nodes behind hubs, which are too many to negotiate with one by one: by their types key
+    /// and the client's.
+    checked_samples: Mutex<BTreeMap<[[u8; 8]; 2], CheckedSamples>>,
 }
 
 impl MethodHistory {
@@ -101,6 +111,41 @@ impl MethodHistory {
         }
         let (cached_incarnation, encoding) = *self.encodings.lock().get(&(*node, key_of(types)))?;
         (cached_incarnation == incarnation(mesh, node)).then_some(encoding)
+    }
+
+    /// Returns the encoding for a node with this types key, unless it is the default.
+    pub(crate) fn encoding_for_types(
+        &self,
+        theirs: [u8; 8],
+        types: TypesKey,
+    ) -> Option<NegotiatedEncoding> {
+        let ours = types.key().filter(|ours| theirs != *ours && theirs != NO_KEY)?;
+        Some(match self.checked_samples.lock().get(&[theirs, ours]) {
+            Some((_, Ok(()))) => NegotiatedEncoding::FieldNames(Some(theirs)),
+            _ => NegotiatedEncoding::Samples(Some(theirs)),
+        })
+    }
+
+    /// Runs `check` once for all nodes that have this types key and send these samples.
+    pub(crate) fn check_samples(
+        &self,
+        theirs: [u8; 8],
+        types: TypesKey,
+        samples: &Bytes,
+        check: impl FnOnce() -> Result<(), String>,
+    ) -> Result<(), String> {
+        let key = [theirs, key_of(types)];
+        let hash = fnv1a(FNV_OFFSET, samples);
+        if let Some((_, result)) = self.checked_samples.lock().get(&key).filter(|it| it.0 == hash) {
+            return result.clone();
+        }
+        let result = check();
+        let mut checked = self.checked_samples.lock();
+        if checked.len() >= MAX_CHECKED_SAMPLES {
+            checked.clear();
+        }
+        checked.insert(key, (hash, result.clone()));
+        result
     }
 
     /// Stores the encoding that a node accepts.

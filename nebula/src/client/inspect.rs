@@ -8,6 +8,7 @@ use crate::client::call_spec::CallSpec;
 use crate::client::calling_node::in_runtime;
 use crate::client::candidates::Candidates;
 use crate::client::candidates::add_join_attempts;
+use crate::client::candidates::hubs::not_looked_up;
 use crate::client::candidates::query::ProviderQuery;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::fanout::targets::{FanoutKind, Targets};
@@ -37,7 +38,8 @@ impl<M: Method, Targets> Call<'_, M, Targets> {
     /// and [`all`](Self::all) goes to each.
     ///
     /// Empty if the selector names something that the topology does not declare. For a pick
-    /// closure, see [`why`](Self::why). Nothing is sent.
+    /// closure, see [`why`](Self::why). Nothing is sent, so it is also empty for a call from or to
+    /// [leaves](crate::guide::fleets).
     pub fn available_nodes(&self) -> Vec<NodeRef> {
         self.spec.available_nodes()
     }
@@ -84,6 +86,9 @@ impl CallSpec<'_> {
         let in_process =
             || CandidateReport::new(service, method).eligible_node(&NodeRef::in_process().name);
         self.inspect(|query, topology| {
+            if query.plan.via_hubs.is_some() {
+                return not_looked_up(query.plan);
+            }
             let why = query.report(&query.local_node.mesh.view());
             match selector_error(query.plan, topology) {
                 Some(error) => why.with_fatal_error(&error),
@@ -98,6 +103,7 @@ impl CallSpec<'_> {
     pub(crate) fn available_nodes(&self) -> Vec<NodeRef> {
         self.inspect(|query, topology| match selector_error(query.plan, topology) {
             Some(_) => Vec::new(),
+            None if query.plan.via_hubs.is_some() => Vec::new(),
             None if self.method.names().0.ends_with("@*") => {
                 let ProviderQuery { local_node, plan } = query;
                 let view = query.local_node.mesh.view();

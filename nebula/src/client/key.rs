@@ -6,10 +6,10 @@ use macula::rpc::Headers;
 
 use crate::client::call::Call;
 use crate::client::options::Options;
-pub use crate::client::peers::EXCLUSIVE_METADATA;
 use crate::client::strategy::threshold::{AnyTarget, Configured, PickedTarget};
 use crate::cluster::{NodeInfo, Nodes};
 use crate::context::trace::KEY_HEADER;
+pub use crate::contract::EXCLUSIVE_METADATA;
 use crate::contract::sticky_key::StickyKey;
 use crate::payload::method::Method;
 use crate::service::plugin::Refusal;

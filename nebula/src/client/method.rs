@@ -42,6 +42,8 @@ pub(crate) struct NamedMethod {
     signature: Option<StoredSignature>,
     /// Whether the caller knows that the method is idempotent, even without its contract.
     is_declared_idempotent: bool,
+    /// Whether the caller knows that leaves serve it, even without its contract.
+    is_on_leaves: bool,
 }
 
 /// A service and one of its methods, with their attributes.
@@ -69,6 +71,7 @@ impl CalledMethod {
             contract,
             signature: None,
             is_declared_idempotent: false,
+            is_on_leaves: false,
         }))
     }
 
@@ -86,6 +89,7 @@ impl CalledMethod {
             contract: None,
             signature,
             is_declared_idempotent: false,
+            is_on_leaves: false,
         }))
     }
 
@@ -95,6 +99,20 @@ impl CalledMethod {
         if let Self::Named(method) = self {
             Arc::make_mut(method).is_declared_idempotent = method.contract.is_none();
         }
+    }
+
+    /// Declares that leaves serve a method that is called by name, unless its contract is known.
+    #[cfg(feature = "json")]
+    pub(crate) fn declare_served_by_leaves(&mut self) {
+        if let Self::Named(method) = self {
+            Arc::make_mut(method).is_on_leaves = true;
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_served_by_leaves(&self) -> bool {
+        let is_declared = || matches!(self, Self::Named(method) if method.is_on_leaves);
+        self.contract().map_or_else(is_declared, |(service, _)| service.is_served_by_leaves())
     }
 
     pub(crate) fn is_declared_idempotent(&self) -> bool {

@@ -9,14 +9,10 @@ use macula::Mesh;
 use macula::identity::NodeId;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::contract::EXCLUSIVE_METADATA;
 use crate::contract::sticky_key::StickyKey;
 use crate::routing::candidate::{Candidate, Providers};
 use crate::routing::route::Route;
-
-/// The metadata key that marks a keyed service as exclusive. Callers use it when they assign actor
-/// keys to nodes.
-#[doc(hidden)]
-pub const EXCLUSIVE_METADATA: &str = "nebula-exclusive";
 
 /// The head start of a dial, as in Happy Eyeballs (RFC 8305), and in round trips on a long path.
 const DIAL_HEAD_START: Duration = Duration::from_millis(250);

@@ -27,6 +27,8 @@ use crate::cluster::{Selector, VersionRequirement};
 use crate::context::{Context, OuterCall, current_service};
 use crate::contract::policy::Policy;
 use crate::contract::{MethodInfo, ProviderWaitLimit};
+use crate::hubs::located::{Located, Location};
+use crate::hubs::protocol::NodeKind;
 use crate::payload::types::TypesKey;
 use crate::routing::router::Router;
 use crate::service::admitted::AdmittedWork;
@@ -81,6 +83,10 @@ pub(crate) struct CallPlan {
     pub(crate) is_local_cluster_only: bool,
     /// The wire id of the method on bridges, while the candidates are bridges.
     pub(crate) bridged_id: Option<u64>,
+    /// Set if the call is from or to a leaf.
+    pub(crate) via_hubs: Option<NodeKind>,
+    /// Where the candidates of such a call are.
+    pub(crate) located: Option<Arc<Located>>,
     /// The service whose handler makes the call.
     origin: Option<&'static str>,
     /// Whether a handler or other admitted work makes the call.
@@ -124,7 +130,9 @@ impl CallPlan {
             }
         };
         let has_replicas = matches!(targets, TargetFilter::Among(_));
-        let has_selector = matches!(targets, TargetFilter::Selector(_));
+        let via_hubs = spec.via_hubs();
+        // A topology declares no leaves.
+        let has_selector = matches!(targets, TargetFilter::Selector(_)) && via_hubs.is_none();
         let topology = client_state
             .backend
             .node()
@@ -168,9 +176,12 @@ impl CallPlan {
             metadata: options.metadata().cloned(),
             is_local_cluster_only: is_local_actor
                 || has_replicas
+                || via_hubs.is_some()
                 || options.is_local_cluster_only()
                 || client_state.options.is_local_cluster_only(),
             bridged_id: None,
+            via_hubs,
+            located: None,
             origin,
             is_nested: origin.is_some()
                 || client_state.handler_context.is_some()
@@ -195,6 +206,12 @@ impl CallPlan {
         self.bridged_id.unwrap_or_else(|| self.method.wire_id())
     }
 
+    /// Where a candidate is, if it is behind a hub.
+    #[inline]
+    pub(crate) fn location(&self, node: &NodeId) -> Option<&Location> {
+        self.located.as_ref()?.get(node)
+    }
+
     /// The router of the called method. `None` for a client without a node.
     #[inline]
     pub(crate) fn router(&self) -> Option<&Arc<Router>> {
@@ -206,7 +223,14 @@ impl CallPlan {
     pub(crate) fn recorder(&self) -> Option<CallRecorder<'_>> {
         let statistics = self.history.as_ref()?.statistics.as_deref()?;
         let Self { origin, started, time_budget, .. } = *self;
-        Some(CallRecorder { statistics, origin, started, deadline: time_budget.deadline() })
+        let is_per_node = self.via_hubs != Some(NodeKind::Leaves);
+        Some(CallRecorder {
+            statistics,
+            is_per_node,
+            origin,
+            started,
+            deadline: time_budget.deadline(),
+        })
     }
 
     /// Whether the call is not pinned to a node, so that its result can be compared across nodes.
@@ -251,7 +275,7 @@ impl CallPlan {
 
     /// The signature keys of the method without its trailing optional arguments, if a generated
     /// client created the call.
-    fn shorter_keys(&self) -> impl Iterator<Item = [u8; 8]> {
+    pub(crate) fn shorter_keys(&self) -> impl Iterator<Item = [u8; 8]> {
         let info = self.method.client().and(self.method.contract()).map(|(_, method)| method);
         let stored = self.method.stored_signature().into_iter().flat_map(|it| it.shorter_keys());
         info.into_iter().flat_map(MethodInfo::shorter_keys).chain(stored)
@@ -284,6 +308,9 @@ impl CallPlan {
         node: &NodeId,
         ours: Option<[u8; 8]>,
     ) -> [u8; 8] {
+        if let Some(location) = self.location(node) {
+            return location.signature;
+        }
         let view = local_node.mesh.view();
         let keys = || served_keys(&view, self.wire_id(), node);
         let served = ours.filter(|ours| keys().any(|key| key == *ours));

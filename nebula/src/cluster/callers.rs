@@ -7,7 +7,9 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use macula::Mesh;
 use macula::directory::NodeRecord;
+use macula::fleet::Origin;
 use macula::identity::NodeId;
+use macula::rpc::HandlerError;
 
 use crate::context::Caller;
 
@@ -61,6 +63,22 @@ pub(crate) fn find_caller(mesh: &Mesh, id: &NodeId) -> Option<Arc<Caller>> {
     let certified = &mesh.hidden_peer_certificate(id)?.id;
     let tags = certified.tags.iter().map(|tag| tag.as_str().into()).collect();
     Some(Arc::new(Caller { id: *id, name: certified.name.as_str().into(), tags }))
+}
+
+/// Returns the caller of a call through a hub, unless the hub has wrongly listed this node for it.
+#[cold]
+pub(crate) fn signed_caller(id: NodeId, origin: &Origin) -> Result<Arc<Caller>, HandlerError> {
+    let Origin { name, tags, selector, recipient, .. } = origin;
+    if !selector.is_empty()
+        && !super::parse(selector).is_ok_and(|it| it.matches(&recipient.0, &recipient.1))
+    {
+        return Err(HandlerError::Draining);
+    }
+    Ok(Arc::new(Caller {
+        id,
+        name: name.as_str().into(),
+        tags: tags.iter().map(|tag| tag.as_str().into()).collect(),
+    }))
 }
 
 /// Creates a caller from a node's record.

@@ -264,7 +264,8 @@ pub(crate) async fn run_refresh_loop(
 ) {
     let mut changed = mesh.watch_view();
     let mut sample_at = Instant::now();
-    let mut sampler = UsageSampler::new();
+    // No node reads the metrics of a leaf's machine.
+    let mut sampler = (!mesh.is_via_hub()).then(UsageSampler::new);
     let mut calls = CallMetricsSampler::new();
     let mut publishing = std::pin::pin!(live.gauges.publish(&mesh));
     loop {
@@ -278,7 +279,7 @@ pub(crate) async fn run_refresh_loop(
             () = tokio::time::sleep_until(sample_at) => {
                 sample_at = mesh.next_second();
                 let serving = u32::try_from(mesh.serving()).unwrap_or(u32::MAX);
-                let mut sample = sampler.sample(serving, 0);
+                let mut sample = sampler.as_mut().map(|it| it.sample(serving, 0)).unwrap_or_default();
                 observer.flush_calls(&live.served_calls);
                 calls.add_to(&mut sample, &mesh, &live.served_calls);
                 observer.on_sample(&mesh, &live.served_calls, &mut sample);

@@ -183,6 +183,7 @@ pub struct ServiceInfo {
     module: &'static str,
     methods: &'static [&'static MethodInfo],
     global: bool,
+    leaves: bool,
     singleton: bool,
     keyed: bool,
     transparent: bool,
@@ -216,6 +217,7 @@ impl ServiceInfo {
             module: "",
             methods,
             global: false,
+            leaves: false,
             singleton: false,
             keyed: false,
             transparent: false,
@@ -248,6 +250,12 @@ impl ServiceInfo {
     /// Like [`global`](Self::global), with the path of the module that defines the trait.
     pub const fn global_in(mut self, module: &'static str) -> Self {
         self.module = module;
+        self.global()
+    }
+
+    /// Declares that [leaves](crate::guide::fleets) serve the service, instead of members.
+    pub const fn leaves(mut self) -> Self {
+        self.leaves = true;
         self.global()
     }
 
@@ -300,6 +308,10 @@ impl ServiceInfo {
         self.global
     }
 
+    pub(crate) const fn is_served_by_leaves(&self) -> bool {
+        self.leaves
+    }
+
     /// Whether the service runs on one node of the cluster at a time.
     pub const fn is_singleton(&self) -> bool {
         self.singleton
@@ -318,6 +330,22 @@ impl ServiceInfo {
     /// The version that is shown to operators.
     pub const fn version_text(&self) -> Option<&'static str> {
         self.version
+    }
+
+    /// Checks that a leaf, or else a member, may serve this contract.
+    pub(crate) fn check_provider(&self, is_leaf: bool) -> Result<(), String> {
+        let name = self.name;
+        if !self.global || self.leaves == is_leaf {
+            Ok(())
+        } else if is_leaf {
+            Err(format!(
+                "a leaf serves only `#[service(leaves)]` contracts, which `{name}` is not; serve it on a member"
+            ))
+        } else {
+            Err(format!(
+                "only leaves serve `{name}`; pass it to the node's builder, or set `.via_hub(true)`"
+            ))
+        }
     }
 
     /// Returns this description with another name and with the renamed methods.
@@ -365,6 +393,11 @@ pub const fn is_internal_service(name: &str) -> bool {
     matches!(name.as_bytes().first_chunk(), Some(b"nebula."))
         || matches!(name.as_bytes().first_chunk(), Some(b"event:"))
 }
+
+/// The metadata key that marks a keyed service as exclusive. Callers use it when they assign actor
+/// keys to nodes.
+#[doc(hidden)]
+pub const EXCLUSIVE_METADATA: &str = "nebula-exclusive";
 
 /// The name of the diagnostics service. Nodes of 0.1.0-alpha, the first release, do not serve it.
 pub(crate) const DIAGNOSTICS_SERVICE: &str = "nebula.node";

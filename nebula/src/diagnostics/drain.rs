@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::contract::bridges::BRIDGE_METHOD;
 use crate::contract::is_internal_service;
+use crate::fleet::hub;
 use crate::lock::FencingToken;
 use crate::node::Node;
 use crate::node::history::DrainedService;
@@ -68,12 +69,14 @@ async fn drain_services(node: &Node, drain_timeout: Duration) -> Vec<String> {
             sleep(POLL_INTERVAL).await;
         }
     };
-    let (busy, guards_dropped) = tokio::join!(
+    let (has_handed_over, busy, guards_dropped) = tokio::join!(
+        hub::hand_over(node, drain_timeout),
         join_all(drained.into_iter().map(withdraw).map(FutureExt::boxed)),
         timeout(drain_timeout, guards_dropped)
     );
     let bridge = guards_dropped.is_err().then(|| BRIDGE_METHOD.0.to_owned());
-    busy.into_iter().flatten().chain(bridge).collect()
+    let hub = (!has_handed_over).then(|| macula::fleet::HUB.to_owned());
+    busy.into_iter().flatten().chain(bridge).chain(hub).collect()
 }
 
 /// Restores the services that [`drain`] withdrew. Returns the errors.
@@ -88,6 +91,7 @@ async fn resume_services(node: &Node) -> Vec<String> {
         tracing::info!(target: "nebula::diagnostics::service", "{RESUME_REASON}");
         node.mesh().note_incident(IncidentKind::Resumed, node.name(), "");
     }
+    hub::resume(node);
     let drained = std::mem::take(&mut *history.drained.lock());
     let restore = async |DrainedService { name, is_singleton }| {
         let service: ServiceHandle = node.service(&name)?;

@@ -68,7 +68,9 @@ impl Exclusion {
 /// Whether the node is connected to a member again, or has always been alone.
 fn has_rejoined(mesh: &Mesh) -> bool {
     let has_met_peer = mesh.joining().borrow().met;
-    !has_met_peer || mesh.view().nodes().iter().any(|member| mesh.peer(&member.id).connected)
+    !has_met_peer
+        || mesh.hub().is_some()
+        || mesh.view().nodes().iter().any(|member| mesh.peer(&member.id).connected)
 }
 
 /// Also keeps the denial in the audit log while it lasts.

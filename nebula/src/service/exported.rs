@@ -13,7 +13,7 @@ use super::describe::describe;
 use super::remote_call::{CallEncoding, cbor_reply, schedule_first_poll, start_call};
 use super::served::{ServedService, ServiceCore};
 use super::slot::{ServedServiceRef, ServiceSlot};
-use crate::cluster::callers::CallerDirectory;
+use crate::cluster::callers::{CallerDirectory, signed_caller};
 use crate::cluster::logic::contract_conflict::add_module;
 use crate::context::Context;
 use crate::contract::description::DESCRIBE;
@@ -159,7 +159,10 @@ impl ExportedService {
             return Err(HandlerError::Malformed(reason.to_owned()));
         }
 
-        let caller = self.callers.get(call.caller.node);
+        let caller = match call.lease.origin() {
+            None => self.callers.get(call.caller.node),
+            Some(origin) => signed_caller(call.caller.node, origin)?,
+        };
         let budget = DeadlineBudget::fixed(call.lease.deadline());
         let cx = Context::new(Some(caller), budget, Some(call.lease), call.headers);
         // If the types are the same, no arguments are missing.

@@ -308,7 +308,8 @@ impl Cluster {
 
     /// Waits until the views of all running nodes have converged: each node's members are exactly
     /// the nodes that it can reach, directly or through others, it has their latest records, and
-    /// [`Node::nodes`] contains them. A link that is cut in one direction counts as cut.
+    /// [`Node::nodes`] contains them. A link that is cut in one direction counts as cut. Each
+    /// [leaf](crate::guide::fleets) that can reach a hub with capacity must be attached to one.
     ///
     /// After a partition, a cut or a pause begins or ends, this must hold for eight virtual seconds
     /// (longer in clusters of ten and more nodes), since a node that was unreachable for a moment
@@ -361,7 +362,9 @@ impl SimulatedCluster {
         Box::pin(async move {
             let builder = {
                 let mut machines = self.machines.lock();
-                let running = machines.iter().filter(|machine| machine.running().is_some());
+                let is_member = |node: &Node| !node.mesh().is_via_hub();
+                let running =
+                    machines.iter().filter(|machine| machine.running().is_some_and(is_member));
                 let running: Vec<_> = running.map(|machine| machine.addr).collect();
                 machines[machine_index].builder_for_next_start(
                     &self.network,
@@ -391,10 +394,17 @@ impl SimulatedCluster {
         let machines = self.machines.lock();
         let nodes =
             |machine: &SimulatedMachine| Some((machine.addr, Node::clone(machine.running()?)));
-        let (addrs, nodes): (Vec<_>, Vec<_>) = machines.iter().filter_map(nodes).unzip();
+        let (leaves, members): (Vec<_>, Vec<_>) =
+            machines.iter().filter_map(nodes).partition(|(_, node)| node.mesh().is_via_hub());
+        let (addrs, nodes): (Vec<_>, Vec<_>) = members.into_iter().unzip();
         let open = |from, to| self.network.is_open(from, to) && self.network.is_open(to, from);
         let reachability = |from| addrs.iter().map(|to| open(from, *to)).collect();
-        RunningNodes { reachability: addrs.iter().map(|from| reachability(*from)).collect(), nodes }
+        let leaves = leaves.into_iter().map(|(addr, leaf)| (leaf, reachability(addr))).collect();
+        RunningNodes {
+            leaves,
+            reachability: addrs.iter().map(|from| reachability(*from)).collect(),
+            nodes,
+        }
     }
 
     /// Notifies waiters that a fault has changed.

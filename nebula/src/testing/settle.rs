@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::select_all;
+use macula::Mesh;
 use macula::identity::NodeId;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -25,6 +26,8 @@ pub(super) struct RunningNodes {
     pub(super) nodes: Vec<Node>,
     /// For each pair of nodes, whether they can reach each other directly.
     pub(super) reachability: Vec<Vec<bool>>,
+    /// The leaves, which are not among `nodes`, each with the nodes that it can reach.
+    pub(super) leaves: Vec<(Node, Vec<bool>)>,
 }
 
 /// Waits until all views agree; with `faults_changed`, until they have agreed for a whole suspicion
@@ -79,7 +82,30 @@ fn mismatches(observed: &RunningNodes) -> Vec<(String, Vec<String>)> {
         let reachable: Vec<_> = reachable.map(|(view, _)| view).collect();
         (local.name.clone(), differences(local, &reachable))
     });
-    per_node.filter(|(_, mismatches)| !mismatches.is_empty()).collect()
+    let detached = observed.leaves.iter().filter(|(leaf, reaches)| {
+        let reachable =
+            observed.nodes.iter().zip(reaches).filter(|(_, is_reachable)| **is_reachable);
+        is_detached(leaf, reachable.map(|(node, _)| node.mesh()))
+    });
+    let detached =
+        detached.map(|(leaf, _)| (leaf.name().to_owned(), vec!["has no hub".to_owned()]));
+    per_node.filter(|(_, mismatches)| !mismatches.is_empty()).chain(detached).collect()
+}
+
+/// Whether none of these nodes is the leaf's hub, although one could be.
+fn is_detached<'a>(leaf: &Node, mut nodes: impl Iterator<Item = &'a Mesh> + Clone) -> bool {
+    let has_capacity = |hub: &Mesh| matches!(hub.leaf_count(), (count, max) if count < max);
+    let is_own = |hub: &Mesh| {
+        leaf.mesh().hub() == Some(hub.id())
+            && hub.leaf(&leaf.id()).is_some_and(|it| lists_services(it.record(), leaf))
+    };
+    !nodes.clone().any(is_own) && nodes.any(|hub| hub.accepts_leaves() && has_capacity(hub))
+}
+
+fn lists_services(record: &macula::directory::NodeRecord, leaf: &Node) -> bool {
+    let served = leaf.served_services();
+    let mut offered = served.iter().filter(|it| it.info().is_served_by_leaves() && !it.is_closed());
+    offered.all(|served| record.services.iter().any(|it| it.name == served.info().service_name()))
 }
 
 fn format_mismatches(mismatches: &[(String, Vec<String>)]) -> String {

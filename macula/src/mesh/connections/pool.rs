@@ -1,5 +1,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod attached;
+
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -34,6 +36,10 @@ pub(crate) struct ConnectionPool {
     peers: BTreeMap<NodeId, PooledPeer>,
     /// Replaced channels that are draining their calls.
     retired: Vec<Arc<Channel>>,
+    /// The channels between a hub and its leaves. There may be too many to check at each tick.
+    attached: BTreeMap<NodeId, Arc<Channel>>,
+    /// The attached peers that may have calls in flight.
+    awake: BTreeSet<NodeId>,
 }
 
 #[derive(Debug, Default)]
@@ -60,7 +66,13 @@ pub(crate) enum PeerRoute {
 
 impl ConnectionPool {
     pub(crate) fn new(me: NodeId) -> Self {
-        Self { me, peers: BTreeMap::new(), retired: Vec::new() }
+        Self {
+            me,
+            peers: BTreeMap::new(),
+            retired: Vec::new(),
+            attached: BTreeMap::new(),
+            awake: BTreeSet::new(),
+        }
     }
 
     /// Returns the current route to `peer` at `addr`. A restarted peer has a new address, and dials
@@ -124,7 +136,7 @@ impl ConnectionPool {
         self.peers.get(peer).is_some_and(|peer| peer.channel.is_none() && peer.failures > 0)
     }
 
-    /// Returns the active and the draining channels.
+    /// Returns the active and the draining channels, except for attached ones.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<Channel>> {
         self.channels().chain(&self.retired)
     }
@@ -132,7 +144,7 @@ impl ConnectionPool {
     /// Keeps a channel that must not be used for new calls, until it closes.
     pub(crate) fn retire(&mut self, channel: Arc<Channel>) {
         // A closed channel has already been removed, so adding it now would leak it.
-        if !channel.link.is_closed() {
+        if !channel.link.is_closed() && !self.is_attached(&channel) {
             self.retired.push(channel);
         }
     }
@@ -312,6 +324,7 @@ impl ConnectionPool {
 
     /// Removes a closed channel. Returns false if it has already been replaced.
     pub(crate) fn remove(&mut self, channel: &Arc<Channel>) -> bool {
+        self.detach(channel);
         self.retired.retain(|retired| !Arc::ptr_eq(retired, channel));
         let Some(peer) = self.peers.get_mut(&channel.link.peer.id) else { return false };
         let current = peer.channel.as_ref().is_some_and(|current| Arc::ptr_eq(current, channel));

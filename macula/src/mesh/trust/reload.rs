@@ -26,6 +26,8 @@ use crate::trust::store::TrustStore;
 use crate::trust::{CertificateError, RevokeError, Role, TrustError, Utc, unix_seconds};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Reading the files is most of what an idle leaf does.
+const LEAF_POLL_INTERVAL: Duration = Duration::from_secs(20);
 /// How long changed files must stay unchanged before they are used, because a swap or a renewal
 /// replaces them one by one.
 const DEBOUNCE: Duration = Duration::from_millis(500);
@@ -70,7 +72,12 @@ impl LoadedTrust {
                 }
             }
             let mut usable = revocations.check(certificate);
-            if certificate.is_leaf() {
+            if builder.via_hub {
+                // A leaf need not repeat the tags of its certificate.
+                builder.tags.extend(certificate.id.tags.iter().cloned());
+                let tags = builder.tags.iter().cloned().collect();
+                usable = usable.and_then(|()| certificate.check_holder(&builder.name, &tags));
+            } else if certificate.is_leaf() {
                 builder.hidden = true;
                 builder.services.retain(|service| !service.handler.is_internal());
                 if !builder.services.is_empty() {
@@ -178,7 +185,9 @@ impl TrustEnforcer {
         }
         if files.sources.certs.is_some() {
             self.local.tasks.spawn(Arc::clone(self).store_revocations(Arc::clone(&files.sources)));
-            self.local.tasks.spawn(Arc::clone(self).compare_revocations());
+            if !self.local.is_via_hub {
+                self.local.tasks.spawn(Arc::clone(self).compare_revocations());
+            }
         }
         self.local.tasks.spawn(Arc::clone(self).enforce_trust());
         self.local.tasks.spawn(Arc::clone(self).watch_files(files));
@@ -188,7 +197,7 @@ impl TrustEnforcer {
         let mut errors = Vec::new();
         let mut read_at = Instant::now();
         loop {
-            sleep(POLL_INTERVAL).await;
+            sleep(if self.local.is_via_hub { LEAF_POLL_INTERVAL } else { POLL_INTERVAL }).await;
             let sources = Arc::clone(&files.sources);
             // This fails only while the runtime shuts down.
             let Ok(hash) = spawn_blocking(move || sources.files_hash()).await else { return };

@@ -9,13 +9,14 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use rand::seq::IndexedRandom as _;
+use rand::seq::IteratorRandom as _;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::TrustEnforcer;
 use crate::identity::NodeId;
 use crate::mesh::Mesh;
+use crate::rpc::channel::Channel;
 use crate::transport::link::PeerLink;
 use crate::trust::folder::CertFolder;
 use crate::trust::revocation::Entry;
@@ -116,7 +117,10 @@ impl TrustEnforcer {
     pub(super) fn request_revocations(&self) {
         let digest = Bytes::from(self.local.trust.revocations.lock().digest());
         for channel in self.connections.all_channels() {
-            if channel.link.supports_trust_messages() && !channel.link.is_leaf {
+            if channel.link.supports_trust_messages()
+                && !channel.link.is_leaf
+                && !self.local.is_via_hub
+            {
                 let digest = Message::Trust(TrustMessage::RevocationDigest(digest.clone()));
                 // Anti-entropy repairs a request that is lost.
                 let _ = self.connections.send_counted(&channel.link, digest);
@@ -159,7 +163,7 @@ impl TrustEnforcer {
             sleep(ANTI_ENTROPY_INTERVAL).await;
             let summary = self.local.trust.revocations.lock().set_hash();
             if summary != 0
-                && let Some(channel) = self.connections.all_channels().choose(&mut rand::rng())
+                && let Some(channel) = self.random_channel()
                 && channel.link.supports_trust_messages()
             {
                 let summary = Message::Trust(TrustMessage::RevocationSummary(summary));
@@ -167,6 +171,10 @@ impl TrustEnforcer {
                 let _ = self.connections.send_counted(&channel.link, summary);
             }
         }
+    }
+
+    fn random_channel(&self) -> Option<Arc<Channel>> {
+        self.connections.pool().all().choose(&mut rand::rng()).cloned()
     }
 
     /// Writes the set to its file after each change. Failures appear in the trust status.

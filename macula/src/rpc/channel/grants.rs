@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::Channel;
 use crate::rpc::logic::service_table::ServiceTable;
+use crate::rpc::signed::Origin;
 use crate::rpc::{LEAF_DENIAL, Method, Service};
 use crate::transport::link::PeerLink;
 use crate::trust::access::audit::log_admin_call;
@@ -61,7 +62,7 @@ impl Channel {
         method: &Method,
     ) -> Result<(), Bytes> {
         if self.link.is_leaf && !service.handler.is_open_to_leaves() {
-            self.log_denied_call(method.id, "the service is not open to leaves");
+            self.log_denied_call(None, method.id, "the service is not open to leaves");
             return Err(Bytes::from_static(LEAF_DENIAL));
         }
         let grants = self.grants.lock();
@@ -103,11 +104,38 @@ impl Channel {
         Ok(())
     }
 
+    /// Like [`authorize`](Self::authorize), for a call that the peer has only forwarded.
+    pub(in crate::rpc) fn authorize_origin(
+        &self,
+        origin: &Origin,
+        service: &Service,
+        method: &Method,
+    ) -> Result<(), Bytes> {
+        // Built-in services take their caller for a connected peer.
+        if service.handler.is_internal() || (origin.is_leaf && !service.handler.is_open_to_leaves())
+        {
+            self.log_denied_call(Some(origin), method.id, "the service is not open to leaves");
+            return Err(Bytes::from_static(LEAF_DENIAL));
+        }
+        let trust = &self.server.trust;
+        let policy = trust.policy.load();
+        let needed = policy.access.as_ref().zip(permission(service, method));
+        let denial = needed.and_then(|(policy, it)| policy.check(&origin.principal, it).err());
+        denial.iter().for_each(|denial| trust.audit.record(denial));
+        denial.filter(|it| it.is_enforced).map_or(Ok(()), |it| Err(it.to_reply()))
+    }
+
     /// Logs a denial of the method with this wire id that is not due to the policy.
     #[cold]
-    pub(in crate::rpc) fn log_denied_call(&self, method: u64, reason: &str) {
+    pub(in crate::rpc) fn log_denied_call(
+        &self,
+        origin: Option<&Origin>,
+        method: u64,
+        reason: &str,
+    ) {
         if let Some((service, _, method)) = self.server.services.load().find(method) {
-            let principal = self.grants.lock().principal.clone();
+            let peer = || self.grants.lock().principal.clone();
+            let principal = origin.map_or_else(peer, |it| it.principal.clone());
             let call = Permission::Call(&service.name, &method.name);
             self.server.trust.audit.log_denied_call(principal, call, reason);
         }
@@ -132,12 +160,24 @@ impl Channel {
         }
         let services = self.server.services.load();
         for (method, control) in self.running.streams() {
+            if let Some((origin, (service, _, method))) =
+                control.origin().zip(services.find(method))
+            {
+                if self.authorize_origin(origin, service, method).is_err() {
+                    control.abort();
+                }
+                continue;
+            }
             let needed = services.find(method).and_then(|(service, _, it)| permission(service, it));
             let denial = self.grants.lock().check(needed).err();
             denial.iter().for_each(|denial| self.server.trust.audit.record(denial));
             // A plugin or the handler may have authorized the stream by the former name or tags.
             if has_new_identity {
-                self.log_denied_call(method, "the caller's identity has changed during its stream");
+                self.log_denied_call(
+                    None,
+                    method,
+                    "the caller's identity has changed during its stream",
+                );
             }
             if has_new_identity || denial.is_some_and(|it| it.is_enforced) {
                 control.abort();

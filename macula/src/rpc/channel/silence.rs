@@ -125,9 +125,14 @@ impl Channel {
         self.server.activity.set();
     }
 
+    /// Each probe takes a file descriptor, which a hub cannot spare for each leaf.
+    pub(super) fn stop_port_probes(&self) {
+        self.peer_health.port.lock().probe = None;
+    }
+
     /// Whether port probes show that the peer's process has exited.
     fn has_exited(&self, signals: LivenessSignals, round_trip: Duration) -> bool {
-        if !self.link.accepts_port_probes() {
+        if !self.link.accepts_port_probes() || self.has_attached_leaf() {
             return false;
         }
         let mut port = self.peer_health.port.lock();

@@ -95,6 +95,7 @@ impl Peer {
                 CallSpawner::default(),
                 Arc::<PeerLogThrottle>::default(),
                 trust,
+                crate::rpc::signed::CallVerifier::new(&key.id(), "test", Default::default()),
             )),
             key,
         }

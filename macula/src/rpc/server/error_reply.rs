@@ -7,7 +7,7 @@ use crate::rpc::{HandlerError, Phase, RpcError};
 use crate::wire::ReplyStatus;
 
 /// The reply status and body for a handler error.
-pub(super) fn handler_error_reply(error: HandlerError) -> (ReplyStatus, Bytes) {
+pub(crate) fn handler_error_reply(error: HandlerError) -> (ReplyStatus, Bytes) {
     match error {
         HandlerError::Malformed(text) => (ReplyStatus::Malformed, text.into()),
         HandlerError::Panicked(text) => (ReplyStatus::Panicked, text.into()),
@@ -27,7 +27,7 @@ pub(super) fn handler_error_reply(error: HandlerError) -> (ReplyStatus, Bytes) {
 
 /// The reply status and body for a failed forwarded call. They preserve what `error` says about
 /// whether the method ran.
-pub(super) fn forwarded_error_reply(error: RpcError) -> (ReplyStatus, Bytes) {
+pub(crate) fn forwarded_error_reply(error: RpcError) -> (ReplyStatus, Bytes) {
     let status = match error {
         RpcError::Denied(reason) => return handler_error_reply(HandlerError::Denied(reason)),
         RpcError::Malformed(reason) => return (ReplyStatus::Malformed, reason.into()),

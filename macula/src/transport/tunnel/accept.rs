@@ -65,6 +65,11 @@ impl TunnelListener {
         Ok(Self { socket: Arc::clone(socket), listener, tls, permits, port })
     }
 
+    /// Raises the limit of tunnels.
+    pub(crate) fn add_capacity(&self, tunnels: usize) {
+        self.permits.add_permits(tunnels);
+    }
+
     /// Returns the task that serves the next connection.
     ///
     /// # Errors
@@ -76,8 +81,7 @@ impl TunnelListener {
         }
         let (stream, peer) = accepted?;
         let permit = Arc::clone(&self.permits).try_acquire_owned();
-        let permit = permit
-            .map_err(|_| io::Error::other(format!("limit of {MAX_TUNNELS} tunnels reached")))?;
+        let permit = permit.map_err(|_| io::Error::other("limit of tunnels reached"))?;
         let socket = Arc::clone(&self.socket);
         let tls = self.tls.clone();
         let serve = async move {

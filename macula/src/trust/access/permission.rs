@@ -138,6 +138,8 @@ impl<'a> ServiceKind<'a> {
             ("locks", "") => Self::Locks,
             ("jobs", _) => Self::JobAdmin,
             ("bridge" | "importer", "") | ("imports", _) => Self::Bridge,
+            // A hub proves its tag, and checks each call that it forwards.
+            ("hub", "") => Self::Open,
             ("node", "") => Self::Diagnostics,
             ("replica" | "presence" | "dht", "") => Self::SharedState,
             ("publisher" | "topology" | "job-tables", "") | ("retained" | "certificate", _) => {

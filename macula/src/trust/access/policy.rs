@@ -104,7 +104,12 @@ pub struct Denial {
 
 impl Denial {
     pub(crate) fn to_reply(&self) -> Bytes {
-        format!("{WIRE_PREFIX}{self}").into()
+        Self::reply_with(self)
+    }
+
+    /// The reason in a reply, for any denial by the mesh.
+    pub(crate) fn reply_with(message: impl fmt::Display) -> Bytes {
+        format!("{WIRE_PREFIX}{message}").into()
     }
 
     /// Returns the message of a denial, if a policy has denied the call with this reason.

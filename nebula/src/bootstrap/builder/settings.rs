@@ -48,6 +48,7 @@ pub(crate) struct NodeSettings {
     pub(crate) tcp_links: bool,
     pub(crate) unix_links: bool,
     pub(crate) hidden: bool,
+    pub(crate) via_hub: bool,
     pub(crate) partial_mesh: bool,
     pub(crate) seeds: Vec<String>,
     pub(crate) seed_files: Vec<PathBuf>,
@@ -138,7 +139,7 @@ impl NodeSettings {
                 mesh = mesh.relay_tcp(addr);
             }
         }
-        mesh = mesh.hidden(self.hidden).partial_mesh(self.partial_mesh);
+        mesh = mesh.hidden(self.hidden).via_hub(self.via_hub).partial_mesh(self.partial_mesh);
         mesh = mesh.tcp_fallback(self.tcp_fallback);
         mesh = mesh.tcp_links(self.tcp_links).unix_links(self.unix_links);
         if let Some(dir) = &self.runtime_dir {

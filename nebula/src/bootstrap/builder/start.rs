@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use macula::fleet::HUB;
 use macula::sync::Mutex;
 use nebula_util::cancel::SpawnOnDrop;
 use tokio::runtime::Handle;
@@ -30,6 +31,8 @@ use crate::contract::ServiceInfo;
 use crate::contract::by_name::ContractRegistry;
 use crate::diagnostics::{DiagnosticsService, HistoryRecorder, NodeCell};
 use crate::error::{Error, Result};
+use crate::fleet::hub::HubService;
+use crate::hubs::cache::Locations;
 use crate::node::history::NodeHistory;
 use crate::node::signals::ReceivedSignals;
 use crate::node::{Node, SharedNodeState};
@@ -88,7 +91,7 @@ impl NodeBuilder {
             if settings.memory.is_none() {
                 signals.watch_if_pid_1()?;
             }
-            let settings = if settings.has_config() {
+            let mut settings = if settings.has_config() {
                 let configured = tokio::task::spawn_blocking(|| settings.with_overrides()).await;
                 configured.map_err(Error::new)??
             } else {
@@ -103,6 +106,11 @@ impl NodeBuilder {
                 let unmanaged = services.values().map(|served| served.info());
                 unmanaged.chain(managed_infos.iter().copied())
             };
+            settings.via_hub |= infos().any(ServiceInfo::is_served_by_leaves);
+            settings.hidden |= settings.via_hub;
+            infos()
+                .try_for_each(|info| info.check_provider(settings.via_hub))
+                .map_err(Error::msg)?;
             let mut warning = None;
             if let Some(topology) = &settings.topology {
                 topology_cell::check(&settings.name, &node_tags, infos(), topology)?;
@@ -149,6 +157,11 @@ impl NodeBuilder {
             if topology.load().is_some() && !settings.hidden {
                 mesh = mesh.service(topology.service());
             }
+            let hub =
+                (node_tags.contains(HUB) && !settings.hidden).then(Arc::<HubService>::default);
+            if let Some(hub) = &hub {
+                mesh = mesh.service(hub.export());
+            }
             let mesh = mesh.start().await.map_err(Error::new)?;
             if let Some(warning) = warning {
                 warning.log(&settings.name);
@@ -164,11 +177,13 @@ impl NodeBuilder {
             let seed = settings.random_seed.unwrap_or_else(rand::random);
             let routers = Routers::new(settings.overload_protection, seed, Instant::now());
             let statistics = CallStatistics::new(mesh.id(), &settings.name);
+            let locations = Locations::new();
             let monitor = NodeMonitor::new(
                 &settings.name,
                 Arc::clone(&slots),
                 Arc::clone(&routers),
                 Arc::clone(&statistics),
+                Arc::clone(&locations),
                 recorder,
             );
             let refresh_loop = run_refresh_loop(
@@ -205,6 +220,7 @@ impl NodeBuilder {
                 routes: ProviderCache::default(),
                 local_routes: ProviderCache::default(),
                 bridged_routes: ProviderCache::default(),
+                locations,
                 histories: MethodHistories::new(routers, statistics),
                 interceptors: settings.interceptors.clone(),
                 failed_calls: FailedCallLog::default(),
@@ -253,6 +269,7 @@ impl NodeBuilder {
                 let _ = shutdown.await;
                 return Err(error.into());
             }
+            hub.inspect(|hub| hub.start(&node));
             shutdown.disarm();
             Ok(node)
         })

@@ -19,6 +19,7 @@ use crate::client::calling_node::{CallingNode, enter};
 use crate::client::counters;
 use crate::client::encoded_args::EncodedArgs;
 use crate::client::encoding::NegotiatedEncoding;
+use crate::client::error::attempt::Outcome as Cause;
 use crate::client::failed::{FailedAttempt, FailureContext};
 use crate::client::history::MethodHistory;
 use crate::client::observe::record_attempt;
@@ -85,11 +86,15 @@ impl RemoteAttempt {
         let AttemptOptions { began, retains_args, can_fail_over, is_raced, extension, task } =
             options;
         let history = plan.history.as_ref().filter(|_| plan.types_key.is_typed());
-        let cached_encoding = history
-            .and_then(|history| history.encoding(&local_node.mesh, &target.id, plan.types_key));
+        let cached_encoding = history.and_then(|history| match plan.location(&target.id) {
+            Some(location) => history.encoding_for_types(location.types?, plan.types_key),
+            None => history.encoding(&local_node.mesh, &target.id, plan.types_key),
+        });
         let may_request_load = can_fail_over && plan.gets_load_reports() && !plan.policy.is_keyed();
         let ticket = Ticket::remote(began, plan.counts_for_error_rate(), may_request_load);
-        let ticket = plan.router().map(|router| router.begin(&target.id, ticket));
+        let is_delegated = plan.located.as_ref().is_some_and(|it| it.batches.is_some());
+        let ticket =
+            plan.router().filter(|_| !is_delegated).map(|router| router.begin(&target.id, ticket));
         let requests_load = ticket.is_some_and(|ticket| ticket.requests_load);
         let mut request = RemoteRequest {
             local_node: Arc::clone(local_node),
@@ -229,6 +234,14 @@ impl RemoteAttempt {
                 .then_some(rpc::Executed::No),
         };
         let failed = FailedAttempt::new(failure, &context);
+        if let Some(located) = &plan.located
+            && !matches!(
+                failed.attempt.outcome,
+                Cause::Overloaded | Cause::Denied(_) | Cause::Panicked
+            )
+        {
+            located.invalidate();
+        }
         counters::count_failed_attempt(&self.request.local_node.name, &failed.attempt.outcome);
         failed
     }

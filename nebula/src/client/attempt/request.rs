@@ -56,7 +56,7 @@ impl RemoteRequest {
         send_immediately: Option<(Instant, &Waker)>,
     ) -> Result<ResponseFuture, String> {
         let missing = plan.missing_args(self.key);
-        let (encoding, body) = self.encoding.encode((args, payload), missing, retains_args)?;
+        let (encoding, mut body) = self.encoding.encode((args, payload), missing, retains_args)?;
         self.encoding = encoding;
         let mut request = Request {
             method: plan.wire_id(),
@@ -76,7 +76,16 @@ impl RemoteRequest {
         self.requests_run_time =
             self.requests_run_time && request.headers.insert_optional(RUN_TIME_HEADER, value);
         let mesh = &self.local_node.mesh;
-        let node = self.target.id;
+        let mut node = self.target.id;
+        if let Some(located) = &plan.located {
+            let to = &located.get(&node).ok_or("no hub has listed the node")?.recipient;
+            if let Some(batches) = &located.batches {
+                // Only a resend has a task, because a multicast call sends nothing until it is polled.
+                return Ok(batches.call(to, request, body.tail, send_immediately.is_some()));
+            }
+            node = mesh.sign_call(to, &located.address, &mut request, &mut body.tail);
+            request.headers.insert_optional(HINTS_HEADER, &self.hints(plan).to_header_value());
+        }
         Ok(match plan.streams {
             None => mesh.call_vectored(node, request, body.tail, send_immediately),
             Some(options) => {
@@ -91,6 +100,16 @@ impl RemoteRequest {
         })
     }
 
+    fn hints(&self, plan: &CallPlan) -> CallHints {
+        let is_positional = matches!(self.encoding, NegotiatedEncoding::SameTypes(_));
+        CallHints {
+            is_idempotent: plan.idempotent,
+            leaves_if_silent: self.aborts_if_unresponsive,
+            has_streams: plan.streams.is_some(),
+            can_use_names: is_positional && !self.needs_same_types,
+        }
+    }
+
     /// Tells a bridge what it needs to choose a node as this node would.
     fn add_bridge_headers(&self, plan: &CallPlan, headers: &mut Headers) -> Result<(), String> {
         if let Some(version) = &plan.version {
@@ -98,14 +117,7 @@ impl RemoteRequest {
                 .insert(VERSION_HEADER, &version.to_string())
                 .map_err(|full| full.to_string())?;
         }
-        let is_positional = matches!(self.encoding, NegotiatedEncoding::SameTypes(_));
-        let hints = CallHints {
-            is_idempotent: plan.idempotent,
-            leaves_if_silent: self.aborts_if_unresponsive,
-            has_streams: plan.streams.is_some(),
-            can_use_names: is_positional && !self.needs_same_types,
-        };
-        headers.insert_optional(HINTS_HEADER, &hints.to_header_value());
+        headers.insert_optional(HINTS_HEADER, &self.hints(plan).to_header_value());
         let readable = match (self.encoding, plan.types_key) {
             (NegotiatedEncoding::Samples(Some(theirs)), _) => key_text(theirs),
             (NegotiatedEncoding::FieldNames(Some(theirs)), TypesKey::Known(ours)) => {

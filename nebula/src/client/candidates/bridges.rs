@@ -92,7 +92,7 @@ impl Candidates {
                 nodes
             });
         let bridged_id = Some(id);
-        (!nodes.is_empty()).then_some(Self { nodes, local_index: None, bridged_id })
+        (!nodes.is_empty()).then_some(Self { nodes, local_index: None, bridged_id, located: None })
     }
 
     /// Returns bridges instead of these nodes if all the nodes are unresponsive and a bridge is

@@ -6,6 +6,7 @@
 
 pub(crate) mod bridges;
 mod denials;
+pub(crate) mod hubs;
 pub(crate) mod names;
 pub(crate) mod pick;
 mod providers;
@@ -29,6 +30,7 @@ use crate::client::reply::NodeRef;
 use crate::cluster::logic::snapshot::Path;
 use crate::contract::ProviderWaitLimit;
 use crate::contract::method::SignatureKey;
+use crate::hubs::located::Located;
 
 /// The nodes that serve a method and match the targets of the call, sorted by name or in the order
 /// of its replica set.
@@ -39,6 +41,8 @@ pub(crate) struct Candidates {
     pub(crate) local_index: Option<usize>,
     /// The wire id of the method on the nodes, if they are bridges.
     pub(crate) bridged_id: Option<u64>,
+    /// Where the nodes are, if they are behind hubs.
+    pub(crate) located: Option<Arc<Located>>,
 }
 
 /// The reason why a call has no candidate.
@@ -99,6 +103,9 @@ impl Candidates {
     ) -> Result<Self, NoCandidates> {
         match Self::try_find(local_node, plan) {
             Some(found) => found,
+            None if plan.via_hubs.is_some() => {
+                Box::pin(Self::find_via_hubs(local_node, plan)).await
+            }
             // The future is large, and hardly any call needs it.
             None => Box::pin(Self::wait_for(local_node, plan)).await,
         }
@@ -110,22 +117,11 @@ impl Candidates {
         local_node: &CallingNode,
         plan: &CallPlan,
     ) -> Option<Result<Self, NoCandidates>> {
-        if local_node.has_stopped() {
-            let why = "the calling node has been shut down; call through a running node";
-            return Some(Err(NoCandidates::Final(plan.empty_report().with_fatal_error(why))));
+        if let Err(error) = Self::check(local_node, plan) {
+            return Some(Err(error));
         }
-        if let (TargetFilter::Selector(selector), Some(declared)) = (&plan.targets, &plan.topology)
-            && let Err(unknown) = declared.topology.check(selector)
-        {
-            return Some(Err(NoCandidates::Final(
-                plan.empty_report().with_fatal_error(&unknown.to_string()),
-            )));
-        }
-        if let TargetFilter::Among(replicas) = &plan.targets
-            && replicas.sets.iter().any(Vec::is_empty)
-        {
-            let why = "the replica set is empty; pass at least one node name to `among`";
-            return Some(Err(NoCandidates::Final(plan.empty_report().with_fatal_error(why))));
+        if plan.via_hubs.is_some() {
+            return Self::cached_via_hubs(local_node, plan);
         }
         if !local_node.mesh.has_joined() {
             return None;
@@ -141,13 +137,35 @@ impl Candidates {
         })
     }
 
+    /// Rejects a call that no change of the cluster would help.
+    #[inline]
+    pub(crate) fn check(local_node: &CallingNode, plan: &CallPlan) -> Result<(), NoCandidates> {
+        let reject =
+            |why: &str| Err(NoCandidates::Final(plan.empty_report().with_fatal_error(why)));
+        if local_node.has_stopped() {
+            return reject("the calling node has been shut down; call through a running node");
+        }
+        match (&plan.targets, &plan.topology) {
+            (TargetFilter::Selector(selector), Some(declared)) => {
+                declared.topology.check(selector).or_else(|unknown| reject(&unknown.to_string()))
+            }
+            (TargetFilter::Among(replicas), _) if replicas.sets.iter().any(Vec::is_empty) => {
+                reject("the replica set is empty; pass at least one node name to `among`")
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Finds the candidates among the currently known nodes, even if others may still appear.
     pub(crate) fn find_now(
         local_node: &CallingNode,
         plan: &CallPlan,
     ) -> Result<Self, NoCandidates> {
         let known = Self::try_find(local_node, plan);
-        known.unwrap_or_else(|| Self::search(local_node, plan, &local_node.mesh.view()))
+        known.unwrap_or_else(|| match plan.via_hubs {
+            Some(_) => Err(NoCandidates::Transient(hubs::not_looked_up(plan))),
+            None => Self::search(local_node, plan, &local_node.mesh.view()),
+        })
     }
 
     /// Searches the view once.
@@ -169,7 +187,7 @@ impl Candidates {
                 if !nodes.is_empty() {
                     let position = |_| nodes.iter().position(|node| node.id == local_node.id());
                     let local_index = plan.local.as_ref().and_then(position);
-                    let candidates = Self { nodes, local_index, bridged_id: None };
+                    let candidates = Self { nodes, local_index, bridged_id: None, located: None };
                     return Ok(candidates.or_bridges_if_unresponsive(local_node, plan, view));
                 }
                 // Only the reason is of interest.
@@ -199,7 +217,7 @@ impl Candidates {
 
     pub(crate) fn from_nodes(local_node: &CallingNode, nodes: Vec<NodeRef>) -> Self {
         let local_index = nodes.iter().position(|node| node.id == local_node.id());
-        Self { nodes: nodes.into(), local_index, bridged_id: None }
+        Self { nodes: nodes.into(), local_index, bridged_id: None, located: None }
     }
 }
 

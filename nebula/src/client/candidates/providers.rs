@@ -44,9 +44,9 @@ impl Candidates {
 }
 
 impl CallProviders<'_> {
-    /// Rules apply neither to bridges nor to actors.
+    /// Rules apply neither to bridges, nor behind hubs, nor to actors.
     fn rules(&self) -> Option<&CallRouting> {
-        let rules = self.plan.routing.as_deref()?;
+        let rules = self.plan.routing.as_deref().filter(|_| self.plan.via_hubs.is_none())?;
         (self.candidates.bridged_id.is_none() && !self.plan.policy.is_keyed()).then_some(rules)
     }
 
@@ -72,6 +72,11 @@ impl Providers for CallProviders<'_> {
     fn policy(&self) -> Policy {
         let Self { local_node, plan, .. } = self;
         match (plan.policy, self.candidates.nodes.first()) {
+            (Policy::Keyed(key), _)
+                if plan.located.as_ref().is_some_and(|it| it.summary.is_exclusive) =>
+            {
+                Policy::Keyed(key.of_part())
+            }
             (Policy::Keyed(key), Some(first)) => Policy::Keyed(peers::placement_key(
                 &local_node.mesh,
                 &first.id,
@@ -100,6 +105,13 @@ impl Providers for CallProviders<'_> {
         let mesh = &self.local_node.mesh;
         let mut candidate = if self.local() == Some(index) {
             self.describe_local(index)
+        } else if let Some(location) = self.plan.location(&self.id(index)) {
+            Candidate {
+                // Without one, the driver would try to dial the node.
+                round_trip: Some(location.round_trip.unwrap_or_default()),
+                is_unreachable: location.round_trip.is_none() || location.has_lost_hub(mesh),
+                ..Candidate::new(index, self.id(index))
+            }
         } else {
             peers::describe(mesh, index, self.id(index))
         };

@@ -18,7 +18,7 @@ use crate::contract::ProviderWaitLimit;
 /// cluster, since such a node may turn out to be dead. Also how long a call waits for a provider
 /// after a cluster change: a record arrives within milliseconds, and a service restarts within
 /// about a second.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long after startup a node's calls wait for a provider while nodes are missing. Nodes that
 /// are started together are usually up by then.
 const STARTUP_WINDOW: Duration = Duration::from_secs(10);

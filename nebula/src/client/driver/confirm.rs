@@ -14,6 +14,11 @@ use crate::client::peers;
 impl CallDriver {
     /// Continues with the next candidate that answers a ping, or else with bridges.
     pub(crate) fn ping_candidates<'a>(mut self: Box<Self>) -> CandidateSearch<'a> {
+        if self.plan.via_hubs.is_some() {
+            // Only the hubs can tell which nodes respond.
+            return self.search(None, None);
+        }
+
         let node = self.local_node.clone();
         let ping_candidates = async move {
             let Self { local_node, plan, candidates, route, log, .. } = &mut *self;

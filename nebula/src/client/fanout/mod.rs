@@ -11,6 +11,7 @@ pub(crate) mod agreed;
 pub(crate) mod all;
 mod deadlines;
 mod hedging;
+mod hubs;
 pub(crate) mod multicast;
 pub(crate) mod prepared;
 pub(crate) mod quorum;

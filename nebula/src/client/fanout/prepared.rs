@@ -28,6 +28,7 @@ use crate::client::observe::{CallObservers, in_span, observe_call};
 use crate::client::plan::{CallPlan, CallStart};
 use crate::client::reply::NodeRef;
 use crate::client::state::ClientBackend;
+use crate::hubs::located::Located;
 use crate::payload::values::CallPayload;
 
 /// A multicast call whose targets are known, and that has sent nothing yet.
@@ -197,6 +198,21 @@ impl PreparedCall {
         let request = self.requests[at].as_mut().map_err(|error| error.clone())?;
         request.start(&self.call.targets, (index, node), restarts_timeout)
     }
+
+    /// Like [`start_on`](Self::start_on), for a target of a rolling call that was looked up again.
+    pub(super) fn start_at(
+        &mut self,
+        index: usize,
+        node: &NodeRef,
+        located: Arc<Located>,
+    ) -> StartedAttempt {
+        let request = self.requests[0].as_mut().map_err(|error| error.clone())?;
+        let listed = Arc::clone(&request.plan);
+        Arc::make_mut(&mut request.plan).located = Some(located);
+        let started = request.start(&self.call.targets, (index, node), true);
+        request.plan = listed;
+        started
+    }
 }
 
 impl Request {
@@ -208,6 +224,7 @@ impl Request {
     ) -> StartedAttempt {
         let Self { local_node, plan, margin, payload, args, new_reply_payload } = self;
         let began = Instant::now();
+        super::hubs::check_located(plan, node, restarts_timeout)?;
         let mut plan = Arc::clone(plan);
         if let Some(id) = targets.bridged_ids.get(index) {
             Arc::make_mut(&mut plan).bridged_id = Some(*id);

@@ -11,13 +11,15 @@ use futures_util::stream::{self, BoxStream, FuturesUnordered, StreamExt};
 use macula::rpc::Headers;
 use tokio::time::sleep;
 
+use super::hubs::{Relocated, Relocator};
 use super::multicast::{Multicast, ObserverSet};
-use super::prepared::PreparedCall;
+use super::prepared::{PreparedCall, StartedAttempt};
 use super::successors::Successors;
 use super::targets::FanoutKind;
 use super::{FanoutAttemptResult, ReplyClassifier};
 use crate::client::calling_node::in_runtime;
 use crate::client::error::CallError;
+use crate::client::error::attempt::Executed;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::not_a_future::not_a_future;
@@ -116,6 +118,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> Rolling<'a, T, E> {
         let scheduler = RollingScheduler {
             nodes: prepared.call.targets.nodes.to_vec(),
             successors: Successors::new(&prepared),
+            relocator: Relocator::new(&prepared),
             prepared,
             batch,
             pause,
@@ -177,19 +180,71 @@ struct RollingScheduler<'a> {
     /// The targets, or the nodes that have replaced them.
     nodes: Vec<NodeRef>,
     successors: Option<Successors>,
+    relocator: Option<Relocator>,
     batch: usize,
     pause: Option<Duration>,
     /// `None` once the call has stopped.
     stop: Option<BoxFuture<'a, ()>>,
-    in_flight: FuturesUnordered<BoxFuture<'static, FanoutAttemptResult>>,
+    in_flight: FuturesUnordered<BoxFuture<'static, Progress>>,
     /// The index of the first target that was neither called nor skipped.
     next: usize,
 }
 
+enum Progress {
+    Finished(FanoutAttemptResult),
+    /// The search for the target with this index has ended.
+    Searched(usize, (Option<Relocated>, CallError)),
+}
+
+impl Progress {
+    fn after(index: usize, started: StartedAttempt) -> BoxFuture<'static, Self> {
+        match started {
+            Ok((attempt, _)) => attempt.map(Self::Finished).boxed(),
+            Err(error) => ready(Self::Finished((index, Err(error)))).boxed(),
+        }
+    }
+}
+
 impl RollingScheduler<'_> {
-    /// Starts the attempts that are due, and returns the next result.
+    /// Returns the next final result. A leaf keeps its slot while it is looked up again.
     async fn next_result(&mut self) -> Option<FanoutAttemptResult> {
-        let Self { prepared, nodes, successors, batch, pause, stop, in_flight, next } = self;
+        loop {
+            let next = match (self.next_progress().await?, &mut self.relocator) {
+                (Progress::Finished((index, Err(error))), Some(relocator)) => {
+                    match relocator.after_failure(index, &self.nodes[index], error) {
+                        Ok(search) => search.map(move |it| Progress::Searched(index, it)).boxed(),
+                        Err(error) => return Some((index, Err(error))),
+                    }
+                }
+                (Progress::Finished(result), _) => return Some(result),
+                (Progress::Searched(index, (found, error)), relocator) => {
+                    self.stop.take_if(|signal| signal.now_or_never().is_some());
+                    if self.stop.is_none() && error.executed() == Executed::No {
+                        return Some((index, Err(CallError::Cancelled(AttemptLog::default()))));
+                    }
+                    let is_claimed = |(node, _): &Relocated| {
+                        relocator.as_mut().is_some_and(|it| it.claim(&self.nodes[index], node))
+                    };
+                    let Some((node, located)) =
+                        found.filter(|_| self.stop.is_some()).filter(is_claimed)
+                    else {
+                        return Some((index, Err(error)));
+                    };
+                    self.nodes[index] = node;
+                    Progress::after(
+                        index,
+                        self.prepared.start_at(index, &self.nodes[index], located),
+                    )
+                }
+            };
+            self.in_flight.push(next);
+        }
+    }
+
+    /// Starts the attempts that are due, and waits for one of those in flight.
+    async fn next_progress(&mut self) -> Option<Progress> {
+        let Self { prepared, nodes, successors, relocator, batch, pause, stop, in_flight, next } =
+            self;
         // A ready result may stop the call, so check for one before starting new attempts.
         if let Some(Some(result)) = in_flight.next().now_or_never() {
             return Some(result);
@@ -217,11 +272,11 @@ impl RollingScheduler<'_> {
                 () = wait_until_due => {}
                 Some(result) = in_flight.next() => return Some(result),
             }
-            in_flight.push(match prepared.start_on(index, node, true) {
-                Ok((attempt, _)) => attempt.result,
-                Err(error) => ready((index, Err(error))).boxed(),
-            });
+            in_flight.push(Progress::after(index, prepared.start_on(index, node, true)));
             *next += 1;
+        }
+        if let Some(relocator) = relocator.as_ref().filter(|_| stop.is_none()) {
+            relocator.stop.cancel();
         }
         in_flight.next().await
     }

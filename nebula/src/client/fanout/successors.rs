@@ -32,10 +32,11 @@ pub(super) struct Successors {
 }
 
 impl Successors {
-    /// Returns `None` if the targets were chosen by id, or are clusters.
+    /// Returns `None` if the targets were chosen by id, are clusters, or are behind hubs.
     pub(super) fn new(prepared: &PreparedCall) -> Option<Self> {
         let targets = &prepared.call.targets;
-        let has_names = targets.roster.is_some() || targets.replicas.is_some();
+        let has_names = (targets.roster.is_some() || targets.replicas.is_some())
+            && prepared.plan()?.via_hubs.is_none();
         Some(Self {
             local_node: prepared.call.local_node.clone().filter(|_| has_names)?,
             plan: Arc::clone(prepared.plan()?),
@@ -49,15 +50,7 @@ impl Successors {
     pub(super) async fn resolve(&mut self, target: &NodeRef) -> NodeRef {
         let Self { local_node, plan, eligible, view, assigned } = self;
         let mesh = &local_node.mesh;
-        let timeout = plan.time_budget.deadline().saturating_duration_since(plan.started);
-        let max_wait = match plan.wait {
-            ProviderWaitLimit::UntilDeadline => timeout,
-            ProviderWaitLimit::WhileLikely if target.known_id().is_some() => {
-                timeout.min(RESTART_TIMEOUT)
-            }
-            ProviderWaitLimit::WhileLikely | ProviderWaitLimit::NoWait => Duration::ZERO,
-        };
-        let until = Instant::now() + max_wait;
+        let until = Instant::now() + max_wait(plan, target);
         loop {
             let revision = local_node.live.revision();
             let current = mesh.view();
@@ -81,5 +74,17 @@ impl Successors {
                 return target.clone();
             }
         }
+    }
+}
+
+/// How long a rolling call waits for a target that is gone at its turn.
+pub(super) fn max_wait(plan: &CallPlan, target: &NodeRef) -> Duration {
+    let timeout = plan.time_budget.deadline().saturating_duration_since(plan.started);
+    match plan.wait {
+        ProviderWaitLimit::UntilDeadline => timeout,
+        ProviderWaitLimit::WhileLikely if target.known_id().is_some() => {
+            timeout.min(RESTART_TIMEOUT)
+        }
+        ProviderWaitLimit::WhileLikely | ProviderWaitLimit::NoWait => Duration::ZERO,
     }
 }

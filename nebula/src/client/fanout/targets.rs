@@ -46,7 +46,7 @@ impl FanoutKind {
         }
     }
 
-    fn is_majority(&self) -> bool {
+    pub(super) fn is_majority(&self) -> bool {
         matches!(self, Self::Quorum(threshold) if threshold.counts_configured())
     }
 }
@@ -82,6 +82,11 @@ impl Targets {
         pick: Option<NodePicker<'_>>,
         may_wait: bool,
     ) -> Self {
+        if plan.via_hubs.is_some() {
+            let found = Box::pin(Self::find_via_hubs(local_node, plan, kind)).await;
+            return found
+                .unwrap_or_else(|it| Self { why: Some(it.into_report(plan)), ..Self::default() });
+        }
         // A bridge is not a replica, so only a call that names clusters leaves this cluster.
         plan.is_local_cluster_only |= !plan.method.names().0.contains('@');
         // The selector check, the targets and the total must all use the same topology.
@@ -178,7 +183,7 @@ impl Targets {
     }
 
     /// One target per member. `found` has the eligible members, in the same order.
-    fn members(replicas: &Arc<ReplicaSet>, found: &[NodeRef]) -> Self {
+    pub(super) fn members(replicas: &Arc<ReplicaSet>, found: &[NodeRef]) -> Self {
         let mut found = found.iter().peekable();
         let mut missing = Vec::new();
         let nodes = replicas.names.iter().map(|name| {

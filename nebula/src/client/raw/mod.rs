@@ -174,6 +174,22 @@ impl<'a, V: Wire> RawCall<'a, V> {
         self
     }
 
+    /// Declares that [leaves](crate::guide::fleets) serve the method. This is never guessed, because
+    /// a stolen device could then attract the calls of any service.
+    ///
+    /// It has no effect if this program has the method's contract, which then decides.
+    ///
+    /// ```
+    /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
+    /// let version = node.call_raw("Till", "version", serde_json::json!([])).leaves().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn leaves(mut self) -> Self {
+        self.method.declare_served_by_leaves();
+        self
+    }
+
     /// Redacts the method's own errors, for gateways whose clients are outside the cluster.
     ///
     /// An error that has a [status](Status) is replaced by the [public](crate::IntoStatus::public)

@@ -27,6 +27,8 @@ const MIN_CANCELLED_WAIT: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy)]
 pub(crate) struct CallRecorder<'a> {
     pub(crate) statistics: &'a MethodStatistics,
+    /// Leaves are counted together, or they would crowd the members out of the table.
+    pub(crate) is_per_node: bool,
     pub(crate) origin: CallingService,
     pub(crate) started: Instant,
     pub(crate) deadline: Instant,
@@ -129,7 +131,13 @@ impl CallRecorder<'_> {
     #[inline]
     fn record(self, target: Target<'_>, calls: FinishedCalls, message: &mut dyn FnMut() -> String) {
         let state = &mut self.statistics.state.lock();
-        self.statistics.record_in(state, self.origin, target, calls, message);
+        self.statistics.record_in(
+            state,
+            self.origin,
+            target.filter(|_| self.is_per_node),
+            calls,
+            message,
+        );
     }
 }
 

@@ -94,7 +94,10 @@ impl Departure {
     /// forgotten. Returns `false` for a node that exposed no services and ran for less than a
     /// minute.
     pub fn is_missed(&self) -> bool {
-        let had_role = !self.services.is_empty() || self.was_relay || self.was_voter;
+        let had_role = !self.services.is_empty()
+            || self.was_relay
+            || self.was_voter
+            || self.tags.iter().any(|tag| tag == macula::fleet::HUB);
         let is_resolved =
             self.has_left || self.is_forgotten || self.is_revoked || self.replaced_by.is_some();
         !is_resolved && (had_role || self.uptime >= MAX_SCRIPT_UPTIME)
@@ -228,6 +231,13 @@ impl DepartureTable {
     #[cfg(any(test, feature = "metrics"))]
     pub(crate) fn missing_count(&self) -> usize {
         self.by_name.values().filter(|(departure, _)| departure.is_missed()).count()
+    }
+
+    /// The names of the [missed](Departure::is_missed) nodes that had this tag.
+    pub(crate) fn missed_with_tag(&self, tag: &str) -> Vec<String> {
+        let missed =
+            self.by_name.values().map(|(departure, _)| departure).filter(|it| it.is_missed());
+        missed.filter(|it| it.tags.iter().any(|it| it == tag)).map(|it| it.name.clone()).collect()
     }
 
     /// All departures, by name.

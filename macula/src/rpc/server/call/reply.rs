@@ -60,7 +60,11 @@ impl IncomingCall {
                 }
                 self.channel.server.rejections.record(status);
                 if status == ReplyStatus::Denied {
-                    self.channel.log_denied_call(self.method, "the service has denied the call");
+                    self.channel.log_denied_call(
+                        self.control.origin(),
+                        self.method,
+                        "the service has denied the call",
+                    );
                 }
                 let mut answer = Answer::from(body);
                 if let (ReplyStatus::Draining, Some(reason)) = (status, headers.get(REASON_HEADER))

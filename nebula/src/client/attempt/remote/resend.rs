@@ -35,7 +35,15 @@ impl RemoteAttempt {
         let is_bridged = plan.bridged_id.is_some();
         match (&response.result, self.request.encoding) {
             (Ok(samples), NegotiatedEncoding::Samples(theirs)) => {
-                match check_replies(samples, plan.method.info(), payload) {
+                let mut check = || check_replies(samples, plan.method.info(), payload);
+                let checked =
+                    match self.history.as_ref().zip(theirs).filter(|_| plan.located.is_some()) {
+                        Some((history, theirs)) => {
+                            history.check_samples(theirs, plan.types_key, samples, check)
+                        }
+                        None => check(),
+                    };
+                match checked {
                     Ok(()) => Ok(Some(NegotiatedEncoding::FieldNames(theirs))),
                     // Another node behind the bridge may have the caller's types.
                     Err(_) if is_bridged && !self.request.needs_same_types => {
@@ -62,7 +70,13 @@ impl RemoteAttempt {
                 Ok(Some(NegotiatedEncoding::Samples(Some(*theirs))))
             }
             (Err(failure), encoding) if self.resends < MAX_RESENDS => {
-                Ok(encoding.fallback_after(failure, self.request.key, plan.types_key))
+                let next = encoding.fallback_after(failure, self.request.key, plan.types_key);
+                Ok(match (next, self.history.as_ref().filter(|_| plan.located.is_some())) {
+                    (Some(NegotiatedEncoding::Samples(Some(theirs))), Some(history)) => {
+                        history.encoding_for_types(theirs, plan.types_key).or(next)
+                    }
+                    _ => next,
+                })
             }
             _ => Ok(None),
         }
@@ -90,7 +104,7 @@ impl RemoteAttempt {
 
     fn cache_encoding(&self, plan: &CallPlan) {
         let RemoteRequest { local_node, target, encoding, .. } = &self.request;
-        if let Some(history) = &self.history {
+        if let Some(history) = self.history.as_ref().filter(|_| plan.located.is_none()) {
             history.set_encoding(&local_node.mesh, target.id, plan.types_key, *encoding);
         }
     }

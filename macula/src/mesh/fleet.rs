@@ -1,0 +1,40 @@
+//! Fleets: leaves that serve and call through one connection to a hub.
+//!
+//! A leaf finds a hub (`search.rs`) and stays attached to it (`attachment.rs`). The hub (`hub.rs`)
+//! keeps the leaf's record in its `table.rs`, so attachments never reach gossip. Calls in both
+//! directions are [signed](crate::rpc::signed) (`send.rs`), and the hub checks them (`forward.rs`).
+//! A multicast call sends one request per hub (`batch.rs`), which the hub fans out (`multicast.rs`).
+//!
+//! The crate `nebula` serves a hub's methods, and looks leaves up, because that needs selectors.
+
+pub(super) mod attachment;
+pub(crate) mod batch;
+pub(crate) mod forward;
+pub(super) mod hub;
+mod multicast;
+pub(super) mod search;
+pub(crate) mod send;
+pub(crate) mod table;
+
+use nebula_util::fnv::method_id;
+
+use crate::directory::NodeRecord;
+use crate::rpc::channel::Channel;
+use crate::wire::FleetMessage;
+
+/// The tag that makes a member a hub, and the name of its service.
+pub const HUB: &str = "nebula.hub";
+/// The wire id of the method that forwards one call.
+pub const FORWARD: u64 = method_id(HUB, "forward");
+/// The wire id of the method that forwards a call to many leaves.
+pub const MULTICAST: u64 = method_id(HUB, "multicast");
+
+/// Whether the node may have leaves. A hub withdraws its service once it has handed all of them over.
+pub fn is_hub(record: &NodeRecord) -> bool {
+    record.tags.contains(HUB) && record.services.iter().any(|service| service.name == HUB)
+}
+
+fn notify(channel: &Channel, message: FleetMessage) {
+    // If the link has closed, the leaf attaches again.
+    let _ = channel.link.lane.push(&message.into());
+}

@@ -1,0 +1,351 @@
+//! A leaf's connection to its hub: heartbeats, changes of its services, and moves.
+//!
+//! A move is make-before-break. Both hubs list the leaf for a while, so that a caller which asks
+//! them one after the other cannot miss it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::{HUB, notify};
+use crate::directory::NodeStatus;
+use crate::identity::NodeId;
+use crate::mesh::Mesh;
+use crate::mesh::cluster::Cluster;
+use crate::mesh::components::Core;
+use crate::mesh::connections::Connections;
+use crate::mesh::local::LocalNode;
+use crate::mesh::own_record::RecordPublisher;
+use crate::mesh::trust::TrustEnforcer;
+use crate::mesh::upkeep::ConnectionSupervisor;
+use crate::rpc::channel::{Channel, ControlMessageHandler};
+use crate::sync::Mutex;
+use crate::transport::link::{LaneStream, PeerLink};
+use crate::wire::fleet_message::{CurrentHub, HubAddr, HubList, Offer, Rejection};
+use crate::wire::{FleetMessage, Message, TrustMessage};
+
+/// How long the former hub still lists the leaf.
+const MOVE_OVERLAP: Duration = Duration::from_secs(2);
+/// Keeps the mappings of most NATs alive.
+const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(20);
+/// How long a hub may take to answer a heartbeat, on top of four round trips.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The leaves of a lost hub reconnect at random times within this period.
+const RECONNECT_SPREAD: Duration = Duration::from_millis(500);
+
+impl Mesh {
+    /// Returns the hub to which this leaf is attached now.
+    ///
+    /// ```
+    /// # fn example(leaf: &macula::Mesh) {
+    /// let is_online = leaf.hub().is_some();
+    /// # }
+    /// ```
+    pub fn hub(&self) -> Option<NodeId> {
+        Some(self.0.attachment.state.borrow().channel.as_ref()?.link.peer.id)
+    }
+
+    /// Whether this node attaches to a hub.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_via_hub(&self) -> bool {
+        self.0.core.local.is_via_hub
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct AttachmentState {
+    pub(super) channel: Option<Arc<Channel>>,
+    pub(super) known_hubs: Vec<HubAddr>,
+    /// When to look for a hub, because the last one is lost or draining.
+    pub(super) move_at: Option<Instant>,
+    pub(super) is_unresponsive: bool,
+    /// The hub's last answer: its time, its number of leaves, and its idle timeout.
+    confirmed: Option<(Instant, u32, Duration)>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AttachError {
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+    #[error("the node's release has no hubs; upgrade it")]
+    OldRelease,
+    #[error("the node did not answer the request to attach")]
+    Unanswered,
+    #[error("{0}")]
+    Dial(String),
+}
+
+type PendingAttach = (Arc<Channel>, oneshot::Sender<Result<(), Rejection>>);
+
+pub(in crate::mesh) struct Attachment {
+    local: Arc<LocalNode>,
+    cluster: Arc<Cluster>,
+    connections: Arc<Connections>,
+    publisher: Arc<RecordPublisher>,
+    enforcer: Arc<TrustEnforcer>,
+    supervisor: Arc<ConnectionSupervisor>,
+    pub(super) state: watch::Sender<AttachmentState>,
+    pending: Mutex<Option<PendingAttach>>,
+}
+
+impl Attachment {
+    pub(in crate::mesh) fn new(
+        core: &Core,
+        publisher: &Arc<RecordPublisher>,
+        enforcer: &Arc<TrustEnforcer>,
+        supervisor: &Arc<ConnectionSupervisor>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: core.local.clone(),
+            cluster: core.cluster.clone(),
+            connections: core.connections.clone(),
+            publisher: publisher.clone(),
+            enforcer: enforcer.clone(),
+            supervisor: supervisor.clone(),
+            state: watch::Sender::default(),
+            pending: Mutex::default(),
+        })
+    }
+
+    /// Sets up a dialled connection. Unless the leaf attaches by it, it reaches its idle timeout.
+    pub(in crate::mesh) fn open_channel(
+        self: &Arc<Self>,
+        link: (Arc<PeerLink>, LaneStream),
+    ) -> Arc<Channel> {
+        let channel = Channel::start(link, self.local.server.clone(), Arc::clone(self));
+        self.connections.pool().retire(channel.clone());
+        channel
+    }
+
+    /// Asks the peer to become this leaf's hub, in any case or only `if_better`.
+    pub(super) async fn request(
+        &self,
+        channel: &Arc<Channel>,
+        if_better: bool,
+    ) -> Result<(), AttachError> {
+        if !channel.link.supports_fleets() {
+            channel.link.close();
+            return Err(AttachError::OldRelease);
+        }
+        let (sender, answer) = oneshot::channel();
+        *self.pending.lock() = Some((channel.clone(), sender));
+        let current = self.describe_hub(channel).filter(|_| if_better);
+        let offer = self.offer();
+        notify(
+            channel,
+            FleetMessage::Attach { offer: offer.clone(), clock: self.clock(), current },
+        );
+        let answer = channel.link.closed.run_until_cancelled(answer);
+        let answer = timeout(self.local.limits.admission_timeout, answer).await;
+        *self.pending.lock() = None;
+        let result = match answer {
+            Ok(Some(Ok(answer))) => answer.map_err(AttachError::from),
+            _ => Err(AttachError::Unanswered),
+        };
+        match result {
+            Ok(()) if self.offer() != offer => self.publisher.leaf_changed.notify_one(),
+            Ok(()) => {}
+            Err(_) => channel.link.close(),
+        }
+        result
+    }
+
+    fn describe_hub(&self, alternative: &Channel) -> Option<CurrentHub> {
+        let state = self.state.borrow();
+        let link = &state.channel.as_ref()?.link;
+        // UDP is worth a move, whatever the load.
+        let leaves = match (link.is_tunnelled, alternative.link.is_tunnelled) {
+            (true, false) => u32::MAX,
+            (false, true) => 0,
+            _ => state.confirmed?.1,
+        };
+        let credential = link.trust.lock().proofs.credential.to_vec();
+        Some(CurrentHub { id: link.peer.id, credential, leaves })
+    }
+
+    fn clock(&self) -> u64 {
+        self.local.server.verifier.clock.at(Instant::now())
+    }
+
+    fn offer(&self) -> Offer {
+        let server = &self.local.server;
+        let table = server.services.load_full();
+        let mut record =
+            self.cluster.state().local_record().record().with_services(table.records());
+        record.addrs.clear();
+        if server.is_draining() {
+            record.status = NodeStatus::Draining;
+        }
+        let mut offer =
+            Offer { record, types: Default::default(), open_methods: Default::default() };
+        for service in table.services().iter().filter(|service| service.advertised) {
+            for (index, method) in service.methods.iter().enumerate() {
+                offer.types.extend(
+                    crate::rpc::server::types_key(service, index).map(|key| (method.id, key)),
+                );
+                offer.open_methods.extend(service.handler.is_open_to_leaves().then_some(method.id));
+            }
+        }
+        offer
+    }
+
+    /// Sends heartbeats and changed offers, and notices a hub that stops answering.
+    pub(in crate::mesh) async fn keep_alive(self: Arc<Self>) {
+        let mut sent_at = Instant::now();
+        let mut was_unresponsive = false;
+        loop {
+            let has_changed = tokio::select! {
+                () = self.publisher.leaf_changed.notified() => true,
+                () = sleep_until(self.local.tasks.next_tick(Duration::from_secs(1))) => false,
+            };
+            let attached = {
+                let state = self.state.borrow();
+                state.channel.clone().zip(state.confirmed)
+            };
+            let Some((channel, (confirmed_at, _, idle_timeout))) = attached else { continue };
+            if has_changed {
+                notify(&channel, FleetMessage::Offer(self.offer()));
+                continue;
+            }
+            let interval = idle_timeout.min(self.local.limits.idle_timeout) * 2 / 3;
+            if sent_at.elapsed() >= interval.min(MAX_HEARTBEAT_INTERVAL) {
+                notify(&channel, FleetMessage::Heartbeat { clock: self.clock() });
+                sent_at = Instant::now();
+            }
+            let max_wait = HEARTBEAT_TIMEOUT + 4 * channel.link.last_round_trip();
+            let is_overdue = confirmed_at < sent_at
+                && sent_at.elapsed().min(channel.link.time_since_received()) >= max_wait;
+            // Two rounds, so that a short stall of the hub starts no reconnect storm.
+            let is_unresponsive = is_overdue || (was_unresponsive && channel.is_unresponsive());
+            was_unresponsive = channel.is_unresponsive();
+            self.change_if_current(&channel, |state| {
+                std::mem::replace(&mut state.is_unresponsive, is_unresponsive) != is_unresponsive
+            });
+        }
+    }
+
+    /// `change` returns whether the search for a hub must be woken.
+    fn change_if_current(
+        &self,
+        channel: &Arc<Channel>,
+        change: impl FnOnce(&mut AttachmentState) -> bool,
+    ) {
+        self.state.send_if_modified(|state| {
+            state.channel.as_ref().is_some_and(|it| Arc::ptr_eq(it, channel)) && change(state)
+        });
+    }
+
+    fn on_fleet_message(&self, channel: &Arc<Channel>, message: FleetMessage) {
+        let pending = || Some(self.pending.lock().take_if(|it| Arc::ptr_eq(&it.0, channel))?.1);
+        match message {
+            FleetMessage::Attached { leaves, idle_timeout, hubs } => {
+                self.learn(hubs);
+                let answer = pending().map(|sender| (sender, self.adopt(channel)));
+                self.change_if_current(channel, |state| {
+                    state.confirmed = Some((Instant::now(), leaves, idle_timeout));
+                    false
+                });
+                // A request that has timed out closes the connection.
+                let _ = answer.map(|(sender, answer)| sender.send(answer));
+            }
+            FleetMessage::Rejected { reason, hubs } => {
+                self.learn(hubs);
+                match pending() {
+                    Some(sender) => drop(sender.send(Err(reason))),
+                    None => channel.link.close(),
+                }
+            }
+            FleetMessage::Redirect { within_ms, hubs } => {
+                self.learn(hubs);
+                self.change_if_current(channel, |state| {
+                    state.move_at =
+                        Some(random_time_within(Duration::from_millis(within_ms.into())));
+                    true
+                });
+            }
+            _ => {}
+        }
+    }
+
+    fn learn(&self, HubList(hubs): HubList) {
+        if !hubs.is_empty() {
+            self.state.send_modify(|state| state.known_hubs = hubs);
+        }
+    }
+
+    /// Makes the peer this leaf's hub, and leaves the former one.
+    fn adopt(&self, channel: &Arc<Channel>) -> Result<(), Rejection> {
+        if channel
+            .link
+            .trust
+            .lock()
+            .proofs
+            .certificate
+            .as_ref()
+            .is_some_and(|it| !it.id.tags.contains(HUB))
+        {
+            return Err(Rejection::NotHub);
+        }
+        self.connections.attach(channel);
+        let mut former = None;
+        self.state.send_modify(|state| {
+            former = state.channel.replace(channel.clone());
+            state.move_at = None;
+            state.is_unresponsive = false;
+        });
+        if let Some(former) = former {
+            let connections = Arc::clone(&self.connections);
+            let successor = channel.clone();
+            connections.close_if_dead(former.clone(), move || Some(successor.clone()));
+            self.local.tasks.spawn(async move {
+                sleep(MOVE_OVERLAP).await;
+                notify(&former, FleetMessage::Detach);
+                connections.pool().detach(&former);
+                former.close_gracefully(false).await;
+            });
+        }
+        Ok(())
+    }
+
+    fn on_lost(&self, channel: &Arc<Channel>) {
+        self.change_if_current(channel, |state| {
+            state.channel = None;
+            state.move_at = Some(random_time_within(RECONNECT_SPREAD));
+            true
+        });
+    }
+}
+
+impl ControlMessageHandler for Arc<Attachment> {
+    fn message(&self, channel: &Arc<Channel>, message: Message) {
+        match message {
+            Message::Fleet(message) => self.on_fleet_message(channel, *message),
+            // A leaf fetches no revocations, because their number grows with the fleet.
+            Message::Trust(
+                message @ (TrustMessage::Proofs { .. } | TrustMessage::Revocation(_)),
+            ) => {
+                self.enforcer.on_trust_message(&channel.link, message);
+            }
+            Message::Goodbye if self.connections.pool().detach(channel) => {
+                self.on_lost(channel);
+                self.connections.close_after_replies(channel.clone());
+            }
+            _ => {}
+        }
+    }
+
+    fn datagram(&self, _: &Arc<Channel>, _: Bytes) {}
+
+    fn closed(&self, channel: &Arc<Channel>) {
+        self.on_lost(channel);
+        self.supervisor.remove_channel(channel);
+    }
+}
+
+fn random_time_within(period: Duration) -> Instant {
+    Instant::now() + period.mul_f64(rand::random())
+}

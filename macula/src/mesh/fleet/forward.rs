@@ -1,0 +1,116 @@
+//! Decides whether a hub forwards a signed call, and where.
+//!
+//! The hub applies its own access policy to the caller and to a serving leaf, because devices may
+//! have no policy, or an outdated one.
+
+use bytes::Bytes;
+
+use super::{FORWARD, is_hub};
+use crate::directory::NodeRecord;
+use crate::identity::NodeId;
+use crate::mesh::Mesh;
+use crate::rpc::signed::{DELIVER, denied, malformed};
+use crate::rpc::{HandlerError, LEAF_DENIAL};
+use crate::trust::access::Permission;
+use crate::wire::signed_call::{Claims, Destination, Seal, split};
+
+/// The request with which a hub forwards a call.
+#[derive(Debug)]
+pub struct NextHop {
+    /// The recipient, or its hub.
+    pub node: NodeId,
+    /// The wire id of the request.
+    pub method: u64,
+    /// The body of the request.
+    pub body: Bytes,
+}
+
+#[doc(hidden)]
+impl Mesh {
+    /// Routes the body of a request from `sender` to the method `forward`.
+    ///
+    /// # Errors
+    ///
+    /// `Draining` if the recipient is not here or does not serve the method, and `Denied`.
+    pub fn next_hop(&self, sender: NodeId, body: &Bytes) -> Result<NextHop, HandlerError> {
+        let (Destination { node, hub }, delivery) = split(body).map_err(malformed)?;
+        let (_, payload) = split::<Seal>(&delivery).map_err(malformed)?;
+        let (claims, _) = Claims::read(&payload).map_err(malformed)?;
+        self.check_sender(sender, &claims)?;
+        if hub == self.id() {
+            self.check_leaf(&node, &claims)?;
+            return Ok(NextHop { node, method: DELIVER, body: delivery });
+        }
+        // Only a caller's own hub forwards to another member, so no call can loop.
+        let record = self.0.core.cluster.record(&hub).filter(|_| claims.caller == sender);
+        let record = record.ok_or(HandlerError::Draining)?;
+        if node != hub && is_hub(&record) {
+            return Ok(NextHop { node: hub, method: FORWARD, body: body.clone() });
+        }
+        self.check_provider(&record, &claims)?;
+        Ok(NextHop { node: hub, method: DELIVER, body: delivery })
+    }
+
+    /// Whether a connected node has only the rights of a leaf.
+    pub fn is_leaf_peer(&self, peer: &NodeId) -> bool {
+        self.leaf(peer).is_some()
+            || self.hidden_peer_certificate(peer).is_some_and(|it| it.is_leaf())
+    }
+
+    pub(super) fn check_sender(
+        &self,
+        sender: NodeId,
+        claims: &Claims<'_>,
+    ) -> Result<(), HandlerError> {
+        if claims.caller != sender {
+            // That hub has checked its leaf.
+            let is_from_hub =
+                self.0.core.cluster.record(&sender).is_some_and(|it| it.tags.contains(super::HUB));
+            let is_permitted = is_from_hub && claims.is_leaf;
+            return is_permitted
+                .then_some(())
+                .ok_or_else(|| denied("only a hub may forward calls, and only those of leaves"));
+        }
+        if !claims.is_leaf && self.is_leaf_peer(&sender) {
+            return Err(denied("a leaf cannot call as a member"));
+        }
+        self.require(sender, Permission::to_call(claims.service, claims.method, |_| None))
+    }
+
+    pub(super) fn check_leaf(
+        &self,
+        node: &NodeId,
+        claims: &Claims<'_>,
+    ) -> Result<(), HandlerError> {
+        let leaf = self.leaf(node).ok_or(HandlerError::Draining)?;
+        self.check_provider(leaf.record(), claims)?;
+        if claims.is_leaf && !leaf.is_open(claims.method_id) {
+            return Err(HandlerError::Denied(Bytes::from_static(LEAF_DENIAL)));
+        }
+        Ok(())
+    }
+
+    /// Also checks that the names by which the call was authorized belong to its wire id.
+    fn check_provider(&self, record: &NodeRecord, claims: &Claims<'_>) -> Result<(), HandlerError> {
+        let services = record.services.iter().filter(|it| it.name == claims.service);
+        let mut methods = services.flat_map(|service| &service.methods);
+        if !methods.any(|it| it.id == claims.method_id && it.name == claims.method) {
+            return Err(HandlerError::Draining);
+        }
+        self.require(record.node, Permission::to_serve(claims.service, |_| None))
+    }
+
+    /// Like [`authorize`](Self::authorize), for a handler.
+    ///
+    /// # Errors
+    ///
+    /// The policy denies the permission.
+    pub fn require(
+        &self,
+        node: NodeId,
+        permission: Option<Permission<'_>>,
+    ) -> Result<(), HandlerError> {
+        let authorized = permission.map_or(Ok(()), |it| self.authorize(node, it));
+        authorized.map_err(|denial| HandlerError::Denied(denial.to_reply()))
+    }
+}

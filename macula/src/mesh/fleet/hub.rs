@@ -1,0 +1,324 @@
+//! A member's side of attachments: accepts or rejects leaves, and hands them over.
+
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use rand::seq::IndexedRandom;
+use tokio::task::coop::consume_budget;
+use tokio::time::{sleep, sleep_until};
+
+use super::table::{Leaf, LeafTable};
+use super::{is_hub, notify};
+use crate::directory::{NodeRecord, NodeStatus, View};
+use crate::identity::NodeId;
+use crate::incidents::IncidentKind;
+use crate::mesh::Mesh;
+use crate::mesh::cluster::Cluster;
+use crate::mesh::components::Core;
+use crate::mesh::connections::Connections;
+use crate::mesh::local::LocalNode;
+use crate::mesh::reporter::Reporter;
+use crate::rpc::channel::Channel;
+use crate::rpc::signed::NodeClock;
+use crate::sync::Mutex;
+use crate::text::Safe;
+use crate::trust::Certificate;
+use crate::util::log_throttle::{LogSubject, LogTopic};
+use crate::wire::fleet_message::{CurrentHub, HubAddr, HubList, MAX_KNOWN_HUBS, Offer, Rejection};
+use crate::wire::signed_call::encode;
+use crate::wire::{FleetMessage, Message, TrustMessage};
+
+const MAX_OFFER_BYTES: usize = 16 << 10;
+/// A device that has rebooted with a new key must not be locked out by its dead connection.
+const MAX_LEAVES_PER_NAME: usize = 2;
+/// The leaves of a draining hub are spread over this time each, to pace their handshakes.
+const HANDOVER_TIME_PER_LEAF: Duration = Duration::from_millis(1);
+/// The time for a rejection to arrive before its connection is closed.
+const REJECTION_LINGER: Duration = Duration::from_secs(2);
+
+#[doc(hidden)]
+impl Mesh {
+    /// Starts or resumes attaching leaves, if this node has the hub's tag.
+    pub fn accept_leaves(&self) {
+        self.0.hub.is_accepting.store(true, SeqCst);
+    }
+
+    /// Whether this hub attaches further leaves, if it has the capacity.
+    pub fn accepts_leaves(&self) -> bool {
+        self.0.hub.is_accepting.load(SeqCst)
+    }
+
+    /// Stops attaching leaves, and asks those that are attached to move `within` this time. Returns
+    /// whether there is another hub.
+    pub fn redirect_leaves(&self, within: Duration) -> bool {
+        let hub = &self.0.hub;
+        hub.is_accepting.store(false, SeqCst);
+        let others = hub.other_hubs();
+        let within = within.min(HANDOVER_TIME_PER_LEAF * hub.leaf_count());
+        let within_ms = within.as_millis().try_into().unwrap_or(u16::MAX);
+        for leaf in self.leaves() {
+            notify(&leaf.channel, FleetMessage::Redirect { within_ms, hubs: sample(&others) });
+            leaf.channel.check_peer();
+        }
+        !others.is_empty()
+    }
+
+    /// The number of leaves that are attached to this node, and its capacity.
+    pub fn leaf_count(&self) -> (usize, usize) {
+        (self.0.hub.table.lock().len(), self.0.core.local.limits.max_leaves)
+    }
+
+    /// The leaves that are attached to this node, sorted by id.
+    pub fn leaves(&self) -> Vec<Leaf> {
+        self.0.hub.table.lock().all()
+    }
+
+    /// The attached leaves whose names equal this one up to the `@`.
+    pub fn leaves_with_short_name(&self, name: &str) -> Vec<Leaf> {
+        self.0.hub.table.lock().with_short_name(name).cloned().collect()
+    }
+
+    /// An attached leaf.
+    pub fn leaf(&self, id: &NodeId) -> Option<Leaf> {
+        self.0.hub.table.lock().get(id).cloned()
+    }
+}
+
+/// Every member has one, because a member that is no hub tells leaves where to go.
+pub(in crate::mesh) struct Hub {
+    local: Arc<LocalNode>,
+    cluster: Arc<Cluster>,
+    reporter: Arc<Reporter>,
+    connections: Arc<Connections>,
+    /// Locked before the connection pool.
+    table: Mutex<LeafTable>,
+    is_accepting: AtomicBool,
+    /// The other hubs in a view. The list is replaced only when it changes.
+    other_hubs: Mutex<(Weak<View>, Arc<[HubAddr]>)>,
+}
+
+impl Hub {
+    pub(in crate::mesh) fn new(core: &Core) -> Arc<Self> {
+        Arc::new(Self {
+            local: core.local.clone(),
+            cluster: core.cluster.clone(),
+            reporter: core.reporter.clone(),
+            connections: core.connections.clone(),
+            table: Mutex::default(),
+            is_accepting: AtomicBool::new(false),
+            other_hubs: Mutex::default(),
+        })
+    }
+
+    /// Answers a leaf's request to attach, and returns whether it was accepted.
+    pub(in crate::mesh) fn attach(
+        &self,
+        channel: &Arc<Channel>,
+        offer: Offer,
+        clock: u64,
+        current: Option<CurrentHub>,
+    ) -> bool {
+        let name = offer.record.name.clone();
+        let known_hubs = self.other_hubs();
+        let hubs = sample(&known_hubs);
+        let must_compare =
+            current.filter(|hub| !self.send_revocation(channel, self.certificate_of(hub)));
+        let inserted = if !self.local.is_hub {
+            Err(Rejection::NotHub)
+        } else if must_compare.is_some_and(|hub| !is_far_busier(hub.leaves, self.leaf_count())) {
+            Err(Rejection::NoBetter)
+        } else {
+            certify(channel, offer).and_then(|offer| {
+                self.insert(
+                    Leaf {
+                        offer,
+                        channel: channel.clone(),
+                        known_hubs,
+                        clock: NodeClock::new(clock),
+                    },
+                    hubs,
+                )
+            })
+        };
+        inserted.map_err(|reason| self.reject(channel, &name, reason)).is_ok()
+    }
+
+    fn insert(&self, leaf: Leaf, hubs: HubList) -> Result<(), Rejection> {
+        let is_usable = self.local.trust.check_own_certificate().is_ok();
+        let NodeRecord { node, name, .. } = leaf.record();
+        let mut table = self.table.lock();
+        // Under the lock, so that a handover misses no leaf, and a closed channel does not leak.
+        if !self.is_accepting.load(SeqCst) || !is_usable || leaf.channel.link.is_closed() {
+            return Err(Rejection::NotAccepting);
+        }
+        let is_namesake = |it: &&Leaf| it.record().name == *name && it.record().node != *node;
+        let namesakes = Vec::from_iter(table.with_short_name(name).filter(is_namesake).cloned());
+        let is_crowded = namesakes.len() >= MAX_LEAVES_PER_NAME;
+        if let Some(evicted) =
+            namesakes.iter().max_by_key(|it| it.idle_time()).filter(|_| is_crowded)
+        {
+            table.remove(&evicted.record().node);
+            evicted.channel.link.close();
+        }
+        if table.len() >= self.local.limits.max_leaves && table.get(node).is_none() {
+            return Err(Rejection::Full(count(&table)));
+        }
+        // An answer shows that a namesake is a second device, and not this one before its reboot.
+        namesakes.iter().for_each(|it| it.channel.check_peer());
+        leaf.channel.mark_attached();
+        self.connections.attach(&leaf.channel);
+        self.confirm(&leaf.channel, count(&table) + 1, hubs);
+        table.insert(leaf);
+        Ok(())
+    }
+
+    fn confirm(&self, channel: &Channel, leaves: u32, hubs: HubList) {
+        let idle_timeout = self.local.limits.idle_timeout;
+        notify(channel, FleetMessage::Attached { leaves, idle_timeout, hubs });
+    }
+
+    fn reject(&self, channel: &Arc<Channel>, name: &str, reason: Rejection) {
+        let hubs = sample(&self.other_hubs());
+        let incident = match reason {
+            Rejection::Full(_) => Some((IncidentKind::HubFull, "")),
+            Rejection::Invalid(_) => Some((IncidentKind::LeafRejected, name)),
+            Rejection::NotHub if hubs.0.is_empty() => Some((IncidentKind::LeafRejected, name)),
+            Rejection::NotHub | Rejection::NotAccepting | Rejection::NoBetter => None,
+        };
+        if let Some((kind, subject)) = incident {
+            let reason = reason.to_string();
+            self.reporter.note_incident(kind, subject, &reason);
+            if let Some(left_out) = self.reporter.may_log(LogTopic::Refused, LogSubject::ThisNode) {
+                let leaf = Safe(&name[..name.floor_char_boundary(255)]);
+                tracing::warn!(target: "macula::fleet", %leaf, reason = %Safe(&reason), left_out, "leaf rejected");
+            }
+        }
+        self.detach(channel);
+        notify(channel, FleetMessage::Rejected { reason, hubs });
+        let link = Arc::clone(&channel.link);
+        self.local.tasks.spawn(async move {
+            link.closed.run_until_cancelled(sleep(REJECTION_LINGER)).await;
+            link.close();
+        });
+    }
+
+    pub(in crate::mesh) fn update(&self, channel: &Arc<Channel>, mut offer: Offer) {
+        let mut table = self.table.lock();
+        let Some(leaf) = table.on_channel(channel) else { return };
+        let name = leaf.record().name.clone();
+        offer.record.name.clone_from(&name);
+        match certify(channel, offer) {
+            Ok(offer) => leaf.offer = offer,
+            Err(reason) => {
+                drop(table);
+                self.reject(channel, &name, reason);
+            }
+        }
+    }
+
+    pub(in crate::mesh) fn heartbeat(&self, channel: &Arc<Channel>, clock: u64) {
+        let hubs = self.other_hubs();
+        let mut table = self.table.lock();
+        let Some(leaf) = table.on_channel(channel) else { return };
+        leaf.clock = NodeClock::new(clock);
+        let is_known = Arc::ptr_eq(&std::mem::replace(&mut leaf.known_hubs, hubs.clone()), &hubs);
+        self.confirm(channel, count(&table), sample(if is_known { &[] } else { &hubs }));
+    }
+
+    /// Stops listing and calling the leaf. Its calls in flight continue.
+    pub(in crate::mesh) fn detach(&self, channel: &Arc<Channel>) {
+        let mut table = self.table.lock();
+        if table.on_channel(channel).is_some() {
+            table.remove(&channel.link.peer.id);
+            self.connections.pool().detach(channel);
+        }
+    }
+
+    /// Follows the renewals of the leaves' certificates, and drops all leaves if this hub is excluded.
+    pub(in crate::mesh) async fn check_certificates(self: Arc<Self>) {
+        loop {
+            sleep_until(self.local.tasks.next_tick(Duration::from_secs(2))).await;
+            let Some(certs) = self.local.trust.policy.load().certs.clone() else { return };
+            let is_excluded = self.local.trust.check_own_certificate().is_err();
+            let leaves = self.table.lock().all();
+            for Leaf { offer, channel, .. } in leaves {
+                let NodeRecord { name, tags, .. } = &offer.record;
+                let certificate = channel.link.trust.lock().proofs.certificate.clone();
+                if is_excluded {
+                    self.send_revocation(&channel, Some(Arc::clone(&certs.certificate)));
+                    self.reject(&channel, name, Rejection::NotAccepting);
+                } else if certificate.is_some_and(|it| !it.id.covers(name) || it.id.tags != *tags) {
+                    self.update(&channel, Offer::clone(&offer));
+                }
+                consume_budget().await;
+            }
+        }
+    }
+
+    fn certificate_of(&self, hub: &CurrentHub) -> Option<Arc<Certificate>> {
+        let trust = &self.local.trust;
+        trust.policy.load().verify_credential(&hub.credential, hub.id, trust.now()).ok()
+    }
+
+    /// Sends the revocation of a certificate, and returns whether there is one.
+    fn send_revocation(&self, channel: &Channel, certificate: Option<Arc<Certificate>>) -> bool {
+        let entry = certificate.and_then(|it| self.local.trust.revocation_of(&it));
+        entry.is_some_and(|it| {
+            channel.link.send(Message::Trust(TrustMessage::Revocation(it))).is_ok()
+        })
+    }
+
+    fn leaf_count(&self) -> u32 {
+        count(&self.table.lock())
+    }
+
+    fn other_hubs(&self) -> Arc<[HubAddr]> {
+        let view = self.cluster.view();
+        let (cached_view, cached) = &mut *self.other_hubs.lock();
+        if cached_view.as_ptr() != Arc::as_ptr(&view) {
+            *cached_view = Arc::downgrade(&view);
+            let me = self.local.me().id;
+            let hubs = Vec::from_iter(view.nodes().iter().filter_map(|node| {
+                let record = node.record.as_deref().filter(|it| is_hub(it) && it.node != me)?;
+                let is_usable = record.status == NodeStatus::Serving && !record.needs_relay();
+                is_usable.then(|| HubAddr { addr: node.addr, tcp_port: record.tcp_port() })
+            }));
+            if **cached != *hubs {
+                *cached = hubs.into();
+            }
+        }
+        Arc::clone(cached)
+    }
+}
+
+/// Validates an offer, and gives it the id and the tags that the connection has proved.
+fn certify(channel: &Channel, mut offer: Offer) -> Result<Arc<Offer>, Rejection> {
+    if encode(&offer).len() > MAX_OFFER_BYTES {
+        return Err(Rejection::Invalid(format!(
+            "its record exceeds {MAX_OFFER_BYTES} bytes; serve fewer methods"
+        )));
+    }
+    let record = &mut offer.record;
+    record.node = channel.link.peer.id;
+    record.encode().map_err(|error| Rejection::Invalid(error.to_string()))?;
+    if let Some(certificate) = &channel.link.trust.lock().proofs.certificate {
+        record.tags.clone_from(&certificate.id.tags);
+        let checked = certificate.check_holder(&record.name, &record.tags);
+        checked.map_err(|error| Rejection::Invalid(error.to_string()))?;
+    }
+    Ok(Arc::new(offer))
+}
+
+/// The constant keeps the leaves of small fleets where they are.
+fn is_far_busier(leaves: u32, than: u32) -> bool {
+    leaves > than + than / 4 + 8
+}
+
+fn count(table: &LeafTable) -> u32 {
+    table.len().try_into().unwrap_or(u32::MAX)
+}
+
+fn sample(hubs: &[HubAddr]) -> HubList {
+    HubList(hubs.sample(&mut rand::rng(), MAX_KNOWN_HUBS).copied().collect())
+}

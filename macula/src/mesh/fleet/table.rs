@@ -1,0 +1,105 @@
+//! The leaves that are attached to a hub.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::directory::NodeRecord;
+use crate::identity::NodeId;
+use crate::rpc::channel::Channel;
+use crate::rpc::signed::NodeClock;
+use crate::wire::fleet_message::{HubAddr, Offer};
+
+/// A snapshot of an attached leaf.
+#[derive(Clone, Debug)]
+pub struct Leaf {
+    pub(super) offer: Arc<Offer>,
+    pub(super) channel: Arc<Channel>,
+    /// The hubs from which the leaf's list was drawn.
+    pub(super) known_hubs: Arc<[HubAddr]>,
+    /// The leaf's clock, as of its last heartbeat.
+    pub clock: NodeClock,
+}
+
+impl Leaf {
+    /// The leaf's record. Its name and tags are certified, if the leaf has a certificate.
+    pub fn record(&self) -> &NodeRecord {
+        &self.offer.record
+    }
+
+    /// The types key of the method with this wire id.
+    pub fn types_key(&self, method: u64) -> Option<[u8; 8]> {
+        self.offer.types.get(&method).copied()
+    }
+
+    /// Whether other leaves may call the method with this wire id.
+    pub fn is_open(&self, method: u64) -> bool {
+        self.offer.open_methods.contains(&method)
+    }
+
+    /// The age of the leaf's connection.
+    pub fn age(&self) -> Duration {
+        self.channel.link.since.elapsed()
+    }
+
+    /// The time since the leaf has sent anything, up to a second too long.
+    pub fn idle_time(&self) -> Duration {
+        self.channel.link.time_since_received().min(self.clock.age())
+    }
+
+    /// The round-trip time from the hub, or `None` while the leaf is unresponsive.
+    pub fn round_trip(&self) -> Option<Duration> {
+        (!self.channel.is_unresponsive()).then(|| self.channel.link.last_round_trip())
+    }
+
+    fn name_key(&self) -> (String, NodeId) {
+        (short_name(&self.record().name), self.record().node)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct LeafTable {
+    by_id: BTreeMap<NodeId, Leaf>,
+    by_short_name: BTreeSet<(String, NodeId)>,
+}
+
+impl LeafTable {
+    pub(super) fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
+    pub(super) fn all(&self) -> Vec<Leaf> {
+        self.by_id.values().cloned().collect()
+    }
+
+    pub(super) fn get(&self, id: &NodeId) -> Option<&Leaf> {
+        self.by_id.get(id)
+    }
+
+    /// The leaf that is attached by this channel. Its name must not be changed.
+    pub(super) fn on_channel(&mut self, channel: &Arc<Channel>) -> Option<&mut Leaf> {
+        self.by_id.get_mut(&channel.link.peer.id).filter(|it| Arc::ptr_eq(&it.channel, channel))
+    }
+
+    /// The leaves whose names equal this one up to the `@`.
+    pub(super) fn with_short_name(&self, name: &str) -> impl Iterator<Item = &Leaf> {
+        let [first, last] = [0, u8::MAX].map(|it| (short_name(name), NodeId::from_bytes([it; 32])));
+        self.by_short_name.range(first..=last).filter_map(|(_, id)| self.by_id.get(id))
+    }
+
+    pub(super) fn insert(&mut self, leaf: Leaf) {
+        self.remove(&leaf.record().node);
+        self.by_short_name.insert(leaf.name_key());
+        self.by_id.insert(leaf.record().node, leaf);
+    }
+
+    pub(super) fn remove(&mut self, id: &NodeId) {
+        if let Some(leaf) = self.by_id.remove(id) {
+            self.by_short_name.remove(&leaf.name_key());
+        }
+    }
+}
+
+fn short_name(name: &str) -> String {
+    name.split_once('@').map_or(name, |(short, _)| short).to_owned()
+}

@@ -1,0 +1,215 @@
+//! Finds the candidates of a call that goes through [hubs](crate::hubs).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::text::Safe;
+use nebula_util::backoff::{Backoff, jitter};
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::names::with_name;
+use super::waiting::SETTLE_TIMEOUT;
+use super::{Candidates, NoCandidates, cancelled};
+use crate::client::calling_node::CallingNode;
+use crate::client::error::candidate_report::CandidateReport;
+use crate::client::plan::{CallPlan, TargetFilter};
+use crate::cluster::Selector;
+use crate::contract::ProviderWaitLimit;
+use crate::contract::policy::Policy;
+use crate::hubs::located::Located;
+use crate::hubs::lookup::{LookupError, look_up};
+use crate::hubs::protocol::{Filter, Lookup, MethodFilter, NodeKind};
+
+/// The candidates that a unicast call asks each hub for.
+const SAMPLE_SIZE: u32 = 16;
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+
+/// The lookups of one call, which it repeats while it waits for nodes.
+pub(crate) struct HubQuery<'a> {
+    local_node: &'a CallingNode,
+    plan: &'a CallPlan,
+    pub(crate) lookup: Lookup,
+    began: Instant,
+    backoff: Backoff,
+}
+
+impl<'a> HubQuery<'a> {
+    pub(crate) fn new(
+        local_node: &'a CallingNode,
+        plan: &'a CallPlan,
+        is_multicast: bool,
+    ) -> Result<Self, NoCandidates> {
+        let reject = |why| Err(NoCandidates::Final(plan.empty_report().with_fatal_error(why)));
+        let kind = plan.via_hubs.unwrap_or(NodeKind::Leaves);
+        let filter = match &plan.targets {
+            TargetFilter::AnyNode => Filter::Selector(Selector::any()),
+            TargetFilter::Selector(selector) => Filter::Selector(selector.clone()),
+            TargetFilter::Node(id) => Filter::Node(*id),
+            TargetFilter::Among(set) => {
+                Filter::Names(set.names.iter().map(ToString::to_string).collect())
+            }
+            TargetFilter::PickPending | TargetFilter::Picked(_) => {
+                return reject(
+                    "`pick` needs node metrics, which hubs do not have; use a selector or `among`",
+                );
+            }
+        };
+        let is_for_leaf = local_node.mesh.is_via_hub();
+        let is_named = filter.named_count().is_some();
+        let needs_all = matches!(plan.policy, Policy::Sticky(_) | Policy::Keyed(_));
+        if kind == NodeKind::Leaves && !is_named && (is_for_leaf || needs_all) {
+            return reject(
+                "a leaf, and a `sticky` call, must name the leaves to call, with `node(..)`, `to` or `among`",
+            );
+        }
+        let (service, name) = plan.method.names();
+        let method = MethodFilter {
+            service: service.to_owned(),
+            name: name.to_owned(),
+            signatures: plan.key.into_iter().chain(plan.shorter_keys()).collect(),
+            version: plan.version.as_ref().map(ToString::to_string),
+        };
+        let limit = if is_multicast || needs_all || is_named { u32::MAX } else { SAMPLE_SIZE };
+        let lookup = Lookup { kind, method: Some(method), filter, limit, is_for_leaf };
+        Ok(Self { local_node, plan, lookup, began: Instant::now(), backoff: BACKOFF })
+    }
+
+    /// Asks the hubs once. The call keeps half of its time, unless a leaf asks its only hub.
+    pub(crate) async fn ask(&self, needs_all: bool) -> Result<Located, LookupError> {
+        let CallingNode { mesh, locations, .. } = self.local_node;
+        let reserved = if mesh.is_via_hub() { Duration::ZERO } else { self.plan.remaining() / 2 };
+        let deadline = self.plan.time_budget.deadline() - reserved;
+        let listing = look_up(mesh, &locations.roster, &self.lookup, needs_all, deadline).await?;
+        Ok(Located::new(&self.lookup, listing))
+    }
+
+    /// The time until which a call without a candidate repeats its lookup.
+    pub(crate) fn wait_limit(&self, found: Result<&Located, &LookupError>) -> Instant {
+        let mesh = &self.local_node.mesh;
+        let is_uncertain = match found {
+            Ok(located) => !located.summary.gaps.is_empty(),
+            Err(LookupError::Selector) => return self.began,
+            Err(LookupError::NoHub) => !mesh.has_joined(),
+            Err(LookupError::Detached | LookupError::Hub(_)) => true,
+        };
+        match self.plan.wait {
+            ProviderWaitLimit::NoWait => self.began,
+            ProviderWaitLimit::WhileLikely if !is_uncertain => {
+                // A leaf does not see the cluster change.
+                let changed_at = if self.lookup.kind == NodeKind::Members {
+                    self.began
+                } else {
+                    mesh.view_changed_at()
+                };
+                changed_at.min(self.began) + SETTLE_TIMEOUT
+            }
+            _ => self.plan.time_budget.deadline(),
+        }
+    }
+
+    /// Backs off before the next lookup. Returns false if that would be after `limit`.
+    pub(crate) async fn back_off(&mut self, limit: Instant) -> Result<bool, NoCandidates> {
+        let next = Instant::now() + jitter(self.backoff.next_delay(), 0.5, rand::random());
+        if next >= limit.min(self.plan.time_budget.deadline()) || self.local_node.has_stopped() {
+            return Ok(false);
+        }
+        tokio::select! {
+            biased;
+            () = cancelled(self.plan.cancellation.as_ref()) => Err(NoCandidates::Cancelled),
+            () = sleep_until(next) => Ok(true),
+        }
+    }
+
+    /// Explains why a lookup has found no node.
+    pub(crate) fn report(&self, found: Result<&Located, &LookupError>) -> CandidateReport {
+        let mut report = self.plan.empty_report();
+        let mut parts = vec![match (found, self.lookup.kind) {
+            (Err(error), _) => error.to_string(),
+            (Ok(_), NodeKind::Leaves) => "no matching leaf that serves it is online".to_owned(),
+            (Ok(_), NodeKind::Members) => {
+                "the hub knows no matching member that serves it".to_owned()
+            }
+        }];
+        if let Ok(Located { summary, .. }) = found {
+            let gaps = summary.gaps.values().map(|gap| (&gap.hub, &gap.reason));
+            for (name, reason) in gaps.chain(&summary.reasons) {
+                report = report.node(name, reason);
+                parts.push(format!("{} {}", Safe(name), Safe(reason)));
+            }
+        } else {
+            let joining = self.local_node.mesh.joining();
+            parts.extend(
+                joining.borrow().tried.iter().map(|it| format!("{}: {}", it.target, it.outcome)),
+            );
+        }
+        parts.truncate(4);
+        report.with_fatal_error(&parts.join("; "))
+    }
+}
+
+impl Candidates {
+    /// Returns `None` if the hubs must be asked.
+    #[cold]
+    pub(super) fn cached_via_hubs(
+        local_node: &CallingNode,
+        plan: &CallPlan,
+    ) -> Option<Result<Self, NoCandidates>> {
+        let query = match HubQuery::new(local_node, plan, false) {
+            Ok(query) => query,
+            Err(error) => return Some(Err(error)),
+        };
+        let located = local_node.locations.get(&query.lookup)?;
+        let is_lost = |id| located.get(id).is_none_or(|it| it.has_lost_hub(&local_node.mesh));
+        if located.nodes.iter().all(|node| is_lost(&node.id)) {
+            located.invalidate();
+            return None;
+        }
+        Some(Ok(Self::located(local_node, plan, located)))
+    }
+
+    pub(super) async fn find_via_hubs(
+        local_node: &CallingNode,
+        plan: &CallPlan,
+    ) -> Result<Self, NoCandidates> {
+        let mut query = HubQuery::new(local_node, plan, false)?;
+        loop {
+            let ask = async { query.ask(false).await.map(Arc::new) };
+            let found = local_node.locations.get_or(&query.lookup, ask);
+            let Ok(found) = timeout_at(plan.time_budget.deadline(), found).await else {
+                let why = "the hubs did not answer before the deadline";
+                return Err(NoCandidates::Final(plan.empty_report().with_fatal_error(why)));
+            };
+            match found {
+                Ok(located) if !located.nodes.is_empty() => {
+                    return Ok(Self::located(local_node, plan, located));
+                }
+                _ if query.back_off(query.wait_limit(found.as_deref())).await? => {}
+                _ => return Err(NoCandidates::Transient(query.report(found.as_deref()))),
+            }
+        }
+    }
+
+    pub(crate) fn located(
+        local_node: &CallingNode,
+        plan: &CallPlan,
+        located: Arc<Located>,
+    ) -> Self {
+        let nodes: Arc<[_]> = match &plan.targets {
+            TargetFilter::Among(set) => set
+                .names
+                .iter()
+                .filter_map(|it| with_name(&located.nodes, it).first())
+                .cloned()
+                .collect(),
+            _ => Arc::clone(&located.nodes),
+        };
+        let local_index =
+            plan.local.as_ref().and_then(|_| nodes.iter().position(|it| it.id == local_node.id()));
+        Self { nodes, local_index, bridged_id: None, located: Some(located) }
+    }
+}
+
+/// The report of a function that must not ask the hubs.
+pub(crate) fn not_looked_up(plan: &CallPlan) -> CandidateReport {
+    plan.empty_report().with_fatal_error("only the hubs know the nodes for this call; make the call, or list them with `cluster().leaves(..)`")
+}

@@ -1,0 +1,199 @@
+//! Lists the leaves of this hub, or the members, that match a lookup.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use macula::Mesh;
+use macula::directory::{MethodRecord, NodeRecord, NodeStatus};
+use macula::fleet::{Leaf, NodeClock};
+use macula::identity::NodeId;
+use macula::rpc::RpcError;
+use macula::sync::Mutex;
+use macula::trust::access::Permission;
+use rand::seq::SliceRandom;
+use tokio::time::Instant;
+
+use super::protocol::{Details, Filter, Listed, Listing, Lookup, MethodFilter};
+use crate::cluster::{VersionRequirement, short_name};
+use crate::contract::bridges::CLUSTERS_METADATA;
+use crate::contract::method::SignatureKey;
+use crate::contract::{EXCLUSIVE_METADATA, is_internal_service};
+
+const CLOCK_TTL: Duration = Duration::from_secs(60);
+const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(crate) fn list_leaves(mesh: &Mesh, lookup: &Lookup) -> Listing {
+    let mut leaves = match (&lookup.filter, lookup.filter.names()) {
+        (Filter::Node(id), _) => Vec::from_iter(mesh.leaf(id)),
+        (_, Some(names)) => {
+            let names = BTreeSet::from_iter(names.into_iter().map(short_name));
+            names.into_iter().flat_map(|name| mesh.leaves_with_short_name(name)).collect()
+        }
+        (_, None) => mesh.leaves(),
+    };
+    leaves.retain(|leaf| lookup.filter.matches(leaf.record()));
+    if leaves.len() > lookup.limit as usize {
+        leaves.shuffle(&mut rand::rng());
+        leaves.sort_by_cached_key(|leaf| leaf.round_trip().is_none());
+    }
+    let mut listing = Listing::default();
+    let matcher = lookup.method.as_ref().map(|method| Matcher::new(mesh, method));
+    for leaf in &leaves {
+        let method = match matcher.as_ref().map(|it| it.find(leaf.record(), &mut listing)) {
+            Some(None) => continue,
+            method => method.flatten(),
+        };
+        if lookup.is_for_leaf && !method.is_some_and(|it| leaf.is_open(it.id)) {
+            listing
+                .exclude(&leaf.record().name, "does not serve it with `open_to_leaves()`".into());
+        } else if listing.nodes.len() == lookup.limit as usize {
+            listing.is_truncated = true;
+            break;
+        } else {
+            listing.nodes.push(describe(mesh, leaf, method));
+        }
+    }
+    listing
+}
+
+fn describe(mesh: &Mesh, leaf: &Leaf, method: Option<&MethodRecord>) -> Listed {
+    let record = leaf.record();
+    let details = || {
+        let services = record.services.iter().map(|it| (it.name.clone(), it.version.clone()));
+        Box::new(Details { tags: record.tags.clone(), services: services.collect() })
+    };
+    Listed {
+        id: record.node,
+        name: record.name.clone(),
+        hub: mesh.id(),
+        clock: leaf.clock.at(Instant::now()),
+        signature: method.map(|it| it.key).unwrap_or_default(),
+        types: method.and_then(|it| leaf.types_key(it.id)),
+        age: leaf.age(),
+        idle_time: leaf.idle_time(),
+        round_trip: leaf.round_trip(),
+        details: method.is_none().then(details),
+    }
+}
+
+/// Lists members for this hub's leaves, and caches their clocks by id and incarnation.
+#[derive(Debug, Default)]
+pub(crate) struct MemberLister(Mutex<BTreeMap<(NodeId, u64), NodeClock>>);
+
+impl MemberLister {
+    pub(crate) async fn list(
+        &self,
+        mesh: &Mesh,
+        lookup: &Lookup,
+        method: &MethodFilter,
+    ) -> Listing {
+        let view = mesh.view();
+        let mut listing = Listing::default();
+        let matcher = Matcher::new(mesh, method);
+        let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
+        let records = records.filter(|record| lookup.filter.matches(record));
+        let mut found = Vec::from_iter(
+            records.filter_map(|it| Some((it, matcher.find(it, &mut listing)?.key))),
+        );
+        found.shuffle(&mut rand::rng());
+        found.sort_by_cached_key(|(record, _)| mesh.peer(&record.node).suspect);
+        listing.is_truncated = found.len() > lookup.limit as usize;
+        found.truncate(lookup.limit as usize);
+        let clocks = join_all(found.iter().map(|(record, _)| self.clock(mesh, record))).await;
+        for ((record, signature), clock) in found.into_iter().zip(clocks) {
+            let peer = mesh.peer(&record.node);
+            let reason = match clock {
+                Ok(clock) => {
+                    listing.nodes.push(Listed {
+                        id: record.node,
+                        name: record.name.clone(),
+                        hub: record.node,
+                        clock: clock.at(Instant::now()),
+                        signature,
+                        types: None,
+                        age: Duration::ZERO,
+                        idle_time: Duration::ZERO,
+                        round_trip: (!peer.suspect).then(|| peer.round_trip.unwrap_or_default()),
+                        details: None,
+                    });
+                    continue;
+                }
+                Err(RpcError::UnknownMethod) => {
+                    "runs a release that accepts no calls through hubs; upgrade it".to_owned()
+                }
+                Err(error) => format!("does not answer the hub: {error}"),
+            };
+            listing.exclude(&record.name, reason);
+            listing.missing.insert(record.name.clone());
+        }
+        listing
+    }
+
+    async fn clock(&self, mesh: &Mesh, record: &NodeRecord) -> Result<NodeClock, RpcError> {
+        let key = (record.node, record.incarnation);
+        if let Some(clock) = self.0.lock().get(&key).filter(|it| it.age() < CLOCK_TTL) {
+            return Ok(*clock);
+        }
+        let clock = mesh.read_clock(record.node, Instant::now() + CLOCK_TIMEOUT).await?;
+        let mut clocks = self.0.lock();
+        clocks.retain(|_, it| it.age() < CLOCK_TTL);
+        clocks.insert(key, clock);
+        Ok(clock)
+    }
+}
+
+struct Matcher<'a> {
+    mesh: &'a Mesh,
+    method: &'a MethodFilter,
+    version: Option<Result<VersionRequirement, String>>,
+}
+
+impl<'a> Matcher<'a> {
+    fn new(mesh: &'a Mesh, method: &'a MethodFilter) -> Self {
+        let parse = |text: &String| text.parse::<VersionRequirement>().map_err(|it| it.to_string());
+        Self { mesh, method, version: method.version.as_ref().map(parse) }
+    }
+
+    /// Returns the node's method, or adds to the listing why the node is not eligible.
+    fn find<'r>(&self, record: &'r NodeRecord, listing: &mut Listing) -> Option<&'r MethodRecord> {
+        let MethodFilter { service, name, signatures, .. } = self.method;
+        let Some(service) = record.services.iter().find(|it| it.name == *service) else {
+            if listing.reasons.is_empty() {
+                listing.exclude(&record.name, "does not serve it".into());
+            }
+            return None;
+        };
+        let needed = Permission::to_serve(&service.name, |key| service.metadata.get(key));
+        let other_version = self.version.as_ref().and_then(|version| {
+            version.as_ref().map_or_else(
+                |error| Some(error.clone()),
+                |it| it.rejection_reason(&service.version),
+            )
+        });
+        let methods = || service.methods.iter().filter(|it| it.name == *name);
+        let best = signatures.iter().find_map(|key| methods().find(|it| it.key == *key));
+        let reason = if is_internal_service(&service.name)
+            || service.metadata.get(CLUSTERS_METADATA).is_some()
+        {
+            "has a built-in or bridged service of this name, which hubs do not forward to".into()
+        } else if let Some(Err(denial)) = needed.map(|it| self.mesh.authorize(record.node, it)) {
+            format!("is ignored: {denial}")
+        } else if record.status != NodeStatus::Serving {
+            "is shutting down".into()
+        } else if let Some(reason) = other_version {
+            reason
+        } else if let Some(method) = best.or_else(|| methods().find(|_| signatures.is_empty())) {
+            listing.is_exclusive |= service.metadata.get(EXCLUSIVE_METADATA).is_some();
+            return Some(method);
+        } else {
+            listing.missing.insert(record.name.clone());
+            match methods().next().map(|it| SignatureKey::from_bytes(it.key)) {
+                Some(theirs) => format!("serves only signature {theirs} of the method"),
+                None => "serves the service without this method".into(),
+            }
+        };
+        listing.exclude(&record.name, reason);
+        None
+    }
+}

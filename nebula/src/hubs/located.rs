@@ -1,0 +1,110 @@
+//! The result of a lookup, in the form that calls use.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use macula::Mesh;
+use macula::fleet::{Address, Batches, NodeClock, Recipient};
+use macula::identity::NodeId;
+use tokio::time::Instant;
+
+use super::protocol::{Filter, Listing, Lookup, NodeKind};
+use crate::cluster::Selector;
+use crate::cluster::logic::snapshot::NodeRef;
+
+/// How long a result is used. It is short, because a hub takes a restarted device's former
+/// connection for alive, and a call on that has an unknown outcome.
+const TTL: Duration = Duration::from_secs(1);
+/// The same for the members that a leaf calls, whose lookup costs a round trip of the device.
+const MEMBERS_TTL: Duration = Duration::from_secs(30);
+
+#[derive(Debug)]
+pub(crate) struct Located {
+    /// Sorted by name.
+    pub(crate) nodes: Arc<[NodeRef]>,
+    locations: BTreeMap<NodeId, Location>,
+    /// The listing, without its nodes.
+    pub(crate) summary: Listing,
+    pub(crate) address: Address,
+    /// Set if the hubs fan the call out.
+    pub(crate) batches: Option<Arc<Batches>>,
+    expires_at: Instant,
+    is_stale: AtomicBool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Location {
+    pub(crate) recipient: Recipient,
+    pub(crate) signature: [u8; 8],
+    pub(crate) types: Option<[u8; 8]>,
+    pub(crate) round_trip: Option<Duration>,
+}
+
+impl Located {
+    pub(crate) fn new(lookup: &Lookup, mut listing: Listing) -> Self {
+        let mut nodes = Vec::with_capacity(listing.nodes.len());
+        let locations =
+            BTreeMap::from_iter(std::mem::take(&mut listing.nodes).into_iter().map(|it| {
+                let name = Arc::<str>::from(it.name);
+                nodes.push(NodeRef { id: it.id, name: Arc::clone(&name) });
+                let recipient =
+                    Recipient { node: it.id, name, hub: it.hub, clock: NodeClock::new(it.clock) };
+                (
+                    it.id,
+                    Location {
+                        recipient,
+                        signature: it.signature,
+                        types: it.types,
+                        round_trip: it.round_trip,
+                    },
+                )
+            }));
+        let is_settled =
+            || listing.missing.is_empty() && locations.values().all(|it| it.round_trip.is_some());
+        let ttl = match lookup.kind {
+            _ if nodes.is_empty() => Duration::ZERO,
+            NodeKind::Members if is_settled() => MEMBERS_TTL,
+            _ => TTL,
+        };
+        let (service, method) =
+            lookup.method.clone().map(|it| (it.service, it.name)).unwrap_or_default();
+        let selector = match &lookup.filter {
+            Filter::Selector(selector) if *selector != Selector::any() => selector.to_string(),
+            _ => String::new(),
+        };
+        listing.hubs.clear();
+        Self {
+            nodes: nodes.into(),
+            locations,
+            summary: listing,
+            address: Address { service, method, selector },
+            batches: None,
+            expires_at: Instant::now() + ttl,
+            is_stale: AtomicBool::new(false),
+        }
+    }
+
+    pub(crate) fn get(&self, node: &NodeId) -> Option<&Location> {
+        self.locations.get(node)
+    }
+
+    /// Makes the next call look its nodes up again.
+    pub(crate) fn invalidate(&self) {
+        self.is_stale.store(true, Relaxed);
+    }
+
+    pub(crate) fn is_fresh(&self) -> bool {
+        !self.is_stale.load(Relaxed) && Instant::now() < self.expires_at
+    }
+}
+
+impl Location {
+    /// Whether the node's hub has left or is unresponsive. A leaf cannot tell.
+    pub(crate) fn has_lost_hub(&self, mesh: &Mesh) -> bool {
+        let hub = &self.recipient.hub;
+        !mesh.is_via_hub()
+            && (mesh.peer(hub).suspect || mesh.with_view(|it| it.node(hub).is_none()))
+    }
+}

@@ -1,0 +1,115 @@
+//! Asks the hubs for the nodes that match a lookup.
+//!
+//! Guarantee: a hub that does not answer is a gap in the result, as is one that only others know.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use macula::Mesh;
+use macula::fleet::hub_request;
+use macula::identity::NodeId;
+use macula::rpc::{DeadlineBudget, Request, RpcError};
+use tokio::time::{Instant, timeout_at};
+
+use super::listing::list_leaves;
+use super::protocol::{Gap, LOOKUP, Listing, Lookup};
+use super::roster::HubRoster;
+
+/// Once a unicast call has a candidate, the other hubs have this long to answer.
+const GRACE_PERIOD: Duration = Duration::from_millis(50);
+/// Bounds the age of the clock readings in a result.
+const MAX_LOOKUP_TIME: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum LookupError {
+    #[error("this leaf is not attached to a hub")]
+    Detached,
+    #[error("cannot ask this leaf's hub: {0}")]
+    Hub(RpcError),
+    #[error("no hub is known; give at least one member the tag `nebula.hub`")]
+    NoHub,
+    #[error("the selector is too long to be sent to the hubs; pass the names to `among`")]
+    Selector,
+}
+
+/// With `needs_all`, waits for every hub.
+pub(crate) async fn look_up(
+    mesh: &Mesh,
+    roster: &HubRoster,
+    lookup: &Lookup,
+    needs_all: bool,
+    deadline: Instant,
+) -> Result<Listing, LookupError> {
+    let body = Bytes::from(postcard::to_stdvec(lookup).map_err(|_| LookupError::Selector)?);
+    let deadline = deadline.min(Instant::now() + MAX_LOOKUP_TIME);
+    let mut listing = if mesh.is_via_hub() {
+        let hub = mesh.hub().ok_or(LookupError::Detached)?;
+        ask(mesh, hub, body, deadline).await.map_err(LookupError::Hub)?
+    } else {
+        let mut listing = roster.report(mesh);
+        if listing.hubs.is_empty() && listing.gaps.is_empty() {
+            return Err(LookupError::NoHub);
+        }
+        let mut unanswered = listing.hubs.clone();
+        let ask_hub = async |hub: NodeId| {
+            if hub == mesh.id() {
+                (hub, Ok(list_leaves(mesh, lookup)))
+            } else {
+                (hub, ask(mesh, hub, body.clone(), deadline).await)
+            }
+        };
+        let asked = unanswered.clone();
+        let mut answers = FuturesUnordered::from_iter(asked.keys().copied().map(ask_hub));
+        let mut until = deadline;
+        while let Ok(Some((id, answer))) = timeout_at(until, answers.next()).await {
+            let hub = unanswered.remove(&id).unwrap_or_default();
+            match answer {
+                Ok(part) => listing.merge(part),
+                Err(error) => {
+                    let is_transient =
+                        !matches!(error, RpcError::Silent | RpcError::Deadline { .. });
+                    listing.gaps.insert(
+                        id,
+                        Gap {
+                            hub,
+                            reason: format!("did not list its leaves: {error}"),
+                            is_transient,
+                        },
+                    );
+                }
+            }
+            if !needs_all && listing.nodes.iter().any(|node| node.round_trip.is_some()) {
+                until = until.min(Instant::now() + GRACE_PERIOD);
+            }
+        }
+        for (id, hub) in &listing.hubs {
+            let (reason, is_transient) = match (asked.contains_key(id), unanswered.contains_key(id))
+            {
+                (true, false) => continue,
+                (true, true) => ("did not list its leaves in time", false),
+                (false, _) => ("is not in this node's view of the cluster", true),
+            };
+            listing.gaps.entry(*id).or_insert(Gap {
+                hub: hub.clone(),
+                reason: reason.into(),
+                is_transient,
+            });
+        }
+        listing
+    };
+    listing.remove_duplicates();
+    Ok(listing)
+}
+
+async fn ask(
+    mesh: &Mesh,
+    hub: NodeId,
+    body: Bytes,
+    deadline: Instant,
+) -> Result<Listing, RpcError> {
+    let request = hub_request(LOOKUP, body, DeadlineBudget::fixed(deadline));
+    let reply = mesh.call_to(hub, Request { leave_if_silent: true, ..request }).await.result?;
+    postcard::from_bytes(&reply).map_err(|error| RpcError::ReplyUnwritable(error.to_string()))
+}

@@ -1,0 +1,152 @@
+//! The request and the reply of the method `nebula.hub/lookup`, encoded with postcard.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use macula::directory::NodeRecord;
+use macula::fleet::HUB;
+use macula::identity::NodeId;
+use macula_selector::{Selector, matches_only_named, named_nodes};
+use nebula_util::fnv::method_id;
+use serde::{Deserialize, Serialize};
+
+pub(crate) const LOOKUP: u64 = method_id(HUB, "lookup");
+/// The most nodes that a leaf can look up at a time.
+pub(crate) const MAX_LISTED_FOR_LEAF: usize = 1024;
+const MAX_REASONS: usize = 8;
+
+#[derive(Clone, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
+pub(crate) struct Lookup {
+    pub(crate) kind: NodeKind,
+    /// Without a method, all nodes that pass the filter are listed, with their details.
+    pub(crate) method: Option<MethodFilter>,
+    pub(crate) filter: Filter,
+    /// Of more matches, a hub lists a random sample.
+    pub(crate) limit: u32,
+    /// Only services that are open to leaves count.
+    pub(crate) is_for_leaf: bool,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
+pub(crate) enum NodeKind {
+    Leaves,
+    Members,
+}
+
+#[derive(Clone, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
+pub(crate) struct MethodFilter {
+    pub(crate) service: String,
+    pub(crate) name: String,
+    /// The accepted signature keys, best first. If there is none, any is accepted.
+    pub(crate) signatures: Vec<[u8; 8]>,
+    pub(crate) version: Option<String>,
+}
+
+#[derive(Clone, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
+pub(crate) enum Filter {
+    Selector(Selector),
+    Names(BTreeSet<String>),
+    Node(NodeId),
+}
+
+impl Filter {
+    pub(crate) fn matches(&self, record: &NodeRecord) -> bool {
+        match self {
+            Self::Selector(selector) => selector.matches(&record.name, &record.tags),
+            Self::Names(names) => names.contains(&record.name),
+            Self::Node(id) => *id == record.node,
+        }
+    }
+
+    /// The names that a node must have one of, if any.
+    pub(crate) fn names(&self) -> Option<Vec<&str>> {
+        match self {
+            Self::Selector(selector) => matches_only_named(selector).then(|| named_nodes(selector)),
+            Self::Names(names) => Some(names.iter().map(String::as_str).collect()),
+            Self::Node(_) => None,
+        }
+    }
+
+    /// The number of names or ids, unless any node may match.
+    pub(crate) fn named_count(&self) -> Option<usize> {
+        if let Self::Node(_) = self { Some(1) } else { self.names().map(|names| names.len()) }
+    }
+}
+
+#[derive(Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Listing {
+    pub(crate) nodes: Vec<Listed>,
+    /// More nodes match than the limit allows.
+    pub(crate) is_truncated: bool,
+    /// The service is keyed and exclusive.
+    pub(crate) is_exclusive: bool,
+    /// Why some matching nodes are not listed, by name.
+    pub(crate) reasons: BTreeMap<String, String>,
+    /// Nodes that have the service but cannot take the call, and hubs that were lost long ago.
+    pub(crate) missing: BTreeSet<String>,
+    /// The names of the live hubs, so that a caller notices those that it does not know.
+    pub(crate) hubs: BTreeMap<NodeId, String>,
+    /// The hubs whose leaves may be online without being listed.
+    pub(crate) gaps: BTreeMap<NodeId, Gap>,
+}
+
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Gap {
+    pub(crate) hub: String,
+    pub(crate) reason: String,
+    /// The hub may just have joined or left, which all views will show in a moment.
+    pub(crate) is_transient: bool,
+}
+
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Listed {
+    pub(crate) id: NodeId,
+    pub(crate) name: String,
+    /// The hub of a leaf; for a member, that member.
+    pub(crate) hub: NodeId,
+    pub(crate) clock: u64,
+    pub(crate) signature: [u8; 8],
+    pub(crate) types: Option<[u8; 8]>,
+    /// The time since a leaf has attached, and since it has sent anything.
+    pub(crate) age: Duration,
+    pub(crate) idle_time: Duration,
+    /// `None` if the node is unresponsive.
+    pub(crate) round_trip: Option<Duration>,
+    pub(crate) details: Option<Box<Details>>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Details {
+    pub(crate) tags: BTreeSet<String>,
+    /// The version of each service.
+    pub(crate) services: BTreeMap<String, String>,
+}
+
+impl Listing {
+    pub(crate) fn exclude(&mut self, name: &str, reason: String) {
+        if self.reasons.len() < MAX_REASONS {
+            self.reasons.insert(name.to_owned(), reason);
+        }
+    }
+
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.nodes.extend(other.nodes);
+        self.is_truncated |= other.is_truncated;
+        self.reasons.extend(other.reasons);
+        self.missing.extend(other.missing);
+        self.hubs.extend(other.hubs);
+        self.gaps.extend(other.gaps);
+    }
+
+    /// Sorts the nodes by name, and keeps only the newest attachment of each device. A leaf that
+    /// has been silent since a namesake attached is that device before it restarted with a new key.
+    pub(crate) fn remove_duplicates(&mut self) {
+        self.nodes.sort_unstable_by_key(|node| (node.id, node.age));
+        self.nodes.dedup_by_key(|node| node.id);
+        self.nodes.sort_by(|a, b| (&a.name, a.age).cmp(&(&b.name, b.age)));
+        self.nodes.dedup_by(|older, newer| older.name == newer.name && older.idle_time > newer.age);
+    }
+}

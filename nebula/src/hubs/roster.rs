@@ -1,0 +1,84 @@
+//! The hubs that are alive, and those whose leaves may still be looking for another hub.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use macula::Mesh;
+use macula::directory::{NodeRecord, View};
+use macula::fleet::{HUB, is_hub};
+use macula::identity::NodeId;
+use macula::sync::Mutex;
+use tokio::time::Instant;
+
+use super::protocol::{Gap, Listing};
+
+/// An idle leaf notices within 23 s that its hub is lost, and may then need several dials.
+pub(crate) const REATTACH_TIME: Duration = Duration::from_secs(45);
+
+/// A hub's id, and the start time of its service, because a restart loses the leaves too.
+type HubRun = (NodeId, u64);
+type MissedHubs = Box<dyn Fn() -> Vec<String> + Send + Sync>;
+
+#[derive(Default)]
+pub(crate) struct HubRoster {
+    state: Mutex<RosterState>,
+    /// On a hub, returns the lost hubs that were neither replaced nor forgotten.
+    pub(crate) missed: OnceLock<MissedHubs>,
+}
+
+#[derive(Default)]
+struct RosterState {
+    view: Weak<View>,
+    live: BTreeMap<HubRun, String>,
+    lost: BTreeMap<HubRun, (String, Instant)>,
+}
+
+impl HubRoster {
+    /// Call with each new view.
+    pub(crate) fn refresh(&self, mesh: &Mesh) {
+        let state = &mut *self.state.lock();
+        let view = mesh.view();
+        if state.view.as_ptr() != Arc::as_ptr(&view) {
+            state.view = Arc::downgrade(&view);
+            let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
+            let live = records.filter_map(|it| Some((run_of(it)?, it.name.clone()))).collect();
+            let previous = std::mem::replace(&mut state.live, live);
+            // A hidden node misses the last records of hubs, so it relies on what hubs tell it.
+            if !mesh.is_hidden() {
+                state
+                    .lost
+                    .extend(previous.into_iter().map(|(run, name)| (run, (name, Instant::now()))));
+            }
+        }
+        state.lost.retain(|run, (_, since)| {
+            let has_handed_over = mesh.record(&run.0).is_some_and(|it| !is_hub(&it));
+            !state.live.contains_key(run) && !has_handed_over && since.elapsed() < REATTACH_TIME
+        });
+    }
+
+    /// Returns a listing without nodes, with what this node knows about the hubs.
+    pub(crate) fn report(&self, mesh: &Mesh) -> Listing {
+        self.refresh(mesh);
+        let missing = self.missed.get().map(|missed| missed()).unwrap_or_default();
+        let state = self.state.lock();
+        let gaps = state.lost.iter().map(|((id, _), (name, since))| {
+            let reason = format!(
+                "was lost {} s ago, and its leaves may not have attached again",
+                since.elapsed().as_secs()
+            );
+            (*id, Gap { hub: name.clone(), reason, is_transient: false })
+        });
+        Listing {
+            hubs: state.live.iter().map(|((id, _), name)| (*id, name.clone())).collect(),
+            gaps: gaps.collect(),
+            missing: missing.into_iter().collect(),
+            ..Listing::default()
+        }
+    }
+}
+
+fn run_of(record: &NodeRecord) -> Option<HubRun> {
+    let service = is_hub(record).then(|| record.services.iter().find(|it| it.name == HUB))??;
+    Some((record.node, service.started))
+}

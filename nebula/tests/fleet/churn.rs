@@ -1,0 +1,145 @@
+//! Capacity, backoff, handover, and the cost of idle nodes.
+
+use std::cell::Cell;
+
+use macula::IncidentKind;
+use nebula::nodes::node;
+use nebula::testing::ms;
+use test_support::by_profile;
+use tokio::time::sleep;
+
+use crate::fixture::*;
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn full_hub_says_so_and_another_hub_adds_capacity() {
+    let mut fleet = Fleet::new(1);
+    for _ in 0..3 {
+        fleet.add_hub(|hub| hub.limits(limits(|it| it.max_leaves = 1))).await;
+    }
+    fleet.cluster.settle().await;
+    for _ in 0..8 {
+        fleet.add_leaf().await;
+    }
+    assert_eq!(fleet.counts(), [1, 1, 1]);
+    assert_error(
+        SalesClient::new(&fleet.leaves[7]).caller().await,
+        "the hub is full with 1 leaves",
+    );
+    assert!(fleet.hubs[0].mesh().incidents().iter().any(|it| it.kind == IncidentKind::HubFull));
+
+    let dials = || fleet.leaves.iter().map(|leaf| leaf.mesh().traffic().dials).sum::<u64>();
+    let before = dials();
+    sleep(300 * SECOND).await;
+    // At most one dial in 10 s, for each of five leaves.
+    assert!(dials() - before <= 5 * 30, "{}", dials() - before);
+    fleet.add_hub(|hub| hub).await;
+    within(130 * SECOND, || fleet.counts() == [1, 1, 1, 5]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn rolling_restart_of_the_hubs_fails_no_call() {
+    let mut fleet = Fleet::new(1);
+    let (_, till) = fleet.start(3, 8).await;
+    fleet.cluster.everywhere().delay(ms(2));
+    let is_done = Cell::new(false);
+    let restart = async {
+        for hub in &fleet.hubs {
+            fleet.cluster.shutdown(hub).await.unwrap();
+            fleet.cluster.restart_as_new(hub).await;
+            sleep(SECOND).await;
+        }
+        is_done.set(true);
+    };
+    let call = async {
+        for round in (0..).take_while(|_| !is_done.get()) {
+            till.run(ms(5)).on(node(format!("till-{}", round % 8))).await.unwrap();
+            let replies = till.run(ms(5)).all().await.unwrap();
+            assert!(replies.is_complete() && replies.len() == 8, "{replies:?}");
+            assert_eq!(fleet.take_runs().values().sum::<usize>(), 9);
+        }
+    };
+    tokio::join!(restart, call);
+}
+
+#[tokio::test(start_paused = true)]
+async fn drained_hub_has_no_leaves_until_it_is_resumed() {
+    let mut fleet = Fleet::new(1);
+    let (web, till) = fleet.start(2, 6).await;
+    for (hub, counts) in fleet.hubs.iter().zip([[0, 6], [6, 0]]) {
+        assert_eq!(web.cluster().drain(hub.id(), 10 * SECOND).await.unwrap(), [""; 0]);
+        assert_eq!(fleet.counts(), counts);
+        assert!(till.name().all().await.unwrap().is_complete());
+        web.cluster().resume(hub.id()).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaves_return_after_all_hubs_have_crashed() {
+    let count = by_profile(30, 30, 3000);
+    let mut fleet = Fleet::new(1);
+    for _ in 0..3 {
+        fleet.add_hub(|hub| hub.limits(limits(|it| it.max_admissions = count / 10))).await;
+    }
+    let (_, till) = fleet.start(0, count).await;
+    fleet.cluster.everywhere().delay(ms(50));
+    fleet.hubs.iter().for_each(|hub| fleet.cluster.kill(hub));
+    for hub in &mut fleet.hubs {
+        *hub = fleet.cluster.restart_as_new(hub).await;
+    }
+    within(60 * SECOND, || fleet.counts().iter().sum::<usize>() == count).await;
+    fleet.cluster.settle().await;
+    assert_eq!(till.name().all().await.unwrap().ok().count(), count);
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "nightly: twenty virtual minutes of 30 leaves"]
+async fn nightly_leaves_spread_to_a_new_hub() {
+    let mut fleet = Fleet::new(1);
+    fleet.start(1, 30).await;
+    fleet.add_hub(|hub| hub).await;
+    within(1300 * SECOND, || fleet.counts()[1] >= 9).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_leaf_and_its_hub_send_at_most_20_bytes_per_second_together() {
+    let mut fleet = Fleet::certified(1);
+    fleet.add_hub(|hub| hub).await;
+    fleet.add_leaf().await;
+    sleep(10 * SECOND).await;
+    let sent = || {
+        let sent = fleet.cluster.network().sent();
+        sent.bytes + 28 * sent.messages
+    };
+    let before = sent();
+    sleep(300 * SECOND).await;
+    println!("{} B/s", (sent() - before) / 300);
+    assert!(sent() - before <= 20 * 300);
+    assert_eq!(fleet.leaves[0].mesh().traffic().dials, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn attachments_change_no_record() {
+    let mut fleet = Fleet::new(1);
+    let (web, _) = fleet.start(2, 0).await;
+    let views = web.mesh().watch_view();
+    for _ in 0..50 {
+        fleet.add_leaf().await;
+        sleep(ms(20)).await;
+    }
+    assert!(!views.has_changed().unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn hidden_node_downloads_the_member_table_only_when_it_changes() {
+    let mut fleet = Fleet::new(1);
+    let member = fleet.cluster.node("first").start().await;
+    let tool = fleet.cluster.node("tool").with(|it| it.hidden(true)).start().await;
+    sleep(3 * SECOND).await;
+    let sent = member.mesh().traffic().membership.bytes;
+    sleep(100 * SECOND).await;
+    assert!(sent > 0 && member.mesh().traffic().membership.bytes == sent);
+    assert!(tool.nodes().iter().all(|it| it.last_seen().unwrap() < 7 * SECOND));
+    fleet.cluster.node("second").start().await;
+    within(3 * SECOND, || tool.nodes().len() == 2).await;
+}
