@@ -171,6 +171,9 @@ pub enum TrustError {
     /// `MACULA_ALLOW_COOKIE` has this value.
     #[error("invalid MACULA_ALLOW_COOKIE `{}`: expected `1` or `0`", Safe(.0))]
     AllowCookie(String),
+    /// A [`Token`](super::Token) is invalid for this reason.
+    #[error("cannot use the token: {0}")]
+    Token(String),
 }
 
 /// An error [revoking](crate::Mesh::revoke) certificates. Nothing was revoked.

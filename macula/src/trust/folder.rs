@@ -112,7 +112,12 @@ impl CertFolder {
     }
 
     /// Verifies what peers will verify, so that errors appear on the node that can fix them.
-    fn new(dir: &Path, verifier: Verifier, signer: Signer, now: u64) -> Result<Self, TrustError> {
+    pub(super) fn new(
+        dir: &Path,
+        verifier: Verifier,
+        signer: Signer,
+        now: u64,
+    ) -> Result<Self, TrustError> {
         let statement = Statement::NodeKey(NodeId::from_bytes([0; 32]));
         let signed = signer.sign(&verifier.realm, statement);
         let certificate = signed.and_then(|signed| verifier.verify(&signed, statement, now));
@@ -126,7 +131,7 @@ impl CertFolder {
 }
 
 /// Creates the verifier for the realm and trust domain of the chain's holder.
-fn verifier_for(
+pub(super) fn verifier_for(
     dir: &Path,
     chain: &[CertificateDer<'_>],
     bundle: CaBundle,
@@ -182,9 +187,12 @@ fn read_bundle(path: &Path) -> Result<CaBundle, TrustError> {
     Ok(bundle)
 }
 
+pub(super) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TrustError> {
+    parse_certificates(path, &read_text(path, MAX_FILE_BYTES)?.ok_or_else(|| missing(path))?)
+}
+
 fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TrustError> {
-    let text = read_text(path, MAX_FILE_BYTES)?.ok_or_else(|| missing(path))?;
-    let chain = parse_certificates(path, &text)?;
+    let chain = read_certificates(path)?;
     let is_ca = |der: &CertificateDer<'_>| Fields::parse(der).is_some_and(|fields| fields.is_ca);
     if chain.first().is_some_and(is_ca) && !chain.iter().all(is_ca) {
         let reason = "the chain is in the wrong order; put the node's certificate before its CAs";
@@ -204,14 +212,17 @@ fn parse_certificates(path: &Path, text: &str) -> Result<Vec<CertificateDer<'sta
     }
 }
 
-fn read_key(path: &Path) -> Result<Arc<dyn SigningKey>, TrustError> {
+pub(super) fn read_key_der(path: &Path) -> Result<PrivateKeyDer<'static>, TrustError> {
     let bytes = PrivateFile::new(path).read(MAX_FILE_BYTES)?.ok_or_else(|| missing(path))?;
     let text = Zeroizing::new(decode(path, &bytes)?);
     if text.contains("ENCRYPTED") {
         return Err(invalid(path, "the key is encrypted; decrypt it with `openssl pkey`"));
     }
-    let key = PrivateKeyDer::from_pem_slice(text.as_bytes());
-    let key = key.map_err(|error| invalid_pem(path, &error))?;
+    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| invalid_pem(path, &error))
+}
+
+fn read_key(path: &Path) -> Result<Arc<dyn SigningKey>, TrustError> {
+    let key = read_key_der(path)?;
     let reason = ec_key_defect(&key)
         .unwrap_or("expected an Ed25519, P-256 or P-384 key, or an RSA key of 2048 to 4096 bits");
     provider().key_provider.load_private_key(key).map_err(|_| invalid(path, reason))

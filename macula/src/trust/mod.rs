@@ -69,6 +69,7 @@ mod svid;
 #[cfg(test)]
 mod tests;
 mod time;
+mod token;
 mod x509;
 
 #[doc(inline)]
@@ -81,3 +82,4 @@ pub use status::TrustStatus;
 #[doc(hidden)]
 pub use time::Utc;
 pub(crate) use time::unix_seconds;
+pub use token::Token;

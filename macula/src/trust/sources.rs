@@ -16,7 +16,7 @@ use super::folder::{
     CA_FILE, CHAIN_FILE, CertFolder, KEY_FILE, MAX_FILE_BYTES, REVOCATIONS_FILE, invalid,
 };
 use super::signed::CertificateRules;
-use super::{Certificate, CertificateError, TrustError, revocation_file};
+use super::{Certificate, CertificateError, Token, TrustError, revocation_file, token};
 use crate::error::StartError;
 use crate::identity::realm::check_name;
 use crate::identity::{Cookie, CookieError, Realm};
@@ -32,6 +32,7 @@ pub(crate) struct TrustSettings {
     pub(crate) cookie: Option<Cookie>,
     pub(crate) accepted_cookie: Option<Cookie>,
     pub(crate) certs: Option<PathBuf>,
+    pub(crate) token: Option<Token>,
     pub(crate) allow_cookie: Option<bool>,
     pub(crate) ignores_certs_in_env: bool,
 }
@@ -43,6 +44,7 @@ pub(crate) struct TrustSources {
     cookie: CookieSource,
     accepted_cookie: CookieSource,
     pub(crate) certs: Option<PathBuf>,
+    token: Option<Token>,
     /// The file in which the node stores the revocations that it learns.
     pub(crate) revocations: Option<PathBuf>,
 }
@@ -64,6 +66,9 @@ impl TrustSources {
         config_dir: Option<&Path>,
         env: impl Fn(&str) -> Option<OsString>,
     ) -> Result<Self, StartError> {
+        if settings.token.is_some() {
+            return Ok(Self { realm: realm.to_owned(), token: settings.token, ..Self::default() });
+        }
         let non_empty = |name| env(name).filter(|value| !value.is_empty());
         let certs_env = |name| non_empty(name).filter(|_| !settings.ignores_certs_in_env);
         let certs = settings.certs.or_else(|| certs_env(CERTS_ENV).map(PathBuf::from));
@@ -164,6 +169,16 @@ impl TrustSources {
         policy: Option<&AccessPolicy>,
         now: u64,
     ) -> Result<Option<CertFolder>, TrustError> {
+        if let Some(token) = &self.token {
+            let realm = &token.certificate().id.realm;
+            if *realm != self.realm {
+                return Err(token::invalid(format!(
+                    "it is for realm `{realm}`, not `{}`",
+                    self.realm
+                )));
+            }
+            return token.certs(now).map(Some);
+        }
         let Some(dir) = &self.certs else { return Ok(None) };
         let certs = CertFolder::read_with(dir, CertificateRules::from_policy(policy), now)?;
         let realm = &certs.certificate.id.realm;
@@ -182,7 +197,10 @@ impl TrustSources {
 
     /// Wraps the reason why the node cannot use its own certificate.
     pub(crate) fn certificate_error(&self, source: CertificateError) -> TrustError {
-        TrustError::Certificate { dir: self.certs.clone().unwrap_or_default(), source }
+        match self.certs.clone() {
+            Some(dir) => TrustError::Certificate { dir, source },
+            None => token::invalid(source),
+        }
     }
 
     /// The error for a valid policy that this node cannot adopt.

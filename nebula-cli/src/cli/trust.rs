@@ -52,7 +52,7 @@ pub(crate) enum CertCommand {
         /// Tag of the node, which must have exactly these tags (repeatable)
         #[arg(long = "tag", value_name = "TAG", value_delimiter = ',')]
         tags: Vec<String>,
-        /// `member`, `admin` (can also revoke) or `leaf` (can only call services opened to leaves)
+        /// `member`, `admin` (can also revoke) or `leaf` (a device; calls only services opened to leaves)
         #[arg(long, default_value = "member")]
         role: Role,
         /// Validity, such as `30d`, or `forever` [default: forever, or 90d for an admin]
@@ -80,6 +80,12 @@ pub(crate) enum CertCommand {
         csr: Option<PathBuf>,
         #[command(flatten)]
         ca: CaOption,
+    },
+    /// Print the token of a leaf: one secret string with its certificates, its key and each `--seed`
+    Token {
+        /// Directory with the certificate
+        #[arg(value_hint = ValueHint::DirPath)]
+        directory: PathBuf,
     },
     /// Verify the files in a directory, and show what the certificate states
     Show {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use macula::directory::{MAX_NODE_NAME_BYTES, MAX_TAG_BYTES, MAX_TAGS};
-use nebula::trust::{Certificate, Role, SpiffeId, Utc};
+use nebula::trust::{Certificate, Role, SpiffeId, Token, Utc};
 use serde_json::json;
 
 use super::authority::{Authority, default_dir, never_expires};
@@ -86,6 +86,21 @@ pub(crate) fn cert(
                 directory,
             )?;
             show(directory, output)
+        }
+        CertCommand::Token { directory } => {
+            if options.seeds.is_empty() {
+                return Err(usage("a token needs the address of the hubs; add `--seed HOST:PORT`"));
+            }
+            let token = Token::read(directory, &options.seeds)?;
+            if token.certificate().expires < SystemTime::now() {
+                return Err(CommandError::NotRun(
+                    "the certificate has expired; renew it".to_owned(),
+                ));
+            }
+            match output {
+                Output::Json => output::json(&json!({ "token": token.expose() }), output),
+                Output::Table => output::line(token.expose()),
+            }
         }
         CertCommand::Show { directory, no_key } => {
             if !no_key {

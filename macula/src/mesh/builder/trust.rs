@@ -56,6 +56,13 @@ impl MeshBuilder {
         self
     }
 
+    /// Authenticates by the certificates of a token, instead of any secret or directory.
+    #[doc(hidden)]
+    pub fn token(mut self, token: crate::trust::Token) -> Self {
+        self.trust.token = Some(token);
+        self
+    }
+
     /// Sets whether a node with [certificates](Self::certs) also proves and accepts its cluster
     /// secret, as it must during a migration. Names and tags are then not proved.
     ///

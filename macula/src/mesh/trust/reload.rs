@@ -123,7 +123,7 @@ impl LoadedTrust {
 fn resolve_sources(builder: &mut MeshBuilder) -> Result<TrustSources, StartError> {
     let is_real_network = builder.memory.is_none();
     let mut settings = std::mem::take(&mut builder.trust);
-    let has_explicit_certs = settings.certs.is_some();
+    let has_explicit_certs = settings.certs.is_some() || settings.token.is_some();
     // A test on an in-memory network must not find the certificates of the developer's shell.
     settings.ignores_certs_in_env |= !is_real_network;
     let default_dir = || default_config_dir().filter(|_| is_real_network || !has_explicit_certs);
@@ -180,17 +180,20 @@ struct Reloaded {
 impl TrustEnforcer {
     /// Spawns the tasks that follow the files, and that enforce their changes.
     pub(in crate::mesh) fn start_trust_tasks(self: &Arc<Self>, files: WatchedFiles) {
-        if files.sources.files().is_empty() {
-            return;
-        }
-        if files.sources.certs.is_some() {
+        let has_files = !files.sources.files().is_empty();
+        let has_certs = self.local.trust.policy.load().certs.is_some();
+        if has_certs {
             self.local.tasks.spawn(Arc::clone(self).store_revocations(Arc::clone(&files.sources)));
             if !self.local.is_via_hub {
                 self.local.tasks.spawn(Arc::clone(self).compare_revocations());
             }
         }
-        self.local.tasks.spawn(Arc::clone(self).enforce_trust());
-        self.local.tasks.spawn(Arc::clone(self).watch_files(files));
+        if has_files || has_certs {
+            self.local.tasks.spawn(Arc::clone(self).enforce_trust());
+        }
+        if has_files {
+            self.local.tasks.spawn(Arc::clone(self).watch_files(files));
+        }
     }
 
     async fn watch_files(self: Arc<Self>, mut files: WatchedFiles) {

@@ -68,6 +68,9 @@ struct LimitOverrides {
     unused_connection_time: Option<HumanDuration>,
     max_calls_per_peer: Option<usize>,
     max_members: Option<usize>,
+    max_leaves: Option<usize>,
+    leaf_calls_per_second: Option<u32>,
+    idle_metrics_interval: Option<HumanDuration>,
 }
 
 /// The name of a [`Reach`].
@@ -299,6 +302,9 @@ impl NodeSettings {
         set(&mut limits.unused_connection_time, duration(overrides.unused_connection_time));
         set(&mut limits.max_calls_per_peer, overrides.max_calls_per_peer);
         set(&mut limits.max_members, overrides.max_members);
+        set(&mut limits.max_leaves, overrides.max_leaves);
+        set(&mut limits.leaf_calls_per_second, overrides.leaf_calls_per_second);
+        set(&mut limits.idle_metrics_interval, duration(overrides.idle_metrics_interval));
         Ok(())
     }
 }

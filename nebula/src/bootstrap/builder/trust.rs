@@ -5,8 +5,11 @@ use std::path::PathBuf;
 
 use macula::MeshBuilder;
 use macula::identity::{Cookie, CookieError};
+use macula::trust::Token;
 
 use super::NodeBuilder;
+use crate::error::{Error, Result};
+use crate::node::Node;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TrustSettings {
@@ -14,6 +17,7 @@ pub(crate) struct TrustSettings {
     accepted_cookie: Option<Secret>,
     pub(super) certs: Option<PathBuf>,
     pub(super) allow_cookie: Option<bool>,
+    token: Option<Token>,
     ignores_certs_in_env: bool,
 }
 
@@ -26,6 +30,7 @@ impl TrustSettings {
             mesh = mesh.accept_cookie(Cookie::new(cookie.as_bytes())?);
         }
         mesh = self.certs.iter().fold(mesh, MeshBuilder::certs);
+        mesh = self.token.iter().cloned().fold(mesh, MeshBuilder::token);
         mesh = self.allow_cookie.into_iter().fold(mesh, MeshBuilder::allow_cookie);
         Ok(mesh.certs_from_env(!self.ignores_certs_in_env))
     }
@@ -38,6 +43,31 @@ struct Secret(String);
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Secret")
+    }
+}
+
+impl Node {
+    /// Creates the builder of a [leaf](crate::guide::fleets) that has its name, realm, tags,
+    /// certificates and seeds from a [token](Token). It ignores all other secrets and certificates.
+    ///
+    /// ```no_run
+    /// # async fn example(token: &str) -> nebula::Result<()> {
+    /// let device = nebula::Node::from_token(token)?.start().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The token is invalid. The error does not contain it.
+    pub fn from_token(token: &str) -> Result<NodeBuilder> {
+        let token: Token = token.parse().map_err(Error::new)?;
+        let id = &token.certificate().id;
+        let mut builder = Self::builder(&id.name).realm(&id.realm).via_hub(true);
+        builder.settings.tags.extend(id.tags.iter().cloned());
+        builder.settings.seeds.extend_from_slice(token.seeds());
+        builder.settings.trust.token = Some(token);
+        Ok(builder)
     }
 }
 
