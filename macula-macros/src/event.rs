@@ -11,7 +11,8 @@ use crate::recover::{self, CompileErrors, generated_span};
 use crate::syntax;
 use crate::syntax::generic_kind;
 
-const OPTIONS: &str = "key, keep_last, idempotent, deny_dropped_fields, name, version, crate";
+const OPTIONS: &str = "key, keep_last, idempotent, deny_dropped_fields, to_leaves, \
+    from_leaves, own_keys, name, version, crate";
 /// The maximum length of an event name. Lower than for services, because nebula derives longer
 /// names from it.
 const MAX_NAME_BYTES: usize = 100;
@@ -26,6 +27,10 @@ struct EventArgs {
     keep_last: bool,
     idempotent: bool,
     deny_dropped_fields: bool,
+    to_leaves: bool,
+    /// The names of these options, for the spans of errors.
+    from_leaves: Option<Ident>,
+    own_keys: Option<Ident>,
     krate: Option<Path>,
 }
 
@@ -68,9 +73,19 @@ fn parse_args(tokens: TokenStream, errors: &mut CompileErrors) -> EventArgs {
             "keep_last" => args.keep_last = option.flag(errors),
             "idempotent" => args.idempotent = option.flag(errors),
             "deny_dropped_fields" => args.deny_dropped_fields = option.flag(errors),
+            "to_leaves" => args.to_leaves = option.flag(errors),
+            "from_leaves" => args.from_leaves = option.flag(errors).then_some(option.name),
+            "own_keys" => args.own_keys = option.flag(errors).then_some(option.name),
             "crate" => args.krate = option.path(errors),
             _ => option.report_unknown("`#[event]`", OPTIONS, &[], errors),
         }
+    }
+    if let Some(option) = args.from_leaves.as_ref().filter(|_| args.keep_last) {
+        errors.at(option, "the events of leaves are not retained; remove `keep_last`");
+    }
+    let can_confine = args.key.is_some() && (args.to_leaves || args.from_leaves.is_some());
+    if let Some(option) = args.own_keys.take_if(|_| !can_confine) {
+        errors.at(option, "`own_keys` needs a `key`, and `to_leaves` or `from_leaves`");
     }
     args
 }
@@ -105,6 +120,11 @@ fn expand_impls(
             }
             None => (quote!(#krate::pubsub::NoKey), quote!(#krate::pubsub::NoKey), None),
         };
+    let leaves = [
+        args.to_leaves.then(|| quote!(.to_leaves())),
+        args.from_leaves.map(|_| quote!(.from_leaves())),
+        args.own_keys.and(key_field.as_ref()).map(|_| quote!(.own_keys::<#key>())),
+    ];
     if let Some(first) = input.generics.params.first() {
         let kind = generic_kind(first);
         errors.at(
@@ -126,7 +146,7 @@ fn expand_impls(
             #[automatically_derived]
             #header {
                 const INFO: #krate::pubsub::EventInfo =
-                    #krate::pubsub::EventInfo::new(#name, #version) #key_field #keep_last #idempotent #deny;
+                    #krate::pubsub::EventInfo::new(#name, #version) #key_field #keep_last #idempotent #deny #(#leaves)*;
                 type Key = #key;
                 fn key(&self) -> &#key {
                     &#key_expr

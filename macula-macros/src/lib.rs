@@ -174,6 +174,9 @@ pub fn api(_: TokenStream, item: TokenStream) -> TokenStream {
 ///   struct, use the index, as in `key = 0`. By default events have no key.
 /// - `keep_last`: a new subscriber first receives the last event for each key, or the last event if
 ///   the type is not keyed.
+/// - `to_leaves`, `from_leaves`: leaves can subscribe to the events, or publish them.
+/// - `own_keys`: a leaf receives and publishes only the events whose string key is its name, or
+///   starts with its name and `/`.
 /// - `deny_dropped_fields`: as for [`macro@service`]. A subscriber gets `Missed` instead of the
 ///   event, and a group worker rejects it.
 /// - `idempotent`: the event may be delivered twice within a group, so that another worker can take

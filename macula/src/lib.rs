@@ -49,7 +49,7 @@ pub mod fleet {
     pub use crate::mesh::fleet::batch::Batches;
     pub use crate::mesh::fleet::forward::NextHop;
     pub use crate::mesh::fleet::send::{Address, Recipient, hub_request};
-    pub use crate::mesh::fleet::table::Leaf;
+    pub use crate::mesh::fleet::table::{Leaf, leaf_key};
     pub use crate::mesh::fleet::{FORWARD, HUB, MULTICAST, is_hub};
     pub use crate::rpc::signed::{NodeClock, Origin};
 }

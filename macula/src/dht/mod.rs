@@ -114,19 +114,23 @@ impl Dht {
         if record.key.starts_with(RESERVED_PREFIX) {
             return Err(DhtError::ReservedKey);
         }
-        self.publish_reserved(record)
+        record.check()?;
+        self.publisher()?(record)
     }
 
-    /// Like [`publish`](Self::publish), but the key may start with `nebula.`. Not a stable API.
-    #[doc(hidden)]
-    pub fn publish_reserved(&self, record: Record) -> Result<Publication, DhtError> {
-        record.check()?;
+    /// Returns a function that publishes valid records, also under reserved keys. It does not keep
+    /// the node alive.
+    pub(crate) fn publisher(
+        &self,
+    ) -> Result<impl Fn(Record) -> Result<Publication, DhtError> + use<>, DhtError> {
         self.participate()?;
-        let Record { key, value } = record;
-        let handle = self.state.participant.lock().publisher.insert(&key, value);
-        let handle = handle.ok_or(DhtError::TooManyRecords)?;
-        self.state.on_local_change(&key);
-        Ok(Publication { state: self.state.clone(), key, handle })
+        let state = self.state.clone();
+        Ok(move |Record { key, value }| {
+            let handle = state.participant.lock().publisher.insert(&key, value);
+            let handle = handle.ok_or(DhtError::TooManyRecords)?;
+            state.on_local_change(&key);
+            Ok(Publication { state: state.clone(), key, handle })
+        })
     }
 
     /// Waits until this node's earlier publications and removals are replicated, so that a

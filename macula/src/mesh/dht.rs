@@ -20,6 +20,6 @@ impl Mesh {
 
     pub(crate) fn has_leaf_role(&self) -> bool {
         let policy = self.0.core.local.trust.policy.load();
-        policy.certs.as_ref().is_some_and(|certs| certs.certificate.is_leaf())
+        self.is_via_hub() || policy.certs.as_ref().is_some_and(|certs| certs.certificate.is_leaf())
     }
 }

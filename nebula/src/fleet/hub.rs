@@ -23,10 +23,18 @@ use crate::hubs::listing::{MemberLister, list_leaves};
 use crate::hubs::lookup::look_up;
 use crate::hubs::protocol::{LOOKUP, Listing, Lookup, MAX_LISTED_FOR_LEAF, NodeKind};
 use crate::node::Node;
+use crate::pubsub::leaves::{self as events, APPEND, CONFIRM, SUBSCRIBE, UPLOAD};
 
 /// The methods, with their limits of calls in flight.
-const METHODS: [(&str, u64, usize); 3] =
-    [("forward", FORWARD, 1 << 17), ("multicast", MULTICAST, 1024), ("lookup", LOOKUP, 1 << 14)];
+const METHODS: [(&str, u64, usize); 7] = [
+    ("forward", FORWARD, 1 << 17),
+    ("multicast", MULTICAST, 1024),
+    ("lookup", LOOKUP, 1 << 14),
+    ("append", APPEND, 1024),
+    ("subscribe", SUBSCRIBE, 1024),
+    ("upload", UPLOAD, 1 << 16),
+    ("confirm", CONFIRM, 1 << 16),
+];
 const MAX_LEAF_LOOKUP_BYTES: usize = 64 << 10;
 /// The interval at which open streams are authorized again.
 const REAUTHORIZE_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,6 +46,7 @@ pub(crate) struct HubService(OnceLock<Weak<Hub>>);
 
 /// Owned by the node's extensions.
 struct Hub {
+    node: Box<dyn Fn() -> Option<Node> + Send + Sync>,
     mesh: Mesh,
     locations: Arc<Locations>,
     members: MemberLister,
@@ -61,6 +70,7 @@ impl HubService {
             .missed
             .get_or_init(|| Box::new(move || history.departure_table.lock().missed_with_tag(HUB)));
         let hub = Arc::new(Hub {
+            node: node.downgrade(),
             mesh: node.mesh().clone(),
             locations: Arc::clone(&calling_node.locations),
             members: MemberLister::default(),
@@ -86,6 +96,11 @@ impl Handler for HubService {
             (Some(hub), Some(FORWARD)) if !hub.mesh.is_draining() => hub.forward(call).boxed(),
             (Some(hub), Some(MULTICAST)) if !hub.mesh.is_draining() => {
                 hub.mesh.clone().serve_multicast(call).boxed()
+            }
+            (Some(hub), Some(method @ (APPEND | SUBSCRIBE | UPLOAD | CONFIRM))) => {
+                let node = (hub.node)()
+                    .filter(|_| matches!(method, APPEND | CONFIRM) || !hub.mesh.is_draining());
+                async move { events::serve(node.ok_or(HandlerError::Draining)?, method, call).await }.boxed()
             }
             // A hub that is starting has no leaves yet.
             (None, Some(LOOKUP)) => std::future::ready(encode(&Listing::default())).boxed(),
@@ -216,6 +231,7 @@ pub(crate) async fn hand_over(node: &Node, within: Duration) -> bool {
     let Some(hub) = node.extensions().get::<Arc<Hub>>() else { return true };
     let mesh = &hub.mesh;
     let deadline = deadline_after(within);
+    events::report_positions(node);
     let has_other_hub = mesh.redirect_leaves(within / 2);
     // A leaf that is offline does not answer its redirect.
     let has_leaves = || mesh.leaves().iter().any(|leaf| leaf.round_trip().is_some());

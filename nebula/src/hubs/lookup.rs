@@ -1,26 +1,34 @@
 //! Asks the hubs for the nodes that match a lookup.
 //!
 //! Guarantee: a hub that does not answer is a gap in the result, as is one that only others know.
+//!
+//! The DHT says which hub has a named leaf. If that finds nothing, all hubs are asked, so that a
+//! leaf can be called as soon as it has attached.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 use macula::Mesh;
-use macula::fleet::hub_request;
+use macula::fleet::{hub_request, is_hub, leaf_key};
 use macula::identity::NodeId;
 use macula::rpc::{DeadlineBudget, Request, RpcError};
 use tokio::time::{Instant, timeout_at};
 
 use super::listing::list_leaves;
-use super::protocol::{Gap, LOOKUP, Listing, Lookup};
+use super::protocol::{Filter, Gap, LOOKUP, Listing, Lookup};
 use super::roster::HubRoster;
 
 /// Once a unicast call has a candidate, the other hubs have this long to answer.
 const GRACE_PERIOD: Duration = Duration::from_millis(50);
 /// Bounds the age of the clock readings in a result.
 const MAX_LOOKUP_TIME: Duration = Duration::from_secs(5);
+
+/// Asking this many hubs takes no more requests than asking the DHT and then one hub.
+const MAX_HUBS_WITHOUT_DHT: usize = 2;
+const DHT_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum LookupError {
@@ -46,20 +54,25 @@ pub(crate) async fn look_up(
     let deadline = deadline.min(Instant::now() + MAX_LOOKUP_TIME);
     let mut listing = if mesh.is_via_hub() {
         let hub = mesh.hub().ok_or(LookupError::Detached)?;
-        ask(mesh, hub, body, deadline).await.map_err(LookupError::Hub)?
+        ask(mesh, hub, lookup, &body, deadline).await.map_err(LookupError::Hub)?
     } else {
         let mut listing = roster.report(mesh);
         if listing.hubs.is_empty() && listing.gaps.is_empty() {
             return Err(LookupError::NoHub);
         }
-        let mut unanswered = listing.hubs.clone();
-        let ask_hub = async |hub: NodeId| {
-            if hub == mesh.id() {
-                (hub, Ok(list_leaves(mesh, lookup)))
-            } else {
-                (hub, ask(mesh, hub, body.clone(), deadline).await)
+        if !needs_all && listing.hubs.len() > MAX_HUBS_WITHOUT_DHT {
+            let now = Instant::now();
+            let until = now + DHT_TIMEOUT.min(deadline.saturating_duration_since(now) / 2);
+            if let Ok(Some(found)) =
+                timeout_at(until, Box::pin(ask_owners(mesh, lookup, &body, deadline))).await
+            {
+                listing.merge(found);
+                listing.remove_duplicates();
+                return Ok(listing);
             }
-        };
+        }
+        let mut unanswered = listing.hubs.clone();
+        let ask_hub = async |hub: NodeId| (hub, ask(mesh, hub, lookup, &body, deadline).await);
         let asked = unanswered.clone();
         let mut answers = FuturesUnordered::from_iter(asked.keys().copied().map(ask_hub));
         let mut until = deadline;
@@ -103,13 +116,40 @@ pub(crate) async fn look_up(
     Ok(listing)
 }
 
+/// Asks only the hubs that have published the one leaf that the lookup names.
+async fn ask_owners(
+    mesh: &Mesh,
+    lookup: &Lookup,
+    body: &Bytes,
+    deadline: Instant,
+) -> Option<Listing> {
+    let key = match (&lookup.filter, lookup.filter.names().as_deref()) {
+        (Filter::Node(id), _) => leaf_key(&id.to_string()),
+        (_, Some([name])) => leaf_key(name),
+        _ => return None,
+    };
+    let owners = mesh.dht().lookup_fresh(&key).await.ok()?;
+    let hubs = owners.iter().filter(|it| mesh.record(&it.node).is_some_and(|it| is_hub(&it)));
+    let mut listing = Listing::default();
+    for part in
+        try_join_all(hubs.map(|hub| ask(mesh, hub.node, lookup, body, deadline))).await.ok()?
+    {
+        listing.merge(part);
+    }
+    listing.nodes.iter().any(|node| node.round_trip.is_some()).then_some(listing)
+}
+
 async fn ask(
     mesh: &Mesh,
     hub: NodeId,
-    body: Bytes,
+    lookup: &Lookup,
+    body: &Bytes,
     deadline: Instant,
 ) -> Result<Listing, RpcError> {
-    let request = hub_request(LOOKUP, body, DeadlineBudget::fixed(deadline));
+    if hub == mesh.id() {
+        return Ok(list_leaves(mesh, lookup));
+    }
+    let request = hub_request(LOOKUP, body.clone(), DeadlineBudget::fixed(deadline));
     let reply = mesh.call_to(hub, Request { leave_if_silent: true, ..request }).await.result?;
     postcard::from_bytes(&reply).map_err(|error| RpcError::ReplyUnwritable(error.to_string()))
 }

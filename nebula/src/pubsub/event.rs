@@ -66,6 +66,9 @@ pub struct EventInfo {
     pub(super) key: &'static str,
     pub(super) keep_last: bool,
     pub(super) idempotent: bool,
+    pub(super) to_leaves: bool,
+    pub(super) from_leaves: bool,
+    pub(super) own_keys: bool,
     pub(crate) deny_dropped_fields: bool,
 }
 
@@ -78,6 +81,9 @@ impl EventInfo {
             key: "",
             keep_last: false,
             idempotent: false,
+            to_leaves: false,
+            from_leaves: false,
+            own_keys: false,
             deny_dropped_fields: false,
         }
     }
@@ -99,6 +105,27 @@ impl EventInfo {
     /// Allows an event to be redelivered to a group worker.
     pub const fn idempotent(mut self) -> Self {
         self.idempotent = true;
+        self
+    }
+
+    /// Sends the events that this program publishes to the [leaves](crate::guide::fleets) that
+    /// subscribe to them.
+    pub const fn to_leaves(mut self) -> Self {
+        self.to_leaves = true;
+        self
+    }
+
+    /// Lets this program's subscriptions and workers receive the events of leaves, which are not
+    /// retained.
+    pub const fn from_leaves(mut self) -> Self {
+        self.from_leaves = true;
+        self
+    }
+
+    /// Confines each leaf to the keys that are its name, or start with its name and `/`. `K` is the
+    /// type of the key.
+    pub const fn own_keys<K: TextKey>(mut self) -> Self {
+        self.own_keys = true;
         self
     }
 

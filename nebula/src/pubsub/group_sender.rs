@@ -2,6 +2,8 @@
 
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,8 +14,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::contract::{CLUSTER_HEADER, EventWorkerClient, HandleReply};
 use super::group_worker::{CAPACITY_PROBE, CONCURRENCY_METADATA};
+use super::leaves::receive::{LEAF_HEADER, leaf_header};
 use super::logic::balancer::{WorkerBalancer, WorkerId};
 use super::logic::group_queue::{DispatchFailure, GroupJob};
+use super::logic::leaf_protocol::{FROM_LEAVES_METADATA, IDEMPOTENT};
 use super::logic::outbox::WorkerGroup;
 use super::logic::subscribing_nodes::{EVENT_SERVICE_PREFIX, group_service};
 use super::sender::is_permanent_error;
@@ -61,11 +65,13 @@ pub(super) async fn dispatch_to_workers(
     let mut probes = FuturesUnordered::new();
     let mut workers = WorkerBalancer::default();
     let mut health = WorkerHealth::new(&node, topic.info.name, &group);
+    // A relay lacks the event type, and so asks the workers.
+    let is_idempotent = AtomicBool::new(topic.info.idempotent);
     let start = |worker: WorkerId, job, workers: &mut WorkerBalancer, health: &WorkerHealth| {
         let tracked = health.track(&worker.node);
         // An event that probes a recovering worker is the only one that it gets.
         workers.ejected = health.ejected();
-        dispatch(&client, queue, worker, job, tracked)
+        dispatch(&client, queue, worker, job, tracked, is_idempotent.load(Relaxed))
     };
     let refresh_workers = |workers: &mut WorkerBalancer, health: &mut WorkerHealth| {
         let max_concurrent =
@@ -77,6 +83,13 @@ pub(super) async fn dispatch_to_workers(
         let mut found = node.cluster().instances(&service);
         if found.is_empty() {
             found.extend(draining_workers(&node).into_iter().filter(|it| it.service == service));
+        }
+        if topic.is_relay() {
+            found.retain(|it| it.metadata.get(FROM_LEAVES_METADATA).is_some());
+            let allows_redelivery = |it: &ServiceInstance| {
+                it.metadata.get(FROM_LEAVES_METADATA).is_some_and(|it| it == IDEMPOTENT)
+            };
+            is_idempotent.store(found.iter().all(allows_redelivery), Relaxed);
         }
         workers
             .set(&found.iter().map(|instance| (id(instance), max_concurrent(instance))).collect());
@@ -244,6 +257,7 @@ async fn dispatch(
     worker: WorkerId,
     job: GroupJob,
     tracked: Option<TrackedAttempt>,
+    is_idempotent: bool,
 ) -> JobOutcome {
     let length = job.event.len();
     if job.receipt.as_ref().is_some_and(|receipt| !receipt.try_mark_sent()) {
@@ -255,6 +269,9 @@ async fn dispatch(
         client.handle(job.event.body()).to(worker.node).no_wait().timeout(HANDLER_TIMEOUT);
     if let Some(cluster) = job.event.cluster() {
         call = call.header(CLUSTER_HEADER, cluster);
+    }
+    if queue.topic.is_relay() {
+        call = call.header(LEAF_HEADER, leaf_header(&job.event));
     }
     let result = match job.event.trace() {
         Some(trace) => call.header("traceparent", trace.to_string()).await,
@@ -297,7 +314,7 @@ async fn dispatch(
         }
     };
     let has_capacity = !matches!(result, Ok(HandleReply::Busy) | Err(_));
-    let job = job.on_reply(worker, result, info.idempotent);
+    let job = job.on_reply(worker, result, is_idempotent);
     if let (None, Some(error)) = (&job, inconclusive_error) {
         tracing::warn!(
             target: "nebula::pubsub::group_sender",

@@ -16,7 +16,10 @@ use tokio::time::sleep;
 use super::announce::announce_worker;
 use super::contract::{CLUSTER_HEADER, EventWorker, HandleReply};
 use super::error::SubscribeError;
-use super::event::Event;
+use super::event::{Event, EventInfo};
+use super::leaves::receive::{LEAF_HEADER, read_leaf_header};
+use super::logic::key_bytes::key_bytes;
+use super::logic::leaf_protocol::{FROM_LEAVES_METADATA, IDEMPOTENT};
 use super::logic::subscribing_nodes::group_service;
 use super::subscription::Received;
 use super::worker_slots::WorkerSlots;
@@ -92,9 +95,12 @@ impl<'n, E: Event> JoinGroup<'n, E> {
         let admitted = self.node.server().admitted.clone();
         let worker = WorkerService {
             slots: WorkerSlots::new(self.max_concurrent),
-            event: E::INFO.name,
+            event: E::INFO,
             handle: Box::new(move |body, publisher, cx| {
                 let event = super::event::decode::<E>(&body, Format::Cbor, &dropped_fields)?;
+                let publisher = cx.header(LEAF_HEADER).map_or(Ok(publisher), |leaf| {
+                    read_leaf_header(E::INFO, cx, leaf, &key_bytes(event.key()).unwrap_or_default())
+                })?;
                 let trace = cx.trace().map(Box::new);
                 let cluster = cx.header(CLUSTER_HEADER).map(Arc::from);
                 let event = Received::new(Arc::new(event), Arc::new(publisher), trace, cluster);
@@ -159,6 +165,9 @@ impl<'n> IntoFuture for StartWorker<'n> {
             if self.has_unsupported_options {
                 return Err(SubscribeError::GroupOptions);
             }
+            if self.node.mesh().is_via_hub() {
+                return Err(SubscribeError::Service("a leaf cannot join a queue group".into()));
+            }
             if self.group.is_empty() || self.group.contains('@') {
                 return Err(SubscribeError::GroupName(self.group));
             }
@@ -168,7 +177,12 @@ impl<'n> IntoFuture for StartWorker<'n> {
                 slots.drained().await;
                 Ok(())
             });
-            let service = Service::new(self.worker).name(self.name);
+            let from_leaves = self.worker.event.from_leaves.then_some(self.worker.event.idempotent);
+            let mut service = Service::new(self.worker).name(self.name);
+            if let Some(is_idempotent) = from_leaves {
+                service = service
+                    .metadata(FROM_LEAVES_METADATA, if is_idempotent { IDEMPOTENT } else { "1" });
+            }
             let service = service.metadata(CONCURRENCY_METADATA, concurrency).plugin(stop);
             let node = self.node.clone();
             let start = SpawnOnDrop::new(self.node.runtime(), async move {
@@ -206,7 +220,7 @@ type WorkerHandlerFn = dyn Fn(Bytes, NodeRef, &Context) -> Result<BoxFuture<'sta
 /// The service of a worker.
 struct WorkerService {
     slots: Arc<WorkerSlots>,
-    event: &'static str,
+    event: EventInfo,
     handle: Box<WorkerHandlerFn>,
 }
 
@@ -249,7 +263,7 @@ impl WorkerService {
             Err(error) => {
                 tracing::warn!(
                     target: "nebula::pubsub::group_worker",
-                    event = self.event,
+                    event = self.event.name,
                     error = ?error,
                     "event handler failed"
                 );

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use macula::directory::View;
+use macula::fleet::HUB;
 use macula::identity::NodeId;
 use macula::sync::RwLock;
 use macula::trust::access::Permission;
@@ -18,12 +19,13 @@ use super::contract::{EventSource, KeptEvents};
 use super::event::{Event, EventInfo};
 use super::group_sender::{dispatch_to_workers, draining_workers};
 use super::invalidation::{RETAINER_PREFIX, receive_claims, retaining_nodes, send_claims};
-use super::logic::feeds::{FEED_PREFIX, ListedFeed, read_feeds};
+use super::logic::feeds::{FEED_PREFIX, ListedFeed, read_feeds, read_hubs};
 use super::logic::frames;
 use super::logic::interest::{FilterUpdate, Interest, KeyFilter};
 use super::logic::outbox::{EventDestination, Outbox};
 use super::logic::subscribing_nodes::{
-    EVENT_SERVICE_PREFIX, SubscribingNodes, read_subscribing_nodes, split_group_service,
+    EVENT_SERVICE_PREFIX, SubscribingNodes, read_subscribers_of_leaves, read_subscribing_nodes,
+    split_group_service,
 };
 use super::sender::{Recipient, send_events};
 use super::topic::Topic;
@@ -100,7 +102,7 @@ impl EventHub {
         let is_worker_topic = |topic: &&Arc<Topic>| {
             split_group_service(worker).is_some_and(|(event, _)| event == topic.service)
         };
-        if let Some(topic) = self.published().iter().find(is_worker_topic) {
+        for topic in self.published().iter().filter(is_worker_topic) {
             load_subscribing_nodes(topic, node);
         }
     }
@@ -131,6 +133,11 @@ pub(super) async fn start_publishing(
     if hub.closed.is_cancelled() {
         return Err(ServiceError::NodeStopped);
     }
+    if topic.is_via_hub {
+        super::leaves::upload::start(&node, &topic, &hub.closed);
+        topic.is_published.store(true, Ordering::Release);
+        return Ok(());
+    }
     if !*is_publishing {
         let source = PublisherService { hub: Arc::clone(&hub), node: node.clone() };
         match node.serve(Service::new(source)).await {
@@ -150,6 +157,7 @@ pub(super) async fn start_publishing(
     // may have joined since.
     let is_receiver = |name: &str| {
         [EVENT_SERVICE_PREFIX, FEED_PREFIX, RETAINER_PREFIX].iter().any(|it| name.starts_with(it))
+            || name == HUB
     };
     node.mesh().sync_directory(Instant::now() + DIRECTORY_TIMEOUT, is_receiver).await;
     // Loaded twice, because changes are not tracked until the topic is marked as published.
@@ -160,8 +168,10 @@ pub(super) async fn start_publishing(
 }
 
 /// Reads the receivers of one topic from the directory.
-fn load_subscribing_nodes(topic: &Arc<Topic>, node: &Node) {
-    Receivers::read(node, Some(&topic.service)).apply(topic, node);
+pub(super) fn load_subscribing_nodes(topic: &Arc<Topic>, node: &Node) {
+    if !topic.is_via_hub {
+        Receivers::read(node, Some(&topic.service)).apply(topic, node);
+    }
 }
 
 /// Opens and closes queues as the directory changes.
@@ -204,8 +214,13 @@ impl Receivers {
     /// Sets the receivers of a topic, and spawns a task for each new one.
     fn apply(&self, topic: &Arc<Topic>, node: &Node) {
         let no_subscribers = SubscribingNodes::default();
-        let subscribers = self.subscribers.get(&topic.service).unwrap_or(&no_subscribers);
-        let feeds = Vec::from_iter(self.feeds.iter().filter(|it| it.event == topic.info.name));
+        let relayed =
+            topic.is_relay().then(|| read_subscribers_of_leaves(&self.view, &topic.service));
+        let subscribers =
+            relayed.as_ref().or(self.subscribers.get(&topic.service)).unwrap_or(&no_subscribers);
+        let hubs = if topic.info.to_leaves { read_hubs(&self.view) } else { Vec::new() };
+        let feeds = self.feeds.iter().filter(|it| it.event == topic.info.name && !topic.is_relay());
+        let feeds = Vec::from_iter(feeds.chain(&hubs));
         let retaining = topic.info.keep_last.then(|| retaining_nodes(topic, node, &self.view));
         let mut outbox = topic.outbox.lock();
         if !outbox.accepts_version(self.version) {
@@ -244,7 +259,7 @@ struct PublisherService {
 
 impl PublisherService {
     fn topic(&self, service: &str) -> Option<Arc<Topic>> {
-        self.hub.published().into_iter().find(|topic| topic.service == service)
+        self.hub.published().into_iter().find(|topic| topic.service == service && !topic.is_relay())
     }
 }
 

@@ -75,6 +75,7 @@ mod hub;
 mod invalidation;
 #[cfg(feature = "json")]
 pub(crate) mod json;
+pub(crate) mod leaves;
 mod logic;
 mod node;
 mod opaque;

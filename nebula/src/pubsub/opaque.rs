@@ -171,15 +171,9 @@ impl OpaqueEvents {
         let known = hub.topics_where(|topic| topic.info.name == name).pop();
         let name = known.map_or_else(|| &*name.to_owned().leak(), |topic| topic.info.name);
         let info = EventInfo::new(name, 1);
-        let topic = hub.get_or_create_topic::<OpaqueEvent>(info, || {
-            let mut topic = Topic::new::<OpaqueEvent>(node);
-            topic.info = info;
-            topic.service = info.service();
-            // Other nodes then exchange all events unfiltered, encoded with field names.
-            topic.type_keys = EventTypeKeys::default();
-            topic.metrics = TopicMetrics::new(node.name(), name);
-            topic
-        })?;
+        // Other nodes then exchange all events unfiltered, encoded with field names.
+        let create = || Topic::untyped(node, name, EventTypeKeys::default());
+        let topic = hub.get_or_create_topic::<OpaqueEvent>(info, create)?;
         Ok(Self { node: node.clone(), topic, cluster: None })
     }
 
@@ -349,6 +343,15 @@ impl std::fmt::Debug for OpaqueEvents {
 }
 
 impl Topic {
+    pub(super) fn untyped(node: &Node, name: &'static str, type_keys: EventTypeKeys) -> Self {
+        let mut topic = Self::new::<OpaqueEvent>(node);
+        topic.info = EventInfo::new(name, 1);
+        topic.service = topic.info.service();
+        topic.type_keys = type_keys;
+        topic.metrics = TopicMetrics::new(node.name(), name);
+        topic
+    }
+
     /// Whether this topic's events are left undecoded.
     pub(super) fn is_opaque(&self) -> bool {
         self.type_id == TypeId::of::<OpaqueEvent>()

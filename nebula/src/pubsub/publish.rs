@@ -113,7 +113,9 @@ impl<'n, E: Event> Publish<'n, E> {
     /// has started by then, the event is removed from the queue, and the error says so.
     ///
     /// A subscriber that cannot decode the event makes it fail too, unless that node runs 0.1.1 or
-    /// earlier. The browsers of a gateway count neither here nor for [`at_least`](Self::at_least).
+    /// earlier. Browsers and leaves count neither here nor for [`at_least`](Self::at_least).
+    ///
+    /// On a leaf, it also fails if there is no receiver, and the outcome is unknown after 30 s.
     pub fn acknowledged(mut self) -> Self {
         self.options.needs_acks = true;
         self
@@ -262,6 +264,11 @@ pub(super) async fn ensure_publishing(
 ) -> Result<(), PublishError> {
     let authorized = node.mesh().authorize(node.id(), Permission::Publish(topic.info.name));
     authorized.map_err(|denial| PublishError::Denied(denial.to_string().into()))?;
+    if topic.is_via_hub && !topic.info.from_leaves {
+        let reason =
+            format!("a leaf cannot publish `{}`; add `#[event(from_leaves)]`", topic.info.name);
+        return Err(PublishError::Denied(reason.into()));
+    }
     if !topic.is_published() {
         let begin = start_publishing(EventHub::for_node(node), Arc::clone(topic), node.clone());
         let started = timeout_at(deadline, run_in_task(node, begin)).await;
@@ -312,6 +319,10 @@ impl PendingPublish {
         deadline: Instant,
     ) -> Result<(), PublishError> {
         let wanted = self.options.min_receivers;
+        if wanted > 0 && self.topic.is_via_hub {
+            let reason = "a leaf cannot count subscribers; use `.acknowledged()`, which fails if there is none";
+            return Err(PublishError::Service(reason.into()));
+        }
         loop {
             let changed = self.topic.changed.notified();
             let found = self.topic.count_receivers(key);
@@ -400,6 +411,10 @@ fn encode<E: Event>(
     };
     if key.len() > MAX_KEY_BYTES {
         return Err(PublishError::KeyTooLarge { bytes: key.len(), limit: MAX_KEY_BYTES });
+    }
+    if topic.is_via_hub {
+        let checked = topic.info.check_owner(&topic.this_node.name, &key);
+        checked.map_err(|reason| PublishError::Denied(reason.into()))?;
     }
     let outgoing = OutgoingEvent { key, compact, cbor };
     match outgoing.len() {

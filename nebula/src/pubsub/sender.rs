@@ -6,13 +6,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use macula::fleet::HUB;
 use macula::identity::NodeId;
+use macula::rpc::RpcError;
 use nebula_codec::Format;
 use nebula_util::fnv::method_id;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::contract::{BatchReply, EventReceiverClient};
+use super::leaves::logs::send_to_hub;
+use super::leaves::permanent_error;
 use super::logic::feeds::ListedFeed;
 use super::logic::frames::EncodedEvent;
 use super::logic::peer_queue::{EventBatch, PeerQueue};
@@ -55,6 +59,19 @@ pub(super) async fn send_events(
     let deliver = method_id(service, "deliver");
     let reports_undecodable =
         node.mesh().view().providers(deliver).iter().any(|it| it.node == peer);
+    let is_hub = service == HUB;
+    let call = async |EventBatch { head, events }, acked_until| -> SendResult {
+        Ok(if is_hub {
+            (
+                Box::pin(send_to_hub(&node, &topic, peer, EventBatch { head, events })).await?,
+                Vec::new(),
+            )
+        } else if reports_undecodable {
+            client.deliver(head, events, acked_until).to(peer).await?
+        } else {
+            (client.receive(head, events).to(peer).await?, Vec::new())
+        })
+    };
     let mut calls = FuturesUnordered::new();
     loop {
         loop {
@@ -68,15 +85,11 @@ pub(super) async fn send_events(
                 topic.notify_changed();
             }
             let Some(mut batch) = batch else { break };
-            if matches!(recipient, Recipient::Feed(_)) {
+            if matches!(recipient, Recipient::Feed(_)) && !is_hub {
                 batch.map_events(|it| it.with_key(&topic.cbor_key(it).unwrap_or_default()));
             }
-            calls.push(send(
-                &client,
-                peer,
-                batch.encode(),
-                reports_undecodable.then_some(acked_until),
-            ));
+            let batch = batch.encode();
+            calls.push(send(batch.clone(), call(batch, acked_until)));
         }
         tokio::select! {
             Some((batch, reply, elapsed)) = calls.next() => {
@@ -87,7 +100,7 @@ pub(super) async fn send_events(
                         queue.on_ack(batch, next);
                     }
                     Ok((BatchReply::Reopen, _)) => queue.reopen(batch),
-                    Err(error) if is_permanent_error(&error) => queue.abandon(batch),
+                    Err(error) if error.is_permanent => queue.abandon(batch),
                     Err(_) => queue.retransmit(batch),
                 };
                 if with_queue(&topic, &recipient, &wake, apply_reply).is_none() {
@@ -133,29 +146,49 @@ pub(super) fn is_permanent_error(error: &CallError) -> bool {
     matches!(error, CallError::TooLarge { .. } | CallError::Protocol(_) | CallError::Denied(_))
 }
 
-/// Sends a batch, and returns it with the reply and the elapsed time. After a failure, sleeps
-/// before returning. `acked_until` is set if the peer reports undecodable events.
+/// The reply, with the sequence numbers of the events that the peer cannot decode.
+type SendResult = Result<(BatchReply, Vec<u64>), SendError>;
+
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+struct SendError {
+    message: String,
+    is_permanent: bool,
+}
+
+impl From<CallError> for SendError {
+    fn from(error: CallError) -> Self {
+        Self { message: error.to_string(), is_permanent: is_permanent_error(&error) }
+    }
+}
+
+impl From<RpcError> for SendError {
+    fn from(error: RpcError) -> Self {
+        let reason = permanent_error(&error);
+        Self {
+            is_permanent: reason.is_some(),
+            message: reason.unwrap_or_else(|| error.to_string()),
+        }
+    }
+}
+
+/// Awaits the call that sends a batch, and returns the batch with the reply and the elapsed time.
+/// After a failure, sleeps before returning.
 async fn send(
-    client: &EventReceiverClient,
-    peer: NodeId,
     batch: EventBatch,
-    acked_until: Option<u64>,
-) -> (EventBatch, Result<(BatchReply, Vec<u64>), CallError>, Duration) {
+    call: impl Future<Output = SendResult>,
+) -> (EventBatch, SendResult, Duration) {
     let sent_at = Instant::now();
-    let events = batch.events.clone();
-    let reply = match acked_until {
-        Some(acked_until) => client.deliver(batch.head, events, acked_until).to(peer).await,
-        None => client.receive(batch.head, events).to(peer).await.map(|it| (it, Vec::new())),
-    };
+    let reply = call.await;
     let elapsed = sent_at.elapsed();
     match &reply {
         Ok((BatchReply::Next(_), _)) => return (batch, reply, elapsed),
         Ok((BatchReply::Reopen, _)) => {}
         // An abandoned batch is resent without its events, to report their loss.
-        Err(CallError::Denied(_)) if batch.events.is_empty() => {
+        Err(error) if error.is_permanent && batch.events.is_empty() => {
             tokio::time::sleep(DENIED_RETRANSMIT_DELAY).await;
         }
-        Err(error) if is_permanent_error(error) => {
+        Err(error) if error.is_permanent => {
             tracing::warn!(target: "nebula::pubsub::transfer", %error, "cannot send event batch");
         }
         Err(error) => tracing::debug!(

@@ -13,6 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use macula::trust::access::Permission;
 use nebula_codec::Format;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::announce::{PUBLISHER, announce, announce_to, broadcast_record};
 use super::contract::{EventSourceClient, KeptEvents};
@@ -20,6 +21,7 @@ use super::error::SubscribeError;
 use super::event::{Event, KeyedEvent, TextKey};
 use super::group_worker::JoinGroup;
 use super::hub::EventHub;
+use super::leaves;
 use super::logic::buffer::{BufferedEvent, Missed, MissedReason};
 use super::logic::frames;
 use super::logic::interest::{Interest, KeySelection};
@@ -223,7 +225,13 @@ pub(super) fn register(
         let authorized = node.mesh().authorize(node.id(), Permission::Subscribe(topic.info.name));
         authorized.map_err(|denial| SubscribeError::Denied(denial.to_string().into()))?;
         let hub = EventHub::for_node(node);
-        let registration = SubscriptionGuard::new(&topic, node, subscriber)?;
+        let mut registration = SubscriptionGuard::new(&topic, node, subscriber)?;
+        if topic.is_via_hub {
+            let task =
+                leaves::subscription::subscribe(node, &topic, &registration.subscriber).await?;
+            registration.leaf_task = Some(task);
+            return Ok(registration);
+        }
         let started_receiver =
             run_in_task(node, start_receiver(Arc::clone(&topic), node.clone())).await?;
         hub.watch_publishers(node);
@@ -279,6 +287,7 @@ pub(super) struct SubscriptionGuard {
     pub(super) subscriber: Arc<LocalSubscription>,
     node: Node,
     id: u64,
+    leaf_task: Option<AbortOnDropHandle<()>>,
 }
 
 impl SubscriptionGuard {
@@ -299,7 +308,7 @@ impl SubscriptionGuard {
         let id = subscribers.add(&subscriber).ok_or(SubscribeError::NodeStopped)?;
         drop(subscribers);
         topic.refresh_cached_flags();
-        Ok(Self { topic: Arc::clone(topic), subscriber, node: node.clone(), id })
+        Ok(Self { topic: Arc::clone(topic), subscriber, node: node.clone(), id, leaf_task: None })
     }
 
     /// Announces the subscription to each publisher, and fetches its retained events. Publishers
@@ -409,7 +418,7 @@ impl Drop for SubscriptionGuard {
         let topic = Arc::clone(&self.topic);
         let node = self.node.clone();
         // Publishers detect a departing node on their own.
-        if (narrows_filter || is_last) && !node.mesh().is_draining() {
+        if (narrows_filter || is_last) && !node.mesh().is_draining() && !topic.is_via_hub {
             let epoch = topic.idle_epoch.fetch_add(u64::from(is_last), Ordering::SeqCst) + 1;
             spawn(&self.node, async move {
                 announce(&topic, &node).await;

@@ -13,6 +13,7 @@ use macula::identity::NodeId;
 use macula::sync::Mutex;
 
 use super::logic::buffer::{BufferedEvent, Missed, SubscriptionBuffer};
+use super::logic::frames::EventFrame;
 use super::logic::interest::{Interest, KeySelection, NodeInterests, decode_string_key};
 use super::logic::keys::Pattern;
 use super::opaque::Observer;
@@ -34,6 +35,19 @@ pub(super) struct DeliveredEvent<'e> {
     pub(super) trace: Option<TraceContext>,
     pub(super) cluster: Option<&'e str>,
     pub(super) bytes: usize,
+}
+
+impl<'e> DeliveredEvent<'e> {
+    /// An event from or to a leaf, which has been deduplicated already.
+    pub(super) fn new(
+        publisher: &'e Arc<NodeRef>,
+        frame: &EventFrame<'_>,
+        key: &'e [u8],
+        event: &'e SharedEvent,
+    ) -> Self {
+        let bytes = key.len() + frame.body.len();
+        Self { publisher, run: 0, seq: 0, key, event, trace: frame.trace, cluster: None, bytes }
+    }
 }
 
 /// Work that is deferred until all locks are released, because it runs application code: dropping
@@ -100,7 +114,7 @@ impl LocalSubscription {
     }
 
     /// Buffers the events that are not excluded. Returns whether any event was buffered.
-    fn push<'e>(
+    pub(super) fn push<'e>(
         &self,
         events: impl IntoIterator<Item = &'e DeliveredEvent<'e>>,
         deferred: &mut DeferredWork,
@@ -157,6 +171,11 @@ impl LocalSubscription {
         state.start_positions.extend(start_positions);
         drop(state);
         drop(replaced);
+    }
+
+    /// Adds capacity for retained events.
+    pub(super) fn grow(&self, events: usize) {
+        self.state.lock().buffer.grow(events);
     }
 
     /// Starts the subscription now: earlier losses are not reported.

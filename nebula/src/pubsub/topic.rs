@@ -14,12 +14,13 @@ use nebula_util::fnv::fnv1a;
 use tokio::sync::Notify;
 
 use super::event::{self, Event, EventInfo};
+use super::leaves::receive::RelaySessions;
 use super::logic::buffer::MissedReason;
 use super::logic::cursor::EventCursor;
 use super::logic::event_times::NewestEventTimes;
 use super::logic::key_bytes::key_bytes;
 use super::logic::outbox::{NeededEncodings, Outbox, OutgoingEvent, PublishSummary};
-use super::logic::subscribing_nodes::EventTypeKeys;
+use super::logic::subscribing_nodes::{EVENT_SERVICE_PREFIX, EventTypeKeys};
 use super::subscribers::{DeferredWork, DeliveredEvent, LocalSubscriptions, SharedEvent};
 use super::telemetry::TopicMetrics;
 use super::transfer::PublisherState;
@@ -62,6 +63,9 @@ pub(super) struct Topic {
     /// Whether a warning about a subscribing node's mismatched key type was already logged.
     pub(super) has_logged_key_mismatch: AtomicBool,
     pub(super) publishers: Mutex<BTreeMap<NodeId, Arc<PublisherState>>>,
+    pub(super) relays: RelaySessions,
+    /// Whether this node is a leaf.
+    pub(super) is_via_hub: bool,
     /// Notified when capacity may be available, and when subscribers join or leave. Uses
     /// `notify_waiters`, so a `Notified` future receives wakeups as soon as it is created.
     pub(super) changed: Notify,
@@ -122,6 +126,8 @@ impl Topic {
             republished_cursor: Mutex::default(),
             has_logged_key_mismatch: AtomicBool::new(false),
             publishers: Mutex::default(),
+            relays: RelaySessions::default(),
+            is_via_hub: node.mesh().is_via_hub(),
             changed: Notify::new(),
             metrics: TopicMetrics::new(node.name(), E::INFO.name),
             receiver: tokio::sync::Mutex::default(),
@@ -133,6 +139,11 @@ impl Topic {
     /// Whether this node has published events of this type.
     pub(super) fn is_published(&self) -> bool {
         self.is_published.load(Ordering::Acquire)
+    }
+
+    /// The name, followed by the version from 2 on.
+    pub(super) fn versioned_name(&self) -> &str {
+        &self.service[EVENT_SERVICE_PREFIX.len()..]
     }
 
     /// The timestamp for an event published now, in nanoseconds since the Unix epoch.

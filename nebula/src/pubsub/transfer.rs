@@ -12,6 +12,7 @@ use super::contract::{BatchReply, EventReceiver};
 use super::logic::buffer::{Missed, MissedReason};
 use super::logic::frames::{self, EventFrame};
 use super::logic::interest::InterestPosition;
+use super::logic::leaf_protocol::{FROM_LEAVES_METADATA, RELAYED};
 use super::logic::peer_queue::{BatchHeader, EventBatch, MAX_EVENTS};
 use super::logic::sequence::{BatchSequencer, OrderedBatch};
 use super::logic::subscribing_nodes::{
@@ -41,7 +42,7 @@ pub(super) struct PublisherState {
     pub(super) has_same_key_type: AtomicBool,
     /// The run and the sequence number of each undecodable event. Every reply repeats them until
     /// the publisher confirms them, because replies can be lost.
-    undecodable: Mutex<Vec<(u64, u64)>>,
+    pub(super) undecodable: Mutex<Vec<(u64, u64)>>,
 }
 
 /// The interests that were announced to a publisher.
@@ -75,11 +76,16 @@ impl EventReceiver for EventReceiverService {
         let Some(caller) = cx.caller() else { return (BatchReply::Reopen, Vec::new()) };
         let publisher = Arc::new(NodeRef { id: caller.id, name: caller.name.as_ref().into() });
         let EventTypeKeys { event, key } = self.topic.type_keys;
-        if head.type_key.is_some() && ![event, key].contains(&head.type_key) {
+        let is_relayed = head.type_key == Some(RELAYED) && self.topic.info.accepts_relay(cx);
+        if !is_relayed && head.type_key.is_some() && ![event, key].contains(&head.type_key) {
             return (BatchReply::Reopen, Vec::new());
         }
-        let state = self.topic.publisher_state(publisher.id);
-        if head.opened.is_some() {
+        let state = if is_relayed {
+            self.topic.relays.get(&self.node, publisher.id)
+        } else {
+            self.topic.publisher_state(publisher.id)
+        };
+        if head.opened.is_some() && !is_relayed {
             state.has_same_key_type.store(head.type_key.is_some(), Ordering::SeqCst);
             state.session_count.fetch_add(1, Ordering::SeqCst);
             let topic = Arc::clone(&self.topic);
@@ -162,6 +168,10 @@ impl Topic {
                 let missed = Missed::new(publisher, count, reason);
                 self.subscribers.read().push_missed(&missed, &mut deferred);
             }
+        }
+        if head.type_key == Some(RELAYED) {
+            self.deliver_relayed(state, ordered, &mut deferred);
+            return self.metrics.missed(MissedReason::SlowSubscriber, deferred.run());
         }
         // Decoded outside the subscribers lock, because decoding runs application code.
         let decoded = self.decode_wanted(batch, *first_new_seq);
@@ -292,6 +302,9 @@ pub(super) async fn start_receiver(topic: Arc<Topic>, node: Node) -> Result<bool
         if let Some(key) = topic.type_keys.event {
             service = service.metadata(TYPE_KEY_METADATA, format!("{key:x}"));
         }
+        if topic.info.from_leaves {
+            service = service.metadata(FROM_LEAVES_METADATA, "1");
+        }
         // Always set, because its presence signals that this release advertises its key type.
         let key = topic.type_keys.key.map_or_else(|| "?".to_owned(), |key| format!("{key:x}"));
         service = service.metadata(KEY_TYPE_METADATA, key).metadata(ORIGINS_METADATA, "1");
@@ -326,6 +339,7 @@ impl Topic {
         }
         // Events published before the next subscription do not count as missed.
         self.publishers.lock().clear();
+        self.relays.clear();
     }
 }
 

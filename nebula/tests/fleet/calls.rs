@@ -139,3 +139,26 @@ async fn leaf_without_udp_attaches_over_tcp() {
     sleep(100 * SECOND).await;
     assert_eq!(TillClient::new(&fleet.hubs[0]).bytes(1 << 20).await.unwrap().len(), 1 << 20);
 }
+
+#[tokio::test(start_paused = true)]
+async fn named_leaf_is_looked_up_only_at_its_hub() {
+    let mut fleet = Fleet::new(1);
+    let (_, till) = fleet.start(5, 6).await;
+    sleep(5 * SECOND).await;
+    let lookups = |fleet: &Fleet| {
+        let served = fleet.hubs.iter().flat_map(|hub| hub.mesh().served_calls());
+        served
+            .filter(|it| it.service == "nebula.hub" && it.method == "lookup")
+            .map(|it| it.counts.ended)
+            .sum::<u64>()
+    };
+    let before = lookups(&fleet);
+    for leaf in &fleet.leaves {
+        assert_eq!(till.name().on(node(leaf.name())).await.unwrap(), leaf.name());
+        assert_eq!(till.name().to(leaf.id()).await.unwrap(), leaf.name());
+    }
+    assert_eq!(lookups(&fleet) - before, 12);
+    // Its record is not replicated yet.
+    fleet.add_leaf().await;
+    till.name().on(node("till-6")).no_wait().await.unwrap();
+}

@@ -2,6 +2,8 @@
 
 mod calls;
 mod churn;
+mod events;
 mod fixture;
 mod multicast;
+mod token;
 mod trust;

@@ -48,6 +48,25 @@ impl Mesh {
         Some(self.0.attachment.state.borrow().channel.as_ref()?.link.peer.id)
     }
 
+    /// Waits until this leaf is attached. Returns the hub, and a future for the end of that
+    /// attachment. This method is cancel safe.
+    #[doc(hidden)]
+    pub async fn attachment(&self) -> (NodeId, impl Future<Output = ()> + Send + '_) {
+        let mut states = self.0.attachment.state.subscribe();
+        // The sender lives as long as `self`, so waiting cannot fail.
+        let channel = loop {
+            if let Some(channel) = states.borrow_and_update().channel.clone() {
+                break channel;
+            }
+            let _ = states.changed().await;
+        };
+        (channel.link.peer.id, async move {
+            let _ = states
+                .wait_for(|it| it.channel.as_ref().is_none_or(|it| !Arc::ptr_eq(it, &channel)))
+                .await;
+        })
+    }
+
     /// Whether this node attaches to a hub.
     #[doc(hidden)]
     #[inline]

@@ -10,6 +10,7 @@ use tokio::time::{sleep, sleep_until};
 
 use super::table::{Leaf, LeafTable};
 use super::{is_hub, notify};
+use crate::dht::{DhtError, Record};
 use crate::directory::{NodeRecord, NodeStatus, View};
 use crate::identity::NodeId;
 use crate::incidents::IncidentKind;
@@ -41,6 +42,12 @@ const REJECTION_LINGER: Duration = Duration::from_secs(2);
 impl Mesh {
     /// Starts or resumes attaching leaves, if this node has the hub's tag.
     pub fn accept_leaves(&self) {
+        // Callers ask all hubs for a leaf that is not in the DHT.
+        let log = |error: &DhtError| tracing::debug!(target: "macula::fleet", %error, "cannot publish leaves in the DHT");
+        if let Ok(publish) = self.dht().publisher().inspect_err(log) {
+            self.0.hub.table.lock().publish =
+                Some(Box::new(move |key| publish(Record::new(key)).inspect_err(log).ok()));
+        }
         self.0.hub.is_accepting.store(true, SeqCst);
     }
 

@@ -4,6 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::fnv::fnv1a;
+
+use crate::dht::Publication;
 use crate::directory::NodeRecord;
 use crate::identity::NodeId;
 use crate::rpc::channel::Channel;
@@ -52,13 +55,33 @@ impl Leaf {
         (!self.channel.is_unresponsive()).then(|| self.channel.link.last_round_trip())
     }
 
+    /// Resolves when the leaf's connection has closed. This method is cancel safe.
+    pub async fn disconnected(&self) {
+        self.channel.link.closed.cancelled().await;
+    }
+
+    /// Charges the leaf's quota as if its last request had this many more bytes.
+    pub fn charge(&self, bytes: usize) {
+        self.channel.add_to_quota(bytes);
+    }
+
     fn name_key(&self) -> (String, NodeId) {
         (short_name(&self.record().name), self.record().node)
     }
 }
 
-#[derive(Debug, Default)]
+/// Publishes a key in the DHT, if that is possible.
+pub(super) type PublishKey = Box<dyn Fn(String) -> Option<Publication> + Send>;
+
+/// The DHT key under which a hub publishes a leaf with this name, or with this id in hexadecimal.
+pub fn leaf_key(name: &str) -> String {
+    format!("nebula.leaf/{:x}", fnv1a(0, short_name(name).as_bytes()))
+}
+
+#[derive(Default)]
 pub(super) struct LeafTable {
+    pub(super) publish: Option<PublishKey>,
+    publications: BTreeMap<NodeId, [Option<Publication>; 2]>,
     by_id: BTreeMap<NodeId, Leaf>,
     by_short_name: BTreeSet<(String, NodeId)>,
 }
@@ -89,6 +112,11 @@ impl LeafTable {
 
     pub(super) fn insert(&mut self, leaf: Leaf) {
         self.remove(&leaf.record().node);
+        if let Some(publish) = &self.publish {
+            let NodeRecord { node, name, .. } = leaf.record();
+            self.publications
+                .insert(*node, [leaf_key(name), leaf_key(&node.to_string())].map(publish));
+        }
         self.by_short_name.insert(leaf.name_key());
         self.by_id.insert(leaf.record().node, leaf);
     }
@@ -96,6 +124,7 @@ impl LeafTable {
     pub(super) fn remove(&mut self, id: &NodeId) {
         if let Some(leaf) = self.by_id.remove(id) {
             self.by_short_name.remove(&leaf.name_key());
+            self.publications.remove(id);
         }
     }
 }

@@ -27,6 +27,13 @@ impl Channel {
         self.quota.get().is_some()
     }
 
+    pub(crate) fn add_to_quota(&self, bytes: usize) {
+        if let Some(LeafQuota(used_until)) = self.quota.get() {
+            *used_until.lock() += Duration::from_secs((bytes / BYTES_PER_CALL) as u64)
+                / self.server.limits.leaf_calls_per_second;
+        }
+    }
+
     /// Charges a request with this many bytes, or returns the retry delay.
     #[inline]
     pub(in crate::rpc) fn charge_quota(&self, bytes: usize, now: Instant) -> Result<(), Duration> {

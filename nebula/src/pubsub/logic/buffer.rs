@@ -116,7 +116,7 @@ impl<E> SubscriptionBuffer<E> {
         retained: Vec<(u64, BufferedEvent<E>)>,
         evictions: Vec<Missed>,
     ) -> VecDeque<Result<BufferedEvent<E>, Missed>> {
-        self.max_events += retained.len();
+        self.grow(retained.len());
         self.max_bytes += retained.iter().map(|(_, event)| event.bytes).sum::<usize>();
         let id = |event: &BufferedEvent<E>| (event.publisher.id, event.seq);
         let mut unbuffered_retained: BTreeSet<_> =
@@ -142,6 +142,10 @@ impl<E> SubscriptionBuffer<E> {
         }
         self.bytes = self.entries.iter().flatten().map(|event| event.bytes).sum();
         replaced
+    }
+
+    pub(crate) fn grow(&mut self, events: usize) {
+        self.max_events = self.max_events.saturating_add(events);
     }
 
     /// Skips past the last loss, if any. Returns the skipped events.

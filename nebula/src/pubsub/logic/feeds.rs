@@ -11,8 +11,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use macula::directory::{NodeStatus, View};
+use macula::fleet::{HUB, is_hub};
 use macula::identity::NodeId;
 use nebula_codec::Format;
+use nebula_util::fnv::fnv1a;
 use tokio::sync::Notify;
 
 use super::frames::{EncodedEvent, EventFrame};
@@ -47,6 +49,17 @@ pub(crate) fn read_feeds(view: &View) -> Vec<ListedFeed> {
                 event: service.metadata.get(EVENT_METADATA)?.to_owned(),
             })
         })
+    });
+    feeds.collect()
+}
+
+/// Each hub is a feed of all event types with `to_leaves`.
+pub(crate) fn read_hubs(view: &View) -> Vec<ListedFeed> {
+    let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
+    let feeds = records.filter(|record| is_hub(record)).filter_map(|record| {
+        let service = record.services.iter().find(|it| it.name == HUB)?;
+        let id = fnv1a(service.started, record.node.as_bytes());
+        Some(ListedFeed { id, node: record.node, service: HUB.to_owned(), event: String::new() })
     });
     feeds.collect()
 }

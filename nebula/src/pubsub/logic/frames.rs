@@ -58,7 +58,7 @@ pub(crate) struct Origin {
 }
 
 /// An encoded event: its frame without the sequence number. Cloning increments a reference count.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
 pub(crate) struct EncodedEvent(Bytes);
 
 impl EncodedEvent {
@@ -178,7 +178,7 @@ impl EncodedEvent {
         self.frame().map(|frame| frame.time).filter(|time| *time > 0)
     }
 
-    pub(super) fn frame(&self) -> Option<EventFrame<'_>> {
+    pub(crate) fn frame(&self) -> Option<EventFrame<'_>> {
         read_frame(0, &mut &*self.0)
     }
 
@@ -232,6 +232,16 @@ pub(crate) fn read(mut bytes: &[u8]) -> Option<Vec<EventFrame<'_>>> {
         frames.push(read_frame(seq, &mut bytes)?);
     }
     Some(frames)
+}
+
+/// Copies the numbered events out of a batch, up to the first malformed one.
+pub(crate) fn split(mut bytes: &[u8]) -> impl Iterator<Item = (u64, EncodedEvent)> {
+    std::iter::from_fn(move || {
+        let seq = bytes.try_get_u64().ok()?;
+        let start = bytes;
+        read_frame(seq, &mut bytes)?;
+        Some((seq, EncodedEvent(Bytes::copy_from_slice(start.get(..start.len() - bytes.len())?))))
+    })
 }
 
 /// Parses the part of a frame that follows its sequence number.

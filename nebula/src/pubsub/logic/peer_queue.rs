@@ -320,6 +320,11 @@ impl PeerQueue {
         }
     }
 
+    /// Takes the receipts of the events that were sent, by their sequence numbers.
+    pub(crate) fn take_receipts(&mut self) -> BTreeMap<u64, ReceiptSender> {
+        std::mem::take(&mut self.receipts)
+    }
+
     /// Schedules retransmission of a batch that may not have arrived.
     pub(crate) fn retransmit(&mut self, batch: EventBatch) {
         self.in_flight -= 1;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use macula::directory::{NodeStatus, View};
 use macula::identity::NodeId;
 
+use super::leaf_protocol::{FROM_LEAVES_METADATA, RELAYED};
 use crate::client::reply::NodeRef;
 
 /// The name prefix of services that receive events.
@@ -50,7 +51,16 @@ pub(crate) struct SubscribingNodes {
     pub(crate) groups: BTreeSet<String>,
 }
 
+impl EventTypeKeys {
+    /// Those of both ends of a hub's relay.
+    pub(crate) const RELAYED: Self = Self { event: Some(RELAYED), key: Some(RELAYED) };
+}
+
 impl SubscribingNode {
+    pub(crate) fn new(node: NodeRef, type_keys: EventTypeKeys, started_at_ms: u64) -> Self {
+        Self { node, type_keys, is_legacy: false, supports_origins: true, started_at_ms }
+    }
+
     /// Whether events for this subscriber must be encoded with field names.
     pub(crate) fn needs_field_names(&self, local: EventTypeKeys) -> bool {
         let has_same_event = local.event.is_some() && self.type_keys.event == local.event;
@@ -82,6 +92,32 @@ pub(crate) fn group_service(service: &str, group: &str) -> String {
 /// Splits a worker service name into the event's service name and the group name.
 pub(crate) fn split_group_service(service: &str) -> Option<(&str, &str)> {
     service.split_once('@')
+}
+
+/// Reads the subscribers of one type that accept the events of leaves, including this node.
+pub(crate) fn read_subscribers_of_leaves(view: &View, event_service: &str) -> SubscribingNodes {
+    let mut subscribers = SubscribingNodes::default();
+    let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
+    for record in records.filter(|it| it.status == NodeStatus::Serving) {
+        for service in
+            record.services.iter().filter(|it| it.metadata.get(FROM_LEAVES_METADATA).is_some())
+        {
+            if service.name == event_service {
+                let node = NodeRef { id: record.node, name: record.name.as_str().into() };
+                subscribers.nodes.push(SubscribingNode::new(
+                    node,
+                    EventTypeKeys::RELAYED,
+                    service.started,
+                ));
+            } else if let Some((_, group)) =
+                split_group_service(&service.name).filter(|it| it.0 == event_service)
+            {
+                subscribers.groups.insert(group.to_owned());
+            }
+        }
+    }
+    subscribers.nodes.sort_by_key(|it| it.node.id);
+    subscribers
 }
 
 /// Reads the subscribers of all event types, by service name. `service_filter` restricts the result to one

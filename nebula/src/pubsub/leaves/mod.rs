@@ -1,0 +1,103 @@
+//! Events from and to leaves. Hubs need no event types, because the members at the other end opt in.
+//!
+//! **To leaves.** A publisher sends each event once to every hub, which appends it to a log
+//! (`logs.rs`). One task per subscription pushes pages of that log (`push.rs`) to the leaf
+//! (`subscription.rs`), which resumes at its position when it attaches to another hub.
+//!
+//! **From leaves.** A leaf uploads its queue (`upload.rs`). The hub publishes the events in a topic
+//! of its own (`relay.rs`), and replies once the subscribers have them, so that the leaf repeats
+//! what a crashed hub had. Subscribers drop duplicates and count gaps (`receive.rs`).
+
+pub(super) mod logs;
+mod push;
+pub(super) mod receive;
+pub(super) mod relay;
+pub(super) mod subscription;
+pub(super) mod upload;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use macula::Mesh;
+use macula::fleet::{HUB, hub_request};
+use macula::identity::NodeId;
+use macula::rpc::{Answer, DeadlineBudget, HandlerError, Incoming, RpcError};
+use macula::text::Safe;
+use macula::trust::access::Denial;
+use nebula_util::backoff::Backoff;
+use nebula_util::fnv::method_id;
+use nebula_util::wait::deadline_after;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::logic::peer_queue::MAX_BYTES;
+use super::publish::MAX_EVENT_BYTES;
+use crate::node::Node;
+pub(crate) use push::report_positions;
+
+pub(crate) const APPEND: u64 = method_id(HUB, "append");
+pub(crate) const SUBSCRIBE: u64 = method_id(HUB, "subscribe");
+pub(crate) const UPLOAD: u64 = method_id(HUB, "upload");
+pub(crate) const CONFIRM: u64 = method_id(HUB, "confirm");
+/// The unadvertised service of a leaf with subscriptions.
+const LEAF_SERVICE: &str = "nebula.leaf";
+const PUSH: u64 = method_id(LEAF_SERVICE, "push");
+
+const MAX_SUBSCRIBE_BYTES: usize = 32 << 10;
+const MAX_UPLOAD_BYTES: usize = MAX_EVENT_BYTES + 1024;
+const CALL_TIMEOUT: Duration = Duration::from_secs(40);
+/// Each of these bytes adds a second to the timeout, because the links of devices can be slow.
+const MIN_BYTES_PER_SECOND: usize = 4 << 10;
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
+
+/// Runs one of a hub's methods for events.
+pub(crate) async fn serve(node: Node, method: u64, call: Incoming) -> Result<Answer, HandlerError> {
+    let caller = call.caller.node;
+    let leaf = || node.mesh().leaf(&caller).ok_or(HandlerError::Draining);
+    match method {
+        SUBSCRIBE => {
+            reply(&push::subscribe(&node, leaf()?, decode(&call.body, MAX_SUBSCRIBE_BYTES)?)?)
+        }
+        UPLOAD => {
+            reply(&relay::publish(&node, leaf()?, decode(&call.body, MAX_UPLOAD_BYTES)?).await?)
+        }
+        CONFIRM => reply(&relay::confirm(&node, caller, decode(&call.body, 32)?).await),
+        _ => reply(&logs::append(&node, caller, decode(&call.body, MAX_BYTES)?)?),
+    }
+}
+
+fn decode<T: DeserializeOwned>(body: &[u8], limit: usize) -> Result<T, HandlerError> {
+    if body.len() > limit {
+        return Err(HandlerError::Malformed(format!("the request exceeds {limit} bytes")));
+    }
+    postcard::from_bytes(body).map_err(|error| HandlerError::Malformed(error.to_string()))
+}
+
+fn reply(value: &impl Serialize) -> Result<Answer, HandlerError> {
+    let body = postcard::to_stdvec(value).map_err(|it| HandlerError::Unwritable(it.to_string()))?;
+    Ok(Bytes::from(body).into())
+}
+
+async fn call<R: DeserializeOwned>(
+    mesh: &Mesh,
+    to: NodeId,
+    method: u64,
+    request: &impl Serialize,
+) -> Result<R, RpcError> {
+    let body = postcard::to_stdvec(request).map_err(|it| RpcError::Malformed(it.to_string()))?;
+    let timeout = CALL_TIMEOUT + Duration::from_secs((body.len() / MIN_BYTES_PER_SECOND) as u64);
+    let request = hub_request(method, body.into(), DeadlineBudget::fixed(deadline_after(timeout)));
+    let reply = Box::pin(mesh.call_to(to, request)).await.result?;
+    postcard::from_bytes(&reply).map_err(|error| RpcError::ReplyUnwritable(error.to_string()))
+}
+
+/// The reason for which a peer will reject a request again.
+pub(super) fn permanent_error(error: &RpcError) -> Option<String> {
+    match error {
+        RpcError::Denied(reason) => {
+            Some(Safe(Denial::message_in_reply(reason).unwrap_or("denied")).to_string())
+        }
+        RpcError::Malformed(_) | RpcError::RequestTooLarge { .. } => Some(error.to_string()),
+        _ => None,
+    }
+}

@@ -1,0 +1,140 @@
+//! The requests that carry events from and to leaves, encoded with postcard.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use macula::identity::NodeId;
+use serde::{Deserialize, Serialize};
+
+use super::cursor::EventCursor;
+use super::frames::{self, EncodedEvent};
+use super::interest::{Interest, decode_string_key};
+use super::peer_queue::BatchHeader;
+
+/// The metadata key by which a subscriber or a worker accepts the events of leaves.
+pub(crate) const FROM_LEAVES_METADATA: &str = "leaves";
+/// Its value for a worker whose events a hub may redeliver.
+pub(crate) const IDEMPOTENT: &str = "idempotent";
+/// The type key of the batches in which a hub relays the events of its leaves.
+pub(crate) const RELAYED: u64 = u64::from_be_bytes(*b"fromleaf");
+pub(crate) const MAX_SUBSCRIPTIONS_PER_LEAF: u8 = 32;
+/// More than a batch of the smallest events has.
+const MAX_UPLOADED_EVENTS: usize = 2048;
+
+/// From a publisher to a hub. The reply is a `BatchReply`.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Append {
+    /// The name, followed by the version from 2 on, as in `Sold:2`.
+    pub(crate) event: String,
+    pub(crate) source: Source,
+    pub(crate) head: BatchHeader,
+    pub(crate) events: Bytes,
+}
+
+/// A publisher, and its version of the event type.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Source {
+    pub(crate) name: String,
+    pub(crate) key_type: Option<u64>,
+    pub(crate) own_keys: bool,
+}
+
+/// From a leaf to its hub. It replaces the leaf's subscription with the same slot.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Subscribe {
+    pub(crate) slot: u8,
+    /// Random, so that the pages of an earlier request are recognized.
+    pub(crate) id: u64,
+    pub(crate) event: String,
+    pub(crate) key_type: Option<u64>,
+    pub(crate) only: Option<Vec<Interest>>,
+    /// The age and the position of a subscription that has started at another hub.
+    pub(crate) resume: Option<(Duration, EventCursor)>,
+}
+
+/// From a hub to a leaf, which replies whether it still has the subscription.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Page {
+    pub(crate) subscription: u64,
+    /// Counts from 1. A retransmission has the same number.
+    pub(crate) number: u64,
+    /// The positions that have changed since the previous page.
+    pub(crate) cursor: EventCursor,
+    pub(crate) parts: Vec<PagePart>,
+}
+
+/// The losses, and then the events, of one publisher.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct PagePart {
+    pub(crate) publisher: (NodeId, String),
+    pub(crate) missed: u64,
+    pub(crate) not_kept: u64,
+    pub(crate) events: Vec<EncodedEvent>,
+}
+
+/// From a leaf to its hub.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Upload {
+    pub(crate) event: String,
+    pub(crate) run: u64,
+    /// The number of events that the leaf has dropped before these.
+    pub(crate) lost: u64,
+    /// Workers may have these events already, and must not get them twice.
+    pub(crate) skips_groups: bool,
+    /// The sequence numbers of the events that need receipts, in ascending order.
+    pub(crate) acknowledged: Vec<u64>,
+    pub(crate) events: Bytes,
+}
+
+/// From a leaf to its hub: the run and the sequence number of an uploaded event that needs a
+/// receipt. The reply is its `DeliveryOutcome`.
+pub(crate) type Confirm = (u64, u64);
+
+/// The key of a relayed event. Subscribers take the real key from the event, because a leaf could
+/// send any.
+#[derive(Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct LeafOrigin<'a> {
+    pub(crate) id: NodeId,
+    pub(crate) name: &'a str,
+    pub(crate) run: u64,
+    pub(crate) seq: u64,
+    pub(crate) lost: u64,
+}
+
+impl<'a> LeafOrigin<'a> {
+    pub(crate) fn read(key: &'a [u8]) -> Option<Self> {
+        postcard::from_bytes(key).ok()
+    }
+}
+
+impl Upload {
+    /// Encodes the events anew, with the leaf's proved identity. Returns `None` if they are invalid.
+    pub(crate) fn relayed(&self, id: NodeId, name: &str) -> Option<Vec<(u64, EncodedEvent)>> {
+        let frames = frames::read(&self.events).filter(|it| it.len() <= MAX_UPLOADED_EVENTS)?;
+        let mut lost = self.lost;
+        let relay = |frame: frames::EventFrame<'_>| {
+            let origin = LeafOrigin {
+                id,
+                name,
+                run: self.run,
+                seq: frame.seq,
+                lost: std::mem::take(&mut lost),
+            };
+            let key = |out: &mut Vec<u8>| postcard::to_io(&origin, out).map(drop);
+            let body = |out: &mut Vec<u8>| {
+                out.extend_from_slice(frame.body);
+                Ok(())
+            };
+            Some((
+                frame.seq,
+                EncodedEvent::encode(nebula_codec::Format::Cbor, frame.trace, 0, key, body).ok()?,
+            ))
+        };
+        frames.into_iter().map(relay).collect()
+    }
+}
+
+/// The name of the leaf that owns a string key: the part before the first `/`.
+pub(crate) fn owner(key: &[u8]) -> Option<&str> {
+    decode_string_key(key)?.split('/').next()
+}
