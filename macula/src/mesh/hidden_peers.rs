@@ -171,11 +171,11 @@ impl HiddenPeerHandler {
         match message {
             FleetMessage::Attach { offer, clock, current } => {
                 let is_first = !self.has_asked_to_attach.swap(true, Ordering::Relaxed);
-                if is_first && hub.attach(channel, offer, clock, current) {
+                if is_first && hub.attach(channel, &offer, clock, current) {
                     *self.permit.lock() = None;
                 }
             }
-            FleetMessage::Offer(offer) => hub.update(channel, offer),
+            FleetMessage::Offer(offer) => hub.update(channel, &offer),
             FleetMessage::Heartbeat { clock } => hub.heartbeat(channel, clock),
             FleetMessage::Detach => {
                 hub.detach(channel);

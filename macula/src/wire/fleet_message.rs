@@ -9,10 +9,12 @@ use serde::{Deserialize, Serialize};
 use super::WireError;
 use crate::directory::NodeRecord;
 use crate::directory::encoding::deserialize_bounded;
+use crate::identity::NodeId;
 use crate::limits::MAX_LANE_FRAME_BYTES;
 
 /// Maximum number of hubs that a leaf knows.
 pub(crate) const MAX_KNOWN_HUBS: usize = 16;
+const MAX_OFFER_BYTES: usize = 16 << 10;
 
 /// A message of protocol version 6, encoded with postcard.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -20,12 +22,12 @@ pub(crate) enum FleetMessage {
     /// The first message of a leaf. A leaf that is content with its `current` hub is accepted only
     /// if that hub is revoked, or has far more leaves.
     Attach {
-        offer: Offer,
+        offer: EncodedOffer,
         clock: u64,
         current: Option<CurrentHub>,
     },
     /// The leaf's services have changed.
-    Offer(Offer),
+    Offer(EncodedOffer),
     Heartbeat {
         clock: u64,
     },
@@ -63,9 +65,38 @@ pub(crate) struct Offer {
     pub(crate) open_methods: BTreeSet<u64>,
 }
 
+/// An [`Offer`] takes many times its size in memory, so it is decoded only once its size is checked.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct EncodedOffer(Vec<u8>);
+
+impl Offer {
+    pub(crate) fn encode(&self) -> EncodedOffer {
+        let mut bytes = Vec::new();
+        super::put_postcard(&mut bytes, self);
+        EncodedOffer(bytes)
+    }
+}
+
+impl EncodedOffer {
+    /// The name in the record, even if the rest is invalid.
+    pub(crate) fn name(&self) -> &str {
+        postcard::from_bytes::<(NodeId, u64, u64, &str)>(&self.0).map_or("", |(.., name)| name)
+    }
+
+    pub(crate) fn decode(&self) -> Result<Offer, Rejection> {
+        if self.0.len() > MAX_OFFER_BYTES {
+            return Err(Rejection::Invalid(format!(
+                "its record exceeds {MAX_OFFER_BYTES} bytes; serve fewer methods"
+            )));
+        }
+        postcard::from_bytes(&self.0)
+            .map_err(|error| Rejection::Invalid(format!("cannot decode its record: {error}")))
+    }
+}
+
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct CurrentHub {
-    pub(crate) id: crate::identity::NodeId,
+    pub(crate) id: NodeId,
     pub(crate) credential: Vec<u8>,
     pub(crate) leaves: u32,
 }

@@ -156,7 +156,7 @@ impl Attachment {
         let offer = self.offer();
         notify(
             channel,
-            FleetMessage::Attach { offer: offer.clone(), clock: self.clock(), current },
+            FleetMessage::Attach { offer: offer.encode(), clock: self.clock(), current },
         );
         let answer = channel.link.closed.run_until_cancelled(answer);
         let answer = timeout(self.local.limits.admission_timeout, answer).await;
@@ -227,7 +227,7 @@ impl Attachment {
             };
             let Some((channel, (confirmed_at, _, idle_timeout))) = attached else { continue };
             if has_changed {
-                notify(&channel, FleetMessage::Offer(self.offer()));
+                notify(&channel, FleetMessage::Offer(self.offer().encode()));
                 continue;
             }
             let interval = idle_timeout.min(self.local.limits.idle_timeout) * 2 / 3;

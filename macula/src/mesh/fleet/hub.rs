@@ -26,11 +26,11 @@ use crate::sync::Mutex;
 use crate::text::Safe;
 use crate::trust::Certificate;
 use crate::util::log_throttle::{LogSubject, LogTopic};
-use crate::wire::fleet_message::{CurrentHub, HubAddr, HubList, MAX_KNOWN_HUBS, Offer, Rejection};
-use crate::wire::signed_call::encode;
+use crate::wire::fleet_message::{
+    CurrentHub, EncodedOffer, HubAddr, HubList, MAX_KNOWN_HUBS, Offer, Rejection,
+};
 use crate::wire::{FleetMessage, Message, TrustMessage};
 
-const MAX_OFFER_BYTES: usize = 16 << 10;
 /// A device that has rebooted with a new key must not be locked out by its dead connection.
 const MAX_LEAVES_PER_NAME: usize = 2;
 /// The leaves of a draining hub are spread over this time each, to pace their handshakes.
@@ -122,11 +122,11 @@ impl Hub {
     pub(in crate::mesh) fn attach(
         &self,
         channel: &Arc<Channel>,
-        offer: Offer,
+        offer: &EncodedOffer,
         clock: u64,
         current: Option<CurrentHub>,
     ) -> bool {
-        let name = offer.record.name.clone();
+        let name = offer.name();
         let known_hubs = self.other_hubs();
         let hubs = sample(&known_hubs);
         let must_compare =
@@ -136,7 +136,7 @@ impl Hub {
         } else if must_compare.is_some_and(|hub| !is_far_busier(hub.leaves, self.leaf_count())) {
             Err(Rejection::NoBetter)
         } else {
-            certify(channel, offer).and_then(|offer| {
+            certify(channel, name, offer).and_then(|offer| {
                 self.insert(
                     Leaf {
                         offer,
@@ -148,7 +148,7 @@ impl Hub {
                 )
             })
         };
-        inserted.map_err(|reason| self.reject(channel, &name, reason)).is_ok()
+        inserted.map_err(|reason| self.reject(channel, name, reason)).is_ok()
     }
 
     fn insert(&self, leaf: Leaf, hubs: HubList) -> Result<(), Rejection> {
@@ -210,12 +210,11 @@ impl Hub {
         });
     }
 
-    pub(in crate::mesh) fn update(&self, channel: &Arc<Channel>, mut offer: Offer) {
+    pub(in crate::mesh) fn update(&self, channel: &Arc<Channel>, offer: &EncodedOffer) {
         let mut table = self.table.lock();
         let Some(leaf) = table.on_channel(channel) else { return };
         let name = leaf.record().name.clone();
-        offer.record.name.clone_from(&name);
-        match certify(channel, offer) {
+        match certify(channel, &name, offer) {
             Ok(offer) => leaf.offer = offer,
             Err(reason) => {
                 drop(table);
@@ -256,7 +255,7 @@ impl Hub {
                     self.send_revocation(&channel, Some(Arc::clone(&certs.certificate)));
                     self.reject(&channel, name, Rejection::NotAccepting);
                 } else if certificate.is_some_and(|it| !it.id.covers(name) || it.id.tags != *tags) {
-                    self.update(&channel, Offer::clone(&offer));
+                    self.update(&channel, &offer.encode());
                 }
                 consume_budget().await;
             }
@@ -299,14 +298,11 @@ impl Hub {
     }
 }
 
-/// Validates an offer, and gives it the id and the tags that the connection has proved.
-fn certify(channel: &Channel, mut offer: Offer) -> Result<Arc<Offer>, Rejection> {
-    if encode(&offer).len() > MAX_OFFER_BYTES {
-        return Err(Rejection::Invalid(format!(
-            "its record exceeds {MAX_OFFER_BYTES} bytes; serve fewer methods"
-        )));
-    }
+/// Validates an offer, and gives it this name, and the id and tags that the connection has proved.
+fn certify(channel: &Channel, name: &str, offer: &EncodedOffer) -> Result<Arc<Offer>, Rejection> {
+    let mut offer = offer.decode()?;
     let record = &mut offer.record;
+    name.clone_into(&mut record.name);
     record.node = channel.link.peer.id;
     record.encode().map_err(|error| Rejection::Invalid(error.to_string()))?;
     if let Some(certificate) = &channel.link.trust.lock().proofs.certificate {
