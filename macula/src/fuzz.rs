@@ -14,6 +14,7 @@ use crate::identity::key::{parse_generation, parse_seed};
 use crate::identity::{Cookie, NodeId, SecretKey};
 use crate::join::{Seed, local};
 use crate::membership::{Member, MemberClaim, MembershipInput, Packet, RecordVersionHint, feed};
+use crate::rpc::signed::fuzz as signed;
 use crate::rpc::{Answer, Headers};
 use crate::transport::relay::frame::RelayFrame;
 use crate::transport::relay::node_addr::NodeIdPrefix;
@@ -21,7 +22,10 @@ use crate::transport::tunnel::framing::{complete_len, first_datagram, put_datagr
 use crate::transport::tunnel::proxy::Proxy;
 use crate::transport::tunnel::{TunnelId, http};
 use crate::trust::fuzz as trust;
-use crate::wire::{FrameDecoder, Hello, Introduction, Message, ReplyStatus, Welcome, put_frame};
+use crate::wire::fleet_fuzz as fleet;
+use crate::wire::{
+    FleetMessage, FrameDecoder, Hello, Introduction, Message, ReplyStatus, Welcome, put_frame,
+};
 
 /// A fuzz target: decodes arbitrary bytes, validates the result as far as possible, and panics if a
 /// check fails.
@@ -62,6 +66,14 @@ pub const TARGETS: &[Target] = &[
     Target { name: "identity", run: identity, samples: identities, memory: PEER_MEMORY_LIMIT },
     Target { name: "address", run: address, samples: addresses, memory: PEER_MEMORY_LIMIT },
     Target { name: "dht", run: dht::run, samples: dht::samples, memory: (128, 128 << 10) },
+    Target { name: "fleet", run: fleet::run, samples: fleet::samples, memory: (40, 128 << 10) },
+    Target {
+        name: "signed_call",
+        run: signed::run,
+        samples: signed::samples,
+        memory: (32, 320 << 10),
+    },
+    Target { name: "token", run: trust::token, samples: trust::tokens, memory: (128, 128 << 10) },
     Target { name: "relay", run: relay, samples: relay_frames, memory: PEER_MEMORY_LIMIT },
     Target { name: "tunnel", run: tunnel, samples: tunnel_samples, memory: (16, 64 << 10) },
     Target {
@@ -233,7 +245,9 @@ fn messages() -> Vec<Vec<u8>> {
     all.extend(records().into_iter().map(|bytes| Message::Record(bytes.into())));
     all.extend(digests().into_iter().map(|bytes| Message::Digest(bytes.into())));
     all.extend(tables().into_iter().map(|bytes| Message::Members(bytes.into())));
-    all.iter().map(encoded).collect()
+    all.push(fleet::oversized_offer().into());
+    let fleet = fleet::samples().into_iter().map(|it| [vec![FleetMessage::KIND], it].concat());
+    all.iter().map(encoded).chain(fleet).collect()
 }
 
 fn hello(bytes: &[u8]) {

@@ -9,10 +9,12 @@ use nebula_codec::text::{MAX_TEXT, text_of};
 
 use crate::cluster::logic::runtime::Runtime;
 use crate::cluster::{Selector, Topology};
+use crate::hubs::fuzz as lookup;
 use crate::keyed::exchange;
 use crate::keyed::logic::claims::Answer;
 use crate::payload::args::Args;
 use crate::payload::shape::{Shape, ShapeOf};
+use crate::pubsub::fuzz as leaf_events;
 
 /// The arguments of a method with one parameter of each kind.
 type FuzzedArgs = (u64, String, Vec<Option<Vec<String>>>, BTreeMap<String, u32>, Selector);
@@ -31,6 +33,13 @@ pub const TARGETS: &[Target] = &[
     Target { name: "selector", run: selector, samples: selectors, memory: (200, 64 << 10) },
     Target { name: "topology", run: topology, samples: topologies, memory: (400, 64 << 10) },
     Target { name: "keys", run: keys, samples: key_messages, memory: (64, 64 << 10) },
+    Target { name: "lookup", run: lookup::run, samples: lookup::samples, memory: (400, 64 << 10) },
+    Target {
+        name: "leaf_events",
+        run: leaf_events::run,
+        samples: leaf_events::samples,
+        memory: (400, 64 << 10),
+    },
 ];
 
 fn keys(bytes: &[u8]) {

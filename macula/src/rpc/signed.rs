@@ -6,6 +6,8 @@
 //! No wall clock is involved, because devices often have none. A call expires by the recipient's
 //! own [`NodeClock`], which the caller learns when it looks the recipient up.
 
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzz;
 mod replay;
 
 use std::collections::{BTreeMap, BTreeSet};

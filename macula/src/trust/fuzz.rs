@@ -1,11 +1,18 @@
-//! The fuzz targets for credentials, SPIFFE ids, revocations and policies.
+//! The fuzz targets for credentials, SPIFFE ids, revocations, policies and tokens.
+
+use std::sync::{Arc, LazyLock};
 
 use super::access::file::parse as parse_policy;
+use super::policy::TrustPolicy;
 use super::revocation::{Entry, RevocationSet};
 use super::signed::Statement;
+use super::token::to_text;
 use super::x509::Fields;
-use super::{SpiffeId, revocation_file, samples};
+use super::{SpiffeId, Token, revocation_file, samples};
 use crate::identity::NodeId;
+
+/// The content of a token. Its key and its CA were made for this sample, and protect nothing.
+const TOKEN: &[u8] = include_bytes!("samples/token");
 
 pub(crate) fn credential(bytes: &[u8]) {
     // The verifier reads these fields only after a CA's signature, which a fuzzer cannot forge.
@@ -68,4 +75,31 @@ pub(crate) fn policy(bytes: &[u8]) {
 
 pub(crate) fn policies() -> Vec<Vec<u8>> {
     vec![samples::POLICY.into(), "mode = 'audit'".into()]
+}
+
+/// Parses the bytes as a token, and as the content behind a valid checksum.
+pub(crate) fn token(bytes: &[u8]) {
+    for text in [str::from_utf8(bytes).unwrap_or_default(), &to_text(bytes)] {
+        if let Ok(token) = text.parse::<Token>() {
+            let id = token.certificate().id.to_string();
+            assert_eq!(id, "spiffe://cluster.local/nebula/sample/leaf/till-7/eu", "it is forged");
+            assert!(token.expose().parse::<Token>().is_ok_and(|it| it.seeds() == token.seeds()));
+        }
+    }
+}
+
+pub(crate) fn tokens() -> Vec<Vec<u8>> {
+    let text = to_text(TOKEN);
+    assert!(text.parse::<Token>().is_ok_and(|it| it.seeds() == ["hubs.example:443"]));
+    vec![text.as_bytes().to_vec(), TOKEN.to_vec()]
+}
+
+/// The policy of a leaf that has the sample token.
+pub(crate) fn certified_policy() -> TrustPolicy {
+    static POLICY: LazyLock<TrustPolicy> = LazyLock::new(|| {
+        let certs = to_text(TOKEN).parse::<Token>().and_then(|it| it.certs(0));
+        assert!(certs.is_ok());
+        TrustPolicy { certs: certs.ok().map(Arc::new), ..TrustPolicy::new("sample") }
+    });
+    POLICY.clone()
 }

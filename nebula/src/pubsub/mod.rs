@@ -69,6 +69,8 @@ mod error;
 mod event;
 #[cfg(feature = "json")]
 pub(crate) mod feed;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzz;
 mod group_sender;
 mod group_worker;
 mod hub;

@@ -1,0 +1,163 @@
+//! The fuzz target for the events of leaves: applies a sequence of requests to one hub's state.
+
+use bytes::Bytes;
+use macula::identity::NodeId;
+use nebula_codec::Format;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::logic::frames::{self, EncodedEvent};
+use super::logic::interest::Interest;
+use super::logic::leaf_log::{EventLog, MAX_AGE, Reader};
+use super::logic::leaf_positions::LeafPositions;
+use super::logic::leaf_protocol::{
+    Append, Confirm, LeafOrigin, Page, PagePart, Source, Subscribe, Upload, owner,
+};
+use super::logic::peer_queue::BatchHeader;
+use super::logic::receipt::DeliveryOutcome;
+
+const LEAF: NodeId = NodeId::from_bytes([1; 32]);
+const LEAF_NAME: &str = "till-7";
+const PUBLISHER: NodeId = NodeId::from_bytes([2; 32]);
+const MAX_STEPS: usize = 16;
+
+/// One byte, followed by a body as it is on the wire.
+#[derive(Deserialize, Serialize)]
+enum Step {
+    Append(Append),
+    Subscribe(Subscribe),
+    Page(Page),
+    Upload(Upload),
+    Confirm(Confirm, DeliveryOutcome),
+    RelayedKey(Bytes),
+    HubLoss(u64),
+    Expire,
+}
+
+pub(crate) fn run(mut bytes: &[u8]) {
+    let mut now = Instant::now();
+    let mut log = EventLog::default();
+    let mut positions = LeafPositions::default();
+    let mut reader = Reader::new(LEAF_NAME, subscribe(), now);
+    let mut is_confined = true;
+    for _ in 0..MAX_STEPS {
+        let Ok((step, rest)) = postcard::take_from_bytes(bytes) else { return };
+        bytes = rest;
+        match step {
+            Step::Append(append) => {
+                is_confined &= append.source.own_keys;
+                log.append(PUBLISHER, append, now);
+            }
+            Step::Subscribe(request) => reader = Reader::new(LEAF_NAME, request, now),
+            Step::Page(page) => {
+                reader.cursor.merge(&page.cursor);
+                for event in page.parts.iter().flat_map(|it| &it.events) {
+                    assert!(event.key().len() + event.body().len() < event.len());
+                }
+            }
+            Step::Upload(upload) => relay(&upload, &mut positions),
+            Step::Confirm(..) => {}
+            Step::RelayedKey(key) => {
+                LeafOrigin::read(&key).and_then(|origin| positions.accept(&origin));
+            }
+            Step::HubLoss(count) => positions.on_hub_loss(count),
+            Step::Expire => {
+                now += 2 * MAX_AGE;
+                log.expire(now, |_| true);
+            }
+        }
+        let pages = std::iter::repeat_with(|| log.read(&mut reader, now));
+        for event in pages.take_while(|it| !it.is_empty()).flatten().flat_map(|it| it.events) {
+            assert!(!is_confined || owner(&event.key()) == Some(LEAF_NAME), "a key has leaked");
+        }
+        assert!(log.head().ahead_of(&reader.cursor).is_empty(), "the reader has stalled");
+    }
+}
+
+fn relay(upload: &Upload, positions: &mut LeafPositions) {
+    for (seq, event) in upload.relayed(LEAF, LEAF_NAME).unwrap_or_default() {
+        let key = event.key();
+        let origin = LeafOrigin::read(&key).expect("a relayed event has an origin");
+        assert_eq!((origin.id, origin.name, origin.seq), (LEAF, LEAF_NAME, seq));
+        positions.accept(&origin);
+        assert_eq!(positions.accept(&origin), None, "a duplicate was accepted");
+    }
+}
+
+fn encode(value: &impl Serialize) -> Vec<u8> {
+    postcard::to_stdvec(value).expect("the sample can be encoded")
+}
+
+fn event(key: &str, time: u64) -> EncodedEvent {
+    let key = |out: &mut Vec<u8>| postcard::to_io(key, out).map(drop);
+    let body = |out: &mut Vec<u8>| postcard::to_io(&7_u8, out).map(drop);
+    EncodedEvent::encode(Format::Cbor, None, time, key, body).expect("the sample can be encoded")
+}
+
+fn two_events(first: u64) -> Bytes {
+    let events = [(first, event("till-7/tea", first)), (first + 1, event("till-8", 0))];
+    frames::write_all(&events, true).into()
+}
+
+fn subscribe() -> Subscribe {
+    Subscribe {
+        slot: 2,
+        id: 77,
+        event: "Price".into(),
+        key_type: Some(8),
+        only: None,
+        resume: None,
+    }
+}
+
+pub(crate) fn samples() -> Vec<Vec<u8>> {
+    let append = |run, first, opened| {
+        Step::Append(Append {
+            event: "Price".into(),
+            source: Source { name: "web".into(), key_type: Some(8), own_keys: true },
+            head: BatchHeader { run, type_key: None, first, end: first + 2, lost: 0, opened },
+            events: two_events(first),
+        })
+    };
+    let only = vec![Interest::Key(encode(&"till-7/tea").into()), Interest::Pattern("a.*".into())];
+    let resume = Some((std::time::Duration::from_secs(60), vec![(9, 2)].into()));
+    let part = PagePart {
+        publisher: (PUBLISHER, "web".into()),
+        missed: 3,
+        not_kept: 4,
+        events: vec![event("till-7/tea", 0)],
+    };
+    let to_leaves = vec![
+        append(9, 1, Some(1)),
+        append(9, 5, None),
+        append(9, 3, None),
+        Step::Expire,
+        Step::Subscribe(Subscribe { only: Some(only), resume, ..subscribe() }),
+        append(10, 7, Some(8)),
+    ];
+    let page = Page { subscription: 77, number: 1, cursor: vec![(9, 5)].into(), parts: vec![part] };
+    let origin = LeafOrigin { id: LEAF, name: LEAF_NAME, run: 9, seq: 12, lost: 1 };
+    let from_leaves = vec![
+        Step::Upload(Upload {
+            event: "Sold:2".into(),
+            run: 9,
+            lost: 3,
+            skips_groups: true,
+            acknowledged: vec![5],
+            events: two_events(4),
+        }),
+        Step::Confirm((9, 5), DeliveryOutcome::Done),
+        Step::Confirm((9, 5), DeliveryOutcome::NotDelivered),
+        Step::Confirm((9, 5), DeliveryOutcome::Unknown),
+        Step::Confirm((9, 5), DeliveryOutcome::Failed("no".into())),
+        Step::HubLoss(2),
+        Step::RelayedKey(encode(&origin).into()),
+    ];
+    let round_trip = |step: &Step| {
+        let bytes = encode(step);
+        assert!(postcard::from_bytes::<Step>(&bytes).is_ok_and(|it| encode(&it) == bytes));
+        bytes
+    };
+    let sequences = [to_leaves, vec![Step::Page(page)], from_leaves];
+    sequences.map(|steps| steps.iter().flat_map(round_trip).collect()).into()
+}
