@@ -75,7 +75,7 @@ impl Batches {
     ///
     /// # Cancel safety
     ///
-    /// The calls of a batch are cancelled when all of its futures are dropped.
+    /// Not cancel safe: the calls of a batch are cancelled when all of its futures are dropped.
     pub fn call(
         self: &Arc<Self>,
         to: &Recipient,

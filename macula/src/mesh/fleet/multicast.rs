@@ -43,7 +43,7 @@ impl Mesh {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future cancels the calls in flight.
+    /// Not cancel safe: dropping the future cancels the calls in flight.
     #[doc(hidden)]
     pub async fn serve_multicast(self, call: Incoming) -> Result<Answer, HandlerError> {
         let (manifest, payload) = split(&call.body).map_err(malformed)?;

@@ -30,7 +30,7 @@ impl Channel {
     pub(crate) fn add_to_quota(&self, bytes: usize) {
         if let Some(LeafQuota(used_until)) = self.quota.get() {
             *used_until.lock() += Duration::from_secs((bytes / BYTES_PER_CALL) as u64)
-                / self.server.limits.leaf_calls_per_second;
+                / self.server.limits.leaf_calls_per_second.max(1);
         }
     }
 

@@ -30,7 +30,7 @@ const NOT_SETTINGS: &str = "ConcurrencyLimits::method ConcurrencyLimits::service
     Permit::observe Lease::new Lease::is_held Lease::remaining Lease::renew Method::new \
     ServiceInfo::find Service::started View::providers View::provider_list next_generation \
     MeshBuilder::identity_in_life NodeBuilder::random_seed MemoryNetwork::new Cluster::new run \
-    run_blocking_method";
+    Leaf::is_open Leaf::types_key NodeClock::new hub_request run_blocking_method";
 
 /// A public function, future type or field.
 #[derive(Debug)]

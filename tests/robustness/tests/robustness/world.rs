@@ -226,6 +226,16 @@ impl World {
         Bridge::builder("hq", self.builder(1), outer).export(["Shop"]).export_events(["Sold"])
     }
 
+    /// Starts this node as a hub that serves [`Ping`], and a leaf that serves [`Till`].
+    pub(crate) async fn fleet(&mut self, hub: NodeBuilder) -> nebula::Result<(Node, Node)> {
+        let hub = hub.tag("nebula.hub").serve(Service::new(Tiny).open_to_leaves());
+        let hub = self.keep(hub.start().await?);
+        self.web.wait_for_services(["Ping"], MINUTE).await?;
+        let leaf = self.keep(self.builder(2).serve(Device).start().await?);
+        sleep(SECOND).await;
+        Ok((hub, leaf))
+    }
+
     /// Makes `db` the only voter.
     pub(crate) async fn voter(&self) -> RunningVoter {
         let voter = Voter::in_memory().start_on(&self.db).await.unwrap();
@@ -291,4 +301,19 @@ pub(crate) struct Tiny;
 
 impl Ping for Tiny {
     async fn ping(&self) {}
+}
+
+#[service(leaves)]
+pub(crate) trait Till {
+    /// Takes a second.
+    #[api]
+    async fn print(&self);
+}
+
+struct Device;
+
+impl Till for Device {
+    async fn print(&self) {
+        sleep(SECOND).await;
+    }
 }

@@ -3,6 +3,7 @@
 
 mod calls;
 mod events;
+mod fleet;
 mod jobs;
 mod lifecycle;
 mod locks;
@@ -21,8 +22,8 @@ use crate::world::{SECOND, World};
 
 type Case = Row<Cut, ()>;
 
-const TABLES: [fn() -> Vec<Case>; 5] =
-    [calls::rows, events::rows, jobs::rows, lifecycle::rows, locks::rows];
+const TABLES: [fn() -> Vec<Case>; 6] =
+    [calls::rows, events::rows, fleet::rows, jobs::rows, lifecycle::rows, locks::rows];
 
 /// The point at which futures are dropped.
 #[derive(Clone)]
@@ -124,4 +125,9 @@ fn dropped_start_or_stop_is_completed_or_undone() {
 #[test]
 fn dropped_future_leaves_no_lock_and_no_half_started_voter() {
     check(locks::rows());
+}
+
+#[test]
+fn dropped_fleet_call_is_cancelled_on_the_hub_and_the_leaf() {
+    check(fleet::rows());
 }

@@ -3,6 +3,7 @@
 
 mod calls;
 mod companions;
+mod fleet;
 mod nodes;
 mod services;
 
@@ -15,7 +16,8 @@ use crate::world::World;
 /// The expected outcome of a row that returns `Ok`. Otherwise it is a part of the error message.
 const WORKS: &str = "(works)";
 
-const TABLES: [fn() -> Vec<Case>; 4] = [calls::rows, companions::rows, nodes::rows, services::rows];
+const TABLES: [fn() -> Vec<Case>; 5] =
+    [calls::rows, companions::rows, fleet::rows, nodes::rows, services::rows];
 
 type Outcome = Result<(), Failure>;
 
@@ -127,4 +129,9 @@ fn settings_of_nodes_and_networks_work_or_fail_clearly() {
 #[test]
 fn settings_of_services_and_plugins_work_or_fail_clearly() {
     check(services::rows());
+}
+
+#[test]
+fn settings_of_fleets_work_or_fail_clearly() {
+    check(fleet::rows());
 }
