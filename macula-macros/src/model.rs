@@ -357,6 +357,19 @@ mod tests {
     }
 
     #[test]
+    fn leaves_service_is_global_and_neither_keyed_nor_a_singleton() {
+        let mut errors = CompileErrors::default();
+        assert!(parse_service_args(quote!(leaves), &mut errors).global);
+        assert_eq!(errors.count(), 0);
+        for tokens in [quote!(leaves, keyed), quote!(singleton, leaves)] {
+            let mut errors = CompileErrors::default();
+            parse_service_args(tokens, &mut errors);
+            assert_eq!(errors.count(), 1);
+            assert!(faults(errors).contains("cannot be `keyed` or a `singleton`"));
+        }
+    }
+
+    #[test]
     fn versions_have_three_numbers() {
         for (version, is_valid) in [
             ("1.2.0", true),

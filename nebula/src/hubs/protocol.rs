@@ -150,3 +150,43 @@ impl Listing {
         self.nodes.dedup_by(|older, newer| older.name == newer.name && older.idle_time > newer.age);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The id, the name, the age and the idle time of a leaf.
+    type Leaf = (u8, &'static str, u64, u64);
+
+    fn listed(&(id, name, age, idle_time): &Leaf) -> Listed {
+        Listed {
+            id: NodeId::from_bytes([id; 32]),
+            name: name.into(),
+            hub: NodeId::from_bytes([0; 32]),
+            clock: 0,
+            signature: [0; 8],
+            types: None,
+            age: Duration::from_secs(age),
+            idle_time: Duration::from_secs(idle_time),
+            round_trip: None,
+            details: None,
+        }
+    }
+
+    #[test]
+    fn only_the_newest_attachment_of_each_device_is_listed() {
+        let moved = [(1, "c", 1, 0), (1, "c", 60, 0)];
+        let restarted = [(3, "b", 5, 0), (2, "b", 60, 6)];
+        let namesakes = [(5, "a", 5, 0), (4, "a", 60, 5)];
+        let idle = (6, "d", 60, 20);
+        let expected = [namesakes[0], namesakes[1], restarted[0], moved[0], idle];
+        let mut all = [&moved[..], &restarted, &namesakes, &[idle]].concat();
+        for _ in 0..all.len() {
+            all.rotate_left(1);
+            let nodes = all.iter().map(listed).collect();
+            let mut listing = Listing { nodes, ..Listing::default() };
+            listing.remove_duplicates();
+            assert_eq!(listing.nodes, expected.each_ref().map(listed));
+        }
+    }
+}

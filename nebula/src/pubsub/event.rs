@@ -148,9 +148,9 @@ impl EventInfo {
 
 /// A string key, which subscribers can match with [patterns](super::Pattern).
 #[diagnostic::on_unimplemented(
-    message = "patterns require a string key, but `{Self}` is not a string",
-    label = "patterns match only `String` keys",
-    note = "list the keys instead: `.key(7)` or `.keys([7, 8])`"
+    message = "patterns and `own_keys` require a string key, but `{Self}` is not a string",
+    label = "needs a `String` key",
+    note = "instead of a pattern, list the keys: `.key(7)` or `.keys([7, 8])`"
 )]
 pub trait TextKey: Wire {}
 
