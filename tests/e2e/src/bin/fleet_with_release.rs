@@ -1,4 +1,4 @@
-//! Uses gauges, routing rules, priorities and the multicast modes in a cluster with a node of an
+//! Uses gauges, routing rules, priorities, the multicast modes and a hub beside a node of an
 //! earlier release: `fleet_with_release ADDRESS`. `tests/released/mixed` runs this against that
 //! release's `hello_server`.
 
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nebula::call::{Reply, scatter};
 use nebula::prelude::*;
-use nebula::{Priority, Score, Share};
+use nebula::{Priority, Score, Service, Share};
 
 /// The service of `hello_server`.
 #[service(global)]
@@ -23,10 +23,41 @@ impl Greeter for English {
     }
 }
 
+#[service(leaves)]
+trait Till {
+    #[api]
+    async fn number(&self) -> u32;
+}
+
+struct Device;
+
+impl Till for Device {
+    async fn number(&self) -> u32 {
+        7
+    }
+}
+
+/// The old node is one of the leaf's seeds, but has no DHT and accepts no signed calls.
+async fn use_leaf(member: &Node, old: &str) -> nebula::Result<()> {
+    let builder = |name| Node::builder(name).realm("hello").local_discovery(false).seed(old);
+    let hub = builder("hub").tag("nebula.hub").serve(Service::new(English).open_to_leaves());
+    let hub = hub.start().await?;
+    let leaf = builder("till").seed(hub.local_addr().to_string()).serve(Device).start().await?;
+    let patience = Duration::from_secs(60);
+    let till = TillClient::new(member);
+    assert_eq!(till.number().on(sel!(@till)).timeout(patience).wait_for_provider().await?, 7);
+    assert_eq!(till.number().all().await?.ok().count(), 1);
+    let greeting = GreeterClient::new(&leaf).hello("Ada".into()).timeout(patience).await?;
+    assert!(greeting.ends_with("the new node."), "{greeting}");
+    GreeterClient::new(&hub).hello("Ada".into()).on(sel!(@server)).await?;
+    leaf.shutdown().await?;
+    hub.shutdown().await
+}
+
 #[tokio::main]
 async fn main() -> nebula::Result<()> {
     let seed = std::env::args().nth(1).unwrap_or_default();
-    let node = Node::builder("new").realm("hello").local_discovery(false).seed(seed);
+    let node = Node::builder("new").realm("hello").local_discovery(false).seed(&seed);
     let node = node.serve(English).start().await?;
     node.gauge("free")?.set(1.0);
     let greeter = GreeterClient::new(&node).with(|options| options.priority(Priority::High));
@@ -57,5 +88,6 @@ async fn main() -> nebula::Result<()> {
         each.ok().zip(["new", "server"]).all(|(text, name)| text.contains(&format!(" {name}!")))
     );
     assert!(each.all_ok() && node.nodes().connected().count() == 2);
+    use_leaf(&node, &seed).await?;
     node.shutdown().await
 }
