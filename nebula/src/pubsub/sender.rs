@@ -60,17 +60,19 @@ pub(super) async fn send_events(
     let reports_undecodable =
         node.mesh().view().providers(deliver).iter().any(|it| it.node == peer);
     let is_hub = service == HUB;
-    let call = async |EventBatch { head, events }, acked_until| -> SendResult {
-        Ok(if is_hub {
-            (
-                Box::pin(send_to_hub(&node, &topic, peer, EventBatch { head, events })).await?,
-                Vec::new(),
-            )
-        } else if reports_undecodable {
-            client.deliver(head, events, acked_until).to(peer).await?
-        } else {
-            (client.receive(head, events).to(peer).await?, Vec::new())
-        })
+    // Not an async closure: with the probed reply types of this client, rustc reports a query cycle
+    // (E0391), but only in optimised builds that are not incremental.
+    let call = |batch: EventBatch, acked_until| {
+        let (node, topic, client) = (&node, &topic, &client);
+        async move {
+            SendResult::Ok(if is_hub {
+                (Box::pin(send_to_hub(node, topic, peer, batch)).await?, Vec::new())
+            } else if reports_undecodable {
+                client.deliver(batch.head, batch.events, acked_until).to(peer).await?
+            } else {
+                (client.receive(batch.head, batch.events).to(peer).await?, Vec::new())
+            })
+        }
     };
     let mut calls = FuturesUnordered::new();
     loop {
