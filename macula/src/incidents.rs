@@ -138,6 +138,8 @@ named_enum! {
     /// A message of this method (such as `Stock.put`) or event had an unknown field, which was
     /// dropped, while a missing field got its default. A renamed field loses its value that way.
     DroppedField = "dropped_field",
+    /// This node's cluster is [provisional](crate::Mesh::is_provisional).
+    Provisional = "provisional",
     /// This node's `policy.toml` has denied an action. The subject names the node and the action.
     Denied = "denied",
     /// Like `Denied`, but the action was permitted, because the policy has the mode `audit`.

@@ -230,6 +230,21 @@ async fn cluster_of_a_standalone_node_is_provisional_until_it_has_most_seeds() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn provisional_cluster_is_an_incident_until_it_is_confirmed() {
+    let is_reported = |node: &Mesh| {
+        let mut ongoing = node.incidents().into_iter().filter(|it| it.last <= SECOND);
+        ongoing.any(|it| it.kind == crate::IncidentKind::Provisional)
+    };
+    let (site, nodes) = provisional_cluster().await;
+    assert!(nodes.iter().all(is_reported));
+
+    let _third = site.start(3, &["pods:9443"]).await;
+    until_confirmed(&nodes).await;
+    tokio::time::sleep(2 * SECOND).await;
+    assert!(!nodes.iter().any(is_reported));
+}
+
+#[tokio::test(start_paused = true)]
 async fn provisional_cluster_is_confirmed_when_the_retired_seeds_are_removed() {
     let (site, nodes) = provisional_cluster().await;
     site.names.set("pods", &["10.0.0.1", "10.0.0.2"]);

@@ -75,6 +75,9 @@ impl IncidentMonitor {
             if needs_relay(&self.local.me()) && self.reach.relays().is_empty() {
                 self.reporter.note_incident(IncidentKind::NoRelay, "", "");
             }
+            if self.join_status.is_provisional() {
+                self.reporter.note_incident(IncidentKind::Provisional, "", "");
+            }
             if period.is_multiple_of(DUPLICATE_PROBE_PERIODS)
                 && let Some(addr) = self.reporter.take_suspected_duplicate()
             {

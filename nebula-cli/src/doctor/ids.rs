@@ -36,6 +36,7 @@ finding_ids! {
         CliSeedUnresponsive = "cli-seed-unresponsive": "A seed of the CLI does not respond",
         SeedUnresponsive = "seed-unresponsive": "One seed of a node does not respond",
         NoSeed = "no-seed": "No seed of a node responds",
+        ClusterProvisional = "cluster-provisional": "The cluster has not found most of its seeds",
     }
     "reach" {
         NodeUnresponsive = "node-unresponsive": "A node does not respond",
@@ -224,7 +225,7 @@ mod tests {
             services failures actors overload handlers stuck-calls calls bridges jobs \
             gateways nodes policy";
         let findings = "udp-blocked cluster-unreachable cli-seed-unresponsive seed-unresponsive \
-            no-seed node-unresponsive node-needs-relay node-indirect no-response \
+            no-seed cluster-provisional node-unresponsive node-needs-relay node-indirect no-response \
             node-lost node-exited departures-unknown node-drained crash-loop \
             partial-partition no-tcp-link cpu-saturated memory-saturated duplicate-name \
             duplicate-key duplicate-address loopback-address clock-skew contract-conflict dropped-field \

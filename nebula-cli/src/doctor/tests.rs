@@ -50,6 +50,8 @@ fn warning_is_a_problem_while_ongoing_and_then_expires() {
         ("no_seed", (3, 0), None),
         ("no_seed", (30, 3), Some("! seeds")),
         ("no_seed", (60, 10), None),
+        ("provisional", (30, 1), Some("! seeds: the cluster of a is provisional…`majority()`")),
+        ("provisional", (60, 10), None),
         ("silent_seed", (30, 1), Some("! seeds")),
         ("no_relay", (30, 1), Some("✗ relays…start a relay")),
         ("no_relay", (30, 3), Some("! relays")),

@@ -69,6 +69,14 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
         IncidentKind::SilentSeed => {
             (FindingId::SeedUnresponsive, None, ONGOING_SECONDS, seed_remedy)
         }
+        // Only a notice, because it affects no call but a majority without a topology.
+        IncidentKind::Provisional => (
+            FindingId::ClusterProvisional,
+            None,
+            ONGOING_SECONDS,
+            "start or reconnect the other seeds, or remove retired ones from the list. Until then, \
+             `majority()` fails unless a topology or the call names the nodes",
+        ),
         IncidentKind::NoRelay => {
             (FindingId::NoRelay, Some(UNRESPONSIVE_SECONDS), ONGOING_SECONDS, RELAY_REMEDY)
         }

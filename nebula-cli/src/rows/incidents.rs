@@ -117,8 +117,9 @@ fn is_startup_noise(incident: &Incident) -> bool {
 fn is_ongoing(kind: IncidentKind) -> bool {
     use IncidentKind::{
         AbandonedWriterIds, CertificateExpiring, CertificateFlawed, DhtNotReplicated,
-        LoopbackAddress, MissingImport, NoRelay, NoSeed, ReloadFailed, SameKey, ServiceFailed,
-        SilentSeed, Storage, UnpublishedExport, UnscopedEvents, VoterStopped, VoterWaits,
+        LoopbackAddress, MissingImport, NoRelay, NoSeed, Provisional, ReloadFailed, SameKey,
+        ServiceFailed, SilentSeed, Storage, UnpublishedExport, UnscopedEvents, VoterStopped,
+        VoterWaits,
     };
     matches!(
         kind,
@@ -131,6 +132,7 @@ fn is_ongoing(kind: IncidentKind) -> bool {
             | LoopbackAddress
             | MissingImport
             | NoSeed
+            | Provisional
             | SameKey
             | ServiceFailed
             | SilentSeed
@@ -213,6 +215,9 @@ impl IncidentRow {
                 format!("seed {subject} of {nodes} is unresponsive: {detail}")
             }
             IncidentKind::NoSeed => format!("no seed of {nodes} responds; {subject}: {detail}"),
+            IncidentKind::Provisional => {
+                format!("the cluster of {nodes} is provisional: it has at most half of its seeds")
+            }
             IncidentKind::NoRelay => format!("no relay responds to nodes behind a NAT: {nodes}"),
             IncidentKind::ProxyFailed => {
                 format!("proxy {subject} of {nodes} failed{times}: {detail}")

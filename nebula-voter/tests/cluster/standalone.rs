@@ -75,7 +75,9 @@ async fn replicas_that_join_a_standalone_node_have_no_majority_until_they_are_mo
     for node in &nodes {
         let replicas = ReplicaClient::new(node);
         replicas.write().wait_for_provider().quorum(at_least(2)).await.unwrap();
-        assert!(replicas.write().quorum(majority()).await.is_err(), "{}", node.name());
+        let error = replicas.write().quorum(majority()).await.unwrap_err();
+        assert!(matches!(error, QuorumError::NoTarget(_)), "{}: {error}", node.name());
+        assert!(error.to_string().contains("more than half of its seeds"), "{error}");
     }
 
     nodes.push(builder(3).serve(Store).start().await.unwrap());

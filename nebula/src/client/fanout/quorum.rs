@@ -130,6 +130,11 @@ impl FanoutCall {
         if threshold.counts_configured() {
             self.check_topology_agreement()?;
         }
+        // Without a live node, the quorum is unreachable whatever the total is.
+        if let Some(cause) = self.targets.unknown_total.filter(|_| !self.targets.nodes.is_empty()) {
+            let error = format!("cannot compute a majority: {cause}");
+            return Err(QuorumError::NoTarget(self.why().with_fatal_error(&error)));
+        }
         self.largest_quorum(threshold)
             .map_err(|(workers, required)| QuorumError::Unreachable { workers, required })
     }
@@ -145,15 +150,8 @@ impl FanoutCall {
             tracing::info!(target: "nebula::client::fanout::quorum", service, method, "{mismatch}");
             return Err(mismatch.clone());
         }
-        if self.targets.is_total_unknown {
-            tracing::warn!(
-                target: "nebula::client::fanout::quorum",
-                service,
-                method,
-                "cannot compute a majority: without a topology, this node must have joined its \
-                 cluster and received the topology of the providers, if they have one"
-            );
-        } else if !roster.nodes.has_fixed_total
+        if !roster.nodes.has_fixed_total
+            && self.targets.unknown_total.is_none()
             // Only served methods are remembered, since a call by name can invent any number.
             && !self.targets.nodes.is_empty()
             && local_node.undefined_total_warnings.lock().insert(self.method.wire_id())
@@ -174,7 +172,6 @@ impl FanoutCall {
     /// Fails with the numbers of live and required nodes of a set that cannot reach its quorum.
     fn largest_quorum(&self, threshold: &dyn Required) -> Result<usize, (usize, usize)> {
         self.targets.quorums(threshold).try_fold(0, |largest, (live, required)| {
-            let live = if self.targets.is_total_unknown { 0 } else { live };
             if (1..=live).contains(&required) {
                 return Ok(required.max(largest));
             }

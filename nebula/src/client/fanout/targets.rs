@@ -27,6 +27,13 @@ const SHORT_JOIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long calls wait for a topology that they need only to list the missing nodes.
 const TOPOLOGY_TIMEOUT: Duration = Duration::from_secs(1);
 
+// The causes of an unknown total.
+const NOT_JOINED: &str = "this node is still joining the cluster; check its seeds";
+const PROVISIONAL_CLUSTER: &str = "the cluster is provisional until it has found more than half of \
+    its seeds; start the others, remove retired seeds, or give the nodes a topology";
+const TOPOLOGY_PENDING: &str = "no provider has sent its topology yet; retry, or give this node \
+    the topology";
+
 /// The kind of a multicast call.
 #[derive(Clone)]
 pub(crate) enum FanoutKind {
@@ -61,8 +68,8 @@ pub(crate) struct Targets {
     /// If set, `nodes` are its members, including the absent ones.
     pub(super) replicas: Option<Arc<ReplicaSet>>,
     pub(super) roster: Option<Arc<CallRoster>>,
-    /// Whether this node knows too little to compute a majority.
-    pub(super) is_total_unknown: bool,
+    /// Why this node knows too little to compute a majority, if it does.
+    pub(super) unknown_total: Option<&'static str>,
     /// The reason why no node is eligible, if none is.
     pub(super) why: Option<CandidateReport>,
 }
@@ -166,7 +173,7 @@ impl Targets {
         };
         let missing = Arc::clone(&roster.nodes.missing);
         let mut total = nodes.len() + missing.len();
-        let mut is_total_unknown = false;
+        let mut unknown_total = None;
         if kind.is_majority() {
             total = roster.nodes.total;
             let has_found_cluster = mesh.has_joined() && !mesh.is_provisional();
@@ -174,12 +181,13 @@ impl Targets {
             if !roster.nodes.has_fixed_total && !knows_members {
                 // Any member whose record has never arrived may be a provider.
                 total += mesh.view().nodes().iter().filter(|it| it.record.is_none()).count();
-                is_total_unknown = !has_found_cluster;
+                let cause = if mesh.has_joined() { PROVISIONAL_CLUSTER } else { NOT_JOINED };
+                unknown_total = (!has_found_cluster).then_some(cause);
             }
-            is_total_unknown |= roster.fetching_since.is_some();
+            unknown_total = roster.fetching_since.map(|_| TOPOLOGY_PENDING).or(unknown_total);
         }
         let coverage = Coverage { total, missing };
-        Self { nodes, coverage, roster: Some(roster), is_total_unknown, ..Self::default() }
+        Self { nodes, coverage, roster: Some(roster), unknown_total, ..Self::default() }
     }
 
     /// One target per member. `found` has the eligible members, in the same order.
@@ -244,7 +252,7 @@ impl Targets {
             (_, ProviderWaitLimit::NoWait) => return None,
             _ if matches!(plan.targets, TargetFilter::Node(_)) => return None,
             (FanoutKind::Quorum(threshold), ProviderWaitLimit::UntilDeadline)
-                if self.is_total_unknown
+                if self.unknown_total.is_some()
                     || self.quorums(&**threshold).any(|(live, required)| live < required) =>
             {
                 return Some(deadline);

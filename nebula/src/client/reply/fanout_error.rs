@@ -33,7 +33,8 @@ pub enum QuorumError<T, E = Infallible> {
         required: usize,
     },
     /// No node can ever match, for example because the selector names a tag that the topology does
-    /// not declare. Rejected before any call, so nothing ran.
+    /// not declare; or the total of a [`majority`](crate::call::majority) is not known yet.
+    /// Rejected before any call, so nothing ran.
     NoTarget(CandidateReport),
     /// A [`majority`](crate::call::majority) was requested among nodes whose topologies declare
     /// different voters, or could not be fetched for a comparison.

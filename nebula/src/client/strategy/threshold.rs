@@ -25,7 +25,7 @@
 /// those that have since left gracefully, so to a new caller a single survivor is a majority. Until
 /// this node has joined a cluster that is not [provisional](macula::Mesh::is_provisional), and while
 /// no provider sends its topology, the quorum is rejected with
-/// [`QuorumError::Unreachable`](crate::call::QuorumError::Unreachable).
+/// [`QuorumError::NoTarget`](crate::call::QuorumError::NoTarget), which names the cause.
 ///
 /// For 1, 2, 3, 4, 5, 6, 7 configured nodes it needs 1, 2, 2, 3, 3, 4, 4 successes.
 pub const fn majority() -> Majority {

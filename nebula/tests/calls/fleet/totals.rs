@@ -61,7 +61,8 @@ fn majority_is_rejected_while_the_topology_cannot_be_fetched() {
         cluster.settle().await;
         cluster.pause(&nodes[0]);
         let admin = AdminClient::new(&web);
-        assert_eq!(rejection(admin.value().timeout(ms(1000)).quorum(majority()).await).0, 0);
+        let error = admin.value().timeout(ms(1000)).quorum(majority()).await.unwrap_err();
+        assert!(error.to_string().contains("no provider has sent its topology"), "{error}");
         cluster.resume(&nodes[0]);
         assert_eq!(rejection(admin.value().quorum(majority()).await), (1, 3));
     });
