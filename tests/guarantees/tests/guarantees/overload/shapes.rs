@@ -44,12 +44,18 @@ fn outcomes(workload: &Workload, from: f64) -> (usize, usize) {
 }
 
 /// The steady goodput of the pool under this load, both as fractions of the capacity.
-fn pool_goodput(load: f64, seconds: f64, spread: Spread, cancels: bool) -> f64 {
-    let capacity = POOL as f64 / SERVICE_TIME;
+fn pool_goodput(load: f64, timeouts: f64, spread: Spread, cancels: bool) -> f64 {
+    // Exponential times cause no limit, so a call may get its connection with 1 % of its timeout
+    // left. Tokio's timers round away the last millisecond of that, which must be a small part.
+    let timeout = if matches!(spread, Spread::Exponential) { 10.0 } else { 1.0 };
+    let time = SERVICE_TIME * timeout;
+    let seconds = timeouts * timeout;
+    let capacity = POOL as f64 / time;
     // Under a slight overload, the queue takes long to fill.
-    let from = 7.0 + 2.0 / (load - 1.0);
+    let from = (7.0 + 2.0 / (load - 1.0)) * timeout;
     let calls = class(Part::Pool, load * capacity, 0.0, from + seconds);
-    outcomes(&workload([Class { spread, cancels, ..calls }]), from).0 as f64 / seconds / capacity
+    let calls = Class { time, spread, timeout, cancels, ..calls };
+    outcomes(&workload([calls]), from).0 as f64 / seconds / capacity
 }
 
 #[test]
