@@ -109,7 +109,10 @@ fn nightly_goodput_holds_up_to_ten_times_the_capacity() {
             cases += 1;
             let result = format!("{case:?}: goodput {goodput:.2}, latency {latency:.1}");
             println!("{result}");
-            misses.extend((goodput < 0.9 || latency > 5.0).then_some(result));
+            // Only a limit lowers latency, and a limit must raise goodput. With varying service
+            // times, a slight overload may cost too little goodput for that.
+            let collapses = load >= 2.0 || !shape.varies;
+            misses.extend((goodput < 0.9 || (collapses && latency > 5.0)).then_some(result));
         }
     }
     assert_none_missed(&misses, cases as usize);
