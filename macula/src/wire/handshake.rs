@@ -147,10 +147,10 @@ mod tests {
 
     #[test]
     fn common_version_is_the_newest_that_both_speak() {
-        for (theirs, common) in [((1, 1), 1), ((0, 1), 1), ((1, 2), 2), ((1, 3), 3), ((2, 9), 5)] {
+        for (theirs, common) in [((1, 1), 1), ((0, 1), 1), ((1, 2), 2), ((1, 5), 5), ((2, 9), 6)] {
             assert_eq!(common_version(theirs), Some(common), "{theirs:?}");
         }
-        for theirs in [(0, 0), (6, 6), (2, 1)] {
+        for theirs in [(0, 0), (7, 7), (2, 1)] {
             assert_eq!(common_version(theirs), None, "{theirs:?}");
         }
     }
