@@ -15,7 +15,10 @@ const INAPPLICABLE: &[(&str, &str)] = &[
     ("all,first,quorum,keyed,event,feed,*group/preferred/*", "they ignore routing rules"),
     ("all,first,quorum/bridged/*", "a multicast cannot address the nodes of another cluster"),
     ("among*/bridged/*", "a replica set names nodes of the local cluster"),
-    ("among_dht/leaf/*", "leaves cannot use the DHT"),
+    ("among_dht/*leaf/*", "leaves cannot use the DHT"),
+    ("job/*_leaf/*", "leaves neither run jobs nor serve their methods"),
+    ("keyed,*group/to_leaf/*", "leaves host no actors and no workers"),
+    ("quorum/*_leaf/*", "a majority through hubs needs `among`"),
     ("acked_group/bridged/*", "the bridge acknowledges the event, not the worker"),
     ("private/!local,nested/*", "only the local node can call the service"),
     ("private/*/zone_*,*crash,shutdown,restart,partition", "no other provider is involved"),
@@ -151,7 +154,7 @@ fn inapplicable_cells_exist() {
 
 #[test]
 fn pattern_has_lists_wildcards_and_negation() {
-    let cells = select("*group/!local,re*,nested/crash,restart");
+    let cells = select("*group/!local,re*,nested,*leaf/crash,restart");
     let names = Vec::from_iter(cells.iter().map(Cell::to_string));
     assert_eq!(names, ["group/bridged/crash", "group/bridged/restart"]);
 }

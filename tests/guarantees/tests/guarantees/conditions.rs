@@ -15,8 +15,9 @@ use self::Subject::{Handlers, Neighbour, Nodes};
 use crate::Task;
 use crate::history::{FaultKind, PROVIDERS, ProviderId};
 use crate::load::UserMode;
-use crate::operations::calls::{WorkClient, client};
+use crate::operations::calls::{LeafWorkClient, WorkClient, with_client};
 use crate::operations::events::{Notice, Update};
+use crate::paths::hubs::Hubs;
 use crate::workload::Behaviour::{self, Errors, Hangs, Panics, Slow};
 use crate::workload::Ticket;
 use crate::world::{FAR_ZONE, NEAR_ZONE, REALM, World};
@@ -102,8 +103,9 @@ async fn restart(world: Arc<World>, victim: ProviderId) {
     crash(world.clone(), victim..victim + 1).await;
     sleep(ms(300)).await;
     world.restart(victim).await;
-    // A hidden node learns of the replacement when it next polls its contact.
-    let is_polling = ["leaf", "cold"].contains(&world.path.name);
+    // A hidden node learns of the replacement when it next polls its contact, and the caller of
+    // a leaf when its cached lookup expires.
+    let is_polling = ["leaf", "cold", "to_leaf"].contains(&world.path.name);
     let delay = ms(if is_polling { 1100 } else { 0 });
     world.record(|history, now| history.replaced = Some(now + delay));
 }
@@ -173,6 +175,7 @@ async fn visitors(world: Arc<World>) {
     world.record_fault(FaultKind::Neighbour, []);
     for lifetime in [0, 200, 1, 2, 0].map(ms) {
         let seed = world.provider(*world.running_providers().last().unwrap()).local_addr();
+        let seed = world.get::<Hubs>().map_or(seed, |hubs| hubs.0[0].local_addr());
         let (node, addr) = world.host(REALM, "member", "visitor");
         let node = node.seed(seed.to_string()).start().await.unwrap();
         sleep(lifetime).await;
@@ -213,12 +216,18 @@ async fn hot_row(world: Arc<World>) {
 async fn hung_method(world: Arc<World>) {
     world.record_fault(FaultKind::Neighbour, []);
     let mut calls = JoinSet::new();
-    for workload in &world.workloads {
+    for caller in world.callers() {
         for node in world.running_providers().into_iter().map(|id| world.provider(id)) {
             let id = node.id();
-            let work = WorkClient::named(&node, workload.operation.name).unwrap();
-            for work in std::iter::repeat_n(work, 1030) {
-                calls.spawn(async move { work.hang().to(id).await });
+            let name = caller.workload.operation.name;
+            for _ in 0..1030 {
+                if world.path.has_leaf_providers {
+                    let work = LeafWorkClient::named(&caller.node, name).unwrap();
+                    calls.spawn(async move { work.hang().to(id).await });
+                } else {
+                    let work = WorkClient::named(&node, name).unwrap();
+                    calls.spawn(async move { work.hang().to(id).await });
+                }
             }
         }
     }
@@ -234,7 +243,7 @@ async fn stalled_reader(world: Arc<World>) {
         let reader = match caller.workload.operation.name {
             "event" => erase(provider.subscribe::<Notice>().buffer(1).await),
             "feed" => erase(caller.node.subscribe::<Update>().buffer(1).await),
-            _ => erase(client(&caller).flood().await),
+            _ => with_client!(caller, |it| erase(it.flood().await)),
         };
         let has_other_faults = caller.workload.history.lock().faults.len() > 1;
         assert!(reader.is_some() || has_other_faults, "the neighbour cannot start to read");

@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 use crate::access::grant_all;
 use crate::history::{Fault, FaultKind, History, PROVIDERS, ProviderId, Time};
 use crate::paths::Path;
+use crate::paths::hubs::Hubs;
 use crate::workload::{Behaviour, Caller, Provider, Workload};
 
 /// The realm of the providers.
@@ -78,10 +79,18 @@ impl World {
             authority: path.needs_certificates.then(|| (TestCa::new(), TempDir::new().unwrap())),
             state: Mutex::default(),
         });
+        if path.has_leaf_providers {
+            Hubs::start(&world, |hub| hub).await;
+        }
+        let role = if path.has_leaf_providers { "leaf" } else { "member" };
+        let join = |node: NodeBuilder| match world.get::<Hubs>() {
+            Some(hubs) => hubs.seed(node).via_hub(true),
+            None => node.topology(topology()),
+        };
         for id in 0..PROVIDERS {
-            let identity = format!("member/p{id}/{}", zone(id));
+            let identity = format!("{role}/p{id}/{}", zone(id));
             let node = world.cluster.write().await.node(format!("p{id}")).tag(zone(id));
-            let node = node.with(|it| world.configure(it, REALM, &identity).topology(topology()));
+            let node = node.with(|it| join(world.configure(it, REALM, &identity)));
             let node = node.start().await;
             world.state.lock().providers.push(node);
             world.serve(id).await;
@@ -110,6 +119,7 @@ impl World {
         drop(state);
         // In the outer realm, a bridge is named after its cluster.
         let tag = (realm == "world" && self.authority.is_some()).then(|| format!("cluster.{name}"));
+        let tag = tag.or((name == "hub").then(|| "nebula.hub".to_owned()));
         let name = format!("{name}-{number}");
         let node = Node::builder(&name).memory(self.network.clone(), addr);
         let node = node.random_seed((self.seed << 8) | u64::from(number));
@@ -238,15 +248,29 @@ impl World {
     }
 
     /// Whether the providers, and the origin if it is in their cluster, list exactly the current
-    /// providers. An origin in another cluster must list its bridge.
+    /// providers. An origin in another cluster must list its bridge, and leaves must be attached.
     pub(crate) fn has_converged(&self) -> bool {
         let is_bridged = !self.path.service_suffix.is_empty();
         if is_bridged && self.origin().nodes().connected().count() < 2 {
             return false;
         }
         let providers = Vec::from_iter((0..PROVIDERS).map(|id| Node::from(self.provider(id))));
-        let origin = (!is_bridged).then(|| self.origin());
-        providers.iter().chain(&origin).all(|node| {
+        let others = match self.get::<Hubs>() {
+            Some(hubs) if self.path.has_leaf_providers => {
+                return providers.iter().all(|it| hubs.have(it))
+                    && self
+                        .origin()
+                        .nodes()
+                        .connected()
+                        .filter(|it| it.has_tag("nebula.hub"))
+                        .count()
+                        == hubs.0.len();
+            }
+            Some(hubs) if !hubs.have(&self.origin()) => return false,
+            Some(Hubs(hubs)) => hubs,
+            None => Vec::from_iter((!is_bridged).then(|| self.origin())),
+        };
+        providers.iter().chain(&others).all(|node| {
             let listed = node.nodes().connected().filter(|it| provider_id(it.name()).is_some());
             listed.map(|it| it.id()).eq(providers.iter().map(Node::id))
         })

@@ -73,6 +73,8 @@ async fn check_path(cluster: Cluster, path: &'static Path) {
     // On the local path, the caller is `p0`. Behind a bridge, the providers see only the bridge.
     let caller = provider_id(world.origin().name());
     let intruder = move |realm: &str, node: &str| match provider_id(node) {
+        // Hubs enforce the policy for their leaves.
+        None if node.starts_with("hub-") => policy("'allow @p*', 'allow @hub-*'"),
         provider @ Some(_) if realm == REALM && provider != caller => {
             policy(if caller.is_some() { "'deny @p0', 'allow @p*'" } else { "'allow @p*'" })
         }

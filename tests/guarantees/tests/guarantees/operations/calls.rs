@@ -33,28 +33,85 @@ pub(super) const UPLOAD: Operation = Operation {
     ..Operation::new("upload", |it, ticket| upload(it, ticket).boxed())
 };
 
-#[service(global)]
-pub(crate) trait Work {
-    #[api]
-    async fn write(&self, ticket: Ticket) -> Result<Receipt, String>;
-    #[api(idempotent)]
-    async fn read(&self, ticket: Ticket) -> Result<Receipt, String>;
-    // By default, a stream may hang forever.
-    #[api(idle = "5s")]
-    async fn download(&self, ticket: Ticket) -> impl Stream<Item = Result<Part, String>>;
-    #[api(idle = "5s")]
-    async fn upload(
-        &self,
-        ticket: Ticket,
-        items: Incoming<u32>,
-    ) -> Result<(Receipt, Vec<u32>), String>;
-    /// For neighbours: never returns.
-    #[api(timeout = "120s")]
-    async fn hang(&self);
-    /// For neighbours: an endless stream.
-    #[api]
-    async fn flood(&self) -> impl Stream<Item = String>;
+macro_rules! work_service {
+    ($work:ident, $worker:ident, $scope:ident) => {
+        struct $worker(Provider);
+
+        #[service($scope)]
+        pub(crate) trait $work {
+            #[api]
+            async fn write(&self, ticket: Ticket) -> Result<Receipt, String>;
+            #[api(idempotent)]
+            async fn read(&self, ticket: Ticket) -> Result<Receipt, String>;
+            // By default, a stream may hang forever.
+            #[api(idle = "5s")]
+            async fn download(&self, ticket: Ticket) -> impl Stream<Item = Result<Part, String>>;
+            #[api(idle = "5s")]
+            async fn upload(
+                &self,
+                ticket: Ticket,
+                items: Incoming<u32>,
+            ) -> Result<(Receipt, Vec<u32>), String>;
+            /// For neighbours: never returns.
+            #[api(timeout = "120s")]
+            async fn hang(&self);
+            /// For neighbours: an endless stream.
+            #[api]
+            async fn flood(&self) -> impl Stream<Item = String>;
+        }
+
+        impl $work for $worker {
+            async fn write(&self, ticket: Ticket) -> Result<Receipt, String> {
+                self.0.begin(ticket).work().await
+            }
+
+            async fn read(&self, ticket: Ticket) -> Result<Receipt, String> {
+                self.0.begin(ticket).work().await
+            }
+
+            async fn download(&self, ticket: Ticket) -> impl Stream<Item = Result<Part, String>> {
+                let last = self.0.begin(ticket).work().map(|result| result.map(Part::Last));
+                stream::iter(ITEMS.map(Part::Item).map(Ok)).chain(stream::once(last))
+            }
+
+            async fn upload(
+                &self,
+                ticket: Ticket,
+                items: Incoming<u32>,
+            ) -> Result<(Receipt, Vec<u32>), String> {
+                let handler = self.0.begin(ticket);
+                let items = items.collect().await;
+                Ok((handler.work().await?, items))
+            }
+
+            async fn hang(&self) {
+                std::future::pending().await
+            }
+
+            async fn flood(&self) -> impl Stream<Item = String> {
+                stream::repeat("x".repeat(64 << 10))
+            }
+        }
+    };
 }
+
+work_service!(Work, Member, global);
+work_service!(LeafWork, Device, leaves);
+
+/// Evaluates an expression with the client of the contract that the path's providers serve.
+macro_rules! with_client {
+    ($caller:ident, |$client:ident| $body:expr) => {{
+        use $crate::operations::calls;
+        if $caller.world.path.has_leaf_providers {
+            let $client = calls::LeafWorkClient::named(&$caller.node, &$caller.service()).unwrap();
+            $body
+        } else {
+            let $client = calls::client(&$caller);
+            $body
+        }
+    }};
+}
+pub(crate) use with_client;
 
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum Part {
@@ -71,42 +128,14 @@ impl Part {
     }
 }
 
-impl Work for Provider {
-    async fn write(&self, ticket: Ticket) -> Result<Receipt, String> {
-        self.begin(ticket).work().await
-    }
-
-    async fn read(&self, ticket: Ticket) -> Result<Receipt, String> {
-        self.begin(ticket).work().await
-    }
-
-    async fn download(&self, ticket: Ticket) -> impl Stream<Item = Result<Part, String>> {
-        let last = self.begin(ticket).work().map(|result| result.map(Part::Last));
-        stream::iter(ITEMS.map(Part::Item).map(Ok)).chain(stream::once(last))
-    }
-
-    async fn upload(
-        &self,
-        ticket: Ticket,
-        items: Incoming<u32>,
-    ) -> Result<(Receipt, Vec<u32>), String> {
-        let handler = self.begin(ticket);
-        let items = items.collect().await;
-        Ok((handler.work().await?, items))
-    }
-
-    async fn hang(&self) {
-        std::future::pending().await
-    }
-
-    async fn flood(&self) -> impl Stream<Item = String> {
-        stream::repeat("x".repeat(64 << 10))
-    }
-}
-
 pub(super) async fn serve(node: Node, provider: Provider) {
     let name = provider.workload.operation.name;
-    node.serve(Service::new(provider).name(name).open_to_leaves()).await.unwrap();
+    let service = if node.mesh().is_via_hub() {
+        Service::new(Device(provider))
+    } else {
+        Service::new(Member(provider))
+    };
+    node.serve(service.name(name).open_to_leaves()).await.unwrap();
 }
 
 pub(crate) fn client(caller: &Caller) -> WorkClient {
@@ -114,22 +143,22 @@ pub(crate) fn client(caller: &Caller) -> WorkClient {
 }
 
 async fn unary(caller: Caller, ticket: Ticket) -> Outcome {
-    client(&caller).write(ticket).await.map_or_else(Outcome::from, Outcome::replied)
+    with_client!(caller, |it| it.write(ticket).await).map_or_else(Outcome::from, Outcome::replied)
 }
 
 async fn idempotent(caller: Caller, ticket: Ticket) -> Outcome {
-    client(&caller).read(ticket).await.map_or_else(Outcome::from, Outcome::replied)
+    with_client!(caller, |it| it.read(ticket).await).map_or_else(Outcome::from, Outcome::replied)
 }
 
 async fn cast(caller: Caller, ticket: Ticket) -> Outcome {
-    match client(&caller).write(ticket).cast().await {
+    match with_client!(caller, |it| it.write(ticket).cast().await) {
         Ok(()) => Outcome::ok(),
         Err(error) => Outcome::failed(Some(false), error),
     }
 }
 
 async fn download(caller: Caller, ticket: Ticket) -> Outcome {
-    let mut parts = match client(&caller).download(ticket).await {
+    let mut parts = match with_client!(caller, |it| it.download(ticket).await) {
         Ok(parts) => parts,
         Err(error) => return error.into(),
     };
@@ -144,7 +173,7 @@ async fn download(caller: Caller, ticket: Ticket) -> Outcome {
 }
 
 async fn upload(caller: Caller, ticket: Ticket) -> Outcome {
-    match client(&caller).upload(ticket, stream::iter(ITEMS)).await {
+    match with_client!(caller, |it| it.upload(ticket, stream::iter(ITEMS)).await) {
         Ok((receipt, items)) => Outcome { items, ..Outcome::replied(receipt) },
         Err(error) => error.into(),
     }

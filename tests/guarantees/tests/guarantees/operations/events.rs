@@ -37,14 +37,14 @@ pub(super) const FEED: Operation = Operation {
     ..Operation::new("feed", |it, ticket| publish_update(it, ticket).boxed())
 };
 
-#[event(key = key)]
+#[event(key = key, to_leaves, from_leaves)]
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Notice {
     key: String,
     ticket: Ticket,
 }
 
-#[event(key = key)]
+#[event(key = key, to_leaves, from_leaves)]
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Update {
     key: String,

@@ -4,7 +4,7 @@ use futures_util::FutureExt as _;
 use nebula::prelude::*;
 
 use super::Operation;
-use super::calls::client;
+use super::calls::{LeafWorkClient, client, with_client};
 use crate::history::{Contract, Failure, Outcome, PROVIDERS, Receipt, Targets};
 use crate::workload::{Caller, Ticket};
 use crate::world::provider_id;
@@ -46,18 +46,36 @@ fn replicas(ticket: Ticket) -> [String; PROVIDERS] {
 }
 
 async fn among(caller: Caller, ticket: Ticket) -> Outcome {
-    let client = client(&caller);
-    let read = client.read(ticket).among(replicas(ticket)).failover_if(Result::is_err);
-    read.await.map_or_else(Outcome::from, Outcome::replied)
+    with_client!(caller, |it| it
+        .read(ticket)
+        .among(replicas(ticket))
+        .failover_if(Result::is_err)
+        .await)
+    .map_or_else(Outcome::from, Outcome::replied)
 }
 
 async fn among_quorum(caller: Caller, ticket: Ticket) -> Outcome {
-    let client = client(&caller);
-    from_votes(&client.read(ticket).among(replicas(ticket)).quorum(majority()).hedge().await)
+    from_votes(&with_client!(caller, |it| it
+        .read(ticket)
+        .among(replicas(ticket))
+        .quorum(majority())
+        .hedge()
+        .await))
 }
 
 async fn all(caller: Caller, ticket: Ticket) -> Outcome {
-    match client(&caller).write(ticket).all().await {
+    let replies = if caller.world.path.has_leaf_providers {
+        // Only an inventory declares devices.
+        let client = LeafWorkClient::named(&caller.node, &caller.service()).unwrap();
+        client.write(ticket).among(replicas(ticket)).all().await
+    } else {
+        client(&caller).write(ticket).all().await
+    };
+    match replies {
+        // With `among`, the missing nodes also have entries.
+        Ok(replies) if caller.world.path.has_leaf_providers => {
+            with_entries(Outcome::ok(), &replies)
+        }
         Ok(replies) => {
             let missing = replies.missing().iter().map(|name| {
                 let provider = provider_id(name).expect("only providers can be missing");
@@ -70,7 +88,7 @@ async fn all(caller: Caller, ticket: Ticket) -> Outcome {
 }
 
 async fn first(caller: Caller, ticket: Ticket) -> Outcome {
-    match &client(&caller).write(ticket).first().await {
+    match &with_client!(caller, |it| it.write(ticket).first().await) {
         Ok(reply) => Outcome::replied(reply.value),
         Err(error @ FirstError::NoSuccess(replies)) => {
             with_entries(Outcome::failed(None, error), replies)

@@ -26,11 +26,11 @@ pub(super) const ACKED_GROUP: Operation = Operation {
     ..Operation::new("acked_group", |it, ticket| publish_acknowledged(it, ticket).boxed())
 };
 
-#[event]
+#[event(from_leaves)]
 #[derive(Debug, Deserialize, Serialize)]
 struct Chore(Ticket);
 
-#[event]
+#[event(from_leaves)]
 #[derive(Debug, Deserialize, Serialize)]
 struct Order(Ticket);
 
@@ -44,7 +44,9 @@ async fn publish(caller: Caller, ticket: Ticket) -> Outcome {
 }
 
 async fn publish_acknowledged(caller: Caller, ticket: Ticket) -> Outcome {
-    outcome(caller.node.publish(Order(ticket)).at_least(1).acknowledged().await)
+    // On a leaf, an acknowledged event always needs a receiver.
+    let receivers = usize::from(!caller.node.mesh().is_via_hub());
+    outcome(caller.node.publish(Order(ticket)).at_least(receivers).acknowledged().await)
 }
 
 fn outcome(result: Result<Published, PublishError>) -> Outcome {

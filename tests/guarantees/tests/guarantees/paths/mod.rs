@@ -3,6 +3,7 @@
 mod bridged;
 mod cold;
 mod gateway;
+pub(crate) mod hubs;
 mod nested;
 
 use std::sync::Arc;
@@ -26,6 +27,8 @@ pub(crate) const PATHS: &[Path] = &[
     Path { needs_relays: true, ..Path::new("relayed", |world| relayed(world).boxed()) },
     bridged::BRIDGED,
     gateway::GATEWAY,
+    hubs::TO_LEAF,
+    hubs::FROM_LEAF,
 ];
 
 pub(crate) struct Path {
@@ -40,6 +43,7 @@ pub(crate) struct Path {
     pub(crate) service_suffix: &'static str,
     pub(crate) needs_certificates: bool,
     pub(crate) needs_relays: bool,
+    pub(crate) has_leaf_providers: bool,
 }
 
 impl Path {
@@ -52,6 +56,7 @@ impl Path {
             service_suffix: "",
             needs_certificates: false,
             needs_relays: false,
+            has_leaf_providers: false,
         }
     }
 }
