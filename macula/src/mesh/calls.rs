@@ -166,7 +166,7 @@ impl Mesh {
         };
         let me = self.id();
         let is_connected =
-            |node: &&NodeId| **node == me || self.0.core.connections.channel(node).is_some();
+            |node: &&NodeId| **node == me || self.0.core.connections.any_channel(node).is_some();
         let connected: Vec<_> = nodes.iter().filter(is_connected).collect();
         let targets = if connected.is_empty() { nodes.iter().take(1).collect() } else { connected };
         let mut answers: FuturesUnordered<_> = targets.iter().copied().map(answer).collect();

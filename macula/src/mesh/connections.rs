@@ -78,6 +78,11 @@ impl Connections {
         pool.all().chain(pool.attached()).cloned().collect()
     }
 
+    /// Returns the channel to a member or to an attached peer.
+    pub(super) fn any_channel(&self, node: &NodeId) -> Option<Arc<Channel>> {
+        self.channel(node).or_else(|| self.pool().attached_channel(node).cloned())
+    }
+
     /// Uses the channel between a hub and a leaf for new calls.
     pub(super) fn attach(&self, channel: &Arc<Channel>) {
         let previous = self.pool().attach(channel);

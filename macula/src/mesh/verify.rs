@@ -149,7 +149,7 @@ impl ClaimVerifier {
     /// Returns whether the node is reachable now: by a ping, or by a dial if there is no
     /// connection.
     pub(super) async fn is_reachable(&self, node: &NodeId, within: Duration) -> bool {
-        if *node == self.local.me().id || self.connections.channel(node).is_some() {
+        if *node == self.local.me().id || self.connections.any_channel(node).is_some() {
             return *node == self.local.me().id || self.responds_to_ping(node, within).await;
         }
         self.dialler.clone().connect(*node).await.is_ok()
@@ -158,7 +158,7 @@ impl ClaimVerifier {
     /// Returns whether the node answers a new ping on the existing connection. A graceful close by
     /// the peer in the meantime also counts as an answer.
     async fn responds_to_ping(&self, node: &NodeId, within: Duration) -> bool {
-        let Some(channel) = self.connections.channel(node) else { return false };
+        let Some(channel) = self.connections.any_channel(node) else { return false };
         let link = &channel.link;
         // A random number distinguishes this ping from all others.
         let nonce = rand::rng().random_range(1..=u64::MAX);

@@ -153,6 +153,7 @@ impl Channel {
     ) -> Result<(), ProtocolViolation> {
         let Message::Request { id, method, body, .. } = &request else { return Ok(()) };
         if let Err(retry_after) = self.charge_quota(body.len(), *now) {
+            self.log_denied_call(None, *method, "the leaf exceeds `leaf_calls_per_second`");
             self.reject(*id, None, ReplyStatus::Overloaded { retry_after }, Answer::default())
         } else if *method == DELIVER {
             self.on_signed_request(request, now)

@@ -87,6 +87,8 @@ pub(crate) struct CallPlan {
     pub(crate) via_hubs: Option<NodeKind>,
     /// Where the candidates of such a call are.
     pub(crate) located: Option<Arc<Located>>,
+    /// Whether the hubs must ping the nodes that they list.
+    pub(crate) needs_ping: bool,
     /// The service whose handler makes the call.
     origin: Option<&'static str>,
     /// Whether a handler or other admitted work makes the call.
@@ -182,6 +184,7 @@ impl CallPlan {
             bridged_id: None,
             via_hubs,
             located: None,
+            needs_ping: false,
             origin,
             is_nested: origin.is_some()
                 || client_state.handler_context.is_some()

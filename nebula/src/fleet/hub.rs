@@ -12,16 +12,21 @@ use macula::rpc::admission::Gate;
 use macula::rpc::{
     Answer, Handled, Handler, HandlerError, HandlerFuture, Incoming, Method, Service, StopReason,
 };
+use nebula_util::fnv::method_id;
 use nebula_util::wait::deadline_after;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::client::forward::{Forwarder, Hop, Target};
+use crate::client::reply::NodeRef;
+use crate::cluster::Selector;
 use crate::contract::bridges::{CallHints, HINTS_HEADER};
 use crate::hubs::cache::Locations;
 use crate::hubs::listing::{MemberLister, list_leaves};
 use crate::hubs::lookup::look_up;
-use crate::hubs::protocol::{LOOKUP, Listing, Lookup, MAX_LISTED_FOR_LEAF, NodeKind};
+use crate::hubs::protocol::{
+    Filter, LOOKUP, Listing, Lookup, MAX_LISTED_FOR_LEAF, MethodFilter, NodeKind,
+};
 use crate::node::Node;
 use crate::pubsub::leaves::{self as events, APPEND, CONFIRM, SUBSCRIBE, UPLOAD};
 
@@ -148,10 +153,18 @@ impl Hub {
             lookup.limit = lookup.limit.min(MAX_LISTED_FOR_LEAF as u32);
         }
         encode(&match (lookup.kind, &lookup.method) {
-            (NodeKind::Members, Some(method)) => members.list(mesh, &lookup, method).await,
+            (NodeKind::Members, Some(method)) => {
+                let mut listing = members.list(mesh, &lookup, method).await;
+                if let (Filter::Selector(selector), false) = (&lookup.filter, listing.is_truncated)
+                {
+                    let node = (self.node)().ok_or(HandlerError::Draining)?;
+                    add_missing_members(&node, selector, method, &mut listing);
+                }
+                listing
+            }
             (NodeKind::Leaves, _) if !is_from_leaf => {
                 let mut listing = locations.roster.report(mesh);
-                listing.merge(list_leaves(mesh, &lookup));
+                listing.merge(list_leaves(mesh, &lookup).await);
                 listing
             }
             // A device can neither enumerate the fleet, nor make all hubs scan their tables.
@@ -191,6 +204,27 @@ impl Hub {
             result = self.forwarder.forward(call, [0; 8], &hop) => result,
             error = until_denied, if has_streams => Err(error),
         }
+    }
+}
+
+/// A leaf does not know which members should exist.
+fn add_missing_members(
+    hub: &Node,
+    selector: &Selector,
+    method: &MethodFilter,
+    listing: &mut Listing,
+) {
+    let node = hub.calling_node();
+    let listed = Vec::from_iter(
+        listing.nodes.iter().map(|it| NodeRef { id: it.id, name: it.name.as_str().into() }),
+    );
+    let topology = node.current_topology();
+    let topology = topology.as_ref().map(|it| &*it.topology);
+    let method = (&*method.service, method_id(&method.service, &method.name));
+    let roster = node.live.roster(&node.mesh, method, &listed, selector, topology);
+    listing.missing.extend(roster.missing.iter().cloned());
+    for node in &listed {
+        listing.missing.remove(&*node.name);
     }
 }
 

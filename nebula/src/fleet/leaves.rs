@@ -81,6 +81,7 @@ impl ClusterHandle<'_> {
                 filter,
                 limit: u32::MAX,
                 is_for_leaf: false,
+                pings: false,
             };
             let roster = &node.calling_node().locations.roster;
             let found = look_up(node.mesh(), roster, &lookup, true, deadline_after(TIMEOUT)).await;

@@ -22,8 +22,27 @@ use crate::contract::{EXCLUSIVE_METADATA, is_internal_service};
 
 const CLOCK_TTL: Duration = Duration::from_secs(60);
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);
+const PING_TIMEOUT: Duration = Duration::from_millis(500);
+const MAX_PINGED: usize = 16;
 
-pub(crate) fn list_leaves(mesh: &Mesh, lookup: &Lookup) -> Listing {
+pub(crate) async fn list_leaves(mesh: &Mesh, lookup: &Lookup) -> Listing {
+    ping(mesh, lookup, matching_leaves(mesh, lookup)).await
+}
+
+/// A call that has lost a node asks for this, because failures may be correlated.
+async fn ping(mesh: &Mesh, lookup: &Lookup, mut listing: Listing) -> Listing {
+    if lookup.pings {
+        let responsive = listing.nodes.iter().filter(|it| it.round_trip.is_some());
+        let pinged = Vec::from_iter(responsive.take(MAX_PINGED).map(|it| it.id));
+        let alive = Box::pin(mesh.answering(&pinged, PING_TIMEOUT)).await;
+        for node in listing.nodes.iter_mut().filter(|it| !alive.contains(&it.id)) {
+            node.round_trip = None;
+        }
+    }
+    listing
+}
+
+fn matching_leaves(mesh: &Mesh, lookup: &Lookup) -> Listing {
     let mut leaves = match (&lookup.filter, lookup.filter.names()) {
         (Filter::Node(id), _) => Vec::from_iter(mesh.leaf(id)),
         (_, Some(names)) => {
@@ -98,6 +117,9 @@ impl MemberLister {
         );
         found.shuffle(&mut rand::rng());
         found.sort_by_cached_key(|(record, _)| mesh.peer(&record.node).suspect);
+        // A suspected member with a namesake is that node before its restart.
+        let mut names = BTreeSet::new();
+        found.retain(|(it, _)| names.insert(&it.name) || !mesh.peer(&it.node).suspect);
         listing.is_truncated = found.len() > lookup.limit as usize;
         found.truncate(lookup.limit as usize);
         let clocks = join_all(found.iter().map(|(record, _)| self.clock(mesh, record))).await;
@@ -127,7 +149,7 @@ impl MemberLister {
             listing.exclude(&record.name, reason);
             listing.missing.insert(record.name.clone());
         }
-        listing
+        ping(mesh, lookup, listing).await
     }
 
     async fn clock(&self, mesh: &Mesh, record: &NodeRecord) -> Result<NodeClock, RpcError> {

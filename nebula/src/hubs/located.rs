@@ -61,10 +61,12 @@ impl Located {
                     },
                 )
             }));
-        let is_settled =
-            || listing.missing.is_empty() && locations.values().all(|it| it.round_trip.is_some());
+        let is_settled = || {
+            listing.missing.iter().all(|it| !listing.reasons.contains_key(it))
+                && locations.values().all(|it| it.round_trip.is_some())
+        };
         let ttl = match lookup.kind {
-            _ if nodes.is_empty() => Duration::ZERO,
+            _ if nodes.is_empty() || lookup.pings => Duration::ZERO,
             NodeKind::Members if is_settled() => MEMBERS_TTL,
             _ => TTL,
         };

@@ -147,7 +147,7 @@ async fn ask(
     deadline: Instant,
 ) -> Result<Listing, RpcError> {
     if hub == mesh.id() {
-        return Ok(list_leaves(mesh, lookup));
+        return Ok(list_leaves(mesh, lookup).await);
     }
     let request = hub_request(LOOKUP, body.clone(), DeadlineBudget::fixed(deadline));
     let reply = mesh.call_to(hub, Request { leave_if_silent: true, ..request }).await.result?;

@@ -28,6 +28,8 @@ pub(crate) struct Lookup {
     pub(crate) limit: u32,
     /// Only services that are open to leaves count.
     pub(crate) is_for_leaf: bool,
+    /// Only nodes that answer a ping now count as responsive.
+    pub(crate) pings: bool,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]

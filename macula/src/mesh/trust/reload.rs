@@ -26,7 +26,7 @@ use crate::trust::store::TrustStore;
 use crate::trust::{CertificateError, RevokeError, Role, TrustError, Utc, unix_seconds};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Reading the files is most of what an idle leaf does.
+/// Reading the files is most of what an idle leaf does. One with a policy must not lag behind.
 const LEAF_POLL_INTERVAL: Duration = Duration::from_secs(20);
 /// How long changed files must stay unchanged before they are used, because a swap or a renewal
 /// replaces them one by one.
@@ -200,7 +200,8 @@ impl TrustEnforcer {
         let mut errors = Vec::new();
         let mut read_at = Instant::now();
         loop {
-            sleep(if self.local.is_via_hub { LEAF_POLL_INTERVAL } else { POLL_INTERVAL }).await;
+            let may_lag = self.local.is_via_hub && self.local.trust.policy.load().access.is_none();
+            sleep(if may_lag { LEAF_POLL_INTERVAL } else { POLL_INTERVAL }).await;
             let sources = Arc::clone(&files.sources);
             // This fails only while the runtime shuts down.
             let Ok(hash) = spawn_blocking(move || sources.files_hash()).await else { return };

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{FutureExt, TryFutureExt};
 use macula::text::Safe;
 use nebula_util::backoff::{Backoff, jitter};
 use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::names::with_name;
 use super::waiting::SETTLE_TIMEOUT;
@@ -70,17 +72,26 @@ impl<'a> HubQuery<'a> {
             version: plan.version.as_ref().map(ToString::to_string),
         };
         let limit = if is_multicast || needs_all || is_named { u32::MAX } else { SAMPLE_SIZE };
-        let lookup = Lookup { kind, method: Some(method), filter, limit, is_for_leaf };
+        // An actor has one node, however fast the others are.
+        let pings = plan.needs_ping && !needs_all && filter.named_count() != Some(1);
+        let lookup = Lookup { kind, method: Some(method), filter, limit, is_for_leaf, pings };
         Ok(Self { local_node, plan, lookup, began: Instant::now(), backoff: BACKOFF })
     }
 
     /// Asks the hubs once. The call keeps half of its time, unless a leaf asks its only hub.
-    pub(crate) async fn ask(&self, needs_all: bool) -> Result<Located, LookupError> {
-        let CallingNode { mesh, locations, .. } = self.local_node;
+    pub(crate) fn ask(
+        &self,
+        needs_all: bool,
+    ) -> impl Future<Output = Result<Located, LookupError>> + use<> {
+        let mesh = self.local_node.mesh.clone();
+        let locations = Arc::clone(&self.local_node.locations);
+        let lookup = self.lookup.clone();
         let reserved = if mesh.is_via_hub() { Duration::ZERO } else { self.plan.remaining() / 2 };
         let deadline = self.plan.time_budget.deadline() - reserved;
-        let listing = look_up(mesh, &locations.roster, &self.lookup, needs_all, deadline).await?;
-        Ok(Located::new(&self.lookup, listing))
+        async move {
+            let listing = look_up(&mesh, &locations.roster, &lookup, needs_all, deadline).await?;
+            Ok(Located::new(&lookup, listing))
+        }
     }
 
     /// The time until which a call without a candidate repeats its lookup.
@@ -173,9 +184,16 @@ impl Candidates {
     ) -> Result<Self, NoCandidates> {
         let mut query = HubQuery::new(local_node, plan, false)?;
         loop {
-            let ask = async { query.ask(false).await.map(Arc::new) };
-            let found = local_node.locations.get_or(&query.lookup, ask);
-            let Ok(found) = timeout_at(plan.time_budget.deadline(), found).await else {
+            let ask = query.ask(false).map_ok(Arc::new);
+            let locations = Arc::clone(&local_node.locations);
+            let lookup = query.lookup.clone();
+            // Other calls may wait for this lookup, so it must advance even if this call is not polled.
+            let found = AbortOnDropHandle::new(
+                local_node
+                    .handle
+                    .spawn(async move { locations.get_or(&lookup, ask).await }.boxed()),
+            );
+            let Ok(Ok(found)) = timeout_at(plan.time_budget.deadline(), found).await else {
                 let why = "the hubs did not answer before the deadline";
                 return Err(NoCandidates::Final(plan.empty_report().with_fatal_error(why)));
             };

@@ -16,6 +16,7 @@ impl CallDriver {
     pub(crate) fn ping_candidates<'a>(mut self: Box<Self>) -> CandidateSearch<'a> {
         if self.plan.via_hubs.is_some() {
             // Only the hubs can tell which nodes respond.
+            self.plan.needs_ping = true;
             return self.search(None, None);
         }
 

@@ -8,7 +8,7 @@ use macula::identity::NodeId;
 use macula::rpc::{Executed, RpcError};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{BACKOFF, CONFIRM, UPLOAD, call, permanent_error};
@@ -25,6 +25,7 @@ use crate::pubsub::topic::Topic;
 /// These delays leave half of a leaf's default quota for its calls.
 const TIME_PER_CALL: Duration = Duration::from_millis(10);
 const TIME_PER_EVENT: Duration = Duration::from_micros(625);
+const BURST: Duration = Duration::from_secs(2);
 const MAX_CONFIRMATIONS: usize = 64;
 
 /// Opens the topic's only queue, which outlives attachments.
@@ -46,6 +47,11 @@ fn with_queue<R>(topic: &Topic, work: impl FnOnce(&mut PeerQueue) -> R) -> Optio
 
 async fn upload_queue(mesh: Mesh, topic: Arc<Topic>, wake: Arc<Notify>) {
     let mut lost = 0;
+    let mut used_until = Instant::now();
+    let mut pace = |cost| {
+        used_until = used_until.max(Instant::now()) + cost;
+        sleep(used_until.saturating_duration_since(Instant::now() + BURST))
+    };
     let mut confirmations = JoinSet::new();
     loop {
         // While the leaf is offline, events stay in the queue, where they can be withdrawn.
@@ -56,7 +62,7 @@ async fn upload_queue(mesh: Mesh, topic: Arc<Topic>, wake: Arc<Notify>) {
             continue;
         };
         let batch = batch.encode();
-        let began = Instant::now();
+
         let count = frames::read(&batch.events).map_or(0, |it| it.len() as u32);
         lost += batch.head.lost;
         let mut upload = Upload {
@@ -76,7 +82,7 @@ async fn upload_queue(mesh: Mesh, topic: Arc<Topic>, wake: Arc<Notify>) {
                         confirmations.join_next().await;
                     }
                     confirmations.spawn(confirm(mesh.clone(), hub, (upload.run, seq), receipt));
-                    sleep(TIME_PER_CALL).await;
+                    pace(TIME_PER_CALL).await;
                 }
             }
             Some(Err(error)) => {
@@ -91,7 +97,7 @@ async fn upload_queue(mesh: Mesh, topic: Arc<Topic>, wake: Arc<Notify>) {
         let end = batch.head.end;
         with_queue(&topic, |queue| queue.on_ack(batch, end));
         topic.notify_changed();
-        sleep_until(began + TIME_PER_CALL + TIME_PER_EVENT * count).await;
+        pace(TIME_PER_CALL + TIME_PER_EVENT * count).await;
     }
 }
 
