@@ -87,7 +87,7 @@ impl AsRef<str> for Provider {
 /// The result of a [lookup](super::Dht::lookup), which dereferences to a slice. It is empty only if
 /// the key has no provider.
 ///
-/// The local node comes first. The order of the others differs between nodes, to spread the load.
+/// The order depends on the calling node and on the key, to spread the load.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Providers {
     pub(super) list: Arc<[Provider]>,

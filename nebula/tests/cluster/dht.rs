@@ -92,7 +92,6 @@ fn published_record_is_found_until_it_is_removed() {
         let second = b.dht().publish("file").unwrap();
         b.dht().flush().await.unwrap();
         assert_eq!(names(&web, "file").await, ["n0", "n1"]);
-        assert_eq!(b.dht().lookup("file").await.unwrap()[0].node, b.id());
         for (node, publication, rest) in [(a, first, &["n1"][..]), (b, second, &[])] {
             drop(publication);
             node.dht().flush().await.unwrap();

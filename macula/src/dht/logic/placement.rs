@@ -63,9 +63,9 @@ impl Placement {
     }
 }
 
-/// A sort key that puts `me` first, and spreads different callers and keys over the other nodes.
-pub(crate) fn preference(me: NodeId, key: &str, node: NodeId) -> impl Ord + use<> {
-    (node != me, mix(fnv1a(hash(me.as_bytes()), key.as_bytes()) ^ hash(node.as_bytes())))
+/// A sort key that spreads different callers and keys over the providers.
+pub(crate) fn preference(me: NodeId, key: &str, node: NodeId) -> u64 {
+    mix(fnv1a(hash(me.as_bytes()), key.as_bytes()) ^ hash(node.as_bytes()))
 }
 
 fn hash(bytes: &[u8]) -> u64 {
