@@ -20,6 +20,9 @@ pub use macula::{Io, Limits, Reach, RelayLimits, StartError};
 pub use nebula_schema::SchemaDefinitions;
 
 pub use crate::bootstrap::roles::Roles;
+#[cfg(feature = "json")]
+#[doc(hidden)]
+pub use crate::client::inspect::LeafTargets;
 pub use crate::cluster::gauge::{Gauge, GaugeError};
 pub use crate::cluster::instances::{
     DiscoveryWatch, InstanceMethod, MissingServices, ServiceInstance,

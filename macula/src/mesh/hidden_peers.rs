@@ -149,10 +149,9 @@ impl HiddenPeers {
     }
 
     /// Returns the [certificates](Self::peer_certificate) of all hidden nodes.
-    pub(super) fn peer_certificates(&self) -> Vec<(NodeId, Certificate)> {
+    pub(super) fn peer_certificates(&self) -> Vec<(NodeId, Arc<Certificate>)> {
         let nodes = Vec::from_iter(self.links.lock().keys().copied());
-        let certified = |node| Some((node, Arc::unwrap_or_clone(self.peer_certificate(&node)?)));
-        nodes.into_iter().filter_map(certified).collect()
+        nodes.into_iter().filter_map(|node| Some((node, self.peer_certificate(&node)?))).collect()
     }
 }
 

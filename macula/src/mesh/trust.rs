@@ -50,8 +50,9 @@ impl Mesh {
     /// # }
     /// ```
     pub fn trust_status(&self) -> TrustStatus {
-        let hidden_peers = Some(self.0.hidden_peers.peer_certificates());
-        TrustStatus { hidden_peers, ..self.0.core.local.trust.status() }
+        let peers = self.0.hidden_peers.peer_certificates().into_iter();
+        let (attached, others) = peers.partition(|(node, _)| self.leaf(node).is_some());
+        self.0.core.local.trust.status_with_peers(others, attached)
     }
 
     /// Checks that other nodes can still accept this node's certificate, if it has one.

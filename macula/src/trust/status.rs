@@ -1,12 +1,20 @@
 //! The summary of a node's trust settings for operators.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
 use super::store::TrustStore;
 use super::{Certificate, PolicyStatus};
 use crate::identity::{NodeId, Realm};
+
+/// The certificates of all leaves of a hub would take megabytes.
+const MAX_LEAVES_PER_AUTHORITY: usize = 32;
+
+type Peers = Vec<(NodeId, Arc<Certificate>)>;
 
 /// What a node currently proves and accepts. It contains no secret. See
 /// [`Mesh::trust_status`](crate::Mesh::trust_status).
@@ -29,15 +37,27 @@ pub struct TrustStatus {
     /// Whether the node would restore all of its revocations from a file after a restart.
     pub has_stored_revocations: bool,
     /// The leaves and other hidden nodes that are connected to this member with a certificate: at
-    /// most 1280. `None` from nodes up to 0.1.1, which also ignore the revocation of a key.
+    /// most 1280, and of the leaves that are attached to a hub, the 32 per CA whose renewal is most
+    /// urgent. `None` from nodes up to 0.1.1, which also ignore the revocation of a key.
     #[serde(default)]
     pub hidden_peers: Option<Vec<(NodeId, Certificate)>>,
+    /// The number of attached leaves with a certificate that are not in `hidden_peers`.
+    #[serde(default)]
+    pub omitted_leaves: usize,
     /// The `policy.toml` that is in force, if any. Nodes up to 0.1.1 ignore that file.
     #[serde(default)]
     pub policy: Option<PolicyStatus>,
 }
 
 impl TrustStore {
+    pub(crate) fn status_with_peers(&self, unattached: Peers, mut attached: Peers) -> TrustStatus {
+        let now = self.time();
+        let omitted_leaves = keep_most_urgent(&mut attached, now);
+        let peers = unattached.into_iter().chain(attached);
+        let peers = peers.map(|(node, it)| (node, Arc::unwrap_or_clone(it))).collect();
+        TrustStatus { hidden_peers: Some(peers), omitted_leaves, ..self.status() }
+    }
+
     pub(crate) fn status(&self) -> TrustStatus {
         let policy = self.policy.load();
         let revocations = self.revocations.lock();
@@ -51,7 +71,23 @@ impl TrustStore {
             revocations_hash: revocations.set_hash(),
             has_stored_revocations: self.stored.load(Ordering::Relaxed) == revocations.set_hash(),
             hidden_peers: None,
+            omitted_leaves: 0,
             policy: policy.access.as_ref().map(|access| access.status.clone()),
         }
     }
+}
+
+/// Keeps every CA that is in use visible, and returns the number of leaves removed.
+fn keep_most_urgent(leaves: &mut Peers, now: SystemTime) -> usize {
+    let mut all = std::mem::take(leaves);
+    all.sort_by_cached_key(|(_, it)| (!it.is_due_for_renewal(now), it.expires));
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for leaf @ (_, certificate) in &all {
+        let count = counts.entry(&certificate.authority).or_default();
+        *count += 1;
+        if *count <= MAX_LEAVES_PER_AUTHORITY {
+            leaves.push(leaf.clone());
+        }
+    }
+    all.len() - leaves.len()
 }

@@ -79,6 +79,20 @@ impl<M: Method, Targets> Call<'_, M, Targets> {
     }
 }
 
+/// The targets of a multicast call to leaves.
+#[cfg(feature = "json")]
+#[derive(Debug, Default)]
+pub struct LeafTargets {
+    /// The eligible leaves, in call order.
+    pub nodes: Vec<NodeRef>,
+    /// See [`Call::missing_nodes`].
+    pub missing: Vec<String>,
+    /// The hubs that have not listed their leaves, unless all named leaves were found.
+    pub missing_hubs: std::collections::BTreeMap<String, String>,
+    /// Why there is no eligible leaf.
+    pub why: Option<CandidateReport>,
+}
+
 impl CallSpec<'_> {
     /// Reports which nodes are eligible, and why the others are excluded.
     pub(crate) fn why(&self) -> CandidateReport {
@@ -121,6 +135,26 @@ impl CallSpec<'_> {
             let Some((local_node, mut plan)) = call else { return Vec::new() };
             let targets = Targets::find(&local_node, &mut plan, &FanoutKind::All, None, true).await;
             targets.coverage.missing.to_vec()
+        };
+        in_runtime(self.node(), find).boxed()
+    }
+
+    #[cfg(feature = "json")]
+    pub(crate) fn leaf_targets(&self) -> BoxFuture<'static, LeafTargets> {
+        let call = self.node().zip(self.inspect(|query, _| query.plan.clone()));
+        let find = async move {
+            let Some((local_node, mut plan)) = call else { return LeafTargets::default() };
+            let targets = Targets::find(&local_node, &mut plan, &FanoutKind::All, None, true).await;
+            let nodes = targets.nodes.iter().filter(|node| plan.location(&node.id).is_some());
+            let missing = targets.coverage.missing.to_vec();
+            let located = plan.located.iter().filter(|_| !missing.is_empty());
+            let gaps = located.flat_map(|it| it.summary.gaps.values());
+            LeafTargets {
+                nodes: nodes.cloned().collect(),
+                missing_hubs: gaps.map(|gap| (gap.hub.clone(), gap.reason.clone())).collect(),
+                missing,
+                why: targets.why,
+            }
         };
         in_runtime(self.node(), find).boxed()
     }

@@ -6,11 +6,12 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use futures_util::stream::Stream;
 use macula::identity::NodeId;
-use macula::trust::TrustStatus;
+use macula::trust::{Certificate, TrustStatus};
 use macula::{Incident, IncidentCause};
 use macula_macros::{api, service};
 use serde::{Deserialize, Serialize};
 
+use super::hub::HubReport;
 use crate::client::calling_node::FailedCall;
 use crate::client::route_view::RouteView;
 use crate::client::statistics::OutgoingCalls;
@@ -86,6 +87,11 @@ pub(crate) trait NodeDiagnostics {
     /// 0.1.0.
     #[api(idempotent, timeout = "5s")]
     async fn departures(&self) -> Vec<Departure>;
+
+    /// Returns the certificates of attached leaves that have this name or key, with their holders,
+    /// and one whose prefix covers the name. Not supported up to 0.1.1.
+    #[api(idempotent, timeout = "5s", max_concurrent = 4)]
+    async fn leaf_certificates(&self, name: String) -> Vec<(Certificate, Vec<NodeId>)>;
 }
 
 /// A node's recent activity.
@@ -139,6 +145,9 @@ pub struct NodeReport {
     /// What the node proves and accepts at admission.
     #[serde(default)]
     pub trust: Option<TrustStatus>,
+    /// `None` unless the node is a hub.
+    #[serde(default)]
+    pub hub: Option<HubReport>,
 }
 
 /// A service of a node.

@@ -31,6 +31,7 @@ mod event_schema;
 #[cfg(feature = "json")]
 mod event_watch;
 mod exclusion;
+mod hub;
 mod node;
 mod recorder;
 mod service;
@@ -50,5 +51,6 @@ pub use contract::{MethodReport, NodeReport, PublishedEvents, RefusedPeer, Servi
 pub(crate) use event_schema::describe_event;
 #[cfg(feature = "json")]
 pub use event_watch::{EventWatch, WatchedEvent};
+pub use hub::HubReport;
 pub(crate) use recorder::HistoryRecorder;
 pub(crate) use service::{DiagnosticsService, NodeCell};

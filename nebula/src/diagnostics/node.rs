@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use macula::identity::NodeId;
+use macula::trust::Certificate;
 
+use super::contract::NodeDiagnosticsClient;
 use crate::client::error::CallError;
 use crate::cluster::Selector;
 #[cfg(feature = "json")]
@@ -29,6 +31,27 @@ impl ClusterHandle<'_> {
     /// Returns the usual call errors. Nodes running 0.1.0-alpha do not support this call.
     pub async fn report(self, node: NodeId) -> Result<NodeReport, CallError> {
         client::report(self.0, node).await
+    }
+
+    /// For `nebula revoke`: asks another hub for the certificates of its leaves that have this name
+    /// or key, with their holders, and for one whose prefix covers the name.
+    ///
+    /// This method is cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Returns the usual call errors.
+    #[doc(hidden)]
+    pub async fn leaf_certificates(
+        self,
+        hub: NodeId,
+        name: &str,
+    ) -> Result<Vec<(Certificate, Vec<NodeId>)>, CallError> {
+        NodeDiagnosticsClient::new(self.0)
+            .leaf_certificates(name.to_owned())
+            .to(hub)
+            .no_wait()
+            .await
     }
 
     /// Asks the node `from` how it would route a call of a method now, with the selector `on` or

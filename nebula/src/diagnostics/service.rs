@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, Stream};
 use macula::identity::NodeId;
+use macula::trust::Certificate;
 use nebula_supervisor::lifecycle::ServiceState;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -16,6 +17,7 @@ use super::contract::{
     ServiceReport, TappedEvent, TimedEvent,
 };
 use super::drain::{drain, exported_services, resume};
+use super::hub;
 use crate::client::route_view::RouteView;
 use crate::keyed::ObjectsReport;
 use crate::keyed::report::ActorList;
@@ -75,6 +77,10 @@ impl NodeDiagnostics for DiagnosticsService {
 
     async fn departures(&self) -> Vec<Departure> {
         self.node().map(|node| node.history().departures()).unwrap_or_default()
+    }
+
+    async fn leaf_certificates(&self, name: String) -> Vec<(Certificate, Vec<NodeId>)> {
+        self.node().map(|node| hub::leaf_certificates(node.mesh(), &name)).unwrap_or_default()
     }
 
     async fn figures(&self, span: Duration) -> Vec<PastFigures> {
@@ -159,6 +165,7 @@ impl NodeReport {
             outgoing_window: Duration::ZERO,
             unreachable: Vec::new(),
             trust: None,
+            hub: None,
         }
     }
 }
@@ -179,6 +186,7 @@ pub(super) fn report(node: &Node) -> NodeReport {
         outgoing_window,
         unreachable: unreachable_peers(node),
         trust: Some(node.mesh().trust_status()),
+        hub: hub::report(node.mesh()),
         refused_calls: refused_calls.map(|(reason, count)| (reason.to_owned(), count)).collect(),
         failed_calls: node.calling_node().failed_calls.read(),
         refused_peers: refused_peers

@@ -321,3 +321,22 @@ async fn time_to_expiry_follows_a_renewal() {
     until("the renewal is reported", || days() == 30).await;
     recorder.assert_names_are_documented();
 }
+
+#[tokio::test(start_paused = true)]
+async fn hub_reports_its_leaves_and_capacity() {
+    let recorder = TestRecorder::default();
+    let _guard = set_default_local_recorder(&recorder);
+    let network = macula::MemoryNetwork::new(1);
+    let node = |name: &str, host: u8| {
+        let node = Node::builder(name).realm("shop").cookie("the secret of this small fleet");
+        node.memory(network.clone(), ([10, 0, 0, host], 7000).into())
+    };
+    let gauge = |name| recorder.get(&format!("nebula_hub_{name},node=hub")) as u32;
+    let hub = node("hub", 1).tag("nebula.hub").start().await.unwrap();
+    let _leaf = node("till", 2).seed("10.0.0.1:7000").via_hub(true).start().await.unwrap();
+    until("the leaf is reported", || gauge("leaves") == 1).await;
+    assert_eq!(gauge("capacity"), 16_384);
+    hub.cluster().drain(hub.id(), Duration::ZERO).await.unwrap();
+    until("a drained hub has no capacity", || gauge("capacity") == 0).await;
+    recorder.assert_names_are_documented();
+}

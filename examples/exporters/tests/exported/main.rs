@@ -36,6 +36,8 @@ const ABSENT_METRICS: [&str; 13] = [
     "nebula_shared_received_total",
     "nebula_shared_storage_failing",
     "nebula_certificate_expiry_seconds",
+    "nebula_hub_leaves",
+    "nebula_hub_capacity",
 ];
 
 /// The counter of calls that failed because of an unknown article.

@@ -61,7 +61,7 @@ impl FanoutKind {
 #[derive(Default)]
 pub(crate) struct Targets {
     /// The nodes that get an entry, each listed once. Results carry an index into this list.
-    pub(super) nodes: Arc<[NodeRef]>,
+    pub(crate) nodes: Arc<[NodeRef]>,
     /// The wire id of the method for each node, if the targets are other clusters.
     pub(super) bridged_ids: Vec<u64>,
     pub(crate) coverage: Coverage,
@@ -71,7 +71,7 @@ pub(crate) struct Targets {
     /// Why this node knows too little to compute a majority, if it does.
     pub(super) unknown_total: Option<&'static str>,
     /// The reason why no node is eligible, if none is.
-    pub(super) why: Option<CandidateReport>,
+    pub(crate) why: Option<CandidateReport>,
 }
 
 impl Targets {

@@ -85,7 +85,14 @@ impl<'a> RawCall<'a> {
     }
 
     /// Fetches the service's description from a provider of the method.
-    pub(crate) async fn describe(mut self) -> Result<ServiceDescription, CallError> {
+    ///
+    /// This method is cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of the call.
+    #[doc(hidden)]
+    pub async fn describe(mut self) -> Result<ServiceDescription, CallError> {
         // No method accepts a string in place of its arguments, so no method can run.
         self.args = Value::from(DESCRIBE);
         let no_description = self.unsent_error("the node replied without a service description");

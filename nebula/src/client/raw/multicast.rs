@@ -15,6 +15,7 @@ use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::fanout::multicast::Multicast;
 use crate::client::fanout::prepared::PreparedCall;
+use crate::client::inspect::LeafTargets;
 use crate::client::replicas::ReplicaSet;
 use crate::client::reply::NodeRef;
 use crate::client::state::ClientState;
@@ -66,6 +67,16 @@ impl<'a, V: Wire> RawCall<'a, V> {
     /// Dropping the future has no effect.
     pub fn missing_nodes(&self) -> BoxFuture<'static, Vec<String>> {
         self.inspect(|spec| spec.missing_nodes())
+    }
+
+    /// For the CLI: asks the hubs where a multicast call to [leaves](Self::leaves) would go now.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    #[doc(hidden)]
+    pub fn leaf_targets(&self) -> BoxFuture<'static, LeafTargets> {
+        self.inspect(|spec| spec.leaf_targets())
     }
 
     /// Reports why nodes are eligible or not, like [`Call::why`](crate::Call::why).

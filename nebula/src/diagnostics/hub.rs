@@ -1,0 +1,71 @@
+//! What a hub reports about its leaves. The size of a report does not grow with their number.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use macula::Mesh;
+use macula::fleet::HUB;
+use macula::identity::NodeId;
+use macula::trust::Certificate;
+use serde::{Deserialize, Serialize};
+
+use crate::contract::is_internal_service;
+
+const MAX_SERVICES: usize = 64;
+const MAX_METHODS: usize = 32;
+
+/// The state of a [hub](crate::guide::fleets).
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct HubReport {
+    /// The number of attached leaves.
+    pub leaves: usize,
+    /// The maximum number of leaves.
+    pub capacity: usize,
+    /// False while the hub is starting, drained or shutting down. A full hub still reports true.
+    pub is_accepting: bool,
+    /// The 64 services that most leaves offer, each with up to 32 methods that one of these leaves
+    /// has. Leaves choose these names, and the access policy may forbid them to serve.
+    pub services: BTreeMap<String, Vec<String>>,
+}
+
+pub(super) fn report(mesh: &Mesh) -> Option<HubReport> {
+    mesh.record(&mesh.id()).filter(|it| it.tags.contains(HUB) && !mesh.is_hidden())?;
+    let attached = mesh.leaves();
+    let mut counts = BTreeMap::new();
+    for service in attached.iter().flat_map(|leaf| &leaf.record().services) {
+        if !is_internal_service(&service.name) {
+            counts.entry(&service.name).or_insert((0_usize, service)).0 += 1;
+        }
+    }
+    let mut services = Vec::from_iter(counts.into_values());
+    services.sort_by_key(|(count, _)| Reverse(*count));
+    let services = services.into_iter().take(MAX_SERVICES).map(|(_, service)| {
+        let methods = service.methods.iter().take(MAX_METHODS).map(|it| it.name.clone());
+        (service.name.clone(), methods.collect())
+    });
+    let (leaves, capacity) = mesh.leaf_count();
+    Some(HubReport {
+        leaves,
+        capacity,
+        is_accepting: mesh.accepts_leaves(),
+        services: services.collect(),
+    })
+}
+
+/// Grouped by certificate, because a whole fleet may share one.
+pub(super) fn leaf_certificates(mesh: &Mesh, name: &str) -> Vec<(Certificate, Vec<NodeId>)> {
+    let mut holders = BTreeMap::new();
+    let mut covering = None;
+    for node in mesh.leaves().iter().map(|leaf| leaf.record().node) {
+        let Some(certificate) = mesh.hidden_peer_certificate(&node) else { continue };
+        let Certificate { id, key, issued, .. } = &*certificate;
+        let group = || (Certificate::clone(&certificate), Vec::new());
+        if id.name == name || key == name {
+            holders.entry((key.clone(), *issued)).or_insert_with(group).1.push(node);
+        } else if covering.is_none() && id.covers(name) {
+            covering = Some((Certificate::clone(&certificate), vec![node]));
+        }
+    }
+    holders.into_values().chain(covering).collect()
+}
