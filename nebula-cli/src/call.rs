@@ -4,20 +4,111 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use nebula::bridging::any_cluster;
-use nebula::call::KEY_HEADER;
-use nebula::nodes::MethodDescription;
+use nebula::call::{KEY_HEADER, RawCall};
+use nebula::codec::Wire;
+use nebula::nodes::{MethodDescription, ServiceDescription};
 use nebula::{CallError, Node};
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
-use crate::cli::CallCommand;
-use crate::error::{CommandError, CommandResult, command_error};
+use crate::cli::{CallCommand, MethodName};
+use crate::error::{CommandError, CommandResult, command_error, message_without_advice};
+use crate::fleet;
 use crate::inspect::no_provider_error;
 use crate::multicast;
 use crate::output::{self, Output};
 
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
+
 pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> CommandResult {
     let name = &call.method;
+    let is_for_leaves = match call.leaves {
+        Some(is_for_leaves) => is_for_leaves,
+        None => call.key.is_none() && fleet::leaf_methods(node, &name.service).await.is_some(),
+    };
+    let service = if is_for_leaves {
+        describe_on_leaves(node, call).await?
+    } else {
+        describe_on_members(node, name).await?
+    };
+    let mut methods = service.iter().flat_map(|service| &service.methods);
+    let method = methods.find(|method| method.name == name.method);
+    let arguments = parse(&call.arguments, method).map_err(CommandError::NotRun)?;
+    let mut request = node.call_json(&name.service, &name.method, arguments);
+    let is_keyed = service.as_ref().map(|service| service.keyed && !is_for_leaves);
+    let name = &name.service;
+    match (&call.key, is_keyed) {
+        (None, Some(true)) => {
+            let advice = format!("`{name}` is a keyed service; select an actor with `--key KEY`");
+            return Err(CommandError::Usage(advice));
+        }
+        (Some(_), Some(false)) => {
+            return Err(CommandError::Usage(format!(
+                "`{name}` is not a keyed service; omit `--key`"
+            )));
+        }
+        (Some(key), _) => request = request.header(KEY_HEADER, key),
+        (None, _) => {}
+    }
+    request = with_options(request, call)?;
+    if is_for_leaves {
+        request = request.leaves();
+    }
+    let returns_stream = method.is_some_and(|method| method.returns_stream);
+    if call.multicast.is_multicast() && returns_stream {
+        let advice =
+            "cannot call a method that returns a stream on many nodes; select one with `--on`";
+        return Err(CommandError::Usage(advice.to_owned()));
+    }
+    let is_remote_only = !is_for_leaves
+        && node.cluster().instances(name).is_empty()
+        && !node.cluster().instances(&any_cluster(name)).is_empty();
+    if call.multicast.is_multicast() && is_remote_only {
+        return Err(CommandError::NotRun(format!(
+            "`{name}` is available only in other clusters; to call each of them, name `{name}@*`"
+        )));
+    }
+    if call.multicast.dry_run || call.multicast.is_multicast() {
+        return multicast::call(node, request, call, is_for_leaves, output).await;
+    }
+    if !returns_stream {
+        return output::json_text(request.await.map_err(command_error)?.get(), output);
+    }
+    if let Some(idle) = method.and_then(|method| method.idle) {
+        request = request.idle(idle);
+    }
+    let mut items = request.stream().await.map_err(command_error)?;
+    while let Some(item) = items.next().await {
+        // One item per line.
+        output::json_text(item.map_err(command_error)?.get(), Output::Json)?;
+    }
+    Ok(())
+}
+
+/// Applies the timeout and the choice of nodes.
+fn with_options<'a, V: Wire>(
+    mut request: RawCall<'a, V>,
+    call: &CallCommand,
+) -> Result<RawCall<'a, V>, CommandError> {
+    if let Some(seconds) = call.timeout {
+        let timeout = Duration::try_from_secs_f64(seconds);
+        let timeout = timeout
+            .map_err(|error| CommandError::NotRun(format!("invalid `--timeout`: {error}")))?;
+        request = request.timeout(timeout);
+    }
+    if let Some(selector) = &call.on {
+        request = request.on(selector.clone());
+    }
+    if !call.among().is_empty() {
+        request = request.among(call.among());
+    }
+    Ok(request)
+}
+
+async fn describe_on_members(
+    node: &Node,
+    name: &MethodName,
+) -> Result<Option<ServiceDescription>, CommandError> {
     let service = match node.cluster().describe(&name.service).await {
         Err(error @ CallError::NoProvider(_)) => {
             return Err(no_provider_error(node, &name.service, &error).await);
@@ -34,63 +125,26 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
     if is_unknown && let Some(error) = crate::why::unknown_method_error(node, name).await {
         return Err(error);
     }
-    let arguments = parse(&call.arguments, method).map_err(CommandError::NotRun)?;
-    let mut request = node.call_json(&name.service, &name.method, arguments);
-    let is_keyed = service.as_ref().map(|service| service.keyed);
-    let name = &name.service;
-    match (&call.key, is_keyed) {
-        (None, Some(true)) => {
-            let advice = format!("`{name}` is a keyed service; select an actor with `--key KEY`");
-            return Err(CommandError::Usage(advice));
+    Ok(service)
+}
+
+/// Asks one of the targets, because firmware differs between devices.
+async fn describe_on_leaves(
+    node: &Node,
+    call: &CallCommand,
+) -> Result<Option<ServiceDescription>, CommandError> {
+    let request = node.call_raw(&call.method.service, &call.method.method, Value::Null).leaves();
+    match with_options(request, call)?.timeout(DESCRIBE_TIMEOUT).describe().await {
+        Ok(service) => Ok(Some(service)),
+        // The call itself reports why, and has an entry for each named leaf.
+        Err(CallError::NoProvider(_)) => Ok(None),
+        // One broken device must not prevent a call to the others.
+        Err(error) => {
+            let reason = message_without_advice(&error);
+            output::note(&format!("cannot fetch the argument types from a leaf: {reason}"));
+            Ok(None)
         }
-        (Some(_), Some(false)) => {
-            return Err(CommandError::Usage(format!(
-                "`{name}` is not a keyed service; omit `--key`"
-            )));
-        }
-        (Some(key), _) => request = request.header(KEY_HEADER, key),
-        (None, _) => {}
     }
-    if let Some(seconds) = call.timeout {
-        let timeout = Duration::try_from_secs_f64(seconds);
-        let timeout = timeout
-            .map_err(|error| CommandError::NotRun(format!("invalid `--timeout`: {error}")))?;
-        request = request.timeout(timeout);
-    }
-    if let Some(selector) = &call.on {
-        request = request.on(selector.clone());
-    }
-    if !call.among.is_empty() {
-        request = request.among(&call.among);
-    }
-    let returns_stream = method.is_some_and(|method| method.returns_stream);
-    if call.multicast.is_multicast() && returns_stream {
-        let advice =
-            "cannot call a method that returns a stream on many nodes; select one with `--on`";
-        return Err(CommandError::Usage(advice.to_owned()));
-    }
-    let is_remote_only = node.cluster().instances(name).is_empty()
-        && !node.cluster().instances(&any_cluster(name)).is_empty();
-    if call.multicast.is_multicast() && is_remote_only {
-        return Err(CommandError::NotRun(format!(
-            "`{name}` is available only in other clusters; to call each of them, name `{name}@*`"
-        )));
-    }
-    if call.multicast.dry_run || call.multicast.is_multicast() {
-        return multicast::call(node, request, call, output).await;
-    }
-    if !returns_stream {
-        return output::json_text(request.await.map_err(command_error)?.get(), output);
-    }
-    if let Some(idle) = method.and_then(|method| method.idle) {
-        request = request.idle(idle);
-    }
-    let mut items = request.stream().await.map_err(command_error)?;
-    while let Some(item) = items.next().await {
-        // One item per line.
-        output::json_text(item.map_err(command_error)?.get(), Output::Json)?;
-    }
-    Ok(())
 }
 
 /// Converts command-line arguments into the JSON arguments of a call.

@@ -6,6 +6,7 @@ use nebula::{CallError, Node};
 use serde_json::json;
 
 use crate::error::{CommandError, CommandResult, request_error};
+use crate::fleet;
 use crate::output::{self, Output, age, join_limited, pluralize};
 use crate::rows::{
     MemberState, NodeRow, incident_rows, node_rows, served_rows, service_rows, wait_for_metrics,
@@ -132,7 +133,11 @@ pub(crate) async fn history(
 }
 
 pub(crate) async fn describe(node: &Node, service: &str, output: Output) -> CommandResult {
-    let description = match node.cluster().describe(service).await {
+    let described = match fleet::leaf_methods(node, service).await {
+        Some(methods) => fleet::describe(node, service, &methods).await,
+        None => node.cluster().describe(service).await,
+    };
+    let description = match described {
         Ok(description) => description,
         Err(error @ CallError::NoProvider(_)) => {
             return Err(no_provider_error(node, service, &error).await);
@@ -166,6 +171,9 @@ pub(crate) async fn no_provider_error(
                 format!(
                     "`{service}` has no node; its last provider was {name} at {location} ({state})"
                 )
+            }
+            None if fleet::has_hubs(node) => {
+                format!("{error}\n`nebula nodes --leaves` shows the services of leaves")
             }
             None => error.to_string(),
         },

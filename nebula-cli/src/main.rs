@@ -15,8 +15,10 @@ mod doctor;
 mod drain;
 mod error;
 mod events;
+mod fleet;
 mod host_check;
 mod inspect;
+mod inventory;
 mod jobs;
 mod keys;
 mod locate;
@@ -125,8 +127,12 @@ async fn dispatch(
     output: Output,
 ) -> CommandResult {
     match command {
+        CliCommand::Nodes { leaves: true, name, on, all, .. } => {
+            let selector = name.as_deref().map(nebula::nodes::node).or_else(|| on.clone());
+            fleet::list(node, selector.unwrap_or_else(nebula::Selector::any), *all, output).await
+        }
         CliCommand::Nodes { name: Some(name), .. } => calls::node_details(node, name, output).await,
-        CliCommand::Nodes { name: None, all, live } => {
+        CliCommand::Nodes { name: None, all, live, .. } => {
             inspect::nodes(node, ListScope::new(*all, *live), output).await
         }
         CliCommand::Services { all, live } => {

@@ -2,21 +2,22 @@
 
 mod results;
 mod rollout;
+mod targets;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use nebula::Node;
-use nebula::call::{
-    FirstError, NodeRef, QuorumError, RawCall, at_least, available_majority, majority,
-};
+use nebula::call::{FirstError, QuorumError, RawCall, at_least, available_majority, majority};
 use serde_json::json;
 use serde_json::value::RawValue;
 
 use self::results::Results;
 use self::rollout::Rollout;
+use self::targets::Targets;
 use crate::cli::{CallCommand, MulticastOptions, QuorumSize};
 use crate::error::{CommandError, CommandResult};
-use crate::output::{self, Output, natural_order, pluralize};
+use crate::fleet::{check_complete, count_leaves};
+use crate::output::{self, Output, join_limited, natural_order, pluralize};
 
 type Json = Box<RawValue>;
 type Request<'a> = RawCall<'a, Json>;
@@ -25,6 +26,7 @@ pub(crate) async fn call(
     node: &Node,
     request: Request<'_>,
     command: &CallCommand,
+    is_for_leaves: bool,
     output: Output,
 ) -> CommandResult {
     let options = &command.multicast;
@@ -33,69 +35,76 @@ pub(crate) async fn call(
             "`--require-all` cannot check other clusters; use `--quorum` with their number";
         return Err(CommandError::Usage(advice.into()));
     }
+    if is_for_leaves
+        && matches!(options.quorum, Some(QuorumSize::Majority))
+        && command.among().is_empty()
+    {
+        let advice = "hubs do not know the offline leaves, so `--quorum majority` needs `--among` or `--among-file`";
+        return Err(CommandError::NotRun(advice.into()));
+    }
+    let mut targets = if is_for_leaves {
+        Targets::leaves(&request).await
+    } else {
+        Targets::members(node, &request, command).await
+    };
+    let completeness = check_complete(&targets.missing_hubs);
     if options.is_multicast() {
-        let missing = missing_nodes(node, &request, command).await;
-        report_missing(missing, options).map_err(|text| {
+        if let Err(text) = &completeness
+            && !options.dry_run
+        {
+            output::note(text);
+        }
+        report_missing(&targets.missing, targets.max_names(), options).map_err(|text| {
             CommandError::NotRun(format!(
                 "{text}; the method did not run, because of `--require-all`"
             ))
         })?;
     }
-    let mut nodes = request.available_nodes();
     let positions = BTreeMap::from_iter(
-        command.among.iter().enumerate().rev().map(|(index, name)| (&**name, index)),
+        command.among().iter().enumerate().rev().map(|(index, name)| (&**name, index)),
     );
-    nodes.sort_by_key(|node| positions.get(&*node.name));
+    targets.nodes.sort_by_key(|node| positions.get(&*node.name));
+    let nodes = &targets.nodes;
     if options.dry_run {
-        return dry_run(&request, &nodes, options, output);
+        dry_run(&targets, options, output)?;
+        return completeness.map_err(CommandError::Partial);
     }
-    let planned = if command.among.is_empty() {
+    let planned = if command.among().is_empty() {
         Vec::from_iter(nodes.iter().map(|node| node.name.to_string()))
     } else {
-        command.among.clone()
+        command.among().to_vec()
     };
-    let mut results = Results::new(output, planned.len());
+    let mut results = Results::new(output, planned.len(), is_for_leaves);
     match options.batch {
         Some(batch) => {
             let batch = batch.nodes(nodes.len());
-            Rollout::new(node, command, &planned).run(request, batch, &mut results).await?;
+            Rollout::new(node, command, &planned, &targets)
+                .run(request, batch, &mut results)
+                .await?;
         }
-        None => call_concurrently(request, options, &mut results).await?,
+        None => call_concurrently(request, command, &targets, &mut results).await?,
     }
     if options.first || options.quorum.is_some() || command.method.service.contains('@') {
         return Ok(());
     }
     // A node may have been lost between the check and the call.
     let lost = planned.into_iter().filter(|name| !results.names.contains(name));
-    report_missing(lost.collect(), options).map_err(CommandError::Partial)
-}
-
-/// The nodes that should get the call, but are not eligible.
-async fn missing_nodes(
-    node: &Node,
-    request: &Request<'_>,
-    command: &CallCommand,
-) -> BTreeSet<String> {
-    // This node has just joined, so only other nodes remember the providers that were lost.
-    let departures = node.cluster().history().await.departures;
-    let lost = departures.into_iter().filter(|departure| {
-        let tags = departure.tags.iter().cloned().collect();
-        departure.is_missed()
-            && command.among.is_empty()
-            && departure.services.contains(&command.method.service)
-            && command.on.as_ref().is_none_or(|selector| selector.matches(&departure.name, &tags))
-    });
-    request.missing_nodes().await.into_iter().chain(lost.map(|departure| departure.name)).collect()
+    report_missing(&lost.collect(), targets.max_names(), options).map_err(CommandError::Partial)
 }
 
 /// Prints the missing nodes, or returns them as an error with `--require-all`.
-fn report_missing(names: BTreeSet<String>, options: &MulticastOptions) -> Result<(), String> {
+fn report_missing(
+    names: &BTreeSet<String>,
+    max_names: usize,
+    options: &MulticastOptions,
+) -> Result<(), String> {
     if names.is_empty() {
         return Ok(());
     }
     let mut names = Vec::from_iter(names);
     names.sort_by(|a, b| natural_order(a, b));
-    let text = format!("{}: {}", pluralize(names.len(), "missing node"), names.join(", "));
+    let text =
+        format!("{}: {}", pluralize(names.len(), "missing node"), join_limited(&names, max_names));
     if options.require_all {
         return Err(text);
     }
@@ -105,13 +114,12 @@ fn report_missing(names: BTreeSet<String>, options: &MulticastOptions) -> Result
 
 /// Lists the nodes that the call could go to.
 fn dry_run(
-    request: &Request<'_>,
-    nodes: &[NodeRef],
+    Targets { nodes, why, .. }: &Targets,
     options: &MulticastOptions,
     output: Output,
 ) -> CommandResult {
     if nodes.is_empty() {
-        return Err(CommandError::NotRun(request.why().to_string()));
+        return Err(CommandError::NotRun(why.clone()));
     }
     if output == Output::Table {
         let count = pluralize(nodes.len(), "node");
@@ -125,16 +133,17 @@ fn dry_run(
         Output::Json => {
             output::json(&json!({ "node": &*node.name, "id": node.id.to_string() }), output)
         }
-        Output::Table => output::line(&format!("  {node}")),
+        Output::Table => output::text(&format!("  {node}")),
     })
 }
 
 async fn call_concurrently(
     request: Request<'_>,
-    options: &MulticastOptions,
+    command: &CallCommand,
+    targets: &Targets,
     results: &mut Results,
 ) -> CommandResult {
-    let eligibility = request.why();
+    let options = &command.multicast;
     let call = request.multicast();
     let not_run = |error: &dyn std::fmt::Display| Err(CommandError::NotRun(error.to_string()));
     // `None` if every node has to succeed.
@@ -163,8 +172,14 @@ async fn call_concurrently(
                 Err(QuorumError::NotReached(entries) | QuorumError::Deadline(entries)) => {
                     results.add_all(entries).map(|()| Some(false))?
                 }
+                Err(QuorumError::Unreachable { workers, required }) if targets.are_leaves => {
+                    return not_run(&format!(
+                        "cannot reach a quorum of {required} with {}, so the method did not run",
+                        count_leaves(workers)
+                    ));
+                }
                 Err(QuorumError::Unreachable { workers, required }) => {
-                    let method = format!("{}.{}", eligibility.service(), eligibility.method());
+                    let method = format!("{}.{}", command.method.service, command.method.method);
                     return not_run(&unreachable_quorum_text(&method, workers, required));
                 }
                 Err(error) => return not_run(&error),
@@ -180,7 +195,7 @@ async fn call_concurrently(
         None => results.add_stream(call.stream()).await.map(|()| None)?,
     };
     if results.names.is_empty() {
-        return not_run(&eligibility);
+        return not_run(&targets.why);
     }
     results.print_groups()?;
     results.result(is_quorum_reached)

@@ -2,10 +2,12 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use axum::Router;
 use axum::middleware::from_fn_with_state;
-use nebula::{Node, NodeBuilder, RelayLimits};
+use macula::fleet::HUB;
+use nebula::{Limits, Node, NodeBuilder, RelayLimits};
 use nebula_gateway::{Gateway, Tool};
 use tokio::net::TcpListener;
 use tracing_subscriber::EnvFilter;
@@ -27,8 +29,18 @@ pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::RelayCommand) -
         limits.bytes_per_second = limit;
     }
     let target = TargetCluster::find(options)?;
+    let wants_hub = relay.hub || relay.max_leaves.is_some();
+    let is_hub = target.certs.as_ref().map_or(wants_hub, |certs| certs.id.tags.contains(HUB));
+    if wants_hub && !is_hub {
+        return Err(CommandError::Usage(format!(
+            "the certificate of a hub must have the tag `{HUB}`; issue one with `nebula cert new NAME --tag {HUB}`"
+        )));
+    }
     let node = join("relay", &target, &relay.node, |builder| {
         let mut builder = builder.listen(relay.listen).relay(limits);
+        if is_hub {
+            builder = as_hub(builder, relay.max_leaves);
+        }
         if let Some(addr) = relay.tcp {
             builder = builder.relay_tcp(addr);
         }
@@ -51,6 +63,14 @@ pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::RelayCommand) -
         async { eprintln!("nebula: relaying at {}{}", node.local_addr(), tcp.unwrap_or_default()) };
     let (result, ()) = tokio::join!(biased; node.run_until_signal(), announce);
     result.map_err(|error| CommandError::NotRun(error.to_string()))
+}
+
+fn as_hub(builder: NodeBuilder, max_leaves: Option<u32>) -> NodeBuilder {
+    let mut limits = Limits::default();
+    limits.max_leaves = max_leaves.map_or(limits.max_leaves, |max| max as usize);
+    // Enough to hand over the leaves of a full hub. The shutdown ends as soon as all have moved.
+    let grace = Duration::from_secs(5) + Duration::from_millis(2 * limits.max_leaves as u64);
+    builder.tag(HUB).limits(limits).grace(grace)
 }
 
 pub(crate) async fn gateway(

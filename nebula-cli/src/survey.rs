@@ -9,12 +9,13 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use nebula::diagnostics::{ClusterHistory, Departure, NodeReport};
 use nebula::lock::HeldLock;
 use nebula::trust::{Revocation, TrustStatus};
-use nebula::{Node, NodeId, NodeInfo};
+use nebula::{Node, NodeId, NodeInfo, Selector};
 use nebula_voter::VoterState;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::message_without_advice;
+use crate::fleet::LeafList;
 use crate::rows::{
     IncidentRow, NamedReport, NodeRow, ServiceRow, VoterRow, incident_rows, node_rows,
     remote_nodes, served_rows, service_rows, voter_rows,
@@ -62,6 +63,7 @@ pub(crate) struct ClusterSnapshot {
     /// The number of distinct topologies.
     pub(crate) topology_count: usize,
     pub(crate) cli: Option<CliTrust>,
+    pub(crate) leaves: LeafList,
 }
 
 /// What the CLI's own node proves and accepts, and the revocations that members have sent it.
@@ -104,7 +106,8 @@ impl ClusterSnapshot {
                 (voters, locks)
             }
         };
-        let (mut responses, (voters, locks)) = tokio::join!(query_nodes, query_voters);
+        let (mut responses, (voters, locks), leaves) =
+            tokio::join!(query_nodes, query_voters, LeafList::fetch(node, Selector::any()));
         let history = node.cluster().history().await;
         responses.retain(|response| node.nodes().get(response.id).is_some());
         let view = node.mesh().view();
@@ -118,7 +121,9 @@ impl ClusterSnapshot {
             status: node.mesh().trust_status(),
             revocations: node.mesh().revocations(),
         };
-        Self { locks, topology_count, cli: Some(cli), ..snapshot }
+        // The listing fails only if there is no hub.
+        let leaves = leaves.unwrap_or_default().with_lost_hubs(&snapshot.departures);
+        Self { leaves, locks, topology_count, cli: Some(cli), ..snapshot }
     }
 
     pub(crate) fn new(
@@ -138,6 +143,7 @@ impl ClusterSnapshot {
             locks: Ok(Vec::new()),
             topology_count: 0,
             cli: None,
+            leaves: LeafList::default(),
             nodes,
             responses,
         }

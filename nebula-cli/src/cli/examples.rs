@@ -17,6 +17,7 @@ pub(super) fn examples(path: &str) -> &'static [Example] {
         "nebula nodes" => &[
             ("List live and lost nodes", "nebula nodes"),
             ("Show one node with its calls", "nebula nodes db-1"),
+            ("List the leaves with the tag `eu`", "nebula nodes --leaves --on '&eu'"),
             ("Count the current members", "nebula nodes --live | jq length"),
         ],
         "nebula services" => &[
@@ -166,6 +167,7 @@ pub(super) fn examples(path: &str) -> &'static [Example] {
             ("Expose a method as an MCP tool", "nebula gateway --tool Users.find"),
         ],
         "nebula relay" => &[
+            ("Run a relay that is also a hub for leaves", "nebula relay --hub --max-leaves 5000"),
             (
                 "Run a relay behind a public address",
                 "nebula relay --realm shop --advertise 203.0.113.7:9443",
@@ -207,6 +209,9 @@ pub(super) fn examples(path: &str) -> &'static [Example] {
             ("Renew a certificate", "nebula cert renew db-1"),
             ("Move a node to another CA that it trusts", "nebula cert renew db-1 --ca next-ca"),
         ],
+        "nebula cert token" => {
+            &[("Provision a device", "nebula cert token till-7 --seed hubs.example.org:9443")]
+        }
         "nebula cert show" => &[("Check the files of a node", "nebula cert show /etc/shop/certs")],
         "nebula revoke" => &[
             ("Disconnect a stolen device", "nebula revoke till-7 --certs ops"),

@@ -27,6 +27,7 @@ pub(crate) use self::trust::{
 pub(crate) use self::values::{MethodName, context_name, realm, seed};
 use self::values::{connect_timeout, duration, method, seconds};
 use crate::complete;
+use crate::inventory::{self, Inventory};
 use crate::jobs::JobsCommand;
 
 /// Inspect and operate a nebula cluster, and call its services
@@ -81,12 +82,18 @@ pub(crate) enum CliCommand {
         /// Show only this node, with its services and the calls that it serves and makes
         #[arg(add = Names::new(complete::nodes))]
         name: Option<String>,
-        /// Include nodes that left gracefully
+        /// Include nodes that left gracefully; with `--leaves`, do not shorten the table
         #[arg(long, short)]
         all: bool,
         /// List only current members, without lost nodes; `--all` takes precedence
         #[arg(long, env = "NEBULA_LIVE", value_parser = FalseyValueParser::new())]
         live: bool,
+        /// List the leaves that are attached to hubs; exits with 6 if a hub is missing
+        #[arg(long)]
+        leaves: bool,
+        /// List only the leaves that match this selector, such as `&eu`
+        #[arg(long, value_name = "SELECTOR", requires = "leaves", conflicts_with = "name")]
+        on: Option<nebula::Selector>,
     },
     /// List services and the nodes that serve them
     ///
@@ -319,12 +326,28 @@ pub(crate) struct CallCommand {
     pub(crate) on: Option<nebula::Selector>,
     /// Call only the nodes with these comma-separated full names, in this order
     #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with_all = ["on", "key"])]
-    pub(crate) among: Vec<String>,
+    among: Vec<String>,
+    /// Like `--among`, with one name per line of this file, or of stdin for `-`
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    #[arg(value_parser = inventory::read, conflicts_with_all = ["among", "on", "key"])]
+    among_file: Option<Inventory>,
+    /// Call leaves, or never call them with `--leaves=false` [default: if only leaves are known to
+    /// provide the service]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", conflicts_with = "key")]
+    pub(crate) leaves: Option<bool>,
     /// Key of the actor to call, if the service is keyed
     #[arg(long, conflicts_with = "on")]
     pub(crate) key: Option<String>,
     #[command(flatten)]
     pub(crate) multicast: MulticastOptions,
+}
+
+impl CallCommand {
+    /// The names from `--among` or `--among-file`. Empty if neither is given.
+    pub(crate) fn among(&self) -> &[String] {
+        self.among_file.as_ref().map_or(&self.among, |inventory| &inventory.0)
+    }
 }
 
 #[derive(Args, Debug)]

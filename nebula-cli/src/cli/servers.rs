@@ -86,6 +86,12 @@ pub(crate) struct RelayCommand {
     /// Rate limit for the traffic forwarded for each node
     #[arg(long, alias = "limit", value_name = "BYTES")]
     pub(crate) max_bytes_per_second: Option<u64>,
+    /// Also be a hub for leaves; a certificate must have the tag `nebula.hub`, which implies this
+    #[arg(long)]
+    pub(crate) hub: bool,
+    /// Maximum number of leaves, up to 65536; implies `--hub` [default: 16384]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=65_536))]
+    pub(crate) max_leaves: Option<u32>,
     #[command(flatten)]
     pub(crate) node: NodeOptions,
 }

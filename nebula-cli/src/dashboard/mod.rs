@@ -1,6 +1,7 @@
 //! The `dashboard` command, which serves a web page with the state of the cluster.
 
 mod access;
+mod fleet;
 mod history;
 mod jobs;
 mod summary;
@@ -9,7 +10,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::sse::{Event, KeepAlive, Sse};
@@ -44,8 +45,8 @@ macro_rules! scripts {
     };
 }
 const SCRIPTS: &[(&str, &str)] = &scripts!(
-    "app", "charts", "data", "dom", "event", "format", "graph", "jobs", "layout", "links", "node",
-    "nodes", "overview", "parts", "problems", "route", "search", "service", "tables"
+    "app", "charts", "data", "dom", "event", "fleet", "format", "graph", "jobs", "layout", "links",
+    "node", "nodes", "overview", "parts", "problems", "route", "search", "service", "tables"
 );
 
 /// State shared by all requests.
@@ -97,6 +98,7 @@ fn router(node: &Node, realm: &str, access: AccessRules) -> Router {
         .route("/api/summary", get(get_summary))
         .route("/api/node/{id}", get(get_node))
         .route("/api/service/{name}", get(get_service))
+        .route("/api/leaves", get(get_leaves))
         .route("/api/jobs", get(get_jobs))
         .route("/api/history", get(get_history))
         .route("/api/history/{id}", get(get_node_history))
@@ -125,6 +127,14 @@ async fn get_service(
 ) -> Json<Value> {
     let Dashboard { node, snapshot, .. } = &*dashboard;
     Json(summary::service_json(node, &name, &*snapshot.get(node).await).await)
+}
+
+async fn get_leaves(
+    State(dashboard): State<Arc<Dashboard>>,
+    Query(query): Query<fleet::LeafQuery>,
+) -> Json<Value> {
+    let Dashboard { node, snapshot, .. } = &*dashboard;
+    Json(fleet::leaves_json(&snapshot.get(node).await.leaves, &query))
 }
 
 async fn get_jobs(State(dashboard): State<Arc<Dashboard>>) -> Json<Value> {

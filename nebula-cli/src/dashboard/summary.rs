@@ -66,6 +66,7 @@ pub(super) fn cluster_json(node: &Node, realm: &str, snapshot: &ClusterSnapshot)
         "failures": failure_rows(&reports, None),
         "incidents": Vec::from_iter(snapshot.incidents.iter().take(MAX_INCIDENTS)),
         "graph": graph_rows(&reports),
+        "hubs": super::fleet::hubs_json(snapshot),
         "voters": snapshot.voters,
         "events": Vec::from_iter(events),
         "locks": locks,

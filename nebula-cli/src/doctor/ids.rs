@@ -130,6 +130,17 @@ finding_ids! {
     "relays" {
         NoRelay = "no-relay": "No relay responds to a node behind a NAT",
     }
+    "hubs" {
+        HubMissing = "hub-missing": "A hub is lost or does not list its leaves",
+        HubFull = "hub-full": "A hub cannot take another leaf",
+        HubNearlyFull = "hub-nearly-full": "A hub is at 90 % of its capacity",
+        SingleHub = "single-hub": "Only one hub is in service",
+        NoSpareHub = "no-spare-hub": "The hubs lack the capacity to lose one",
+    }
+    "leaves" {
+        LeafRejected = "leaf-rejected": "A leaf has an invalid record, or finds no hub",
+        DuplicateLeafName = "duplicate-leaf-name": "Several leaves have the same name",
+    }
     "proxies" {
         ProxyFailed = "proxy-failed": "An HTTP proxy cannot be used",
     }
@@ -223,7 +234,7 @@ mod tests {
             addresses versions clocks contracts signatures topology cookies refusals \
             rotation certificates cas revocations files relays proxies storage voters \
             services failures actors overload handlers stuck-calls calls bridges jobs \
-            gateways nodes policy";
+            gateways nodes policy hubs leaves";
         let findings = "udp-blocked cluster-unreachable cli-seed-unresponsive seed-unresponsive \
             no-seed cluster-provisional node-unresponsive node-needs-relay node-indirect no-response \
             node-lost node-exited departures-unknown node-drained crash-loop \
@@ -240,6 +251,8 @@ mod tests {
             single-bridge missing-import unpublished-export unscoped-events queue-unreadable \
             runner-errors job-overdue recurring-job-failing jobs-paused jobs-failed \
             jobs-blocked unknown-incident \
+            hub-missing hub-full hub-nearly-full single-hub no-spare-hub leaf-rejected \
+            duplicate-leaf-name \
             jobs-without-runner jobs-migrating policy-differs policy-unsupported policy-audit-only \
             policy-not-in-cli policy-denied policy-would-deny";
         let ids = CHECKS.iter().map(|check| check_id(check));

@@ -3,6 +3,7 @@
 mod bridges;
 mod calls;
 mod finding;
+mod hubs;
 mod ids;
 mod jobs;
 mod nodes;
@@ -89,6 +90,7 @@ fn run_checks(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         symptoms::check_crash_loops(snapshot),
         symptoms::check_links(snapshot),
         nodes::check_load(snapshot),
+        hubs::check_hubs(snapshot),
         setup::check_names(snapshot),
         setup::check_addresses(snapshot),
         setup::check_duplicate_addresses(snapshot),

@@ -29,6 +29,20 @@ impl Members<'_> {
         peers.map(|(node, certificate)| (*node, certificate)).collect()
     }
 
+    /// Joins names from `hidden_peers`. Those of a large hub are a sample, so they are not counted.
+    fn join_hidden(&self, names: &[String]) -> String {
+        const MAX_NAMES: usize = 8;
+        if names.len() > MAX_NAMES && self.statuses().any(|status| status.omitted_leaves > 0) {
+            format!(
+                "{} and at least {} more",
+                names[..MAX_NAMES].join(", "),
+                names.len() - MAX_NAMES
+            )
+        } else {
+            join_limited(names, MAX_NAMES)
+        }
+    }
+
     /// The names of the members whose status matches, if there are any.
     fn names(&self, matches: impl Fn(&TrustStatus) -> bool) -> Option<String> {
         self.names_including_unknown(|status| status.is_some_and(&matches))
@@ -52,7 +66,7 @@ pub(super) fn check_trust(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let mut findings = Vec::from_iter(check_rotation(&members));
     if members.statuses().any(|status| status.certificate.is_some()) {
         findings.push(check_migration(&members));
-        findings.extend(check_leaf_expiry(snapshot));
+        findings.extend(check_leaf_expiry(snapshot, &members));
         findings.extend(check_authorities(&members, snapshot.cli.as_ref()));
         findings.extend(check_revocations(&members));
     }
@@ -132,7 +146,7 @@ fn check_migration(members: &Members<'_>) -> Finding {
 }
 
 /// A leaf cannot report its own expiry, so its members do.
-fn check_leaf_expiry(snapshot: &ClusterSnapshot) -> Option<Finding> {
+fn check_leaf_expiry(snapshot: &ClusterSnapshot, members: &Members<'_>) -> Option<Finding> {
     let mut due = BTreeSet::new();
     for (_, report) in reports(&snapshot.responses) {
         let peers = report.trust.iter().flat_map(|status| status.hidden_peers.iter().flatten());
@@ -145,7 +159,7 @@ fn check_leaf_expiry(snapshot: &ClusterSnapshot) -> Option<Finding> {
     (!due.is_empty()).then(|| {
         notice(
             FindingId::CertificateExpiring,
-            format!("certificates of connected leaves expire soon: {}", join_limited(&due, 8)),
+            format!("certificates of connected leaves expire soon: {}", members.join_hidden(&due)),
             "run `nebula cert renew`, or check the issuer that should have renewed them",
         )
     })

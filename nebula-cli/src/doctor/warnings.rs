@@ -7,6 +7,7 @@ use macula::DEFAULT_PORT;
 use nebula::diagnostics::{IncidentCause, IncidentKind};
 
 use super::finding::{Finding, notice, passed};
+use super::hubs::CAPACITY_REMEDY;
 use super::ids::FindingId;
 use crate::output::{age, join_limited};
 use crate::rows::{Edge, IncidentRow, MemberState, edges};
@@ -236,6 +237,16 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
             DATA_LOSS_SECONDS,
             "if the field was renamed, roll back or add `#[serde(alias)]`; see \"Changing a \
              contract\" in the manual",
+        ),
+        // The leaf tries the other hubs. `check_hubs` reports a problem if all are full.
+        IncidentKind::HubFull => (FindingId::HubFull, None, RETENTION_SECONDS, CAPACITY_REMEDY),
+        // A rejected leaf retries within a minute.
+        IncidentKind::LeafRejected => (
+            FindingId::LeafRejected,
+            Some(70),
+            RETENTION_SECONDS,
+            "check the name and the certificate of that device, and that a member has the tag \
+             `nebula.hub`",
         ),
         IncidentKind::Other => {
             (FindingId::UnknownIncident, None, RETENTION_SECONDS, "upgrade the CLI for details")

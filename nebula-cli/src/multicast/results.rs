@@ -21,6 +21,7 @@ const MAX_NAMES: usize = 8;
 pub(super) struct Results {
     output: Output,
     expected: usize,
+    are_leaves: bool,
     counts: OutcomeCounts,
     /// The names of the nodes that have a result.
     pub(super) names: BTreeSet<String>,
@@ -46,10 +47,11 @@ struct ResultLine<'a> {
 }
 
 impl Results {
-    pub(super) fn new(output: Output, expected: usize) -> Self {
+    pub(super) fn new(output: Output, expected: usize, are_leaves: bool) -> Self {
         Self {
             output,
             expected,
+            are_leaves,
             counts: OutcomeCounts::default(),
             names: BTreeSet::new(),
             progress_width: 0,
@@ -71,7 +73,10 @@ impl Results {
     }
 
     pub(super) fn show_progress(&mut self) {
-        if self.output == Output::Table && std::io::stderr().is_terminal() {
+        // A call to a fleet takes long, and its JSON usually goes to a file.
+        let is_quiet =
+            self.output == Output::Table || self.are_leaves && !std::io::stdout().is_terminal();
+        if is_quiet && std::io::stderr().is_terminal() {
             let done = self.counts.total();
             let failed = done - self.counts.succeeded;
             let line = format!("{done} of {} done, {failed} failed", self.expected.max(done));

@@ -14,10 +14,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::results::Results;
+use super::targets::Targets;
 use super::{Json, Request};
 use crate::cli::{CallCommand, MethodName};
 use crate::error::{CommandError, CommandResult, with_timeout_option};
-use crate::output;
+use crate::output::{self, join_limited};
+use crate::{inventory, private_file};
 
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Linux limits an argument to 128 KiB, and a name has up to 255 bytes.
@@ -28,6 +30,7 @@ pub(super) struct Rollout<'a> {
     command: &'a CallCommand,
     /// The names of the nodes, in call order.
     planned_names: &'a [String],
+    targets: &'a Targets,
     done: Vec<NodeRef>,
     failed: Vec<NodeRef>,
     skipped: Vec<NodeRef>,
@@ -39,11 +42,13 @@ impl<'a> Rollout<'a> {
         node: &'a Node,
         command: &'a CallCommand,
         planned_names: &'a [String],
+        targets: &'a Targets,
     ) -> Self {
         Self {
             node,
             command,
             planned_names,
+            targets,
             done: Vec::new(),
             failed: Vec::new(),
             skipped: Vec::new(),
@@ -57,7 +62,7 @@ impl<'a> Rollout<'a> {
         batch: usize,
         results: &mut Results,
     ) -> CommandResult {
-        self.validate_health_check()?;
+        self.validate_health_check().await?;
         let options = &self.command.multicast;
         let mut rolling = request.multicast().rolling(batch).max_failures(options.max_failures);
         if options.pause.is_some() || options.health_check.is_some() {
@@ -97,7 +102,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// A misspelled health check must not be noticed only after the first batch.
-    fn validate_health_check(&self) -> CommandResult {
+    async fn validate_health_check(&self) -> CommandResult {
         let Some(MethodName { service, method }) = &self.command.multicast.health_check else {
             return Ok(());
         };
@@ -106,10 +111,14 @@ impl<'a> Rollout<'a> {
             return Err(CommandError::Usage(advice.into()));
         }
         let check = self.node.call_raw(service, method, json!([]));
-        if check.available_nodes().is_empty() {
-            return Err(CommandError::NotRun(format!("invalid `--health-check`: {}", check.why())));
-        }
-        Ok(())
+        let why = if self.targets.are_leaves {
+            check.leaves().leaf_targets().await.why
+        } else {
+            check.available_nodes().is_empty().then(|| check.why())
+        };
+        why.map_or(Ok(()), |why| {
+            Err(CommandError::NotRun(format!("invalid `--health-check`: {why}")))
+        })
     }
 
     async fn collect_results(
@@ -174,6 +183,7 @@ impl<'a> Rollout<'a> {
         let deadline = Instant::now() + self.command.multicast.health_timeout;
         loop {
             let call = self.node.call_raw(&check.service, &check.method, json!([]));
+            let call = if self.targets.are_leaves { call.leaves() } else { call };
             // The rollout may have restarted the node with a new key.
             let is_live = self.node.nodes().get(target.id).is_some();
             let call = if is_live { call.to(target.id) } else { call.among([&target.name]) };
@@ -205,16 +215,47 @@ impl<'a> Rollout<'a> {
             ("remaining", &remaining),
         ] {
             if !names.is_empty() {
-                output::note(&format!("{label}: {}", names.join(", ")));
+                output::note(&format!(
+                    "{label}: {}",
+                    join_limited(names, self.targets.max_names())
+                ));
             }
         }
-        let to_resume = [failed, cancelled, remaining].concat();
+        let mut to_resume = [failed, cancelled, remaining].concat();
+        if self.command.among().is_empty() && !self.targets.missing_hubs.is_empty() {
+            to_resume.retain(|name| !self.targets.missing_hubs.contains_key(*name));
+            output::note("the leaves of missing hubs were not called, and resuming omits them");
+        }
         if !are_unique || self.command.method.service.contains('@') {
             output::note("cannot resume by name, because the targets are clusters or share names");
         } else if !to_resume.is_empty() {
             let args = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned());
-            eprintln!("nebula: resume with: {}", resume_command(args, &to_resume));
+            match self.among_options(&to_resume) {
+                Ok(among) => eprintln!("nebula: resume with: {}", resume_command(args, among)),
+                Err(error) => {
+                    error.print();
+                    output::note(&format!(
+                        "resume with these names in `--among-file`:\n{}",
+                        inventory::format(&to_resume)
+                    ));
+                }
+            }
         }
+    }
+
+    /// The options that select these nodes. The names of devices are untrusted.
+    fn among_options(&self, names: &[&str]) -> Result<Vec<String>, CommandError> {
+        let is_short = names.len() <= self.targets.max_names();
+        if !self.targets.are_leaves
+            || is_short && names.iter().all(|name| inventory::is_plain(name))
+        {
+            let chunks = names.chunks(NAMES_PER_ARGUMENT);
+            return Ok(chunks.map(|it| format!("--among={}", it.join(","))).collect());
+        }
+        let path =
+            std::env::temp_dir().join(format!("nebula-resume-{:016x}.txt", rand::random::<u64>()));
+        private_file::write(&path, &inventory::format(names))?;
+        Ok(vec![format!("--among-file={}", path.display())])
     }
 }
 
@@ -223,18 +264,19 @@ async fn stopped(mut stop: watch::Receiver<bool>) {
     let _ = stop.wait_for(|is_stopped| *is_stopped).await;
 }
 
-/// The command line `args` for a POSIX shell, with `names` instead of its own targets.
-fn resume_command(args: impl Iterator<Item = String>, names: &[&str]) -> String {
+/// The command line `args` for a POSIX shell, with `among` instead of its own targets.
+fn resume_command(args: impl Iterator<Item = String>, among: Vec<String>) -> String {
+    const TARGET_OPTIONS: [&str; 3] = ["--on", "--among", "--among-file"];
     let mut args = args.peekable();
     let mut words = Vec::new();
     while let Some(arg) = args.next_if(|arg| arg != "--") {
-        if arg == "--on" || arg == "--among" {
+        if TARGET_OPTIONS.contains(&&*arg) {
             args.next();
-        } else if !arg.starts_with("--on=") && !arg.starts_with("--among=") {
+        } else if arg.split_once('=').is_none_or(|(option, _)| !TARGET_OPTIONS.contains(&option)) {
             words.push(arg);
         }
     }
-    words.extend(names.chunks(NAMES_PER_ARGUMENT).map(|it| format!("--among={}", it.join(","))));
+    words.extend(among);
     words.extend(args);
     Vec::from_iter(words.iter().map(|word| quote(word))).join(" ")
 }

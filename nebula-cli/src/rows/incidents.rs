@@ -269,6 +269,10 @@ impl IncidentRow {
             IncidentKind::UnscopedEvents => {
                 format!("every authenticated client of {nodes} can read all `{subject}` events")
             }
+            IncidentKind::HubFull => format!("{nodes} rejected a leaf{times}: {detail}"),
+            IncidentKind::LeafRejected => {
+                format!("{nodes} rejected the leaf {subject}{times}: {detail}")
+            }
             IncidentKind::Denied => format!("denied by {nodes}: {subject}: {detail}"),
             IncidentKind::WouldDeny => format!("would be denied by {nodes}: {subject}: {detail}"),
             IncidentKind::DroppedField => {

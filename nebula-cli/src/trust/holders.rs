@@ -56,10 +56,11 @@ pub(super) struct Holders {
 }
 
 impl Certificates {
-    pub(super) async fn collect(node: &Node) -> Self {
+    /// Of the leaves of a large hub, only those that concern this name or key are complete.
+    pub(super) async fn collect(node: &Node, name: &str) -> Self {
         let fetch = async |member: NodeInfo| {
-            let report = timeout(REPORT_TIMEOUT, node.cluster().report(member.id())).await;
-            (member, report.ok().and_then(|report| report.ok()?.trust?.hidden_peers))
+            let peers = hidden_peers(node, member.id(), name).await;
+            (member, peers)
         };
         let mut reports =
             stream::iter(remote_nodes(node)).map(fetch).buffer_unordered(MAX_CONCURRENT_QUERIES);
@@ -136,6 +137,22 @@ impl Certificates {
             remaining,
         }
     }
+}
+
+/// `None` if the member has not reported them.
+async fn hidden_peers(
+    node: &Node,
+    member: NodeId,
+    name: &str,
+) -> Option<Vec<(NodeId, Certificate)>> {
+    let status = timeout(REPORT_TIMEOUT, node.cluster().report(member)).await.ok()?.ok()?.trust?;
+    let mut peers = status.hidden_peers?;
+    if status.omitted_leaves > 0 {
+        for (certificate, holders) in node.cluster().leaf_certificates(member, name).await.ok()? {
+            peers.extend(holders.into_iter().map(|holder| (holder, certificate.clone())));
+        }
+    }
+    Some(peers)
 }
 
 impl Holders {

@@ -34,7 +34,7 @@ pub(crate) async fn revoke(node: &Node, command: &RevokeCommand, output: Output)
             cli_certificate.id.name, cli_certificate.id.role
         )));
     }
-    let certificates = Certificates::collect(node).await;
+    let certificates = Certificates::collect(node, name).await;
     certificates.check_name(name)?;
     let cutoff =
         command.before.unwrap_or_else(|| certificates.latest_issue(name, SystemTime::now()));

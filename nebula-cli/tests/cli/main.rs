@@ -9,6 +9,7 @@ mod dashboard;
 mod discovery;
 mod doctor_outages;
 mod exclusion;
+mod fleet;
 mod jobs;
 mod leaves;
 #[cfg(unix)]

@@ -3,6 +3,7 @@
 import { historySection } from "./charts.js";
 import { poll, pollSummary, goneAt, isGone, live } from "./data.js";
 import { h } from "./dom.js";
+import { hubLeaves } from "./fleet.js";
 import { bytes, count, duration, latency, percent, rate } from "./format.js";
 import { linkList, nameLink, nodeLink, serviceLink } from "./links.js";
 import { addressOf, stateBadge, successor } from "./nodes.js";
@@ -81,6 +82,7 @@ export const nodePage = (id) => {
     top,
     about(node, result.data),
     staleWarning(result, node.name),
+    hubLeaves(node),
     !isUnreachable && historySection(node),
     incidentsSection(node, result),
     !isUnreachable && [

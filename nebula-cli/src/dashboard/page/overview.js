@@ -3,6 +3,7 @@
 import { historySection } from "./charts.js";
 import { pollSummary } from "./data.js";
 import { h } from "./dom.js";
+import { fleetSections } from "./fleet.js";
 import { count } from "./format.js";
 import { graphSection } from "./graph.js";
 import { jobsSection } from "./jobs.js";
@@ -36,6 +37,7 @@ export const overview = () => {
     historySection(),
     incidentsSection(summary),
     nodesSection(),
+    fleetSections(),
     servicesSection(),
     graphSection(),
     part("failures", "Failed calls", ({ failures }) => failureTable(failures, summary.at)),

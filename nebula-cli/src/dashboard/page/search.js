@@ -2,6 +2,7 @@
 
 import { pollSummary, live } from "./data.js";
 import { h } from "./dom.js";
+import { matchingLeaves } from "./fleet.js";
 import { count } from "./format.js";
 import { allServices } from "./links.js";
 import { byAttention, nodeTable } from "./nodes.js";
@@ -49,6 +50,7 @@ export const searchPage = (text) => {
     });
     return rows.length ? [section({ id: name, title, aside: count(rows.length) }, show(rows))] : [];
   });
+  sections.push(...matchingLeaves(words.join(" ")));
   const missing = data && live.nodes ? null : error ? "incomplete results: no response" : "loading …";
   const title = `${sections.length || missing ? "Search for" : "No results for"} “${text.trim()}”`;
   return [h("div.heading", h("div.title", h("h1", title), h("p.dim", missing ?? "Press Escape to close the search"))), sections];

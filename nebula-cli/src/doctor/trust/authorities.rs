@@ -30,7 +30,8 @@ pub(super) fn check_authorities(members: &Members<'_>, cli: Option<&CliTrust>) -
         let short_id: String = authority.chars().take(8).collect();
         let is_holder = |it: &Certificate| it.authority == *authority;
         let holders = nodes.names(|it| it.certificate.as_ref().is_some_and(is_holder));
-        let hidden_holders = hidden_names(hidden.iter().copied().filter(|it| is_holder(it)));
+        let hidden_holders =
+            hidden_names(members, hidden.iter().copied().filter(|it| is_holder(it)));
         let holders = holders.into_iter().chain(hidden_holders).reduce(|a, b| format!("{a}, {b}"));
         let distrusting_nodes = nodes.names_including_unknown(|status| {
             status.is_none_or(|it| it.certificate.is_some() && !it.authorities.contains(authority))
@@ -87,7 +88,7 @@ fn check_unused(
         format!(
             "the leaves of {names} are unknown; check that they trust it if it is new, or are renewed if it is old"
         )
-    } else if let Some(names) = hidden_names(hidden.iter().copied()) {
+    } else if let Some(names) = hidden_names(members, hidden.iter().copied()) {
         format!(
             "if it is new, first check that it is in the `ca.crt` of {names}; if it is old, remove it unless an offline node depends on it"
         )
@@ -99,7 +100,10 @@ fn check_unused(
 }
 
 /// The names in the certificates of hidden nodes, if there are any.
-fn hidden_names<'c>(certificates: impl Iterator<Item = &'c Certificate>) -> Option<String> {
+fn hidden_names<'c>(
+    members: &Members<'_>,
+    certificates: impl Iterator<Item = &'c Certificate>,
+) -> Option<String> {
     let names = BTreeSet::from_iter(certificates.map(|it| format!("`{}`", it.id.name)));
-    (!names.is_empty()).then(|| format!("hidden {}", join_limited(&Vec::from_iter(names), 8)))
+    (!names.is_empty()).then(|| format!("hidden {}", members.join_hidden(&Vec::from_iter(names))))
 }

@@ -1,6 +1,6 @@
 //! Browser tests of the dashboard, against a real cluster and a mock cluster with failures.
 
-mod browser;
+pub(crate) mod browser;
 mod graph;
 
 use std::time::Duration;
@@ -9,7 +9,7 @@ use self::browser::{Browser, ENTER, ESCAPE, LEFT, Server, TAB};
 use crate::common::{self, Message, TestCluster, UsersClient};
 
 /// A node name that would inject markup unless escaped.
-const MARKUP: &str = "<img/src=x/onerror=document.title=1>";
+pub(crate) const MARKUP: &str = "<img/src=x/onerror=document.title=1>";
 /// A service name in `large_cluster.js` that would corrupt the page or its URL unless escaped.
 const ODD_SERVICE: &str = "<img src=x>/#%?q=";
 const PHONE: u32 = 390;
@@ -83,7 +83,7 @@ fn start_dashboard(cluster: &TestCluster) -> (Server, String) {
 
 /// Checks that no name was rendered as markup, no other server was contacted, and nothing overflows
 /// horizontally.
-fn check_page(browser: &Browser) {
+pub(crate) fn check_page(browser: &Browser) {
     browser.wait_for_count("img", 0);
     browser.wait_for("document.title.endsWith('nebula')");
     browser.wait_for(

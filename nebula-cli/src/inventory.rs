@@ -1,0 +1,137 @@
+//! The file of `--among-file`: one node name per line, as editors and spreadsheets save it.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Read as _};
+
+use crate::output::truncate;
+
+const MAX_BYTES: u64 = 64 << 20;
+
+/// Distinct names, in the order of the file. Never empty, because that would select every node.
+#[derive(Clone, Debug)]
+pub(crate) struct Inventory(pub(crate) Vec<String>);
+
+/// Reads a file, or stdin for `-`.
+pub(crate) fn read(path: &str) -> Result<Inventory, String> {
+    let mut bytes = Vec::new();
+    let length = match path {
+        "-" => io::stdin().take(MAX_BYTES + 1).read_to_end(&mut bytes),
+        _ => File::open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes)),
+    };
+    if length.map_err(|error| format!("cannot read the file: {error}"))? as u64 > MAX_BYTES {
+        return Err(format!("the file exceeds {} MiB", MAX_BYTES >> 20));
+    }
+    parse(&bytes).map(Inventory)
+}
+
+/// The content of a file with these names.
+pub(crate) fn format(names: &[&str]) -> String {
+    let line = |name: &&str| {
+        if is_plain(name) {
+            format!("{name}\n")
+        } else {
+            format!("\"{}\"\n", name.replace('"', "\"\""))
+        }
+    };
+    names.iter().map(line).collect()
+}
+
+/// Whether the name means itself in a file, in `--among` and on a terminal.
+pub(crate) fn is_plain(name: &str) -> bool {
+    let is_special = |c| is_separator(c) || c == '"' || macula::text::is_hidden(c);
+    !name.starts_with('#') && !name.contains(is_special)
+}
+
+fn is_separator(c: char) -> bool {
+    c.is_whitespace() || c == ',' || c == ';'
+}
+
+fn parse(bytes: &[u8]) -> Result<Vec<String>, String> {
+    let text =
+        decode(bytes).ok_or("the file is neither UTF-8 nor UTF-16; save it as UTF-8 text")?;
+    let mut names = Vec::new();
+    let mut seen = BTreeSet::new();
+    for (index, line) in text.replace("\r\n", "\n").split(['\n', '\r']).enumerate() {
+        // Empty cells, byte order marks of concatenated files, and the end-of-file mark of DOS.
+        let line = line.trim_matches(|c| is_separator(c) || c == '\u{feff}' || c == '\u{1a}');
+        if line.is_empty() || line == "\"\"" || line.starts_with('#') {
+            continue;
+        }
+        let name = parse_name(line).ok_or_else(|| {
+            format!(
+                "line {} is not a single name: `{}`; keep only the column with the names, and \
+                 start other lines with `#`",
+                index + 1,
+                truncate(line, 80)
+            )
+        })?;
+        if seen.insert(name.clone()) {
+            names.push(name);
+        }
+    }
+    if names.is_empty() {
+        return Err("the file has no names".to_owned());
+    }
+    Ok(names)
+}
+
+/// A name may be quoted as in CSV.
+fn parse_name(line: &str) -> Option<String> {
+    match line.strip_prefix('"').and_then(|it| it.strip_suffix('"')) {
+        Some(quoted) if quoted.replace("\"\"", "").contains('"') => None,
+        Some(quoted) => Some(quoted.replace("\"\"", "\"")),
+        None => is_plain(line).then(|| line.to_owned()),
+    }
+}
+
+fn decode(bytes: &[u8]) -> Option<String> {
+    let to_unit = match bytes {
+        [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] | [0, _, ..] => u16::from_be_bytes,
+        _ => return String::from_utf8(bytes.to_vec()).ok(),
+    };
+    let (pairs, []) = bytes.as_chunks() else { return None };
+    char::decode_utf16(pairs.iter().copied().map(to_unit)).map(Result::ok).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn encodings_line_endings_and_padding_give_the_same_names() {
+        for text in [
+            "till-2\nköln-1",
+            "\u{feff}till-2\r\nköln-1\r\n\u{1a}",
+            "till-2\rköln-1\r",
+            "# my shops\n\n till-2\u{a0};;\n;;\n\"köln-1\",\ntill-2\n",
+        ] {
+            let utf16 = |to_bytes: fn(u16) -> [u8; 2]| {
+                Vec::from_iter(text.encode_utf16().flat_map(to_bytes))
+            };
+            for bytes in [text.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+                assert_eq!(parse(&bytes).unwrap(), ["till-2", "köln-1"], "{bytes:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn empty_or_ambiguous_file_is_rejected() {
+        for (bytes, expected) in [
+            (&b"# none\n"[..], "no names"),
+            (b"a\r\nb,eu\r\n", "line 2 is not a single name: `b,eu`"),
+            (b"\"a\",\"eu\"", "line 1"),
+            (b"k\xf6ln", "save it as UTF-8"),
+            (b"\xff\xfea\0b", "save it as UTF-8"),
+        ] {
+            assert!(parse(bytes).unwrap_err().contains(expected), "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn written_names_are_read_back_unchanged() {
+        let names = ["till-1", "x,till-9", "#1", "\"a\"", "b;", "c\u{202e}"];
+        assert_eq!(parse(format(&names).as_bytes()).unwrap(), names);
+    }
+}
