@@ -82,7 +82,7 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
             signatures: vec![*b"a shape!"],
             version: Some("^1.4".into()),
         });
-        round_trip(&Lookup { kind, method, filter, limit: 1024, is_for_leaf: true })
+        round_trip(&Lookup { kind, method, filter, limit: 1024, is_for_leaf: true, pings: true })
     };
     let selector: Selector = "&eu @till-7".parse().expect("the selector is valid");
     vec![

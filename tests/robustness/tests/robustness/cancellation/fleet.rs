@@ -9,6 +9,24 @@ use crate::world::{SECOND, TillClient};
 
 pub(super) fn rows() -> Vec<Case> {
     vec![
+        row(
+            "RawCall::describe RawCall::leaf_targets ClusterHandle::leaf_certificates",
+            async |w, cut| {
+                let (hub, leaf) = w.fleet(w.builder(1)).await.unwrap();
+                let call = || w.web.call_raw("Till", "print", serde_json::Value::Null).leaves();
+                assert_eq!(
+                    cut.next(async || call().leaf_targets().await).await.nodes[0].id,
+                    leaf.id()
+                );
+                assert_eq!(
+                    cut.next(async || call().describe().await).await.unwrap().methods[0].name,
+                    "print"
+                );
+                let holders =
+                    cut.next(async || w.web.cluster().leaf_certificates(hub.id(), "till").await);
+                assert_eq!(holders.await.unwrap(), []);
+            },
+        ),
         row("Batches::call Mesh::serve_multicast", async |w, cut| {
             let (hub, leaf) = w.fleet(w.builder(1)).await.unwrap();
             let serving = || (hub.mesh().serving(), leaf.mesh().serving());
