@@ -85,7 +85,7 @@ pub(super) async fn dispatch_to_workers(
             found.extend(draining_workers(&node).into_iter().filter(|it| it.service == service));
         }
         if topic.is_relay() {
-            found.retain(|it| it.metadata.get(FROM_LEAVES_METADATA).is_some());
+            found.retain(|it| it.metadata.contains_key(FROM_LEAVES_METADATA));
             let allows_redelivery = |it: &ServiceInstance| {
                 it.metadata.get(FROM_LEAVES_METADATA).is_some_and(|it| it == IDEMPOTENT)
             };
