@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use rand::seq::IndexedRandom;
+use tokio::sync::Semaphore;
 use tokio::task::coop::consume_budget;
 use tokio::time::{sleep, sleep_until};
 
@@ -33,6 +34,8 @@ use crate::wire::{FleetMessage, Message, TrustMessage};
 
 /// A device that has rebooted with a new key must not be locked out by its dead connection.
 const MAX_LEAVES_PER_NAME: usize = 2;
+/// Connections that leaves have replaced by newer ones, and that may finish their calls.
+const MAX_REPLACED: usize = 1024;
 /// The leaves of a draining hub are spread over this time each, to pace their handshakes.
 const HANDOVER_TIME_PER_LEAF: Duration = Duration::from_millis(1);
 /// The time for a rejection to arrive before its connection is closed.
@@ -101,6 +104,7 @@ pub(in crate::mesh) struct Hub {
     /// Locked before the connection pool.
     table: Mutex<LeafTable>,
     is_accepting: AtomicBool,
+    replaced: Arc<Semaphore>,
     /// The other hubs in a view. The list is replaced only when it changes.
     other_hubs: Mutex<(Weak<View>, Arc<[HubAddr]>)>,
 }
@@ -114,6 +118,7 @@ impl Hub {
             connections: core.connections.clone(),
             table: Mutex::default(),
             is_accepting: AtomicBool::new(false),
+            replaced: Arc::new(Semaphore::new(MAX_REPLACED)),
             other_hubs: Mutex::default(),
         })
     }
@@ -173,11 +178,24 @@ impl Hub {
         }
         // An answer shows that a namesake is a second device, and not this one before its reboot.
         namesakes.iter().for_each(|it| it.channel.check_peer());
+        table.get(node).inspect(|replaced| self.count_replaced(&replaced.channel));
         leaf.channel.mark_attached();
         self.connections.attach(&leaf.channel);
         self.confirm(&leaf.channel, count(&table) + 1, hubs);
         table.insert(leaf);
         Ok(())
+    }
+
+    /// Otherwise, one leaf could hold any number of connections.
+    fn count_replaced(&self, channel: &Channel) {
+        let Ok(permit) = Arc::clone(&self.replaced).try_acquire_owned() else {
+            return channel.link.close();
+        };
+        let closed = channel.link.closed.clone();
+        self.local.tasks.spawn(async move {
+            closed.cancelled().await;
+            drop(permit);
+        });
     }
 
     fn confirm(&self, channel: &Channel, leaves: u32, hubs: HubList) {

@@ -36,7 +36,8 @@ impl LeafPositions {
         self.recent.insert(origin.id, (origin.run, origin.seq));
         let reported = gap.saturating_sub(origin.lost).min(self.reported);
         self.reported -= reported;
-        Some(gap - reported)
+        // The numbers come from the leaf, and must not overflow a subscriber's sums.
+        Some((gap - reported).min(u32::MAX.into()))
     }
 }
 
@@ -60,5 +61,6 @@ mod tests {
         positions.on_hub_loss(3);
         assert_eq!(positions.accept(&origin(1, 15, 1)), Some(2));
         assert_eq!(positions.accept(&origin(2, 1, 0)), Some(0));
+        assert_eq!(positions.accept(&origin(3, 1, u64::MAX)), Some(u32::MAX.into()));
     }
 }
