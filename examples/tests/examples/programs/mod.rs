@@ -60,6 +60,17 @@ fn rollout_example_stops_at_a_failing_canary_and_then_updates_all_nodes() {
 }
 
 #[test]
+fn fleet_example_updates_all_tills_although_a_hub_is_killed() {
+    let home = tempfile::tempdir().unwrap();
+    // The children inherit stderr, so this also waits until they have exited.
+    let output = program(env!("CARGO_BIN_EXE_fleet"), home.path()).arg("20").output().unwrap();
+    let story = text(&output.stdout);
+    assert_eq!(output.status.code(), Some(0), "{story}\n{}", text(&output.stderr));
+    assert!(story.contains("killed hub-"), "{story}");
+    assert_has_lines(story, &["10 tills in Europe reply", "20 of 20 tills have version 2"]);
+}
+
+#[test]
 fn kv_example_hands_a_missed_write_to_the_restarted_replica() {
     let story = output_of(env!("CARGO_BIN_EXE_kv"));
     assert_has_lines(&story, &["hints delivered: 1", "after the handoff it has Some(\"black\")"]);
