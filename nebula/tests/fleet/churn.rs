@@ -75,6 +75,24 @@ async fn drained_hub_has_no_leaves_until_it_is_resumed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn leaf_that_has_just_attached_after_a_long_backoff_is_handed_over() {
+    let mut fleet = Fleet::new(1);
+    let (web, _) = fleet.start(2, 0).await;
+    for hub in &fleet.hubs {
+        web.cluster().drain(hub.id(), SECOND).await.unwrap();
+    }
+    fleet.add_leaf().await;
+    sleep(60 * SECOND).await;
+    web.cluster().resume(fleet.hubs[0].id()).await.unwrap();
+    within(60 * SECOND, || fleet.counts() == [1, 0]).await;
+
+    web.cluster().resume(fleet.hubs[1].id()).await.unwrap();
+    sleep(SECOND).await;
+    web.cluster().drain(fleet.hubs[0].id(), 5 * SECOND).await.unwrap();
+    assert_eq!(fleet.counts(), [0, 1]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn leaves_return_after_all_hubs_have_crashed() {
     let count = by_profile(30, 30, 3000);
     let mut fleet = Fleet::new(1);

@@ -31,7 +31,8 @@ use crate::text::Safe;
 use crate::util::log_throttle::{LogSubject, LogTopic};
 use crate::wire::fleet_message::Rejection;
 
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
+const MIN_BACKOFF: Duration = Duration::from_millis(500);
+const BACKOFF: Backoff = Backoff::new(MIN_BACKOFF, Duration::from_secs(30));
 /// The backoff after all hubs were tried and some were full.
 const FULL_BACKOFF: Duration = Duration::from_secs(60);
 /// Only an attachment that lasts this long resets the backoff.
@@ -85,7 +86,9 @@ impl HubSearch {
             let found = self.search().boxed().await;
             let since = Instant::now();
             let delay = backoff.next_delay().max(found.err().unwrap_or_default());
-            self.wait_until_due(after_jittered(delay)).await;
+            // A draining hub cannot wait for the backoff of failures that preceded the attachment.
+            let redirect_delay = if found.is_ok() { MIN_BACKOFF } else { delay };
+            self.wait_until_due(after_jittered(delay), after_jittered(redirect_delay)).await;
             let is_redirected = {
                 let state = self.attachment.state.borrow();
                 state.channel.is_some() && !state.is_unresponsive
@@ -97,13 +100,14 @@ impl HubSearch {
     }
 
     /// Waits until the leaf needs another hub, and cross-checks the current one meanwhile.
-    async fn wait_until_due(&mut self, not_before: Instant) {
+    async fn wait_until_due(&mut self, earliest_retry: Instant, earliest_move: Instant) {
         let mut changes = self.attachment.state.subscribe();
         let mut check_at = after_jittered(MAX_CROSS_CHECK_INTERVAL);
         loop {
             let due = {
                 let state = changes.borrow_and_update();
                 let is_offline = state.channel.is_none() || state.is_unresponsive;
+                let not_before = if is_offline { earliest_retry } else { earliest_move };
                 state.move_at.or(is_offline.then_some(not_before)).map(|at| at.max(not_before))
             };
             if timeout_at(due.unwrap_or(check_at), changes.changed()).await.is_ok() {
