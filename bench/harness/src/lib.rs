@@ -1,6 +1,7 @@
 //! Shared benchmark harness: arguments, child processes, resource meters and tables.
 
 pub mod args;
+pub mod lookups;
 pub mod machine;
 pub mod meter;
 pub mod orders;
