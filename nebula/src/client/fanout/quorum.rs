@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
+use super::targets::NOT_JOINED;
 use super::{FanoutCall, SuccessPredicate};
 use crate::client::call_spec::{CallTarget, UnsentCall};
 use crate::client::not_a_future::not_a_future;
@@ -130,8 +131,13 @@ impl FanoutCall {
         if threshold.counts_configured() {
             self.check_topology_agreement()?;
         }
-        // Without a live node, the quorum is unreachable whatever the total is.
-        if let Some(cause) = self.targets.unknown_total.filter(|_| !self.targets.nodes.is_empty()) {
+        // Programs rely on `Unreachable` before the join, and without a live node.
+        if self.targets.unknown_total == Some(NOT_JOINED) {
+            let (service, method) = self.method.names();
+            tracing::warn!(target: "nebula::client::fanout::quorum", service, method, "cannot compute a majority: {NOT_JOINED}");
+        } else if let Some(cause) =
+            self.targets.unknown_total.filter(|_| !self.targets.nodes.is_empty())
+        {
             let error = format!("cannot compute a majority: {cause}");
             return Err(QuorumError::NoTarget(self.why().with_fatal_error(&error)));
         }
@@ -172,6 +178,7 @@ impl FanoutCall {
     /// Fails with the numbers of live and required nodes of a set that cannot reach its quorum.
     fn largest_quorum(&self, threshold: &dyn Required) -> Result<usize, (usize, usize)> {
         self.targets.quorums(threshold).try_fold(0, |largest, (live, required)| {
+            let live = if self.targets.unknown_total.is_some() { 0 } else { live };
             if (1..=live).contains(&required) {
                 return Ok(required.max(largest));
             }

@@ -28,7 +28,7 @@ const SHORT_JOIN_TIMEOUT: Duration = Duration::from_millis(100);
 const TOPOLOGY_TIMEOUT: Duration = Duration::from_secs(1);
 
 // The causes of an unknown total.
-const NOT_JOINED: &str = "this node is still joining the cluster; check its seeds";
+pub(super) const NOT_JOINED: &str = "this node is still joining the cluster; check its seeds";
 const PROVISIONAL_CLUSTER: &str = "the cluster is provisional until it has found more than half of \
     its seeds; start the others, remove retired seeds, or give the nodes a topology";
 const TOPOLOGY_PENDING: &str = "no provider has sent its topology yet; retry, or give this node \

@@ -23,8 +23,8 @@
 /// **If nothing defines the total, two majorities need not overlap**, and a warning is logged once
 /// per method. This node then counts the matching names that it has seen serving the method, minus
 /// those that have since left gracefully, so to a new caller a single survivor is a majority. Until
-/// this node has joined a cluster that is not [provisional](macula::Mesh::is_provisional), and while
-/// no provider sends its topology, the quorum is rejected with
+/// this node has joined, the quorum is rejected as `Unreachable`. While its cluster is
+/// [provisional](macula::Mesh::is_provisional), or no provider sends its topology, it is rejected with
 /// [`QuorumError::NoTarget`](crate::call::QuorumError::NoTarget), which names the cause.
 ///
 /// For 1, 2, 3, 4, 5, 6, 7 configured nodes it needs 1, 2, 2, 3, 3, 4, 4 successes.
