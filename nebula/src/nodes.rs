@@ -22,7 +22,7 @@ pub use nebula_schema::SchemaDefinitions;
 pub use crate::bootstrap::roles::Roles;
 #[cfg(feature = "json")]
 #[doc(hidden)]
-pub use crate::client::inspect::LeafTargets;
+pub use crate::client::fanout::targets::LeafTargets;
 pub use crate::cluster::gauge::{Gauge, GaugeError};
 pub use crate::cluster::instances::{
     DiscoveryWatch, InstanceMethod, MissingServices, ServiceInstance,

@@ -11,6 +11,8 @@ use crate::client::candidates::add_join_attempts;
 use crate::client::candidates::hubs::not_looked_up;
 use crate::client::candidates::query::ProviderQuery;
 use crate::client::error::candidate_report::CandidateReport;
+#[cfg(feature = "json")]
+use crate::client::fanout::targets::LeafTargets;
 use crate::client::fanout::targets::{FanoutKind, Targets};
 use crate::client::plan::{CallPlan, CallStart, TargetFilter};
 use crate::client::reply::NodeRef;
@@ -77,20 +79,6 @@ impl<M: Method, Targets> Call<'_, M, Targets> {
     pub fn missing_nodes(&self) -> BoxFuture<'static, Vec<String>> {
         self.spec.missing_nodes()
     }
-}
-
-/// The targets of a multicast call to leaves.
-#[cfg(feature = "json")]
-#[derive(Debug, Default)]
-pub struct LeafTargets {
-    /// The eligible leaves, in call order.
-    pub nodes: Vec<NodeRef>,
-    /// See [`Call::missing_nodes`].
-    pub missing: Vec<String>,
-    /// The hubs that have not listed their leaves, unless all named leaves were found.
-    pub missing_hubs: std::collections::BTreeMap<String, String>,
-    /// Why there is no eligible leaf.
-    pub why: Option<CandidateReport>,
 }
 
 impl CallSpec<'_> {

@@ -74,6 +74,20 @@ pub(crate) struct Targets {
     pub(crate) why: Option<CandidateReport>,
 }
 
+/// The targets of a multicast call to leaves.
+#[cfg(feature = "json")]
+#[derive(Debug, Default)]
+pub struct LeafTargets {
+    /// The eligible leaves, in call order.
+    pub nodes: Vec<NodeRef>,
+    /// See `Call::missing_nodes`.
+    pub missing: Vec<String>,
+    /// The hubs that have not listed their leaves, unless all named leaves were found.
+    pub missing_hubs: std::collections::BTreeMap<String, String>,
+    /// Why there is no eligible leaf.
+    pub why: Option<CandidateReport>,
+}
+
 impl Targets {
     /// Targets that are all the nodes that should exist.
     pub(super) fn exactly(nodes: Arc<[NodeRef]>) -> Self {

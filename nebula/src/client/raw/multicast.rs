@@ -15,7 +15,7 @@ use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::fanout::multicast::Multicast;
 use crate::client::fanout::prepared::PreparedCall;
-use crate::client::inspect::LeafTargets;
+use crate::client::fanout::targets::LeafTargets;
 use crate::client::replicas::ReplicaSet;
 use crate::client::reply::NodeRef;
 use crate::client::state::ClientState;
