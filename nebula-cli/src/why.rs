@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use macula::trust::access::Permission;
 use nebula::diagnostics::IncidentKind;
 use nebula::{CallError, Node, Selector};
 use serde_json::json;
@@ -25,6 +26,13 @@ pub(crate) const REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Returns an error if no node serves the method. The name may be a typo, so the error suggests
 /// alternatives.
 pub(crate) async fn unknown_method_error(node: &Node, name: &MethodName) -> Option<CommandError> {
+    // The request would appear as a denial in the provider's audit log.
+    let needed = Permission::to_call(&name.service, &name.method, |_| None);
+    if needed.is_some_and(|it| !node.mesh().is_granted(node.id(), it))
+        && !node.cluster().instances(&name.service).is_empty()
+    {
+        return None;
+    }
     let service = match node.cluster().describe(&name.service).await {
         Ok(service) => service,
         Err(error @ CallError::NoProvider(_)) => {

@@ -97,10 +97,8 @@ pub(crate) fn cert(
                     "the certificate has expired; renew it".to_owned(),
                 ));
             }
-            match output {
-                Output::Json => output::json(&json!({ "token": token.expose() }), output),
-                Output::Table => output::line(token.expose()),
-            }
+            // Never JSON, because the output is usually redirected to the device's file.
+            output::line(token.expose())
         }
         CertCommand::Show { directory, no_key } => {
             if !no_key {

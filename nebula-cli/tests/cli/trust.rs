@@ -304,3 +304,12 @@ async fn foreign_certificates_are_shown_examined_and_revoked_by_their_mapped_nam
     ops.expect("nebula --certs web-1 doctor --table", 0, "[certificate-flawed]").await;
     ops.expect("nebula --certs ops revoke web- --yes", 0, "disconnected web-1").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn token_that_is_redirected_to_a_file_is_valid() {
+    let ops = Workstation::new();
+    ops.expect("nebula ca new; nebula cert new till-7 --role leaf", 0, "").await;
+    ops.expect("nebula cert token till-7", 2, "add `--seed HOST:PORT`").await;
+    ops.expect("nebula cert token till-7 --seed 127.0.0.1:9443 > token", 0, "").await;
+    Node::from_token(&fs::read_to_string(ops.0.path().join("token")).unwrap()).map(drop).unwrap();
+}

@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use super::hub::EventHub;
 use super::logic::frames::EncodedEvent;
 use super::logic::keys::Pattern;
+use super::logic::leaf_protocol::LeafOrigin;
 use super::topic::Topic;
 use crate::codec;
 use crate::node::Node;
@@ -121,7 +122,15 @@ impl EventTap {
                 },
             };
             let Some(topic) = self.topics.get(topic) else { continue };
-            let key = (topic.key_to_cbor)(&event.key()).unwrap_or_default();
+            let key = event.key();
+            // A hub cannot decode the real key.
+            let leaf = topic.is_relay().then(|| LeafOrigin::read(&key)).flatten();
+            let key = leaf
+                .map_or_else(
+                    || (topic.key_to_cbor)(&key),
+                    |leaf| codec::encode(&leaf.name.to_owned(), Format::Cbor),
+                )
+                .unwrap_or_default();
             if self.wanted.key.as_deref().is_none_or(|wanted| key_matches(&key, wanted)) {
                 let missed = self.sender.missed.swap(0, Ordering::Relaxed);
                 return EventCopy { key, body: event.body(), missed, time: event.time() };

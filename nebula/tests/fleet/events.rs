@@ -128,6 +128,7 @@ async fn only_members_decide_what_leaves_receive_and_publish() {
     assert_error(leaf.subscribe::<Secret>().await, "add `#[event(to_leaves)]`");
     assert_error(leaf.publish(Secret("a".into(), 0)).await, "add `#[event(from_leaves)]`");
     assert_error(leaf.publish(Sold("till-1".into(), 0)).await, "the key must be `till-0`");
+    assert_error(leaf.subscribe::<Config>().key("till-1").await, "the key must be `till-0`");
     assert_error(leaf.subscribe::<Price>().lossless().await, "remove `.lossless()`");
 
     let mut secrets = web.subscribe::<Secret>().from_others().await.unwrap();
@@ -263,4 +264,21 @@ async fn long_outage_is_counted_in_both_directions_and_retained_events_catch_up(
     let expected = Vec::from_iter([Err(dropped)].into_iter().chain((dropped..2200).map(Ok)));
     assert_eq!(drain(&mut sales).await, expected);
     assert_eq!(drain(&mut configs).await, [Err(2), Ok(4)]);
+}
+
+#[cfg(feature = "json")]
+#[tokio::test(start_paused = true)]
+async fn operator_tails_the_events_of_one_leaf() {
+    let mut fleet = Fleet::new(1);
+    let (web, _) = fleet.start(1, 2).await;
+    let _sales = web.subscribe::<Sold>().await.unwrap();
+    let mut tail = web.cluster().watch_events("Sold", Some("till-1"));
+    let publish = async {
+        for leaf in fleet.leaves.iter().cycle().take(20) {
+            leaf.publish(Sold(leaf.name().into(), 7)).await.unwrap();
+            sleep(SECOND).await;
+        }
+    };
+    let (event, ()) = tokio::join!(timeout(20 * SECOND, tail.next()), publish);
+    assert_eq!(event.unwrap().unwrap().json, r#"["till-1",7]"#);
 }

@@ -161,7 +161,7 @@ pub(super) fn check_located(
 ) -> Result<(), CallError> {
     let Some(located) = &plan.located else { return Ok(()) };
     let why = match located.summary.gaps.get(&target.id) {
-        Some(gap) => format!("the hub {target} {}", Safe(&gap.reason)),
+        Some(gap) => format!("{target} is a hub that {}", Safe(&gap.reason)),
         None if is_rolling && !located.is_fresh() => {
             format!("{target} is no longer online, or no longer eligible")
         }

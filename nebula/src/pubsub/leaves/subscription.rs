@@ -25,6 +25,7 @@ use crate::pubsub::error::SubscribeError;
 use crate::pubsub::logic::buffer::{Missed, MissedReason};
 use crate::pubsub::logic::cursor::EventCursor;
 use crate::pubsub::logic::frames::EncodedEvent;
+use crate::pubsub::logic::interest::Interest;
 use crate::pubsub::logic::leaf_protocol::{MAX_SUBSCRIPTIONS_PER_LEAF, Page, PagePart, Subscribe};
 use crate::pubsub::logic::peer_queue::MAX_BYTES;
 use crate::pubsub::subscribers::{DeferredWork, DeliveredEvent, LocalSubscription};
@@ -74,6 +75,14 @@ pub(in crate::pubsub) async fn subscribe(
         return Err(SubscribeError::Service(
             "a leaf cannot slow publishers down; remove `.lossless()`".into(),
         ));
+    }
+    for interest in subscriber.key_selection.interests().into_iter().flatten() {
+        if let Interest::Key(key) = interest {
+            topic
+                .info
+                .check_owner(node.name(), &key)
+                .map_err(|it| SubscribeError::Denied(it.into()))?;
+        }
     }
     let slots = node.extensions().get_or_insert_with(Slots::default);
     let (sender, pages) = mpsc::channel(1);
