@@ -63,7 +63,7 @@ fn rollout_example_stops_at_a_failing_canary_and_then_updates_all_nodes() {
 fn fleet_example_updates_all_tills_although_a_hub_is_killed() {
     let home = tempfile::tempdir().unwrap();
     // The children inherit stderr, so this also waits until they have exited.
-    let output = program(env!("CARGO_BIN_EXE_fleet"), home.path()).arg("20").output().unwrap();
+    let output = program(env!("CARGO_BIN_EXE_tills"), home.path()).arg("20").output().unwrap();
     let story = text(&output.stdout);
     assert_eq!(output.status.code(), Some(0), "{story}\n{}", text(&output.stderr));
     assert!(story.contains("killed hub-"), "{story}");

@@ -1,6 +1,6 @@
 //! Starts three hubs and 1,000 tills, and rolls out a price list while a hub's process is killed.
 //!
-//! `cargo run --release -p examples --bin fleet -- [TILLS]`. The program runs itself as the hubs
+//! `cargo run --release -p examples --bin tills -- [TILLS]`. The program runs itself as the hubs
 //! and the tills, which exit when their standard input closes.
 
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ const HUBS: usize = 3;
 /// Each till has its own sockets, and macOS allows a process 256 file descriptors.
 const TILLS_PER_PROCESS: usize = 50;
 const TIMEOUT: Duration = Duration::from_secs(60);
-const USAGE: &str = "usage: fleet [TILLS], with 10 to 10000 tills";
+const USAGE: &str = "usage: tills [TILLS], with 10 to 10000 tills";
 
 #[service(leaves)]
 trait Till {
