@@ -51,7 +51,7 @@ pub struct Limits {
     /// rejected, with a warning.
     pub max_members: usize,
     /// Maximum number of leaves that a hub attaches: 16 384, and at most 65 536. Further leaves
-    /// are told that the hub is full, and try other hubs.
+    /// are notified that the hub is full, and try other hubs.
     pub max_leaves: usize,
     /// The calls per second that a hub accepts from each attached leaf: 200. Each 16 KiB of
     /// arguments counts as another call, and bursts can use two seconds' worth. The same number of

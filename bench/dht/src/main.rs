@@ -1,4 +1,4 @@
-//! The latency of a DHT lookup between processes, beside a plain call and a Redis set.
+//! The latency of a DHT lookup between processes, compared with a plain call and a Redis set.
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;

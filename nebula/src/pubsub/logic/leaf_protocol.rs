@@ -108,7 +108,7 @@ impl<'a> LeafOrigin<'a> {
 }
 
 impl Upload {
-    /// Encodes the events anew, with the leaf's proved identity. Returns `None` if they are invalid.
+    /// Re-encodes the events with the leaf's proved identity. Returns `None` if they are invalid.
     pub(crate) fn relayed(&self, id: NodeId, name: &str) -> Option<Vec<(u64, EncodedEvent)>> {
         let frames = frames::read(&self.events).filter(|it| it.len() <= MAX_UPLOADED_EVENTS)?;
         let mut lost = self.lost;
