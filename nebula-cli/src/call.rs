@@ -51,6 +51,11 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
         (None, _) => {}
     }
     request = with_options(request, call)?;
+    if call.trace {
+        let trace = nebula::TraceContext::recorded();
+        output::note(&format!("see this call with `nebula trace {}`", trace.trace_hex()));
+        request = request.header("traceparent", trace.to_string());
+    }
     if is_for_leaves {
         request = request.leaves();
     }

@@ -33,12 +33,14 @@ mod rows;
 mod serve;
 mod survey;
 mod top;
+mod trace;
 mod trust;
 mod tui;
 mod types;
 mod voters;
 mod why;
 mod why_from;
+mod work;
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
@@ -144,6 +146,8 @@ async fn dispatch(
         CliCommand::Why { method, on, from: Some(from), .. } => {
             why_from::why_from(node, method, on.as_ref(), from, output).await
         }
+        CliCommand::Work { name } => work::work(node, name.as_deref(), output).await,
+        CliCommand::Trace { id } => trace::trace(node, id, output).await,
         CliCommand::Calls { service } => calls::calls(node, service.as_deref(), output).await,
         CliCommand::Why { method, on, from: None, exit_zero } => {
             why::why(node, method, on.as_ref(), *exit_zero, output).await

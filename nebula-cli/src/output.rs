@@ -1,5 +1,6 @@
 //! Output formatting: human-readable tables and machine-readable JSON.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::io::{self, IsTerminal, Write as _};
 
@@ -262,6 +263,15 @@ fn wrap(text: &str, width: usize) -> Vec<String> {
         }
     }
     lines
+}
+
+/// Quotes a word of a command that the user may paste into a shell.
+pub(crate) fn shell_word(word: &str) -> Cow<'_, str> {
+    let is_shell_safe = |c: char| c.is_ascii_alphanumeric() || "%+,-./:=@_".contains(c);
+    if !word.is_empty() && !word.starts_with('=') && word.chars().all(is_shell_safe) {
+        return word.into();
+    }
+    format!("'{}'", word.replace('\'', r"'\''")).into()
 }
 
 /// Formats a duration in its largest unit.

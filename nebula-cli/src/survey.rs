@@ -197,6 +197,19 @@ pub(crate) async fn query(node: &Node, nodes: Vec<NodeInfo>) -> Vec<ReportRespon
     if let Ok(style) = ProgressStyle::with_template("querying nodes {wide_bar} {pos}/{len}") {
         progress.set_style(style);
     }
+    query_with_progress(node, nodes, progress).await
+}
+
+/// Like [`query`], for a view that owns the terminal.
+pub(crate) async fn query_quietly(node: &Node, nodes: Vec<NodeInfo>) -> Vec<ReportResponse> {
+    query_with_progress(node, nodes, ProgressBar::hidden()).await
+}
+
+async fn query_with_progress(
+    node: &Node,
+    nodes: Vec<NodeInfo>,
+    progress: ProgressBar,
+) -> Vec<ReportResponse> {
     let query = |peer: NodeInfo| {
         let progress = &progress;
         async move {

@@ -1,5 +1,7 @@
 //! The `top` command, a live view of the load, calls and errors of all nodes.
 
+mod work;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -13,6 +15,7 @@ use ratatui::style::{Color, Modifier, Style, Stylize as _};
 use ratatui::text::Line;
 use ratatui::widgets::{Block, Borders, Paragraph, Row, Sparkline, Table};
 
+use self::work::WorkView;
 use crate::error::CommandResult;
 use crate::output::{age, latency, natural_order, pluralize, truncate};
 use crate::rows::{MemberState, NodeRow, actor_rows, failure_rows, method_rows, node_rows};
@@ -112,7 +115,7 @@ impl TopView {
         if let (true, Some(node)) = (self.shows_details, nodes.get(self.selected)) {
             draw_details(frame, details, node, report);
         }
-        let keys = "↑ ↓ select   ← → sort   enter details   q quit";
+        let keys = "↑ ↓ select   ← → sort   enter details   w work   q quit";
         frame.render_widget(Paragraph::new(keys).dim(), help);
     }
 
@@ -258,9 +261,16 @@ pub(crate) async fn top(node: &Node) -> CommandResult {
     let reports = Arc::new(Mutex::new(BTreeMap::<String, ReportResult>::new()));
     let mut top = TopView::new();
     let mut last_query = None;
+    let mut work = None;
     let started = std::time::Instant::now();
     let departures = watch_departures(node);
     let draw = |frame: &mut Frame<'_>, key: Option<KeyCode>| {
+        if key == Some(KeyCode::Char('w')) {
+            work = work.is_none().then(|| WorkView::new(node));
+        }
+        if let Some(work) = &mut work {
+            return work.draw(frame, key);
+        }
         let mut nodes = node_rows(node, &departures.borrow());
         nodes.retain(|node| node.state != MemberState::Left);
         top.update(&mut nodes, key, usize::from(frame.area().height / 2));

@@ -2,6 +2,8 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
@@ -20,6 +22,7 @@ use tokio::time::timeout;
 use crate::access::AccessControl;
 use crate::descriptions::{DescriptionCache, SCHEMAS_TIMEOUT};
 use crate::keyed::copy_key;
+use crate::recording::RequestTrace;
 use crate::response::{CallFailure, json_response};
 use crate::scope::Scope;
 use crate::{gzip, response};
@@ -126,7 +129,19 @@ impl ExposedMethod {
         request: &AuthorizedRequest,
     ) -> Result<MethodOutput, CallFailure> {
         let call = self.node.call_json(&*self.service, &*self.method, arguments);
-        let mut call = call.public_errors().continue_trace();
+        let mut call = call.public_errors();
+        let mut headers = request.headers.clone();
+        let trace = request.parts.extensions.get::<RequestTrace>();
+        let span = trace.map(|trace| trace.span.to_string());
+        if let Some(span) = span.as_ref().filter(|_| headers.get(TRACEPARENT_HEADER).is_none()) {
+            headers.insert_optional(TRACEPARENT_HEADER, span);
+        }
+        let is_root = trace.is_some_and(|trace| trace.is_unclaimed)
+            && headers.get(TRACEPARENT_HEADER) == span.as_deref()
+            && !request.has_called.swap(true, Relaxed);
+        if !is_root {
+            call = call.continue_trace();
+        }
         let timeout = effective_timeout(request.timeout, method);
         if let Some(timeout) = timeout {
             call = call.timeout(timeout);
@@ -140,9 +155,7 @@ impl ExposedMethod {
         // An actor key would pin the call of an unkeyed service to one node, even while that node
         // is overloaded.
         let takes_key = service.is_none_or(|service| service.keyed);
-        for (key, value) in
-            request.headers.iter().filter(|(key, _)| takes_key || *key != KEY_HEADER)
-        {
+        for (key, value) in headers.iter().filter(|(key, _)| takes_key || *key != KEY_HEADER) {
             call = call.header(key, value);
         }
         match method.zip(timeout) {
@@ -169,6 +182,8 @@ pub(crate) struct AuthorizedRequest {
     /// The headers to send with the call: the caller's, the actor key and the trace context.
     pub(crate) headers: Headers,
     pub(crate) scope: Scope,
+    /// Whether a call has taken the id of the request's span.
+    has_called: AtomicBool,
 }
 
 impl AuthorizedRequest {
@@ -201,13 +216,19 @@ impl RequestReader {
             copy_key(&parts.headers, &mut headers)?;
         }
         let body = self.body(&parts.headers, body, is_gzip_encoded).await?;
-        let trace = parts.headers.get(TRACEPARENT_HEADER).and_then(|trace| trace.to_str().ok());
+        let trace = parts.extensions.get::<RequestTrace>().filter(|trace| trace.is_requested);
         let trace = trace.map(|trace| {
             let states = parts.headers.get_all(TRACESTATE_HEADER).into_iter();
             let states: Vec<_> = states.filter_map(|state| state.to_str().ok()).collect();
-            (trace.to_owned(), states.join(","))
+            (trace.span.to_string(), states.join(","))
         });
-        let mut request = AuthorizedRequest { parts, timeout, headers, scope };
+        let mut request = AuthorizedRequest {
+            parts,
+            timeout,
+            headers,
+            scope,
+            has_called: AtomicBool::new(false),
+        };
         if let Some((parent, state)) = trace {
             request.continue_trace(&parent, &state);
         }

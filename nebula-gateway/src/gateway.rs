@@ -27,6 +27,7 @@ use crate::gzip;
 use crate::login::{self, Login};
 use crate::mcp::{self, McpServer, Tool};
 use crate::openapi::{self, OpenApiDocument, path};
+use crate::recording::recorded;
 use crate::scope::Scope;
 
 /// Default limit for a request body: 1 MiB.
@@ -68,6 +69,7 @@ pub struct Gateway {
     max_body: usize,
     origins: BTreeSet<String>,
     compression: bool,
+    trace_ids: bool,
 }
 
 impl Gateway {
@@ -89,6 +91,7 @@ impl Gateway {
             max_body: DEFAULT_MAX_BODY,
             origins: BTreeSet::new(),
             compression: true,
+            trace_ids: true,
         }
     }
 
@@ -337,6 +340,26 @@ impl Gateway {
         self
     }
 
+    /// Sets whether each request has a trace, whose id is returned in the header `nebula-trace-id`.
+    /// The default is `true`.
+    ///
+    /// A request continues the trace in its `traceparent` header, or else starts one. With the
+    /// header `nebula-trace: record`, it starts a [recorded](nebula::TraceContext::recorded) trace.
+    /// A `traceparent` from the [`caller`](Self::caller) hook or in an MCP message applies to the
+    /// call, but does not change the returned id.
+    ///
+    /// With `false`, the gateway only continues the traces of its clients, and returns no id.
+    ///
+    /// ```
+    /// # fn example(node: &nebula::Node) -> axum::Router {
+    /// nebula_gateway::Gateway::new(node).expose("Users", ["find"]).trace_ids(false).router()
+    /// # }
+    /// ```
+    pub fn trace_ids(mut self, enabled: bool) -> Self {
+        self.trace_ids = enabled;
+        self
+    }
+
     /// Allows cross-origin requests (CORS) from these origins, such as `https://shop.example`.
     ///
     /// Their pages may send requests, including with cookies, and read the responses. By default,
@@ -374,6 +397,7 @@ impl Gateway {
             max_body,
             origins,
             compression,
+            trace_ids,
         } = self;
         let access = Arc::new(access);
         access.report_unscoped(&node, &events);
@@ -385,19 +409,22 @@ impl Gateway {
             method: method.to_owned(),
             descriptions: Arc::clone(&descriptions),
         };
+        let add = |router: Router, verb: &str, path: &str, route| {
+            router.route(path, recorded(route, &node, &format!("{verb} {path}"), trace_ids))
+        };
         let mut router = Router::new();
         for (service, methods) in &methods {
             for method in methods {
                 let route = (reader.clone(), exposed(service, method));
                 let handler = post(call::handle).with_state(Arc::new(route));
-                router = router.route(&path(service, method), handler);
+                router = add(router, "POST", &path(service, method), handler);
             }
         }
         for name in &events {
             let feed =
                 Arc::new(ExposedEvents::new(node.clone(), name.clone(), Arc::clone(&access)));
             let handler = get(events::handle).with_state(feed);
-            router = router.route(&path("events", name), handler);
+            router = add(router, "GET", &path("events", name), handler);
         }
         let has_tools = !tools.is_empty();
         if has_tools {
@@ -405,7 +432,7 @@ impl Gateway {
                 .into_iter()
                 .map(|((service, method), tool)| (tool, exposed(&service, &method)));
             let server = McpServer::new(&settings, tools.collect(), reader, origins.clone());
-            router = router.route("/mcp", post(mcp::handle).with_state(Arc::new(server)));
+            router = add(router, "POST", "/mcp", post(mcp::handle).with_state(Arc::new(server)));
         }
         let document = Arc::new(OpenApiDocument::new(
             &node,
@@ -481,8 +508,9 @@ async fn cors(
             headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, requested_headers);
         }
     } else {
-        let exposed_headers =
-            HeaderValue::from_static("nebula-executed, retry-after, www-authenticate");
+        let exposed_headers = HeaderValue::from_static(
+            "nebula-executed, retry-after, www-authenticate, nebula-trace-id",
+        );
         headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, exposed_headers);
     }
     response

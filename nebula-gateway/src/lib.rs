@@ -45,6 +45,7 @@ mod login;
 mod mcp;
 mod openapi;
 mod probes;
+mod recording;
 mod response;
 mod scope;
 mod server;

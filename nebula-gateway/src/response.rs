@@ -16,6 +16,7 @@ use serde_json::value::RawValue;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
+use crate::recording::ApplicationError;
 use crate::server::ServerState;
 
 /// The header that reports whether the method ran: `no`, `yes` or `unknown`.
@@ -179,7 +180,11 @@ impl IntoResponse for CallFailure {
     fn into_response(self) -> Response {
         let executed = self.executed();
         let mut response = match self {
-            Self::Application(_) => json_response(422, self.to_json()),
+            Self::Application(ref error) => {
+                let mut response = json_response(422, self.to_json());
+                response.extensions_mut().insert(ApplicationError(error.get().into()));
+                response
+            }
             Self::Failed(status, _) => status.into_response(),
         };
         if !is_failure(response.status().as_u16()) {

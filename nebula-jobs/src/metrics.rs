@@ -1,8 +1,14 @@
-//! Job metrics, recorded through the `metrics` facade. Without the `metrics` feature, nothing is
-//! recorded.
+//! Reports jobs to the node's meters, and with the feature `metrics`, to that facade.
 
 #![cfg_attr(not(feature = "metrics"), allow(unused_variables))]
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use nebula::diagnostics::WorkKind;
+use nebula::diagnostics::recording::{self, WorkMeter};
+
+use crate::admin::JobState;
 use crate::error::JobsError;
 use crate::jobs::Queue;
 
@@ -15,7 +21,12 @@ fn labels(queue: &Queue, method: Option<&str>) -> Vec<(&'static str, String)> {
     labels
 }
 
+pub(crate) fn meter(queue: &Queue, method: &str) -> Arc<WorkMeter> {
+    recording::meter(&queue.node, WorkKind::Job, method)
+}
+
 pub(crate) fn added(queue: &Queue, method: &str) {
+    meter(queue, method).note_source();
     #[cfg(feature = "metrics")]
     metrics::counter!("nebula_jobs_added_total", &labels(queue, Some(method))).increment(1);
 }
@@ -46,13 +57,15 @@ pub(crate) fn database_error(node: &str) {
     metrics::counter!("nebula_jobs_database_errors_total", "node" => node.to_owned()).increment(1);
 }
 
-/// Counts the jobs in the table, and sets the gauges.
-pub(crate) async fn report_counts(queue: &Queue) -> Result<(), JobsError> {
+/// The number of a method's due jobs, and the age of the oldest.
+type Backlog = Arc<(u64, Duration)>;
+
+/// Counts the jobs in the table, and sets the gauges. The meters report the returned backlogs until
+/// these are dropped.
+pub(crate) async fn report_counts(queue: &Queue) -> Result<Vec<Backlog>, JobsError> {
+    let counts = queue.store.counts().await?;
     #[cfg(feature = "metrics")]
     {
-        use crate::admin::JobState;
-
-        let counts = queue.store.counts().await?;
         let in_state = |state| counts.iter().filter(move |count| count.state == state);
         for state in JobState::ALL {
             let mut labels = labels(queue, None);
@@ -67,5 +80,13 @@ pub(crate) async fn report_counts(queue: &Queue) -> Result<(), JobsError> {
         let failing: u64 = counts.iter().map(|count| count.failing).sum();
         metrics::gauge!("nebula_jobs_recurring_failing", &labels(queue, None)).set(failing as f64);
     }
-    Ok(())
+    let due = counts.iter().filter(|count| count.state == JobState::Due && !count.is_paused);
+    let backlogs = due.map(|count| {
+        let backlog = Arc::new((count.jobs, Duration::from_millis(count.late_ms)));
+        let current = Arc::downgrade(&backlog);
+        meter(queue, &count.method)
+            .set_backlog(move |_| current.upgrade().map(|it| *it).unwrap_or_default());
+        backlog
+    });
+    Ok(backlogs.collect())
 }

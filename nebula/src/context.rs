@@ -113,7 +113,7 @@ impl Context {
         self.extras.get_or_insert_default().span = Some(span);
     }
 
-    fn span(&self) -> Option<&TraceContext> {
+    pub(crate) fn span(&self) -> Option<&TraceContext> {
         self.extras.as_ref()?.span.as_ref()
     }
 
@@ -401,6 +401,17 @@ impl HandlerScope {
         if let Some(state) = &mut self.0 {
             state.service = Some(service);
         }
+    }
+
+    /// The headers that the handler's calls inherit.
+    #[inline]
+    pub(crate) fn headers(&self) -> Headers {
+        self.0.as_ref().map_or_else(Headers::new, |state| state.inherited_headers.clone())
+    }
+
+    /// The call's control, if it has one yet.
+    pub(crate) fn existing_control(&self) -> Option<&CallControl> {
+        self.0.as_ref()?.control.as_ref()
     }
 
     /// The call's control, created on first use. `None` while the scope is entered.

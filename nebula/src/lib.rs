@@ -144,6 +144,7 @@ pub mod status;
 pub mod stream;
 #[cfg(feature = "testing")]
 pub mod testing;
+mod work;
 
 #[doc(inline)]
 pub use macula::trust;

@@ -31,6 +31,7 @@ use crate::service::events::Events;
 use crate::service::plugin::host::Extensions;
 use crate::service::served::ServedService;
 use crate::service::serving_node::ServingNode;
+use crate::work::WorkLog;
 
 /// A running node. It serves its services, and clients make their calls through it.
 ///
@@ -169,6 +170,10 @@ impl Node {
     /// Returns a handle for service discovery and cluster diagnostics.
     pub fn cluster(&self) -> ClusterHandle<'_> {
         ClusterHandle(self)
+    }
+
+    pub(crate) fn work(&self) -> &WorkLog {
+        &self.calling_node().work
     }
 
     pub(crate) fn live(&self) -> &LiveCluster {

@@ -80,6 +80,8 @@ struct CallLifecycle {
     waker: Option<Waker>,
     /// The response is streamed, on a dedicated stream.
     has_streaming_reply: bool,
+    /// The start and the end of the time in a queue.
+    wait: Option<(Instant, Option<Instant>)>,
 }
 
 impl CallControl {
@@ -118,6 +120,7 @@ impl CallControl {
             cancelled: false,
             waker: None,
             has_streaming_reply: false,
+            wait: None,
         };
         Self(Arc::new(CallControlInner {
             initial_deadline: budget.deadline(),
@@ -266,6 +269,26 @@ impl CallControl {
             let _ = link.lane.push(&Message::Extend { id: *id, by: granted });
         }
         Ok(granted)
+    }
+
+    /// Notes that the call is queued. Several waits count as one.
+    #[doc(hidden)]
+    pub fn begin_wait(&self, since: Instant) {
+        self.0.state.lock().wait.get_or_insert((since, None)).1 = None;
+    }
+
+    /// Notes that the call leaves its queue.
+    #[doc(hidden)]
+    pub fn end_wait(&self) {
+        if let Some((_, end)) = &mut self.0.state.lock().wait {
+            *end = Some(Instant::now());
+        }
+    }
+
+    /// The time that the call has been queued so far.
+    #[doc(hidden)]
+    pub fn wait(&self) -> Option<std::ops::Range<Instant>> {
+        self.0.state.lock().wait.map(|(start, end)| start..end.unwrap_or_else(Instant::now))
     }
 
     /// Removes the deadline, so that the call may run indefinitely.

@@ -35,6 +35,13 @@ pub(super) fn examples(path: &str) -> &'static [Example] {
             ("Show the eligible nodes, and why the others are excluded", "nebula why Users.find"),
             ("Show how one caller ranks the nodes", "nebula why Users.find --from web-1"),
         ],
+        "nebula work" => &[
+            ("List all work, unhealthy work first", "nebula work"),
+            ("Show slow and failed calls of one method", "nebula work Users.find"),
+        ],
+        "nebula trace" => {
+            &[("Follow one request", "nebula trace 7ec07ded16cd43dd8448eb211c80319c")]
+        }
         "nebula calls" => &[
             ("List running and failed calls", "nebula calls"),
             ("Get the running calls of a service", "nebula calls Users --json | jq .running"),

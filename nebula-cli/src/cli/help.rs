@@ -15,7 +15,10 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
         &["nodes", "services", "routes", "describe", "keys", "lookup", "locks"],
     ),
     ("Use services", &["call", "events", "lock"]),
-    ("Monitor and troubleshoot", &["doctor", "why", "calls", "history", "top", "dashboard"]),
+    (
+        "Monitor and troubleshoot",
+        &["doctor", "work", "trace", "why", "calls", "history", "top", "dashboard"],
+    ),
     ("Operate the cluster", &["drain", "resume", "forget", "reclaim", "voters", "jobs"]),
     ("Run infrastructure", &["gateway", "relay", "bridge"]),
     ("Manage trust", &["cookie", "ca", "cert", "revoke", "policy"]),
@@ -32,7 +35,7 @@ const EXIT_STATUS: &str = "  \
   0   Success
   1   The method returned an application error, `doctor` or `voters` found a
       problem, `drain` left work in flight, `jobs` did not find or change a job,
-      or `lookup` found no provider
+      or `lookup`, `work` or `trace` found nothing
   2   Usage error
   3   No node was found
   4   The command failed or was interrupted, and no method ran

@@ -178,7 +178,8 @@ pub(crate) enum CliCommand {
     /// Show live load, calls and errors for all nodes
     ///
     /// The view refreshes every second. The arrow keys select a node and the sort column. Enter
-    /// shows the node's busiest methods and actors, and its latest failed calls.
+    /// shows the node's busiest methods and actors, and its latest failed calls. `w` switches to
+    /// the table of `nebula work`.
     Top,
     /// Diagnose cluster problems and suggest remedies
     Doctor {
@@ -189,6 +190,25 @@ pub(crate) enum CliCommand {
         #[arg(long, env = "NEBULA_DOCTOR_IGNORE", value_name = "ID", value_delimiter = ',')]
         #[arg(value_parser = crate::doctor::id_parser())]
         ignore: Vec<String>,
+    },
+    /// List calls, jobs, events and HTTP requests with their health
+    ///
+    /// Rates, durations and ERRORS cover the last 30 seconds, and the USUAL columns the time
+    /// before. Routine errors, such as "not found", do not lower SUCCESS. OLDEST is the age of the
+    /// oldest running or waiting unit.
+    Work {
+        /// Show this work by node, with samples of its slow and failed units
+        name: Option<String>,
+    },
+    /// Show one request as a waterfall
+    ///
+    /// Nodes keep a sample of their slow and failed work, and all work of a recorded trace. Light
+    /// bars are time in a queue. Each start is by the clock of its node. Exits with 1 if no node
+    /// holds the trace.
+    Trace {
+        /// Trace id from `doctor`, `work NAME`, `call --trace` or the header `nebula-trace-id`
+        #[arg(value_parser = crate::trace::parse_id)]
+        id: nebula::TraceContext,
     },
     /// List running and recently failed calls
     ///
@@ -339,6 +359,9 @@ pub(crate) struct CallCommand {
     /// Key of the actor to call, if the service is keyed
     #[arg(long, conflicts_with = "on")]
     pub(crate) key: Option<String>,
+    /// Record all work that the call causes, and print the id for `nebula trace`
+    #[arg(long)]
+    pub(crate) trace: bool,
     #[command(flatten)]
     pub(crate) multicast: MulticastOptions,
 }

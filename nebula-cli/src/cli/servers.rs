@@ -54,6 +54,9 @@ pub(crate) struct GatewayCommand {
     /// Pass the arguments of tools on without comparing them with their schema
     #[arg(long)]
     pub(crate) no_check_tool_arguments: bool,
+    /// Start no traces, and do not return the header `nebula-trace-id`
+    #[arg(long)]
+    pub(crate) no_trace_ids: bool,
     /// Origin whose pages may use the gateway, such as `https://shop.example` (repeatable)
     #[arg(long, value_name = "URL")]
     pub(crate) origin: Vec<String>,

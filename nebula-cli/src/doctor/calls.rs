@@ -3,12 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use nebula::diagnostics::{FailureCause, IncidentKind, MethodReport, Symptom, is_internal_service};
+use nebula::diagnostics::{
+    FailureCause, IncidentKind, MethodReport, Symptom, WorkCondition, WorkKind, WorkReport,
+    is_internal_service,
+};
 
 use super::finding::{Finding, notice, passed};
 use super::ids::FindingId;
+use super::work::{check_work, example, further_steps};
 use crate::output::{age, join_limited, truncate};
-use crate::rows::{Edge, ServiceHealth, edges};
+use crate::rows::{ClusterWork, Edge, ServiceHealth, cluster_work, edges};
 use crate::survey::{ClusterSnapshot, reports};
 
 /// A server's own count is evidence from this many calls.
@@ -28,6 +32,14 @@ struct FailingMethod<'r> {
     last: &'r Symptom,
 }
 
+impl FailingMethod<'_> {
+    /// A denied call is the fault of its client, such as a user without permission.
+    fn is_problem(&self) -> bool {
+        self.cause != FailureCause::Denied && self.edges.iter().any(|edge| edge.calls.failed > 0)
+    }
+}
+
+/// Also checks all other work, without repeating what the callers report.
 pub(super) fn check_calls(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let all_edges = live_edges(snapshot);
     let failing = failing_methods(&all_edges);
@@ -39,11 +51,17 @@ pub(super) fn check_calls(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         let is_cycle = blocked_callers(method, &failing).contains(&method.name);
         is_cycle || !failing.iter().any(blocks_method)
     };
-    let mut findings: Vec<_> =
-        reported.filter(is_root).map(|method| describe(method, &failing, &all_edges)).collect();
-    findings.extend(error_outliers(snapshot, &all_edges));
-    findings.extend(failing_for_unknown_callers(snapshot, &all_edges));
-    if findings.is_empty() {
+    let work = cluster_work(&reports(&snapshot.responses));
+    let mut findings = Vec::from_iter(reported.filter(is_root).map(|method| {
+        let served = work.iter().find(|it| it.name == method.name && it.kind != WorkKind::Job);
+        describe(method, &failing, &all_edges, served)
+    }));
+    // Only these are problems here, so the others may still have stopped succeeding.
+    let mut explained =
+        BTreeSet::from_iter(failing.iter().filter(|it| it.is_problem()).map(|it| it.name.clone()));
+    findings.extend(error_outliers(snapshot, &all_edges, &mut explained));
+    findings.extend(check_work(snapshot, &explained));
+    if findings.iter().all(|finding| finding.check != "calls") {
         let text = "no method keeps failing, and no node returns more errors than its peers";
         findings.push(passed("calls", text));
     }
@@ -109,6 +127,7 @@ fn describe(
     method: &FailingMethod<'_>,
     failing: &[FailingMethod<'_>],
     all_edges: &[Edge<'_>],
+    served: Option<&ClusterWork<'_>>,
 ) -> Finding {
     let FailingMethod { name, cause, edges, last, .. } = method;
     let nodes = unique_names(edges.iter().filter_map(|edge| edge.calls.node.as_deref()));
@@ -142,12 +161,18 @@ fn describe(
         let upstream = Vec::from_iter(upstream.iter().map(|name| format!("`{name}`")));
         text += &format!(", which makes {} time out", join_limited(&upstream, 4));
     }
+    let key = served.and_then(|work| work.reports().find_map(WorkReport::failing_key));
+    if let Some(key) = key {
+        text += &format!("; most failures are for the key `{}`", truncate(key, 100));
+    }
     text += &last_error(name, last);
-    let drain_candidate = nodes.first().filter(|_| !healthy.is_empty());
-    let finding =
-        notice(FindingId::CallsFailing, text, remedy(method, callers[0], drain_candidate.copied()));
-    // A denied call is the fault of its client, such as a user without permission.
-    Finding { is_problem: failed > 0 && *cause != FailureCause::Denied, ..finding }
+    // A failing actor would only move to another node.
+    let drain_candidate = nodes.first().filter(|_| !healthy.is_empty() && key.is_none());
+    let mut remedy = remedy(method, callers[0], drain_candidate.copied());
+    if let example @ Some(_) = served.and_then(|work| example(work, WorkCondition::Failing)) {
+        remedy += &format!(". {}", further_steps(name, example));
+    }
+    Finding { is_problem: method.is_problem(), ..notice(FindingId::CallsFailing, text, remedy) }
 }
 
 fn unique_names<'r>(names: impl Iterator<Item = &'r str>) -> Vec<&'r str> {
@@ -233,7 +258,11 @@ pub(super) fn served_methods(
 }
 
 /// Reports the nodes on which a method returns `Err` far more often than on other nodes.
-fn error_outliers(snapshot: &ClusterSnapshot, all_edges: &[Edge<'_>]) -> Vec<Finding> {
+fn error_outliers(
+    snapshot: &ClusterSnapshot,
+    all_edges: &[Edge<'_>],
+    explained: &mut BTreeSet<String>,
+) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut by_target = BTreeMap::<_, Vec<&Edge<'_>>>::new();
     for edge in all_edges {
@@ -272,41 +301,12 @@ fn error_outliers(snapshot: &ClusterSnapshot, all_edges: &[Edge<'_>]) -> Vec<Fin
                 "check the configuration and the dependencies of {node}, such as its database \
                  connection. Meanwhile, run `nebula drain {node}`"
             );
+            explained.insert(name.clone());
             // Without an ejection, the errors may belong to the keys that this node gets.
             findings.push(Finding {
                 is_problem: is_ejected,
                 ..notice(FindingId::ErrorOutlier, text, remedy)
             });
-        }
-    }
-    findings
-}
-
-/// Reports failing methods whose callers have no statistics: hidden nodes and older releases.
-fn failing_for_unknown_callers(snapshot: &ClusterSnapshot, all_edges: &[Edge<'_>]) -> Vec<Finding> {
-    let failing = all_edges.iter().filter(|edge| edge.calls.last_failure.is_some());
-    let reported_by_callers: BTreeSet<_> = failing.map(Edge::method).collect();
-    let is_failing_now = |name: &str| {
-        let mut nodes = snapshot.nodes.iter().filter(|node| node.name == name);
-        nodes.any(|node| node.metric("FAILED/S").is_some_and(|rate| rate > 0))
-    };
-    let mut findings = Vec::new();
-    for (name, nodes) in
-        served_methods(snapshot).into_iter().filter(|(it, _)| !reported_by_callers.contains(it))
-    {
-        for (node, method) in nodes {
-            // Rejections are reported as overload.
-            let failed = method.failed.saturating_sub(method.refused);
-            if failed >= MIN_SERVED_CALLS && failed >= method.calls / 5 && is_failing_now(node) {
-                let text = format!(
-                    "`{name}` fails on {node}: {failed} of {} recent calls timed out, panicked or \
-                     were denied",
-                    method.calls
-                );
-                let remedy = "see that node's log, and `nebula calls` for the running calls. If \
-                    they wait for a saturated resource, set a fixed `max_concurrent`";
-                findings.push(notice(FindingId::CallsFailing, text, remedy));
-            }
         }
     }
     findings

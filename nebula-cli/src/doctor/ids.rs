@@ -179,6 +179,13 @@ finding_ids! {
         CallsFailing = "calls-failing": "Calls of a method keep failing",
         ErrorOutlier = "error-outlier": "One node returns far more errors than its peers",
     }
+    "work" {
+        WorkStopped = "work-stopped": "Calls, jobs, events or requests have stopped succeeding",
+        WorkFailing = "work-failing": "Jobs, events or requests keep failing",
+        WorkStuck = "work-stuck": "Jobs, events or requests run far longer than usual",
+        WorkBehind = "work-behind": "A backlog is old and not shrinking",
+        WorkSlower = "work-slower": "Work is much slower than before",
+    }
     "bridges" {
         SingleBridge = "single-bridge": "Only one bridge leads to a cluster",
         MissingImport = "missing-import": "A bridge cannot offer an import or export",
@@ -234,7 +241,7 @@ mod tests {
             addresses versions clocks contracts signatures topology cookies refusals \
             rotation certificates cas revocations files relays proxies storage voters \
             services failures actors overload handlers stuck-calls calls bridges jobs \
-            gateways nodes policy hubs leaves";
+            gateways nodes policy hubs leaves work";
         let findings = "udp-blocked cluster-unreachable cli-seed-unresponsive seed-unresponsive \
             no-seed cluster-provisional node-unresponsive node-needs-relay node-indirect no-response \
             node-lost node-exited departures-unknown node-drained crash-loop \
@@ -252,7 +259,7 @@ mod tests {
             runner-errors job-overdue recurring-job-failing jobs-paused jobs-failed \
             jobs-blocked unknown-incident \
             hub-missing hub-full hub-nearly-full single-hub no-spare-hub leaf-rejected \
-            duplicate-leaf-name \
+            duplicate-leaf-name work-stopped work-failing work-stuck work-behind work-slower \
             jobs-without-runner jobs-migrating policy-differs policy-unsupported policy-audit-only \
             policy-not-in-cli policy-denied policy-would-deny";
         let ids = CHECKS.iter().map(|check| check_id(check));

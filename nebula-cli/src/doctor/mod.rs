@@ -13,6 +13,7 @@ mod symptoms;
 mod trust;
 pub(crate) mod voters;
 mod warnings;
+mod work;
 
 use std::collections::BTreeSet;
 use std::net::UdpSocket;
@@ -101,7 +102,6 @@ fn run_checks(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         setup::check_topology(snapshot),
         trust::check_trust(snapshot),
         policy::check_policy(snapshot),
-        symptoms::check_stuck_calls(snapshot),
         symptoms::check_slow_errors(snapshot),
         warnings::check_warnings(snapshot),
         voters::check_voters(&snapshot.voters, &snapshot.locks, &snapshot.incidents),
@@ -122,7 +122,8 @@ fn ignore_and_truncate(mut findings: Vec<Finding>, ignored: &[String]) -> Vec<Fi
 
 /// Truncates the findings of one check, and counts the rest per id. Problems take priority.
 fn truncate_findings(mut findings: Vec<Finding>) -> Vec<Finding> {
-    const REMEDY: &str = "see `nebula history`, `nodes`, `services` and `calls` for the full list";
+    const REMEDY: &str =
+        "see `nebula history`, `nodes`, `services`, `calls` and `work` for the full list";
     if findings.len() > MAX_FINDINGS_PER_CHECK {
         findings.sort_by_key(|finding| !finding.is_problem);
         let mut rest = findings.split_off(MAX_FINDINGS_PER_CHECK - 1);

@@ -1,5 +1,5 @@
 //! Checks for conditions that make calls fail sooner or later: crash loops, partial partitions,
-//! mixed signatures and leaked calls. Each is a problem only while calls really fail.
+//! mixed signatures and hidden overload. Each is a problem only while calls really fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,12 +12,6 @@ use super::ids::FindingId;
 use crate::output::{age, join_limited, latency};
 use crate::rows::{Edge, edges, micros};
 use crate::survey::{ClusterSnapshot, reports};
-
-/// Calls are stuck if at least this many run long, and the oldest is this old and this many times
-/// the method's p99 latency.
-const MIN_STUCK_CALLS: u32 = 3;
-const MIN_STUCK_AGE: Duration = Duration::from_secs(15);
-const STUCK_LATENCY_FACTOR: u32 = 20;
 
 /// A handler seems to time out by itself if at least this many calls run, each for this long.
 const MIN_WAITING_CALLS: u32 = 10;
@@ -146,43 +140,6 @@ pub(super) fn check_slow_errors(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         let remedy = "if the handler times out on a saturated resource, set a fixed \
             `max_concurrent`, because the adaptive limit cannot see that timeout";
         Some(notice(FindingId::SlowErrors, text, remedy))
-    });
-    findings.collect()
-}
-
-/// Reports methods whose calls run far longer than those that finish.
-pub(super) fn check_stuck_calls(snapshot: &ClusterSnapshot) -> Vec<Finding> {
-    let is_stuck = |(_, method): &(&str, &MethodReport)| {
-        let latency_threshold = method.p99.saturating_mul(STUCK_LATENCY_FACTOR);
-        method.long_running >= MIN_STUCK_CALLS
-            && method.oldest >= MIN_STUCK_AGE.max(latency_threshold)
-    };
-    let findings = served_methods(snapshot).into_iter().filter_map(|(name, mut nodes)| {
-        nodes.retain(is_stuck);
-        let (node, worst) = *nodes.iter().max_by_key(|(_, method)| method.running)?;
-        let count = nodes.iter().map(|(_, it)| it.long_running).fold(0, u32::saturating_add);
-        let names = Vec::from_iter(nodes.iter().map(|(node, _)| node));
-        let mut text = format!(
-            "{count} calls of `{name}` on {} do not finish; the oldest has run for {}",
-            join_limited(&names, 4),
-            age(nodes.iter().map(|(_, method)| method.oldest.as_secs()).max()?),
-        );
-        if worst.calls > 0 {
-            let p99 = micros(worst.p99);
-            text += &format!(", while others take {}", latency(p99));
-        }
-        let report = reports(&snapshot.responses).into_iter().find(|(name, _)| *name == node)?.1;
-        let service = report.services.iter().find(|service| service.name == worst.service);
-        let limit = service.map_or(u32::MAX, |service| service.max_concurrent);
-        if worst.running >= limit / 2 {
-            text += &format!("; they hold {} of the {limit} slots on {node}", worst.running);
-        }
-        let remedy = "unless these are long polls, find what the handler waits for, and give the \
-            method a shorter `timeout`. If the service sets `max_concurrent`, a lower one for this \
-            method protects the others";
-        let is_full = worst.running >= limit - limit / 10
-            && service.is_some_and(|service| service.queued > 0);
-        Some(Finding { is_problem: is_full, ..notice(FindingId::CallsNotFinishing, text, remedy) })
     });
     findings.collect()
 }

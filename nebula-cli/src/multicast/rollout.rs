@@ -1,6 +1,5 @@
 //! `call --batch`: pauses and health checks between batches, and how to resume after a stop.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -278,13 +277,5 @@ fn resume_command(args: impl Iterator<Item = String>, among: Vec<String>) -> Str
     }
     words.extend(among);
     words.extend(args);
-    Vec::from_iter(words.iter().map(|word| quote(word))).join(" ")
-}
-
-fn quote(word: &str) -> Cow<'_, str> {
-    let is_shell_safe = |c: char| c.is_ascii_alphanumeric() || "%+,-./:=@_".contains(c);
-    if !word.is_empty() && !word.starts_with('=') && word.chars().all(is_shell_safe) {
-        return word.into();
-    }
-    format!("'{}'", word.replace('\'', r"'\''")).into()
+    Vec::from_iter(words.iter().map(|word| output::shell_word(word))).join(" ")
 }

@@ -6,7 +6,9 @@ mod calls;
 mod edges;
 mod incidents;
 mod nodes;
+mod samples;
 mod services;
+mod work;
 
 use nebula::Node;
 use nebula_voter::{VoterState, Voters};
@@ -19,9 +21,11 @@ pub(crate) use self::incidents::{IncidentRow, incident_rows};
 #[cfg(test)]
 pub(crate) use self::nodes::{ClusterRole, NodeMetrics};
 pub(crate) use self::nodes::{MemberState, NodeRow, node_rows, remote_nodes, wait_for_metrics};
+pub(crate) use self::samples::{SampleRow, SpanRow, example_rows, waterfall};
 pub(crate) use self::services::{
     ServiceCause, ServiceHealth, ServiceRow, instance_rows, served_rows, service_rows,
 };
+pub(crate) use self::work::{ClusterWork, WorkRow, cluster_work, work_rows};
 
 /// A node's name and report.
 pub(crate) type NamedReport<'r> = (&'r str, &'r nebula::diagnostics::NodeReport);

@@ -10,8 +10,10 @@ use futures_util::FutureExt as _;
 use macula::directory::NodeStatus;
 use nebula::call::StoredCall;
 use nebula::codec::{self, Format};
-use nebula::{CallError, Node};
+use nebula::diagnostics::recording::{WorkOutcome, WorkStart};
+use nebula::{CallError, Node, TraceContext};
 use tokio::time::Instant;
+use tracing::Instrument as _;
 
 use super::Runner;
 use super::leases::{Lease, LeaseLoss};
@@ -24,6 +26,7 @@ use crate::metrics;
 use crate::schedule::Schedule;
 use crate::store::{AttemptResult, ClaimedJob};
 
+const TRACEPARENT_HEADER: &str = "traceparent";
 /// Replaces a schedule that this runner cannot evaluate, such as one with a newer time zone.
 const UNKNOWN_SCHEDULE_DELAY: Duration = Duration::from_secs(3600);
 
@@ -43,6 +46,15 @@ impl Attempt {
         if runner.scheduler.lock().record_started(&self.slot, limits) {
             runner.has_capacity.notify_one();
         }
+        let parent =
+            call.as_ref().ok().and_then(|call| call.header(TRACEPARENT_HEADER)?.parse().ok());
+        let work = metrics::meter(queue, &self.slot.method).begin(WorkStart {
+            parent,
+            root: None,
+            key: Some(self.job.id.to_string()),
+            attempt: Some(self.job.history.attempts),
+            queued: self.job.overdue,
+        });
         // Catch panics, because the application's interceptors and metrics recorder run in this
         // task.
         let response = AssertUnwindSafe(async {
@@ -51,7 +63,7 @@ impl Attempt {
                 _ if self.job.history.is_exhausted() => {
                     (Outcome::Rejected, "the runner of the final attempt was lost".to_owned())
                 }
-                Ok(call) => self.call_under_lease(call, runner).await,
+                Ok(call) => self.call_under_lease(call, work.trace(), runner).await,
                 // A runner of a newer release may be able to decode the call.
                 Err(error) => {
                     (Outcome::Rejected, format!("cannot decode the stored call: {error}"))
@@ -59,7 +71,9 @@ impl Attempt {
             }
         });
         let panicked = |_| (Outcome::Failed, "the call panicked on the runner".to_owned());
-        let (outcome, error) = response.catch_unwind().await.unwrap_or_else(panicked);
+        let response = response.catch_unwind().instrument(work.span().clone());
+        let (outcome, error) = response.await.unwrap_or_else(panicked);
+        work.finish(work_outcome(outcome), &error);
 
         let Self { job, slot, .. } = self;
         match outcome {
@@ -91,7 +105,12 @@ impl Attempt {
         FinishedAttempt { result, slot, finished_at: Instant::now() }
     }
 
-    async fn call_under_lease(&self, call: &StoredCall, runner: &Runner) -> (Outcome, String) {
+    async fn call_under_lease(
+        &self,
+        call: &StoredCall,
+        trace: Option<TraceContext>,
+        runner: &Runner,
+    ) -> (Outcome, String) {
         let node = &runner.queue.node;
         let ClaimedJob { id, history, .. } = &self.job;
         let lease_lost = |loss| match loss {
@@ -118,7 +137,9 @@ impl Attempt {
         }
 
         let job_header = format!("{id} {} {}", history.attempts, history.max_attempts);
-        let headers = [(JOB_HEADER, job_header.as_str())];
+        let trace = trace.map(|trace| trace.to_string());
+        let mut headers = vec![(JOB_HEADER, job_header.as_str())];
+        headers.extend(trace.as_deref().map(|trace| (TRACEPARENT_HEADER, trace)));
         let mut response = pin!(call.make_with_headers(node, call.timeout_on(node), &headers));
         // Many calls finish in their first poll, and need no timer.
         let first_poll = std::future::poll_fn(|cx| Poll::Ready(response.as_mut().poll(cx))).await;
@@ -150,6 +171,20 @@ impl Attempt {
             }
             (outcome, Err(error)) => (outcome, error.to_string()),
         }
+    }
+}
+
+fn work_outcome(outcome: Outcome) -> WorkOutcome {
+    match outcome {
+        Outcome::Done => WorkOutcome::Succeeded,
+        // The handler has decided that the job itself is invalid.
+        Outcome::Discarded => WorkOutcome::ClientError,
+        Outcome::Failed => WorkOutcome::Failed("handler"),
+        Outcome::TimedOut => WorkOutcome::Failed("timeout"),
+        Outcome::Lost => WorkOutcome::Failed("lost"),
+        Outcome::Rejected => WorkOutcome::Failed("not_accepted"),
+        Outcome::Busy(_) => WorkOutcome::Rejected,
+        Outcome::Snoozed(_) | Outcome::Released | Outcome::Interrupted => WorkOutcome::Cancelled,
     }
 }
 

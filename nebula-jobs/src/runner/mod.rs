@@ -40,7 +40,11 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(500);
 const MAX_RELEASE_TIME: Duration = Duration::from_secs(1);
 /// How long after the grace period a runner may still try to store results.
 const STOP_MARGIN: Duration = Duration::from_secs(5);
-/// Interval for counting the jobs and for deleting expired unique keys.
+/// The shortest interval for counting the jobs.
+const MIN_COUNT_INTERVAL: Duration = Duration::from_secs(10);
+/// Counting a large table takes at most one part in this many of a connection's time.
+const COUNT_PAUSE_FACTOR: u32 = 100;
+/// Interval for deleting expired unique keys.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs jobs for the lifetime of its service.
@@ -100,6 +104,7 @@ async fn run(queue: Arc<Queue>, stop: CancellationToken) {
             runner.listen::<JobsCancelled>(|| runner.leases.renew_now()),
             runner.cancel_calls_after_grace(),
             runner.maintain(),
+            runner.count_jobs(),
         )
     };
     let renewer_runner = Arc::clone(&runner);
@@ -172,11 +177,24 @@ impl Runner {
     }
 
     /// Never returns.
+    async fn count_jobs(&self) {
+        // Exported gauges must stay fresh, whatever that costs.
+        let max_interval = MAINTENANCE_INTERVAL * if cfg!(feature = "metrics") { 1 } else { 20 };
+        let mut backlogs;
+        loop {
+            let started = Instant::now();
+            backlogs = metrics::report_counts(&self.queue).await;
+            self.queue.health.record(&self.queue.name, "count jobs", &backlogs);
+            sleep((started.elapsed() * COUNT_PAUSE_FACTOR).clamp(MIN_COUNT_INTERVAL, max_interval))
+                .await;
+        }
+    }
+
+    /// Never returns.
     async fn maintain(&self) {
         let Queue { name, store, health, .. } = &*self.queue;
         let mut warned_methods = BTreeSet::new();
         loop {
-            health.record(name, "count jobs", &metrics::report_counts(&self.queue).await);
             self.warn_of_unknown_methods(&mut warned_methods);
             sleep(MAINTENANCE_INTERVAL).await;
             let mut has_more = Ok(true);

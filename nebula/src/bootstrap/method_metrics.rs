@@ -6,7 +6,7 @@ use macula::MethodCalls;
 use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
 
 use crate::contract::is_internal_service;
-use crate::service::activity::RunningSummary;
+use crate::work::running::RunningSummary;
 
 /// Maximum number of methods per metric. Calls by name may use any name.
 const MAX_METHODS: usize = 2048;

@@ -22,6 +22,10 @@ use crate::hubs::cache::Locations;
 use crate::routing::router::Routers;
 use crate::service::served::ServedService;
 use crate::service::slot::ServiceSlots;
+use crate::work::WorkLog;
+use crate::work::logic::series::WINDOW;
+#[cfg(feature = "metrics")]
+use crate::work::metrics::WorkMetrics;
 
 /// Watches one node as long as it runs.
 pub(super) struct NodeMonitor {
@@ -29,6 +33,11 @@ pub(super) struct NodeMonitor {
     routers: Arc<Routers>,
     statistics: Arc<CallStatistics>,
     locations: Arc<Locations>,
+    work: Arc<WorkLog>,
+    /// The number of samples so far, one per second.
+    ticks: u64,
+    #[cfg(feature = "metrics")]
+    work_metrics: WorkMetrics,
     /// The services and methods that had an adaptive limit at the last sample.
     limited_methods: BTreeSet<(&'static str, &'static str)>,
     recorder: HistoryRecorder,
@@ -45,6 +54,7 @@ impl NodeMonitor {
         routers: Arc<Routers>,
         statistics: Arc<CallStatistics>,
         locations: Arc<Locations>,
+        work: Arc<WorkLog>,
         recorder: HistoryRecorder,
     ) -> Self {
         let _ = node;
@@ -53,6 +63,10 @@ impl NodeMonitor {
             routers,
             statistics,
             locations,
+            work,
+            ticks: 0,
+            #[cfg(feature = "metrics")]
+            work_metrics: WorkMetrics::new(node),
             limited_methods: BTreeSet::new(),
             recorder,
             #[cfg(feature = "metrics")]
@@ -65,6 +79,28 @@ impl NodeMonitor {
     fn application_services(&self) -> impl Iterator<Item = Arc<ServedService>> + use<> {
         let services = self.slots.all().into_iter();
         services.filter(|served| !is_internal_service(served.info().service_name()))
+    }
+
+    /// Ticks the meters, and closes their window when it is due.
+    fn advance_work(&mut self, mesh: &Mesh, history: &ServedCallHistory) {
+        self.work.meters().iter().for_each(|meter| meter.tick());
+        self.ticks += 1;
+        if !self.ticks.is_multiple_of(WINDOW.as_secs()) {
+            return;
+        }
+        for calls in history.totals(mesh) {
+            if calls.counts.ended + calls.counts.refused > 0
+                && !is_internal_service(&calls.service)
+                && let Some(served) = self.slots.served(&calls.service)
+                && let Some(method) =
+                    served.info().methods().iter().find(|it| it.method_name() == calls.method)
+            {
+                served.meter(method.position()).set_call_totals(calls.counts);
+            }
+        }
+        self.work.close_window(Instant::now());
+        #[cfg(feature = "metrics")]
+        self.work_metrics.refresh(&self.work, Instant::now());
     }
 
     /// Logs the adaptive limits that were set or removed since the last sample.
@@ -102,15 +138,14 @@ impl ClusterObserver for NodeMonitor {
         let mut running = BTreeMap::new();
         for served in self.application_services() {
             let service = served.info().service_name();
-            let activity = served.activity();
-            let running_by_method = activity.running(now);
             for info in served.info().methods() {
+                let meter = served.activity().get(info.position());
                 let mut counts = CallCounts::default();
-                counts.errors = activity.take_errors(info.position());
+                counts.errors = meter.map_or(0, |meter| meter.take_remote_errors());
                 if counts.errors > 0 {
                     history.add(service, info.method_name(), &counts);
                 }
-                let mut summary = running_by_method[usize::from(info.position())];
+                let mut summary = meter.map(|meter| meter.running(now)).unwrap_or_default();
                 if info.has_streams() {
                     summary.oldest = Duration::ZERO;
                 }
@@ -147,7 +182,7 @@ impl ClusterObserver for NodeMonitor {
             self.gauges.refresh(mesh, &self.slots, self.recorder.missing_node_count());
             self.methods.set_served(history.totals(mesh));
         }
-        let _ = history;
+        self.advance_work(mesh, history);
     }
 
     fn on_refresh(&mut self, mesh: &Mesh, nodes: Nodes) {

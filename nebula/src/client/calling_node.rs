@@ -40,6 +40,7 @@ use crate::payload::dropped_fields::DroppedFieldLog;
 use crate::service::sequencer::Sequencer;
 use crate::service::served::ServedService;
 use crate::service::slot::ServiceSlots;
+use crate::work::WorkLog;
 
 /// The state of a node that its calls share: the mesh, the known nodes, and the limits.
 pub(crate) struct CallingNode {
@@ -60,6 +61,7 @@ pub(crate) struct CallingNode {
     /// The contracts of this node's services and clients.
     pub(crate) contracts: Arc<ContractRegistry>,
     pub(crate) dropped_fields: Arc<DroppedFieldLog>,
+    pub(crate) work: Arc<WorkLog>,
     /// The topology, if the node has one.
     pub(crate) topology: TopologyCell,
     pub(crate) routing: RoutingTable,

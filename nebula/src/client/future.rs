@@ -187,7 +187,7 @@ impl<'a> UnicastState<'a> {
                 },
                 Self::Inline(call) => match ready!(call.poll(payload, cx)) {
                     Ok(headers) => {
-                        report_reply(&call.spec, &call.start, headers, payload);
+                        report_reply(&call.spec, &call.start, headers, payload, None);
                         break Ok(());
                     }
                     Err(local_start) => {
@@ -252,7 +252,7 @@ fn begin<'a>(
                 }
                 _ => match run_inline((&served, method_index), local_node, &start, payload, cx) {
                     Ok(headers) => {
-                        report_reply(spec, &start, headers, payload);
+                        report_reply(spec, &start, headers, payload, Some((&served, method_index)));
                         return ControlFlow::Break(Ok(()));
                     }
                     Err(local_start) => local_start,

@@ -197,6 +197,9 @@ fn begin_span(
         (None, None) => TraceContext::current(),
     };
     let call_span = new_span(parent);
+    if let Some(local_node) = client_state.backend.node() {
+        local_node.work.link(call_span, parent);
+    }
     if options.continues_trace() {
         options.set_header(trace::TRACEPARENT_HEADER, &call_span.to_string())
     } else {

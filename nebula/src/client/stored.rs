@@ -18,9 +18,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use macula::rpc::Headers;
 use macula::rpc::admission::{PRIORITY_HEADER, Priority};
-use nebula_codec::Format;
-use nebula_codec::text::{MAX_TEXT, text_of};
-use nebula_codec::wire::{Malformed, Unencodable, decode, split_result};
+
+use nebula_codec::text::text_of;
+use nebula_codec::wire::{Malformed, Unencodable, split_result};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -36,18 +36,18 @@ use crate::client::options::Options;
 use crate::client::state::ClientState;
 use crate::cluster::Selector;
 use crate::context::OuterCall;
+use crate::context::trace::{TRACEPARENT_HEADER, parent_span};
 use crate::contract::MethodInfo;
 use crate::contract::bridges::VIA_HEADER;
 use crate::contract::limits::TIMEOUT_MAX;
 use crate::error::Error;
 use crate::payload::codec::CallCodec;
+use crate::payload::error_text::error_text;
 use crate::payload::method::{self, Idempotent};
 use crate::payload::stored::STORED_HEADER;
 use crate::payload::streams::SentToMany;
 use crate::payload::types::TypesKey;
 use crate::payload::values::{CallPayload, CallValues, TypedPayload};
-use crate::remote_error::RemoteError;
-use crate::status::Status;
 
 /// A serializable call that can be stored, and made later by any node. The `nebula-jobs` crate
 /// keeps such calls in Postgres.
@@ -55,7 +55,7 @@ use crate::status::Status;
 /// It is created from a call of an `idempotent` method without streams, and keeps the call's
 /// arguments, headers, trace, selector, timeout and number of extensions. Other releases can make
 /// it, subject to the rules for changing a contract. Encode it in a format with field names, such
-/// as [`Format::Cbor`], because later releases may add fields. Interceptors run when the call is
+/// as [`Format::Cbor`](crate::codec::Format::Cbor), because later releases may add fields. Interceptors run when the call is
 /// made, not when it is created.
 ///
 /// ```
@@ -204,9 +204,15 @@ impl StoredCall {
         // A stored call runs in the background, so it does not inherit the enclosing call's
         // priority.
         inherited_headers.remove(PRIORITY_HEADER);
-        let (headers, error) =
+        let (mut headers, error) =
             headers::merge(client_state.options.headers(), options.headers(), &inherited_headers);
         error.map_or(Ok(()), Err)?;
+        // Storing a call has no span, so its attempts are children of the enclosing span.
+        if options.header_or(&client_state.options, TRACEPARENT_HEADER).is_none()
+            && let Some(parent) = parent_span(&inherited_headers)
+        {
+            headers.insert_optional(TRACEPARENT_HEADER, &parent.to_string());
+        }
         let defaults = spec.defaults().limits;
         let now = Instant::now();
         let limits = defaults.with(options.timeout, options.max_extensions).unwrap_or(defaults);
@@ -275,7 +281,7 @@ impl StoredCall {
         self.fallible
     }
 
-    /// The arguments, as a map in [`Format::Cbor`] whose keys are their names.
+    /// The arguments, as a map in [`Format::Cbor`](crate::codec::Format::Cbor) whose keys are their names.
     pub fn args(&self) -> &[u8] {
         &self.args
     }
@@ -416,15 +422,6 @@ impl CallPayload for StoredPayload {
     }
 
     fn open(&mut self, _: &mut dyn Any) {}
-}
-
-fn error_text(error: &[u8]) -> String {
-    let mut text = decode::<String>(error, Format::Cbor)
-        .or_else(|_| decode::<RemoteError>(error, Format::Cbor).map(|error| format!("{error:#}")))
-        .or_else(|_| decode::<Status>(error, Format::Cbor).map(|status| status.to_string()))
-        .unwrap_or_else(|_| text_of(error));
-    text.truncate(text.floor_char_boundary(MAX_TEXT));
-    text
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use crate::client::state::ClientState;
 use crate::client::statistics::OutgoingCalls;
 use crate::cluster::Selector;
 use crate::node::Node;
-use crate::service::activity::RunningSummary;
+use crate::work::running::RunningSummary;
 
 /// Returns the length of the window, and the methods with recent or running calls.
 pub(super) fn served_calls(node: &Node) -> (Duration, Vec<MethodReport>) {
@@ -49,9 +49,9 @@ fn running_calls(node: &Node) -> BTreeMap<(String, String), RunningSummary> {
     let mut methods = BTreeMap::new();
     let services = node.calling_node().slots.all().into_iter();
     for served in services.filter(|it| !super::is_internal_service(it.info().service_name())) {
-        let by_method_index = served.activity().running(Instant::now());
         for info in served.info().methods() {
-            let mut summary = by_method_index[usize::from(info.position())];
+            let Some(meter) = served.activity().get(info.position()) else { continue };
+            let mut summary = meter.running(Instant::now());
             // Streams may run for days.
             summary.long_running *= u32::from(!info.has_streams());
             let name = (served.info().service_name().to_owned(), info.method_name().to_owned());

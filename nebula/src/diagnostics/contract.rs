@@ -16,17 +16,19 @@ use crate::client::calling_node::FailedCall;
 use crate::client::route_view::RouteView;
 use crate::client::statistics::OutgoingCalls;
 use crate::cluster::logic::contract_conflict::ContractConflict;
+use crate::context::Context;
 use crate::keyed::ObjectsReport;
 use crate::node::history::ClusterHistory;
 use crate::node::history::departures::Departure;
 use crate::node::history::figures::PastFigures;
+use crate::work::report::{WorkReport, WorkSamples};
 
 /// Node diagnostics. Served by every node that is not hidden.
 #[service(global, name = "nebula.node", max_concurrent = 112)]
 pub(crate) trait NodeDiagnostics {
     /// Returns the node's recent activity.
     #[api(idempotent, timeout = "5s")]
-    async fn report(&self) -> NodeReport;
+    async fn report(&self, cx: &Context) -> NodeReport;
 
     /// Streams the events of this name that the node publishes from now on, filtered by a key
     /// pattern.
@@ -41,7 +43,7 @@ pub(crate) trait NodeDiagnostics {
 
     /// Fetches the report of another node, if that node is reachable from this one.
     #[api(idempotent, timeout = "5s", max_concurrent = 48)]
-    async fn report_of(&self, node: NodeId) -> Option<NodeReport>;
+    async fn report_of(&self, cx: &Context, node: NodeId) -> Option<NodeReport>;
 
     /// Returns the membership changes that this node knows of.
     #[api(idempotent, timeout = "5s")]
@@ -92,6 +94,10 @@ pub(crate) trait NodeDiagnostics {
     /// and one whose prefix covers the name. Not supported up to 0.1.1.
     #[api(idempotent, timeout = "5s", max_concurrent = 4)]
     async fn leaf_certificates(&self, name: String) -> Vec<(Certificate, Vec<NodeId>)>;
+
+    /// Returns samples of work, filtered by name and trace. Not supported up to 0.1.1.
+    #[api(idempotent, timeout = "5s", max_concurrent = 4)]
+    async fn samples(&self, name: Option<String>, trace_id: Option<String>) -> WorkSamples;
 }
 
 /// A node's recent activity.
@@ -148,6 +154,10 @@ pub struct NodeReport {
     /// `None` unless the node is a hub.
     #[serde(default)]
     pub hub: Option<HubReport>,
+    /// The work of the last ten minutes: up to 512 entries, unhealthy ones first, then the busiest.
+    /// `None` from nodes up to 0.1.1.
+    #[serde(default)]
+    pub work: Option<Vec<WorkReport>>,
 }
 
 /// A service of a node.
@@ -208,7 +218,7 @@ pub struct MethodReport {
     /// The subset of `running` that has run for at least 10 s. 0 for a method with streams.
     #[serde(default)]
     pub long_running: u32,
-    /// The age of the oldest running call, up to a second too low.
+    /// The age of the oldest running call.
     #[serde(default)]
     pub oldest: Duration,
 }

@@ -34,6 +34,8 @@ mod exclusion;
 mod hub;
 mod node;
 mod recorder;
+#[doc(hidden)]
+pub mod recording;
 mod service;
 
 pub use macula::{Incident, IncidentCause, IncidentKind};
@@ -46,6 +48,8 @@ pub use crate::contract::is_internal_service;
 pub use crate::node::history::ClusterHistory;
 pub use crate::node::history::departures::Departure;
 pub use crate::node::history::figures::PastFigures;
+pub use crate::work::report::{WorkCounts, WorkKind, WorkReport, WorkSample, WorkSamples};
+pub use crate::work::rules::WorkCondition;
 pub use contract::{MethodReport, NodeReport, PublishedEvents, RefusedPeer, ServiceReport};
 #[cfg(feature = "json")]
 pub(crate) use event_schema::describe_event;

@@ -11,7 +11,7 @@ use crate::client::error::CallError;
 use crate::cluster::Selector;
 #[cfg(feature = "json")]
 use crate::diagnostics::{EventWatch, describe_event};
-use crate::diagnostics::{NodeReport, RouteView, client};
+use crate::diagnostics::{NodeReport, RouteView, WorkSamples, client};
 use crate::keyed::ObjectsReport;
 use crate::node::cluster::ClusterHandle;
 use crate::node::history::ClusterHistory;
@@ -31,6 +31,43 @@ impl ClusterHandle<'_> {
     /// Returns the usual call errors. Nodes running 0.1.0-alpha do not support this call.
     pub async fn report(self, node: NodeId) -> Result<NodeReport, CallError> {
         client::report(self.0, node).await
+    }
+
+    /// Fetches a node's samples of slow, failed, running and recorded work. `name` selects the work
+    /// of one [name](crate::diagnostics::WorkKind), and `trace_id` that of one trace, given as 32
+    /// lowercase hexadecimal digits.
+    ///
+    /// A node keeps 2,048 samples in memory, and shares them fairly among the names. Of each name,
+    /// it keeps the first eight failures in 5 s and then fewer and fewer, and likewise for errors
+    /// and slow units. A slow call outside any trace is noticed only if it spans the node's
+    /// once-per-second check, and a call that never awaits is not noticed as slow.
+    ///
+    /// This method is cancel safe.
+    ///
+    /// ```
+    /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
+    /// for sample in node.cluster().samples(node.id(), Some("Users.find"), None).await?.samples {
+    ///     println!("{} after {:?}: {}", sample.outcome, sample.duration, sample.error);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the usual call errors. Under a policy, the caller must be an administrator. Nodes up
+    /// to 0.1.1 do not support this call.
+    pub async fn samples(
+        self,
+        node: NodeId,
+        name: Option<&str>,
+        trace_id: Option<&str>,
+    ) -> Result<WorkSamples, CallError> {
+        if node == self.0.id() {
+            return Ok(self.0.work().samples(name, trace_id));
+        }
+        let client = NodeDiagnosticsClient::new(self.0);
+        client.samples(name.map(Into::into), trace_id.map(Into::into)).to(node).no_wait().await
     }
 
     /// For `nebula revoke`: asks another hub for the certificates of its leaves that have this name

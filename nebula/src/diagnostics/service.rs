@@ -8,6 +8,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::{self, Stream};
 use macula::identity::NodeId;
 use macula::trust::Certificate;
+use macula::trust::access::Permission;
 use nebula_supervisor::lifecycle::ServiceState;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -19,6 +20,8 @@ use super::contract::{
 use super::drain::{drain, exported_services, resume};
 use super::hub;
 use crate::client::route_view::RouteView;
+use crate::context::Context;
+use crate::contract::DIAGNOSTICS_SERVICE;
 use crate::keyed::ObjectsReport;
 use crate::keyed::report::ActorList;
 use crate::node::Node;
@@ -28,6 +31,7 @@ use crate::node::history::figures::PastFigures;
 use crate::pubsub::{EventCopy, EventTap, WantedEvents, published_events};
 use crate::service::instance::ServiceHandle;
 use crate::shared::storage_error;
+use crate::work::report::WorkSamples;
 
 /// How often an event stream polls for new types and for node shutdown.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -49,9 +53,9 @@ impl DiagnosticsService {
 }
 
 impl NodeDiagnostics for DiagnosticsService {
-    async fn report(&self) -> NodeReport {
+    async fn report(&self, cx: &Context) -> NodeReport {
         // The node is absent only during startup and shutdown.
-        self.node().map_or_else(NodeReport::empty, |node| report(&node))
+        self.node().map_or_else(NodeReport::empty, |node| redacted(report(&node), &node, cx))
     }
 
     async fn events(&self, name: String, key: Option<String>) -> impl Stream<Item = TappedEvent> {
@@ -65,8 +69,15 @@ impl NodeDiagnostics for DiagnosticsService {
         stream::iter(self.node().map(|node| events(node, filter))).flatten()
     }
 
-    async fn report_of(&self, node: NodeId) -> Option<NodeReport> {
-        NodeDiagnosticsClient::new(&self.node()?).report().to(node).no_wait().await.ok()
+    async fn report_of(&self, cx: &Context, target: NodeId) -> Option<NodeReport> {
+        let node = self.node()?;
+        let report = NodeDiagnosticsClient::new(&node).report().to(target).no_wait().await.ok()?;
+        Some(redacted(report, &node, cx))
+    }
+
+    async fn samples(&self, name: Option<String>, trace_id: Option<String>) -> WorkSamples {
+        let find = |node: Node| node.work().samples(name.as_deref(), trace_id.as_deref());
+        self.node().map(find).unwrap_or_default()
     }
 
     async fn cluster_history(&self) -> ClusterHistory {
@@ -123,6 +134,15 @@ impl NodeDiagnostics for DiagnosticsService {
     }
 }
 
+/// Removes the samples from a report, unless the caller may fetch samples.
+fn redacted(mut report: NodeReport, node: &Node, cx: &Context) -> NodeReport {
+    let needed = Permission::Administer(DIAGNOSTICS_SERVICE, "samples");
+    if cx.caller().is_none_or(|caller| node.mesh().denial(caller.id, needed).is_some()) {
+        report.work.iter_mut().flatten().for_each(|work| work.examples.clear());
+    }
+    report
+}
+
 /// Streams the matching events that a node publishes, until the node stops.
 pub(super) fn events(node: Node, filter: WantedEvents) -> impl Stream<Item = TimedEvent> + Send {
     let mut ticks = interval(POLL_INTERVAL);
@@ -166,6 +186,7 @@ impl NodeReport {
             unreachable: Vec::new(),
             trust: None,
             hub: None,
+            work: Some(Vec::new()),
         }
     }
 }
@@ -187,6 +208,7 @@ pub(super) fn report(node: &Node) -> NodeReport {
         unreachable: unreachable_peers(node),
         trust: Some(node.mesh().trust_status()),
         hub: hub::report(node.mesh()),
+        work: Some(node.work().report(tokio::time::Instant::now())),
         refused_calls: refused_calls.map(|(reason, count)| (reason.to_owned(), count)).collect(),
         failed_calls: node.calling_node().failed_calls.read(),
         refused_peers: refused_peers

@@ -107,8 +107,12 @@ impl<T: Send + 'static> KeyedHandler<T> {
         let admitted = match self.admission.take() {
             Some(CallAdmission::Admitted(turn, slot)) => Ok((turn, slot)),
             Some(CallAdmission::Queued(mut waiting)) => match waiting.poll_unpin(task_cx) {
-                Poll::Ready(admitted) => admitted,
+                Poll::Ready(admitted) => {
+                    self.cx.control().end_wait();
+                    admitted
+                }
                 Poll::Pending => {
+                    self.cx.control().begin_wait(Instant::now());
                     self.admission = Some(CallAdmission::Queued(waiting));
                     return Poll::Pending;
                 }

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use macula::rpc::Headers;
 use macula::text::Safe;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument as _;
 
 use super::Key;
 use super::actors::Actors;
@@ -21,6 +21,9 @@ use super::logic::table::TICK;
 use super::supervise::supervise;
 use super::turn::Turn;
 use crate::contract::limits::TIMEOUT_DEFAULT;
+use crate::work::guard::WorkStart;
+use crate::work::meter::WorkMeter;
+use crate::work::report::WorkKind;
 
 const MIN_PERIOD: Duration = Duration::from_millis(1);
 
@@ -157,12 +160,26 @@ impl<T: Send + 'static> Actors<T> {
         }
     }
 
+    fn timer_meter(&self) -> Arc<WorkMeter> {
+        let host =
+            self.host_context().and_then(|it| Some((it.host.node()?, it.info.service_name())));
+        host.map_or_else(WorkMeter::unreported, |(node, service)| {
+            node.work().meter(WorkKind::Actor, &format!("{service} (timers)"))
+        })
+    }
+
     async fn fire<F: for<'a> TimerMethod<'a, T>>(&self, mut turn: Turn<T>, key: &Key, method: &F) {
         let deadline = Instant::now() + self.info.default_timeout().unwrap_or(TIMEOUT_DEFAULT);
-        let scope = self.scope(key.as_str(), deadline, Headers::new());
+        let work = self
+            .timer_meter()
+            .begin(WorkStart { key: Some(key.as_str().to_owned()), ..WorkStart::default() });
+        let scope = self.scope(key.as_str(), deadline, work.inherited_headers());
         let lock = turn.lock();
         let actor = turn.begin();
-        match supervise(scope, (deadline, lock), async move { method(actor).await }).await {
+        let run = supervise(scope, (deadline, lock), async move { method(actor).await });
+        let result = run.instrument(work.span().clone()).await.map_err(|cause| cause.to_string());
+        work.finish_with(&result);
+        match result {
             Ok(()) => turn.end(),
             Err(cause) => tracing::error!(
                 target: "nebula::keyed::objects",

@@ -4,19 +4,23 @@
 use std::any::Any;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use nebula_supervisor::children::Outcome;
 use tokio::task::AbortHandle;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::last_run::{LastRun, LastRunStore};
 use super::session::{LockManager, LockPurpose};
 use super::{Acquire, FencingToken, LockError};
 use crate::builtin::spawn;
 use crate::node::Node;
+use crate::work::guard::WorkStart;
+use crate::work::meter::WorkMeter;
+use crate::work::report::WorkKind;
 
 /// Retry delay after the voters did not respond.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -58,6 +62,8 @@ where
     // A zero period would starve other tasks.
     let period = period.max(Duration::from_millis(1));
     let mut logged_error = None;
+    let meter = node.work().meter(WorkKind::Periodic, &name);
+    meter.set_period(period);
     let admitted = &node.server().admitted;
     let is_stopping = || node.mesh().is_draining() || admitted.is_closed();
     while !is_stopping() {
@@ -110,7 +116,12 @@ where
                 }
                 let current_run = LastRun::begin();
                 is_running.store(true, Ordering::Relaxed);
-                if let Err(error) = admitted.track(run(&job, lock.token())).await {
+                let work = meter.begin(WorkStart::default());
+                let started = report_overdue_run(&meter, period);
+                let result = admitted.track(work.scope(run(&job, lock.token()))).await;
+                drop(started);
+                work.finish_with(&result);
+                if let Err(error) = result {
                     tracing::error!(
                         target: "nebula::lock::jobs",
                         job = name,
@@ -139,6 +150,19 @@ where
             );
         }
     }
+}
+
+/// Reports the next run as the job's backlog once it is due, until the returned start is dropped.
+fn report_overdue_run(meter: &WorkMeter, period: Duration) -> Arc<Instant> {
+    let started = Arc::new(Instant::now());
+    let run = Arc::downgrade(&started);
+    meter.set_backlog(move |now| {
+        let elapsed = run.upgrade().map(|started| now.saturating_duration_since(*started));
+        elapsed
+            .and_then(|it| it.checked_sub(period))
+            .map_or_else(Default::default, |late| (1, late))
+    });
+    started
 }
 
 /// Runs the job once. Returns the message of its error or panic.

@@ -29,6 +29,12 @@ pub trait ErrorCodec<E>: 'static {
         None
     }
 
+    /// The whole status of the error, if the application has given it one.
+    fn declared_status(error: &E) -> Option<Status> {
+        let _ = error;
+        None
+    }
+
     /// The hash of the shape of the error.
     fn shape() -> Result<u64, ShapeError>
     where
@@ -66,6 +72,10 @@ impl<E: IntoStatus + Send + 'static> ErrorCodec<E> for StatusError {
         // intends clients to see it.
         (TypeId::of::<E>() != TypeId::of::<String>()).then(|| error.public())
     }
+
+    fn declared_status(error: &E) -> Option<Status> {
+        (TypeId::of::<E>() != TypeId::of::<String>()).then(|| error.status())
+    }
 }
 
 /// The error is sent as a [`RemoteError`], from which the caller rebuilds the declared type `E`.
@@ -81,6 +91,10 @@ impl<E: From<RemoteError> + Send + 'static> ErrorCodec<RemoteError> for RebuiltE
 
     fn status(error: &RemoteError) -> Option<Status> {
         Some(error.public())
+    }
+
+    fn declared_status(error: &RemoteError) -> Option<Status> {
+        error.declared_status()
     }
 }
 

@@ -4,6 +4,7 @@ pub(crate) mod args;
 pub(crate) mod codec;
 pub(crate) mod dropped_fields;
 pub(crate) mod error_codec;
+pub(crate) mod error_text;
 pub(crate) mod load_report;
 pub(crate) mod method;
 #[cfg(feature = "json")]

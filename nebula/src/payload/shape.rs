@@ -75,6 +75,12 @@ pub trait ShapeOf<R>: Send + Sync + 'static {
         let _ = reply;
         None
     }
+    /// The whole status of a reply, if it is an error to which the application has given one.
+    fn declared_status(reply: &R) -> Option<Status> {
+        let _ = reply;
+        None
+    }
+
     /// Like `error_status`, for an item of a streaming reply.
     fn item_status(item: &dyn Any) -> Option<Status> {
         let _ = item;
@@ -183,6 +189,10 @@ impl<T: Wire, E: Wire, C: ErrorCodec<E>> ShapeOf<Result<T, E>> for Shape<true, C
 
     fn error_status(reply: &Result<T, E>) -> Option<Status> {
         C::status(reply.as_ref().err()?)
+    }
+
+    fn declared_status(reply: &Result<T, E>) -> Option<Status> {
+        C::declared_status(reply.as_ref().err()?)
     }
 }
 

@@ -42,7 +42,6 @@ use crate::payload::streams::input::{InputSlot, MethodInput};
 use crate::payload::streams::item::ItemDecoder;
 #[cfg(feature = "json")]
 use crate::payload::streams::item_errors::WriteStatus;
-#[cfg(feature = "json")]
 use crate::status::Status;
 #[cfg(feature = "json")]
 use crate::status::withheld::with_public_reply;
@@ -81,6 +80,9 @@ pub(crate) trait TypedPayload: CallPayload {
     /// Returns the service name, and the function that encodes a stream item's public status.
     #[cfg(feature = "json")]
     fn item_status(&self) -> (&'static str, WriteStatus);
+    /// Returns the [declared status](ShapeOf::declared_status) of the reply.
+    fn declared_status(&self) -> Option<Status>;
+
     /// Returns samples of the reply, encoded with field names.
     fn reply_samples(&self) -> Vec<Vec<u8>>;
     /// Returns the functions used to infer the method's schemas; `None` for nebula's internal
@@ -253,6 +255,10 @@ impl<M: Method> TypedPayload for CallValues<M> {
     #[cfg(feature = "json")]
     fn item_status(&self) -> (&'static str, WriteStatus) {
         (M::INFO.service_name(), |item, out| write_item_status(M::Shape::item_status, item, out))
+    }
+
+    fn declared_status(&self) -> Option<Status> {
+        M::Shape::declared_status(self.reply.as_ref()?)
     }
 
     fn reply_samples(&self) -> Vec<Vec<u8>> {

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::contract::{CLUSTER_HEADER, EventWorkerClient, HandleReply};
-use super::group_worker::{CAPACITY_PROBE, CONCURRENCY_METADATA};
+use super::group_worker::{CAPACITY_PROBE, CONCURRENCY_METADATA, QUEUED_HEADER, group_meter};
 use super::leaves::receive::{LEAF_HEADER, leaf_header};
 use super::logic::balancer::{WorkerBalancer, WorkerId};
 use super::logic::group_queue::{DispatchFailure, GroupJob};
@@ -29,6 +29,7 @@ use crate::client::tracked::TrackedAttempt;
 use crate::cluster::instances::ServiceInstance;
 use crate::node::Node;
 use crate::routing::outcome::Outcome;
+use crate::work::meter::WorkMeter;
 
 /// Delay before an unreachable worker is probed again.
 const PROBE_RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -61,6 +62,8 @@ pub(super) async fn dispatch_to_workers(
             return;
         }
     };
+    let meter = group_meter(&node, topic.info.name, &group);
+    report_backlog(&meter, &topic, group.clone());
     let mut calls = FuturesUnordered::new();
     let mut probes = FuturesUnordered::new();
     let mut workers = WorkerBalancer::default();
@@ -111,6 +114,11 @@ pub(super) async fn dispatch_to_workers(
                     if !job.is_withdrawn() {
                         let event = topic.info.name;
                         let error = &job.error;
+                        meter.count_losses(
+                            "unreadable",
+                            1,
+                            &format_args!("no worker can decode the event: {error}"),
+                        );
                         tracing::warn!(
                             target: "nebula::pubsub::group_sender",
                             event,
@@ -125,6 +133,11 @@ pub(super) async fn dispatch_to_workers(
                 None => break,
             }
         }
+        let dropped = queue.with(|group| {
+            group.queue.stamp(Instant::now());
+            std::mem::take(&mut group.queue.dropped)
+        });
+        meter.count_losses("dropped", dropped.unwrap_or(0), &"the publisher's queue overflowed");
         let state = queue.with(|group| {
             (group.has_workers, group.queue.has_next(), group.queue.has_undecodable())
         });
@@ -176,6 +189,7 @@ pub(super) async fn dispatch_to_workers(
                 topic.refresh_cached_flags();
                 if abandoned > 0 {
                     topic.metrics.dropped(abandoned as u64);
+                    meter.count_losses("dropped", abandoned as u64, &"the group has no workers");
                     let event = topic.info.name;
                     tracing::warn!(
                         target: "nebula::pubsub::group_sender",
@@ -195,6 +209,17 @@ pub(super) async fn dispatch_to_workers(
             }
         }
     }
+}
+
+fn report_backlog(meter: &WorkMeter, topic: &Arc<Topic>, group: String) {
+    let topic = Arc::downgrade(topic);
+    let read = move |now: Instant| {
+        let topic = topic.upgrade()?;
+        let outbox = topic.outbox.lock();
+        let queue = &outbox.groups.get(&group)?.queue;
+        Some((queue.backlog() as u64, now.saturating_duration_since(queue.oldest()?)))
+    };
+    meter.set_backlog(move |now| read(now).unwrap_or_default());
 }
 
 /// The workers of this node while it shuts down. They are no longer listed, but still handle this
@@ -273,10 +298,15 @@ async fn dispatch(
     if queue.topic.is_relay() {
         call = call.header(LEAF_HEADER, leaf_header(&job.event));
     }
-    let result = match job.event.trace() {
-        Some(trace) => call.header("traceparent", trace.to_string()).await,
-        None => call.await,
-    };
+    let queued_ms = job.queued_at.map_or(0, |at| at.elapsed().as_millis());
+    if queued_ms > 0 {
+        call = call.header(QUEUED_HEADER, queued_ms.to_string());
+    }
+    if let Some(trace) = job.event.trace() {
+        call = call.header("traceparent", trace.to_string());
+        call.spec.options.continue_trace();
+    }
+    let result = call.await;
     if let Some(mut tracked) = tracked {
         tracked.outcome = match &result {
             Ok(HandleReply::Done) => Outcome::Succeeded,

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::future::Future;
 use std::marker::PhantomData;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,9 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use nebula_codec::Format;
 use nebula_util::cancel::SpawnOnDrop;
-use tokio::time::sleep;
+use nebula_util::panics::panicked;
+use tokio::time::{Instant, sleep};
+use tracing::Instrument as _;
 
 use super::announce::announce_worker;
 use super::contract::{CLUSTER_HEADER, EventWorker, HandleReply};
@@ -26,8 +29,13 @@ use super::worker_slots::WorkerSlots;
 use crate::builtin::{StopHook, in_runtime};
 use crate::client::reply::NodeRef;
 use crate::context::Context;
+use crate::context::trace::parent_span;
 use crate::node::Node;
 use crate::service::instance::{Service, ServiceError, ServiceHandle};
+use crate::work::WorkLog;
+use crate::work::guard::WorkStart;
+use crate::work::meter::WorkMeter;
+use crate::work::report::WorkKind;
 
 /// The metadata key for a worker's concurrency. Workers of release 0.1.0-beta lack it, and do not
 /// immediately report that they are busy.
@@ -36,10 +44,17 @@ pub(super) const CONCURRENCY_METADATA: &str = "concurrency";
 /// 0.1.0-beta worker replies with a decode error as soon as it has a free slot.
 pub(super) const CAPACITY_PROBE: &[u8] = &[0xff];
 
+/// The header with the time that an event has waited on its publisher, in milliseconds.
+pub(super) const QUEUED_HEADER: &str = "nebula-queued";
 /// How often a worker checks the remaining time of a running handler.
 const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The extendable timeout that 0.1.0-beta publishers give a handler.
 const LEGACY_HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Workers record the handlers of a group, and publishers its backlog and its lost events.
+pub(super) fn group_meter(node: &Node, event: &str, group: &str) -> Arc<WorkMeter> {
+    node.work().meter(WorkKind::Event, &format!("{event}@{group}"))
+}
 
 /// Builder for joining a queue group: see [`Subscribe::group`](super::Subscribe::group).
 ///
@@ -51,7 +66,7 @@ const LEGACY_HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
 /// - A worker that fails far more events than the others is ejected like the provider of a service:
 ///   events wait for the others until a probe succeeds. The comparison needs about eight events that
 ///   the others have finished in the last 30 s.
-/// - Handlers have no timeout, and `nebula doctor` does not report one that hangs. After 24 hours,
+/// - Handlers have no timeout, but `nebula doctor` reports one that hangs. After 24 hours,
 ///   the publishing node logs that the event may have failed.
 #[must_use = "no events are handled until `.each(..)` is awaited"]
 pub struct JoinGroup<'n, E> {
@@ -96,6 +111,8 @@ impl<'n, E: Event> JoinGroup<'n, E> {
         let worker = WorkerService {
             slots: WorkerSlots::new(self.max_concurrent),
             event: E::INFO,
+            meter: group_meter(self.node, E::INFO.name, &self.group),
+            log: Arc::clone(&self.node.server().work),
             handle: Box::new(move |body, publisher, cx| {
                 let event = super::event::decode::<E>(&body, Format::Cbor, &dropped_fields)?;
                 let publisher = cx.header(LEAF_HEADER).map_or(Ok(publisher), |leaf| {
@@ -212,19 +229,41 @@ impl<E> fmt::Debug for JoinGroup<'_, E> {
     }
 }
 
+type HandlerFuture = BoxFuture<'static, Result<(), String>>;
+
 /// Decodes an event and starts its handler. Fails if the event cannot be decoded.
-type WorkerHandlerFn = dyn Fn(Bytes, NodeRef, &Context) -> Result<BoxFuture<'static, Result<(), String>>, String>
-    + Send
-    + Sync;
+type WorkerHandlerFn =
+    dyn Fn(Bytes, NodeRef, &Context) -> Result<HandlerFuture, String> + Send + Sync;
 
 /// The service of a worker.
 struct WorkerService {
     slots: Arc<WorkerSlots>,
     event: EventInfo,
+    meter: Arc<WorkMeter>,
+    log: Arc<WorkLog>,
     handle: Box<WorkerHandlerFn>,
 }
 
 impl WorkerService {
+    /// Runs a handler as a unit of work, in the publisher's trace.
+    fn record(&self, cx: &Context, arrived: Instant, handler: HandlerFuture) -> HandlerFuture {
+        let parent = cx.trace();
+        if let Some(span) = parent {
+            self.log.link(span, parent_span(cx.headers()));
+        }
+        let queued_ms = cx.header(QUEUED_HEADER).and_then(|it| it.parse::<u32>().ok());
+        let queued = Duration::from_millis(queued_ms.unwrap_or(0).into()) + arrived.elapsed();
+        let work = self.meter.begin(WorkStart { parent, queued, ..WorkStart::default() });
+        let run = async move {
+            let result = AssertUnwindSafe(work.scope(handler)).catch_unwind().await;
+            let result =
+                result.unwrap_or_else(|panic| Err(format!("the handler {}", panicked(panic))));
+            work.finish_with(&result);
+            result
+        };
+        run.in_current_span().boxed()
+    }
+
     async fn run(&self, cx: &Context, body: Bytes) -> HandleReply {
         let publisher = match cx.caller() {
             Some(caller) => NodeRef { id: caller.id, name: caller.name.as_ref().into() },
@@ -237,6 +276,7 @@ impl WorkerService {
                 HandleReply::Busy
             };
         }
+        let arrived = Instant::now();
         let is_legacy = cx.remaining() <= LEGACY_HANDLER_TIMEOUT;
         let Some(slot) = self.slots.take(publisher.id, is_legacy).await else {
             return HandleReply::Busy;
@@ -245,6 +285,7 @@ impl WorkerService {
             Ok(handler) => handler,
             Err(error) => return HandleReply::Unreadable(error),
         };
+        let handler = self.record(cx, arrived, handler);
         // Spawned, so that the handler is not aborted if the publisher leaves.
         let mut handler = tokio::spawn(slot.run(handler).boxed());
         let result = loop {

@@ -348,7 +348,7 @@ impl Topic {
         topic.info = EventInfo::new(name, 1);
         topic.service = topic.info.service();
         topic.type_keys = type_keys;
-        topic.metrics = TopicMetrics::new(node.name(), name);
+        topic.metrics = TopicMetrics::new(node, name);
         topic
     }
 

@@ -287,7 +287,7 @@ struct PendingPublish {
 
 impl PendingPublish {
     async fn publish(self, node: &Node) -> Result<Published, PublishError> {
-        let (span, trace) = begin_span(self.topic.info.name);
+        let (span, trace) = begin_span(node, self.topic.info.name);
         let published = self.publish_in_span(node, trace).instrument(span.clone()).await;
         end_span(&span, &published);
         published

@@ -307,6 +307,7 @@ impl SubscriptionGuard {
         }
         let id = subscribers.add(&subscriber).ok_or(SubscribeError::NodeStopped)?;
         drop(subscribers);
+        topic.report_backlog();
         topic.refresh_cached_flags();
         Ok(Self { topic: Arc::clone(topic), subscriber, node: node.clone(), id, leaf_task: None })
     }

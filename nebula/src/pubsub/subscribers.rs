@@ -7,10 +7,12 @@ use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
 use macula::identity::NodeId;
 use macula::sync::Mutex;
+use tokio::time::Instant;
 
 use super::logic::buffer::{BufferedEvent, Missed, SubscriptionBuffer};
 use super::logic::frames::EventFrame;
@@ -93,6 +95,8 @@ struct SubscriptionState {
     /// For each publisher whose retained events were fetched: its run id and the first sequence
     /// number to deliver.
     start_positions: BTreeMap<NodeId, (u64, u64)>,
+    /// When the backlog was first seen, unless the buffer has been read since.
+    unread_since: Option<Instant>,
     is_closed: bool,
 }
 
@@ -108,6 +112,7 @@ impl LocalSubscription {
             buffer,
             waker: None,
             start_positions: BTreeMap::new(),
+            unread_since: None,
             is_closed: false,
         });
         Self { key_selection, is_lossless, excluded_node, observer: None, state }
@@ -192,6 +197,7 @@ impl LocalSubscription {
         prefetched: &mut VecDeque<BufferEntry>,
     ) -> Poll<Option<bool>> {
         let mut state = self.state.lock();
+        state.unread_since = None;
         let was_full = state.buffer.is_full();
         prefetched.extend(std::iter::from_fn(|| state.buffer.pop()).take(TAKE_BATCH_SIZE));
         if !prefetched.is_empty() {
@@ -290,6 +296,16 @@ impl LocalSubscriptions {
 
     pub(super) fn len(&self) -> usize {
         self.all.len()
+    }
+
+    /// The buffered events, and the longest time for which a buffer has not been read.
+    pub(super) fn backlog(&self, now: Instant) -> (u64, Duration) {
+        self.all.values().fold((0, Duration::ZERO), |(events, longest), subscriber| {
+            let mut state = subscriber.state.lock();
+            let unread = state.buffer.len() as u64;
+            let since = if unread > 0 { *state.unread_since.get_or_insert(now) } else { now };
+            (events + unread, longest.max(now.saturating_duration_since(since)))
+        })
     }
 
     pub(super) fn observers(&self) -> Vec<Observer> {

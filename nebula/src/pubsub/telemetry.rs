@@ -1,6 +1,8 @@
 //! Per-event-type counters, which are no-ops without the `metrics` feature, and the publish span.
 //! Their names and fields are listed in `docs/reference/metrics.md`.
 
+use std::sync::Arc;
+
 use tracing::field::{Empty, display};
 use tracing::{Level, Span, debug_span, span_enabled};
 
@@ -8,10 +10,62 @@ use super::error::PublishError;
 use super::logic::buffer::MissedReason;
 use super::publish::Published;
 use crate::context::trace::TraceContext;
+use crate::node::Node;
+use crate::work::meter::WorkMeter;
+use crate::work::report::WorkKind;
+
+/// The counters of one event type, and the meter of its subscriptions.
+pub(super) struct TopicMetrics {
+    counters: TopicCounters,
+    pub(super) meter: Arc<WorkMeter>,
+}
+
+impl TopicMetrics {
+    pub(super) fn new(node: &Node, event: &'static str) -> Self {
+        Self {
+            counters: TopicCounters::new(node.name(), event),
+            meter: node.work().meter(WorkKind::Event, event),
+        }
+    }
+
+    pub(super) fn published(&self, is_received: bool, dropped: u64) {
+        self.counters.published(is_received, dropped);
+        self.meter.note_source();
+        if is_received {
+            self.meter.count_deliveries(1);
+        }
+    }
+
+    /// The subscribers or the queue group record these events as failures.
+    pub(super) fn dropped(&self, events: u64) {
+        self.counters.dropped(events);
+    }
+
+    pub(super) fn received(&self, events: u64) {
+        self.counters.received(events);
+        self.meter.count_deliveries(events);
+    }
+
+    pub(super) fn missed(&self, reason: MissedReason, events: u64) {
+        if events == 0 {
+            return;
+        }
+        self.counters.missed(reason, events);
+        // Evicted retained events were not meant for this subscription.
+        let cause = REASONS.iter().find(|(it, _)| *it == reason && reason != MissedReason::NotKept);
+        if let Some((_, cause)) = cause {
+            self.meter.count_losses(
+                cause,
+                events,
+                &format_args!("missed events: {}", reason.explanation()),
+            );
+        }
+    }
+}
 
 /// The counters of one event type on one node.
 #[cfg(feature = "metrics")]
-pub(super) struct TopicMetrics {
+struct TopicCounters {
     published: metrics::Counter,
     received: metrics::Counter,
     dropped: metrics::Counter,
@@ -19,7 +73,6 @@ pub(super) struct TopicMetrics {
 }
 
 /// The reasons for missed events, each with its `reason` label value.
-#[cfg(feature = "metrics")]
 const REASONS: [(MissedReason, &str); 5] = [
     (MissedReason::SlowSubscriber, "slow_subscriber"),
     (MissedReason::SlowConnection, "slow_connection"),
@@ -29,8 +82,8 @@ const REASONS: [(MissedReason, &str); 5] = [
 ];
 
 #[cfg(feature = "metrics")]
-impl TopicMetrics {
-    pub(super) fn new(node: &str, event: &'static str) -> Self {
+impl TopicCounters {
+    fn new(node: &str, event: &'static str) -> Self {
         let counter = |name: &'static str, description: &'static str| {
             metrics::describe_counter!(name, metrics::Unit::Count, description);
             metrics::counter!(name, "node" => node.to_owned(), "event" => event)
@@ -61,28 +114,28 @@ impl TopicMetrics {
 
     /// Records a published event. `is_received` is whether local subscriptions got it, and
     /// `dropped` is how many older events were dropped from peer queues.
-    pub(super) fn published(&self, is_received: bool, dropped: u64) {
+    fn published(&self, is_received: bool, dropped: u64) {
         self.published.increment(1);
         self.received(u64::from(is_received));
         self.dropped(dropped);
     }
 
     /// Records events that were removed from a send queue undelivered.
-    pub(super) fn dropped(&self, events: u64) {
+    fn dropped(&self, events: u64) {
         if events > 0 {
             self.dropped.increment(events);
         }
     }
 
     /// Records events received by local subscriptions.
-    pub(super) fn received(&self, events: u64) {
+    fn received(&self, events: u64) {
         if events > 0 {
             self.received.increment(events);
         }
     }
 
     /// Records events missed by local subscriptions.
-    pub(super) fn missed(&self, reason: MissedReason, events: u64) {
+    fn missed(&self, reason: MissedReason, events: u64) {
         if events == 0 {
             return;
         }
@@ -94,21 +147,21 @@ impl TopicMetrics {
 }
 
 #[cfg(not(feature = "metrics"))]
-pub(super) struct TopicMetrics;
+struct TopicCounters;
 
 #[cfg(not(feature = "metrics"))]
-impl TopicMetrics {
-    pub(super) fn new(_node: &str, _event: &'static str) -> Self {
+impl TopicCounters {
+    fn new(_node: &str, _event: &'static str) -> Self {
         Self
     }
 
-    pub(super) fn published(&self, _is_received: bool, _dropped: u64) {}
+    fn published(&self, _is_received: bool, _dropped: u64) {}
 
-    pub(super) fn dropped(&self, _events: u64) {}
+    fn dropped(&self, _events: u64) {}
 
-    pub(super) fn received(&self, _events: u64) {}
+    fn received(&self, _events: u64) {}
 
-    pub(super) fn missed(&self, _reason: MissedReason, _events: u64) {}
+    fn missed(&self, _reason: MissedReason, _events: u64) {}
 }
 
 const TARGET: &str = "nebula::events";
@@ -120,7 +173,7 @@ pub(super) fn are_spans_enabled() -> bool {
 
 /// Starts the publish span, if spans are enabled. Returns the event's trace context: this span, or
 /// else the enclosing one.
-pub(super) fn begin_span(event: &'static str) -> (Span, Option<TraceContext>) {
+pub(super) fn begin_span(node: &Node, event: &'static str) -> (Span, Option<TraceContext>) {
     let parent = TraceContext::current();
     if !are_spans_enabled() {
         return (Span::none(), parent);
@@ -129,6 +182,7 @@ pub(super) fn begin_span(event: &'static str) -> (Span, Option<TraceContext>) {
         Some(parent) => parent.child(rand::random),
         None => TraceContext::root(rand::random),
     };
+    node.work().link(context, parent);
     let span = debug_span!(
         target: TARGET, "nebula.publish", otel.kind = "producer", event,
         trace_id = %context.trace_hex(), span_id = %context.span_hex(), parent_id = Empty,

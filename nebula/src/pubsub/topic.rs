@@ -129,7 +129,7 @@ impl Topic {
             relays: RelaySessions::default(),
             is_via_hub: node.mesh().is_via_hub(),
             changed: Notify::new(),
-            metrics: TopicMetrics::new(node.name(), E::INFO.name),
+            metrics: TopicMetrics::new(node, E::INFO.name),
             receiver: tokio::sync::Mutex::default(),
             receiving_since: AtomicU64::new(0),
             idle_epoch: AtomicU64::new(0),
@@ -212,6 +212,14 @@ impl Topic {
     /// Whether this node has subscriptions. May be stale.
     pub(super) fn has_subscribers(&self) -> bool {
         self.has_subscribers.load(Ordering::Relaxed)
+    }
+
+    /// Lets the meter read the backlog of the subscriptions.
+    pub(super) fn report_backlog(self: &Arc<Self>) {
+        let topic = Arc::downgrade(self);
+        self.metrics.meter.set_backlog(move |now| {
+            topic.upgrade().map(|topic| topic.subscribers.read().backlog(now)).unwrap_or_default()
+        });
     }
 
     /// Wakes tasks that wait for capacity or for subscribers.

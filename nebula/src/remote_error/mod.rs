@@ -89,6 +89,11 @@ impl RemoteError {
         self.0.io_kind
     }
 
+    /// The status of the original error, if it had one.
+    pub(crate) fn declared_status(&self) -> Option<Status> {
+        self.0.status.clone()
+    }
+
     pub(crate) fn from_message(message: impl fmt::Display) -> Self {
         Self(Box::new(ChainEntry { message: message.to_string(), ..ChainEntry::default() }))
     }

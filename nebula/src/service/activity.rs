@@ -1,121 +1,193 @@
-//! Tracks the running calls and the method errors of a service, for operators and load reports.
+//! Reports the calls of a service to the [meters](crate::work) of its methods.
 //!
-//! Only calls that are pending after their first poll are tracked, and starting one reads no clock:
-//! the node stamps new calls once a second, so ages are up to a second too low.
+//! A call is tracked only if it is pending after its first poll, or does not succeed.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::time::Duration;
+use std::convert::Infallible;
+use std::fmt::Display;
+use std::sync::{Arc, OnceLock};
 
-use macula::sync::Mutex;
+use macula::rpc::{CallControl, RpcError, is_nearly_expired};
+use nebula_util::panics::catch_panic;
 use tokio::time::Instant;
 
-/// The age from which a running call counts as [long](RunningSummary::long_running).
-const LONG_RUNNING_THRESHOLD: Duration = Duration::from_secs(10);
+use super::failure::Failure;
+use super::plugin::Refusal;
+use super::served::ServedService;
+use crate::context::HandlerScope;
+use crate::context::trace::TRACEPARENT_HEADER;
+use crate::payload::error_text::{error_text, render_error};
+use crate::payload::values::TypedPayload;
+use crate::work::WorkLog;
+use crate::work::logic::outcome::WorkOutcome;
+use crate::work::meter::WorkMeter;
+use crate::work::report::WorkKind;
+use crate::work::running::Unit;
 
-/// The activity of one service. Methods are identified by their position.
+/// The meters of one service by the position of their method. Each is created on first use.
 #[derive(Debug)]
 pub(crate) struct ServiceActivity {
-    running: Mutex<RunningSlab>,
-    /// The entries of `running` by method. Written under its lock, and read without.
-    counts: Box<[AtomicUsize]>,
-    /// Errors returned to remote callers. The mesh cannot tell them from other replies.
-    errors: Box<[AtomicU64]>,
-}
-
-/// Its size is bounded by the concurrency limits of the service.
-#[derive(Debug, Default)]
-struct RunningSlab {
-    entries: Vec<Option<(u16, Option<Instant>)>>,
-    free: Vec<usize>,
-}
-
-/// The running calls of one method.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) struct RunningSummary {
-    pub(crate) count: u32,
-    /// The calls that have run for at least 10 s.
-    pub(crate) long_running: u32,
-    pub(crate) oldest: Duration,
-}
-
-/// Counts a call as running until it is dropped.
-pub(super) struct RunningGuard {
-    activity: Arc<ServiceActivity>,
-    entry: usize,
-    method_index: u16,
+    meters: Box<[OnceLock<Arc<WorkMeter>>]>,
+    log: OnceLock<Arc<WorkLog>>,
 }
 
 impl ServiceActivity {
-    pub(super) fn new(method_count: usize) -> Arc<Self> {
-        let errors = (0..method_count).map(|_| AtomicU64::new(0)).collect();
-        let counts = (0..method_count).map(|_| AtomicUsize::new(0)).collect();
-        Arc::new(Self { running: Mutex::default(), counts, errors })
+    pub(super) fn new(method_count: usize) -> Self {
+        Self { meters: vec![OnceLock::new(); method_count].into(), log: OnceLock::new() }
     }
 
-    /// The running calls of a method.
-    pub(super) fn count(&self, method_index: u16) -> usize {
-        self.counts.get(usize::from(method_index)).map_or(0, |count| count.load(Relaxed))
+    /// Call before the service accepts calls.
+    pub(crate) fn set_log(&self, log: &Arc<WorkLog>) {
+        self.log.get_or_init(|| Arc::clone(log));
     }
 
+    /// The meter of a method, if it has one yet.
     #[inline]
-    fn add_to_count(&self, method_index: u16, change: isize) {
-        if let Some(count) = self.counts.get(usize::from(method_index)) {
-            count.store(count.load(Relaxed).wrapping_add_signed(change), Relaxed);
-        }
-    }
-
-    #[inline]
-    pub(super) fn begin(self: &Arc<Self>, method_index: u16) -> RunningGuard {
-        let mut slab = self.running.lock();
-        let entry = slab.free.pop().unwrap_or_else(|| {
-            slab.entries.push(None);
-            slab.entries.len() - 1
-        });
-        slab.entries[entry] = Some((method_index, None));
-        self.add_to_count(method_index, 1);
-        RunningGuard { activity: Arc::clone(self), entry, method_index }
-    }
-
-    pub(super) fn count_error(&self, method_index: u16) {
-        if let Some(errors) = self.errors.get(usize::from(method_index)) {
-            errors.fetch_add(1, Relaxed);
-        }
-    }
-
-    /// Returns and resets the error count of a method.
-    pub(crate) fn take_errors(&self, method_index: u16) -> u64 {
-        self.errors.get(usize::from(method_index)).map_or(0, |errors| errors.swap(0, Relaxed))
-    }
-
-    /// Returns the running calls by position, and stamps those that are new.
-    pub(crate) fn running(&self, now: Instant) -> Vec<RunningSummary> {
-        let mut methods = vec![RunningSummary::default(); self.errors.len()];
-        for (method_index, since) in self.running.lock().entries.iter_mut().flatten() {
-            let age = now.saturating_duration_since(*since.get_or_insert(now));
-            if let Some(method) = methods.get_mut(usize::from(*method_index)) {
-                method.count += 1;
-                method.long_running += u32::from(age >= LONG_RUNNING_THRESHOLD);
-                method.oldest = method.oldest.max(age);
-            }
-        }
-        methods
+    pub(crate) fn get(&self, method_index: u16) -> Option<&Arc<WorkMeter>> {
+        self.meters.get(usize::from(method_index))?.get()
     }
 }
 
-impl RunningGuard {
-    pub(super) fn count_error(&self) {
-        self.activity.count_error(self.method_index);
+impl ServedService {
+    #[inline]
+    pub(crate) fn meter(&self, method_index: u16) -> Arc<WorkMeter> {
+        self.activity().get(method_index).cloned().unwrap_or_else(|| self.add_meter(method_index))
+    }
+
+    #[cold]
+    fn add_meter(&self, method_index: u16) -> Arc<WorkMeter> {
+        let ServiceActivity { meters, log } = self.activity();
+        let info = self.info();
+        let new = || {
+            let Some((log, method)) = log.get().zip(info.at(method_index)) else {
+                return WorkMeter::unreported();
+            };
+            let kind = match (method.has_streams(), info.is_keyed()) {
+                (true, _) => WorkKind::Stream,
+                (_, true) => WorkKind::Actor,
+                _ => WorkKind::Call,
+            };
+            let meter =
+                log.meter(kind, &format!("{}.{}", info.service_name(), method.method_name()));
+            let gate = Arc::downgrade(self.gate(method_index));
+            meter.set_backlog(move |_| {
+                let queued = gate.upgrade().map_or(0, |gate| gate.backlog(method.wire_id()).0);
+                (queued as u64, Default::default())
+            });
+            meter
+        };
+        meters.get(usize::from(method_index)).map_or_else(new, |it| Arc::clone(it.get_or_init(new)))
     }
 }
 
-impl Drop for RunningGuard {
+/// A running call. Its owner must [finish](Self::finish) or [cancel](Self::cancel) it.
+pub(super) struct TrackedCall {
+    meter: Arc<WorkMeter>,
+    entry: usize,
+    is_local: bool,
+}
+
+impl TrackedCall {
     #[inline]
-    fn drop(&mut self) {
-        let mut slab = self.activity.running.lock();
-        slab.entries[self.entry] = None;
-        slab.free.push(self.entry);
-        self.activity.add_to_count(self.method_index, -1);
+    pub(super) fn new(meter: Arc<WorkMeter>, unit: Unit, is_local: bool) -> Self {
+        Self { entry: meter.insert(unit), meter, is_local }
+    }
+
+    #[inline]
+    pub(super) fn finish(
+        self,
+        failure: Option<&Failure>,
+        values: &mut dyn TypedPayload,
+        scope: &HandlerScope,
+    ) {
+        let Some(unit) = self.meter.remove(self.entry) else { return };
+        // Each slow call of a trace is sampled, so that its waterfall has no gaps.
+        let is_traced =
+            || !unit.headers.is_empty() && unit.headers.get(TRACEPARENT_HEADER).is_some();
+        if failure.is_some() || unit.details.is_some() || values.is_error() || is_traced() {
+            self.record(with_queueing(unit, scope.existing_control()), failure, values);
+        }
+    }
+
+    #[cold]
+    fn record(&self, unit: Unit, failure: Option<&Failure>, values: &mut dyn TypedPayload) {
+        match failure {
+            Some(failure) => record_failure(&self.meter, unit, failure),
+            None if values.is_error() => record_error(&self.meter, unit, values, self.is_local),
+            None => self.meter.finish_call(unit, WorkOutcome::Succeeded, &""),
+        }
+    }
+
+    /// Records a call that was dropped, at its deadline or before.
+    #[cold]
+    pub(super) fn cancel(self, control: Option<&CallControl>) {
+        let Some(unit) = self.meter.remove(self.entry) else { return };
+        let has_timed_out = control
+            .is_some_and(|it| is_nearly_expired(unit.started, it.deadline(), Instant::now()));
+        let (outcome, error) = if has_timed_out {
+            (WorkOutcome::Failed("timeout"), "the call timed out")
+        } else if self.meter.kind() == WorkKind::Stream {
+            // Many streams end only when their reader leaves.
+            (WorkOutcome::Cancelled, "")
+        } else {
+            self.meter.dropped_outcome(&unit)
+        };
+        self.meter.finish_call(with_queueing(unit, control), outcome, &error);
+    }
+}
+
+/// Moves the time that a call has spent in a queue or mailbox out of its duration.
+#[cold]
+pub(super) fn with_queueing(mut unit: Unit, control: Option<&CallControl>) -> Unit {
+    if let Some(wait) = control.and_then(CallControl::wait) {
+        unit.details.get_or_insert_default().queued =
+            wait.end.saturating_duration_since(wait.start);
+        unit.started = wait.end;
+    }
+    unit
+}
+
+/// Records the error that a method has returned.
+#[cold]
+pub(crate) fn record_error(
+    meter: &WorkMeter,
+    unit: Unit,
+    values: &dyn TypedPayload,
+    is_local: bool,
+) {
+    if !is_local {
+        meter.count_remote_error();
+    }
+    if !meter.is_reported() {
+        return;
+    }
+    meter.finish_with_error(unit, &mut || match catch_panic(|| {
+        Ok::<_, Infallible>(values.declared_status())
+    }) {
+        Ok(Some(status)) => (Some(status.http()), status.to_string()),
+        _ => (None, render_error(values, error_text).unwrap_or_default()),
+    });
+}
+
+/// Records a call that ends without a result from its method.
+#[cold]
+pub(super) fn record_failure(meter: &WorkMeter, unit: Unit, failure: &Failure) {
+    let (outcome, error): (_, &dyn Display) = match failure {
+        Failure::Refused { refusal, executed } => (refusal_outcome(refusal, *executed), refusal),
+        Failure::Rpc(error @ RpcError::Panicked(_)) => (WorkOutcome::Failed("panicked"), error),
+        Failure::Rpc(error @ RpcError::Malformed(_)) => (WorkOutcome::ClientError, error),
+        Failure::Rpc(error) => (WorkOutcome::Rejected, error),
+        _ => (WorkOutcome::Rejected, &""),
+    };
+    meter.finish_call(unit, outcome, error);
+}
+
+fn refusal_outcome(refusal: &Refusal, executed: bool) -> WorkOutcome {
+    match refusal {
+        Refusal::Denied(status) => WorkOutcome::from_error(Some(status.http()), ""),
+        Refusal::Failed(_) => WorkOutcome::Failed("plugin"),
+        Refusal::Expired if executed => WorkOutcome::Failed("timeout"),
+        Refusal::Expired => WorkOutcome::Failed("queue_timeout"),
+        _ if refusal.activation_failure().is_some() => WorkOutcome::Failed("activation"),
+        _ => WorkOutcome::Rejected,
     }
 }

@@ -7,14 +7,16 @@ use std::task::{self, Poll, Waker, ready};
 use bytes::Bytes;
 use macula::rpc::{self, CallControl, Handled, HandlerError, Headers};
 use nebula_codec::vectored::VectoredBody;
+use tokio::time::Instant;
 
+use super::activity::{record_error, record_failure, with_queueing};
 use super::running::{RunningCall, Unfinished, decode, poll_in_place};
 use super::served::ServedService;
 use super::span::ServerSpan;
 use super::stream_handler::StreamingCall;
 use super::stream_stop::StopWatcher;
 use crate::context::Context;
-use crate::context::trace::spans_enabled;
+use crate::context::trace::needs_server_span;
 use crate::contract::MethodInfo;
 use crate::payload::codec::{CBOR, CallCodec, HEADER};
 use crate::payload::stored;
@@ -22,6 +24,7 @@ use crate::payload::streams::item::ItemDecoder;
 use crate::payload::streams::item_errors::ItemErrors;
 use crate::payload::streams::output::HandlerOutput;
 use crate::payload::values::TypedPayload;
+use crate::work::running::Unit;
 
 /// Returns a reply with a body in the named encoding and the matching header.
 pub(super) fn cbor_reply(body: Bytes, mut headers: Headers) -> Result<rpc::Answer, HandlerError> {
@@ -67,6 +70,11 @@ pub(super) fn start_call(
         if let Some(span) = ServerSpan::new(&served, method_index, &mut cx) {
             span.record_rejection();
         }
+        record_failure(
+            &served.meter(method_index),
+            Unit::new(Instant::now(), cx.headers().clone()),
+            &failure,
+        );
         failure.into_handler_error()
     })?;
     if let Some(method) = served.info().at(method_index).filter(|method| method.has_streams()) {
@@ -79,7 +87,9 @@ pub(super) fn start_call(
         });
     }
     let control = cx.control();
-    let Some(waker) = waker.filter(|_| !spans_enabled() && !served.has_earlier_call(&cx)) else {
+    let Some(waker) =
+        waker.filter(|_| !needs_server_span(cx.headers()) && !served.has_earlier_call(&cx))
+    else {
         let call = RunningCall::new(served, method_index, cx, false);
         return Ok(schedule_first_poll(
             poll_to_reply(Box::new(call), control, encoding, values),
@@ -87,11 +97,14 @@ pub(super) fn start_call(
         ));
     };
     let scope = cx.scope();
+    let request_headers = cx.headers().clone();
     let task = &mut task::Context::from_waker(waker);
-    match poll_in_place((&served, method_index, false), || cx, scope, &mut *values, task) {
+    match poll_in_place((&served, method_index, None), || cx, scope, &mut *values, task) {
         Ok(headers) => {
             if values.is_error() {
-                served.activity().count_error(method_index);
+                let unit =
+                    with_queueing(Unit::new(Instant::now(), request_headers), Some(&control));
+                record_error(&served.meter(method_index), unit, &*values, false);
             }
             Ok(Handled::Done(encode(&control, encoding, &mut *values, headers)))
         }
@@ -128,10 +141,7 @@ fn start_streaming(
         StreamingCall { control, call, values, items, idle_timeout: method.idle_timeout(), stop };
     Box::pin(async move {
         match call.run().await? {
-            Some(headers) => {
-                call.call.count_if_error(&mut *call.values);
-                encode(&call.control, encoding, &mut *call.values, headers)
-            }
+            Some(headers) => encode(&call.control, encoding, &mut *call.values, headers),
             None => Ok(Bytes::new().into()),
         }
     })
@@ -147,7 +157,6 @@ fn poll_to_reply(
     Box::pin(poll_fn(move |cx| {
         let headers =
             ready!(call.poll(&mut *values, cx)).map_err(|failure| failure.into_handler_error())?;
-        call.count_if_error(&mut *values);
         Poll::Ready(encode(&control, encoding, &mut *values, headers))
     }))
 }

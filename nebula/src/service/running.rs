@@ -10,8 +10,9 @@ use std::thread;
 
 use bytes::Bytes;
 use macula::rpc::{CallControl, Headers, RpcError};
+use tokio::time::Instant;
 
-use super::activity::RunningGuard;
+use super::activity::{TrackedCall, record_failure, with_queueing};
 use super::failure::Failure;
 use super::input::ErasedHandlerFuture;
 use super::plugin::Refusal;
@@ -19,10 +20,13 @@ use super::plugin::chain::{AfterHooksGuard, begin_with_plugins};
 use super::sequencer::Ticket;
 use super::served::ServedService;
 use super::span::ServerSpan;
+use crate::context::trace::{needs_server_span, new_span};
 use crate::context::{Context, HandlerScope};
 use crate::payload::codec::CallCodec;
 use crate::payload::dropped_fields::DroppedFieldLog;
 use crate::payload::values::TypedPayload;
+use crate::work::report::WorkKind;
+use crate::work::running::{Unit, UnitDetails};
 
 /// The handler future of a call. There is none before the call has started, or if a plugin has
 /// short-circuited it.
@@ -56,11 +60,11 @@ pub(crate) enum Unfinished {
 
 /// Starts a call and polls it once. Most calls complete on the first poll, so the call's state is
 /// boxed only if the call is still pending. The reply is stored in `values`; the reply headers are
-/// returned.
+/// returned. `local_start` is the start of the call if its caller is local.
 // Inlined into the caller: benchmarks count the instructions of this path.
 #[inline(always)]
 pub(crate) fn poll_in_place(
-    (served, method_index, local): (&Arc<ServedService>, u16, bool),
+    (served, method_index, local_start): (&Arc<ServedService>, u16, Option<&Instant>),
     cx: impl FnOnce() -> Context,
     mut scope: HandlerScope,
     values: &mut dyn TypedPayload,
@@ -69,7 +73,7 @@ pub(crate) fn poll_in_place(
     scope.set_service(served.info());
     if !served.chain().has_no_call_hooks() {
         cold_path();
-        return poll_with_plugins((served, method_index, local), cx, scope, values, task);
+        return poll_with_plugins((served, method_index, local_start), cx, scope, values, task);
     }
     let mut handler = None;
     let first_poll = || {
@@ -87,14 +91,14 @@ pub(crate) fn poll_in_place(
         polled,
         handler.map(HandlerExecution::Handler),
         scope,
-        (served, method_index, local),
+        (served, method_index, local_start),
     ))
 }
 
 /// Like `poll_in_place`, but with plugins.
 #[inline(never)]
 fn poll_with_plugins(
-    (served, method_index, local): (&Arc<ServedService>, u16, bool),
+    (served, method_index, local_start): (&Arc<ServedService>, u16, Option<&Instant>),
     cx: impl FnOnce() -> Context,
     mut scope: HandlerScope,
     values: &mut dyn TypedPayload,
@@ -102,7 +106,13 @@ fn poll_with_plugins(
 ) -> Result<Headers, Unfinished> {
     let mut execution = None;
     let first_poll = || {
-        begin_with_plugins(&mut execution, served, method_index, cx(), (&mut *values, local))?;
+        begin_with_plugins(
+            &mut execution,
+            served,
+            method_index,
+            cx(),
+            (&mut *values, local_start.is_some()),
+        )?;
         poll_execution(&mut execution, values, task)
     };
     let polled = scope.enter(first_poll);
@@ -110,7 +120,7 @@ fn poll_with_plugins(
         forget(polled);
         return Ok(scope.end());
     }
-    Err(unfinished(polled, execution, scope, (served, method_index, local)))
+    Err(unfinished(polled, execution, scope, (served, method_index, local_start)))
 }
 
 /// Converts the result of a first poll that produced no reply.
@@ -119,23 +129,30 @@ fn unfinished(
     polled: thread::Result<Poll<Result<(), Box<Failure>>>>,
     execution: Option<HandlerExecution>,
     scope: HandlerScope,
-    (served, method_index, local): (&ServedService, u16, bool),
+    (served, method_index, local_start): (&ServedService, u16, Option<&Instant>),
 ) -> Unfinished {
-    let running = served.activity().begin(method_index);
+    let is_local = local_start.is_some();
+    let meter = served.meter(method_index);
+    let unit = Unit::new(local_start.copied().unwrap_or_else(Instant::now), scope.headers());
     // Only a local call is polled again immediately, with the waker that is now registered.
-    let call = RunningCall {
+    let mut call = RunningCall {
         start: None,
         execution,
         scope,
         span: None,
-        is_waker_registered: local,
-        running,
+        is_waker_registered: is_local,
+        tracked: None,
     };
-    match polled {
-        Ok(Poll::Ready(Err(error))) => Unfinished::Failed(error),
-        Ok(_) => Unfinished::Pending(Box::new(call)),
-        Err(panic) => Unfinished::Failed(Failure::panicked(panic)),
-    }
+    let failure = match polled {
+        Ok(Poll::Ready(Err(error))) => error,
+        Err(panic) => Failure::panicked(panic),
+        Ok(_) => {
+            call.tracked = Some(TrackedCall::new(meter, unit, is_local));
+            return Unfinished::Pending(Box::new(call));
+        }
+    };
+    record_failure(&meter, with_queueing(unit, call.scope.existing_control()), &failure);
+    Unfinished::Failed(failure)
 }
 
 /// Decodes the arguments of a call of this method.
@@ -171,7 +188,8 @@ pub(crate) struct RunningCall {
     /// Whether the first poll has just registered the current task's waker, so that the next poll
     /// can be skipped.
     is_waker_registered: bool,
-    running: RunningGuard,
+    /// `None` once the call has finished.
+    tracked: Option<TrackedCall>,
 }
 
 struct UnstartedCall {
@@ -217,25 +235,32 @@ impl RunningCall {
         local: bool,
     ) -> Self {
         let span = ServerSpan::new(&served, method_index, &mut cx);
+        let meter = served.meter(method_index);
+        if span.is_none()
+            && meter.is_reported()
+            && needs_server_span(cx.headers())
+            && let Some(parent) = cx.trace().filter(|parent| parent.is_recorded())
+        {
+            cx.set_span(new_span(Some(parent)));
+        }
+        let mut unit = Unit::new(Instant::now(), cx.headers().clone());
+        // The end of a call with details is always recorded.
+        if cx.span().is_some() || meter.kind() == WorkKind::Stream {
+            unit.details =
+                Some(Box::new(UnitDetails { span: cx.span().copied(), ..UnitDetails::default() }));
+        }
         let mut scope = cx.scope();
         scope.set_service(served.info());
-        let running = served.activity().begin(method_index);
+        let tracked = Some(TrackedCall::new(meter, unit, local));
         let ticket = served.ticket(&cx);
         let start = Some(UnstartedCall { served, method_index, cx, local, ticket });
-        Self { start, execution: None, scope, span, is_waker_registered: false, running }
+        Self { start, execution: None, scope, span, is_waker_registered: false, tracked }
     }
 
     /// The wire id of the method. `None` after the first poll.
     pub(crate) fn method_id(&self) -> Option<u64> {
         let start = self.start.as_ref()?;
         Some(start.served.info().at(start.method_index)?.wire_id())
-    }
-
-    /// Counts the reply to a remote caller if it is a method error.
-    pub(super) fn count_if_error(&self, values: &mut dyn TypedPayload) {
-        if values.is_error() {
-            self.running.count_error();
-        }
     }
 
     /// The deadline and the cancellation of the call.
@@ -267,7 +292,7 @@ impl RunningCall {
         values: &mut dyn TypedPayload,
         task: &mut TaskContext<'_>,
     ) -> Poll<Result<Headers, Box<Failure>>> {
-        let Self { start, execution, scope, .. } = self;
+        let Self { start, execution, scope, tracked, .. } = self;
         let mut _ticket = None;
         if let Some(UnstartedCall { ticket, .. }) = start {
             ready!(ticket.as_ref().map_or(Poll::Ready(()), |ticket| ticket.poll_oldest(task)));
@@ -279,14 +304,17 @@ impl RunningCall {
             }
             poll_execution(execution, values, task)
         };
-        match scope.enter(poll) {
-            Ok(Poll::Pending) => Poll::Pending,
-            Ok(Poll::Ready(result)) => Poll::Ready(result.map(|()| {
-                *execution = None;
-                scope.end()
-            })),
-            Err(panic) => Poll::Ready(Err(Failure::panicked(panic))),
+        let result = match scope.enter(poll) {
+            Ok(polled) => ready!(polled),
+            Err(panic) => Err(Failure::panicked(panic)),
+        };
+        if let Some(tracked) = tracked.take() {
+            tracked.finish(result.as_ref().err().map(Box::as_ref), values, scope);
         }
+        Poll::Ready(result.map(|()| {
+            *execution = None;
+            scope.end()
+        }))
     }
 }
 
@@ -295,6 +323,9 @@ impl Drop for RunningCall {
     /// cancelled as well. The handler is application code, and its destructors may panic. Such a
     /// panic must not reach the caller.
     fn drop(&mut self) {
+        if let Some(tracked) = self.tracked.take() {
+            tracked.cancel(self.scope.existing_control());
+        }
         if let Some(execution) = self.execution.take() {
             self.scope.cancel();
             let _ = self.scope.enter(|| drop(execution));

@@ -53,7 +53,7 @@ pub(crate) struct ServiceCore {
     gates: ServiceGates,
     /// Orders the calls of a keyed service.
     sequencer: Option<Arc<Sequencer>>,
-    activity: Arc<ServiceActivity>,
+    activity: ServiceActivity,
     /// The flags [`CLOSED`], [`SUSPENDED`] and [`NESTED_ONLY`].
     closed: AtomicU8,
     /// Notified when the service is closed.
@@ -146,9 +146,9 @@ impl ServedService {
         self.core.sequencer.as_ref().is_some_and(|sequencer| sequencer.is_busy(|| actor_hash(cx)))
     }
 
-    /// The running calls and the method errors.
+    /// The meters of the methods.
     #[inline]
-    pub(crate) fn activity(&self) -> &Arc<ServiceActivity> {
+    pub(crate) fn activity(&self) -> &ServiceActivity {
         &self.core.activity
     }
 
@@ -288,7 +288,8 @@ impl ServedService {
     pub(crate) fn method_load(&self, method_index: u16) -> (usize, bool) {
         let method = self.info().at(method_index).map_or(0, |method| method.wire_id());
         let (queued, is_congested) = self.gate(method_index).backlog(method);
-        (self.activity().count(method_index) + queued, is_congested)
+        let running = self.activity().get(method_index).map_or(0, |meter| meter.running_count());
+        (running + queued, is_congested)
     }
 
     /// Whether the method falls behind. Takes no lock unless its gate is congested.

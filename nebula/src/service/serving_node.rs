@@ -17,6 +17,7 @@ use crate::cluster::callers::CallerDirectory;
 use crate::contract::by_name::ContractRegistry;
 use crate::payload::dropped_fields::DroppedFieldLog;
 use crate::service::events::ServiceEventBus;
+use crate::work::WorkLog;
 
 /// The state that all services of a node share. The node owns it. A service must not keep it, since
 /// that would keep the node alive.
@@ -27,6 +28,7 @@ pub(crate) struct ServingNode {
     /// The contracts of services and clients.
     pub(crate) contracts: Arc<ContractRegistry>,
     pub(crate) dropped_fields: Arc<DroppedFieldLog>,
+    pub(crate) work: Arc<WorkLog>,
     /// The services of this node, by name.
     pub(crate) services: LocalServiceRegistry,
     /// Notified whenever a service of this node changes.

@@ -49,6 +49,7 @@ impl ServerSpan {
             service = method.service_name(),
             method = method.method_name(),
             caller = cx.caller().map(|caller| &*caller.name),
+            key = cx.header(trace::KEY_HEADER),
             trace_id = %context.trace_hex(),
             span_id = %context.span_hex(),
             parent_id = Empty,

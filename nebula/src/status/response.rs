@@ -9,6 +9,7 @@ use super::{IntoStatus as _, Status};
 
 /// The response contains the [public](super::IntoStatus::public) part of the status as JSON. If its
 /// data has the key `retry_after`, the header `Retry-After` is set to the same value.
+/// Middleware finds the whole status in the extensions of the response.
 impl IntoResponse for Status {
     fn into_response(self) -> Response {
         let public = self.public();
@@ -23,6 +24,7 @@ impl IntoResponse for Status {
         if let Some(seconds) = retry_after {
             headers.insert(RETRY_AFTER, seconds.into());
         }
+        response.extensions_mut().insert(self);
         response
     }
 }

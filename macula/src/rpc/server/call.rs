@@ -140,7 +140,9 @@ impl IncomingCall {
     ) -> Result<(), ProtocolViolation> {
         self.register()?;
         let deadline = self.control.deadline();
-        let time_left = deadline.saturating_duration_since(Instant::now());
+        let now = Instant::now();
+        self.control.begin_wait(now);
+        let time_left = deadline.saturating_duration_since(now);
         let queue_deadline =
             deadline - rejection_margin(time_left, self.channel.link.last_round_trip());
         let task_service = Arc::clone(service);
@@ -158,7 +160,10 @@ impl IncomingCall {
                     call.reject(ReplyStatus::Expired, method);
                 }
                 permit_grant = permit_grant => match permit_grant {
-                    Ok(permit) => call.run(&task_service, incoming, permit).await,
+                    Ok(permit) => {
+                        control.end_wait();
+                        call.run(&task_service, incoming, permit).await;
+                    }
                     Err(retry_after) => {
                         method.inspect(|method| method.counters.record_overload());
                         call.reject(ReplyStatus::Overloaded { retry_after }, method);

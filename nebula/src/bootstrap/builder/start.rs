@@ -125,8 +125,10 @@ impl NodeBuilder {
             let mut mesh = settings.mesh()?;
             let slots = Arc::new(ServiceSlots::default());
             let dropped_fields = Arc::default();
+            let work = Arc::default();
             for (name, served) in &services {
                 served.set_dropped_fields(&dropped_fields);
+                served.activity().set_log(&work);
                 let slot = slots.slot(name);
                 slot.put(Arc::clone(served));
                 if !settings.overload_protection {
@@ -184,6 +186,7 @@ impl NodeBuilder {
                 Arc::clone(&routers),
                 Arc::clone(&statistics),
                 Arc::clone(&locations),
+                Arc::clone(&work),
                 recorder,
             );
             let refresh_loop = run_refresh_loop(
@@ -215,6 +218,7 @@ impl NodeBuilder {
                 slots,
                 contracts,
                 dropped_fields,
+                work,
                 topology,
                 routing: RoutingTable::new(settings.routing),
                 routes: ProviderCache::default(),
@@ -239,6 +243,7 @@ impl NodeBuilder {
                 slots: Arc::clone(&calling_node.slots),
                 contracts: Arc::clone(&calling_node.contracts),
                 dropped_fields: Arc::clone(&calling_node.dropped_fields),
+                work: Arc::clone(&calling_node.work),
                 services: LocalServiceRegistry::default(),
                 changes,
                 events: Arc::default(),

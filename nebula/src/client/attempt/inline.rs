@@ -22,13 +22,15 @@ use crate::client::calling_node::{CallingNode, enter, is_in_runtime};
 use crate::client::plan::CallStart;
 use crate::client::reply::NodeRef;
 use crate::client::tracked::TrackedAttempt;
-use crate::context::trace::spans_enabled;
+use crate::context::trace::needs_server_span;
 use crate::context::{Context, HandlerScope};
 use crate::payload::values::CallPayload;
 use crate::routing::health::Ticket;
 use crate::routing::outcome::Outcome;
+use crate::service::activity::record_error;
 use crate::service::running::{RunningCall, Unfinished, poll_in_place};
 use crate::service::served::ServedService;
+use crate::work::running::Unit;
 
 /// Fast path: runs a local handler inline. Most calls need nothing else, so nothing is merged,
 /// cloned, boxed or timed in advance.
@@ -46,7 +48,9 @@ pub(crate) fn run_inline(
 ) -> Result<Headers, LocalStart> {
     // The work of plugins and of the handler belongs to the client span of the call, if it has one.
     // A handler may also need a runtime, which only the slow path enters.
-    let Some(values) = payload.values().filter(|_| !spans_enabled() && is_in_runtime()) else {
+    let Some(values) =
+        payload.values().filter(|_| !needs_server_span(&start.headers) && is_in_runtime())
+    else {
         cold_path();
         return Err(LocalStart::New(None));
     };
@@ -67,7 +71,8 @@ pub(crate) fn run_inline(
     let scope = HandlerScope::new(*time_budget, None, headers.clone());
     let caller = || local_node.map(|node| Arc::clone(&node.caller));
     let cx = || Context::new(caller(), *time_budget, None, headers.clone());
-    let polled = poll_in_place((served, method_index, true), cx, scope, values, task);
+    let polled =
+        poll_in_place((served, method_index, Some(&start.started)), cx, scope, values, task);
     if needs_round_trip && polled.is_ok() {
         round_trip_reply(values).map_err(LocalStart::Failed)?;
     }
@@ -153,17 +158,18 @@ impl Drop for InlineCall<'_> {
     }
 }
 
-/// Records a reply that needed no driver.
+/// Records a reply that needed no driver. `untracked` is the method if its first poll replied.
 #[inline(always)]
 pub(crate) fn report_reply(
     spec: &CallSpec<'_>,
     start: &CallStart,
     headers: Headers,
     payload: &mut dyn CallPayload,
+    untracked: Option<(&ServedService, u16)>,
 ) {
     if let Some(history) = &spec.defaults().history {
         if payload.is_error() {
-            report_error(spec, start, payload);
+            report_error(spec, start, payload, untracked);
         } else {
             history.count_inline_success(start.started);
         }
@@ -176,7 +182,16 @@ pub(crate) fn report_reply(
 /// Reports a method error from a local call that completed inline.
 #[cold]
 #[inline(never)]
-fn report_error(spec: &CallSpec<'_>, start: &CallStart, payload: &mut dyn CallPayload) {
+fn report_error(
+    spec: &CallSpec<'_>,
+    start: &CallStart,
+    payload: &mut dyn CallPayload,
+    untracked: Option<(&ServedService, u16)>,
+) {
+    if let Some(((served, method_index), values)) = untracked.zip(payload.values()) {
+        let unit = Unit::new(start.started, start.headers.clone());
+        record_error(&served.meter(method_index), unit, values, true);
+    }
     if let Some(recorder) = spec.recorder(start.started, start.time_budget.deadline()) {
         recorder.failed_locally(payload);
     }

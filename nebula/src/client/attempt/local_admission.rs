@@ -183,7 +183,11 @@ impl UnadmittedCall {
                 biased;
                 failure = deadline.aborted() => return Err(Box::new(failure(Phase::Queue, Executed::No))),
                 () = self.until_shutdown() => return Err(RpcError::Draining.into()),
-                decision = queued => decision,
+                decision = queued => {
+                    deadline.control.begin_wait(deadline.began);
+                    deadline.control.end_wait();
+                    decision
+                }
             },
             Admission::Rejected(retry_after) => Err(retry_after),
         };

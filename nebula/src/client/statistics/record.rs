@@ -5,10 +5,7 @@ use std::time::Duration;
 
 use macula::identity::NodeId;
 use macula::rpc::is_nearly_expired;
-use nebula_codec::Format;
 use nebula_codec::text::text_of;
-use nebula_codec::wire::split_result;
-use nebula_util::panics::catch_panic;
 use tokio::time::Instant;
 
 use super::edge::{CallOutcome, FinishedCalls};
@@ -17,7 +14,7 @@ use super::{CallingService, MethodStatistics};
 use crate::client::error::CallError;
 use crate::client::error::attempt::{Attempt, Outcome};
 use crate::client::reply::NodeRef;
-use crate::payload::codec::CallCodec;
+use crate::payload::error_text::render_error;
 use crate::payload::values::CallPayload;
 
 /// A call that is cancelled sooner says nothing about its node.
@@ -145,10 +142,6 @@ fn target_of(attempt: &Attempt) -> Target<'_> {
     attempt.node.map(|id| (id, &attempt.name))
 }
 
-/// Renders a method error through its serialized form, since it need not implement `Display`.
-#[cold]
 fn error_text(payload: &mut dyn CallPayload) -> Option<String> {
-    let values = payload.values()?;
-    let (_, reply) = catch_panic(|| CallCodec::Cbor.write_reply(values)).ok()?;
-    split_result(&reply, Format::Cbor).ok()?.err().map(text_of)
+    render_error(payload.values()?, text_of)
 }

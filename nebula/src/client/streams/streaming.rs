@@ -305,6 +305,10 @@ where
         C::status(reply.as_ref().err()?)
     }
 
+    fn declared_status(reply: &Result<Self::Value, E>) -> Option<Status> {
+        C::declared_status(reply.as_ref().err()?)
+    }
+
     fn item_status(item: &dyn Any) -> Option<Status> {
         S::error_status(item.downcast_ref()?)
     }

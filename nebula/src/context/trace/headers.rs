@@ -14,6 +14,10 @@ const RANDOM_TRACE_ID_FLAG: u8 = 2;
 /// Unknown flags are not propagated.
 const KNOWN_FLAGS: u8 = SAMPLED_FLAG | RANDOM_TRACE_ID_FLAG;
 
+/// The start of the id of a recorded trace. Unlike a flag, the id survives every hop, and W3C Trace
+/// Context needs only its last seven bytes to be random.
+const RECORDED_PREFIX: [u8; 4] = [0x7e, 0xc0, 0x7d, 0xed];
+
 /// The position of a span in a trace: the trace id, the span id, and whether it is sampled.
 ///
 /// It is read from and written to the header `traceparent` of W3C Trace Context, in version 00. For
@@ -81,6 +85,24 @@ impl TraceContext {
     /// Whether the trace may have been recorded by the service that began it.
     pub fn is_sampled(&self) -> bool {
         self.flags & SAMPLED_FLAG != 0
+    }
+
+    /// Whether this trace is [recorded](Self::recorded).
+    pub fn is_recorded(&self) -> bool {
+        self.trace.starts_with(&RECORDED_PREFIX)
+    }
+
+    pub(super) fn into_recorded(mut self) -> Self {
+        self.trace.iter_mut().zip(RECORDED_PREFIX).for_each(|(byte, prefix)| *byte = prefix);
+        self
+    }
+
+    pub(crate) fn trace_number(&self) -> u128 {
+        u128::from_be_bytes(self.trace)
+    }
+
+    pub(crate) fn span_number(&self) -> u64 {
+        u64::from_be_bytes(self.span)
     }
 
     /// The id of the trace as 32 hexadecimal digits.

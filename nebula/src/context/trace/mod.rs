@@ -21,6 +21,40 @@ pub(crate) fn spans_enabled() -> bool {
     LevelFilter::current() >= LevelFilter::DEBUG
 }
 
+impl TraceContext {
+    /// Starts a trace of which each node keeps all work, and not only what is slow or fails. Its id
+    /// begins with `7ec07ded`. Read it with `nebula trace ID`, or with
+    /// [`ClusterHandle::samples`](crate::ClusterHandle::samples).
+    ///
+    /// A node has room for 2,048 samples, so record single requests and not all of them.
+    ///
+    /// ```
+    /// # use nebula::{TraceContext, prelude::*};
+    /// # #[service] trait Users { #[api] async fn count(&self) -> u64; }
+    /// # async fn example(users: UsersClient) -> nebula::Result<()> {
+    /// let trace = TraceContext::recorded();
+    /// users.count().header("traceparent", trace.to_string()).await?;
+    /// println!("nebula trace {}", trace.trace_hex());
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn recorded() -> Self {
+        new_span(None).into_recorded()
+    }
+}
+
+/// Whether a call with these headers may need a span on its server.
+#[inline]
+pub(crate) fn needs_server_span(headers: &Headers) -> bool {
+    spans_enabled() || !headers.is_empty() && may_be_recorded(headers)
+}
+
+/// Cheaper than parsing the header.
+#[inline(never)]
+fn may_be_recorded(headers: &Headers) -> bool {
+    headers.get(TRACEPARENT_HEADER).is_some_and(|header| header.get(3..11) == Some("7ec07ded"))
+}
+
 /// Returns new ids for a span below `parent`, or for the root of a new trace.
 pub(crate) fn new_span(parent: Option<TraceContext>) -> TraceContext {
     parent.map_or_else(|| TraceContext::root(random), |parent| parent.child(random))
@@ -72,7 +106,9 @@ pub(crate) fn propagate(
         return explicit;
     }
     let parent = parent_span(inherited_headers);
-    let span = span.or_else(|| Some(parent?.child(random)));
+    // The server of a recorded call needs the id of the calling unit.
+    let span =
+        span.or_else(|| parent.map(|it| if it.is_recorded() { it } else { it.child(random) }));
     if let Some(span) = span
         && explicit.insert_optional(TRACEPARENT_HEADER, &span.to_string())
         && parent.is_some()

@@ -60,7 +60,6 @@ impl<E> SubscriptionBuffer<E> {
     }
 
     /// The number of buffered events and losses.
-    #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.entries.len() + self.lost_before.len()
     }
@@ -224,6 +223,18 @@ pub enum MissedReason {
     NotKept,
 }
 
+impl MissedReason {
+    pub(crate) fn explanation(self) -> &'static str {
+        match self {
+            Self::SlowSubscriber => "this subscriber was too slow",
+            Self::SlowConnection => "the connection was too slow",
+            Self::Disconnected => "the node was temporarily unreachable",
+            Self::Unreadable => "this program has an incompatible event type",
+            Self::NotKept => "the node has too many keys to retain the last event of each",
+        }
+    }
+}
+
 impl Missed {
     pub(crate) fn new(publisher: &NodeRef, count: u64, reason: MissedReason) -> Self {
         Self { publisher: publisher.clone(), count, reason }
@@ -239,13 +250,7 @@ impl fmt::Display for Missed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let events = if self.count == 1 { "event" } else { "events" };
         let were = if self.count == 1 { "was" } else { "were" };
-        let reason = match self.reason {
-            MissedReason::SlowSubscriber => "this subscriber was too slow",
-            MissedReason::SlowConnection => "the connection was too slow",
-            MissedReason::Disconnected => "the node was temporarily unreachable",
-            MissedReason::Unreadable => "this program has an incompatible event type",
-            MissedReason::NotKept => "the node has too many keys to retain the last event of each",
-        };
+        let reason = self.reason.explanation();
         write!(f, "{} {events} of {} {were} missed: {reason}", self.count, self.publisher)
     }
 }

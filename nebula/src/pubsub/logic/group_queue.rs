@@ -8,6 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use tokio::time::Instant;
+
 use super::balancer::{WorkerBalancer, WorkerId};
 use super::frames::EncodedEvent;
 use super::peer_queue::{MAX_BYTES, MAX_EVENTS};
@@ -32,6 +34,8 @@ pub(crate) struct GroupJob {
     pub(crate) error: String,
     /// Whether a worker may have handled the event.
     may_have_run: bool,
+    /// Set by [`JobQueue::stamp`].
+    pub(crate) queued_at: Option<Instant>,
 }
 
 /// Why a worker did not report the outcome of an event.
@@ -54,6 +58,7 @@ impl GroupJob {
             incompatible_workers: BTreeSet::new(),
             error: String::new(),
             may_have_run: false,
+            queued_at: None,
         }
     }
 
@@ -128,6 +133,8 @@ pub(crate) struct JobQueue {
     /// The number of dequeued jobs that have not finished.
     in_flight: usize,
     in_flight_bytes: usize,
+    /// Jobs that were dropped on overflow, until the dispatcher has recorded them.
+    pub(crate) dropped: u64,
 }
 
 /// The maximum number of events that a node has in flight to the workers of a group.
@@ -156,6 +163,17 @@ impl JobQueue {
         self.jobs.len() + self.undecodable.len()
     }
 
+    /// Sets the time of the new jobs, so that publishing reads no clock.
+    pub(crate) fn stamp(&mut self, now: Instant) {
+        let new = self.jobs.iter_mut().rev().take_while(|job| job.queued_at.is_none());
+        new.for_each(|job| job.queued_at = Some(now));
+    }
+
+    /// When the oldest job of the backlog was queued.
+    pub(crate) fn oldest(&self) -> Option<Instant> {
+        self.undecodable.values().next().or(self.jobs.front())?.queued_at
+    }
+
     /// Appends a job. Returns how many older ones were dropped to make room.
     pub(crate) fn push(&mut self, job: GroupJob) -> u64 {
         let mut dropped = 0;
@@ -165,6 +183,7 @@ impl JobQueue {
             oldest.abandon();
             dropped += 1;
         }
+        self.dropped += dropped;
         self.bytes += job.event.len();
         self.jobs.push_back(job);
         dropped

@@ -182,6 +182,7 @@ impl Service {
         let grace = self.grace.unwrap_or(node.grace);
         core.set_grace(grace);
         core.set_dropped_fields(&node.dropped_fields);
+        core.activity().set_log(&node.work);
         if let Some(key) = &self.fairness_header {
             core.set_fairness_header(key);
         }

@@ -1,0 +1,263 @@
+//! Describes unhealthy work of any kind. The rules are those of [`WorkReport::conditions`].
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use nebula::diagnostics::{WorkCondition, WorkCounts, WorkKind, WorkReport, WorkSample};
+
+use super::finding::{Finding, notice, passed, problem};
+use super::ids::FindingId;
+use crate::output::{age, join_limited, latency, shell_word, truncate};
+use crate::rows::{ClusterWork, cluster_work, micros};
+use crate::survey::{ClusterSnapshot, reports};
+
+const MAX_ERROR_CHARS: usize = 300;
+
+/// `explained` are the methods whose failures the callers' view has reported.
+pub(super) fn check_work(snapshot: &ClusterSnapshot, explained: &BTreeSet<String>) -> Vec<Finding> {
+    let all = cluster_work(&reports(&snapshot.responses));
+    let jobs = all.iter().filter(|work| work.kind == WorkKind::Job);
+    let jobs = BTreeSet::from_iter(
+        jobs.flat_map(|job| job.conditions().into_iter().map(|it| (&job.name, it))),
+    );
+    let mut findings = Vec::new();
+    let mut is_healthy = true;
+    for work in &all {
+        let mut conditions = work.conditions();
+        let mut has_stopped = work.has_stopped();
+        // The failures may be too few on each node.
+        if has_stopped && !conditions.contains(&WorkCondition::Stuck) {
+            conditions.insert(WorkCondition::Failing);
+        }
+        is_healthy &= conditions.is_empty();
+        // Failing or stuck work is also slow and behind, which its finding mentions.
+        if conditions.first().is_some_and(|first| *first <= WorkCondition::Stuck) {
+            conditions.retain(|condition| *condition <= WorkCondition::Stuck);
+        }
+        for condition in conditions {
+            let finding = describe(work, condition, std::mem::take(&mut has_stopped), snapshot);
+            let is_repeated = match condition {
+                WorkCondition::Stuck => false,
+                WorkCondition::Failing if explained.contains(&work.name) => true,
+                _ => jobs.contains(&(&work.name, condition)),
+            };
+            if !(is_call(work.kind) && is_repeated) {
+                findings.push(finding);
+            }
+        }
+    }
+    if is_healthy {
+        findings.push(passed(
+            "work",
+            "nothing is failing, stuck, falling behind or slower than before",
+        ));
+    }
+    findings.sort_by_key(|finding| finding.check);
+    findings
+}
+
+fn is_call(kind: WorkKind) -> bool {
+    matches!(kind, WorkKind::Call | WorkKind::Actor | WorkKind::Stream)
+}
+
+fn describe(
+    all: &ClusterWork<'_>,
+    condition: WorkCondition,
+    has_stopped: bool,
+    snapshot: &ClusterSnapshot,
+) -> Finding {
+    let is_affected = |report: &WorkReport| {
+        report.conditions().contains(&condition) || has_stopped && report.streak.finished() > 0
+    };
+    let (nodes, others): (Vec<_>, Vec<_>) =
+        all.nodes.iter().cloned().partition(|(_, it)| is_affected(it));
+    let work = ClusterWork { kind: all.kind, name: all.name.clone(), nodes };
+    let mut place =
+        format!("on {}", join_limited(&Vec::from_iter(work.nodes.iter().map(|it| it.0)), 4));
+    let healthy =
+        Vec::from_iter(others.iter().filter(|it| it.1.recent.succeeded > 0).map(|it| it.0));
+    // Publishers hold the backlog of a queue group and count its losses, so its nodes differ anyway.
+    if !healthy.is_empty()
+        && !has_stopped
+        && !(work.kind == WorkKind::Event && condition != WorkCondition::Stuck)
+    {
+        place += &format!(" (not on {})", join_limited(&healthy, 4));
+    }
+    let (id, mut text, advice) = match condition {
+        WorkCondition::Failing => failing(&work, all, &place, has_stopped),
+        WorkCondition::Stuck => stuck(&work, all, &place),
+        WorkCondition::Behind => (
+            FindingId::WorkBehind,
+            format!("{} is falling behind {place}", subject(&work)),
+            "check that it has running workers; then add workers or raise their concurrency, unless \
+             they wait for a saturated resource",
+        ),
+        _ => slower(&work, &place),
+    };
+    let waited = all.longest(|it| it.oldest_waiting).as_secs();
+    if waited > 0 {
+        text += &format!(
+            "; the backlog is {}, and has waited for up to {}",
+            all.backlog(),
+            age(waited)
+        );
+    }
+    let has_no_slots = condition == WorkCondition::Stuck && has_no_slots(&work, snapshot);
+    if has_no_slots {
+        text += "; they hold nearly all slots of the service";
+    }
+    let example = example(&work, condition);
+    text += &example.map(describe_example).unwrap_or_default();
+    let remedy = format!("{advice}. {}", further_steps(&work.name, example));
+    match (has_stopped, has_no_slots) {
+        (_, true) => problem(id, text, remedy),
+        (true, _) => problem(FindingId::WorkStopped, text, remedy),
+        _ => notice(id, text, remedy),
+    }
+}
+
+/// An id, a text and advice.
+type Description = (FindingId, String, &'static str);
+
+fn failing(
+    work: &ClusterWork<'_>,
+    all: &ClusterWork<'_>,
+    place: &str,
+    has_stopped: bool,
+) -> Description {
+    // Rare work may have no recent units.
+    let counts = |report: &WorkReport, count: fn(&WorkCounts) -> u64| {
+        count(if report.recent.finished() > 0 && !has_stopped {
+            &report.recent
+        } else {
+            &report.streak
+        })
+    };
+    let unsuccessful = work.total(|report| {
+        counts(report, |it| it.finished().saturating_sub(it.succeeded).saturating_sub(it.not_found))
+    });
+    let finished = all.total(|report| counts(report, WorkCounts::finished));
+    let verb = if has_stopped { "has stopped succeeding" } else { "is failing" };
+    let mut text = format!(
+        "{} {verb} {place}: {unsuccessful} of the last {finished} {} failed",
+        subject(work),
+        units(work.kind)
+    );
+    if let Some(key) = work.reports().find_map(WorkReport::failing_key) {
+        text += &format!(", mostly for the key `{}`", truncate(key, 100));
+    }
+    let id = if is_call(work.kind) { FindingId::CallsFailing } else { FindingId::WorkFailing };
+    (id, text, "fix the cause of the error, or roll back")
+}
+
+fn stuck(work: &ClusterWork<'_>, all: &ClusterWork<'_>, place: &str) -> Description {
+    let count = work.total(|it| it.long_running.into());
+    let units = units(work.kind);
+    let (units, verb) =
+        if count == 1 { (units.trim_end_matches('s'), "does") } else { (units, "do") };
+    let mut text = format!(
+        "{count} {units} of {} {place} {verb} not finish; the oldest has run for {}",
+        subject(work),
+        age(work.longest(|it| it.oldest_running).as_secs()),
+    );
+    match all.longest(|it| it.baseline.p99.max(it.recent.p99)) {
+        Duration::ZERO => text += ", and the usual time is unknown",
+        usual => text += &format!(", while others take {}", latency(micros(usual))),
+    }
+    if is_call(work.kind) {
+        let advice = "unless these are long polls, find what the handler waits for, and give the \
+            method a shorter `timeout`. If the service sets `max_concurrent`, a lower one for this \
+            method protects the others";
+        (FindingId::CallsNotFinishing, text, advice)
+    } else {
+        (FindingId::WorkStuck, text, "find what the handler waits for, and give that a timeout")
+    }
+}
+
+fn slower(work: &ClusterWork<'_>, place: &str) -> Description {
+    let text = format!(
+        "{} is much slower than before {place}: its p75 is {} instead of {}",
+        subject(work),
+        latency(micros(work.longest(|it| it.recent.p75))),
+        latency(micros(work.longest(|it| it.baseline.p75))),
+    );
+    (
+        FindingId::WorkSlower,
+        text,
+        "check what the handler waits for. If several kinds of work are slower, start with the innermost",
+    )
+}
+
+/// Whether the calls hold nine tenths of their service's slots on a node, while others are queued.
+fn has_no_slots(work: &ClusterWork<'_>, snapshot: &ClusterSnapshot) -> bool {
+    let name = work
+        .name
+        .rsplit_once('.')
+        .filter(|_| matches!(work.kind, WorkKind::Call | WorkKind::Actor));
+    reports(&snapshot.responses).into_iter().any(|(node, report)| {
+        let running = work.nodes.iter().find(|it| it.0 == node).map(|it| it.1.running);
+        let service = report.services.iter().find(|it| name.is_some_and(|name| it.name == name.0));
+        service.zip(running).is_some_and(|(it, running)| {
+            it.queued > 0 && running >= it.max_concurrent - it.max_concurrent / 10
+        })
+    })
+}
+
+fn subject(work: &ClusterWork<'_>) -> String {
+    let name = &work.name;
+    match (work.kind, name.split_once('@')) {
+        (WorkKind::Job, _) => format!("job `{name}`"),
+        (WorkKind::Periodic, _) => format!("periodic job `{name}`"),
+        (WorkKind::Event, Some((event, group))) => format!("queue group `{group}` of `{event}`"),
+        (WorkKind::Event, None) => format!("a subscription to `{name}`"),
+        _ => format!("`{name}`"),
+    }
+}
+
+fn units(kind: WorkKind) -> &'static str {
+    match kind {
+        WorkKind::Stream => "streams",
+        WorkKind::Job => "attempts",
+        WorkKind::Periodic => "runs",
+        WorkKind::Event => "events",
+        WorkKind::Http => "requests",
+        _ => "calls",
+    }
+}
+
+pub(super) fn example<'w>(
+    work: &'w ClusterWork<'_>,
+    condition: WorkCondition,
+) -> Option<&'w WorkSample> {
+    let examples = work.reports().flat_map(|report| &report.examples);
+    match condition {
+        WorkCondition::Failing => {
+            let key = work.reports().find_map(WorkReport::failing_key);
+            let unsuccessful = examples.filter(|it| it.has_failed || !it.error.is_empty());
+            unsuccessful.max_by_key(|it| {
+                (it.has_failed, key.is_some() && it.key.as_deref() == key, it.start)
+            })
+        }
+        WorkCondition::Stuck => examples.filter(|it| it.is_running()).max_by_key(|it| it.duration),
+        _ => {
+            examples.filter(|it| !it.is_running() && it.error.is_empty()).max_by_key(|it| it.start)
+        }
+    }
+}
+
+fn describe_example(example: &WorkSample) -> String {
+    let label = if example.kind == WorkKind::Job { "job" } else { "key" };
+    let key = example.key.as_ref().map(|key| format!("{label} `{}`", truncate(key, 100)));
+    let error = truncate(&example.error, MAX_ERROR_CHARS);
+    match (key, error.is_empty()) {
+        (Some(key), true) => format!(". Example: {key}"),
+        (Some(key), false) => format!(". Last error, for {key}: {error}"),
+        (None, false) => format!(". Last error: {error}"),
+        (None, true) => String::new(),
+    }
+}
+
+pub(super) fn further_steps(name: &str, example: Option<&WorkSample>) -> String {
+    let trace = example.map(|it| format!(" and `nebula trace {}`", shell_word(&it.trace_id)));
+    format!("See `nebula work {}`{}", shell_word(name), trace.unwrap_or_default())
+}

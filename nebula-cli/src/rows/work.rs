@@ -1,0 +1,196 @@
+//! Rows for the work of the whole cluster: one per kind and name.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use nebula::diagnostics::{
+    MethodReport, NodeReport, WorkCondition, WorkCounts, WorkKind, WorkReport, is_internal_service,
+};
+use serde::Serialize;
+
+use super::{NamedReport, micros, millis};
+
+/// The work with one name, on all nodes.
+#[derive(Debug)]
+pub(crate) struct ClusterWork<'r> {
+    pub(crate) kind: WorkKind,
+    pub(crate) name: String,
+    pub(crate) nodes: Vec<(&'r str, Cow<'r, WorkReport>)>,
+}
+
+pub(crate) fn cluster_work<'r>(reports: &[NamedReport<'r>]) -> Vec<ClusterWork<'r>> {
+    let mut by_name = BTreeMap::<_, Vec<_>>::new();
+    for &(node, report) in reports {
+        let methods = report
+            .methods
+            .iter()
+            .filter(|it| report.work.is_none() && !is_internal_service(&it.service));
+        let converted = methods.map(|method| Cow::Owned(from_older_release(method, report)));
+        for work in report.work.iter().flatten().map(Cow::Borrowed).chain(converted) {
+            by_name.entry((work.name.clone(), work.kind)).or_default().push((node, work));
+        }
+    }
+    by_name.into_iter().map(|((name, kind), nodes)| ClusterWork { kind, name, nodes }).collect()
+}
+
+/// Nodes up to 0.1.1 report only their calls, without causes or a baseline.
+fn from_older_release(method: &MethodReport, report: &NodeReport) -> WorkReport {
+    let mut work = WorkReport::default();
+    work.name = format!("{}.{}", method.service, method.method);
+    work.running = method.running;
+    work.long_running = method.long_running;
+    work.oldest_running = method.oldest;
+    work.recent.window = report.window;
+    work.recent.succeeded =
+        method.calls.saturating_sub(method.failed).saturating_sub(method.errors);
+    work.recent.errors = method.errors;
+    work.recent.rejected = method.refused;
+    work.recent.p50 = method.p50;
+    work.recent.p99 = method.p99;
+    work.since_success = (work.recent.succeeded > 0).then_some(Duration::ZERO);
+    if let failed @ 1.. = method.failed.saturating_sub(method.refused) {
+        work.recent.failures.insert("unknown".to_owned(), failed);
+        work.since_failure = Some(Duration::ZERO);
+    }
+    work
+}
+
+impl ClusterWork<'_> {
+    pub(crate) fn reports(&self) -> impl Iterator<Item = &WorkReport> {
+        self.nodes.iter().map(|(_, report)| &**report)
+    }
+
+    pub(crate) fn has_stopped(&self) -> bool {
+        WorkReport::has_stopped(&Vec::from_iter(self.reports()))
+    }
+
+    /// The conditions on any node, most serious first.
+    pub(crate) fn conditions(&self) -> BTreeSet<WorkCondition> {
+        self.reports().flat_map(WorkReport::conditions).collect()
+    }
+
+    pub(crate) fn total(&self, count: impl Fn(&WorkReport) -> u64) -> u64 {
+        self.reports().map(count).fold(0, u64::saturating_add)
+    }
+
+    pub(crate) fn longest(&self, time: impl Fn(&WorkReport) -> Duration) -> Duration {
+        self.reports().map(time).max().unwrap_or_default()
+    }
+
+    pub(crate) fn backlog(&self) -> u64 {
+        match self.kind {
+            // Each runner counts the whole table.
+            WorkKind::Job => self.reports().map(|it| it.backlog).max().unwrap_or(0),
+            _ => self.total(|it| it.backlog),
+        }
+    }
+
+    /// The recent units that did not succeed, by outcome or cause.
+    pub(crate) fn causes(&self) -> BTreeMap<String, u64> {
+        let mut causes = BTreeMap::<_, u64>::new();
+        for WorkCounts { failures, not_found, client_errors, errors, rejected, .. } in
+            self.reports().map(|it| &it.recent)
+        {
+            let others = [
+                ("not_found", not_found),
+                ("client_error", client_errors),
+                ("error", errors),
+                ("rejected", rejected),
+            ];
+            let all = failures.iter().map(|(cause, count)| (cause.as_str(), count)).chain(others);
+            for (cause, count) in all.filter(|(_, count)| **count > 0) {
+                let sum = causes.entry(cause.to_owned()).or_default();
+                *sum = sum.saturating_add(*count);
+            }
+        }
+        causes
+    }
+
+    pub(crate) fn row(&self) -> WorkRow {
+        let conditions = self.conditions();
+        let has_stopped = self.has_stopped();
+        let rate =
+            |counts: &WorkCounts, count: u64| count as f64 / counts.window.as_secs_f64().max(1.0);
+        let offered =
+            |counts: &WorkCounts| rate(counts, counts.finished()) + rate(counts, counts.rejected);
+        let unsuccessful = |report: &WorkReport| {
+            let recent = &report.recent;
+            let is_failing = has_stopped || report.conditions().contains(&WorkCondition::Failing);
+            let errors = if is_failing { recent.errors } else { 0 };
+            rate(recent, recent.failed().saturating_add(recent.rejected).saturating_add(errors))
+        };
+        let per_second: f64 = self.reports().map(|it| offered(&it.recent)).sum();
+        let failed_per_second: f64 = self.reports().map(unsuccessful).sum();
+        WorkRow {
+            kind: self.kind,
+            name: self.name.clone(),
+            state: if has_stopped {
+                "stopped"
+            } else {
+                conditions.first().map_or("ok", |it| it.as_str())
+            },
+            conditions: conditions.iter().map(|it| it.as_str()).collect(),
+            nodes: self.nodes.iter().map(|(node, _)| (*node).to_owned()).collect(),
+            per_second,
+            failed_per_second,
+            success_rate: (per_second > 0.0)
+                .then(|| (1.0 - failed_per_second / per_second).max(0.0)),
+            causes: self.causes(),
+            p50_us: micros(self.longest(|it| it.recent.p50)),
+            p99_us: micros(self.longest(|it| it.recent.p99)),
+            baseline_per_second: self.reports().map(|it| offered(&it.baseline)).sum(),
+            baseline_p50_us: micros(self.longest(|it| it.baseline.p50)),
+            baseline_p99_us: micros(self.longest(|it| it.baseline.p99)),
+            running: self.total(|it| it.running.into()),
+            backlog: self.backlog(),
+            oldest_ms: millis(self.longest(|it| it.oldest_running.max(it.oldest_waiting))),
+        }
+    }
+
+    /// A row for each node.
+    pub(crate) fn node_rows(&self) -> Vec<WorkRow> {
+        let single = |node| Self { kind: self.kind, name: self.name.clone(), nodes: vec![node] };
+        self.nodes.iter().map(|node| single(node.clone()).row()).collect()
+    }
+}
+
+/// The last 30 s of some work. Percentiles are those of its slowest node.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct WorkRow {
+    pub(crate) kind: WorkKind,
+    pub(crate) name: String,
+    /// `ok`, `stopped`, or the first condition.
+    pub(crate) state: &'static str,
+    pub(crate) conditions: Vec<&'static str>,
+    pub(crate) nodes: Vec<String>,
+    pub(crate) per_second: f64,
+    /// Failures and rejections, and errors without a status while the work is failing.
+    pub(crate) failed_per_second: f64,
+    /// From 0 to 1. `None` if nothing has finished.
+    pub(crate) success_rate: Option<f64>,
+    pub(crate) causes: BTreeMap<String, u64>,
+    pub(crate) p50_us: u64,
+    pub(crate) p99_us: u64,
+    pub(crate) baseline_per_second: f64,
+    pub(crate) baseline_p50_us: u64,
+    pub(crate) baseline_p99_us: u64,
+    pub(crate) running: u64,
+    pub(crate) backlog: u64,
+    /// The age of the oldest running or waiting unit.
+    pub(crate) oldest_ms: u64,
+}
+
+/// Stopped work first, then unhealthy work, then the busiest.
+pub(crate) fn work_rows(reports: &[NamedReport<'_>]) -> Vec<WorkRow> {
+    let mut rows = Vec::from_iter(cluster_work(reports).iter().map(ClusterWork::row));
+    // An event type that only queue groups receive is listed by its publishers, but has no units.
+    rows.retain(|row| {
+        row.kind != WorkKind::Event
+            || row.per_second + row.baseline_per_second > 0.0
+            || row.running.max(row.backlog) > 0
+    });
+    let rank = |row: &WorkRow| (row.state != "stopped", row.state == "ok");
+    rows.sort_by(|a, b| rank(a).cmp(&rank(b)).then(b.per_second.total_cmp(&a.per_second)));
+    rows
+}

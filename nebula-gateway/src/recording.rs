@@ -1,0 +1,89 @@
+//! Records each request as a unit of work, and gives it a trace.
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::http::HeaderValue;
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::Response;
+use axum::routing::MethodRouter;
+use nebula::diagnostics::WorkKind;
+use nebula::diagnostics::recording::{WorkMeter, WorkOutcome, WorkStart, meter, new_trace};
+use nebula::{Node, Status, TraceContext};
+use tracing::Instrument as _;
+
+use crate::call::TRACEPARENT_HEADER;
+
+/// The request header whose value `record` starts a recorded trace.
+const TRACE_HEADER: &str = "nebula-trace";
+const TRACE_ID_HEADER: &str = "nebula-trace-id";
+
+/// The span of a request, in its extensions.
+#[derive(Clone, Copy)]
+pub(crate) struct RequestTrace {
+    pub(crate) span: TraceContext,
+    /// Whether the client has asked for this trace.
+    pub(crate) is_requested: bool,
+    /// Whether the gateway has started the trace, but emits no span for it. The call's span then
+    /// takes the id, so that its parent is not missing.
+    pub(crate) is_unclaimed: bool,
+}
+
+/// The JSON of a method's error without a status, in the extensions of its response.
+#[derive(Clone)]
+pub(crate) struct ApplicationError(pub(crate) Box<str>);
+
+/// Records the requests of a route under `name`.
+pub(crate) fn recorded(
+    route: MethodRouter,
+    node: &Node,
+    name: &str,
+    starts_traces: bool,
+) -> MethodRouter {
+    route
+        .route_layer(from_fn_with_state((meter(node, WorkKind::Http, name), starts_traces), record))
+}
+
+async fn record(
+    State((meter, starts_traces)): State<(Arc<WorkMeter>, bool)>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let headers = request.headers();
+    let header = |name| headers.get(name)?.to_str().ok();
+    let parent = header(TRACEPARENT_HEADER).and_then(|header| header.parse().ok());
+    let is_forced = header(TRACE_HEADER).is_some_and(|value| value.eq_ignore_ascii_case("record"));
+    let root = match (starts_traces, is_forced, parent) {
+        (true, true, _) => Some(TraceContext::recorded()),
+        (true, false, None) => Some(new_trace()),
+        _ => None,
+    };
+    let work = meter.begin(WorkStart { parent, root, ..WorkStart::default() });
+    if let Some(span) = work.trace() {
+        let is_unclaimed = root.is_some() && work.span().is_disabled();
+        let is_requested = is_forced || parent.is_some();
+        request.extensions_mut().insert(RequestTrace { span, is_requested, is_unclaimed });
+    }
+    let mut response = next.run(request).instrument(work.span().clone()).await;
+    let trace = work.trace().filter(|_| starts_traces);
+    if let Some(id) = trace.and_then(|it| HeaderValue::try_from(it.trace_hex().to_string()).ok()) {
+        response.headers_mut().insert(TRACE_ID_HEADER, id);
+    }
+    let (outcome, error) = outcome(&response);
+    work.finish(outcome, error);
+    response
+}
+
+fn outcome(response: &Response) -> (WorkOutcome, &dyn Display) {
+    if let Some(ApplicationError(error)) = response.extensions().get() {
+        return (WorkOutcome::from_error(None, &error[..error.floor_char_boundary(512)]), error);
+    }
+    let outcome = match response.status().as_u16() {
+        ..400 => WorkOutcome::Succeeded,
+        // Here it means that the client was slow.
+        408 => WorkOutcome::ClientError,
+        http => WorkOutcome::from_error(Some(http), ""),
+    };
+    (outcome, response.extensions().get::<Status>().map_or(&"", |status| status))
+}

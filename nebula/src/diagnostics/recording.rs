@@ -1,0 +1,20 @@
+//! Lets the gateway and the job runner record their work. Not a stable API.
+
+use std::sync::Arc;
+
+use crate::context::trace::{TraceContext, new_span};
+use crate::node::Node;
+pub use crate::work::guard::{WorkGuard, WorkStart};
+pub use crate::work::logic::outcome::WorkOutcome;
+pub use crate::work::meter::WorkMeter;
+use crate::work::report::WorkKind;
+
+/// Returns the node's meter for the work of this name.
+pub fn meter(node: &Node, kind: WorkKind, name: &str) -> Arc<WorkMeter> {
+    node.work().meter(kind, name)
+}
+
+/// Returns the root span of a new trace.
+pub fn new_trace() -> TraceContext {
+    new_span(None)
+}

@@ -1,0 +1,50 @@
+//! How a unit of work ended.
+
+/// The counts of [`WorkCounts`](crate::diagnostics::WorkCounts).
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum WorkOutcome {
+    /// No error.
+    Succeeded,
+    /// A negative answer.
+    NotFound,
+    /// The request was at fault.
+    ClientError,
+    /// An error that may be routine.
+    Error,
+    /// The unit did not start.
+    Rejected,
+    /// The unit was stopped through no fault of its own. It is not counted.
+    Cancelled,
+    /// Holds the cause.
+    Failed(&'static str),
+}
+
+impl WorkOutcome {
+    /// Classifies an error by its HTTP status if it has one, or else by its message.
+    pub fn from_error(http: Option<u16>, message: &str) -> Self {
+        match http {
+            Some(404) => Self::NotFound,
+            Some(503) => Self::Failed("unavailable"),
+            // The status of a nested call that timed out.
+            Some(408 | 504) => Self::Failed("timeout"),
+            Some(500..) => Self::Failed("internal"),
+            Some(_) => Self::ClientError,
+            None if message.to_ascii_lowercase().replace([' ', '_'], "").contains("notfound") => {
+                Self::NotFound
+            }
+            None => Self::Error,
+        }
+    }
+
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Succeeded => "ok",
+            Self::NotFound => "not_found",
+            Self::ClientError => "client_error",
+            Self::Error => "error",
+            Self::Rejected => "rejected",
+            Self::Cancelled => "cancelled",
+            Self::Failed(cause) => cause,
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Records calls, whose successes and durations come [from counters](crate::work::logic::served).
+
+use std::fmt;
+use std::sync::atomic::Ordering::Relaxed;
+
+use macula::rpc::CallCounts;
+
+use super::WorkMeter;
+use crate::work::logic::outcome::WorkOutcome;
+use crate::work::report::WorkKind;
+use crate::work::running::Unit;
+
+impl WorkMeter {
+    /// Records a call that has not returned `Err`. This is optional for a unary call that succeeds.
+    pub(crate) fn finish_call(&self, unit: Unit, outcome: WorkOutcome, error: &dyn fmt::Display) {
+        if self.kind() == WorkKind::Stream {
+            return self.finish(unit, outcome, error);
+        }
+        if !matches!(outcome, WorkOutcome::Succeeded | WorkOutcome::Cancelled) {
+            let mut state = self.state.lock();
+            state.served.failures.current += 1;
+            state.series.current.count(outcome, 1);
+        }
+        self.sample(unit, outcome, error);
+    }
+
+    /// Records a call that has returned `Err`. `describe` returns its HTTP status and message.
+    pub(crate) fn finish_with_error(
+        &self,
+        unit: Unit,
+        describe: &mut dyn FnMut() -> (Option<u16>, String),
+    ) {
+        let mut state = self.state.lock();
+        state.served.errors.current += 1;
+        if let Some(outcome) = state.served.estimate().filter(|_| !unit.is_recorded()) {
+            return state.series.current.count(outcome, 1);
+        }
+        // Application code runs under no lock.
+        drop(state);
+        let (http, message) = describe();
+        let outcome = WorkOutcome::from_error(http, &message);
+        let mut state = self.state.lock();
+        state.series.current.count(outcome, 1);
+        if state.served.estimate().is_none() {
+            state.served.classified.push(outcome);
+        }
+        drop(state);
+        self.sample(unit, outcome, &message);
+    }
+
+    /// Adds the calls that the method's counters have gained.
+    pub(crate) fn set_call_totals(&self, totals: CallCounts) {
+        let state = &mut *self.state.lock();
+        state.served.update(totals, self.kind() == WorkKind::Stream, &mut state.series.current);
+    }
+
+    pub(crate) fn count_remote_error(&self) {
+        self.remote_errors.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn take_remote_errors(&self) -> u64 {
+        self.remote_errors.swap(0, Relaxed)
+    }
+}

@@ -1,0 +1,111 @@
+//! One record for every unit of work: calls, streams, actor calls, jobs, events and HTTP requests.
+//!
+//! Each name has a [`WorkMeter`] with its running units and its statistics (`logic/series.rs`).
+//! Slow and failed units are sampled into one store per node (`logic/samples.rs`). `rules.rs`
+//! judges the resulting [`WorkReport`]s.
+//!
+//! Limits: 2,048 names and 2,048 samples per node. A report lists 512 names.
+
+// Control flow: calls report through `service/activity.rs`, and all other work through a
+// `WorkGuard`. A unary call that succeeds costs nothing here, because the mesh and the client count
+// it anyway: `bootstrap/monitor.rs` passes their totals on when it closes a window.
+
+pub(crate) mod guard;
+pub(crate) mod logic;
+pub(crate) mod meter;
+#[cfg(feature = "metrics")]
+pub(crate) mod metrics;
+pub(crate) mod report;
+pub(crate) mod rules;
+pub(crate) mod running;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use macula::sync::Mutex;
+use tokio::time::Instant;
+
+use self::logic::samples::SampleStore;
+use self::meter::WorkMeter;
+use self::report::{WorkKind, WorkReport, WorkSamples};
+use crate::context::trace::TraceContext;
+use crate::contract::is_internal_service;
+
+const MAX_METERS: usize = 2048;
+const MAX_REPORTED: usize = 512;
+/// The number of entries in a report that may have examples.
+const MAX_WITH_EXAMPLES: usize = 32;
+const MAX_NAME_BYTES: usize = 256;
+const MAX_SAMPLES_PER_REPLY: usize = 512;
+
+type WorkName = (WorkKind, Arc<str>);
+
+/// The meters and the samples of one node.
+#[derive(Debug, Default)]
+pub(crate) struct WorkLog {
+    meters: Mutex<BTreeMap<WorkName, Arc<WorkMeter>>>,
+    samples: Arc<Mutex<SampleStore>>,
+}
+
+impl WorkLog {
+    /// Returns the meter of this name. Internal work, and names beyond the limit, are not reported.
+    pub(crate) fn meter(&self, kind: WorkKind, name: &str) -> Arc<WorkMeter> {
+        let name = (kind, Arc::from(&name[..name.floor_char_boundary(MAX_NAME_BYTES)]));
+        let mut meters = self.meters.lock();
+        if is_internal_service(&name.1) || meters.len() >= MAX_METERS && !meters.contains_key(&name)
+        {
+            return WorkMeter::new(name, None);
+        }
+        let new = |name: &WorkName| WorkMeter::new(name.clone(), Some(Arc::clone(&self.samples)));
+        Arc::clone(meters.entry(name).or_insert_with_key(new))
+    }
+
+    pub(crate) fn meters(&self) -> Vec<Arc<WorkMeter>> {
+        self.meters.lock().values().cloned().collect()
+    }
+
+    /// Closes the current window of each meter, and evicts the unused meters.
+    pub(crate) fn close_window(&self, now: Instant) {
+        self.meters().iter().for_each(|meter| meter.close_window(now));
+        self.meters
+            .lock()
+            .retain(|_, meter| Arc::strong_count(meter) > 1 || !meter.is_expired(now));
+    }
+
+    /// Keeps a recorded trace connected across a span that is no unit of work.
+    pub(crate) fn link(&self, span: TraceContext, parent: Option<TraceContext>) {
+        if let Some(parent) = parent.filter(|parent| parent.is_recorded() && *parent != span) {
+            self.samples.lock().link(span, parent);
+        }
+    }
+
+    /// Returns the unhealthy work first, and then the busiest.
+    pub(crate) fn report(&self, now: Instant) -> Vec<WorkReport> {
+        let mut reports =
+            Vec::from_iter(self.meters().iter().filter_map(|meter| meter.report(now)));
+        reports
+            .sort_by_cached_key(|it| (it.conditions().is_empty(), Reverse(it.recent.finished())));
+        reports.truncate(MAX_REPORTED);
+        for (index, report) in reports.iter_mut().enumerate() {
+            if index >= MAX_WITH_EXAMPLES
+                || report.conditions().is_empty() && report.streak.finished() == 0
+            {
+                report.examples.clear();
+            }
+        }
+        reports
+    }
+
+    /// Returns the samples and the running units with this name, or in this trace, newest first.
+    pub(crate) fn samples(&self, name: Option<&str>, trace_id: Option<&str>) -> WorkSamples {
+        let mut found = self.samples.lock().find(name, trace_id);
+        for meter in self.meters().iter().filter(|it| name.is_none_or(|name| name == it.name())) {
+            found.samples.extend(meter.running_samples(trace_id, Instant::now()));
+        }
+        found.samples.sort_by_key(|sample| Reverse((sample.is_running(), sample.start)));
+        found.is_truncated = found.samples.len() > MAX_SAMPLES_PER_REPLY;
+        found.samples.truncate(MAX_SAMPLES_PER_REPLY);
+        found
+    }
+}

@@ -1,0 +1,188 @@
+//! The rules that judge all kinds of work.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+use std::time::Duration;
+
+use super::report::{WorkCounts, WorkKind, WorkReport};
+
+/// Fewer failures, or a smaller share, are noise.
+const MIN_FAILURES: u64 = 3;
+const MIN_FAILURE_SHARE: f64 = 0.05;
+/// Work has recovered if nothing has failed for this long.
+const RECOVERY_TIME: Duration = Duration::from_secs(15);
+/// The fewest units that say what is usual.
+const MIN_BASELINE: u64 = 10;
+/// The fewest units that are compared with the baseline.
+const MIN_COMPARED: u64 = 8;
+/// A shorter streak is a burst, such as during a failover.
+const MIN_STREAK_TIME: Duration = Duration::from_secs(10);
+const MIN_STREAK_FAILURES: u64 = 5;
+const MIN_STREAK_ERRORS: u64 = 10;
+const MIN_STUCK_AGE: Duration = Duration::from_secs(15);
+const STUCK_FACTOR: u32 = 20;
+/// The last bucket of the histogram holds all longer durations.
+const MAX_KNOWN_DURATION: Duration = Duration::from_secs(117);
+/// A few long calls may be long polls, and block no others.
+const MIN_STUCK_CALLS: u32 = 3;
+/// How long stuck work must block its backlog to count as stopped.
+const MIN_BLOCKED_TIME: Duration = Duration::from_secs(30);
+const MIN_BACKLOG_AGE: Duration = Duration::from_secs(15);
+const SLOW_FACTOR: u32 = 3;
+const MIN_SLOWDOWN: Duration = Duration::from_millis(50);
+
+/// What is wrong with some work: see [`WorkReport::conditions`].
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[non_exhaustive]
+pub enum WorkCondition {
+    /// 5 % of the recent units failed, or the last three, or three of one actor, or the last run of
+    /// a periodic job. Errors count only if they are far more frequent than in the baseline, or if
+    /// nothing succeeds any more. "Not found" never counts.
+    Failing,
+    /// A unit has run for 15 s, and for 20 times the 99th percentile. Of calls, streams and HTTP
+    /// requests, three must be running long. Streams count only if they usually end, and no work
+    /// counts if it can take two minutes.
+    Stuck,
+    /// The oldest unit has waited for 15 s, and the backlog is not shrinking.
+    Behind,
+    /// A quarter of the recent units took three times the 90th percentile of the baseline, and at
+    /// least 50 ms more.
+    Slower,
+}
+
+impl WorkCondition {
+    pub(super) const ALL: [Self; 4] = [Self::Failing, Self::Stuck, Self::Behind, Self::Slower];
+
+    /// The name in JSON and metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Failing => "failing",
+            Self::Stuck => "stuck",
+            Self::Behind => "behind",
+            Self::Slower => "slower",
+        }
+    }
+}
+
+impl WorkReport {
+    /// What is wrong on this node, most serious first. Later releases may change the thresholds.
+    pub fn conditions(&self) -> Vec<WorkCondition> {
+        let holds = |condition: &WorkCondition| match condition {
+            WorkCondition::Failing => self.has_failures() || self.has_unusual_errors(),
+            WorkCondition::Stuck => self.is_stuck(),
+            WorkCondition::Behind => {
+                self.oldest_waiting >= MIN_BACKLOG_AGE
+                    && self.backlog >= self.previous_backlog.max(1)
+            }
+            WorkCondition::Slower => self.recent.is_slower_than(&self.baseline),
+        };
+        WorkCondition::ALL.into_iter().filter(holds).collect()
+    }
+
+    /// Whether the work has stopped succeeding altogether, given the reports of all its nodes: it
+    /// has only failed for 10 s, or stuck units have blocked its backlog for 30 s. Idle work has
+    /// not stopped.
+    pub fn has_stopped(reports: &[&Self]) -> bool {
+        let since_success = reports.iter().filter_map(|it| it.since_success).min();
+        // A node that was failing before another node's last success says nothing about that node,
+        // so only its recent units count.
+        let streaks = Vec::from_iter(reports.iter().filter_map(|report| {
+            let is_after_success = |counts: &&WorkCounts| {
+                report.streak.finished() > 0 && since_success.is_none_or(|it| counts.window <= it)
+            };
+            [&report.streak, &report.recent].into_iter().find(is_after_success)
+        }));
+        let total = |count: fn(&WorkCounts) -> u64| {
+            streaks.iter().map(|streak| count(streak)).fold(0, u64::saturating_add)
+        };
+        let is_periodic = reports.iter().any(|it| it.kind == WorkKind::Periodic);
+        let min_failures = if is_periodic { MIN_FAILURES } else { MIN_STREAK_FAILURES };
+        let keeps_failing = total(WorkCounts::failed)
+            >= min_failures.max(total(WorkCounts::finished) / 2)
+            || total(|it| it.errors) >= MIN_STREAK_ERRORS
+                && reports.iter().any(|it| it.baseline.mostly_succeeds());
+        let is_lasting = reports.iter().any(|it| it.streak.window >= MIN_STREAK_TIME)
+            && since_success.is_none_or(|it| it >= MIN_STREAK_TIME);
+        let is_blocked = since_success.is_some_and(|it| it >= MIN_BLOCKED_TIME)
+            && reports.iter().any(|it| it.is_stuck() && it.oldest_running >= MIN_BLOCKED_TIME)
+            && reports.iter().any(|it| it.oldest_waiting >= MIN_BACKLOG_AGE);
+        keeps_failing && is_lasting || is_blocked
+    }
+
+    /// The actor key that at least three of the failed `examples` share.
+    pub fn failing_key(&self) -> Option<&str> {
+        let failed = self.examples.iter().filter(|it| it.has_failed && it.kind == WorkKind::Actor);
+        let keys = failed.filter_map(|example| example.key.as_deref());
+        let is_frequent =
+            |key: &&str| keys.clone().filter(|it| it == key).count() as u64 >= MIN_FAILURES;
+        // Of the four failures in a report, one may have another key.
+        keys.clone().take(2).find(is_frequent)
+    }
+
+    fn has_failures(&self) -> bool {
+        let failed = self.recent.failed();
+        let is_frequent = failed >= MIN_FAILURES
+            && (self.recent.share(failed) >= MIN_FAILURE_SHARE || self.failing_key().is_some());
+        let min_streak = if self.kind == WorkKind::Periodic { 1 } else { MIN_FAILURES };
+        is_frequent && self.since_failure.is_some_and(|it| it <= RECOVERY_TIME)
+            || self.streak.failed() >= min_streak.max(self.streak.finished() / 2)
+    }
+
+    fn has_unusual_errors(&self) -> bool {
+        let Self { streak, baseline, recent, .. } = self;
+        let unusual = if baseline.mostly_succeeds() {
+            streak.errors.saturating_add(streak.client_errors)
+        } else if self.since_success.is_none() {
+            streak.errors
+        } else {
+            0
+        };
+        unusual >= MIN_STREAK_ERRORS && streak.window >= MIN_STREAK_TIME
+            || recent.has_more_errors_than(baseline)
+    }
+
+    fn is_stuck(&self) -> bool {
+        let usual = self.baseline.p99.max(self.recent.p99);
+        let succeeded = self.baseline.succeeded.saturating_add(self.recent.succeeded);
+        let has_enough = match self.kind {
+            WorkKind::Stream if succeeded < MIN_BASELINE => false,
+            WorkKind::Call | WorkKind::Stream | WorkKind::Http => {
+                self.long_running >= MIN_STUCK_CALLS
+            }
+            _ => true,
+        };
+        has_enough
+            && usual < MAX_KNOWN_DURATION
+            && self.oldest_running >= MIN_STUCK_AGE.max(usual.saturating_mul(STUCK_FACTOR))
+    }
+}
+
+impl WorkCounts {
+    fn share(&self, count: u64) -> f64 {
+        count as f64 / self.finished().max(1) as f64
+    }
+
+    fn mostly_succeeds(&self) -> bool {
+        self.finished() >= MIN_BASELINE
+            && self.share(self.succeeded.saturating_add(self.not_found)) > 0.5
+    }
+
+    /// The duration from which a unit is slow by this baseline, if it has enough units.
+    pub(super) fn slow_threshold(&self) -> Option<Duration> {
+        let threshold =
+            self.p90.saturating_mul(SLOW_FACTOR).max(self.p90.saturating_add(MIN_SLOWDOWN));
+        (self.finished() >= MIN_BASELINE).then_some(threshold)
+    }
+
+    pub(super) fn is_slower_than(&self, baseline: &Self) -> bool {
+        self.finished() >= MIN_COMPARED
+            && baseline.slow_threshold().is_some_and(|it| self.p75 >= it)
+    }
+
+    /// Whether the share of errors has doubled and risen by 20 points, beyond what chance explains.
+    pub(super) fn has_more_errors_than(&self, baseline: &Self) -> bool {
+        let usual = baseline.share(baseline.errors);
+        let share = self.share(self.errors.saturating_sub(MIN_STREAK_FAILURES));
+        baseline.finished() >= MIN_BASELINE && share >= (2.0 * usual).max(usual + 0.2)
+    }
+}

@@ -1,0 +1,121 @@
+//! The running units of one meter.
+
+use std::time::Duration;
+
+use macula::rpc::Headers;
+use tokio::time::Instant;
+
+use crate::context::trace::{KEY_HEADER, TraceContext, new_span, parent_span};
+
+/// The age from which a unit counts as [long](RunningSummary::long_running).
+const LONG_RUNNING_THRESHOLD: Duration = Duration::from_secs(10);
+
+/// One unit of work. A call only keeps its headers, which are parsed if it is sampled.
+#[derive(Clone, Debug)]
+pub(crate) struct Unit {
+    pub(crate) started: Instant,
+    pub(crate) headers: Headers,
+    /// Also set for each unit that is running when the node's second ticks. Checking only such
+    /// calls for slowness finds them in proportion to their duration, and spares the others a clock
+    /// read.
+    pub(crate) details: Option<Box<UnitDetails>>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct UnitDetails {
+    pub(crate) span: Option<TraceContext>,
+    pub(crate) parent: Option<TraceContext>,
+    pub(crate) key: Option<String>,
+    /// The wait before `started`.
+    pub(crate) queued: Duration,
+    /// The id of a unit outside any trace.
+    pub(crate) own_trace_id: Option<u128>,
+}
+
+impl Unit {
+    #[inline]
+    pub(crate) fn new(started: Instant, headers: Headers) -> Self {
+        Self { started, headers, details: None }
+    }
+
+    pub(super) fn span(&self) -> Option<TraceContext> {
+        self.details.as_ref()?.span
+    }
+
+    pub(super) fn parent(&self) -> Option<TraceContext> {
+        self.details.as_ref().and_then(|it| it.parent).or_else(|| parent_span(&self.headers))
+    }
+
+    pub(super) fn is_recorded(&self) -> bool {
+        self.span().is_some_and(|span| span.is_recorded())
+    }
+
+    pub(super) fn trace_id(&mut self) -> u128 {
+        let trace = self.span().or_else(|| self.parent());
+        trace.map(|trace| trace.trace_number()).unwrap_or_else(|| {
+            let id = &mut self.details.get_or_insert_default().own_trace_id;
+            *id.get_or_insert_with(|| new_span(None).trace_number())
+        })
+    }
+
+    pub(super) fn key(&self) -> Option<&str> {
+        self.details.as_ref().and_then(|it| it.key.as_deref()).or(self.headers.get(KEY_HEADER))
+    }
+
+    pub(super) fn queued(&self) -> Duration {
+        self.details.as_ref().map_or(Duration::ZERO, |details| details.queued)
+    }
+}
+
+/// A slab, whose size is bounded by the concurrency limits of the work.
+#[derive(Debug, Default)]
+pub(super) struct RunningUnits {
+    entries: Vec<Option<Unit>>,
+    free: Vec<usize>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) struct RunningSummary {
+    pub(crate) count: u32,
+    /// The units that have run for at least 10 s.
+    pub(crate) long_running: u32,
+    pub(crate) oldest: Duration,
+}
+
+impl RunningUnits {
+    #[inline]
+    pub(super) fn insert(&mut self, unit: Unit) -> usize {
+        let entry = self.free.pop().unwrap_or_else(|| {
+            self.entries.push(None);
+            self.entries.len() - 1
+        });
+        self.entries[entry] = Some(unit);
+        entry
+    }
+
+    #[inline]
+    pub(super) fn remove(&mut self, entry: usize) -> Option<Unit> {
+        self.free.push(entry);
+        self.entries[entry].take()
+    }
+
+    #[inline]
+    pub(super) fn len(&self) -> usize {
+        self.entries.len() - self.free.len()
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Unit> {
+        self.entries.iter_mut().flatten()
+    }
+
+    pub(super) fn summary(&self, now: Instant) -> RunningSummary {
+        let mut summary = RunningSummary::default();
+        for unit in self.entries.iter().flatten() {
+            let age = now.saturating_duration_since(unit.started);
+            summary.count += 1;
+            summary.long_running += u32::from(age >= LONG_RUNNING_THRESHOLD);
+            summary.oldest = summary.oldest.max(age);
+        }
+        summary
+    }
+}
