@@ -3,7 +3,7 @@
 use crate::layout::CYCLE;
 use crate::records::{Resource, Sample};
 
-/// The highest acceptable growth, in percent per hour.
+/// The highest acceptable growth per hour: in MiB for memory, and otherwise in percent.
 const TARGET: f64 = 1.0;
 
 /// The lowest value of a resource in each cycle. A leak raises this floor, while buffers, links and
@@ -29,7 +29,7 @@ pub fn floors(
 #[derive(Clone, Copy, Debug)]
 pub struct Growth {
     pub mean: f64,
-    /// In percent of the mean per hour.
+    /// In percent of the mean per hour, or [in MiB](Self::in_mib).
     pub slope: f64,
     /// The standard error of the slope, corrected for first-order autocorrelation, because values
     /// move in steps and sawtooths.
@@ -57,6 +57,13 @@ impl Growth {
         Self { mean, slope: percent(slope), error: percent(error) }
     }
 
+    /// Converts the growth of a value in KiB. Percentages would flatter it, because most of a node's
+    /// memory is fixed buffers and code.
+    pub fn in_mib(self) -> Self {
+        let scale = self.mean / 100.0 / 1024.0;
+        Self { slope: self.slope * scale, error: self.error * scale, ..self }
+    }
+
     /// Whether the growth exceeds the target by more than two standard errors.
     pub fn misses_target(self) -> bool {
         self.slope - 2.0 * self.error > TARGET
@@ -72,6 +79,7 @@ mod tests {
         let line = Growth::fit(&[5999.0, 6000.0, 6001.0]);
         assert!((line.slope - 1.0).abs() < 1e-9 && line.error < 1e-9, "{line:?}");
         assert!(Growth::fit(&[5998.0, 6000.0, 6002.0]).misses_target());
+        assert!((Growth::fit(&[1024.0, 2048.0, 3072.0]).in_mib().slope - 60.0).abs() < 1e-9);
         let noisy = Growth::fit(&[5998.0, 6030.0, 6002.0]);
         assert!(noisy.slope > TARGET && !noisy.misses_target(), "{noisy:?}");
     }

@@ -7,7 +7,7 @@
 //! | `soak report DIRECTORY [PAGE]` | reports on the records again, and updates the results in a Markdown page and the plot beside it |
 //!
 //! The test fails if no injected fault explains a failed call, if an invariant is violated, or if a
-//! resource grows by more than 1 % per hour in a run of at least an hour.
+//! resource grows by more than 1 % per hour (memory: 1 MiB) in a run of at least an hour.
 //!
 //! `SOAK_RATE` sets the operations per second (50), `SOAK_TIMEOUT` their timeout in seconds (5),
 //! and `RUST_LOG` filters the logs of the nodes.

@@ -23,6 +23,7 @@ const LOG_MARGIN: f64 = 2.0;
 const FULL_RUN_SECONDS: u64 = 3600;
 /// The log is compacted at 1 MiB, into a second file.
 const MAX_RAFT_LOG_KIB: f64 = 1536.0;
+const MEMORY: [Resource; 3] = [Resource::Heap, Resource::Resident, Resource::Anonymous];
 const TRANSPORTS: [&str; 3] = ["quic", "tcp", "unix"];
 
 struct Run {
@@ -105,7 +106,8 @@ impl Run {
 
     /// The growth in the second half of the run.
     fn growth(&self, node: &str, resource: Resource) -> Growth {
-        Growth::fit(&self.floors(node, resource)[self.cycles() / 2..])
+        let growth = Growth::fit(&self.floors(node, resource)[self.cycles() / 2..]);
+        if MEMORY.contains(&resource) { growth.in_mib() } else { growth }
     }
 
     /// A failure with its attempts, its cause, and what the nodes on both sides logged.
@@ -190,7 +192,8 @@ impl Run {
                 let is_checked = resource != Resource::RaftLog;
                 let bold = if is_checked && growth.misses_target() { "**" } else { "" };
                 let Growth { mean, slope, error } = growth;
-                format!("{mean:.0}, {bold}{slope:+.1} ± {error:.1} %{bold}")
+                let unit = if MEMORY.contains(&resource) { "MiB" } else { "%" };
+                format!("{mean:.0}, {bold}{slope:+.1} ± {error:.1} {unit}{bold}")
             });
             table += &row([resource.name().into()].into_iter().chain(cells));
         }
@@ -214,7 +217,7 @@ impl Run {
     }
 
     fn problems(&self) -> Vec<String> {
-        use Resource::{Descriptors, Disk, Heap, RaftLog, Resident, Tasks};
+        use Resource::{Descriptors, Disk, RaftLog, Tasks};
         let mut problems = self.violations();
         let unexplained =
             self.failures.iter().filter(|it| cause(it, &self.faults).is_none()).count();
@@ -222,7 +225,7 @@ impl Run {
             problems.push(format!("no injected fault explains {unexplained} failures"));
         }
         if self.cycles() as u64 * CYCLE.as_secs() >= FULL_RUN_SECONDS {
-            for resource in [Heap, Resident, Tasks, Descriptors, Disk] {
+            for resource in MEMORY.into_iter().chain([Tasks, Descriptors, Disk]) {
                 let growing =
                     MEASURED.iter().filter(|it| self.growth(it, resource).misses_target());
                 problems.extend(growing.map(|node| format!("{} of {node} grows", resource.name())));
