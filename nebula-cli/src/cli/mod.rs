@@ -268,7 +268,8 @@ pub(crate) enum CliCommand {
     },
     /// Serve a web dashboard
     ///
-    /// The page starts with the findings of `doctor`. Charts show failed calls, calls, p99 latency,
+    /// The page starts with the success rate, the findings of `doctor` and the table of `work`, whose
+    /// names lead to samples and their traces. Charts show failed calls, calls, p99 latency,
     /// CPU and the node count for up to four hours, including the time before the page was opened;
     /// a dashed line marks a lost node. Below the charts are incidents, nodes, services (unhealthy
     /// services first), failed calls by cause, voters, the busiest methods, locks and events. A red

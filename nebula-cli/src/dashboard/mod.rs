@@ -5,6 +5,7 @@ mod fleet;
 mod history;
 mod jobs;
 mod summary;
+mod work;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ use crate::cli;
 use crate::error::{CommandError, CommandResult};
 use crate::rows::{node_rows, served_rows};
 use crate::serve::bind;
-use crate::survey::watch_departures;
+use crate::survey::{reports, watch_departures};
 
 /// Content Security Policy: the page loads no external resources and runs only its own scripts.
 const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
@@ -46,7 +47,8 @@ macro_rules! scripts {
 }
 const SCRIPTS: &[(&str, &str)] = &scripts!(
     "app", "charts", "data", "dom", "event", "fleet", "format", "graph", "jobs", "layout", "links",
-    "node", "nodes", "overview", "parts", "problems", "route", "search", "service", "tables"
+    "node", "nodes", "overview", "parts", "problems", "route", "search", "service", "tables",
+    "trace", "work"
 );
 
 /// State shared by all requests.
@@ -98,6 +100,8 @@ fn router(node: &Node, realm: &str, access: AccessRules) -> Router {
         .route("/api/summary", get(get_summary))
         .route("/api/node/{id}", get(get_node))
         .route("/api/service/{name}", get(get_service))
+        .route("/api/work/{name}", get(get_work))
+        .route("/api/trace/{id}", get(get_trace))
         .route("/api/leaves", get(get_leaves))
         .route("/api/jobs", get(get_jobs))
         .route("/api/history", get(get_history))
@@ -127,6 +131,21 @@ async fn get_service(
 ) -> Json<Value> {
     let Dashboard { node, snapshot, .. } = &*dashboard;
     Json(summary::service_json(node, &name, &*snapshot.get(node).await).await)
+}
+
+async fn get_work(
+    State(dashboard): State<Arc<Dashboard>>,
+    Path(name): Path<String>,
+) -> Json<Value> {
+    let Dashboard { node, snapshot, .. } = &*dashboard;
+    Json(work::work_json(node, &name, &reports(&snapshot.get(node).await.responses)).await)
+}
+
+async fn get_trace(State(dashboard): State<Arc<Dashboard>>, Path(id): Path<String>) -> Response {
+    match crate::trace::parse_id(&id) {
+        Ok(trace) => Json(work::trace_json(&dashboard.node, trace).await).into_response(),
+        Err(error) => (StatusCode::BAD_REQUEST, error).into_response(),
+    }
 }
 
 async fn get_leaves(

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::doctor::diagnose;
 use crate::events::event_rows;
 use crate::rows::{
-    actor_rows, failure_rows, graph_rows, incident_rows, instance_rows, method_rows,
+    actor_rows, failure_rows, graph_rows, incident_rows, instance_rows, method_rows, work_rows,
 };
 use crate::survey::{Attempts, ClusterSnapshot, reports};
 
@@ -21,6 +21,7 @@ use crate::survey::{Attempts, ClusterSnapshot, reports};
 const CACHE_TTL: Duration = Duration::from_secs(4);
 /// Maximum number of incidents in a response.
 const MAX_INCIDENTS: usize = 500;
+const MAX_WORK_ROWS: usize = 300;
 
 /// Caches the latest snapshot.
 #[derive(Default)]
@@ -57,6 +58,7 @@ pub(super) fn cluster_json(node: &Node, realm: &str, snapshot: &ClusterSnapshot)
         json!({ "name": name, "version": version, "published": row.published,
                 "publishers": row.publishers.len(), "subscribers": row.subscribers.len() })
     });
+    let work = work_rows(&reports);
     let unresponsive = snapshot.responses.iter().filter(|response| response.report.is_err());
     json!({
         "realm": realm,
@@ -66,6 +68,9 @@ pub(super) fn cluster_json(node: &Node, realm: &str, snapshot: &ClusterSnapshot)
         "failures": failure_rows(&reports, None),
         "incidents": Vec::from_iter(snapshot.incidents.iter().take(MAX_INCIDENTS)),
         "graph": graph_rows(&reports),
+        "work": Vec::from_iter(work.iter().take(MAX_WORK_ROWS)),
+        "work_graph": super::work::graph(&work, &reports),
+        "work_totals": super::work::totals(&work, &reports),
         "hubs": super::fleet::hubs_json(snapshot),
         "voters": snapshot.voters,
         "events": Vec::from_iter(events),

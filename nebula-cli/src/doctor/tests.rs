@@ -9,6 +9,10 @@ use crate::rows::{ClusterRole, ServiceRow, VoterRow};
 use crate::survey::ReportResponse;
 use crate::survey::samples::{departure, incident, response, seconds};
 
+mod application;
+mod on_call;
+mod traces;
+
 /// A snapshot of nodes `a` on `h1` and `b` on `h2`. Node `a` serves `Users` and has `fields` in its
 /// report.
 fn snapshot(fields: Value, departures: Vec<Departure>) -> ClusterSnapshot {

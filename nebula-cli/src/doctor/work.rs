@@ -162,7 +162,7 @@ fn stuck(work: &ClusterWork<'_>, all: &ClusterWork<'_>, place: &str) -> Descript
     );
     match all.longest(|it| it.baseline.p99.max(it.recent.p99)) {
         Duration::ZERO => text += ", and the usual time is unknown",
-        usual => text += &format!(", while others take {}", latency(micros(usual))),
+        usual => text += &format!(", while others take {}", latency(micros(usual).max(1))),
     }
     if is_call(work.kind) {
         let advice = "unless these are long polls, find what the handler waits for, and give the \
@@ -179,7 +179,7 @@ fn slower(work: &ClusterWork<'_>, place: &str) -> Description {
         "{} is much slower than before {place}: its p75 is {} instead of {}",
         subject(work),
         latency(micros(work.longest(|it| it.recent.p75))),
-        latency(micros(work.longest(|it| it.baseline.p75))),
+        latency(micros(work.longest(|it| it.baseline.p75)).max(1)),
     );
     (
         FindingId::WorkSlower,

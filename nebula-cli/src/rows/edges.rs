@@ -6,7 +6,7 @@ use std::time::Duration;
 use nebula::diagnostics::{FailureCause, OutgoingCalls, Symptom};
 use serde::Serialize;
 
-use super::{NamedReport, micros};
+use super::{NamedReport, micros, work_rows};
 
 /// Fewer failures than this are noise.
 const MIN_FAILURES: u64 = 3;
@@ -97,6 +97,9 @@ pub(crate) struct GraphRow {
 /// The call graph: failing edges first, then the busiest.
 pub(crate) fn graph_rows(reports: &[NamedReport<'_>]) -> Vec<GraphRow> {
     let mut rows = BTreeMap::<_, GraphRow>::new();
+    let failing =
+        work_rows(reports).into_iter().filter(|it| matches!(it.state, "stopped" | "failing"));
+    let failing = BTreeSet::from_iter(failing.map(|work| work.name));
     for edge in edges(reports) {
         let OutgoingCalls { caller, service, method, calls, failed, errors, p99, .. } = edge.calls;
         let from = caller.as_deref().unwrap_or(edge.from);
@@ -111,7 +114,8 @@ pub(crate) fn graph_rows(reports: &[NamedReport<'_>]) -> Vec<GraphRow> {
         row.failed_per_second += edge.rate(*failed);
         row.errors_per_second += edge.rate(*errors);
         row.p99_us = row.p99_us.max(micros(*p99));
-        row.is_failing |= edge.failure().or(edge.ejecting_error()).is_some();
+        row.is_failing |= edge.failure().or(edge.ejecting_error()).is_some()
+            || (*errors > 0 || *failed > 0) && failing.contains(&edge.method());
         row.methods.insert(method.clone());
     }
     let mut rows: Vec<_> = rows.into_values().collect();

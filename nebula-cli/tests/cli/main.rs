@@ -21,6 +21,7 @@ mod relays;
 mod script_options;
 #[cfg(unix)]
 mod trust;
+mod work;
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Output, Stdio};

@@ -11,12 +11,14 @@ import { problemCount } from "./problems.js";
 import { address, goBack, route, setSearch, startRoutes } from "./route.js";
 import { searchPage } from "./search.js";
 import { servicePage } from "./service.js";
+import { tracePage } from "./trace.js";
+import { workPage } from "./work.js";
 
 // Fallback redraw interval, so that ages advance even without live updates.
 const REDRAW_INTERVAL = 1200;
 // Time for a previously hidden tab to fetch new data before it warns of stale data.
 const STALE_GRACE_PERIOD = 2000;
-const PAGES = { "": overview, node: nodePage, service: servicePage, event: eventPage };
+const PAGES = { "": overview, node: nodePage, service: servicePage, event: eventPage, work: workPage, trace: tracePage };
 
 const [status, warning, field, main] = ["status", "warning", "search", "page"].map((id) => document.getElementById(id));
 let shownKey = null;

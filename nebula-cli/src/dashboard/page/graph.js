@@ -1,11 +1,12 @@
 // Shows the call graph, as a diagram or as a table. An edge leads from a caller to a service. The
-// caller is a service, or a node if the call was made outside a handler.
+// caller is a service, or a node if the call was made outside a handler. Jobs, subscriptions and queue
+// groups are vertices too.
 
 import { pollSummary, isGone, nodesNamed } from "./data.js";
 import { h, redraw } from "./dom.js";
 import { compact, count, latency, naturalOrder, plural, rate } from "./format.js";
 import { VERTEX_HEIGHT, layOut } from "./layout.js";
-import { linkList, nameLink, serviceLink } from "./links.js";
+import { linkList, nameLink, serviceLink, workLink } from "./links.js";
 import { badge, choice, errorCount, failureCount, note, section, shorten, table, whenLoaded } from "./parts.js";
 import { address, route, searchAddress } from "./route.js";
 
@@ -27,17 +28,21 @@ let hovered = null;
 let cached = { key: null };
 
 // A node and a service may have the same name.
-const vertex = (name, isService) => ({ id: `${isService ? "service" : "node"} ${name}`, name, isService });
-const caller = (edge) => vertex(edge.from, edge.from_is_service);
-const callee = (edge) => vertex(edge.to, true);
-const edgeId = (edge) => JSON.stringify([caller(edge).id, edge.to]);
+const vertex = (name, kind) => ({ id: `${kind} ${name}`, name, kind });
+const caller = (edge) => vertex(edge.from, edge.from_kind ?? (edge.from_is_service ? "service" : "node"));
+const callee = (edge) => vertex(edge.to, edge.to_kind ?? "service");
+const edgeId = (edge) => JSON.stringify([caller(edge).id, callee(edge).id]);
+const isFromNode = (edge) => caller(edge).kind === "node";
+const VERBS = { job: "enqueues", event: "publishes to" };
+const LINKS = { service: serviceLink, node: nameLink, job: workLink, event: workLink };
+const vertexLink = ({ name, kind }) => [kind !== "service" && h("span.dim", `${kind} `), LINKS[kind](name)];
 
-const byName = (a, b) => naturalOrder(a.from, b.from) || naturalOrder(a.to, b.to) || a.from_is_service - b.from_is_service;
+const byName = (a, b) => naturalOrder(a.from, b.from) || naturalOrder(a.to, b.to) || isFromNode(b) - isFromNode(a);
 
 // Rates count by their order of magnitude, so that the selection rarely changes between responses.
 const magnitude = (edge) => Math.floor(Math.log10(Math.max(0.01, edge.per_second)));
 const byImportance = (a, b) =>
-  b.is_failing - a.is_failing || magnitude(b) - magnitude(a) || b.from_is_service - a.from_is_service || byName(a, b);
+  b.is_failing - a.is_failing || magnitude(b) - magnitude(a) || isFromNode(a) - isFromNode(b) || byName(a, b);
 
 // Truncates the middle of a long name, because similar names tend to differ at one end.
 const fit = (name) => {
@@ -68,9 +73,10 @@ const layoutFor = (edges) => {
 const shortRate = (number) => (number >= 1000 ? compact(number) : rate(number));
 
 const describe = (edge) => [
-  `${edge.from} calls ${edge.to}${edge.is_failing ? ", failing" : ""}:`,
+  `${edge.from} ${VERBS[edge.to_kind] ?? "calls"} ${edge.to}${edge.is_failing ? ", failing" : ""}:`,
   `${rate(edge.per_second)} calls/s, ${rate(edge.failed_per_second)} failed/s, ${rate(edge.errors_per_second)} errors/s,`,
-  `p99 ${latency(edge.p99_us)}. Methods: ${edge.methods.join(", ")}`,
+  `p99 ${latency(edge.p99_us)}.`,
+  edge.state ? `State: ${edge.state}` : `Methods: ${edge.methods.join(", ")}`,
 ].join(" ");
 
 const drawEdge = (edge, { line, arrows, x, upperY, lowerY }, highlighted) => {
@@ -85,12 +91,13 @@ const drawEdge = (edge, { line, arrows, x, upperY, lowerY }, highlighted) => {
     h("path.line", { d: line }),
     h("path.arrows", { d: arrows }),
     h("text", { x, y: upperY }, edge.is_failing && "✕ ", `${shortRate(edge.per_second)}/s · p99 ${latency(edge.p99_us)}`),
-    h("text", { x, y: lowerY }, failures || (edge.is_failing ? "failing" : "no errors")));
+    h("text", { x, y: lowerY }, failures || (edge.is_failing ? edge.state ?? "failing" : "no errors")));
 };
 
 // Returns nothing for the current page and for an unknown node.
-const vertexAddress = ({ name, isService }) => {
-  if (isService) return route.kind === "service" && route.name === name ? null : address("service", name);
+const vertexAddress = ({ name, kind }) => {
+  if (kind in VERBS) return address("work", name);
+  if (kind === "service") return route.kind === "service" && route.name === name ? null : address("service", name);
   const [first, second] = nodesNamed(name);
   return second && !isGone(second) ? searchAddress(name) : first && address("node", first.id);
 };
@@ -105,10 +112,10 @@ const drawVertex = (one, { x, y, width }) => {
   const [enter, leave] = [() => point(one.id), () => point(null)];
   // Focus handlers would make an SVG element without a link a tab stop.
   const link = href ? { href, onfocus: enter, onblur: leave } : { role: "img" };
-  const attributes = { key: one.id, class: one.isService ? "service" : "node", onpointerenter: enter, onpointerleave: leave, ...link };
+  const attributes = { key: one.id, class: one.kind, onpointerenter: enter, onpointerleave: leave, ...link };
   return h(href ? "a.vertex" : "g.vertex", attributes,
     h("title", one.id),
-    h("rect", { x, y: y - VERTEX_HEIGHT / 2, width, height: VERTEX_HEIGHT, rx: one.isService ? 5 : VERTEX_HEIGHT / 2 }),
+    h("rect", { x, y: y - VERTEX_HEIGHT / 2, width, height: VERTEX_HEIGHT, rx: one.kind === "node" ? VERTEX_HEIGHT / 2 : 5 }),
     h("text", { x: x + width / 2, y, dy: "0.35em" }, one.text));
 };
 
@@ -126,6 +133,8 @@ const diagram = (edges) => {
     h("ul.legend",
       h("li", h("span.sample.service"), "service"),
       h("li", h("span.sample.node"), "node, calling outside a handler"),
+      h("li", h("span.sample.job"), "job"),
+      h("li", h("span.sample.event"), "event, or event@group"),
       h("li", h("span.sample.failing"), "✕ failing"),
       h("li", "failed: no result from the method"),
       h("li", "errors: the method returned Err")),
@@ -136,10 +145,9 @@ const edgeTable = (id, rows, limit) => table({
   id, rows, limit, key: edgeId,
   columns: [
     ["Caller and service", "text", (edge) => [
-      edge.from_is_service ? serviceLink(edge.from) : [h("span.dim", "node "), nameLink(edge.from)],
-      " → ", serviceLink(edge.to), edge.is_failing && [" ", badge("bad", "failing")],
+      vertexLink(caller(edge)), " → ", vertexLink(callee(edge)), edge.is_failing && [" ", badge("bad", "failing")],
     ]],
-    ["Methods", "fact", (edge) => linkList(edge.methods, String, 3), "25%"],
+    ["Methods", "fact", (edge) => linkList(edge.methods, (method) => workLink(`${edge.to}.${method}`, method), 3), "25%"],
     ["Calls/s", "number", (edge) => rate(edge.per_second)],
     ["Failed/s", "number", (edge) => failureCount(edge.failed_per_second, rate)],
     ["Errors/s", "number", (edge) => errorCount(edge.errors_per_second)],
@@ -159,14 +167,14 @@ const content = (edges) => {
 // The edges from and to `service`, or all edges if `service` is omitted.
 export const graphSection = (service) => {
   const summary = pollSummary();
-  const all = summary.data?.graph ?? [];
-  const touchesService = (edge) => edge.to === service || (edge.from_is_service && edge.from === service);
+  const all = summary.data ? [...summary.data.graph, ...summary.data.work_graph] : [];
+  const touchesService = (edge) => [caller(edge).id, callee(edge).id].includes(vertex(service, "service").id);
   const edges = (service === undefined ? all : all.filter(touchesService)).toSorted(byImportance);
   const failing = edges.filter((edge) => edge.is_failing).length;
   const aside = [
     edges.length > 0 && plural(edges.length, "edge"),
     failing > 0 && `${count(failing)} failing`,
-    all.length >= MAX_SERVER_EDGES && `the cluster's graph is capped at ${MAX_SERVER_EDGES} edges`,
+    summary.data?.graph.length >= MAX_SERVER_EDGES && `the cluster's graph is capped at ${MAX_SERVER_EDGES} edges`,
   ].filter(Boolean).join(" · ");
   const controls = edges.length > 0 && choice("Call graph view", [["diagram", false], ["table", true]], isTable, (value) => (isTable = value));
   return section({ id: "graph", title: "Call graph", aside, controls }, whenLoaded(summary, () => content(edges)));

@@ -7,6 +7,7 @@ import { address, searchAddress } from "./route.js";
 
 export const nodeLink = (node) => h("a", { href: address("node", node.id) }, node.name);
 export const serviceLink = (name, text = name) => h("a", { href: address("service", name) }, text);
+export const workLink = (name, text = name) => h("a", { href: address("work", name) }, text);
 export const methodLink = (method) => serviceLink(method.service, `${method.service}.${method.method}`);
 
 // A name shared by several live nodes links to a search for all of them.
@@ -25,8 +26,17 @@ export const linkList = (items, link, limit = Infinity, nameOf = String) => {
   ];
 };
 
+// A service that is otherwise healthy has the state of its least healthy method, which is first.
+const withWorkState = ({ services, work }) => services.map((row) => {
+  const method = row.state === "ok" && work.find((one) => one.name.replace(/\.[^.]*$/, "") === row.service && one.kind !== "event");
+  return method ? { ...row, state: method.state === "stopped" ? "failing" : method.state } : row;
+});
+
 // All services. State and rates are missing until the summary has loaded.
-export const allServices = () => pollSummary().data?.services ?? live.services;
+export const allServices = () => {
+  const { data } = pollSummary();
+  return data ? (data.shownServices ??= withWorkState(data)) : live.services;
+};
 
 let known = { rows: null, names: new Set() };
 
@@ -37,12 +47,15 @@ export const isService = (name) => {
 };
 
 // The service that "Users" or "Users.find" refers to.
-const serviceOf = (word) => [word, word.replace(/\.[^.]*$/, "")].find(isService);
+export const serviceOf = (word) => [word, word.replace(/\.[^.]*$/, "")].find(isService);
 
 const linkWord = (word) => {
   // A node called "a" must not turn each article into a link.
   if (/^[a-z]{0,2}$/.test(word)) return null;
   if (nodesNamed(word).length) return nameLink(word);
+  if (!isService(word) && pollSummary().data?.work.some((row) => row.name === word && row.state !== "ok")) return workLink(word);
+  const [, page, name] = /^nebula (work|trace) '?([^']+)'?$/.exec(word) ?? [];
+  if (page) return h("a", { href: address(page, name) }, word);
   const service = serviceOf(word);
   return service === undefined ? null : serviceLink(service, word);
 };

@@ -12,6 +12,7 @@ import { nodesSection } from "./nodes.js";
 import { whenLoaded, choice, loading, pair, section } from "./parts.js";
 import { problemsSection } from "./problems.js";
 import { eventTable, failureTable, incidentTable, lockTable, methodTable, serviceTable, voterTable } from "./tables.js";
+import { successSection, workSection } from "./work.js";
 
 let onlyWarnings = false;
 
@@ -33,13 +34,15 @@ export const overview = () => {
   const summary = pollSummary();
   const part = (id, title, show) => section({ id, title }, whenLoaded(summary, show));
   return [
+    successSection(),
     problemsSection(),
+    workSection(),
+    graphSection(),
     historySection(),
     incidentsSection(summary),
     nodesSection(),
     fleetSections(),
     servicesSection(),
-    graphSection(),
     part("failures", "Failed calls", ({ failures }) => failureTable(failures, summary.at)),
     jobsSection(summary),
     part("voters", "Voters", ({ voters }) => voterTable(voters)),

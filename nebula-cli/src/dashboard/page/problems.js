@@ -29,8 +29,9 @@ const box = (tone, title, aside, ...content) =>
 const findingBox = (findings, isStale, aside, more) => {
   const problems = problemCount(findings);
   const notices = findings.length - problems;
-  const title = problems ? plural(problems, "problem") : isStale ? "No problems at the last update" : "No problems";
-  const tone = problems ? "bad" : isStale ? "unknown" : "good";
+  const isDegraded = pollSummary().data?.work.some((row) => row.state !== "ok");
+  const title = problems ? plural(problems, "problem") : isDegraded ? "Some work is unhealthy" : isStale ? "No problems at the last update" : "No problems";
+  const tone = problems ? "bad" : isDegraded ? "warn" : isStale ? "unknown" : "good";
   return box(tone, title, [notices > 0 && plural(notices, "notice"), aside].filter(Boolean).join(" · "), findingList(findings), more);
 };
 

@@ -22,7 +22,7 @@ const decode = (text = "") => {
 
 const read = () => {
   const [path, search] = location.hash.split("?q=");
-  const [, kind = "", name] = /^#\/(node|service|event)\/(.*)$/.exec(path) ?? [];
+  const [, kind = "", name] = /^#\/(node|service|event|work|trace)\/(.*)$/.exec(path) ?? [];
   return { kind, name: decode(name), search: decode(search) };
 };
 

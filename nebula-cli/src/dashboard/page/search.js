@@ -9,6 +9,8 @@ import { byAttention, nodeTable } from "./nodes.js";
 import { section } from "./parts.js";
 import { findingList } from "./problems.js";
 import { eventTable, failureTable, incidentTable, lockTable, methodTable, serviceTable, voterTable } from "./tables.js";
+import { tracePage } from "./trace.js";
+import { workTable } from "./work.js";
 
 // The busiest methods with their metrics, then all other methods.
 const allMethods = (busiest, services) => {
@@ -22,6 +24,7 @@ const allMethods = (busiest, services) => {
 };
 
 export const searchPage = (text) => {
+  if (/^[0-9a-f]{32}$/i.test(text.trim())) return tracePage(text.trim());
   const words = text.toLowerCase().split(/\s+/).filter(Boolean);
   const { data, at, error } = pollSummary();
   const services = allServices() ?? [];
@@ -36,6 +39,7 @@ export const searchPage = (text) => {
     ["nodes", "Nodes", live.nodes, (one) => [one.name, one.state, one.tags, one.roles, one.address, one.machine, id(one)], (rows) => nodeTable(exactFirst(rows))],
     ["services", "Services", services, (one) => [one.service, one.version, one.state], serviceTable],
     ["methods", "Methods", allMethods(data?.methods ?? [], services), (one) => [`${one.service}.${one.method}`], methodTable],
+    ["work", "Work", data?.work, (one) => [one.name, one.kind, one.state], workTable],
     ["findings", "Problems and notices", data?.findings, (one) => [one.check, one.text], findingList],
     ["failures", "Failed calls", data?.failures, (one) => [one.method, one.cause, one.error, one.nodes], (rows) => failureTable(rows, at)],
     ["incidents", "Incidents", data?.incidents, (one) => [one.kind.replaceAll("_", " "), one.subject, one.text, one.nodes], (rows) => incidentTable(rows, at)],

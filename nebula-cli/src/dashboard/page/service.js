@@ -9,6 +9,7 @@ import { byAttention, nodeTable, successor } from "./nodes.js";
 import { failureCount, staleWarning, whenLoaded, facts, heading, section, table } from "./parts.js";
 import { problemsAbout } from "./problems.js";
 import { rebaseAges, failureTable, incidentTable, instanceTable, methodColumns, actorTable, serviceBadge } from "./tables.js";
+import { workSection } from "./work.js";
 
 const about = (rows, description) => {
   const [first] = rows;
@@ -83,6 +84,7 @@ export const servicePage = (name) => {
     staleWarning(result, "the service"),
     part("instances", "Nodes", ({ instances }) => instanceTable(instances, noInstance)),
     absent.length > 0 && section({ id: "nodes", title: "Former providers" }, nodeTable(byAttention(absent), { limit: 4 })),
+    workSection(name),
     graphSection(name),
     part("incidents", "Incidents", () => incidents(result, absent)),
     part("failures", "Failed calls", ({ failures }) => failureTable(failures, result.at)),

@@ -63,6 +63,7 @@
   const answers = {
     "api/summary": {
       realm: "shop", services, graph, methods, events: [], silent: [], locks: { error: "no majority" },
+      work: [], work_graph: [], work_totals: {},
       findings: [
         problem("voters", "2 of 3 voters are missing", "look at `nebula voters`"),
         problem("services", `\`${ODD_SERVICE}\` has no node`, "start a node that serves it"),

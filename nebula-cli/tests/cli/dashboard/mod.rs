@@ -2,6 +2,7 @@
 
 pub(crate) mod browser;
 mod graph;
+mod work;
 
 use std::time::Duration;
 
