@@ -103,7 +103,11 @@ impl Fleet {
         let dir = self.dir.path();
         let node = Node::builder(name).realm("shop").seed(seed).seeds_from_env(false);
         let node = node.local_discovery(false).runtime_dir(dir.join("run"));
-        if self.ca.is_some() { node.certs(dir.join(name)) } else { node.cookie(COOKIE) }
+        if self.ca.is_none() {
+            return node.cookie(COOKIE);
+        }
+        // Without a key file, a node stores revocations in the home directory.
+        node.certs(dir.join(name)).identity(dir.join(format!("{name}.key")))
     }
 
     async fn leaf(&self, name: &str, tag: &str, seed: &str) -> Node {
