@@ -377,3 +377,15 @@ tests:
         exp_samples:
           - labels: '{alertname="NebulaCertificateExpired", node="db-1"}'
             value: 1
+
+  - name: unhealthy work raises its alert
+    interval: 1m
+    input_series:
+      - series: 'nebula_work_condition{node="db-1", kind="job", name="Mail.send", condition="stuck"}'
+        values: 1x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="NebulaWorkUnhealthy"}'
+            value: 1

@@ -278,3 +278,15 @@ groups:
           summary: "Recurring jobs of queue {{ $labels.queue }} that keep failing: {{ $value }}"
           description: >-
             `nebula doctor` names their methods, and `nebula jobs list` shows their errors.
+
+  - name: nebula-work
+    rules:
+      - alert: NebulaWorkUnhealthy
+        expr: max by (namespace, job, kind, name, condition) (nebula_work_condition) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.name }} ({{ $labels.kind }}) is {{ $labels.condition }}"
+          description: >-
+            `nebula doctor` names the nodes and the last error, and `nebula work NAME` lists examples.
