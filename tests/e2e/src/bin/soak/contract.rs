@@ -144,3 +144,22 @@ pub struct Heartbeat(pub u64);
 #[event]
 #[derive(Debug, Deserialize, Serialize)]
 pub struct Price(pub u64);
+
+#[service(leaves)]
+pub trait Till {
+    #[api(idempotent)]
+    async fn total(&self, number: u64) -> u64;
+}
+
+pub struct Register;
+
+impl Till for Register {
+    async fn total(&self, number: u64) -> u64 {
+        2 * number
+    }
+}
+
+/// From a leaf to the client.
+#[event(from_leaves)]
+#[derive(Debug, Deserialize, Serialize)]
+pub struct Sale(pub u64);

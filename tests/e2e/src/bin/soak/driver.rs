@@ -8,14 +8,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use e2e::{PATIENCE, Process, home, monotonic_us};
+use test_support::TestCa;
 use test_support::postgres::Postgres;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::layout::{
     ALLOCATOR_SETTINGS, ANCHOR, BRIDGE, CLIENT, CONTROL, CYCLE, DATABASE_VARIABLE, FAR_BRIDGE,
-    FAR_REALM, FAR_SERVER, LOCAL_REALM, OUTER_REALM, OVERLOAD, SERVERS, START_VARIABLE, WEBS,
-    data_dir, log_file,
+    FAR_REALM, FAR_SERVER, HUBS, LEAF_COUNT, LEAVES, LOCAL_REALM, OUTER_REALM, OVERLOAD,
+    SEED_VARIABLE, SERVERS, START_VARIABLE, WEBS, certs_dir, data_dir, leaf_name, log_file,
 };
 use crate::records::{Fact, Fault, FaultKind, Record as _, VIOLATION, now};
 use crate::{Error, Result};
@@ -27,10 +28,11 @@ const WARM_UP: Duration = Duration::from_secs(10);
 const FREEZE_TIME: Duration = Duration::from_secs(6);
 /// Nodes read their secrets every 2 s.
 const ROTATION_PHASE: Duration = Duration::from_secs(6);
-const REALMS: [&str; 3] = [LOCAL_REALM, FAR_REALM, OUTER_REALM];
+/// The realms with a cluster secret. The client's cluster has certificates.
+const REALMS: [&str; 2] = [FAR_REALM, OUTER_REALM];
 /// All processes, in the order in which they start.
-const NAMES: [&str; 9] =
-    [ANCHOR, CONTROL, WEBS[0], WEBS[1], WEBS[2], FAR_SERVER, FAR_BRIDGE, BRIDGE, CLIENT];
+const NAMES: [&str; 10] =
+    [ANCHOR, CONTROL, WEBS[0], WEBS[1], WEBS[2], FAR_SERVER, FAR_BRIDGE, BRIDGE, LEAVES, CLIENT];
 
 struct Driver {
     dir: PathBuf,
@@ -53,6 +55,7 @@ pub async fn run(cycles: u64, dir: &Path) -> Result<()> {
     for name in NAMES {
         fs::create_dir_all(data_dir(dir, name))?;
     }
+    issue_certificates(dir)?;
     let mut secret = new_secret()?;
     write_secrets(dir, &[("cookie", &secret)])?;
     let mut start = Instant::now();
@@ -119,7 +122,9 @@ impl Driver {
         }
         at(38).await;
         let kind = [FaultKind::Kill, FaultKind::Restart][cycle % 2];
-        self.restart(FAR_BRIDGE, kind, Duration::ZERO).await
+        self.restart(FAR_BRIDGE, kind, Duration::ZERO).await?;
+        at(48).await;
+        self.restart(LEAVES, FaultKind::Restart, Duration::ZERO).await
     }
 
     async fn start(&mut self, name: &'static str, addr: std::net::SocketAddr) -> Result<()> {
@@ -130,6 +135,7 @@ impl Driver {
         if name == CONTROL {
             command.envs(ALLOCATOR_SETTINGS);
         }
+        command.envs(self.processes.get(ANCHOR).map(|it| (SEED_VARIABLE, it.addr().to_string())));
         command.env(DATABASE_VARIABLE, &self.database);
         command.env(START_VARIABLE, self.start_us.to_string());
         self.processes.insert(name, Process::start(name, command).await);
@@ -160,6 +166,20 @@ impl Driver {
 
 fn record(dir: &Path, kind: FaultKind, node: &str, start: f64) {
     Fault { kind, node: node.into(), start, end: now() }.append(dir);
+}
+
+fn issue_certificates(dir: &Path) -> Result<()> {
+    let authority = TestCa::new();
+    let issue = |role: &str, name: &str, tags: &str| {
+        let dir = certs_dir(dir, name);
+        authority.issue(&dir, &format!("{LOCAL_REALM}/{role}/{name}{tags}"));
+        fs::write(dir.join("policy.toml"), include_str!("policy.toml"))
+    };
+    for name in SERVERS {
+        issue("member", name, if HUBS.contains(&name) { "/nebula.hub/server" } else { "/server" })?;
+    }
+    [CLIENT, BRIDGE].into_iter().try_for_each(|name| issue("member", name, ""))?;
+    Ok((0..LEAF_COUNT).try_for_each(|number| issue("leaf", &leaf_name(number), ""))?)
 }
 
 /// Replaces the secrets of all realms in three phases.

@@ -3,24 +3,29 @@
 //! A fault explains a failure only if it affected a node that the operation failed on, at that
 //! time, and the guarantees allow the operation to fail. A secret rotation explains nothing.
 
-use crate::layout::WEBS;
+use crate::layout::{LEAVES, WEBS};
 use crate::records::{Failure, Fault, FaultKind, Operation};
 
 /// The seconds that the other nodes may take to learn that a node is back.
 const RECOVERY_TIME: f64 = 3.0;
 /// The seconds that the failure detector may take to declare a node dead.
 const DETECTION_TIME: f64 = 10.0;
+/// The seconds that an idle leaf may take to notice the loss of its hub.
+const HEARTBEAT_TIME: f64 = 23.0;
 
 pub fn cause<'f>(failure: &Failure, faults: &'f [Fault]) -> Option<&'f Fault> {
     faults.iter().find(|fault| {
-        may_fail(failure.operation, fault.kind)
+        may_fail(failure.operation, fault)
             && failure.nodes.contains(&fault.node)
             && fault.start <= failure.end
-            && failure.start <= effect_end(fault)
+            && failure.start <= effect_end(fault, failure.operation)
     })
 }
 
-fn effect_end(fault: &Fault) -> f64 {
+fn effect_end(fault: &Fault, operation: Operation) -> f64 {
+    if operation == Operation::LeafCall && fault.kind == FaultKind::Kill {
+        return fault.start + HEARTBEAT_TIME + RECOVERY_TIME;
+    }
     // A process with a new identity does not replace the killed one, which stays a member until
     // it is declared dead.
     let lingers = fault.kind == FaultKind::Kill && fault.node == WEBS[2];
@@ -28,19 +33,21 @@ fn effect_end(fault: &Fault) -> f64 {
     detected.max(fault.end + RECOVERY_TIME)
 }
 
-fn may_fail(operation: Operation, fault: FaultKind) -> bool {
+fn may_fail(operation: Operation, Fault { kind, node, .. }: &Fault) -> bool {
     use Operation::*;
-    let is_abrupt = matches!(fault, FaultKind::Kill | FaultKind::Freeze);
+    let is_abrupt = matches!(kind, FaultKind::Kill | FaultKind::Freeze);
     match operation {
         // These fail over, or need only a majority.
-        Idempotent | Quorum | SharedWrite | Lock | Job => false,
+        Idempotent | Quorum | SharedWrite | Lock | Job | Lookup | LeafEvent => false,
         // These are not retried once they may have run.
         NonIdempotent | Stream | Keyed | Receive => is_abrupt,
         // These need one particular node, or all nodes.
         Bulk | Multicast | Publish | Bridged | BridgedEvent => {
-            is_abrupt || fault == FaultKind::Restart
+            is_abrupt || *kind == FaultKind::Restart
         }
-        Narrow => fault == FaultKind::Overload,
+        Narrow => *kind == FaultKind::Overload,
+        // A hub that shuts down hands its leaves over first.
+        LeafCall => is_abrupt || node == LEAVES,
     }
 }
 
@@ -62,7 +69,7 @@ mod tests {
         assert!(!is_explained(FaultKind::Kill, Operation::Idempotent, "a", 11.0));
         assert!(!is_explained(FaultKind::Restart, Operation::Stream, "a", 11.0));
         let killed = Fault { kind: FaultKind::Kill, node: WEBS[2].into(), start: 10.0, end: 12.0 };
-        assert!(effect_end(&killed) > 19.0);
+        assert!(effect_end(&killed, Operation::Bulk) > 19.0);
         for operation in Operation::ALL {
             assert!(!is_explained(FaultKind::Rotation, *operation, "a", 11.0));
         }

@@ -20,6 +20,12 @@ pub const BRIDGE: &str = "bridge";
 pub const FAR_BRIDGE: &str = "far-bridge";
 /// The server of the remote cluster.
 pub const FAR_SERVER: &str = "far-server";
+pub const HUBS: [&str; 2] = [ANCHOR, WEBS[0]];
+/// The process with all leaves. It restarts, or they would all end up on the anchor.
+pub const LEAVES: &str = "leaves";
+pub const LEAF_COUNT: u64 = 20;
+/// The number of keys that the anchor publishes in the DHT.
+pub const FILE_COUNT: u64 = 1000;
 /// The processes whose resources are measured.
 pub const MEASURED: [&str; 4] = [ANCHOR, CLIENT, BRIDGE, CONTROL];
 
@@ -45,6 +51,18 @@ pub const ALLOCATOR_SETTINGS: [(&str, &str); 3] = [
 pub const DATABASE_VARIABLE: &str = "SOAK_DATABASE";
 /// The variable with the start of the first cycle, as [`e2e::monotonic_us`].
 pub const START_VARIABLE: &str = "SOAK_START";
+
+/// The variable with the address of the anchor.
+pub const SEED_VARIABLE: &str = "SOAK_SEED";
+
+pub fn leaf_name(number: u64) -> String {
+    format!("till-{}", number % LEAF_COUNT)
+}
+
+/// The certificates and the policy of a node in the client's cluster.
+pub fn certs_dir(dir: &Path, name: &str) -> PathBuf {
+    dir.join("certs").join(name)
+}
 
 /// The directory with everything that a node stores.
 pub fn data_dir(dir: &Path, name: &str) -> PathBuf {

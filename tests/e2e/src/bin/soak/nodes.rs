@@ -1,13 +1,13 @@
 //! The child processes. Each prints `ready ADDRESS ID`, and runs until its standard input closes.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, fmt};
 
 use e2e::{Lifeline, until};
 use nebula::pubsub::Event;
-use nebula::{Node, NodeBuilder, Service};
+use nebula::{Node, NodeBuilder, Service, dht};
 use nebula_federation::Bridge;
 use nebula_jobs::Jobs;
 use nebula_voter::Voter;
@@ -15,12 +15,15 @@ use tokio::time::sleep;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 
-use crate::contract::{Heartbeat, ONLINE, Order, Price, STARTS, Shelf, Worker, load_cart};
-use crate::layout::{
-    ANCHOR, BRIDGE, CLIENT, DATABASE_VARIABLE, FAR_BRIDGE, FAR_REALM, FAR_SERVER, LOCAL_REALM,
-    MEASURED, OUTER_REALM, VOTERS, VOTES_DIR, WEBS, data_dir, runtime_dir,
+use crate::contract::{
+    Heartbeat, ONLINE, Order, Price, Register, STARTS, Sale, Shelf, Worker, load_cart,
 };
-use crate::records::now;
+use crate::layout::{
+    ANCHOR, BRIDGE, CLIENT, DATABASE_VARIABLE, FAR_BRIDGE, FAR_REALM, FAR_SERVER, FILE_COUNT, HUBS,
+    LEAF_COUNT, LEAVES, LOCAL_REALM, MEASURED, OUTER_REALM, SEED_VARIABLE, VOTERS, VOTES_DIR, WEBS,
+    certs_dir, data_dir, leaf_name, runtime_dir,
+};
+use crate::records::{Fact, FaultKind, Record as _, now};
 use crate::{Result, sampler, workload};
 
 /// Runs the process with this name.
@@ -34,6 +37,8 @@ pub async fn run(name: &str, addr: SocketAddr, dir: &Path) -> Result<()> {
     let data = data_dir(dir, name);
     let builder = |realm: &str| {
         let builder = Node::builder(name).realm(realm).runtime_dir(runtime_dir(dir));
+        let builder =
+            if realm == LOCAL_REALM { builder.certs(certs_dir(dir, name)) } else { builder };
         if name == WEBS[2] { builder } else { builder.identity(data.join(format!("{realm}.key"))) }
     };
     let node = match name {
@@ -49,6 +54,7 @@ pub async fn run(name: &str, addr: SocketAddr, dir: &Path) -> Result<()> {
             lifeline.closed().await;
             return Ok(bridge.shutdown().await?);
         }
+        LEAVES => return run_leaves(dir, lifeline).await,
         CLIENT => {
             let node = builder(LOCAL_REALM).listen(addr).start().await?;
             report_ready(&node);
@@ -58,6 +64,7 @@ pub async fn run(name: &str, addr: SocketAddr, dir: &Path) -> Result<()> {
         FAR_SERVER => {
             let node = builder(FAR_REALM).listen(addr).serve(Shelf).start().await?;
             tokio::spawn(publish(node.clone(), Price));
+            tokio::spawn(record_rotations(node.clone(), dir.into()));
             node
         }
         _ => start_server(builder(LOCAL_REALM).listen(addr), name, &data).await?,
@@ -67,12 +74,41 @@ pub async fn run(name: &str, addr: SocketAddr, dir: &Path) -> Result<()> {
     Ok(node.shutdown().await?)
 }
 
+async fn run_leaves(dir: &Path, lifeline: Lifeline) -> Result<()> {
+    let mut leaves = Vec::new();
+    for name in (0..LEAF_COUNT).map(leaf_name) {
+        let builder = Node::builder(&name).realm(LOCAL_REALM).certs(certs_dir(dir, &name));
+        let builder = builder.runtime_dir(runtime_dir(dir)).seed(env::var(SEED_VARIABLE)?);
+        leaves.push(builder.serve(Register).start().await?);
+    }
+    tokio::spawn(publish(leaves[0].clone(), Sale));
+    report_ready(&leaves[0]);
+    lifeline.closed().await;
+    for leaf in leaves {
+        leaf.shutdown().await?;
+    }
+    Ok(())
+}
+
+/// Records each change of this node's cluster secret.
+async fn record_rotations(node: Node, dir: PathBuf) {
+    let mut secret = node.mesh().trust_status().cookie;
+    loop {
+        sleep(Duration::from_secs(1)).await;
+        let previous = std::mem::replace(&mut secret, node.mesh().trust_status().cookie);
+        if previous != secret {
+            Fact::new(FaultKind::Rotation.name(), now()).append(&dir);
+        }
+    }
+}
+
 async fn start_server(builder: NodeBuilder, name: &str, data: &Path) -> Result<Node> {
     let builder = match WEBS.iter().position(|web| *web == name) {
         Some(0) => builder.unix_links(false),
         Some(1) => builder.unix_links(false).tcp_links(false),
         _ => builder,
     };
+    let builder = builder.tag("server").tags(HUBS.contains(&name).then_some("nebula.hub"));
     let node = builder.serve(Service::keyed(load_cart)).start().await?;
     if name == ANCHOR {
         node.persist_shared(data.join("shared")).await?;
@@ -88,8 +124,11 @@ async fn start_server(builder: NodeBuilder, name: &str, data: &Path) -> Result<N
     let mut orders = node.subscribe::<Order>().await?;
     let jobs = Jobs::connect(&node, env::var(DATABASE_VARIABLE)?).await?;
     jobs.run().await?;
+    let files = (0..FILE_COUNT).filter(|_| name == ANCHOR);
+    let files = files.map(|number| node.dht().publish(dht::Record::new(format!("file/{number}"))));
+    let files = files.collect::<Result<Vec<_>, _>>()?;
     tokio::spawn(async move {
-        let _kept = (presence, jobs);
+        let _kept = (presence, jobs, files);
         while orders.next().await.is_some() {}
     });
     tokio::spawn(publish(node.clone(), Heartbeat));

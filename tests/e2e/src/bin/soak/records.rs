@@ -84,6 +84,9 @@ named! {
         Job = "job",
         Bridged = "bridged call",
         BridgedEvent = "bridged event",
+        LeafCall = "call to a leaf",
+        LeafEvent = "event from a leaf",
+        Lookup = "DHT lookup",
     }
 }
 

@@ -206,9 +206,11 @@ impl Run {
         if counted != starts {
             violations.push(format!("the shared counter has {counted} of {starts} starts"));
         }
-        let (rotations, cycles) = (self.number(FaultKind::Rotation.name()), self.number("cycles"));
+        let rotations = self.facts(FaultKind::Rotation.name()).count();
+        let cycles = self.cycles();
         if rotations != cycles {
-            violations.push(format!("the client has applied {rotations} of {cycles} new secrets"));
+            violations
+                .push(format!("the remote server has applied {rotations} of {cycles} new secrets"));
         }
         let names = Operation::ALL.iter().map(|operation| operation.name()).chain(TRANSPORTS);
         let unused = names.filter(|name| self.number(name) == 0.0);

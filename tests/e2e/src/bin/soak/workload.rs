@@ -10,10 +10,11 @@ use std::time::Duration;
 use e2e::{Lifeline, PATIENCE, monotonic_us};
 use macula::identity::NodeId;
 use macula::sync::Mutex;
+use nebula::diagnostics::WorkReport;
 use nebula::lock::FencingToken;
 use nebula::prelude::*;
 use nebula::pubsub::Event;
-use nebula::stream;
+use nebula::{dht, nodes, stream};
 use nebula_jobs::Jobs;
 use test_support::env_number;
 use tokio::task::JoinSet;
@@ -21,16 +22,17 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use crate::Result;
 use crate::contract::{
-    CartClient, Heartbeat, NARROW_CAPACITY, ONLINE, Order, Price, STARTS, StockClient, WRITES,
-    WorkClient,
+    CartClient, Heartbeat, NARROW_CAPACITY, ONLINE, Order, Price, STARTS, Sale, StockClient,
+    TillClient, WRITES, WorkClient,
 };
 use crate::layout::{
-    ANCHOR, BULK_TIME, CYCLE, DATABASE_VARIABLE, FAR_BRIDGE, OVERLOAD, SERVERS, START_VARIABLE,
+    ANCHOR, BULK_TIME, CYCLE, DATABASE_VARIABLE, FAR_BRIDGE, FILE_COUNT, HUBS, LEAVES, OVERLOAD,
+    SERVERS, START_VARIABLE, leaf_name,
 };
-use crate::records::{Fact, Failure, FaultKind, Operation, Record as _, VIOLATION, now};
+use crate::records::{Fact, Failure, Operation, Record as _, VIOLATION, now};
 
 /// The steady operations, in the order in which they take turns.
-const MIX: [Operation; 17] = {
+const MIX: [Operation; 19] = {
     use Operation::*;
     [
         Idempotent,
@@ -50,6 +52,8 @@ const MIX: [Operation; 17] = {
         Job,
         Idempotent,
         Quorum,
+        LeafCall,
+        Lookup,
     ]
 };
 /// Enough to open a link.
@@ -75,6 +79,11 @@ impl Failed {
         let nodes = SERVERS.iter().filter(|name| message.contains(**name));
         let nodes = nodes.map(ToString::to_string).collect();
         Self(message, nodes)
+    }
+
+    /// The client does not know through which hub a leaf was attached.
+    fn in_fleet(self) -> Self {
+        Self(self.0, HUBS.into_iter().chain([LEAVES]).map(Into::into).collect())
     }
 
     /// Attributes the failure to the only node that could have served the call.
@@ -105,7 +114,8 @@ pub async fn run(node: &Node, dir: &Path, lifeline: Lifeline) -> Result<()> {
     node.shared(WRITES).synced().await?;
     tokio::spawn(Arc::clone(&client).receive::<Heartbeat>(Operation::Receive));
     tokio::spawn(Arc::clone(&client).receive::<Price>(Operation::BridgedEvent));
-    tokio::spawn(Arc::clone(&client).count_rotations());
+    tokio::spawn(Arc::clone(&client).receive::<Sale>(Operation::LeafEvent));
+    tokio::spawn(Arc::clone(&client).check_work());
     sleep(Duration::from_micros(start.saturating_sub(monotonic_us()))).await;
 
     let phase = || Duration::from_micros((monotonic_us() - start) % CYCLE.as_micros() as u64);
@@ -240,7 +250,26 @@ impl Client {
                 let count = StockClient::new(&self.node).count(number).timeout(self.timeout).await;
                 self.check(what, count.map_err(|it| Failed::from(it).on(FAR_BRIDGE))?, 2 * number);
             }
-            Operation::Receive | Operation::BridgedEvent => unreachable!("{what} is not started"),
+            Operation::LeafCall => {
+                let till = TillClient::new(&self.node);
+                let total = till
+                    .total(number)
+                    .on(nodes::node(&leaf_name(number)))
+                    .timeout(self.timeout)
+                    .await;
+                self.check(what, total.map_err(|it| Failed::from(it).in_fleet())?, 2 * number);
+            }
+            Operation::Lookup => {
+                let session = dht::Record::new(format!("session/{number}"));
+                let _published = self.node.dht().publish(session).map_err(Failed::new)?;
+                let found =
+                    self.node.dht().lookup_fresh(&format!("file/{}", number % FILE_COUNT)).await;
+                self.check(what, found.map_err(Failed::new)?.len(), 1);
+                sleep(SECOND).await;
+            }
+            Operation::Receive | Operation::BridgedEvent | Operation::LeafEvent => {
+                unreachable!("{what} is not started")
+            }
         }
         Ok(())
     }
@@ -261,14 +290,20 @@ impl Client {
         }
     }
 
-    /// Counts how often this node's cluster secret changes.
-    async fn count_rotations(self: Arc<Self>) {
-        let mut secret = self.node.mesh().trust_status().cookie;
+    /// No fault stops any work altogether, so `nebula doctor` must never say so.
+    async fn check_work(self: Arc<Self>) {
         loop {
-            sleep(SECOND).await;
-            let previous = std::mem::replace(&mut secret, self.node.mesh().trust_status().cookie);
-            if previous != secret {
-                self.count(FaultKind::Rotation.name());
+            sleep(7 * SECOND).await;
+            let mut reports = Vec::new();
+            for node in Vec::from_iter(self.node.nodes().iter().map(|node| node.id())) {
+                // A frozen or killed node has no report.
+                let report = self.node.cluster().report(node).await.ok();
+                reports.extend(report.and_then(|report| report.work).unwrap_or_default());
+            }
+            reports.sort_by(|a, b| (a.kind, &a.name).cmp(&(b.kind, &b.name)));
+            for work in reports.chunk_by(|a, b| (a.kind, &a.name) == (b.kind, &b.name)) {
+                let has_stopped = WorkReport::has_stopped(&Vec::from_iter(work));
+                self.check(&format!("{} has stopped", work[0].name), has_stopped, false);
             }
         }
     }
