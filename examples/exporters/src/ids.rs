@@ -24,8 +24,8 @@ pub struct NebulaTracer(pub SdkTracer);
 #[derive(Debug, Default)]
 pub struct Ids(RandomIdGenerator);
 
-/// The names of nebula's client and server spans, which carry ids.
-const NAMES: [&str; 2] = ["nebula.call", "nebula.serve"];
+/// The names of nebula's spans that carry ids.
+const NAMES: [&str; 4] = ["nebula.call", "nebula.serve", "nebula.publish", "nebula.work"];
 
 /// The ids in the fields of a span.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -89,7 +89,8 @@ impl SpanIds {
 
     /// The parent context of the span.
     fn parent_context(&self, builder: &mut SpanBuilder, around: &Context) -> Context {
-        let (serves, near) = (builder.span_kind == Some(SpanKind::Server), around.span());
+        let serves = matches!(builder.span_kind, Some(SpanKind::Server | SpanKind::Consumer));
+        let near = around.span();
         let near = near.span_context();
         // A call may be nested in handler spans that nebula does not know about.
         if !serves && near.is_valid() && near.trace_id() == self.trace {

@@ -1,4 +1,4 @@
-//! Exports spans and their events to an OTLP collector: client and server spans of calls, spans of
+//! Exports spans and their events to an OTLP collector: spans of calls, jobs and events, spans of
 //! the `Tracing` plugin, and this program's own spans.
 //!
 //! - A call inside one of your program's spans starts a new trace with a link to that span. To
@@ -57,13 +57,15 @@ impl Spans {
         Ok(Self(provider))
     }
 
-    /// A layer that exports nebula's client and server spans, those of the `Tracing` plugin, and
+    /// A layer that exports the spans of calls, jobs and events, those of the `Tracing` plugin, and
     /// those of this program. Other spans are filtered out, because the exporter would otherwise
     /// generate new spans in an endless loop.
     pub fn layer<S: Subscriber + for<'s> LookupSpan<'s>>(&self) -> impl Layer<S> + use<S> {
         let exported = Targets::new()
             .with_target("nebula::client", Level::DEBUG)
             .with_target("nebula::server", Level::DEBUG)
+            .with_target("nebula::events", Level::DEBUG)
+            .with_target("nebula::work", Level::DEBUG)
             .with_target("nebula::call", Level::INFO)
             .with_target("exporters", Level::INFO)
             .with_default(LevelFilter::OFF);

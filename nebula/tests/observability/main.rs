@@ -14,3 +14,4 @@ mod span_recorder;
 mod spans;
 mod trace;
 mod warnings;
+mod work;

@@ -1,6 +1,7 @@
 //! Tests a program with exporters: its metrics endpoint, and the spans that a collector receives.
 
 mod collector;
+mod pipeline;
 mod scraped;
 
 use std::collections::BTreeMap;
@@ -22,7 +23,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 const TRIES: usize = 300;
 
 /// Metrics that only exist after their first increment, and those of features not used here.
-const ABSENT_METRICS: [&str; 13] = [
+const ABSENT_METRICS: &[&str] = &[
     "nebula_retries_total",
     "nebula_hedges_total",
     "nebula_attempts_failed_total",
@@ -62,16 +63,19 @@ async fn metrics_and_spans_are_exported() {
         let scraped = Scraped::from(endpoint).await;
         let told = scraped.get(FAILED) == Some(1.0)
             && scraped.kinds.contains_key("nebula_method_calls_total")
+            && scraped.kinds.contains_key("nebula_work_condition")
             && scraped.kinds.contains_key("nebula_outgoing_calls_total")
             && scraped.get("nebula_members{node=\"front\"}") == Some(2.0)
             && scraped.get("nebula_calls_here{node=\"back\",service=\"Stock\"}") == Some(0.0);
         told.then_some(scraped)
     });
     assert_metrics_match_the_guide(&scraped.await);
+    pipeline::run(market.front()).await;
     market.close().await.unwrap();
     spans.flush().await.unwrap();
     let all = collector.received();
     assert_spans_form_one_trace(&all);
+    pipeline::assert_one_chain(&all);
     spans.stop().await.unwrap();
     let _ = std::fs::remove_dir_all(home);
 }

@@ -288,6 +288,26 @@ async fn wire_id_under_a_permitted_name_attracts_no_call() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_administrators_get_samples_of_work() {
+    let mut shop = Shop::new();
+    let (db, web) = shop.db_and_web().await;
+    let admin = shop.node("admin/ada").start().await.unwrap();
+    web.subscribe::<Price>().group("labels").each(async |_| Err("out of paper")).await.unwrap();
+    sleep(RELOAD_TIME).await;
+    db.publish(Price { item: 1, cents: 2 }).await.unwrap();
+    sleep(6 * SECOND).await;
+    for (node, is_allowed) in [(&admin, true), (&db, false)] {
+        let report = format!("{:?}", node.cluster().report(web.id()).await.unwrap());
+        assert!(
+            report.contains("Price@labels") && report.contains("out of paper") == is_allowed,
+            "{report}"
+        );
+        let samples = format!("{:?}", node.cluster().samples(web.id(), None, None).await);
+        assert_has(samples, if is_allowed { "out of paper" } else { "Denied" });
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn denials_explain_themselves() {
     let mut shop = Shop::new();
     let (db, web) = shop.db_and_web().await;

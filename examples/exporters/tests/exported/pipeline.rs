@@ -1,0 +1,64 @@
+//! A call enqueues a job, which publishes an event, whose queue group makes a call.
+
+use nebula::event;
+use nebula::prelude::*;
+use nebula_jobs::Jobs;
+use nebula_jobs::testing::MemoryStore;
+use serde::{Deserialize, Serialize};
+
+use crate::collector::Exported;
+
+#[service(global)]
+trait Orders {
+    #[api]
+    async fn place(&self);
+    #[api(idempotent)]
+    async fn pack(&self);
+    #[api]
+    async fn bill(&self);
+}
+
+#[event]
+#[derive(Deserialize, Serialize)]
+struct Packed(u32);
+
+struct Warehouse(Node, Jobs);
+
+impl Orders for Warehouse {
+    async fn place(&self) {
+        self.1.add(OrdersClient::new(&self.0).pack()).await.unwrap();
+    }
+
+    async fn pack(&self) {
+        self.0.publish(Packed(1)).acknowledged().await.unwrap();
+    }
+
+    async fn bill(&self) {}
+}
+
+pub(crate) async fn run(node: &Node) {
+    let store = MemoryStore::new();
+    let jobs = store.connect(node).await.unwrap();
+    node.serve(Warehouse(node.clone(), jobs.clone())).await.unwrap();
+    let orders = OrdersClient::new(node);
+    let bill = move |_| {
+        let orders = orders.clone();
+        async move { orders.bill().await }
+    };
+    node.subscribe::<Packed>().group("billing").each(bill).await.unwrap();
+    jobs.run().await.unwrap();
+    OrdersClient::new(node).place().await.unwrap();
+    store.until_idle().await;
+}
+
+pub(crate) fn assert_one_chain(all: &[Exported]) {
+    let parent =
+        |span: &Exported| all.iter().find(|it| it.id == span.parent && it.trace == span.trace);
+    let orphan = all.iter().find(|span| !span.parent.is_empty() && parent(span).is_none());
+    assert_eq!(orphan, None);
+    let last = all.iter().find(|it| it.name == "nebula.serve" && it.get("method") == Some("bill"));
+    let chain = std::iter::successors(last, |span| parent(span));
+    let mut names = Vec::from_iter(chain.map(|span| span.name.trim_start_matches("nebula.")));
+    names.reverse();
+    assert_eq!(names.join(" "), "call serve work call serve publish call serve work call serve");
+}
