@@ -122,7 +122,7 @@ async fn values_pass_unchanged() {
     cluster.settle().await;
     // The methods run in the process of the gateway, and on another node.
     for node in [&server, &gateway] {
-        let app = Gateway::new(node).expose("Values", METHODS).router();
+        let app = Gateway::new(node).expose("Values", METHODS).trace_ids(false).router();
         for (method, value) in [
             ("wide", "18446744073709563961"),
             ("wide", "340282366920938463463374607431768211455"),
@@ -166,10 +166,36 @@ async fn values_pass_unchanged() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn response_has_the_trace_id_that_the_handler_gets() {
+    let mut cluster = Cluster::new(7);
+    let server = cluster.node("server").serve(Echo).start().await;
+    let gateway = || Gateway::new(&server).expose("Values", METHODS);
+    let parent = ("traceparent", "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01");
+    for (headers, prefix) in [
+        (&[][..], ""),
+        (&[("traceparent", "no trace"), ("tracestate", "a=1")], ""),
+        (&[parent], "0af76519"),
+        (&[parent, ("nebula-trace", "Record")], "7ec07ded"),
+    ] {
+        let request = || post("/Values/headers", headers, "");
+        let (head, body) = gateway().router().oneshot(request()).await.unwrap().into_parts();
+        let id = head.headers["nebula-trace-id"].to_str().unwrap();
+        let body = axum::body::to_bytes(body, 1000).await.unwrap();
+        let found: BTreeMap<String, String> = serde_json::from_slice(&body).unwrap();
+        assert!(
+            id.starts_with(prefix) && found.len() == 1 && found["traceparent"][3..35] == *id,
+            "{id}: {found:?}"
+        );
+        let response = gateway().trace_ids(false).router().oneshot(request()).await.unwrap();
+        assert!(!response.headers().contains_key("nebula-trace-id"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn requests_of_all_kinds_of_clients_are_answered() {
     let mut cluster = Cluster::new(7);
     let server = cluster.node("server").serve(Echo).start().await;
-    let app = Gateway::new(&server).expose("Values", METHODS).router();
+    let app = Gateway::new(&server).expose("Values", METHODS).trace_ids(false).router();
     let origin = ("origin", "https://evil.example");
     for (path, headers, body, status, text) in [
         ("/Values/headers", &[][..], "", 200, "{}"),
