@@ -56,7 +56,7 @@ impl ClusterSamples {
 pub(crate) fn parse_id(text: &str) -> Result<TraceContext, String> {
     let text = text.trim().to_ascii_lowercase();
     text.parse().or_else(|_| format!("00-{text}-0000000000000001-01").parse()).map_err(|_| {
-        "expected the 32 hexadecimal digits of a trace id; `nebula work NAME` lists some".to_owned()
+        "expected the 32 hexadecimal digits of a trace id, not all zero; `nebula work NAME` lists some".to_owned()
     })
 }
 
@@ -88,7 +88,9 @@ pub(crate) async fn trace(node: &Node, trace: &TraceContext, output: Output) -> 
         output::note("a node holds more of this trace than the 512 units that it returns");
     }
     if !trace.is_recorded() && output == Output::Table {
-        output::note(&format!("only slow, failed and running work is shown; {advice}"));
+        output::note(&format!(
+            "only slow, failed and running work is shown, mostly without nesting; {advice}"
+        ));
     }
     Ok(())
 }

@@ -66,9 +66,16 @@ async fn details(
         output::note(&missing);
     }
     if rows.is_empty() && examples.is_empty() {
-        return Err(CommandError::Failed(format!(
-            "no node reports work named `{name}`; `nebula work` lists the names"
-        )));
+        let mut similar = Vec::from_iter(work_rows(reports).into_iter().map(|row| row.name));
+        similar.retain(|it| it.to_lowercase().contains(&name.to_lowercase()));
+        similar.sort_unstable();
+        similar.dedup();
+        let advice = if similar.is_empty() {
+            "`nebula work` lists the names".to_owned()
+        } else {
+            format!("try {}", truncate(&join_limited(&similar, 8), 600))
+        };
+        return Err(CommandError::Failed(format!("no node reports work named `{name}`; {advice}")));
     }
     if output == Output::Json {
         return output::json(
@@ -82,6 +89,7 @@ async fn details(
     if examples.is_empty() && found.missing.is_empty() {
         return output::line("no slow or failed units");
     }
+    output::line("Running, failed, slow and recorded units, newest first, with their trace ids:")?;
     // No table, because it would shorten the trace ids.
     for sample in &examples {
         let key = sample.key.as_ref().map(|key| format!(" `{key}`")).unwrap_or_default();
@@ -91,7 +99,7 @@ async fn details(
             String::new()
         };
         output::text(&format!(
-            "{}  {} ago, {}{key} on {}{queued}, took {}: {}",
+            "{}  {} ago, {}{key} on {}{queued}, after {}: {}",
             sample.trace_id,
             age(sample.age_ms / 1000),
             sample.kind.as_str(),

@@ -11,7 +11,7 @@ use nebula::diagnostics::{
 use super::finding::{Finding, notice, passed};
 use super::ids::FindingId;
 use super::work::{check_work, example, further_steps};
-use crate::output::{age, join_limited, truncate};
+use crate::output::{age, join_limited, shell_word, truncate};
 use crate::rows::{ClusterWork, Edge, ServiceHealth, cluster_work, edges};
 use crate::survey::{ClusterSnapshot, reports};
 
@@ -168,7 +168,11 @@ fn describe(
     text += &last_error(name, last);
     // A failing actor would only move to another node.
     let drain_candidate = nodes.first().filter(|_| !healthy.is_empty() && key.is_none());
-    let mut remedy = remedy(method, callers[0], drain_candidate.copied());
+    let is_keyed = served.is_some_and(|work| work.kind == WorkKind::Actor);
+    let mut remedy = match cause {
+        FailureCause::Overloaded if is_keyed => busy_actor_remedy(method.service),
+        _ => remedy(method, callers[0], drain_candidate.copied()),
+    };
     if let example @ Some(_) = served.and_then(|work| example(work, WorkCondition::Failing)) {
         remedy += &format!(". {}", further_steps(name, example));
     }
@@ -204,6 +208,14 @@ fn failure_phrase(cause: FailureCause) -> &'static str {
         FailureCause::Cancelled => "is slower than its callers wait",
         _ => "fails",
     }
+}
+
+pub(super) fn busy_actor_remedy(service: &str) -> String {
+    format!(
+        "an actor runs one call at a time: look for a hot key with `nebula keys {}`, for a slow \
+         method, or for actors that wait for each other. More nodes help only if many keys are busy",
+        shell_word(service)
+    )
 }
 
 /// `drain_candidate` is a failing node, if the method works on other nodes.

@@ -186,6 +186,11 @@ finding_ids! {
         WorkBehind = "work-behind": "A backlog is old and not shrinking",
         WorkSlower = "work-slower": "Work is much slower than before",
     }
+    "changes" {
+        WorkQuiet = "work-quiet": "Steady work no longer arrives",
+        WorkSurge = "work-surge": "Some work is far more frequent while some is unhealthy",
+        LockContended = "lock-contended": "Unhealthy work may wait for a lock",
+    }
     "bridges" {
         SingleBridge = "single-bridge": "Only one bridge leads to a cluster",
         MissingImport = "missing-import": "A bridge cannot offer an import or export",
@@ -241,7 +246,7 @@ mod tests {
             addresses versions clocks contracts signatures topology cookies refusals \
             rotation certificates cas revocations files relays proxies storage voters \
             services failures actors overload handlers stuck-calls calls bridges jobs \
-            gateways nodes policy hubs leaves work";
+            gateways nodes policy hubs leaves work changes";
         let findings = "udp-blocked cluster-unreachable cli-seed-unresponsive seed-unresponsive \
             no-seed cluster-provisional node-unresponsive node-needs-relay node-indirect no-response \
             node-lost node-exited departures-unknown node-drained crash-loop \
@@ -260,6 +265,7 @@ mod tests {
             jobs-blocked unknown-incident \
             hub-missing hub-full hub-nearly-full single-hub no-spare-hub leaf-rejected \
             duplicate-leaf-name work-stopped work-failing work-stuck work-behind work-slower \
+            work-quiet work-surge lock-contended \
             jobs-without-runner jobs-migrating policy-differs policy-unsupported policy-audit-only \
             policy-not-in-cli policy-denied policy-would-deny";
         let ids = CHECKS.iter().map(|check| check_id(check));

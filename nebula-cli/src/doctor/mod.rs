@@ -2,6 +2,7 @@
 
 mod bridges;
 mod calls;
+mod changes;
 mod finding;
 mod hubs;
 mod ids;
@@ -107,6 +108,7 @@ fn run_checks(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         voters::check_voters(&snapshot.voters, &snapshot.locks, &snapshot.incidents),
         nodes::check_services(snapshot),
         calls::check_calls(snapshot),
+        changes::check_changes(snapshot),
     ];
     checks.concat()
 }

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use macula::DEFAULT_PORT;
 use nebula::diagnostics::{IncidentCause, IncidentKind};
 
+use super::calls::busy_actor_remedy;
 use super::finding::{Finding, notice, passed};
 use super::hubs::CAPACITY_REMEDY;
 use super::ids::FindingId;
@@ -317,6 +318,17 @@ fn is_revoked(rejection: &IncidentRow) -> bool {
     }
 }
 
+fn overloaded_keyed_service<'i>(
+    incident: &'i IncidentRow,
+    snapshot: &ClusterSnapshot,
+) -> Option<&'i str> {
+    let (name, _) =
+        incident.subject.rsplit_once('.').filter(|_| incident.kind == IncidentKind::Overloaded)?;
+    let mut services =
+        snapshot.responses.iter().flat_map(|it| &it.report).flat_map(|it| &it.services);
+    services.any(|service| service.name == name && service.objects.is_some()).then_some(name)
+}
+
 fn classify(incident: &IncidentRow, snapshot: &ClusterSnapshot) -> Option<Finding> {
     let seconds_since_first = incident.first_ms / 1000;
     let seconds_since_last = incident.last_ms / 1000;
@@ -355,6 +367,8 @@ fn classify(incident: &IncidentRow, snapshot: &ClusterSnapshot) -> Option<Findin
         IncidentKind::NotAdmitted if is_revoked(incident) => REVOKED_REMEDY,
         _ => rule.remedy,
     };
+    let remedy = overloaded_keyed_service(incident, snapshot)
+        .map_or_else(|| remedy.to_owned(), busy_actor_remedy);
     let finding = notice(rule.id, format!("{} ({when})", incident.text), remedy);
     let is_problem =
         !is_expected && rule.problem_seconds.is_some_and(|seconds| seconds_since_last <= seconds);

@@ -65,6 +65,11 @@ impl ClusterWork<'_> {
         WorkReport::has_stopped(&Vec::from_iter(self.reports()))
     }
 
+    /// The checks of overload and of the callers' view say whether that does any harm.
+    fn is_rejecting(&self) -> bool {
+        self.total(|it| it.recent.rejected) >= (self.total(|it| it.recent.finished()) / 20).max(3)
+    }
+
     /// The conditions on any node, most serious first.
     pub(crate) fn conditions(&self) -> BTreeSet<WorkCondition> {
         self.reports().flat_map(WorkReport::conditions).collect()
@@ -125,10 +130,12 @@ impl ClusterWork<'_> {
         WorkRow {
             kind: self.kind,
             name: self.name.clone(),
-            state: if has_stopped {
-                "stopped"
-            } else {
-                conditions.first().map_or("ok", |it| it.as_str())
+            state: match conditions.first() {
+                _ if has_stopped => "stopped",
+                Some(condition) => condition.as_str(),
+                None if self.is_rejecting() => "rejecting",
+                None if WorkReport::has_gone_quiet(&Vec::from_iter(self.reports())) => "quiet",
+                None => "ok",
             },
             conditions: conditions.iter().map(|it| it.as_str()).collect(),
             nodes: self.nodes.iter().map(|(node, _)| (*node).to_owned()).collect(),
@@ -151,7 +158,11 @@ impl ClusterWork<'_> {
     /// A row for each node.
     pub(crate) fn node_rows(&self) -> Vec<WorkRow> {
         let single = |node| Self { kind: self.kind, name: self.name.clone(), nodes: vec![node] };
-        self.nodes.iter().map(|node| single(node.clone()).row()).collect()
+        self.nodes
+            .iter()
+            .map(|node| single(node.clone()).row())
+            .filter(WorkRow::has_units)
+            .collect()
     }
 }
 
@@ -160,7 +171,7 @@ impl ClusterWork<'_> {
 pub(crate) struct WorkRow {
     pub(crate) kind: WorkKind,
     pub(crate) name: String,
-    /// `ok`, `stopped`, or the first condition.
+    /// `stopped`, the first condition, `rejecting`, `quiet` or `ok`.
     pub(crate) state: &'static str,
     pub(crate) conditions: Vec<&'static str>,
     pub(crate) nodes: Vec<String>,
@@ -181,15 +192,19 @@ pub(crate) struct WorkRow {
     pub(crate) oldest_ms: u64,
 }
 
+impl WorkRow {
+    /// Publishers list an event type even if they have no subscription to it.
+    fn has_units(&self) -> bool {
+        self.kind != WorkKind::Event
+            || self.per_second + self.baseline_per_second > 0.0
+            || self.running.max(self.backlog) > 0
+    }
+}
+
 /// Stopped work first, then unhealthy work, then the busiest.
 pub(crate) fn work_rows(reports: &[NamedReport<'_>]) -> Vec<WorkRow> {
     let mut rows = Vec::from_iter(cluster_work(reports).iter().map(ClusterWork::row));
-    // An event type that only queue groups receive is listed by its publishers, but has no units.
-    rows.retain(|row| {
-        row.kind != WorkKind::Event
-            || row.per_second + row.baseline_per_second > 0.0
-            || row.running.max(row.backlog) > 0
-    });
+    rows.retain(WorkRow::has_units);
     let rank = |row: &WorkRow| (row.state != "stopped", row.state == "ok");
     rows.sort_by(|a, b| rank(a).cmp(&rank(b)).then(b.per_second.total_cmp(&a.per_second)));
     rows

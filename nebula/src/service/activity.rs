@@ -172,7 +172,11 @@ pub(crate) fn record_error(
 #[cold]
 pub(super) fn record_failure(meter: &WorkMeter, unit: Unit, failure: &Failure) {
     let (outcome, error): (_, &dyn Display) = match failure {
-        Failure::Refused { refusal, executed } => (refusal_outcome(refusal, *executed), refusal),
+        Failure::Refused { refusal: Refusal::Expired, executed: false } => (
+            WorkOutcome::Failed("queue_timeout"),
+            &"the call timed out waiting for its actor or a plugin",
+        ),
+        Failure::Refused { refusal, .. } => (refusal_outcome(refusal), refusal),
         Failure::Rpc(error @ RpcError::Panicked(_)) => (WorkOutcome::Failed("panicked"), error),
         Failure::Rpc(error @ RpcError::Malformed(_)) => (WorkOutcome::ClientError, error),
         Failure::Rpc(error) => (WorkOutcome::Rejected, error),
@@ -181,12 +185,11 @@ pub(super) fn record_failure(meter: &WorkMeter, unit: Unit, failure: &Failure) {
     meter.finish_call(unit, outcome, error);
 }
 
-fn refusal_outcome(refusal: &Refusal, executed: bool) -> WorkOutcome {
+fn refusal_outcome(refusal: &Refusal) -> WorkOutcome {
     match refusal {
         Refusal::Denied(status) => WorkOutcome::from_error(Some(status.http()), ""),
         Refusal::Failed(_) => WorkOutcome::Failed("plugin"),
-        Refusal::Expired if executed => WorkOutcome::Failed("timeout"),
-        Refusal::Expired => WorkOutcome::Failed("queue_timeout"),
+        Refusal::Expired => WorkOutcome::Failed("timeout"),
         _ if refusal.activation_failure().is_some() => WorkOutcome::Failed("activation"),
         _ => WorkOutcome::Rejected,
     }

@@ -67,8 +67,9 @@ pub struct WorkReport {
     pub name: String,
     /// The units that finished in the last 30 s.
     pub recent: WorkCounts,
-    /// The 10 to 20 minutes before that, or the last 100 to 200 units of rare work. A slowdown or
-    /// a surge of errors is left out for its first 15 minutes.
+    /// The 10 to 20 minutes before that, or the last 100 to 200 units of rare work. Times with many
+    /// failures are left out. So are the first 15 minutes of a slowdown, of a surge of errors, and of
+    /// a pause in steady work.
     pub baseline: WorkCounts,
     /// The units since the last success. Empty if none has finished recently, or for a periodic
     /// job, within its period.
@@ -110,6 +111,8 @@ pub struct WorkReport {
 pub struct WorkCounts {
     /// The time that the counts cover.
     pub window: Duration,
+    /// The part of that time in which units finished, in steps of 5 s.
+    pub active: Duration,
     /// Units that returned no error.
     pub succeeded: u64,
     /// Errors with the [status](crate::Status) 404, and errors without a status that say "not

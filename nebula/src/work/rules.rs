@@ -28,6 +28,7 @@ const MIN_STUCK_CALLS: u32 = 3;
 /// How long stuck work must block its backlog to count as stopped.
 const MIN_BLOCKED_TIME: Duration = Duration::from_secs(30);
 const MIN_BACKLOG_AGE: Duration = Duration::from_secs(15);
+const MIN_STEADY_TIME: Duration = Duration::from_secs(60);
 const SLOW_FACTOR: u32 = 3;
 const MIN_SLOWDOWN: Duration = Duration::from_millis(50);
 
@@ -109,6 +110,13 @@ impl WorkReport {
         keeps_failing && is_lasting || is_blocked
     }
 
+    /// Whether work that arrived steadily for at least a minute has not arrived for 30 s, given the
+    /// reports of all its nodes.
+    pub fn has_gone_quiet(reports: &[&Self]) -> bool {
+        reports.iter().all(|it| it.recent.active.is_zero() && it.running == 0 && it.backlog == 0)
+            && reports.iter().any(|it| it.baseline.is_steady())
+    }
+
     /// The actor key that at least three of the failed `examples` share.
     pub fn failing_key(&self) -> Option<&str> {
         let failed = self.examples.iter().filter(|it| it.has_failed && it.kind == WorkKind::Actor);
@@ -162,6 +170,14 @@ impl WorkCounts {
         count as f64 / self.finished().max(1) as f64
     }
 
+    pub(super) fn has_many_failures(&self) -> bool {
+        self.share(self.failed().saturating_add(self.rejected)) >= MIN_FAILURE_SHARE
+    }
+
+    pub(super) fn is_steady(&self) -> bool {
+        self.window >= MIN_STEADY_TIME && self.active >= self.window / 10 * 9
+    }
+
     fn mostly_succeeds(&self) -> bool {
         self.finished() >= MIN_BASELINE
             && self.share(self.succeeded.saturating_add(self.not_found)) > 0.5
@@ -179,10 +195,11 @@ impl WorkCounts {
             && baseline.slow_threshold().is_some_and(|it| self.p75 >= it)
     }
 
-    /// Whether the share of errors has doubled and risen by 20 points, beyond what chance explains.
+    /// Whether the share of errors has doubled and risen by 5 points, beyond what chance explains.
     pub(super) fn has_more_errors_than(&self, baseline: &Self) -> bool {
-        let usual = baseline.share(baseline.errors);
+        // A short baseline may have had no errors by chance.
+        let usual = baseline.share(baseline.errors.saturating_add(1));
         let share = self.share(self.errors.saturating_sub(MIN_STREAK_FAILURES));
-        baseline.finished() >= MIN_BASELINE && share >= (2.0 * usual).max(usual + 0.2)
+        baseline.finished() >= MIN_BASELINE && share >= (2.0 * usual).max(usual + MIN_FAILURE_SHARE)
     }
 }

@@ -106,6 +106,13 @@ impl Doc for Document {
 impl Pipeline for Worker {
     async fn process(&self, _: String, revision: u32) -> Result<(), String> {
         self.faults.fail("the API key has expired")?;
+        if self.faults.has("nothing is published") {
+            return Ok(());
+        }
+        if self.faults.has("the lock is never released") {
+            let _lock = self.node.lock("scanner").await.map_err(|error| error.to_string())?;
+            self.faults.hang("the lock is never released").await;
+        }
         OcrClient::new(&self.node).pages().await.map_err(|error| error.to_string())?.count().await;
         let is_new = self.faults.has("new variant") && revision.is_multiple_of(2);
         let changed = Changed { stage: if is_new { Stage::Scanned } else { Stage::Done } };

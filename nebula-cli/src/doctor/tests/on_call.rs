@@ -18,7 +18,7 @@ async fn doctor(application: &Application) -> Vec<String> {
 async fn assert_diagnosed(fault: &'static str, expected: &str) -> Vec<String> {
     let application = Application::start().await;
     application.start_load();
-    sleep(30 * SECOND).await;
+    sleep(60 * SECOND).await;
     assert_eq!(doctor(&application).await, [""; 0]);
     application.faults.0.lock().insert(fault);
     let mut findings = Vec::new();
@@ -43,6 +43,10 @@ macro_rules! failures {
 }
 
 failures! {
+    missing_events_are_noticed: "nothing is published" =>
+        "! changes: steady work no longer arrives: `Changed@search` (0.0/s",
+    stuck_work_points_to_the_lock_that_it_waits_for: "the lock is never released" =>
+        "! changes: unhealthy work may wait for the lock `scanner`",
     slow_method_is_compared_with_its_baseline: "slow writes" =>
         "! work: `Doc.put` is much slower than before…nebula trace",
     stalled_streams_name_their_node: "app-2 stalls at page 1" =>

@@ -24,8 +24,12 @@ pub(in crate::work) struct Window {
     length: Duration,
     pub(in crate::work) outcomes: BTreeMap<WorkOutcome, u64>,
     pub(in crate::work) durations: CallCounts,
+    /// The part of `length` in which units finished.
+    active: Duration,
     /// The backlog at the end.
     backlog: u64,
+    /// Whether the work deviated from its baseline at the end.
+    is_unusual: bool,
 }
 
 impl Window {
@@ -38,6 +42,7 @@ impl Window {
 
     fn add(&mut self, other: &Self) {
         self.length += other.length;
+        self.active += other.active;
         self.durations.add(&other.durations);
         other.outcomes.iter().for_each(|(outcome, units)| self.count(*outcome, *units));
     }
@@ -50,6 +55,7 @@ impl Window {
         let [p50, p75, p90, p99] = [50, 75, 90, 99].map(|it| sum.durations.percentile(it));
         WorkCounts {
             window: sum.length,
+            active: sum.active,
             succeeded: count(WorkOutcome::Succeeded),
             not_found: count(WorkOutcome::NotFound),
             client_errors: count(WorkOutcome::ClientError),
@@ -85,7 +91,9 @@ pub(in crate::work) struct Series {
 
 impl Series {
     pub(in crate::work) fn close_window(&mut self, now: Instant, backlog: u64) {
-        let window = Window { length: WINDOW, backlog, ..std::mem::take(&mut self.current) };
+        let active = if self.current.outcomes.is_empty() { Duration::ZERO } else { WINDOW };
+        let window =
+            Window { length: WINDOW, active, backlog, ..std::mem::take(&mut self.current) };
         let counts = Window::sum([&window]);
         if counts.failed() > 0 {
             self.last_failure = Some(now);
@@ -99,26 +107,29 @@ impl Series {
             self.streak = Some((streak, now));
         }
         self.recent.push_back(window);
-        if self.recent.len() > RECENT_WINDOWS as usize {
-            let is_usual = self.is_oldest_window_usual(now);
-            if let Some(oldest) = self.recent.pop_front().filter(|_| is_usual) {
-                self.add_to_baseline(&oldest);
-            }
+        // A window by itself may have too few units, and leaving out each slow one would bias the
+        // baseline. So it is judged with the windows before it, and then with those after it.
+        let is_unusual = self.deviates(now);
+        if let Some(newest) = self.recent.back_mut() {
+            newest.is_unusual = is_unusual || counts.has_many_failures();
+        }
+        if self.recent.len() > RECENT_WINDOWS as usize
+            && let Some(oldest) = self.recent.pop_front().filter(|it| !it.is_unusual && !is_unusual)
+        {
+            self.add_to_baseline(&oldest);
         }
     }
 
-    /// Judges the oldest window together with the later ones. By itself, it may have too few units,
-    /// and leaving out each slow one would bias the baseline.
-    fn is_oldest_window_usual(&mut self, now: Instant) -> bool {
+    fn deviates(&mut self, now: Instant) -> bool {
         let recent = Window::sum(&self.recent);
-        if recent.finished() == 0 {
-            return true;
-        }
         let baseline = Window::sum(&self.baseline);
-        let deviates = recent.is_slower_than(&baseline) || recent.has_more_errors_than(&baseline);
-        self.deviating_since = deviates.then(|| self.deviating_since.unwrap_or(now));
-        (recent.succeeded > 0 || recent.not_found > 0)
-            && self.deviating_since.is_none_or(|since| now >= since + MAX_DEVIATION_TIME)
+        let differs = recent.is_slower_than(&baseline)
+            || recent.has_more_errors_than(&baseline)
+            || recent.active.is_zero() && baseline.is_steady();
+        self.deviating_since = differs.then(|| self.deviating_since.unwrap_or(now));
+        // An outage never becomes the new normal.
+        recent.finished() > 0 && recent.succeeded == 0 && recent.not_found == 0
+            || self.deviating_since.is_some_and(|since| now < since + MAX_DEVIATION_TIME)
     }
 
     fn add_to_baseline(&mut self, window: &Window) {

@@ -92,6 +92,23 @@ fn slowdown_stays_out_of_the_baseline_until_it_is_the_new_normal() {
 }
 
 #[test]
+fn no_part_of_an_incident_enters_the_baseline() {
+    let usual = after(&[(60, HEALTHY)]).baseline.p99;
+    let slow: Load<'_> = &[(Succeeded, 10, 900)];
+    let failing: Load<'_> = &[(Succeeded, 5, 900), (Failed("timeout"), 5, 900)];
+    assert_eq!(after(&[(60, HEALTHY), (60, slow), (120, HEALTHY)]).baseline.p99, usual);
+    assert_eq!(after(&[(60, failing), (120, HEALTHY)]).baseline.p99, usual);
+}
+
+#[test]
+fn only_steady_work_goes_quiet_and_only_on_all_nodes() {
+    let quiet = after(&[(60, HEALTHY), (300, &[])]);
+    assert!(WorkReport::has_gone_quiet(&[&quiet]));
+    assert!(!WorkReport::has_gone_quiet(&[&quiet, &after(&[(5, HEALTHY)])]));
+    assert!(!WorkReport::has_gone_quiet(&[&after(&[(30, HEALTHY), (40, &[])].repeat(5))]));
+}
+
+#[test]
 fn steady_random_work_is_hardly_ever_unhealthy() {
     let mut random = StdRng::seed_from_u64(1);
     for (units, miss_rate, error_rate) in
