@@ -113,7 +113,8 @@ async fn details(
 
 /// The cells below [`HEADINGS`].
 pub(crate) fn cells(first: &str, row: &WorkRow) -> Vec<String> {
-    let causes = Vec::from_iter(row.causes.iter().map(|(cause, count)| format!("{count} {cause}")));
+    let causes =
+        Vec::from_iter(row.causes.iter().map(|(cause, count)| format!("{count} × {cause}")));
     vec![
         first.to_owned(),
         row.kind.as_str().to_owned(),

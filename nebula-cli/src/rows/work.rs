@@ -205,7 +205,10 @@ impl WorkRow {
 pub(crate) fn work_rows(reports: &[NamedReport<'_>]) -> Vec<WorkRow> {
     let mut rows = Vec::from_iter(cluster_work(reports).iter().map(ClusterWork::row));
     rows.retain(WorkRow::has_units);
-    let rank = |row: &WorkRow| (row.state != "stopped", row.state == "ok");
-    rows.sort_by(|a, b| rank(a).cmp(&rank(b)).then(b.per_second.total_cmp(&a.per_second)));
+    // Only the magnitude of a rate counts, so that the rows of a live view stay in place.
+    let magnitude = |row: &WorkRow| row.per_second.max(0.01).log10().floor() as i32;
+    rows.sort_by_key(|row| {
+        (row.state != "stopped", row.conditions.is_empty(), row.state == "ok", -magnitude(row))
+    });
     rows
 }

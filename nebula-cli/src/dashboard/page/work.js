@@ -34,7 +34,7 @@ export const successSection = () =>
       GROUPS.map(([key, title]) => work_totals[key] && headline(title, work_totals[key])));
   }));
 
-const causes = (row) => Object.entries(row.causes).map(([cause, number]) => `${count(number)} ${cause.replaceAll("_", " ")}`).join(", ");
+const causes = (row) => Object.entries(row.causes).map(([cause, number]) => `${count(number)} × ${cause.replaceAll("_", " ")}`).join(", ");
 const dimZero = (number) => h("span", { class: number > 0 ? null : "dim" }, count(number));
 
 // With `isByNode`, all rows have the same name.
@@ -66,7 +66,7 @@ const exampleTable = (rows, at) => table({
   columns: [
     ["Trace", "lead", (one) => h("a", { href: address("trace", one.trace_id) }, h("code", `…${one.trace_id.slice(-8)}`)), "7rem"],
     ["Began", "plain", (one) => ago(at - one.age_ms), "7rem"],
-    ["Result", "text", (one) => [outcomeBadge(one), " ", one.error]],
+    ["Result", "text", (one) => [h("span.tag", one.kind), " ", outcomeBadge(one), " ", one.error]],
     rows.some((one) => one.key) && ["Key or job", "fact", (one) => one.key, "13%"],
     ["Node", "fact", (one) => nameLink(one.node), "11%"],
     ["Queued", "number", (one) => latency(one.queued_us)],
