@@ -149,7 +149,5 @@ async fn call_keeps_the_trace_and_not_the_deadline_of_the_handler_that_stores_it
     let (_, call) = tokio::join!(outer, store);
     assert_eq!(call.timeout(), Duration::from_secs(600));
     let headers = Vec::from_iter(call.headers());
-    assert!(
-        matches!(headers[..], [("traceparent", own)] if own[..36] == TRACE[..36] && own != TRACE)
-    );
+    assert_eq!(headers, [("traceparent", TRACE)]);
 }
