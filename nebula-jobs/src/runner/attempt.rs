@@ -179,7 +179,7 @@ fn work_outcome(outcome: Outcome) -> WorkOutcome {
         Outcome::Done => WorkOutcome::Succeeded,
         // The handler has decided that the job itself is invalid.
         Outcome::Discarded => WorkOutcome::ClientError,
-        Outcome::Failed => WorkOutcome::Failed("handler"),
+        Outcome::Failed => WorkOutcome::Failed("handler_error"),
         Outcome::TimedOut => WorkOutcome::Failed("timeout"),
         Outcome::Lost => WorkOutcome::Failed("lost"),
         Outcome::Rejected => WorkOutcome::Failed("not_accepted"),

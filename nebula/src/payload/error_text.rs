@@ -16,8 +16,9 @@ pub(crate) fn render_error(
     values: &dyn TypedPayload,
     render: fn(&[u8]) -> String,
 ) -> Option<String> {
-    let (_, reply) = catch_panic(|| CallCodec::Cbor.write_reply(values)).ok()?;
-    split_result(&reply, Format::Cbor).ok()?.err().map(render)
+    let (_, reply) = catch_panic(|| CallCodec::Cbor.write_reply_vectored(values)).ok()?;
+    // The text ends before a large `Bytes`, which is not worth a copy.
+    split_result(&reply.first, Format::Cbor).ok()?.err().map(render)
 }
 
 /// The message of an error in CBOR, or else its fields.

@@ -125,7 +125,7 @@ impl WorkGuard {
     pub(crate) fn finish_with(self, result: &Result<(), String>) {
         match result {
             Ok(()) => self.finish(WorkOutcome::Succeeded, &""),
-            Err(error) => self.finish(WorkOutcome::Failed("handler"), error),
+            Err(error) => self.finish(WorkOutcome::Failed("handler_error"), error),
         }
     }
 

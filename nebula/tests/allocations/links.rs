@@ -110,8 +110,7 @@ async fn large_bytes_are_neither_copied_into_a_message_nor_out_of_it() {
         copies(&large, async { mirror.echo(large.clone()).await.unwrap() }).await,
         copies(&large, async { slot.replace(large.clone()).await.unwrap() }).await,
         copies(&large, value).await,
-        // The caller's statistics encode an error once more, to derive its message.
-        copies(&large, error).await - 1.0,
+        copies(&large, error).await,
     ];
     println!("copies of a Vec: {with_vec:.2}; of Bytes: {with_bytes:.2?}");
     assert!(with_bytes.iter().all(|copies| with_vec - copies > 3.5));

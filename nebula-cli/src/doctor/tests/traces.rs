@@ -60,7 +60,7 @@ async fn recorded_request_is_complete_and_others_keep_what_fails() {
 
     application.faults.0.lock().insert("the API key has expired");
     let (_, rows) = follow(&application, false).await;
-    let failed = ["job Pipeline.process: handler", "call Pipeline.process: error"];
+    let failed = ["job Pipeline.process: handler_error", "call Pipeline.process: error"];
     assert_eq!(lines(&rows), failed.map(String::from).into());
 }
 
