@@ -142,7 +142,12 @@ fn describe(
     let failed = total(|edge| edge.calls.failed);
     let calls = total(|edge| edge.calls.calls);
 
-    let mut text = format!("`{name}` {}", failure_phrase(*cause));
+    // To its caller, an actor whose loader fails looks like a missing provider.
+    let cannot_activate = *cause == FailureCause::NoProvider
+        && served.is_some_and(|work| work.causes().contains_key("activation"));
+    let phrase =
+        if cannot_activate { "cannot activate some actors" } else { failure_phrase(*cause) };
+    let mut text = format!("`{name}` {phrase}");
     if !nodes.is_empty() {
         text += &format!(" on {}", join_limited(&nodes, 4));
     }
@@ -153,6 +158,7 @@ fn describe(
     text += &match (failed, cause) {
         (0, FailureCause::Cancelled) => format!("; no call from {callers_text} finishes"),
         (0, _) => format!("; calls from {callers_text} are retried or use other nodes"),
+        _ if cannot_activate => format!("; {failed} recent calls from {callers_text} failed"),
         _ => format!("; {failed} of {calls} recent calls from {callers_text} failed"),
     };
     let mut upstream = blocked_callers(method, failing);
@@ -170,6 +176,7 @@ fn describe(
     let drain_candidate = nodes.first().filter(|_| !healthy.is_empty() && key.is_none());
     let is_keyed = served.is_some_and(|work| work.kind == WorkKind::Actor);
     let mut remedy = match cause {
+        _ if cannot_activate => "check the loader, and the stored state of these actors".to_owned(),
         FailureCause::Overloaded if is_keyed => busy_actor_remedy(method.service),
         _ => remedy(method, callers[0], drain_candidate.copied()),
     };

@@ -8,14 +8,11 @@ use crate::output::{join_limited, pluralize};
 use crate::rows::{WorkRow, work_rows};
 use crate::survey::{ClusterSnapshot, reports};
 
-const SURGE_FACTOR: f64 = 3.0;
-const MIN_SURGE_PER_SECOND: f64 = 5.0;
-
 pub(super) fn check_changes(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let rows = work_rows(&reports(&snapshot.responses));
     let mut findings = Vec::from_iter(quiet(&rows));
+    findings.extend(surges(&rows));
     if rows.iter().any(|row| !row.conditions.is_empty() || row.state == "rejecting") {
-        findings.extend(surges(&rows));
         findings.extend(lock_queues(&rows, snapshot));
     }
     findings
@@ -44,11 +41,8 @@ fn quiet(rows: &[WorkRow]) -> Option<Finding> {
 }
 
 fn surges(rows: &[WorkRow]) -> Option<Finding> {
-    let has_surged = |row: &WorkRow| {
-        row.baseline_per_second > 0.0
-            && row.per_second >= MIN_SURGE_PER_SECOND.max(SURGE_FACTOR * row.baseline_per_second)
-    };
-    let text = format!("some work runs far more often than before: {}", list(rows, has_surged)?);
+    let text =
+        format!("some work runs far more often than before: {}", list(rows, |row| row.has_surged)?);
     let remedy = "look for retries, a loop of calls or a heavy client; `nebula nodes NAME` shows who makes the calls";
     Some(notice(FindingId::WorkSurge, text, remedy))
 }

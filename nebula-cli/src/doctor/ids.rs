@@ -188,7 +188,7 @@ finding_ids! {
     }
     "changes" {
         WorkQuiet = "work-quiet": "Steady work no longer arrives",
-        WorkSurge = "work-surge": "Some work is far more frequent while some is unhealthy",
+        WorkSurge = "work-surge": "Steady work has become far more frequent",
         LockContended = "lock-contended": "Unhealthy work may wait for a lock",
     }
     "bridges" {

@@ -480,6 +480,19 @@ fn errors_after_a_constant_wait_get_the_advice_of_a_fixed_limit() {
 }
 
 #[test]
+fn failures_that_are_few_on_each_node_add_up() {
+    let recent = json!({ "succeeded": 18, "failures": { "timeout": 2 } });
+    let work = json!({ "work": [{ "kind": "job", "name": "Mail.send", "recent": recent, "since_failure": seconds(1) }] });
+    let mut snapshot = snapshot(work.clone(), Vec::new());
+    assert_found(&snapshot, &[]);
+    snapshot.responses.push(response("b", work));
+    assert_found(
+        &snapshot,
+        &["! work: job `Mail.send` is failing on a, b: 4 of the last 40…(timeout)"],
+    );
+}
+
+#[test]
 fn long_calls_are_stuck_only_if_the_others_finish_far_sooner() {
     for (p99, expected) in [(0, Some("! stuck calls: 5 calls of `Users.export` on a")), (30, None)]
     {

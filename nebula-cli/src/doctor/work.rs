@@ -67,7 +67,10 @@ fn describe(
     snapshot: &ClusterSnapshot,
 ) -> Finding {
     let is_affected = |report: &WorkReport| {
-        report.conditions().contains(&condition) || has_stopped && report.streak.finished() > 0
+        let has_errors =
+            report.recent.failed() > 0 || report.recent.errors > 0 || report.streak.failed() > 0;
+        report.conditions().contains(&condition)
+            || condition == WorkCondition::Failing && has_errors
     };
     let (nodes, others): (Vec<_>, Vec<_>) =
         all.nodes.iter().cloned().partition(|(_, it)| is_affected(it));
@@ -145,6 +148,9 @@ fn failing(
     );
     if let Some(key) = work.reports().find_map(WorkReport::failing_key) {
         text += &format!(", mostly for the key `{}`", truncate(key, 100));
+    }
+    if example(work, WorkCondition::Failing).is_none() && !work.causes().is_empty() {
+        text += &format!(" ({})", join_limited(&Vec::from_iter(work.causes().into_keys()), 4));
     }
     let id = if is_call(work.kind) { FindingId::CallsFailing } else { FindingId::WorkFailing };
     (id, text, "fix the cause of the error, or roll back")

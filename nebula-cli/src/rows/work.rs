@@ -70,9 +70,37 @@ impl ClusterWork<'_> {
         self.total(|it| it.recent.rejected) >= (self.total(|it| it.recent.finished()) / 20).max(3)
     }
 
-    /// The conditions on any node, most serious first.
+    /// The conditions on any node or in the cluster, most serious first.
     pub(crate) fn conditions(&self) -> BTreeSet<WorkCondition> {
-        self.reports().flat_map(WorkReport::conditions).collect()
+        self.reports().chain([&self.summed_outcomes()]).flat_map(WorkReport::conditions).collect()
+    }
+
+    /// Failures can be too few to judge on each node, but not in the cluster.
+    fn summed_outcomes(&self) -> WorkReport {
+        let sum = |counts: fn(&WorkReport) -> &WorkCounts| {
+            let mut sum = WorkCounts::default();
+            sum.errors = self.total(|it| counts(it).errors);
+            sum.failures.insert(String::new(), self.total(|it| counts(it).failed()));
+            sum.succeeded = self.total(|it| counts(it).finished()).saturating_sub(sum.finished());
+            sum
+        };
+        let mut report = WorkReport::default();
+        report.recent = sum(|it| &it.recent);
+        report.baseline = sum(|it| &it.baseline);
+        report.since_failure = self.reports().filter_map(|it| it.since_failure).min();
+        report
+    }
+
+    /// The median of the nodes' medians, weighted by their units.
+    fn median(&self, counts: fn(&WorkReport) -> &WorkCounts) -> Duration {
+        let mut nodes = Vec::from_iter(self.reports().map(counts));
+        nodes.sort_by_key(|it| it.p50);
+        let mut remaining = self.total(|it| counts(it).finished()).div_ceil(2);
+        let middle = nodes.iter().find(|it| {
+            remaining = remaining.saturating_sub(it.finished());
+            remaining == 0
+        });
+        middle.map_or(Duration::ZERO, |it| it.p50)
     }
 
     pub(crate) fn total(&self, count: impl Fn(&WorkReport) -> u64) -> u64 {
@@ -121,7 +149,7 @@ impl ClusterWork<'_> {
             |counts: &WorkCounts| rate(counts, counts.finished()) + rate(counts, counts.rejected);
         let unsuccessful = |report: &WorkReport| {
             let recent = &report.recent;
-            let is_failing = has_stopped || report.conditions().contains(&WorkCondition::Failing);
+            let is_failing = has_stopped || conditions.contains(&WorkCondition::Failing);
             let errors = if is_failing { recent.errors } else { 0 };
             rate(recent, recent.failed().saturating_add(recent.rejected).saturating_add(errors))
         };
@@ -139,15 +167,16 @@ impl ClusterWork<'_> {
             },
             conditions: conditions.iter().map(|it| it.as_str()).collect(),
             nodes: self.nodes.iter().map(|(node, _)| (*node).to_owned()).collect(),
+            has_surged: WorkReport::has_surged(&Vec::from_iter(self.reports())),
             per_second,
             failed_per_second,
             success_rate: (per_second > 0.0)
                 .then(|| (1.0 - failed_per_second / per_second).max(0.0)),
             causes: self.causes(),
-            p50_us: micros(self.longest(|it| it.recent.p50)),
+            p50_us: micros(self.median(|it| &it.recent)),
             p99_us: micros(self.longest(|it| it.recent.p99)),
             baseline_per_second: self.reports().map(|it| offered(&it.baseline)).sum(),
-            baseline_p50_us: micros(self.longest(|it| it.baseline.p50)),
+            baseline_p50_us: micros(self.median(|it| &it.baseline)),
             baseline_p99_us: micros(self.longest(|it| it.baseline.p99)),
             running: self.total(|it| it.running.into()),
             backlog: self.backlog(),
@@ -166,7 +195,7 @@ impl ClusterWork<'_> {
     }
 }
 
-/// The last 30 s of some work. Percentiles are those of its slowest node.
+/// The last 30 s of some work. A p99 is that of its slowest node.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct WorkRow {
     pub(crate) kind: WorkKind,
@@ -175,6 +204,7 @@ pub(crate) struct WorkRow {
     pub(crate) state: &'static str,
     pub(crate) conditions: Vec<&'static str>,
     pub(crate) nodes: Vec<String>,
+    pub(crate) has_surged: bool,
     pub(crate) per_second: f64,
     /// Failures and rejections, and errors without a status while the work is failing.
     pub(crate) failed_per_second: f64,

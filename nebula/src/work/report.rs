@@ -69,7 +69,7 @@ pub struct WorkReport {
     pub recent: WorkCounts,
     /// The 10 to 20 minutes before that, or the last 100 to 200 units of rare work. Times with many
     /// failures are left out. So are the first 15 minutes of a slowdown, of a surge of errors, and of
-    /// a pause in steady work.
+    /// a pause or surge in steady work.
     pub baseline: WorkCounts,
     /// The units since the last success. Empty if none has finished recently, or for a periodic
     /// job, within its period.

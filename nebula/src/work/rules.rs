@@ -13,7 +13,7 @@ const MIN_FAILURE_SHARE: f64 = 0.05;
 const RECOVERY_TIME: Duration = Duration::from_secs(15);
 /// The fewest units that say what is usual.
 const MIN_BASELINE: u64 = 10;
-/// The fewest units that are compared with the baseline.
+/// Fewer units must be far slower to count as slower.
 const MIN_COMPARED: u64 = 8;
 /// A shorter streak is a burst, such as during a failover.
 const MIN_STREAK_TIME: Duration = Duration::from_secs(10);
@@ -31,6 +31,9 @@ const MIN_BACKLOG_AGE: Duration = Duration::from_secs(15);
 const MIN_STEADY_TIME: Duration = Duration::from_secs(60);
 const SLOW_FACTOR: u32 = 3;
 const MIN_SLOWDOWN: Duration = Duration::from_millis(50);
+const MIN_RARE_SLOWDOWN: Duration = Duration::from_secs(1);
+const SURGE_FACTOR: f64 = 3.0;
+const MIN_SURGE_PER_SECOND: f64 = 5.0;
 
 /// What is wrong with some work: see [`WorkReport::conditions`].
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -47,7 +50,8 @@ pub enum WorkCondition {
     /// The oldest unit has waited for 15 s, and the backlog is not shrinking.
     Behind,
     /// A quarter of the recent units took three times the 90th percentile of the baseline, and at
-    /// least 50 ms more.
+    /// least 50 ms more. With fewer than eight, half took a second more than three times its 99th
+    /// percentile. The baseline needs ten units.
     Slower,
 }
 
@@ -117,6 +121,16 @@ impl WorkReport {
             && reports.iter().any(|it| it.baseline.is_steady())
     }
 
+    /// Whether steady work now arrives three times as often, and at least five times per second,
+    /// given the reports of all its nodes.
+    pub fn has_surged(reports: &[&Self]) -> bool {
+        // After a restart, a node has no baseline for its share.
+        let steady = reports.iter().filter(|it| it.baseline.is_steady());
+        let rate: f64 = steady.clone().map(|it| it.recent.rate()).sum();
+        let usual: f64 = steady.map(|it| it.baseline.rate()).sum();
+        rate >= MIN_SURGE_PER_SECOND.max(SURGE_FACTOR * usual)
+    }
+
     /// The actor key that at least three of the failed `examples` share.
     pub fn failing_key(&self) -> Option<&str> {
         let failed = self.examples.iter().filter(|it| it.has_failed && it.kind == WorkKind::Actor);
@@ -170,11 +184,20 @@ impl WorkCounts {
         count as f64 / self.finished().max(1) as f64
     }
 
+    fn rate(&self) -> f64 {
+        self.finished() as f64 / self.window.as_secs_f64().max(1.0)
+    }
+
+    pub(super) fn has_other_rate_than(&self, baseline: &Self) -> bool {
+        baseline.is_steady()
+            && (self.active.is_zero() || self.rate() >= SURGE_FACTOR * baseline.rate())
+    }
+
     pub(super) fn has_many_failures(&self) -> bool {
         self.share(self.failed().saturating_add(self.rejected)) >= MIN_FAILURE_SHARE
     }
 
-    pub(super) fn is_steady(&self) -> bool {
+    fn is_steady(&self) -> bool {
         self.window >= MIN_STEADY_TIME && self.active >= self.window / 10 * 9
     }
 
@@ -191,8 +214,14 @@ impl WorkCounts {
     }
 
     pub(super) fn is_slower_than(&self, baseline: &Self) -> bool {
-        self.finished() >= MIN_COMPARED
-            && baseline.slow_threshold().is_some_and(|it| self.p75 >= it)
+        baseline.slow_threshold().is_some_and(|threshold| match self.finished() {
+            0 => false,
+            MIN_COMPARED.. => self.p75 >= threshold,
+            _ => {
+                self.p50
+                    >= baseline.p99.saturating_mul(SLOW_FACTOR).saturating_add(MIN_RARE_SLOWDOWN)
+            }
+        })
     }
 
     /// Whether the share of errors has doubled and risen by 5 points, beyond what chance explains.

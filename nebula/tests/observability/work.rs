@@ -17,11 +17,17 @@ trait Shop {
     /// Panics for the status 0.
     #[api(max_concurrent = 1, queue = 4)]
     async fn answer(&self, http: u16, millis: u64) -> Result<(), Status>;
+    #[api]
+    async fn catalog(&self) -> String;
 }
 
 struct Counter;
 
 impl Shop for Counter {
+    async fn catalog(&self) -> String {
+        "x".repeat(17 << 20)
+    }
+
     async fn answer(&self, http: u16, millis: u64) -> Result<(), Status> {
         if millis > 0 {
             sleep(Duration::from_millis(millis)).await;
@@ -107,6 +113,16 @@ async fn samples_have_slow_calls_and_the_time_in_the_queue() {
         assert_eq!(tenths, [[0, 20], [15, 0]]);
     })
     .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn oversized_reply_is_a_failure() {
+    let mut cluster = Cluster::new(1);
+    let server = cluster.node("db").serve(Counter).start().await;
+    let web = cluster.node("web").start().await;
+    assert!(ShopClient::new(&web).catalog().await.is_err());
+    let recent = report(&server, "Shop.catalog").await.recent;
+    assert_eq!((recent.failed(), recent.finished(), recent.rejected), (1, 1, 0));
 }
 
 #[event]

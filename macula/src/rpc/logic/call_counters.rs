@@ -17,6 +17,7 @@ pub(crate) struct CallCounters {
     ended: AtomicU64,
     failed: AtomicU64,
     refused: AtomicU64,
+    unsendable: AtomicU64,
     /// Calls that were rejected as overloaded or timed out in the queue, since the last
     /// [`take_overloads`](Self::take_overloads).
     overloads: AtomicU64,
@@ -30,6 +31,7 @@ impl Default for CallCounters {
             ended: AtomicU64::new(0),
             failed: AtomicU64::new(0),
             refused: AtomicU64::new(0),
+            unsendable: AtomicU64::new(0),
             overloads: AtomicU64::new(0),
             histogram: std::array::from_fn(|_| AtomicU32::new(0)),
         }
@@ -50,6 +52,11 @@ impl CallCounters {
     /// Counts a call that was rejected before its handler ran.
     pub(crate) fn record_rejection(&self) {
         self.refused.fetch_add(1, Relaxed);
+    }
+
+    /// Counts a reply that was too large, or could not be encoded.
+    pub(crate) fn record_unsendable(&self) {
+        self.unsendable.fetch_add(1, Relaxed);
     }
 
     /// Counts a call that failed because of overload.
@@ -73,6 +80,7 @@ impl CallCounters {
         counts.ended += self.ended.load(Relaxed);
         counts.failed += self.failed.load(Relaxed);
         counts.refused += self.refused.load(Relaxed);
+        counts.unsendable += self.unsendable.load(Relaxed);
         counts.histogram.resize(BUCKETS, 0);
         for (count, added) in counts.histogram.iter_mut().zip(&self.histogram) {
             *count += u64::from(added.load(Relaxed));
@@ -95,6 +103,8 @@ pub struct CallCounts {
     /// The subset of `ended` whose result was an application error. The mesh cannot tell, and
     /// leaves this at 0.
     pub errors: u64,
+    /// The subset of `failed` whose reply was too large, or could not be encoded.
+    pub unsendable: u64,
     histogram: Vec<u64>,
 }
 
@@ -118,6 +128,7 @@ impl CallCounts {
         self.failed += other.failed;
         self.refused += other.refused;
         self.errors += other.errors;
+        self.unsendable += other.unsendable;
         self.histogram.resize(self.histogram.len().max(other.histogram.len()), 0);
         self.histogram.iter_mut().zip(&other.histogram).for_each(|(count, added)| *count += added);
     }
@@ -138,6 +149,7 @@ impl CallCounts {
             failed: self.failed.saturating_sub(before.failed),
             refused: self.refused - before.refused,
             errors: self.errors.saturating_sub(before.errors),
+            unsendable: self.unsendable.saturating_sub(before.unsendable),
             histogram: self.histogram.iter().enumerate().map(since).collect(),
         }
     }

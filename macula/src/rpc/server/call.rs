@@ -298,8 +298,12 @@ fn rejection_margin(time_left: Duration, round_trip: Duration) -> Duration {
 /// Counts a call whose handler finished with this status.
 fn record_completion(counters: &CallCounters, elapsed: Duration, status: ReplyStatus) {
     counters.record(elapsed, !matches!(status, ReplyStatus::Done));
-    if let ReplyStatus::Overloaded { .. } = status {
-        counters.record_overload();
+    match status {
+        ReplyStatus::Overloaded { .. } => counters.record_overload(),
+        ReplyStatus::ReplyTooLarge { .. } | ReplyStatus::ReplyUnwritable => {
+            counters.record_unsendable()
+        }
+        _ => {}
     }
 }
 

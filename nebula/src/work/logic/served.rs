@@ -1,7 +1,7 @@
 //! Completes the statistics of a method from the counters of the mesh and the client.
 //!
 //! The service records each error and failure that it sees. The other replies in the counters are
-//! successes, and their other failures are rejections.
+//! successes, and their other failures are unsendable replies or rejections.
 
 use macula::rpc::CallCounts;
 
@@ -54,11 +54,12 @@ impl ServedCalls {
         let calls = totals.since(&self.totals);
         self.totals = totals;
         window.count(WorkOutcome::Rejected, calls.refused);
+        window.count(WorkOutcome::Failed("reply_too_large_or_unencodable"), calls.unsendable);
         if !is_stream && calls.ended > 0 {
             window.durations.add(&calls);
         }
         let succeeded = self.errors.remainder(calls.ended.saturating_sub(calls.failed));
-        let rejected = self.failures.remainder(calls.failed);
+        let rejected = self.failures.remainder(calls.failed.saturating_sub(calls.unsendable));
         if !is_stream {
             window.count(WorkOutcome::Succeeded, succeeded);
             window.count(WorkOutcome::Rejected, rejected);

@@ -109,6 +109,22 @@ fn only_steady_work_goes_quiet_and_only_on_all_nodes() {
 }
 
 #[test]
+fn surge_and_slow_rare_work_stay_visible() {
+    assert!(WorkReport::has_surged(&[&after(&[(120, HEALTHY), (300, &[(NotFound, 50, 5)])])]));
+    assert!(!WorkReport::has_surged(&[
+        &after(&[(120, HEALTHY)]),
+        &after(&[(30, &[(Succeeded, 50, 5)])])
+    ]));
+    let mut run = Run::new();
+    run.advance(60, &[(Succeeded, 1, 1000)]);
+    for _ in 0..6 {
+        run.advance(15, &[]);
+        run.advance(5, &[(Succeeded, 1, 20_000)]);
+    }
+    assert_eq!(run.advance(5, &[]).conditions(), [Slower]);
+}
+
+#[test]
 fn steady_random_work_is_hardly_ever_unhealthy() {
     let mut random = StdRng::seed_from_u64(1);
     for (units, miss_rate, error_rate) in
