@@ -79,7 +79,9 @@ impl ClusterWork<'_> {
     fn summed_outcomes(&self) -> WorkReport {
         let sum = |counts: fn(&WorkReport) -> &WorkCounts| {
             let mut sum = WorkCounts::default();
-            sum.errors = self.total(|it| counts(it).errors);
+            // Without a baseline, nothing says that the errors of a node are unusual.
+            sum.errors =
+                self.total(|it| if it.baseline.finished() > 0 { counts(it).errors } else { 0 });
             sum.failures.insert(String::new(), self.total(|it| counts(it).failed()));
             sum.succeeded = self.total(|it| counts(it).finished()).saturating_sub(sum.finished());
             sum
