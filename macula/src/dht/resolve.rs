@@ -21,6 +21,9 @@ const CACHE_TTL: Duration = Duration::from_secs(10);
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a lookup waits for a node that is starting to learn the participants.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same if it can find a provider without the members whose records are missing, and which may
+/// have died while they joined.
+const RECORDS_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum number of requests in flight for all lookups that query several publishers.
 const MAX_FANOUT_REQUESTS: usize = 1024;
 
@@ -63,9 +66,20 @@ impl Dht {
             return Err(DhtError::Leaf);
         }
         if !self.snapshot().has_started {
+            let deadline = Instant::now() + JOIN_TIMEOUT;
+            if timeout(RECORDS_TIMEOUT, self.until_started()).await.is_err()
+                && self.mesh.has_joined()
+                && let Ok(providers) = Box::pin(self.resolve_in_view(key)).await
+            {
+                return Ok(providers);
+            }
             // After a timeout, the answer is partial.
-            let _ = timeout(JOIN_TIMEOUT, self.until_started()).await;
+            let _ = timeout_at(deadline, self.until_started()).await;
         }
+        self.resolve_in_view(key).await
+    }
+
+    async fn resolve_in_view(&self, key: &str) -> Result<Providers, DhtError> {
         let (view, placement) = {
             let snapshot = self.snapshot();
             (snapshot.view.clone(), snapshot.placement.clone())
