@@ -43,13 +43,13 @@ impl Mesh {
 
     /// Returns the number of [connections](Self::connections) whose calls use this transport.
     pub fn connections_on(&self, transport: Transport) -> usize {
-        self.0
-            .core
-            .connections
-            .all_channels()
-            .iter()
-            .filter(|channel| channel.link.socket.transport() == transport)
-            .count()
+        let (channels, attached) = {
+            let pool = self.0.core.connections.pool();
+            (Vec::from_iter(pool.all().cloned()), pool.attached().len())
+        };
+        // Leaves get no sockets, which spares a hub from visiting them.
+        let attached = if transport == Transport::Quic { attached } else { 0 };
+        attached + channels.iter().filter(|it| it.link.socket.transport() == transport).count()
     }
 }
 

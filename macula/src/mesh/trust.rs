@@ -136,8 +136,15 @@ impl TrustEnforcer {
         let mut expiry_warnings = None;
         let mut is_excluded = false;
         let mut logged_flaws = Vec::new();
-        loop {
-            for channel in self.connections.all_channels() {
+        let mut has_changed = true;
+        for round in (0..=u8::MAX).cycle() {
+            let channels = if has_changed {
+                self.connections.all_channels()
+            } else {
+                let pool = self.connections.pool();
+                pool.all().chain(pool.attached_shard(round)).cloned().collect()
+            };
+            for channel in channels {
                 let policy = self.local.trust.policy.load_full();
                 let needs_verification = policy.must_verify(&channel.link.trust.lock().proofs);
                 self.check_link(&policy, &channel);
@@ -158,7 +165,8 @@ impl TrustEnforcer {
                 self.report_own_flaws(certs, &mut logged_flaws);
                 self.report_exclusion(&mut is_excluded);
             }
-            let _ = timeout_at(self.local.tasks.next_tick(SWEEP_INTERVAL), changed.changed()).await;
+            let next_sweep = self.local.tasks.next_tick(SWEEP_INTERVAL);
+            has_changed = timeout_at(next_sweep, changed.changed()).await.is_ok();
         }
     }
 

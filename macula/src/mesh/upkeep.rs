@@ -135,6 +135,10 @@ impl ConnectionSupervisor {
                 for tick in 0..ACTIVE_TICKS {
                     ticks.tick().await;
                     self.check_channels(tick.is_multiple_of(TRIM_TICKS));
+                    // On a device, a second of ticks would cost far more than the call.
+                    if self.local.is_via_hub && !server.activity.take() && !needs_ticks() {
+                        break;
+                    }
                 }
             }
             match timeout_at(tasks.next_tick(IDLE_INTERVAL), server.activity.wait()).await {

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 
+use super::table::Leaf;
 use super::{FORWARD, is_hub};
 use crate::directory::NodeRecord;
 use crate::identity::NodeId;
@@ -81,13 +82,13 @@ impl Mesh {
         &self,
         node: &NodeId,
         claims: &Claims<'_>,
-    ) -> Result<(), HandlerError> {
+    ) -> Result<Leaf, HandlerError> {
         let leaf = self.leaf(node).ok_or(HandlerError::Draining)?;
         self.check_provider(leaf.record(), claims)?;
         if claims.is_leaf && !leaf.is_open(claims.method_id) {
             return Err(HandlerError::Denied(Bytes::from_static(LEAF_DENIAL)));
         }
-        Ok(())
+        Ok(leaf)
     }
 
     /// Also checks that the names by which the call was authorized belong to its wire id.

@@ -261,11 +261,20 @@ impl Hub {
 
     /// Follows the renewals of the leaves' certificates, and drops all leaves if this hub is excluded.
     pub(in crate::mesh) async fn check_certificates(self: Arc<Self>) {
-        loop {
+        for round in (0..=u8::MAX).cycle() {
             sleep_until(self.local.tasks.next_tick(Duration::from_secs(2))).await;
             let Some(certs) = self.local.trust.policy.load().certs.clone() else { return };
             let is_excluded = self.local.trust.check_own_certificate().is_err();
-            let leaves = self.table.lock().all();
+            let leaves = if is_excluded {
+                self.table.lock().all()
+            } else {
+                let table = self.table.lock();
+                let pool = self.connections.pool();
+                pool.attached_shard(round)
+                    .filter_map(|it| table.get(&it.link.peer.id))
+                    .cloned()
+                    .collect()
+            };
             for Leaf { offer, channel, .. } in leaves {
                 let NodeRecord { name, tags, .. } = &offer.record;
                 let certificate = channel.link.trust.lock().proofs.certificate.clone();

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,10 +19,13 @@ use tokio::time::{Instant, sleep_until};
 use super::send::hub_request;
 use crate::identity::NodeId;
 use crate::mesh::Mesh;
+use crate::rpc::channel::Channel;
+use crate::rpc::client::ChannelProvider;
 use crate::rpc::server::error_reply::{forwarded_error_reply, handler_error_reply};
 use crate::rpc::signed::{DELIVER, denied, malformed};
 use crate::rpc::{
     Answer, DeadlineBudget, DeadlineExtension, HandlerError, Incoming, ItemBuffer, Response,
+    ResponseFuture, RpcError, VectoredRequest,
 };
 use crate::wire::signed_call::{Claims, Manifest, encode, split};
 use crate::wire::{Message, ReplyStatus};
@@ -157,10 +161,14 @@ impl Deliveries {
     }
 
     fn send(&mut self, id: u64, leaf: NodeId, seal: Bytes) -> Result<(), HandlerError> {
-        self.mesh.check_leaf(&leaf, &Claims::read(&self.payload).map_err(malformed)?.0)?;
+        let target =
+            self.mesh.check_leaf(&leaf, &Claims::read(&self.payload).map_err(malformed)?.0)?;
         let mut request = hub_request(DELIVER, seal, self.budget);
         request.moved = Some(DeadlineExtension::observed(self.on_extension.clone(), id));
-        let response = self.mesh.call_vectored(leaf, request, vec![self.payload.clone()], None);
+        let request = VectoredRequest { request, tail: vec![self.payload.clone()] };
+        let max_body = self.mesh.0.core.local.limits.max_body;
+        let channel = Arc::new(UnwatchedChannel { channel: target.channel, max_body });
+        let response = ResponseFuture::new(channel, leaf, request);
         self.in_flight.push(response.map(move |response| (id, response)).boxed());
         Ok(())
     }
@@ -173,5 +181,26 @@ impl Deliveries {
         let (status, body) =
             result.map_or_else(forwarded_error_reply, |it| (ReplyStatus::Done, it));
         Answer { body, headers }.reply(id, 0, status)
+    }
+}
+
+/// Calls a leaf without starting its health checks before the hub's next sweep. A multicast call
+/// cannot fail over, and pings to all leaves in the window would add to the load that delays them.
+struct UnwatchedChannel {
+    channel: Arc<Channel>,
+    max_body: usize,
+}
+
+impl ChannelProvider for UnwatchedChannel {
+    fn channel(&self, _: &NodeId) -> Option<Arc<Channel>> {
+        self.channel.is_open().then(|| Arc::clone(&self.channel))
+    }
+
+    fn connect(self: Arc<Self>, _: NodeId) -> BoxFuture<'static, Result<Arc<Channel>, RpcError>> {
+        std::future::ready(Err(RpcError::Unreachable("the leaf has disconnected".into()))).boxed()
+    }
+
+    fn max_body(&self) -> usize {
+        self.max_body
     }
 }

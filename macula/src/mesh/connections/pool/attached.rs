@@ -6,6 +6,10 @@ use super::ConnectionPool;
 use crate::identity::NodeId;
 use crate::rpc::channel::Channel;
 
+/// A periodic sweep visits about this many leaves, but each leaf at least every [`MAX_SHARDS`] rounds.
+const SHARD_SIZE: usize = 256;
+const MAX_SHARDS: usize = 8;
+
 impl ConnectionPool {
     /// Makes a retired channel the one to its peer. Retires and returns the previous one.
     pub(crate) fn attach(&mut self, channel: &Arc<Channel>) -> Option<Arc<Channel>> {
@@ -36,6 +40,12 @@ impl ConnectionPool {
         self.attached.values()
     }
 
+    /// The attached channels whose turn it is in this round of a periodic sweep.
+    pub(crate) fn attached_shard(&self, round: u8) -> impl Iterator<Item = &Arc<Channel>> {
+        let count = self.attached.len();
+        self.attached.iter().filter(move |(id, _)| is_due(id, round, count)).map(|it| it.1)
+    }
+
     pub(crate) fn attached_channel(&self, peer: &NodeId) -> Option<&Arc<Channel>> {
         self.attached.get(peer)
     }
@@ -52,5 +62,26 @@ impl ConnectionPool {
         self.awake.retain(|peer| self.attached.get(peer).is_some_and(|it| it.needs_ticks()));
         let awake = self.awake.iter().filter_map(|peer| self.attached.get(peer));
         self.all().chain(awake).cloned().collect()
+    }
+}
+
+/// The number of shards is a power of two, so that no leaf misses its turn when that changes.
+fn is_due(leaf: &NodeId, round: u8, leaves: usize) -> bool {
+    let shards = leaves.div_ceil(SHARD_SIZE).next_power_of_two().min(MAX_SHARDS);
+    usize::from(leaf.as_bytes()[0] ^ round).is_multiple_of(shards)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_leaf_is_swept_within_eight_rounds_while_the_fleet_changes() {
+        for leaf in (0..=u8::MAX).map(|byte| NodeId::from_bytes([byte; 32])) {
+            let rounds = || (0..8).map(|it| 251_u8.wrapping_add(it));
+            assert!(rounds().all(|round| is_due(&leaf, round, SHARD_SIZE)));
+            assert_eq!(rounds().filter(|round| is_due(&leaf, *round, 60_000)).count(), 1);
+            assert!(rounds().any(|round| is_due(&leaf, round, 600 << (round % 3))));
+        }
     }
 }
