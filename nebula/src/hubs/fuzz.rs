@@ -71,6 +71,7 @@ fn listing() -> Listing {
         missing: ["till-9".into()].into(),
         hubs: [(HUB, "hub-1".into())].into(),
         gaps: [(NodeId::from_bytes([3; 32]), gap)].into(),
+        has_stalled_hub: false,
     }
 }
 

@@ -83,6 +83,7 @@ pub(crate) async fn look_up(
                 Err(error) => {
                     let is_transient =
                         !matches!(error, RpcError::Silent | RpcError::Deadline { .. });
+                    listing.has_stalled_hub |= !is_transient;
                     listing.gaps.insert(
                         id,
                         Gap {
@@ -97,6 +98,7 @@ pub(crate) async fn look_up(
                 until = until.min(Instant::now() + GRACE_PERIOD);
             }
         }
+        listing.has_stalled_hub |= !unanswered.is_empty();
         for (id, hub) in &listing.hubs {
             let (reason, is_transient) = match (asked.contains_key(id), unanswered.contains_key(id))
             {

@@ -93,6 +93,9 @@ pub(crate) struct Listing {
     pub(crate) hubs: BTreeMap<NodeId, String>,
     /// The hubs whose leaves may be online without being listed.
     pub(crate) gaps: BTreeMap<NodeId, Gap>,
+    /// A hub that this node has asked was unresponsive, and may only be overloaded.
+    #[serde(skip)]
+    pub(crate) has_stalled_hub: bool,
 }
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

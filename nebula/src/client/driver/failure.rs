@@ -154,7 +154,7 @@ impl CallDriver {
 
     /// Fails the call with this attempt's error.
     fn fail_call(&mut self, error: FailedAttempt) -> NextStep {
-        let log = self.log.take(&self.plan.method);
+        let log = self.log.take(&self.plan.method).via_hub(self.plan.via_hubs.is_some());
         self.running = None;
         self.hedged = None;
         NextStep::Finished(Err(error.into_call_error(&self.plan.method, log)))

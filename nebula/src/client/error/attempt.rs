@@ -130,7 +130,7 @@ pub enum Outcome {
     Panicked,
     /// The connection closed while the call was in flight. Holds the reason.
     Reset(Box<str>),
-    /// The node is a bridge that forwarded the call and got no reply. Holds the reason.
+    /// A bridge or a hub forwarded the call and got no reply. Holds the reason.
     LostBeyond(Box<str>),
     /// The deadline passed.
     TimedOut,

@@ -29,6 +29,8 @@ struct AttemptLogInner {
     is_budget_exhausted: bool,
     /// The call went to an actor, as far as the caller knows.
     is_keyed: bool,
+    /// The call went through a hub, which may have failed it in place of the target.
+    is_via_hub: bool,
     /// The service and method that were called: `Users.find`.
     method: Option<Box<str>>,
     /// The message of an error that was deserialized, and so has lost its attempts.
@@ -106,6 +108,15 @@ impl AttemptLog {
         inner.method = Some(format!("{service}.{name}").into());
         inner.is_keyed = method.contract().is_some_and(|(service, _)| service.is_keyed());
         log
+    }
+
+    pub(crate) fn via_hub(mut self, is_via_hub: bool) -> Self {
+        self.0.get_or_insert_default().is_via_hub = is_via_hub;
+        self
+    }
+
+    pub(super) fn is_via_hub(&self) -> bool {
+        self.0.as_ref().is_some_and(|inner| inner.is_via_hub)
     }
 
     pub(crate) fn is_keyed(&self) -> bool {

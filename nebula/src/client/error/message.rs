@@ -103,8 +103,13 @@ impl<E> CallError<E> {
             Self::Disconnected(log) => match log.attempts().last() {
                 Some(Attempt { outcome: Outcome::LostBeyond(why), .. }) => write!(
                     f,
-                    "{node} forwarded the call but got no reply ({}), and the method {executed}{}",
+                    "the call to {node} was forwarded but got no reply ({}), and the method {executed}{}",
                     Safe(why),
+                    retry_advice(executed)
+                )?,
+                _ if log.is_via_hub() => write!(
+                    f,
+                    "the connection to {node} through a hub failed, and the method {executed}{}",
                     retry_advice(executed)
                 )?,
                 _ => write!(
@@ -117,6 +122,12 @@ impl<E> CallError<E> {
                 f,
                 "this node has reached the limit of {STREAMING_CALLS} streaming calls to {node}, \
                  and the method {executed}; close some streams, or add providers{}",
+                retry_advice(executed)
+            )?,
+            Self::Overloaded { retry_after, log } if log.is_via_hub() => write!(
+                f,
+                "{node} or a hub is overloaded, or a calling leaf exceeds its hub's \
+                 `leaf_calls_per_second`, and the method {executed}; retry after {retry_after:?}{}",
                 retry_advice(executed)
             )?,
             Self::Overloaded { retry_after, .. } => write!(

@@ -36,6 +36,8 @@ use crate::hubs::roster::REATTACH_TIME;
 
 /// How long a call waits for the views to agree on a hub that has just joined or left.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long a call to all leaves waits for a hub that is unresponsive, but still a member.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a rolling call looks one target up again.
 const MAX_RELOCATIONS: u8 = 4;
 
@@ -55,6 +57,7 @@ impl Targets {
         }
         let mut query = HubQuery::new(local_node, plan, true)?;
         let converged_at = Instant::now() + CONVERGENCE_TIMEOUT.min(plan.remaining() / 3);
+        let recovered_at = Instant::now() + STALL_TIMEOUT.min(plan.remaining() / 3);
         let found = loop {
             let found = query.ask(true).await;
             let limit = match (&found, kind) {
@@ -67,6 +70,13 @@ impl Targets {
                             ) =>
                 {
                     plan.time_budget.deadline()
+                }
+                (Ok(it), FanoutKind::All | FanoutKind::Rolling)
+                    if it.summary.has_stalled_hub
+                        && !it.nodes.is_empty()
+                        && query.lookup.filter.named_count() != Some(it.nodes.len()) =>
+                {
+                    recovered_at
                 }
                 (Ok(it), _) if !it.nodes.is_empty() => {
                     if it.summary.gaps.values().any(|gap| gap.is_transient) {

@@ -299,7 +299,8 @@ async fn run_attempt(
         Ok(headers) => Ok((reply_payload, headers)),
         Err(failed) => {
             plan.recorder().inspect(|recorder| recorder.unanswered(&failed.attempt));
-            Err(failed.into_call_error(&plan.method, AttemptLog::default()))
+            let log = AttemptLog::default().via_hub(plan.via_hubs.is_some());
+            Err(failed.into_call_error(&plan.method, log))
         }
     };
     (index, result)
