@@ -53,7 +53,7 @@ pub struct Limits {
     /// Maximum number of leaves that a hub attaches: 16 384, and at most 65 536. Further leaves
     /// are notified that the hub is full, and try other hubs.
     pub max_leaves: usize,
-    /// The calls per second that a hub accepts from each attached leaf: 200. Each 16 KiB of
+    /// The calls per second that a hub accepts from each leaf: 200. Each 16 KiB of
     /// arguments counts as another call, and bursts can use two seconds' worth. The same number of
     /// calls may be in flight. Further calls are rejected as overloaded; with zero, all are.
     pub leaf_calls_per_second: u32,

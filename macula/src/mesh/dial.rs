@@ -6,7 +6,7 @@ mod address_reuse;
 pub(super) mod hole_punching;
 pub(super) mod nat_traversal;
 mod over_tcp;
-mod redial;
+pub(super) mod redial;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

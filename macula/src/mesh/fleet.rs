@@ -10,6 +10,7 @@
 pub(super) mod attachment;
 pub(crate) mod batch;
 pub(crate) mod forward;
+mod heartbeat;
 pub(super) mod hub;
 mod multicast;
 pub(super) mod search;

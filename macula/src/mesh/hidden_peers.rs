@@ -212,6 +212,10 @@ impl HiddenPeerHandler {
 }
 
 impl ControlMessageHandler for HiddenPeerHandler {
+    fn limits_leaves(&self) -> bool {
+        self.hidden_peers.local.is_hub
+    }
+
     fn message(&self, channel: &Arc<Channel>, message: Message) {
         let hidden_peers = &self.hidden_peers;
         let link = &channel.link;

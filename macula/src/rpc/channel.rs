@@ -80,6 +80,9 @@ impl Channel {
             load: PeerLoad::default(),
             link,
         });
+        if channel.link.is_leaf && control.limits_leaves() {
+            channel.enable_quota();
+        }
         channel.test_port();
         tokio::spawn(channel.clone().enforce_deadlines().boxed());
         tokio::spawn(channel.clone().run(stream, control).boxed());
@@ -148,8 +151,14 @@ impl Channel {
 
 /// Handles a channel's control-plane messages: membership and directory traffic.
 pub(crate) trait ControlMessageHandler: Send + Sync + 'static {
+    /// Whether the quota applies to a leaf that has not attached.
+    fn limits_leaves(&self) -> bool {
+        false
+    }
     /// A message was received.
     fn message(&self, channel: &Arc<Channel>, message: Message);
+    /// A request was received, which the channel handles.
+    fn note_request(&self, _now: Instant) {}
     /// A datagram was received.
     fn datagram(&self, channel: &Arc<Channel>, datagram: Bytes);
     /// The connection has closed, and its calls have terminated.
@@ -166,14 +175,20 @@ impl<C: ControlMessageHandler> LinkHandler for MessageDispatcher<C> {
     fn message(&self, message: Message, now: &mut Instant) -> Result<(), ProtocolViolation> {
         let channel = &self.channel;
         match message {
-            Message::Request { .. } => return channel.on_request(message, now),
+            Message::Request { .. } => {
+                self.control.note_request(*now);
+                return channel.on_request(message, now);
+            }
             Message::Reply { id, load, status, headers, body } => {
                 channel.on_reply(id, load, status, Answer { body, headers }, *now);
             }
             Message::Cancel { id } => channel.running.cancel(id),
             Message::Extend { id, by } => channel.on_extend(id, by),
             Message::Done => channel.set_done(),
-            _ => self.control.message(channel, message),
+            _ if channel.charge_message(&message, *now) => self.control.message(channel, message),
+            // A leaf that polls repeats its requests, whereas an attached one must attach again.
+            _ if !channel.has_attached_leaf() => {}
+            _ => return Err(ProtocolViolation::Unexpected("leaf sends too many control messages")),
         }
         Ok(())
     }

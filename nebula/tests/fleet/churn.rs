@@ -13,12 +13,13 @@ use crate::fixture::*;
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn full_hub_says_so_and_another_hub_adds_capacity() {
+    let excess = by_profile(5, 5, 100);
     let mut fleet = Fleet::new(1);
     for _ in 0..3 {
         fleet.add_hub(|hub| hub.limits(limits(|it| it.max_leaves = 1))).await;
     }
     fleet.cluster.settle().await;
-    for _ in 0..8 {
+    for _ in 0..3 + excess {
         fleet.add_leaf().await;
     }
     assert_eq!(fleet.counts(), [1, 1, 1]);
@@ -31,10 +32,10 @@ async fn full_hub_says_so_and_another_hub_adds_capacity() {
     let dials = || fleet.leaves.iter().map(|leaf| leaf.mesh().traffic().dials).sum::<u64>();
     let before = dials();
     sleep(300 * SECOND).await;
-    // At most one dial in 10 s, for each of five leaves.
-    assert!(dials() - before <= 5 * 30, "{}", dials() - before);
+    // At most one dial in 10 s, for each leaf.
+    assert!(dials() - before <= excess as u64 * 30, "{}", dials() - before);
     fleet.add_hub(|hub| hub).await;
-    within(130 * SECOND, || fleet.counts() == [1, 1, 1, 5]).await;
+    within(130 * SECOND, || fleet.counts() == [1, 1, 1, excess]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -134,6 +135,19 @@ async fn idle_leaf_and_its_hub_send_at_most_20_bytes_per_second_together() {
     println!("{} B/s", (sent() - before) / 300);
     assert!(sent() - before <= 20 * 300);
     assert_eq!(fleet.leaves[0].mesh().traffic().dials, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaf_in_use_replaces_a_dead_flow_within_three_seconds() {
+    let mut fleet = Fleet::new(1);
+    let (_, till) = fleet.start(2, 1).await;
+    for _ in 0..8 {
+        till.name().await.unwrap();
+        sleep(ms(250)).await;
+    }
+    fleet.cluster.network().black_hole_connections(fleet.leaves[0].local_addr());
+    sleep(3 * SECOND).await;
+    assert!(till.name().all().await.unwrap().is_complete());
 }
 
 #[tokio::test(start_paused = true)]

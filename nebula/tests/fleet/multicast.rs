@@ -119,6 +119,43 @@ async fn result_is_incomplete_for_as_long_as_a_lost_hub_hides_leaves() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn call_to_all_waits_for_the_list_of_a_stalled_hub() {
+    let mut fleet = Fleet::new(1);
+    let (_, till) = fleet.start(1, 2).await;
+    fleet.add_hub(|hub| hub).await;
+    fleet.hubs[0].mesh().redirect_leaves(Duration::ZERO);
+    fleet.add_leaf().await;
+    fleet.cluster.settle().await;
+    sleep(5 * SECOND).await;
+    fleet.cluster.pause(&fleet.hubs[0]);
+    let resume = async {
+        sleep(ms(1200)).await;
+        fleet.cluster.resume(&fleet.hubs[0]);
+    };
+    let (replies, ()) = tokio::join!(till.name().all().into_future(), resume);
+    let replies = replies.unwrap();
+    assert!(replies.is_complete() && replies.len() == 3, "{replies:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn reply_arrives_although_its_leaf_has_left_a_slow_hub() {
+    let mut fleet = Fleet::new(1);
+    let (_, till) = fleet.start(2, 1).await;
+    let leaf = &fleet.leaves[0];
+    let hub = fleet.hub_of(leaf);
+    let stall = async {
+        sleep(SECOND).await;
+        fleet.cluster.partition(&[leaf], &[&hub]);
+        sleep(6 * SECOND).await;
+        assert_ne!(leaf.mesh().hub(), Some(hub.id()));
+        fleet.cluster.heal();
+    };
+    let call = till.run(4 * SECOND).timeout(30 * SECOND).all();
+    let (replies, ()) = tokio::join!(call.into_future(), stall);
+    assert!(replies.as_ref().unwrap().is_complete(), "{replies:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn rollout_follows_leaves_that_restart_or_lose_their_hub() {
     let mut fleet = Fleet::new(1);
     let (_, till) = fleet.start(3, 9).await;

@@ -159,6 +159,37 @@ async fn leaf_over_its_quota_does_not_affect_others() {
         assert!(admitted <= 21);
     }
     assert!(admitted >= 19 && matches!(heavy.caller().await, Err(CallError::Overloaded { .. })));
+    assert_error(heavy.caller().await, "`leaf_calls_per_second`");
     light.caller().await.unwrap();
     heavy.caller().wait_for_capacity().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn quota_applies_to_a_leaf_that_does_not_attach() {
+    let mut fleet = Fleet::certified(1);
+    fleet.add_hub(|hub| hub.limits(limits(|it| it.leaf_calls_per_second = 10))).await;
+    fleet.hubs[0].serve(Service::new(Ledger).open_to_leaves()).await.unwrap();
+    let leaf = fleet.node("leaf", "kiosk", "eu").start().await;
+    let sales = SalesClient::new(&leaf);
+    let mut admitted = 0;
+    while sales.caller().await.is_ok() {
+        admitted += 1;
+        assert!(admitted <= 21);
+    }
+    assert!(admitted >= 19 && fleet.counts() == [0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaf_that_sends_too_many_control_messages_is_disconnected() {
+    let mut fleet = Fleet::new(1);
+    fleet.start(1, 1).await;
+    let leaf = fleet.leaves[0].mesh();
+    for (interval, is_tolerated) in [(SECOND / 50, true), (SECOND / 1000, false)] {
+        let (_, detached) = leaf.attachment().await;
+        for change in 0..300 {
+            leaf.set_advertised("Till", change % 2 == 1).unwrap();
+            sleep(interval).await;
+        }
+        assert_eq!(tokio::time::timeout(SECOND, detached).await.is_err(), is_tolerated);
+    }
 }

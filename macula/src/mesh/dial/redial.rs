@@ -177,7 +177,7 @@ pub(super) async fn has_recovered(channel: &Channel, round_trip: Duration) -> bo
 }
 
 /// Whether the peer answers a new ping in time.
-pub(super) async fn answers_within(channel: &Channel, max_wait: Duration) -> bool {
+pub(in crate::mesh) async fn answers_within(channel: &Channel, max_wait: Duration) -> bool {
     let nonce = rand::random_range(1..=u64::MAX);
     let ping = channel.link.pings.register(nonce);
     channel.link.lane.push(&Message::Ping(nonce)).is_ok()

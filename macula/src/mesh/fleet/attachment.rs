@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::heartbeat::Arrivals;
 use super::{HUB, notify};
 use crate::directory::NodeStatus;
 use crate::identity::NodeId;
@@ -17,6 +18,7 @@ use crate::mesh::Mesh;
 use crate::mesh::cluster::Cluster;
 use crate::mesh::components::Core;
 use crate::mesh::connections::Connections;
+use crate::mesh::dial::redial::answers_within;
 use crate::mesh::local::LocalNode;
 use crate::mesh::own_record::RecordPublisher;
 use crate::mesh::trust::TrustEnforcer;
@@ -29,6 +31,9 @@ use crate::wire::{FleetMessage, Message, TrustMessage};
 
 /// How long the former hub still lists the leaf.
 const MOVE_OVERLAP: Duration = Duration::from_secs(2);
+/// How long a former hub may stall before the replies that it has yet to read are given up.
+const FORMER_HUB_TIMEOUT: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Keeps the mappings of most NATs alive.
 const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(20);
 /// How long a hub may take to answer a heartbeat, on top of four round trips.
@@ -86,6 +91,12 @@ pub(super) struct AttachmentState {
     confirmed: Option<(Instant, u32, Duration)>,
 }
 
+impl AttachmentState {
+    pub(super) fn needs_hub(&self) -> bool {
+        self.channel.is_none() || self.is_unresponsive || self.move_at.is_some()
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AttachError {
     #[error(transparent)]
@@ -109,6 +120,7 @@ pub(in crate::mesh) struct Attachment {
     supervisor: Arc<ConnectionSupervisor>,
     pub(super) state: watch::Sender<AttachmentState>,
     pending: Mutex<Option<PendingAttach>>,
+    arrivals: Mutex<Arrivals>,
 }
 
 impl Attachment {
@@ -127,6 +139,7 @@ impl Attachment {
             supervisor: supervisor.clone(),
             state: watch::Sender::default(),
             pending: Mutex::default(),
+            arrivals: Mutex::default(),
         })
     }
 
@@ -140,19 +153,15 @@ impl Attachment {
         channel
     }
 
-    /// Asks the peer to become this leaf's hub, in any case or only `if_better`.
-    pub(super) async fn request(
-        &self,
-        channel: &Arc<Channel>,
-        if_better: bool,
-    ) -> Result<(), AttachError> {
+    /// Asks the peer to become this leaf's hub, only if it is better unless the leaf needs one.
+    pub(super) async fn request(&self, channel: &Arc<Channel>) -> Result<(), AttachError> {
         if !channel.link.supports_fleets() {
             channel.link.close();
             return Err(AttachError::OldRelease);
         }
         let (sender, answer) = oneshot::channel();
         *self.pending.lock() = Some((channel.clone(), sender));
-        let current = self.describe_hub(channel).filter(|_| if_better);
+        let current = self.describe_hub(channel).filter(|_| !self.state.borrow().needs_hub());
         let offer = self.offer();
         notify(
             channel,
@@ -215,11 +224,13 @@ impl Attachment {
     /// Sends heartbeats and changed offers, and notices a hub that stops answering.
     pub(in crate::mesh) async fn keep_alive(self: Arc<Self>) {
         let mut sent_at = Instant::now();
-        let mut was_unresponsive = false;
+        let mut unresponsive_since = None;
+        let mut due: Option<Instant> = None;
         loop {
+            let tick = self.local.tasks.next_tick(CHECK_INTERVAL);
             let has_changed = tokio::select! {
                 () = self.publisher.leaf_changed.notified() => true,
-                () = sleep_until(self.local.tasks.next_tick(Duration::from_secs(1))) => false,
+                () = sleep_until(due.take().map_or(tick, |due| due.min(tick))) => false,
             };
             let attached = {
                 let state = self.state.borrow();
@@ -228,19 +239,30 @@ impl Attachment {
             let Some((channel, (confirmed_at, _, idle_timeout))) = attached else { continue };
             if has_changed {
                 notify(&channel, FleetMessage::Offer(self.offer().encode()));
-                continue;
             }
-            let interval = idle_timeout.min(self.local.limits.idle_timeout) * 2 / 3;
-            if sent_at.elapsed() >= interval.min(MAX_HEARTBEAT_INTERVAL) {
+            let now = Instant::now();
+            let interval = (idle_timeout.min(self.local.limits.idle_timeout) * 2 / 3)
+                .min(MAX_HEARTBEAT_INTERVAL);
+            let next_heartbeat = if confirmed_at < sent_at {
+                sent_at + interval
+            } else {
+                self.arrivals.lock().next_heartbeat(sent_at, interval)
+            };
+            if next_heartbeat <= now {
                 notify(&channel, FleetMessage::Heartbeat { clock: self.clock() });
-                sent_at = Instant::now();
+                sent_at = now;
             }
             let max_wait = HEARTBEAT_TIMEOUT + 4 * channel.link.last_round_trip();
-            let is_overdue = confirmed_at < sent_at
-                && sent_at.elapsed().min(channel.link.time_since_received()) >= max_wait;
-            // Two rounds, so that a short stall of the hub starts no reconnect storm.
-            let is_unresponsive = is_overdue || (was_unresponsive && channel.is_unresponsive());
-            was_unresponsive = channel.is_unresponsive();
+            let is_pending = confirmed_at < sent_at;
+            due = Some(if is_pending { sent_at + max_wait } else { next_heartbeat })
+                .filter(|it| *it > now);
+            let is_overdue =
+                is_pending && (now - sent_at).min(channel.link.time_since_received()) >= max_wait;
+            // A later check must agree, so that a short stall of the hub starts no reconnect storm.
+            unresponsive_since =
+                channel.is_unresponsive().then(|| unresponsive_since.unwrap_or(now));
+            let is_unresponsive =
+                is_overdue || unresponsive_since.is_some_and(|it| now - it > CHECK_INTERVAL / 2);
             self.change_if_current(&channel, |state| {
                 std::mem::replace(&mut state.is_unresponsive, is_unresponsive) != is_unresponsive
             });
@@ -266,7 +288,7 @@ impl Attachment {
                 let answer = pending().map(|sender| (sender, self.adopt(channel)));
                 self.change_if_current(channel, |state| {
                     state.confirmed = Some((Instant::now(), leaves, idle_timeout));
-                    false
+                    std::mem::take(&mut state.is_unresponsive)
                 });
                 // A request that has timed out closes the connection.
                 let _ = answer.map(|(sender, answer)| sender.send(answer));
@@ -317,14 +339,14 @@ impl Attachment {
             state.is_unresponsive = false;
         });
         if let Some(former) = former {
-            let connections = Arc::clone(&self.connections);
-            let successor = channel.clone();
-            connections.close_if_dead(former.clone(), move || Some(successor.clone()));
+            // The leaf's own calls can be retried through the new hub once they have failed.
+            if former.calls().len() > 0 {
+                let successor = channel.clone();
+                self.connections.close_if_dead(former.clone(), move || Some(successor.clone()));
+            }
+            let leave = leave(Arc::clone(&self.connections), former.clone());
             self.local.tasks.spawn(async move {
-                sleep(MOVE_OVERLAP).await;
-                notify(&former, FleetMessage::Detach);
-                connections.pool().detach(&former);
-                former.close_gracefully(false).await;
+                former.link.closed.run_until_cancelled(leave).await;
             });
         }
         Ok(())
@@ -357,12 +379,30 @@ impl ControlMessageHandler for Arc<Attachment> {
         }
     }
 
+    fn note_request(&self, now: Instant) {
+        self.arrivals.lock().record(now);
+    }
+
     fn datagram(&self, _: &Arc<Channel>, _: Bytes) {}
 
     fn closed(&self, channel: &Arc<Channel>) {
         self.on_lost(channel);
         self.supervisor.remove_channel(channel);
     }
+}
+
+/// Detaches from a former hub. It may only be overloaded, so each step waits until it has caught up.
+async fn leave(connections: Arc<Connections>, hub: Arc<Channel>) {
+    if !answers_within(&hub, FORMER_HUB_TIMEOUT).await && hub.is_unresponsive() {
+        return hub.link.close();
+    }
+    sleep(MOVE_OVERLAP).await;
+    notify(&hub, FleetMessage::Detach);
+    connections.pool().detach(&hub);
+    if !answers_within(&hub, FORMER_HUB_TIMEOUT).await && hub.is_unresponsive() {
+        return hub.link.close();
+    }
+    hub.close_gracefully(false).await;
 }
 
 fn random_time_within(period: Duration) -> Instant {

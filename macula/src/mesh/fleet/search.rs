@@ -135,7 +135,13 @@ impl HubSearch {
             if candidate.addr.as_ref().is_ok_and(|addr| !dialled.insert(*addr)) {
                 continue;
             }
-            let Err(error) = self.try_attach(&candidate, false).await.1 else { return Ok(()) };
+            let Err(error) = self.try_attach(&candidate).await.1 else { return Ok(()) };
+            if !self.attachment.state.borrow().needs_hub() {
+                // The current hub has only stalled.
+                self.untried = VecDeque::new();
+                self.join_status.update_progress(JoinStage::Complete, true, Vec::new());
+                return Ok(());
+            }
             if let AttachError::Rejected(reason) = &error {
                 is_any_full |= matches!(reason, Rejection::Full(_));
                 // The rejection has named other hubs.
@@ -185,7 +191,7 @@ impl HubSearch {
         for (candidate, is_seed) in
             Vec::from_iter(hub.into_iter().chain(seeds).take(DIALS_PER_ROUND))
         {
-            match self.try_attach(&candidate, true).await {
+            match self.try_attach(&candidate).await {
                 (Some(peer), Ok(()) | Err(AttachError::Rejected(_))) => {
                     if is_seed || holder(&peer).is_none_or(|it| Some(it) != holder(&current)) {
                         return;
@@ -201,13 +207,12 @@ impl HubSearch {
     async fn try_attach(
         &mut self,
         candidate: &Candidate,
-        if_better: bool,
     ) -> (Option<Arc<Channel>>, Result<(), AttachError>) {
         let channel = match dial(&self.dialler, candidate).await {
             Ok(channel) => channel,
             Err(reason) => return (None, Err(AttachError::Dial(reason))),
         };
-        let result = self.attachment.request(&channel, if_better).await;
+        let result = self.attachment.request(&channel).await;
         if result.is_ok() {
             let link = &channel.link;
             tracing::info!(target: "macula::fleet", hub = %link.peer.addr, tcp = link.is_tunnelled, "attached to a hub");

@@ -1,35 +1,64 @@
-//! Limits the calls of an attached leaf, with the generic cell rate algorithm (GCRA).
+//! Limits the calls and messages of a leaf at a hub, with the generic cell rate algorithm (GCRA).
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::Channel;
 use crate::sync::Mutex;
+use crate::wire::{Message, TrustMessage};
 
 const BURST: Duration = Duration::from_secs(2);
 const BYTES_PER_CALL: usize = 16 << 10;
 /// The retry delay if too many calls are in flight.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
+/// A leaf sends a few control messages per second at most.
+const MESSAGE_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The time until which the leaf has used up its rate.
+/// The times until which the leaf has used up its rates.
 #[derive(Debug)]
-pub(super) struct LeafQuota(Mutex<Instant>);
+pub(super) struct LeafQuota {
+    calls: Mutex<Instant>,
+    messages: Mutex<Instant>,
+    is_attached: AtomicBool,
+}
 
 impl Channel {
+    /// Subjects the peer to the quota, until the connection closes.
+    pub(super) fn enable_quota(&self) -> &LeafQuota {
+        self.quota.get_or_init(|| LeafQuota {
+            calls: Mutex::new(Instant::now()),
+            messages: Mutex::new(Instant::now()),
+            is_attached: AtomicBool::new(false),
+        })
+    }
+
     /// Marks the peer as a leaf of this hub, which stays so until the connection closes.
     pub(crate) fn mark_attached(&self) {
-        self.quota.get_or_init(|| LeafQuota(Mutex::new(Instant::now())));
+        self.enable_quota().is_attached.store(true, Relaxed);
         self.stop_port_probes();
     }
 
     pub(crate) fn has_attached_leaf(&self) -> bool {
-        self.quota.get().is_some()
+        self.quota.get().is_some_and(|it| it.is_attached.load(Relaxed))
+    }
+
+    /// Charges a control message, and returns whether it is within the quota.
+    pub(super) fn charge_message(&self, message: &Message, now: Instant) -> bool {
+        // These cost nothing, and are not repeated.
+        let is_free = match message {
+            Message::Goodbye | Message::Trust(TrustMessage::Proofs { .. }) => true,
+            Message::Trust(TrustMessage::Revocation(_)) => self.link.is_leaf,
+            _ => false,
+        };
+        is_free
+            || self.quota.get().is_none_or(|it| charge(&it.messages, MESSAGE_INTERVAL, now).is_ok())
     }
 
     pub(crate) fn add_to_quota(&self, bytes: usize) {
-        if let Some(LeafQuota(used_until)) = self.quota.get() {
-            *used_until.lock() += Duration::from_secs((bytes / BYTES_PER_CALL) as u64)
+        if let Some(quota) = self.quota.get() {
+            *quota.calls.lock() += Duration::from_secs((bytes / BYTES_PER_CALL) as u64)
                 / self.server.limits.leaf_calls_per_second.max(1);
         }
     }
@@ -37,17 +66,21 @@ impl Channel {
     /// Charges a request with this many bytes, or returns the retry delay.
     #[inline]
     pub(in crate::rpc) fn charge_quota(&self, bytes: usize, now: Instant) -> Result<(), Duration> {
-        let Some(LeafQuota(used_until)) = self.quota.get() else { return Ok(()) };
+        let Some(quota) = self.quota.get() else { return Ok(()) };
         let rate = self.server.limits.leaf_calls_per_second;
         if self.running.count() >= rate as usize {
             return Err(RETRY_AFTER);
         }
-        let mut used_until = used_until.lock();
-        if *used_until > now + BURST {
-            return Err(*used_until - (now + BURST));
-        }
         let calls = 1 + bytes / BYTES_PER_CALL;
-        *used_until = now.max(*used_until) + Duration::from_secs(calls as u64) / rate;
-        Ok(())
+        charge(&quota.calls, Duration::from_secs(calls as u64) / rate, now)
     }
+}
+
+fn charge(used_until: &Mutex<Instant>, cost: Duration, now: Instant) -> Result<(), Duration> {
+    let mut used_until = used_until.lock();
+    if *used_until > now + BURST {
+        return Err(*used_until - (now + BURST));
+    }
+    *used_until = now.max(*used_until) + cost;
+    Ok(())
 }

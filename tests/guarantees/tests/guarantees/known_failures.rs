@@ -12,20 +12,7 @@ pub(crate) struct KnownFailure {
     pub(crate) sometimes: &'static [&'static str],
 }
 
-pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
-    KnownFailure {
-        fault: "a leaf without a call in flight notices a dead path only at its next heartbeat",
-        rule: Rule::Availability,
-        cells: &["all,event/to_leaf/dead_flow", "event/to_leaf/address_change"],
-        sometimes: &["*/to_leaf/dead_flow,address_change"],
-    },
-    KnownFailure {
-        fault: "a new node's first DHT lookup takes up to a second beside a member that has just died",
-        rule: Rule::Isolation,
-        cells: &["among_dht/cold/visitors"],
-        sometimes: &[],
-    },
-];
+pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[];
 
 impl KnownFailure {
     pub(crate) fn is_expected_in(&self, cell: Cell) -> bool {
