@@ -80,10 +80,8 @@ fn describe(
     let healthy =
         Vec::from_iter(others.iter().filter(|it| it.1.recent.succeeded > 0).map(|it| it.0));
     // Publishers hold the backlog of a queue group and count its losses, so its nodes differ anyway.
-    if !healthy.is_empty()
-        && !has_stopped
-        && !(work.kind == WorkKind::Event && condition != WorkCondition::Stuck)
-    {
+    let is_comparable = work.kind != WorkKind::Event || condition == WorkCondition::Stuck;
+    if is_comparable && !has_stopped && !healthy.is_empty() {
         place += &format!(" (not on {})", join_limited(&healthy, 4));
     }
     let (id, mut text, advice) = match condition {

@@ -254,7 +254,7 @@ impl Client {
                 let till = TillClient::new(&self.node);
                 let total = till
                     .total(number)
-                    .on(nodes::node(&leaf_name(number)))
+                    .on(nodes::node(leaf_name(number)))
                     .timeout(self.timeout)
                     .await;
                 self.check(what, total.map_err(|it| Failed::from(it).in_fleet())?, 2 * number);
