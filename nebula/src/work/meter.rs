@@ -92,7 +92,8 @@ impl WorkMeter {
     }
 
     /// Counts a unit as running, until the returned entry is [removed](Self::remove) once.
-    #[inline]
+    // This and `remove` are inlined, because benchmarks count the instructions of a pending call.
+    #[inline(always)]
     pub(crate) fn insert(&self, unit: Unit) -> usize {
         let mut running = self.running.lock();
         let entry = running.insert(unit);
@@ -100,7 +101,7 @@ impl WorkMeter {
         entry
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn remove(&self, entry: usize) -> Option<Unit> {
         let mut running = self.running.lock();
         let unit = running.remove(entry);

@@ -83,7 +83,7 @@ pub(crate) struct RunningSummary {
 }
 
 impl RunningUnits {
-    #[inline]
+    #[inline(always)]
     pub(super) fn insert(&mut self, unit: Unit) -> usize {
         let entry = self.free.pop().unwrap_or_else(|| {
             self.entries.push(None);
@@ -93,7 +93,7 @@ impl RunningUnits {
         entry
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn remove(&mut self, entry: usize) -> Option<Unit> {
         self.free.push(entry);
         self.entries[entry].take()
