@@ -117,7 +117,7 @@ fn describe(
     }
 }
 
-/// An id, a text and advice.
+/// A finding's id, message and advice.
 type Description = (FindingId, String, &'static str);
 
 fn failing(

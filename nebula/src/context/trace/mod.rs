@@ -26,7 +26,7 @@ impl TraceContext {
     /// begins with `7ec07ded`. Read it with `nebula trace ID`, or with
     /// [`ClusterHandle::samples`](crate::ClusterHandle::samples).
     ///
-    /// A node has room for 2,048 samples, so record single requests and not all of them.
+    /// A node keeps at most 2,048 samples, so record single requests and not all of them.
     ///
     /// ```
     /// # use nebula::{TraceContext, prelude::*};
