@@ -32,7 +32,9 @@ pub async fn run(name: &str, addr: SocketAddr, dir: &Path) -> Result<()> {
     init_log();
     tokio::spawn(sampler::log_stalls());
     if MEASURED.contains(&name) {
-        tokio::spawn(sampler::record_samples(dir.into(), name.into()));
+        let runtime = tokio::runtime::Handle::current();
+        let (dir, name) = (dir.to_owned(), name.to_owned());
+        std::thread::spawn(move || sampler::record_samples(&runtime, &dir, &name));
     }
     let data = data_dir(dir, name);
     let builder = |realm: &str| {

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -15,12 +15,14 @@ use crate::records::{Record as _, Sample, now};
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Records the resources of this process until it exits.
-pub async fn record_samples(dir: PathBuf, node: String) {
+/// Records the resources of this process until it exits. It needs a thread of its own, because its
+/// directory buffers would fragment the arenas of the workers that it measures.
+pub fn record_samples(runtime: &Handle, dir: &Path, node: &str) {
+    let _entered = runtime.enter();
     loop {
-        sleep(SAMPLE_INTERVAL).await;
-        let values = measure(&dir, &node).expect("cannot read /proc");
-        Sample { node: node.clone(), time: now(), values }.append(&dir);
+        std::thread::sleep(SAMPLE_INTERVAL);
+        let values = measure(dir, node).expect("cannot read /proc");
+        Sample { node: node.into(), time: now(), values }.append(dir);
     }
 }
 
