@@ -4,18 +4,20 @@
 // The task that reads the connection polls a handler once, which saves a task if the handler
 // finishes. A handler that blocks there delays all messages from that peer.
 
+mod preemption;
 pub(crate) mod threads;
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, poll_fn};
 use tokio::time::Instant;
 
+use self::preemption::run_queue_delay;
 use self::threads::{BlockingThread, is_multi_threaded};
 use crate::rpc::{CallControl, Method, Service};
 
@@ -29,6 +31,8 @@ pub(super) const BLOCKING_THRESHOLD: Duration = Duration::from_millis(1);
 const PENALTY_CALLS_PER_BLOCKED_MS: u32 = 8;
 /// Maximum number of calls that are treated as blocking after one poll.
 const MAX_TREATED_AS_BLOCKING: u32 = 256;
+/// A shorter poll may have been slow only because its thread was preempted.
+const MAX_PREEMPTION: Duration = Duration::from_millis(50);
 /// The shortest poll that is logged. After about this long, callers start checking whether the node
 /// is responsive.
 const LOG_THRESHOLD: Duration = Duration::from_millis(200);
@@ -38,6 +42,9 @@ const LOG_THRESHOLD: Duration = Duration::from_millis(200);
 pub(crate) struct BlockingHistory {
     /// The number of upcoming calls to treat as blocking.
     blocking_calls_left: AtomicU32,
+    /// Whether preemption cannot explain the polls behind that count. Only then do other tasks move
+    /// to another thread, whose allocator arena grows as large as the first one's.
+    is_confirmed: AtomicBool,
     /// The longest poll that was logged, in milliseconds.
     longest_logged_ms: AtomicU64,
     /// The longest poll that stalled other calls since the last reset, in milliseconds.
@@ -69,6 +76,9 @@ impl BlockingHistory {
     fn record(&self, took: Duration) -> bool {
         if took <= BLOCKING_THRESHOLD {
             return false;
+        }
+        if took >= MAX_PREEMPTION || !self.may_block() {
+            self.is_confirmed.store(took >= MAX_PREEMPTION, Relaxed);
         }
         let millis = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         let calls =
@@ -125,8 +135,11 @@ impl TimedCall {
             !has_streams
                 && (std::mem::take(&mut self.first_poll_blocks) || method.polls.may_block())
         };
-        let may_block = method.is_some_and(|method| method.spawn || blocks(method));
-        let should_offload = may_block && is_multi_threaded();
+        let suspect =
+            method.filter(|method| (method.spawn || blocks(method)) && is_multi_threaded());
+        let should_offload =
+            suspect.is_some_and(|it| it.spawn || it.polls.is_confirmed.load(Relaxed));
+        let delay_before = suspect.filter(|it| !it.spawn).and_then(|_| run_queue_delay());
         let mut took = Duration::ZERO;
         // Exclude the time spent acquiring another thread.
         let mut timed = poll_fn(|cx| {
@@ -141,8 +154,13 @@ impl TimedCall {
             self.thread.stop_waiting();
             Pin::new(&mut timed).poll(cx)
         };
-        if !has_streams || took >= LOG_THRESHOLD {
-            record_poll(&self.service, method, took, should_offload);
+        if took > BLOCKING_THRESHOLD && (!has_streams || took >= LOG_THRESHOLD) {
+            let preempted = delay_before.and_then(|before| run_queue_delay()?.checked_sub(before));
+            let blocked = took.saturating_sub(preempted.unwrap_or_default());
+            record_poll(&self.service, method, blocked, should_offload);
+            if let Some(method) = suspect.filter(|_| blocked > BLOCKING_THRESHOLD) {
+                method.polls.is_confirmed.store(true, Relaxed);
+            }
         }
         (polled, took)
     }
@@ -206,7 +224,7 @@ mod tests {
 
     use super::*;
     use crate::rpc::admission::Gate;
-    use crate::rpc::{Handler, HandlerFuture, Incoming};
+    use crate::rpc::{DeadlineBudget, Handler, HandlerFuture, Incoming};
 
     #[test]
     fn poll_history_treats_more_calls_as_blocking_after_a_longer_poll() {
@@ -243,6 +261,28 @@ mod tests {
         fn is_internal(&self) -> bool {
             self.is_internal
         }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn short_stall_moves_no_task_until_another_poll_has_blocked() {
+        let method = Method::new("work", 1, [0; 8], Gate::new(1, 1));
+        let service =
+            Arc::new(Service::new("Work", [method], Arc::new(Idle { is_internal: false })));
+        record_poll(&service, service.methods.first(), 5 * BLOCKING_THRESHOLD, false);
+        // Returns whether another task ran while a poll was waiting for it.
+        let block = |timeout| {
+            let (result, has_run) = std::sync::mpsc::channel();
+            let handler = Box::pin(async move {
+                let (sender, receiver) = std::sync::mpsc::channel();
+                tokio::spawn(async move { sender.send(()) });
+                result.send(receiver.recv_timeout(timeout).is_ok()).unwrap();
+            });
+            let control = CallControl::new(DeadlineBudget::fixed(Instant::now()));
+            let mut call = TimedCall::new(Arc::clone(&service), 0, control, true, handler);
+            tokio::spawn(poll_fn(move |cx| call.poll(cx).0.map(|()| has_run.recv().unwrap())))
+        };
+        assert!(!block(30 * BLOCKING_THRESHOLD).await.unwrap());
+        assert!(block(Duration::from_secs(60)).await.unwrap());
     }
 
     #[derive(Clone, Default)]
