@@ -37,12 +37,23 @@ pub(crate) async fn work(node: &Node, name: Option<&str>, output: Output) -> Com
         output::note(&truncate(&format!("no response from {}", join_limited(&missing, 8)), 600));
     }
     let reports = reports(&responses);
+    let truncated =
+        Vec::from_iter(reports.iter().filter(|it| it.1.omitted_work > 0).map(|it| it.0));
+    if !truncated.is_empty() {
+        output::note(&truncate(
+            &format!("the least busy work of {} is omitted", join_limited(&truncated, 8)),
+            600,
+        ));
+    }
     if let Some(name) = name {
         return details(node, name, &reports, output).await;
     }
     let rows = work_rows(&reports);
     match output {
-        Output::Json => output::json(&json!({ "work": rows, "missing": missing }), output),
+        Output::Json => output::json(
+            &json!({ "work": rows, "missing": missing, "truncated": truncated }),
+            output,
+        ),
         Output::Table if rows.is_empty() => output::line("no work in the last ten minutes"),
         Output::Table => {
             output::table(&HEADINGS, &OPTIONAL, rows.iter().map(|it| cells(&it.name, it)))

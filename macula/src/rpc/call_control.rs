@@ -285,10 +285,10 @@ impl CallControl {
         }
     }
 
-    /// The time that the call has been queued so far.
+    /// When the call was queued, and when it left its queue.
     #[doc(hidden)]
-    pub fn wait(&self) -> Option<std::ops::Range<Instant>> {
-        self.0.state.lock().wait.map(|(start, end)| start..end.unwrap_or_else(Instant::now))
+    pub fn wait(&self) -> Option<(Instant, Option<Instant>)> {
+        self.0.state.lock().wait
     }
 
     /// Removes the deadline, so that the call may run indefinitely.

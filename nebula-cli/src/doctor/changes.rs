@@ -1,17 +1,21 @@
-//! Conditions that are often intended, but may explain unhealthy work: changed rates and lock queues.
+//! Conditions that are often intended, but may explain unhealthy work: changed rates, changed
+//! answers and lock queues.
 
-use nebula::diagnostics::WorkKind;
+use nebula::diagnostics::{WorkCondition, WorkCounts, WorkKind};
 
 use super::finding::{Finding, notice};
 use super::ids::FindingId;
+use super::work::{describe_example, example, further_steps};
 use crate::output::{join_limited, pluralize};
-use crate::rows::{WorkRow, work_rows};
+use crate::rows::{ClusterWork, WorkRow, cluster_work, work_rows};
 use crate::survey::{ClusterSnapshot, reports};
 
 pub(super) fn check_changes(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let rows = work_rows(&reports(&snapshot.responses));
     let mut findings = Vec::from_iter(quiet(&rows));
     findings.extend(surges(&rows));
+    findings
+        .extend(cluster_work(&reports(&snapshot.responses)).into_iter().filter_map(routine_errors));
     if rows.iter().any(|row| !row.conditions.is_empty() || row.state == "rejecting") {
         findings.extend(lock_queues(&rows, snapshot));
     }
@@ -33,8 +37,10 @@ fn list(rows: &[WorkRow], is_listed: fn(&WorkRow) -> bool) -> Option<String> {
 }
 
 fn quiet(rows: &[WorkRow]) -> Option<Finding> {
-    let text =
-        format!("steady work no longer arrives: {}", list(rows, |row| row.state == "quiet")?);
+    let text = format!(
+        "steady work no longer arrives, or far less often: {}",
+        list(rows, |row| row.state == "quiet")?
+    );
     let remedy = "unless that is intended or follows from another finding, check its callers or \
         publishers. `nebula events` and `nebula jobs` show what is published and enqueued";
     Some(notice(FindingId::WorkQuiet, text, remedy))
@@ -45,6 +51,29 @@ fn surges(rows: &[WorkRow]) -> Option<Finding> {
         format!("some work runs far more often than before: {}", list(rows, |row| row.has_surged)?);
     let remedy = "look for retries, a loop of calls or a heavy client; `nebula nodes NAME` shows who makes the calls";
     Some(notice(FindingId::WorkSurge, text, remedy))
+}
+
+fn routine_errors(mut work: ClusterWork<'_>) -> Option<Finding> {
+    work.nodes.retain(|(_, it)| it.has_more_routine_errors());
+    if work.nodes.is_empty() || work.conditions().contains(&WorkCondition::Failing) {
+        return None;
+    }
+    let errors = |it: &WorkCounts| it.not_found.saturating_add(it.client_errors);
+    let percent = |errors: u64, finished: u64| errors.saturating_mul(100) / finished.max(1);
+    let example = example(&work, WorkCondition::Failing);
+    let text = format!(
+        "`{}` returns \"not found\" or client errors far more often on {}: {} % instead of {} %{}",
+        work.name,
+        join_limited(&Vec::from_iter(work.nodes.iter().map(|it| it.0)), 4),
+        percent(work.total(|it| errors(&it.recent)), work.total(|it| it.recent.finished())),
+        percent(work.total(|it| errors(&it.baseline)), work.total(|it| it.baseline.finished())),
+        example.map(describe_example).unwrap_or_default(),
+    );
+    let remedy = format!(
+        "unless that is intended, look for missing data or a changed client. {}",
+        further_steps(&work.name, example)
+    );
+    Some(notice(FindingId::ErrorSurge, text, remedy))
 }
 
 fn lock_queues(rows: &[WorkRow], snapshot: &ClusterSnapshot) -> Option<Finding> {

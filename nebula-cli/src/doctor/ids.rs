@@ -189,6 +189,7 @@ finding_ids! {
     "changes" {
         WorkQuiet = "work-quiet": "Steady work no longer arrives",
         WorkSurge = "work-surge": "Steady work has become far more frequent",
+        ErrorSurge = "error-surge": "Routine errors have become far more frequent",
         LockContended = "lock-contended": "Unhealthy work may wait for a lock",
     }
     "bridges" {
@@ -265,7 +266,7 @@ mod tests {
             jobs-blocked unknown-incident \
             hub-missing hub-full hub-nearly-full single-hub no-spare-hub leaf-rejected \
             duplicate-leaf-name work-stopped work-failing work-stuck work-behind work-slower \
-            work-quiet work-surge lock-contended \
+            work-quiet work-surge error-surge lock-contended \
             jobs-without-runner jobs-migrating policy-differs policy-unsupported policy-audit-only \
             policy-not-in-cli policy-denied policy-would-deny";
         let ids = CHECKS.iter().map(|check| check_id(check));

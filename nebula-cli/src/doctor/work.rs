@@ -179,17 +179,21 @@ fn stuck(work: &ClusterWork<'_>, all: &ClusterWork<'_>, place: &str) -> Descript
 }
 
 fn slower(work: &ClusterWork<'_>, place: &str) -> Description {
-    let text = format!(
-        "{} is much slower than before {place}: its p75 is {} instead of {}",
+    let mut text = format!(
+        "{} is much slower than before {place}: its p90 is {} instead of {}",
         subject(work),
-        latency(micros(work.longest(|it| it.recent.p75))),
-        latency(micros(work.longest(|it| it.baseline.p75)).max(1)),
+        latency(micros(work.longest(|it| it.recent.p90))),
+        latency(micros(work.longest(|it| it.baseline.p90)).max(1)),
     );
-    (
-        FindingId::WorkSlower,
-        text,
-        "check what the handler waits for. If several kinds of work are slower, start with the innermost",
-    )
+    let is_queued =
+        example(work, WorkCondition::Slower).is_some_and(|it| it.queued / 2 > it.duration);
+    let advice = if is_queued && work.kind == WorkKind::Actor {
+        text += ", mostly spent waiting for the actor";
+        "look for a hot key with `nebula keys`, for a slow loader, or for another slow method"
+    } else {
+        "check what the handler waits for. If several kinds of work are slower, start with the innermost"
+    };
+    (FindingId::WorkSlower, text, advice)
 }
 
 /// Whether the calls hold nine tenths of their service's slots on a node, while others are queued.
@@ -249,7 +253,7 @@ pub(super) fn example<'w>(
     }
 }
 
-fn describe_example(example: &WorkSample) -> String {
+pub(super) fn describe_example(example: &WorkSample) -> String {
     let label = if example.kind == WorkKind::Job { "job" } else { "key" };
     let key = example.key.as_ref().map(|key| format!("{label} `{}`", truncate(key, 100)));
     let error = truncate(&example.error, MAX_ERROR_CHARS);

@@ -158,6 +158,9 @@ pub struct NodeReport {
     /// `None` from nodes up to 0.1.1.
     #[serde(default)]
     pub work: Option<Vec<WorkReport>>,
+    /// The number of entries that did not fit into `work`.
+    #[serde(default)]
+    pub omitted_work: usize,
 }
 
 /// A service of a node.

@@ -187,6 +187,7 @@ impl NodeReport {
             trust: None,
             hub: None,
             work: Some(Vec::new()),
+            omitted_work: 0,
         }
     }
 }
@@ -200,6 +201,7 @@ pub(super) fn report(node: &Node) -> NodeReport {
     let events = published_events(node).into_iter();
     let mut incidents = node.mesh().incidents();
     incidents.retain(|incident| !incident.kind.is_about_members());
+    let (work, omitted_work) = node.work().report(tokio::time::Instant::now());
     NodeReport {
         window,
         methods,
@@ -208,7 +210,8 @@ pub(super) fn report(node: &Node) -> NodeReport {
         unreachable: unreachable_peers(node),
         trust: Some(node.mesh().trust_status()),
         hub: hub::report(node.mesh()),
-        work: Some(node.work().report(tokio::time::Instant::now())),
+        work: Some(work),
+        omitted_work,
         refused_calls: refused_calls.map(|(reason, count)| (reason.to_owned(), count)).collect(),
         failed_calls: node.calling_node().failed_calls.read(),
         refused_peers: refused_peers

@@ -1,14 +1,44 @@
 //! Renders a method error through its serialized form, since it need not implement `Display`.
 
+use std::convert::Infallible;
+
 use nebula_codec::Format;
 use nebula_codec::text::{MAX_TEXT, text_of};
 use nebula_codec::wire::{decode, split_result};
 use nebula_util::panics::catch_panic;
 
 use super::codec::CallCodec;
+use super::shape::ShapeOf;
 use super::values::TypedPayload;
 use crate::remote_error::RemoteError;
 use crate::status::Status;
+
+/// The HTTP status that the application has given an error, and its message.
+pub(crate) type ErrorSummary = (Option<u16>, String);
+
+pub(crate) fn summarize_reply(values: &dyn TypedPayload) -> ErrorSummary {
+    summarize(&|| values.declared_status(), &|| render_error(values, error_text))
+}
+
+/// Summarizes a stream's item that is an error.
+#[cold]
+pub(crate) fn summarize_item<S: ShapeOf<R>, R>(item: &R) -> ErrorSummary {
+    summarize(&|| S::declared_status(item), &|| {
+        let mut encoded = Vec::new();
+        catch_panic(|| S::encode(item, Format::Cbor, &mut encoded)).ok()?;
+        split_result(&encoded, Format::Cbor).ok()?.err().map(error_text)
+    })
+}
+
+fn summarize(
+    status: &dyn Fn() -> Option<Status>,
+    text: &dyn Fn() -> Option<String>,
+) -> ErrorSummary {
+    match catch_panic(|| Ok::<_, Infallible>(status())) {
+        Ok(Some(status)) => (Some(status.http()), status.to_string()),
+        _ => (None, text().unwrap_or_default()),
+    }
+}
 
 /// Passes the error of a reply to `render`, if it can be encoded in CBOR.
 #[cold]

@@ -2,12 +2,10 @@
 //!
 //! A call is tracked only if it is pending after its first poll, or does not succeed.
 
-use std::convert::Infallible;
 use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 
 use macula::rpc::{CallControl, RpcError, is_nearly_expired};
-use nebula_util::panics::catch_panic;
 use tokio::time::Instant;
 
 use super::failure::Failure;
@@ -15,7 +13,7 @@ use super::plugin::Refusal;
 use super::served::ServedService;
 use crate::context::HandlerScope;
 use crate::context::trace::TRACEPARENT_HEADER;
-use crate::payload::error_text::{error_text, render_error};
+use crate::payload::error_text::summarize_reply;
 use crate::payload::values::TypedPayload;
 use crate::work::WorkLog;
 use crate::work::logic::outcome::WorkOutcome;
@@ -138,10 +136,9 @@ impl TrackedCall {
 /// Moves the time that a call has spent in a queue or mailbox out of its duration.
 #[cold]
 pub(super) fn with_queueing(mut unit: Unit, control: Option<&CallControl>) -> Unit {
-    if let Some(wait) = control.and_then(CallControl::wait) {
-        unit.details.get_or_insert_default().queued =
-            wait.end.saturating_duration_since(wait.start);
-        unit.started = wait.end;
+    if let Some((start, end)) = control.and_then(CallControl::wait) {
+        unit.started = end.unwrap_or_else(Instant::now);
+        unit.details.get_or_insert_default().queued = unit.started.saturating_duration_since(start);
     }
     unit
 }
@@ -160,12 +157,7 @@ pub(crate) fn record_error(
     if !meter.is_reported() {
         return;
     }
-    meter.finish_with_error(unit, &mut || match catch_panic(|| {
-        Ok::<_, Infallible>(values.declared_status())
-    }) {
-        Ok(Some(status)) => (Some(status.http()), status.to_string()),
-        _ => (None, render_error(values, error_text).unwrap_or_default()),
-    });
+    meter.finish_with_error(unit, &mut || summarize_reply(values));
 }
 
 /// Records a call that ends without a result from its method.

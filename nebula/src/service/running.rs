@@ -24,9 +24,10 @@ use crate::context::trace::{needs_server_span, new_span};
 use crate::context::{Context, HandlerScope};
 use crate::payload::codec::CallCodec;
 use crate::payload::dropped_fields::DroppedFieldLog;
+use crate::payload::streams::output::HandlerOutput;
 use crate::payload::values::TypedPayload;
 use crate::work::report::WorkKind;
-use crate::work::running::{Unit, UnitDetails};
+use crate::work::running::Unit;
 
 /// The handler future of a call. There is none before the call has started, or if a plugin has
 /// short-circuited it.
@@ -133,7 +134,8 @@ fn unfinished(
 ) -> Unfinished {
     let is_local = local_start.is_some();
     let meter = served.meter(method_index);
-    let unit = Unit::new(local_start.copied().unwrap_or_else(Instant::now), scope.headers());
+    let mut unit = Unit::new(local_start.copied().unwrap_or_else(Instant::now), scope.headers());
+    unit.set_control(meter.kind(), &scope);
     // Only a local call is polled again immediately, with the waker that is now registered.
     let mut call = RunningCall {
         start: None,
@@ -246,11 +248,14 @@ impl RunningCall {
         let mut unit = Unit::new(Instant::now(), cx.headers().clone());
         // The end of a call with details is always recorded.
         if cx.span().is_some() || meter.kind() == WorkKind::Stream {
-            unit.details =
-                Some(Box::new(UnitDetails { span: cx.span().copied(), ..UnitDetails::default() }));
+            let details = unit.details.get_or_insert_default();
+            details.span = cx.span().copied();
+            details.item_error =
+                cx.extension::<HandlerOutput>().map(|it| Arc::clone(&it.first_error));
         }
         let mut scope = cx.scope();
         scope.set_service(served.info());
+        unit.set_control(meter.kind(), &scope);
         let tracked = Some(TrackedCall::new(meter, unit, local));
         let ticket = served.ticket(&cx);
         let start = Some(UnstartedCall { served, method_index, cx, local, ticket });

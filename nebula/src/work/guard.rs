@@ -70,7 +70,7 @@ impl WorkMeter {
                 outcome = Empty,
             )
         });
-        let details = UnitDetails { span: ids, parent, key, queued, own_trace_id: None };
+        let details = UnitDetails { span: ids, parent, key, queued, ..UnitDetails::default() };
         let unit =
             Unit { details: Some(Box::new(details)), ..Unit::new(Instant::now(), Headers::new()) };
         WorkGuard {

@@ -113,8 +113,9 @@ impl WorkMeter {
         self.running_count.load(Relaxed)
     }
 
+    /// Includes the calls in mailboxes.
     pub(crate) fn running(&self, now: Instant) -> RunningSummary {
-        self.running.lock().summary(now)
+        self.running.lock().summary(|unit| Some(now.saturating_duration_since(unit.started)))
     }
 
     /// Counts and samples a finished unit.
@@ -172,7 +173,15 @@ impl WorkMeter {
 
     fn backlog(&self, now: Instant) -> (u64, Duration) {
         let read = self.state.lock().backlog.clone();
-        read.map(|read| read(now)).unwrap_or_default()
+        let (queued, oldest) = read.map(|read| read(now)).unwrap_or_default();
+        if self.kind() != WorkKind::Actor {
+            return (queued, oldest);
+        }
+        let mailboxes = self.running.lock().summary(|unit| {
+            let (waited, ran) = unit.times(now);
+            ran.is_none().then_some(waited)
+        });
+        (queued + u64::from(mailboxes.count), mailboxes.oldest)
     }
 
     pub(crate) fn set_period(&self, period: Duration) {
@@ -221,7 +230,7 @@ impl WorkMeter {
         if self.running_count() == 0 && self.is_expired(now) {
             return None;
         }
-        let running = self.running(now);
+        let running = self.running.lock().summary(|unit| unit.times(now).1);
         let (backlog, oldest_waiting) = self.backlog(now);
         let examples = self.examples(now);
         let state = self.state.lock();

@@ -80,21 +80,24 @@ impl WorkLog {
         }
     }
 
-    /// Returns the unhealthy work first, and then the busiest.
-    pub(crate) fn report(&self, now: Instant) -> Vec<WorkReport> {
+    /// Returns the unhealthy work first, and then the busiest; and how many names are omitted.
+    pub(crate) fn report(&self, now: Instant) -> (Vec<WorkReport>, usize) {
         let mut reports =
             Vec::from_iter(self.meters().iter().filter_map(|meter| meter.report(now)));
         reports
             .sort_by_cached_key(|it| (it.conditions().is_empty(), Reverse(it.recent.finished())));
+        let omitted = reports.len().saturating_sub(MAX_REPORTED);
         reports.truncate(MAX_REPORTED);
         for (index, report) in reports.iter_mut().enumerate() {
             if index >= MAX_WITH_EXAMPLES
-                || report.conditions().is_empty() && report.streak.finished() == 0
+                || report.conditions().is_empty()
+                    && report.streak.finished() == 0
+                    && !report.has_more_routine_errors()
             {
                 report.examples.clear();
             }
         }
-        reports
+        (reports, omitted)
     }
 
     /// Returns the samples and the running units with this name, or in this trace, newest first.

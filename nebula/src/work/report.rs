@@ -78,7 +78,7 @@ pub struct WorkReport {
     pub since_success: Option<Duration>,
     /// The time since a unit failed.
     pub since_failure: Option<Duration>,
-    /// The running units, including the calls in actors' mailboxes.
+    /// The running units.
     pub running: u32,
     /// The subset of `running` that has run for at least 10 s.
     pub long_running: u32,
@@ -89,8 +89,8 @@ pub struct WorkReport {
     pub backlog: u64,
     /// The backlog at the start of `recent`.
     pub previous_backlog: u64,
-    /// The age of the oldest unit in the backlog. Zero for calls. For a subscription, it is the
-    /// time for which its buffer has not been read.
+    /// The age of the oldest unit in the backlog. Zero for calls, except in actors' mailboxes. For a
+    /// subscription, it is the time for which its buffer has not been read.
     pub oldest_waiting: Duration,
     /// Up to 16 services that enqueued these jobs or published these events in the last minute.
     /// `None` stands for code outside any handler.
@@ -104,7 +104,7 @@ pub struct WorkReport {
 /// cancelled it within its usual duration.
 ///
 /// Of a method's errors, the first 32 in each second are classified. Further errors are counted in
-/// the same proportions. An error among the items of a stream is not seen.
+/// the same proportions. A stream has the outcome of its first item that is an error.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 #[serde(default)]
@@ -170,7 +170,7 @@ pub struct WorkSample {
     pub key: Option<String>,
     /// When the unit began to wait, by its node's clock.
     pub start: SystemTime,
-    /// The time in a queue or mailbox. It is part of `duration` while a call is running.
+    /// The time in a queue or mailbox.
     pub queued: Duration,
     /// The time after that.
     pub duration: Duration,

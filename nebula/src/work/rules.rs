@@ -34,6 +34,13 @@ const MIN_SLOWDOWN: Duration = Duration::from_millis(50);
 const MIN_RARE_SLOWDOWN: Duration = Duration::from_secs(1);
 const SURGE_FACTOR: f64 = 3.0;
 const MIN_SURGE_PER_SECOND: f64 = 5.0;
+const DROP_FACTOR: f64 = 5.0;
+/// At a lower rate, chance explains a drop.
+const MIN_DROP_PER_SECOND: f64 = 1.0;
+/// The fewest units of which a tenth is more than noise.
+const MIN_TAIL_COMPARED: u64 = 30;
+const MIN_TAIL_SLOWDOWN: Duration = Duration::from_millis(500);
+const MIN_ROUTINE_ERROR_RISE: f64 = 0.2;
 
 /// What is wrong with some work: see [`WorkReport::conditions`].
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -50,8 +57,8 @@ pub enum WorkCondition {
     /// The oldest unit has waited for 15 s, and the backlog is not shrinking.
     Behind,
     /// A quarter of the recent units took three times the 90th percentile of the baseline, and at
-    /// least 50 ms more. With fewer than eight, half took a second more than three times its 99th
-    /// percentile. The baseline needs ten units.
+    /// least 50 ms more. Or three times its 99th percentile was exceeded: by 500 ms in a tenth of at
+    /// least 30 units, or by a second in half of fewer than eight. The baseline needs ten units.
     Slower,
 }
 
@@ -114,11 +121,21 @@ impl WorkReport {
         keeps_failing && is_lasting || is_blocked
     }
 
-    /// Whether work that arrived steadily for at least a minute has not arrived for 30 s, given the
-    /// reports of all its nodes.
+    /// Whether work that arrived steadily for at least a minute has not arrived for 30 s, or has
+    /// dropped to a fifth of a rate of at least one per second, given the reports of all its nodes.
     pub fn has_gone_quiet(reports: &[&Self]) -> bool {
-        reports.iter().all(|it| it.recent.active.is_zero() && it.running == 0 && it.backlog == 0)
-            && reports.iter().any(|it| it.baseline.is_steady())
+        let baselines = reports.iter().map(|it| &it.baseline).filter(|it| it.is_steady());
+        let usual: f64 = baselines.map(WorkCounts::rate).sum();
+        let is_idle = reports.iter().all(|it| it.recent.active.is_zero() && it.running == 0);
+        reports.iter().all(|it| it.backlog == 0)
+            && (is_idle && usual > 0.0
+                || has_dropped(reports.iter().map(|it| it.recent.rate()).sum(), usual))
+    }
+
+    /// Whether "not found" and client errors have tripled their share of steady work, and raised it
+    /// by 20 points. That is no [condition](Self::conditions), because the callers may be at fault.
+    pub fn has_more_routine_errors(&self) -> bool {
+        self.recent.has_more_routine_errors_than(&self.baseline)
     }
 
     /// Whether steady work now arrives three times as often, and at least five times per second,
@@ -190,7 +207,9 @@ impl WorkCounts {
 
     pub(super) fn has_other_rate_than(&self, baseline: &Self) -> bool {
         baseline.is_steady()
-            && (self.active.is_zero() || self.rate() >= SURGE_FACTOR * baseline.rate())
+            && (self.active.is_zero()
+                || self.rate() >= SURGE_FACTOR * baseline.rate()
+                || has_dropped(self.rate(), baseline.rate()))
     }
 
     pub(super) fn has_many_failures(&self) -> bool {
@@ -214,14 +233,20 @@ impl WorkCounts {
     }
 
     pub(super) fn is_slower_than(&self, baseline: &Self) -> bool {
+        let beyond_tail = |margin| baseline.p99.saturating_mul(SLOW_FACTOR).saturating_add(margin);
         baseline.slow_threshold().is_some_and(|threshold| match self.finished() {
             0 => false,
+            MIN_TAIL_COMPARED.. if self.p90 >= beyond_tail(MIN_TAIL_SLOWDOWN) => true,
             MIN_COMPARED.. => self.p75 >= threshold,
-            _ => {
-                self.p50
-                    >= baseline.p99.saturating_mul(SLOW_FACTOR).saturating_add(MIN_RARE_SLOWDOWN)
-            }
+            _ => self.p50 >= beyond_tail(MIN_RARE_SLOWDOWN),
         })
+    }
+
+    pub(super) fn has_more_routine_errors_than(&self, baseline: &Self) -> bool {
+        let count = |it: &Self| it.not_found.saturating_add(it.client_errors);
+        let usual = baseline.share(count(baseline));
+        let share = self.share(count(self).saturating_sub(MIN_STREAK_FAILURES));
+        baseline.is_steady() && share >= (SURGE_FACTOR * usual).max(usual + MIN_ROUTINE_ERROR_RISE)
     }
 
     /// Whether the share of errors has doubled and risen by 5 points, beyond what chance explains.
@@ -231,4 +256,8 @@ impl WorkCounts {
         let share = self.share(self.errors.saturating_sub(MIN_STREAK_FAILURES));
         baseline.finished() >= MIN_BASELINE && share >= (2.0 * usual).max(usual + MIN_FAILURE_SHARE)
     }
+}
+
+fn has_dropped(rate: f64, usual: f64) -> bool {
+    usual >= MIN_DROP_PER_SECOND.max(DROP_FACTOR * rate)
 }

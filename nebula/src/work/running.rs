@@ -1,11 +1,15 @@
 //! The running units of one meter.
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use macula::rpc::Headers;
+use macula::rpc::{CallControl, Headers};
 use tokio::time::Instant;
 
+use super::report::WorkKind;
+use crate::context::HandlerScope;
 use crate::context::trace::{KEY_HEADER, TraceContext, new_span, parent_span};
+use crate::payload::error_text::ErrorSummary;
 
 /// The age from which a unit counts as [long](RunningSummary::long_running).
 const LONG_RUNNING_THRESHOLD: Duration = Duration::from_secs(10);
@@ -19,6 +23,8 @@ pub(crate) struct Unit {
     /// calls for slowness finds them in proportion to their duration, and spares the others a clock
     /// read.
     pub(crate) details: Option<Box<UnitDetails>>,
+    /// Set for an actor's call, which may be waiting in a mailbox.
+    pub(super) control: Option<CallControl>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -30,12 +36,35 @@ pub(crate) struct UnitDetails {
     pub(crate) queued: Duration,
     /// The id of a unit outside any trace.
     pub(crate) own_trace_id: Option<u128>,
+    /// The first error among the items of a stream.
+    pub(crate) item_error: Option<Arc<OnceLock<ErrorSummary>>>,
 }
 
 impl Unit {
     #[inline]
     pub(crate) fn new(started: Instant, headers: Headers) -> Self {
-        Self { started, headers, details: None }
+        Self { started, headers, details: None, control: None }
+    }
+
+    #[inline]
+    pub(crate) fn set_control(&mut self, kind: WorkKind, scope: &HandlerScope) {
+        if kind == WorkKind::Actor {
+            self.control = scope.existing_control().cloned();
+        }
+    }
+
+    /// How long the unit has waited, and for how long it has run, unless it is still waiting.
+    pub(super) fn times(&self, now: Instant) -> (Duration, Option<Duration>) {
+        let since = |time| now.saturating_duration_since(time);
+        match self.control.as_ref().and_then(CallControl::wait) {
+            Some((start, end)) => {
+                (end.unwrap_or(now).saturating_duration_since(start), end.map(since))
+            }
+            None => (
+                self.details.as_ref().map_or(Duration::ZERO, |it| it.queued),
+                Some(since(self.started)),
+            ),
+        }
     }
 
     pub(super) fn span(&self) -> Option<TraceContext> {
@@ -60,10 +89,6 @@ impl Unit {
 
     pub(super) fn key(&self) -> Option<&str> {
         self.details.as_ref().and_then(|it| it.key.as_deref()).or(self.headers.get(KEY_HEADER))
-    }
-
-    pub(super) fn queued(&self) -> Duration {
-        self.details.as_ref().map_or(Duration::ZERO, |details| details.queued)
     }
 }
 
@@ -108,10 +133,10 @@ impl RunningUnits {
         self.entries.iter_mut().flatten()
     }
 
-    pub(super) fn summary(&self, now: Instant) -> RunningSummary {
+    /// Summarizes the units that have an `age`.
+    pub(super) fn summary(&self, age: impl Fn(&Unit) -> Option<Duration>) -> RunningSummary {
         let mut summary = RunningSummary::default();
-        for unit in self.entries.iter().flatten() {
-            let age = now.saturating_duration_since(unit.started);
+        for age in self.entries.iter().flatten().filter_map(age) {
             summary.count += 1;
             summary.long_running += u32::from(age >= LONG_RUNNING_THRESHOLD);
             summary.oldest = summary.oldest.max(age);

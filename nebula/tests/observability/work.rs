@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use nebula::diagnostics::{WorkCondition, WorkReport};
 use nebula::prelude::*;
+use nebula::stream::{self, StreamExt as _};
 use nebula::testing::Cluster;
 use nebula::{TraceContext, event};
 use serde::{Deserialize, Serialize};
@@ -19,11 +20,23 @@ trait Shop {
     async fn answer(&self, http: u16, millis: u64) -> Result<(), Status>;
     #[api]
     async fn catalog(&self) -> String;
+    #[api]
+    async fn answers(&self, http: u16, count: usize) -> impl Stream<Item = Result<(), Status>>;
+    #[api]
+    async fn rows(&self) -> impl Stream<Item = Result<(), String>>;
 }
 
 struct Counter;
 
 impl Shop for Counter {
+    async fn answers(&self, http: u16, count: usize) -> impl Stream<Item = Result<(), Status>> {
+        stream::iter([200, http]).cycle().take(count).then(|http| self.answer(http, 1))
+    }
+
+    async fn rows(&self) -> impl Stream<Item = Result<(), String>> {
+        stream::iter([Err("the cursor has expired".to_owned())])
+    }
+
     async fn catalog(&self) -> String {
         "x".repeat(17 << 20)
     }
@@ -123,6 +136,56 @@ async fn oversized_reply_is_a_failure() {
     assert!(ShopClient::new(&web).catalog().await.is_err());
     let recent = report(&server, "Shop.catalog").await.recent;
     assert_eq!((recent.failed(), recent.finished(), recent.rejected), (1, 1, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn stream_has_the_outcome_of_its_first_error() {
+    for_each_caller(async |server, shop| {
+        for http in [200, 404, 500] {
+            assert_eq!(shop.answers(http, 4).await.unwrap().count().await, 4);
+            assert_eq!(shop.answers(http, 999).await.unwrap().take(2).count().await, 2);
+        }
+        let recent = report(server, "Shop.answers").await.recent;
+        assert_eq!(
+            [recent.succeeded, recent.not_found, recent.failed(), recent.finished()],
+            [1, 2, 2, 5]
+        );
+        shop.rows().await.unwrap().count().await;
+        assert_eq!(report(server, "Shop.rows").await.examples[0].error, "the cursor has expired");
+    })
+    .await;
+}
+
+#[service(global, keyed)]
+trait Cart {
+    #[api(timeout = "2m")]
+    async fn pay(&mut self);
+}
+
+struct SlowCart;
+
+impl Cart for SlowCart {
+    async fn pay(&mut self) {
+        sleep(4 * SECOND).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_in_a_mailbox_are_the_backlog() {
+    isolate!();
+    let mut cluster = Cluster::new(1);
+    let carts = || nebula::Service::keyed(async |_: String| nebula::Result::<_>::Ok(SlowCart));
+    let server = cluster.node("db").serve_fresh(carts).start().await;
+    let web = cluster.node("web").start().await;
+    cluster.settle().await;
+    for caller in [&server, &web].repeat(3) {
+        let cart = CartClient::new(caller).key("7");
+        tokio::spawn(async move { cart.pay().await });
+    }
+    sleep(SECOND / 2).await;
+    let report = report(&server, "Cart.pay").await;
+    assert_eq!((report.running, report.oldest_running.as_secs()), (1, 2));
+    assert_eq!((report.backlog, report.oldest_waiting.as_secs()), (4, 6));
 }
 
 #[event]

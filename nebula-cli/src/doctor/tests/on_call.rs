@@ -44,7 +44,7 @@ macro_rules! failures {
 
 failures! {
     missing_events_are_noticed: "nothing is published" =>
-        "! changes: steady work no longer arrives: `Changed@search` (0.0/s",
+        "! changes: steady work no longer arrives, or far less often: `Changed@search` (0.0/s",
     stuck_work_points_to_the_lock_that_it_waits_for: "the lock is never released" =>
         "! changes: unhealthy work may wait for the lock `scanner`",
     slow_method_is_compared_with_its_baseline: "slow writes" =>

@@ -6,9 +6,9 @@ use std::any::Any;
 use std::future::poll_fn;
 use std::marker::PhantomData;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context as TaskContext, Poll, ready};
 
 use futures_util::{Stream, StreamExt};
@@ -20,6 +20,7 @@ use super::item::{CALL_ENCODING, write_item};
 use super::item_errors::ItemErrors;
 use crate::context::Context;
 use crate::payload::codec::CallCodec;
+use crate::payload::error_text::{ErrorSummary, summarize_item};
 use crate::payload::shape::ShapeOf;
 
 /// The number of items by which a handler may run ahead of an in-process reader.
@@ -61,6 +62,8 @@ pub(crate) struct HandlerOutput {
     reader: OutputReader,
     sent: Arc<AtomicU64>,
     errors: ItemErrors,
+    /// The first item that is an error, for the record of work.
+    pub(crate) first_error: Arc<OnceLock<ErrorSummary>>,
 }
 
 enum OutputReader {
@@ -106,8 +109,20 @@ impl HandlerOutput {
 
     fn add_to(cx: &mut Context, reader: OutputReader, errors: ItemErrors) -> Arc<AtomicU64> {
         let sent = Arc::default();
-        cx.insert_extension(Self { reader, sent: Arc::clone(&sent), errors });
+        cx.insert_extension(Self {
+            reader,
+            sent: Arc::clone(&sent),
+            errors,
+            first_error: Arc::default(),
+        });
         sent
+    }
+
+    #[inline]
+    fn note_error<S: ShapeOf<R>, R>(&self, item: &mut R) {
+        if S::value(item).is_none() {
+            self.first_error.get_or_init(|| summarize_item::<S, R>(item));
+        }
     }
 
     /// The number of items that the handler has sent.
@@ -133,7 +148,8 @@ pub(crate) async fn send_all<S: ShapeOf<R>, R: Send + 'static>(
                 return;
             }
             let mut stream = pin!(stream);
-            while let Some(item) = stream.next().await {
+            while let Some(mut item) = stream.next().await {
+                output.note_error::<S, R>(&mut item);
                 if sender.send(item).await.is_err() {
                     return;
                 }
@@ -153,13 +169,16 @@ pub(crate) async fn send_all<S: ShapeOf<R>, R: Send + 'static>(
 fn poll_encode<S: ShapeOf<R>, R: 'static>(
     mut stream: std::pin::Pin<&mut impl Stream<Item = R>>,
     encoded: &Mutex<EncodedItems>,
-    HandlerOutput { sent, errors, .. }: &HandlerOutput,
+    output @ HandlerOutput { sent, errors, .. }: &HandlerOutput,
     task: &mut TaskContext<'_>,
 ) -> Poll<()> {
     let mut encoded = encoded.lock();
     let EncodedItems { codec, items, failure, .. } = &mut *encoded;
     while !items.is_full() && failure.is_none() {
-        let Some(item) = ready!(stream.as_mut().poll_next(task)) else { return Poll::Ready(()) };
+        let Some(mut item) = ready!(stream.as_mut().poll_next(task)) else {
+            return Poll::Ready(());
+        };
+        output.note_error::<S, R>(&mut item);
         *failure = write_output::<S, R>(item, *codec, *errors, items).err();
         sent.store(sent.load(Relaxed) + 1, Relaxed);
     }

@@ -125,6 +125,7 @@ impl Series {
         let baseline = Window::sum(&self.baseline);
         let differs = recent.is_slower_than(&baseline)
             || recent.has_more_errors_than(&baseline)
+            || recent.has_more_routine_errors_than(&baseline)
             || recent.has_other_rate_than(&baseline);
         self.deviating_since = differs.then(|| self.deviating_since.unwrap_or(now));
         // An outage never becomes the new normal.

@@ -125,6 +125,19 @@ fn surge_and_slow_rare_work_stay_visible() {
 }
 
 #[test]
+fn slow_tail_drop_and_shift_to_routine_errors_stay_visible() {
+    let changed_to = |load| after(&[(120, HEALTHY), (300, load)]);
+    assert_eq!(changed_to(&[(Succeeded, 12, 5), (Succeeded, 2, 900)]).conditions(), [Slower]);
+    assert!(WorkReport::has_gone_quiet(&[&changed_to(&[(Succeeded, 1, 5)])]));
+    assert!(!WorkReport::has_gone_quiet(&[&changed_to(&[(Succeeded, 4, 5)])]));
+    let misses: Load<'_> = &[(Succeeded, 5, 5), (NotFound, 5, 5)];
+    assert!(
+        changed_to(misses).has_more_routine_errors() && changed_to(misses).conditions().is_empty()
+    );
+    assert!(!after(&[(300, misses)]).has_more_routine_errors());
+}
+
+#[test]
 fn steady_random_work_is_hardly_ever_unhealthy() {
     let mut random = StdRng::seed_from_u64(1);
     for (units, miss_rate, error_rate) in

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use macula::rpc::CallCounts;
 
 use super::WorkMeter;
+use crate::payload::error_text::ErrorSummary;
 use crate::work::logic::outcome::WorkOutcome;
 use crate::work::report::WorkKind;
 use crate::work::running::Unit;
@@ -14,7 +15,7 @@ impl WorkMeter {
     /// Records a call that has not returned `Err`. This is optional for a unary call that succeeds.
     pub(crate) fn finish_call(&self, unit: Unit, outcome: WorkOutcome, error: &dyn fmt::Display) {
         if self.kind() == WorkKind::Stream {
-            return self.finish(unit, outcome, error);
+            return self.finish_stream(unit, outcome, error);
         }
         if !matches!(outcome, WorkOutcome::Succeeded | WorkOutcome::Cancelled) {
             let mut state = self.state.lock();
@@ -24,12 +25,19 @@ impl WorkMeter {
         self.sample(unit, outcome, error);
     }
 
-    /// Records a call that has returned `Err`. `describe` returns its HTTP status and message.
-    pub(crate) fn finish_with_error(
-        &self,
-        unit: Unit,
-        describe: &mut dyn FnMut() -> (Option<u16>, String),
-    ) {
+    fn finish_stream(&self, mut unit: Unit, outcome: WorkOutcome, error: &dyn fmt::Display) {
+        let item_error = unit.details.as_mut().and_then(|details| details.item_error.take());
+        match (item_error.as_ref().and_then(|it| it.get()), outcome) {
+            // A reader often leaves at the first error.
+            (Some((http, message)), WorkOutcome::Succeeded | WorkOutcome::Cancelled) => {
+                self.finish(unit, WorkOutcome::from_error(*http, message), message);
+            }
+            _ => self.finish(unit, outcome, error),
+        }
+    }
+
+    /// Records a call that has returned `Err`.
+    pub(crate) fn finish_with_error(&self, unit: Unit, describe: &mut dyn FnMut() -> ErrorSummary) {
         let mut state = self.state.lock();
         state.served.errors.current += 1;
         if let Some(outcome) = state.served.estimate().filter(|_| !unit.is_recorded()) {

@@ -32,7 +32,8 @@ impl WorkMeter {
     pub(super) fn sample(&self, mut unit: Unit, outcome: WorkOutcome, error: &dyn fmt::Display) {
         let Some(store) = &self.store else { return };
         let now = Instant::now();
-        let elapsed = now.saturating_duration_since(unit.started).saturating_add(unit.queued());
+        let (queued, duration) = unit.times(now);
+        let elapsed = queued.saturating_add(duration.unwrap_or_default());
         let class = SampleClass::new(outcome, elapsed >= self.slow_threshold());
         let is_kept = unit.is_recorded()
             || class != SampleClass::Recorded
@@ -49,8 +50,9 @@ impl WorkMeter {
     }
 
     fn running_sample(&self, unit: &mut Unit, now: Instant) -> WorkSample {
-        let duration = now.saturating_duration_since(unit.started);
-        let start = SystemTime::now().checked_sub(duration.saturating_add(unit.queued()));
+        let (queued, duration) = unit.times(now);
+        let duration = duration.unwrap_or_default();
+        let start = SystemTime::now().checked_sub(duration.saturating_add(queued));
         WorkSample {
             kind: self.kind(),
             name: self.name().to_owned(),
@@ -60,7 +62,7 @@ impl WorkMeter {
             key: unit.key().map(|key| truncated(key, MAX_KEY_BYTES)),
             // An earlier time cannot be serialized.
             start: start.unwrap_or(SystemTime::UNIX_EPOCH).max(SystemTime::UNIX_EPOCH),
-            queued: unit.queued(),
+            queued,
             duration,
             outcome: RUNNING.to_owned(),
             has_failed: false,
