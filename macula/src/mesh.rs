@@ -134,6 +134,12 @@ impl Mesh {
         self.0.core.local.tasks.next_tick(Duration::from_secs(1))
     }
 
+    /// Like [`next_second`](Self::next_second), but only every fifth second on a leaf.
+    #[doc(hidden)]
+    pub fn next_idle_tick(&self) -> Instant {
+        self.0.core.local.next_idle_tick()
+    }
+
     /// Returns the known live nodes and their services, including this node unless it is
     /// [hidden](MeshBuilder::hidden). Lock-free.
     pub fn view(&self) -> Arc<View> {

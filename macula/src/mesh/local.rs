@@ -1,6 +1,9 @@
 //! What every component knows about the node that it belongs to.
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::tasks::Tasks;
 use crate::limits::Limits;
@@ -34,6 +37,11 @@ pub(super) struct LocalNode {
 }
 
 impl LocalNode {
+    /// When periodic work is next due on an idle node. A leaf may run on a battery.
+    pub(super) fn next_idle_tick(&self) -> Instant {
+        self.tasks.next_tick(Duration::from_secs(if self.is_via_hub { 5 } else { 1 }))
+    }
+
     pub(super) fn me(&self) -> Member {
         *self.identity.0.lock()
     }

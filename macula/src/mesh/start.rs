@@ -294,10 +294,8 @@ fn spawn_tasks(inner: &Arc<MeshInner>, inputs: mpsc::Receiver<MembershipInput>) 
     }
     local.tasks.spawn(cluster.clone().publish_changes());
     local.tasks.spawn(inner.supervisor.clone().watch_health());
-    if local.is_hub || local.is_via_hub {
-        local.tasks.spawn(inner.supervisor.clone().watch_attached());
-    }
     if local.is_hub {
+        local.tasks.spawn(inner.supervisor.clone().watch_attached());
         local.tasks.spawn(inner.hub.clone().check_certificates());
     }
     if local.endpoint.tunnels.is_some() {

@@ -37,8 +37,6 @@ use crate::trust::{Certificate, CertificateError, Role, TrustStatus, Utc};
 use crate::util::log_throttle::{LogSubject, LogTopic};
 use crate::wire::{Message, TrustMessage};
 
-/// The interval at which expiry is checked, and at which new proofs of peers are verified.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 const EXPIRY_LOG_INTERVAL: Duration = Duration::from_secs(3600);
 
 impl Mesh {
@@ -165,7 +163,7 @@ impl TrustEnforcer {
                 self.report_own_flaws(certs, &mut logged_flaws);
                 self.report_exclusion(&mut is_excluded);
             }
-            let next_sweep = self.local.tasks.next_tick(SWEEP_INTERVAL);
+            let next_sweep = self.local.next_idle_tick();
             has_changed = timeout_at(next_sweep, changed.changed()).await.is_ok();
         }
     }

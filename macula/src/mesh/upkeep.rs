@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::Connection;
+use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval_at, timeout_at};
 
 use super::components::Core;
@@ -20,8 +21,6 @@ use crate::transport::admission::AdmittedPeer;
 use crate::transport::link::{LaneStream, PeerLink};
 use crate::transport::relay::node_addr::NodeIdPrefix;
 
-/// The interval of the health checks on an idle node.
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of ticks between two checks whether the node has become idle: 1 s.
 const ACTIVE_TICKS: u64 = 20;
 /// The number of ticks between two checks for unused buffers: 200 ms.
@@ -38,6 +37,8 @@ pub(super) struct ConnectionSupervisor {
     sockets: Arc<SocketNegotiator>,
     members: Arc<MemberTracker>,
     enforcer: Arc<TrustEnforcer>,
+    /// On a leaf, makes the attachment check its hub every second again.
+    pub(super) hub_in_use: Notify,
 }
 
 impl ConnectionSupervisor {
@@ -56,6 +57,7 @@ impl ConnectionSupervisor {
             sockets: sockets.clone(),
             members: members.clone(),
             enforcer: enforcer.clone(),
+            hub_in_use: Notify::new(),
         })
     }
 
@@ -141,7 +143,7 @@ impl ConnectionSupervisor {
                     }
                 }
             }
-            match timeout_at(tasks.next_tick(IDLE_INTERVAL), server.activity.wait()).await {
+            match timeout_at(self.local.next_idle_tick(), server.activity.wait()).await {
                 Ok(()) => self.ticked_channels().iter().for_each(|it| it.resume_ticks()),
                 Err(_) => self.check_channels(true),
             }
@@ -152,22 +154,27 @@ impl ConnectionSupervisor {
         self.connections.pool().ticked()
     }
 
-    /// Checks the idle channels between a hub and its leaves, which get no ticks.
+    /// Sweeps the channels of a hub's leaves.
     pub(super) async fn watch_attached(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep_until(self.local.tasks.next_tick(IDLE_INTERVAL)).await;
-            let channels = Vec::from_iter(self.connections.pool().attached().cloned());
+        for round in (0..=u8::MAX).cycle() {
+            tokio::time::sleep_until(self.local.next_idle_tick()).await;
+            let channels = Vec::from_iter(self.connections.pool().attached_shard(round).cloned());
             for channel in channels {
-                if channel.needs_ticks() {
-                    self.connections.pool().wake(&channel.link.peer.id);
-                    self.local.server.activity.set();
-                } else {
-                    channel.link.lane.trim();
-                    if channel.check_health() == PeerHealthChange::Exited {
-                        channel.link.close();
-                    }
-                }
+                self.check_attached(&channel);
                 tokio::task::coop::consume_budget().await;
+            }
+        }
+    }
+
+    /// Checks a channel between a hub and a leaf, which gets ticks only while it needs them.
+    pub(super) fn check_attached(&self, channel: &Channel) {
+        if channel.needs_ticks() {
+            self.connections.pool().wake(&channel.link.peer.id);
+            self.local.server.activity.set();
+        } else {
+            channel.link.lane.trim();
+            if channel.check_health() == PeerHealthChange::Exited {
+                channel.link.close();
             }
         }
     }
@@ -187,6 +194,8 @@ impl ConnectionSupervisor {
                 // The peer is not in this node's view, and is not redialled.
                 if matches!(change, PeerHealthChange::Exited) {
                     channel.link.close();
+                } else if self.local.is_via_hub && change == PeerHealthChange::BecameUnresponsive {
+                    self.hub_in_use.notify_one();
                 }
                 continue;
             }

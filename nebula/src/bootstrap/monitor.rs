@@ -27,6 +27,9 @@ use crate::work::logic::series::WINDOW;
 #[cfg(feature = "metrics")]
 use crate::work::metrics::WorkMetrics;
 
+/// A tick that runs this late does not lengthen the next window.
+const TICK_TOLERANCE: Duration = Duration::from_millis(500);
+
 /// Watches one node as long as it runs.
 pub(super) struct NodeMonitor {
     slots: Arc<ServiceSlots>,
@@ -34,8 +37,8 @@ pub(super) struct NodeMonitor {
     statistics: Arc<CallStatistics>,
     locations: Arc<Locations>,
     work: Arc<WorkLog>,
-    /// The number of samples so far, one per second.
-    ticks: u64,
+    /// When the current window of work began.
+    window_start: Instant,
     #[cfg(feature = "metrics")]
     work_metrics: WorkMetrics,
     /// The services and methods that had an adaptive limit at the last sample.
@@ -64,7 +67,7 @@ impl NodeMonitor {
             statistics,
             locations,
             work,
-            ticks: 0,
+            window_start: Instant::now(),
             #[cfg(feature = "metrics")]
             work_metrics: WorkMetrics::new(node),
             limited_methods: BTreeSet::new(),
@@ -84,10 +87,10 @@ impl NodeMonitor {
     /// Ticks the meters, and closes their window when it is due.
     fn advance_work(&mut self, mesh: &Mesh, history: &ServedCallHistory) {
         self.work.meters().iter().for_each(|meter| meter.tick());
-        self.ticks += 1;
-        if !self.ticks.is_multiple_of(WINDOW.as_secs()) {
+        if self.window_start.elapsed() < WINDOW - TICK_TOLERANCE {
             return;
         }
+        self.window_start = Instant::now();
         for calls in history.totals(mesh) {
             if calls.counts.ended + calls.counts.refused > 0
                 && !is_internal_service(&calls.service)
@@ -183,6 +186,16 @@ impl ClusterObserver for NodeMonitor {
             self.methods.set_served(history.totals(mesh));
         }
         self.advance_work(mesh, history);
+    }
+
+    fn schedule_sample(&mut self, mesh: &Mesh) -> Instant {
+        // Only the routing of a leaf's own calls needs a tick in every second.
+        if !mesh.is_via_hub() || !self.locations.is_empty() {
+            return mesh.next_second();
+        }
+        let due = mesh.next_idle_tick();
+        self.routers.expect_tick(due);
+        due
     }
 
     fn on_refresh(&mut self, mesh: &Mesh, nodes: Nodes) {

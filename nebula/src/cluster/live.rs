@@ -249,6 +249,9 @@ pub(crate) trait ClusterObserver {
     /// before the sample is shared.
     fn on_sample(&mut self, mesh: &Mesh, served: &ServedCallHistory, sample: &mut Runtime);
 
+    /// Returns the time of the next sample, which is the next second except on an idle leaf.
+    fn schedule_sample(&mut self, mesh: &Mesh) -> Instant;
+
     /// Called with each new snapshot.
     fn on_refresh(&mut self, mesh: &Mesh, nodes: Nodes);
 }
@@ -270,27 +273,27 @@ pub(crate) async fn run_refresh_loop(
     let mut publishing = std::pin::pin!(live.gauges.publish(&mesh));
     loop {
         tokio::select! {
-            () = &mut publishing => return,
-            result = changed.changed() => {
-                if result.is_err() {
-                    return;
+                    () = &mut publishing => return,
+                    result = changed.changed() => {
+                        if result.is_err() {
+                            return;
+                        }
+                    }
+                    () = tokio::time::sleep_until(sample_at) => {
+                        let serving = u32::try_from(mesh.serving()).unwrap_or(u32::MAX);
+                        let mut sample = sampler.as_mut().map(|it| it.sample(serving, 0)).unwrap_or_default();
+                        observer.flush_calls(&live.served_calls);
+                        calls.add_to(&mut sample, &mesh, &live.served_calls);
+                        observer.on_sample(&mesh, &live.served_calls, &mut sample);
+        sample_at = observer.schedule_sample(&mesh);
+                        if mesh.share_fact(sample.encode().into()).is_err() {
+                            tracing::error!(
+                                target: "nebula::cluster::live",
+                                "cannot share the resource usage sample: it is too large"
+                            );
+                        }
+                    }
                 }
-            }
-            () = tokio::time::sleep_until(sample_at) => {
-                sample_at = mesh.next_second();
-                let serving = u32::try_from(mesh.serving()).unwrap_or(u32::MAX);
-                let mut sample = sampler.as_mut().map(|it| it.sample(serving, 0)).unwrap_or_default();
-                observer.flush_calls(&live.served_calls);
-                calls.add_to(&mut sample, &mesh, &live.served_calls);
-                observer.on_sample(&mesh, &live.served_calls, &mut sample);
-                if mesh.share_fact(sample.encode().into()).is_err() {
-                    tracing::error!(
-                        target: "nebula::cluster::live",
-                        "cannot share the resource usage sample: it is too large"
-                    );
-                }
-            }
-        }
         live.refresh(&mesh, &callers);
         live.check_contracts(&mesh, &contracts);
         observer.on_refresh(&mesh, live.nodes());

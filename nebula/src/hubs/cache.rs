@@ -52,6 +52,10 @@ impl Locations {
         entry.get_or_init(|| look_up).await.clone()
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries.lock().iter().next().is_none()
+    }
+
     /// Call every second. Evicts expired entries, and returns the nodes that calls choose among.
     pub(crate) fn expire(&self) -> BTreeSet<NodeId> {
         let mut entries = self.entries.lock();

@@ -1,6 +1,5 @@
 //! The result of a lookup, in the form that calls use.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -24,7 +23,8 @@ const MEMBERS_TTL: Duration = Duration::from_secs(30);
 pub(crate) struct Located {
     /// Sorted by name.
     pub(crate) nodes: Arc<[NodeRef]>,
-    locations: BTreeMap<NodeId, Location>,
+    /// Sorted by id.
+    locations: Box<[Location]>,
     /// The listing, without its nodes.
     pub(crate) summary: Listing,
     pub(crate) address: Address,
@@ -45,25 +45,23 @@ pub(crate) struct Location {
 impl Located {
     pub(crate) fn new(lookup: &Lookup, mut listing: Listing) -> Self {
         let mut nodes = Vec::with_capacity(listing.nodes.len());
-        let locations =
-            BTreeMap::from_iter(std::mem::take(&mut listing.nodes).into_iter().map(|it| {
+        let mut locations: Box<[_]> =
+            Box::from_iter(std::mem::take(&mut listing.nodes).into_iter().map(|it| {
                 let name = Arc::<str>::from(it.name);
                 nodes.push(NodeRef { id: it.id, name: Arc::clone(&name) });
                 let recipient =
                     Recipient { node: it.id, name, hub: it.hub, clock: NodeClock::new(it.clock) };
-                (
-                    it.id,
-                    Location {
-                        recipient,
-                        signature: it.signature,
-                        types: it.types,
-                        round_trip: it.round_trip,
-                    },
-                )
+                Location {
+                    recipient,
+                    signature: it.signature,
+                    types: it.types,
+                    round_trip: it.round_trip,
+                }
             }));
+        locations.sort_unstable_by_key(|it| it.recipient.node);
         let is_settled = || {
             listing.missing.iter().all(|it| !listing.reasons.contains_key(it))
-                && locations.values().all(|it| it.round_trip.is_some())
+                && locations.iter().all(|it| it.round_trip.is_some())
         };
         let ttl = match lookup.kind {
             _ if nodes.is_empty() || lookup.pings => Duration::ZERO,
@@ -89,7 +87,7 @@ impl Located {
     }
 
     pub(crate) fn get(&self, node: &NodeId) -> Option<&Location> {
-        self.locations.get(node)
+        self.locations.get(self.locations.binary_search_by_key(node, |it| it.recipient.node).ok()?)
     }
 
     /// Makes the next call look its nodes up again.

@@ -151,7 +151,7 @@ impl Listing {
     pub(crate) fn remove_duplicates(&mut self) {
         self.nodes.sort_unstable_by_key(|node| (node.id, node.age));
         self.nodes.dedup_by_key(|node| node.id);
-        self.nodes.sort_by(|a, b| (&a.name, a.age).cmp(&(&b.name, b.age)));
+        self.nodes.sort_unstable_by(|a, b| (&a.name, a.age, a.id).cmp(&(&b.name, b.age, b.id)));
         self.nodes.dedup_by(|older, newer| older.name == newer.name && older.idle_time > newer.age);
     }
 }

@@ -33,7 +33,11 @@ impl PauseDetector {
         if self.millis(now) > self.running_until_ms.load(Relaxed) {
             self.running_since_ms.store(self.millis(now + RECOVERY_PERIOD), Relaxed);
         }
-        self.running_until_ms.store(self.millis(now + MAX_GAP), Release);
+        self.expect_tick(now);
+    }
+
+    pub(super) fn expect_tick(&self, due: Instant) {
+        self.running_until_ms.store(self.millis(due + MAX_GAP), Release);
     }
 
     /// Whether `time` is outside that period.

@@ -111,6 +111,11 @@ impl Routers {
         Arc::clone(self.services.lock().entry(method_id(name, "")).or_insert_with(new))
     }
 
+    /// Announces a longer gap than a second before the next tick, which is then no pause.
+    pub(crate) fn expect_tick(&self, due: Instant) {
+        self.pauses.expect_tick(due);
+    }
+
     /// Call every second. Forgets old failures, departed nodes and unused routers.
     pub(crate) fn tick(&self, now: Instant, is_member: impl Fn(&NodeId) -> bool) {
         self.pauses.tick(now);

@@ -151,14 +151,28 @@ async fn leaf_in_use_replaces_a_dead_flow_within_three_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn attachments_change_no_record() {
+async fn attachments_change_no_record_and_cause_no_gossip() {
     let mut fleet = Fleet::new(1);
     let (web, _) = fleet.start(2, 0).await;
+    let members = [&fleet.hubs[..], std::slice::from_ref(&web)].concat();
+    let gossip = || {
+        let traffic = members.iter().map(|node| node.mesh().traffic());
+        traffic.map(|it| it.membership.bytes + it.directory.bytes).sum::<u64>()
+    };
+    sleep(60 * SECOND).await;
+    let before = gossip();
+    sleep(120 * SECOND).await;
+    let idle = gossip() - before;
+
     let views = web.mesh().watch_view();
-    for _ in 0..50 {
-        fleet.add_leaf().await;
-        sleep(ms(20)).await;
+    let end = sleep(120 * SECOND);
+    for _ in 0..by_profile(50, 50, 6000) {
+        tokio::join!(fleet.add_leaf(), sleep(ms(20)));
     }
+    end.await;
+    let busy = gossip() - before - idle;
+    println!("{busy} B of gossip, and {idle} B when idle");
+    assert!(busy <= idle + idle / 20);
     assert!(!views.has_changed().unwrap());
 }
 

@@ -3,12 +3,14 @@
 //! A move is make-before-break. Both hubs list the leaf for a while, so that a caller which asks
 //! them one after the other cannot miss it.
 
+mod keep_alive;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::heartbeat::Arrivals;
 use super::{HUB, notify};
@@ -33,11 +35,6 @@ use crate::wire::{FleetMessage, Message, TrustMessage};
 const MOVE_OVERLAP: Duration = Duration::from_secs(2);
 /// How long a former hub may stall before the replies that it has yet to read are given up.
 const FORMER_HUB_TIMEOUT: Duration = Duration::from_secs(10);
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Keeps the mappings of most NATs alive.
-const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(20);
-/// How long a hub may take to answer a heartbeat, on top of four round trips.
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The leaves of a lost hub reconnect at random times within this period.
 const RECONNECT_SPREAD: Duration = Duration::from_millis(500);
 
@@ -176,7 +173,7 @@ impl Attachment {
         };
         match result {
             Ok(()) if self.offer() != offer => self.publisher.leaf_changed.notify_one(),
-            Ok(()) => {}
+            Ok(()) => self.supervisor.hub_in_use.notify_one(),
             Err(_) => channel.link.close(),
         }
         result
@@ -219,54 +216,6 @@ impl Attachment {
             }
         }
         offer
-    }
-
-    /// Sends heartbeats and changed offers, and notices a hub that stops answering.
-    pub(in crate::mesh) async fn keep_alive(self: Arc<Self>) {
-        let mut sent_at = Instant::now();
-        let mut unresponsive_since = None;
-        let mut due: Option<Instant> = None;
-        loop {
-            let tick = self.local.tasks.next_tick(CHECK_INTERVAL);
-            let has_changed = tokio::select! {
-                () = self.publisher.leaf_changed.notified() => true,
-                () = sleep_until(due.take().map_or(tick, |due| due.min(tick))) => false,
-            };
-            let attached = {
-                let state = self.state.borrow();
-                state.channel.clone().zip(state.confirmed)
-            };
-            let Some((channel, (confirmed_at, _, idle_timeout))) = attached else { continue };
-            if has_changed {
-                notify(&channel, FleetMessage::Offer(self.offer().encode()));
-            }
-            let now = Instant::now();
-            let interval = (idle_timeout.min(self.local.limits.idle_timeout) * 2 / 3)
-                .min(MAX_HEARTBEAT_INTERVAL);
-            let next_heartbeat = if confirmed_at < sent_at {
-                sent_at + interval
-            } else {
-                self.arrivals.lock().next_heartbeat(sent_at, interval)
-            };
-            if next_heartbeat <= now {
-                notify(&channel, FleetMessage::Heartbeat { clock: self.clock() });
-                sent_at = now;
-            }
-            let max_wait = HEARTBEAT_TIMEOUT + 4 * channel.link.last_round_trip();
-            let is_pending = confirmed_at < sent_at;
-            due = Some(if is_pending { sent_at + max_wait } else { next_heartbeat })
-                .filter(|it| *it > now);
-            let is_overdue =
-                is_pending && (now - sent_at).min(channel.link.time_since_received()) >= max_wait;
-            // A later check must agree, so that a short stall of the hub starts no reconnect storm.
-            unresponsive_since =
-                channel.is_unresponsive().then(|| unresponsive_since.unwrap_or(now));
-            let is_unresponsive =
-                is_overdue || unresponsive_since.is_some_and(|it| now - it > CHECK_INTERVAL / 2);
-            self.change_if_current(&channel, |state| {
-                std::mem::replace(&mut state.is_unresponsive, is_unresponsive) != is_unresponsive
-            });
-        }
     }
 
     /// `change` returns whether the search for a hub must be woken.
@@ -381,6 +330,7 @@ impl ControlMessageHandler for Arc<Attachment> {
 
     fn note_request(&self, now: Instant) {
         self.arrivals.lock().record(now);
+        self.supervisor.hub_in_use.notify_one();
     }
 
     fn datagram(&self, _: &Arc<Channel>, _: Bytes) {}

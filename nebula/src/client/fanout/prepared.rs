@@ -1,6 +1,5 @@
 //! The requests of a multicast call, from which it starts one attempt on each target.
 
-use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -260,21 +259,44 @@ impl Request {
                 AttemptDeadline::Remote(plan.time_budget.deadline(), extension)
             }
         };
-        let result = run_attempt(index, attempt, new_reply_payload(), plan).boxed();
+        let result =
+            PendingReply { index, attempt, payload: Some(new_reply_payload()), plan }.boxed();
         Ok((TargetAttempt { index, bytes: args.retained_bytes(), result }, deadline))
     }
 }
 
-/// Counts an attempt that is dropped because its call has timed out.
-struct TimeoutGuard<'p> {
+/// Runs the attempt on the target with this index. An `async fn` would be twice as large.
+struct PendingReply {
+    index: usize,
     attempt: RunningAttempt,
-    plan: &'p CallPlan,
-    is_finished: bool,
+    /// Receives the reply. `None` once the attempt has finished.
+    payload: Option<Box<dyn CallPayload>>,
+    plan: Arc<CallPlan>,
 }
 
-impl Drop for TimeoutGuard<'_> {
+impl Future for PendingReply {
+    type Output = FanoutAttemptResult;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let Self { index, attempt, payload, plan } = self.get_mut();
+        let Some(mut reply) = payload.take() else { return Poll::Pending };
+        let Poll::Ready(result) = attempt.poll(plan, &mut *reply, cx) else {
+            *payload = Some(reply);
+            return Poll::Pending;
+        };
+        let result = result.map(|headers| (reply, headers)).map_err(|failed| {
+            plan.recorder().inspect(|recorder| recorder.unanswered(&failed.attempt));
+            let log = AttemptLog::default().via_hub(plan.via_hubs.is_some());
+            failed.into_call_error(&plan.method, log)
+        });
+        Poll::Ready((*index, result))
+    }
+}
+
+impl Drop for PendingReply {
+    /// Counts an attempt that is dropped because its call has timed out.
     fn drop(&mut self) {
-        if !self.is_finished
+        if self.payload.is_some()
             && self.plan.remaining().is_zero()
             && let Some(recorder) = self.plan.recorder()
         {
@@ -283,25 +305,4 @@ impl Drop for TimeoutGuard<'_> {
             recorder.unanswered(&attempt);
         }
     }
-}
-
-/// Runs the attempt on the target with this index. Its reply is stored in `reply_payload`.
-async fn run_attempt(
-    index: usize,
-    attempt: RunningAttempt,
-    mut reply_payload: Box<dyn CallPayload>,
-    plan: Arc<CallPlan>,
-) -> FanoutAttemptResult {
-    let mut guard = TimeoutGuard { attempt, plan: &plan, is_finished: false };
-    let result = poll_fn(|cx| guard.attempt.poll(&plan, &mut *reply_payload, cx)).await;
-    guard.is_finished = true;
-    let result = match result {
-        Ok(headers) => Ok((reply_payload, headers)),
-        Err(failed) => {
-            plan.recorder().inspect(|recorder| recorder.unanswered(&failed.attempt));
-            let log = AttemptLog::default().via_hub(plan.via_hubs.is_some());
-            Err(failed.into_call_error(&plan.method, log))
-        }
-    };
-    (index, result)
 }

@@ -229,7 +229,7 @@ impl<T, E> FanoutMachine<T, E> {
                 entries.push((index, Entry { node, result, elapsed }));
             }
         }
-        entries.sort_by_key(|(index, _)| *index);
+        entries.sort_unstable_by_key(|(index, _)| *index);
         let entries = entries.into_iter().map(|(_, entry)| entry).collect();
         let mut replies = Replies::new(entries, tally);
         replies.coverage = self.coverage;
