@@ -144,13 +144,19 @@ impl ExportedService {
     ) -> Result<Handled, HandlerError> {
         // The service may have been closed or replaced after this call was admitted.
         let served = self.accepting_service().ok_or(HandlerError::Draining)?;
-        match call.headers.get(HEADER) {
-            Some(SAMPLES) => return Ok(Handled::Done(self.reply_samples(call.method))),
-            Some(DESCRIBE) => return Ok(schedule_first_poll(description(&served), waker)),
-            _ => {}
-        }
-        let encoding = self.encoding(&mut call, key)?;
         let method_index = self.indices.get(call.method).copied().unwrap_or(u16::MAX);
+        if let Some(request @ (SAMPLES | DESCRIBE)) = call.headers.get(HEADER) {
+            served.meter(method_index).ignore_reply();
+            return Ok(match request {
+                SAMPLES => Handled::Done(self.reply_samples(call.method)),
+                _ => schedule_first_poll(description(&served), waker),
+            });
+        }
+        let encoding = self.encoding(&mut call, key).inspect_err(|error| {
+            if matches!(error, HandlerError::Malformed(reason) if reason == TYPES_MISMATCH) {
+                served.meter(method_index).ignore_rejection();
+            }
+        })?;
         let method = served.info().at(method_index);
         if let Some(method) =
             method.filter(|method| method.has_streams() && encoding.codec().is_json())

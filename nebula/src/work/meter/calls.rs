@@ -56,6 +56,18 @@ impl WorkMeter {
         self.sample(unit, outcome, &message);
     }
 
+    /// Excludes a reply that only describes the method, and would look like a success.
+    #[cold]
+    pub(crate) fn ignore_reply(&self) {
+        self.state.lock().served.errors.current += 1;
+    }
+
+    /// Excludes a rejection that only makes the caller choose another encoding.
+    #[cold]
+    pub(crate) fn ignore_rejection(&self) {
+        self.state.lock().served.failures.current += 1;
+    }
+
     /// Adds the calls that the method's counters have gained.
     pub(crate) fn set_call_totals(&self, totals: CallCounts) {
         let state = &mut *self.state.lock();

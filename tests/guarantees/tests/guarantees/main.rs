@@ -14,6 +14,7 @@ mod paths;
 mod report;
 mod scenario;
 mod tiers;
+mod work_record;
 mod workload;
 mod world;
 

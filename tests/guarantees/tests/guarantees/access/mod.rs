@@ -47,18 +47,28 @@ fn node_without_grants_achieves_nothing_on_any_path() {
     }
 }
 
-async fn check_path(cluster: Cluster, path: &'static Path) {
+/// Starts the wanted operations of the path, except the one that never leaves its process.
+pub(crate) async fn start_operations(
+    cluster: Cluster,
+    path: &'static Path,
+    is_wanted: fn(&&Operation) -> bool,
+) -> Arc<World> {
     cluster.everywhere().delay(ms(1));
     let applies = |operation: &&Operation| {
         let cells = format!("{}/{}/*", operation.name, path.name);
-        // A private service never leaves its process.
         operation.name != "private" && Cell::applicable().iter().any(|it| it.matches(&cells))
     };
-    let workloads = Vec::from_iter(OPERATIONS.iter().filter(applies).map(Workload::new));
+    let workloads =
+        Vec::from_iter(OPERATIONS.iter().filter(is_wanted).filter(applies).map(Workload::new));
     let world = World::start(cluster, path, workloads).await;
     for caller in world.callers() {
         (path.prepare)(caller).await;
     }
+    world
+}
+
+async fn check_path(cluster: Cluster, path: &'static Path) {
+    let world = start_operations(cluster, path, |_| true).await;
 
     let impostor = |realm: &str, node: &str| match provider_id(node) {
         Some(IMPOSTOR) => grant_all(realm, node),
