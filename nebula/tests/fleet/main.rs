@@ -5,5 +5,6 @@ mod churn;
 mod events;
 mod fixture;
 mod multicast;
+mod scale;
 mod token;
 mod trust;

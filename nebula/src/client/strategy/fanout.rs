@@ -76,19 +76,21 @@ impl<T, E> FanoutMachine<T, E> {
     /// for each cluster.
     fn new(mut targets: Vec<NodeRef>, required: Option<usize>) -> Self {
         // Providers are usually sorted, which proves them distinct.
-        if !targets.is_sorted_by(|a, b| a.id < b.id) {
+        if !targets.is_sorted_by(|a, b| a.id < b.id)
+            && !targets.is_sorted_by(|a, b| a.name < b.name)
+        {
             let mut seen = std::collections::BTreeSet::new();
             targets.retain(|node| seen.insert(node.clone()));
         }
         Self {
             answered: vec![false; targets.len()],
             outstanding: targets.len(),
+            non_votes: Vec::with_capacity(if required.is_none() { targets.len() } else { 0 }),
             targets,
             required,
             sets: Vec::new(),
             coverage: Coverage::default(),
             successes: Vec::new(),
-            non_votes: Vec::new(),
             reply_headers: ReplyHeadersByNode::default(),
             decision: None,
             is_expired: false,
