@@ -2,9 +2,10 @@
 
 use futures_util::FutureExt as _;
 use nebula::Node;
+use tokio::time::Instant;
 
 use super::{Operation, calls};
-use crate::history::{Contract, Failure, Outcome};
+use crate::history::{Contract, Failure, Outcome, TIMEOUT};
 use crate::workload::{Caller, Provider, Ticket};
 
 /// Every provider publishes all keys, which have different owners and orders of providers.
@@ -24,6 +25,7 @@ async fn serve(node: Node, provider: Provider) {
 
 async fn call(caller: Caller, ticket: Ticket) -> Outcome {
     let key = (ticket.request().unwrap_or(0) % KEYS).to_string();
+    let began = Instant::now();
     let providers = match caller.node.dht().lookup(&key).await {
         Ok(providers) => providers,
         Err(error) => {
@@ -32,6 +34,8 @@ async fn call(caller: Caller, ticket: Ticket) -> Outcome {
         }
     };
     let client = calls::client(&caller);
-    let read = client.read(ticket).among(&providers).failover_if(Result::is_err);
+    // The lookup and the call each have a timeout, but are one request.
+    let remaining = TIMEOUT.saturating_sub(began.elapsed());
+    let read = client.read(ticket).timeout(remaining).among(&providers).failover_if(Result::is_err);
     read.await.map_or_else(Outcome::from, Outcome::replied)
 }
