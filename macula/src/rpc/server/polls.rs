@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use self::preemption::run_queue_delay;
 use self::threads::{BlockingThread, is_multi_threaded};
 use crate::rpc::{CallControl, Method, Service};
+use crate::sync::Mutex;
 
 /// The longest poll that does not count as blocking its thread.
 pub(super) const BLOCKING_THRESHOLD: Duration = Duration::from_millis(1);
@@ -33,6 +34,9 @@ const PENALTY_CALLS_PER_BLOCKED_MS: u32 = 8;
 const MAX_TREATED_AS_BLOCKING: u32 = 256;
 /// A shorter poll may have been slow only because its thread was preempted.
 const MAX_PREEMPTION: Duration = Duration::from_millis(50);
+/// How long shorter polls must block in total, each within this gap of the previous one.
+const MIN_SUSTAINED_BLOCKING: Duration = Duration::from_millis(20);
+const MAX_BLOCKING_GAP: Duration = Duration::from_millis(500);
 /// The shortest poll that is logged. After about this long, callers start checking whether the node
 /// is responsive.
 const LOG_THRESHOLD: Duration = Duration::from_millis(200);
@@ -42,9 +46,11 @@ const LOG_THRESHOLD: Duration = Duration::from_millis(200);
 pub(crate) struct BlockingHistory {
     /// The number of upcoming calls to treat as blocking.
     blocking_calls_left: AtomicU32,
-    /// Whether preemption cannot explain the polls behind that count. Only then do other tasks move
-    /// to another thread, whose allocator arena grows as large as the first one's.
+    /// Whether the polls behind that count have really blocked, and for long. Only then do other
+    /// tasks move to another thread, whose allocator arena grows as large as the first one's.
     is_confirmed: AtomicBool,
+    /// The time of the last poll that is known to have blocked, and the total of its series.
+    sustained: Mutex<Option<(Instant, Duration)>>,
     /// The longest poll that was logged, in milliseconds.
     longest_logged_ms: AtomicU64,
     /// The longest poll that stalled other calls since the last reset, in milliseconds.
@@ -69,6 +75,15 @@ impl BlockingHistory {
 
     fn may_block(&self) -> bool {
         self.blocking_calls_left.load(Relaxed) > 0
+    }
+
+    /// Adds a time that excludes preemption.
+    fn add_blocked_time(&self, blocked: Duration, now: Instant) {
+        let mut sustained = self.sustained.lock();
+        let earlier = sustained.filter(|(at, _)| now < *at + blocked + MAX_BLOCKING_GAP);
+        let total = earlier.map_or(blocked, |(_, total)| total + blocked);
+        *sustained = Some((now, total));
+        self.is_confirmed.fetch_or(total >= MIN_SUSTAINED_BLOCKING, Relaxed);
     }
 
     /// Records the duration of a poll. Returns whether to log it: a poll is logged if it took at
@@ -159,7 +174,7 @@ impl TimedCall {
             let blocked = took.saturating_sub(preempted.unwrap_or_default());
             record_poll(&self.service, method, blocked, should_offload);
             if let Some(method) = suspect.filter(|_| blocked > BLOCKING_THRESHOLD) {
-                method.polls.is_confirmed.store(true, Relaxed);
+                method.polls.add_blocked_time(blocked, Instant::now());
             }
         }
         (polled, took)
@@ -247,6 +262,18 @@ mod tests {
         let logged = long.map(|took| polls.record(took));
         assert_eq!(logged, [false, true, false, false, true, false, true, false]);
         assert!(polls.record(Duration::MAX));
+    }
+
+    #[test]
+    fn short_polls_are_confirmed_only_if_they_are_frequent() {
+        for (gap, is_confirmed) in [(MAX_BLOCKING_GAP / 2, true), (MAX_BLOCKING_GAP * 2, false)] {
+            let polls = BlockingHistory::default();
+            let start = Instant::now();
+            (0..10).for_each(|call| {
+                polls.add_blocked_time(2 * BLOCKING_THRESHOLD, start + call * gap)
+            });
+            assert_eq!(polls.is_confirmed.load(Relaxed), is_confirmed);
+        }
     }
 
     struct Idle {
