@@ -26,7 +26,7 @@ use crate::wire::FleetMessage;
 /// The tag that makes a member a hub, and the name of its service.
 pub const HUB: &str = "nebula.hub";
 /// The wire id of the method that forwards one call.
-pub const FORWARD: u64 = method_id(HUB, "forward");
+pub const FORWARD: u64 = crate::rpc::signed::FORWARD;
 /// The wire id of the method that forwards a call to many leaves.
 pub const MULTICAST: u64 = method_id(HUB, "multicast");
 

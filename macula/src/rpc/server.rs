@@ -218,7 +218,13 @@ impl Channel {
         if remaining.is_zero() {
             return reject(ReplyStatus::Expired);
         }
-        if !method.gate.admits_peer(self.running.count(), server.limits.max_calls_per_peer) {
+        let max_calls = server.limits.max_calls_per_peer;
+        // The gate of a hub or bridge counts the calls of many methods.
+        let is_light = || {
+            service.handler.passes_calls_on()
+                && self.running.is_lightly_used((method.id, key), max_calls)
+        };
+        if !method.gate.admits_peer(self.running.count(), max_calls) && !is_light() {
             return reject(ReplyStatus::Overloaded { retry_after: PEER_LIMIT_RETRY_AFTER });
         }
         if let Some(error) = rejection(service, method_index) {

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::replay::MAX_VALIDITY;
 use self::replay::ReplayCache;
-use super::{HandlerError, Headers};
+use super::{HandlerError, Headers, Request};
 use crate::directory::MAX_NODE_NAME_BYTES;
 use crate::identity::NodeId;
 use crate::sync::Mutex;
@@ -33,6 +33,7 @@ use crate::wire::signed_call::{Claims, Seal, Ticket, split};
 
 /// The wire id of a request that carries a signed call. An empty request asks for the clock.
 pub(crate) const DELIVER: u64 = method_id("nebula.hub", "deliver");
+pub(crate) const FORWARD: u64 = method_id("nebula.hub", "forward");
 const MAX_CACHED_CERTIFICATES: usize = 4096;
 
 /// A node's monotonic clock in milliseconds, or another node's estimate of it. It starts at a
@@ -194,6 +195,14 @@ impl CallVerifier {
         };
         policy.recheck(&certificate, &trust.revocations.lock(), trust.now())?;
         Ok(certificate)
+    }
+}
+
+/// What shares a limit of calls. The key of a request with a signed call is the id of its method.
+pub(super) fn limit_group(request: &Request) -> u64 {
+    match request.method {
+        outer @ (DELIVER | FORWARD) => outer ^ u64::from_le_bytes(request.key),
+        method => method,
     }
 }
 

@@ -74,7 +74,7 @@ async fn register_streaming(
         return Err(RpcError::RequestTooLarge { limit });
     }
     let channel = ready_channel(connector, node, request.request.term, request.body_len()).await?;
-    let method = request.request.method;
+    let method = super::signed::limit_group(&request.request);
     if channel.link.items.is_full(method) {
         return Err(RpcError::Overloaded { retry_after: STREAM_LIMIT_RETRY_AFTER });
     }

@@ -201,7 +201,7 @@ impl Hub {
         };
         tokio::select! {
             biased;
-            result = self.forwarder.forward(call, [0; 8], &hop) => result,
+            result = self.forwarder.forward(call, next.key, &hop) => result,
             error = until_denied, if has_streams => Err(error),
         }
     }

@@ -162,3 +162,28 @@ async fn named_leaf_is_looked_up_only_at_its_hub() {
     fleet.add_leaf().await;
     till.name().on(node("till-6")).no_wait().await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn hung_method_leaves_slots_at_the_hub_for_other_methods() {
+    let mut fleet = Fleet::new(1);
+    fleet.add_hub(|hub| hub.limits(limits(|it| it.max_calls_per_peer = 64))).await;
+    let (_, till) = fleet.start(0, 1).await;
+    for till in vec![till.clone(); 70] {
+        tokio::spawn(async move { till.run(60 * SECOND).await });
+    }
+    sleep(2 * SECOND).await;
+    assert_error(till.run(ms(0)).await, "overloaded");
+    assert_eq!(till.name().await.unwrap(), "till-0");
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_of_one_method_leave_slots_for_other_methods() {
+    let mut fleet = Fleet::new(1);
+    let (_, till) = fleet.start(1, 1).await;
+    let mut streams = Vec::new();
+    for _ in 0..512 {
+        streams.push(till.silence().await.unwrap());
+    }
+    assert_error(till.silence().await, "overloaded");
+    assert!(till.ticks().await.is_ok());
+}

@@ -28,6 +28,8 @@ pub(crate) trait Till {
     async fn caller(&self, cx: &Context) -> String;
     #[api]
     async fn ticks(&self) -> impl Stream<Item = u32>;
+    #[api]
+    async fn silence(&self) -> impl Stream<Item = u32>;
 }
 
 #[service(global)]
@@ -77,6 +79,10 @@ impl Till for Device {
 
     async fn caller(&self, cx: &Context) -> String {
         describe_caller(cx)
+    }
+
+    async fn silence(&self) -> impl Stream<Item = u32> {
+        futures_util::stream::pending()
     }
 
     async fn ticks(&self) -> impl Stream<Item = u32> {

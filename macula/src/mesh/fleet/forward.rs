@@ -22,6 +22,8 @@ pub struct NextHop {
     pub node: NodeId,
     /// The wire id of the request.
     pub method: u64,
+    /// The key of the request.
+    pub key: [u8; 8],
     /// The body of the request.
     pub body: Bytes,
 }
@@ -38,18 +40,19 @@ impl Mesh {
         let (_, payload) = split::<Seal>(&delivery).map_err(malformed)?;
         let (claims, _) = Claims::read(&payload).map_err(malformed)?;
         self.check_sender(sender, &claims)?;
+        let key = claims.method_id.to_le_bytes();
         if hub == self.id() {
             self.check_leaf(&node, &claims)?;
-            return Ok(NextHop { node, method: DELIVER, body: delivery });
+            return Ok(NextHop { node, method: DELIVER, key, body: delivery });
         }
         // Only a caller's own hub forwards to another member, so no call can loop.
         let record = self.0.core.cluster.record(&hub).filter(|_| claims.caller == sender);
         let record = record.ok_or(HandlerError::Draining)?;
         if node != hub && is_hub(&record) {
-            return Ok(NextHop { node: hub, method: FORWARD, body: body.clone() });
+            return Ok(NextHop { node: hub, method: FORWARD, key, body: body.clone() });
         }
         self.check_provider(&record, &claims)?;
-        Ok(NextHop { node: hub, method: DELIVER, body: delivery })
+        Ok(NextHop { node: hub, method: DELIVER, key, body: delivery })
     }
 
     /// Whether a connected node has only the rights of a leaf.

@@ -6,10 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::FORWARD;
 use crate::identity::NodeId;
 use crate::mesh::Mesh;
-use crate::rpc::signed::{DELIVER, MAX_VALIDITY, NodeClock};
+use crate::rpc::signed::{DELIVER, FORWARD, MAX_VALIDITY, NodeClock};
 use crate::rpc::{DeadlineBudget, Headers, Request, RpcError};
 use crate::wire::signed_call::{Claims, Destination, Seal, Ticket, encode};
 use crate::wire::total_len;
@@ -60,6 +59,7 @@ impl Mesh {
         let expires = request.term.deadline().min(Instant::now() + MAX_TRANSIT_TIME + transfer);
         let seal = self.seal(&hash, [to], expires);
         let next_hop = if to.hub == self.id() { to.node } else { self.hub().unwrap_or(to.hub) };
+        request.key = request.method.to_le_bytes();
         (request.method, request.body) = if next_hop == to.node {
             (DELIVER, encode(&seal))
         } else {

@@ -13,6 +13,9 @@ use crate::transport::link::ProtocolViolation;
 /// cancelled concurrently. Its request would then run as if it had not been cancelled.
 const MAX_EARLY_CANCELLATIONS: usize = 1024;
 
+/// The wire id and the key of a request.
+type CalledMethod = (u64, [u8; 8]);
+
 /// The running and queued requests of a peer. Each can be cancelled, from its admission until its
 /// reply has been sent.
 #[derive(Debug, Default)]
@@ -27,7 +30,7 @@ pub(in crate::rpc) struct IncomingCalls {
 #[derive(Debug, Default)]
 struct Cancellations {
     /// The methods and controls of requests that did not complete on their first poll.
-    running: BTreeMap<u64, (u64, CallControl)>,
+    running: BTreeMap<u64, (CalledMethod, CallControl)>,
     /// The most recent requests that were cancelled before they arrived: a cancellation is small
     /// and may overtake its request.
     early: VecDeque<u64>,
@@ -63,7 +66,7 @@ impl IncomingCalls {
     pub(in crate::rpc) fn begin(
         &self,
         id: u64,
-        method: u64,
+        method: CalledMethod,
         control: CallControl,
     ) -> Result<(), ProtocolViolation> {
         match self.register(id, method, control) {
@@ -76,14 +79,28 @@ impl IncomingCalls {
     }
 
     /// Registers a request whose reply is being sent, so that it can still be cancelled.
-    pub(in crate::rpc) fn register_reply(&self, id: u64, method: u64, control: CallControl) {
+    pub(in crate::rpc) fn register_reply(
+        &self,
+        id: u64,
+        method: CalledMethod,
+        control: CallControl,
+    ) {
         drop(self.register(id, method, control));
     }
 
     /// The methods and controls of the requests that have opened a stream.
     pub(super) fn streams(&self) -> Vec<(u64, CallControl)> {
         let cancellations = self.cancellations.lock();
-        cancellations.running.values().filter(|(_, it)| it.has_streams()).cloned().collect()
+        let streams = cancellations.running.values().filter(|(_, it)| it.has_streams());
+        streams.map(|((method, _), control)| (*method, control.clone())).collect()
+    }
+
+    /// Whether the method has fewer requests than there are free slots, of `max`.
+    #[cold]
+    pub(in crate::rpc) fn is_lightly_used(&self, method: CalledMethod, max: usize) -> bool {
+        let free = max.saturating_sub(self.count());
+        let running = &self.cancellations.lock().running;
+        running.values().rev().filter(|it| it.0 == method).take(free).count() < free
     }
 
     /// Unregisters a request.
@@ -128,7 +145,7 @@ impl IncomingCalls {
 
     /// Stores the control of a request, or cancels it if the request is already cancelled. Returns
     /// the previous control with the same id.
-    fn register(&self, id: u64, method: u64, control: CallControl) -> Option<CallControl> {
+    fn register(&self, id: u64, method: CalledMethod, control: CallControl) -> Option<CallControl> {
         let mut cancellations = self.cancellations.lock();
         if cancellations.closed || (has_dedicated_stream(id) && cancellations.take_early(id)) {
             drop(cancellations);

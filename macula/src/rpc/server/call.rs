@@ -196,7 +196,11 @@ impl IncomingCall {
     /// Allows the peer to cancel the call while it runs.
     fn register(&mut self) -> Result<(), ProtocolViolation> {
         self.registered = true;
-        self.channel.running.begin(self.id, self.method, self.control.clone())
+        self.channel.running.begin(
+            self.id,
+            (self.method, self.signature_hash),
+            self.control.clone(),
+        )
     }
 
     async fn run(self, service: &Arc<Service>, incoming: Incoming, mut permit: Permit) {

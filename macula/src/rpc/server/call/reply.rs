@@ -113,7 +113,11 @@ impl IncomingCall {
         self.has_replied = true;
         // From here on, a cancellation stops the reply.
         self.registered = true;
-        self.channel.running.register_reply(self.id, self.method, self.control.clone());
+        self.channel.running.register_reply(
+            self.id,
+            (self.method, self.signature_hash),
+            self.control.clone(),
+        );
         self.unsent_bytes = length;
         let unsent_bytes = self.channel.running.add_unsent(self.unsent_bytes);
         if unsent_bytes > self.channel.server.limits.max_body.saturating_mul(MAX_UNSENT_REPLIES) {
