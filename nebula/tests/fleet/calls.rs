@@ -184,6 +184,6 @@ async fn streams_of_one_method_leave_slots_for_other_methods() {
     for _ in 0..512 {
         streams.push(till.silence().await.unwrap());
     }
-    assert_error(till.silence().await, "overloaded");
+    assert_error(till.silence().await, "limit of 512");
     assert!(till.ticks().await.is_ok());
 }
