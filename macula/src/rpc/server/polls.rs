@@ -308,7 +308,7 @@ mod tests {
             let mut call = TimedCall::new(Arc::clone(&service), 0, control, true, handler);
             tokio::spawn(poll_fn(move |cx| call.poll(cx).0.map(|()| has_run.recv().unwrap())))
         };
-        assert!(!block(30 * BLOCKING_THRESHOLD).await.unwrap());
+        assert!(!block(Duration::from_secs(1)).await.unwrap());
         assert!(block(Duration::from_secs(60)).await.unwrap());
     }
 
