@@ -85,9 +85,11 @@ async fn other_calls_continue_when_a_handler_blocks_the_only_thread() {
         let busy = BlockingClient::new(node).busy().await;
         assert!(matches!(busy, Err(CallError::Deadline(_))), "{busy:?}");
     }
-    // A handler that blocks without declaring it is detected.
+    // A handler that keeps blocking without declaring it is detected.
     let blocking = BlockingClient::new(&client);
-    assert_eq!(blocking.block_unsaid(true).await, Ok(true));
+    for _ in 0..30 {
+        assert_eq!(blocking.block_unsaid(true).await, Ok(true));
+    }
     let free = async {
         handlers.blocks.notified().await;
         blocking.free().await
