@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use nebula::nodes::Policy;
 use nebula::prelude::*;
 use tokio::time::{sleep, timeout};
 
 use crate::fixture::Site;
-use crate::shop::ShopClient;
+use crate::shop::{MAX_CONCURRENT, ShopClient};
 
 use crate::HEAP;
 
@@ -50,6 +51,22 @@ async fn assert_no_leak(name: &str, calls: usize, site: &Site, call: impl AsyncF
     assert!(growth.last() < Some(&most), "{name}: {calls} calls leaked {growth:?} bytes");
 }
 
+/// Failed calls are sampled, which takes memory until a node has all of its 2,048 samples.
+async fn fill_samples(site: &Site) {
+    let shop = ShopClient::new(&site.client);
+    let trace = nebula::TraceContext::recorded().to_string();
+    let late = || {
+        shop.write(1, 50 * MS).timeout(10 * MS).header("traceparent", &trace).all().into_future()
+    };
+    for _ in 0..2100 / MAX_CONCURRENT {
+        join_all((0..MAX_CONCURRENT).map(|_| late())).await;
+        sleep(5 * MS).await;
+    }
+    for (node, _) in &site.servers {
+        assert!(node.cluster().samples(node.id(), None, None).await.unwrap().is_truncated);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn calls_leave_nothing_on_the_heap() {
@@ -79,5 +96,6 @@ async fn calls_leave_nothing_on_the_heap() {
         let late = shop.write(1, 50 * MS).timeout(10 * MS).await;
         assert!(matches!(late, Err(CallError::Deadline(_))));
     };
+    fill_samples(&site).await;
     assert_no_leak("late", CALLS, &site, late).await;
 }
