@@ -134,7 +134,7 @@ impl Mesh {
         self.0.core.local.tasks.next_tick(Duration::from_secs(1))
     }
 
-    /// Like [`next_second`](Self::next_second), but only every fifth second on a leaf.
+    /// Like [`next_second`](Self::next_second), but only every fifth second on most leaves.
     #[doc(hidden)]
     pub fn next_idle_tick(&self) -> Instant {
         self.0.core.local.next_idle_tick()

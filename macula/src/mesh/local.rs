@@ -37,9 +37,15 @@ pub(super) struct LocalNode {
 }
 
 impl LocalNode {
-    /// When periodic work is next due on an idle node. A leaf may run on a battery.
+    /// Whether periodic work may be rare. A leaf may run on a battery, but one with a policy must
+    /// follow it as promptly as a member.
+    pub(super) fn saves_power(&self) -> bool {
+        self.is_via_hub && self.trust.policy.load().access.is_none()
+    }
+
+    /// When periodic work is next due on an idle node.
     pub(super) fn next_idle_tick(&self) -> Instant {
-        self.tasks.next_tick(Duration::from_secs(if self.is_via_hub { 5 } else { 1 }))
+        self.tasks.next_tick(Duration::from_secs(if self.saves_power() { 5 } else { 1 }))
     }
 
     pub(super) fn me(&self) -> Member {

@@ -200,8 +200,7 @@ impl TrustEnforcer {
         let mut errors = Vec::new();
         let mut read_at = Instant::now();
         loop {
-            let may_lag = self.local.is_via_hub && self.local.trust.policy.load().access.is_none();
-            sleep(if may_lag { LEAF_POLL_INTERVAL } else { POLL_INTERVAL }).await;
+            sleep(if self.local.saves_power() { LEAF_POLL_INTERVAL } else { POLL_INTERVAL }).await;
             let sources = Arc::clone(&files.sources);
             // This fails only while the runtime shuts down.
             let Ok(hash) = spawn_blocking(move || sources.files_hash()).await else { return };
