@@ -114,6 +114,7 @@ impl Targets {
         plan.topology = plan.topology.take().or_else(|| local_node.current_topology());
         loop {
             let revision = local_node.live.revision();
+            let was_synced = local_node.live.has_synced(&local_node.mesh);
             let found = if may_wait {
                 Candidates::find(local_node, plan).await
             } else {
@@ -126,6 +127,10 @@ impl Targets {
             };
             let targets = Self::new(local_node, plan, kind, &candidates.nodes);
             let until = targets.wait_until(local_node, plan, kind).filter(|_| may_wait);
+            if !was_synced && local_node.live.has_synced(&local_node.mesh) {
+                // The candidates may be from the partial view.
+                continue;
+            }
             let Some(until) = until.filter(|until| *until > Instant::now()) else {
                 if pick.is_none() {
                     return targets;
