@@ -110,6 +110,16 @@ impl Run {
         if MEMORY.contains(&resource) { growth.in_mib() } else { growth }
     }
 
+    /// One descriptor is 5 % of a node's, so their slope cannot resolve the target. A leaked one is
+    /// never closed, so that the count does not return to its minimum in the last five cycles.
+    fn is_growing(&self, node: &str, resource: Resource) -> bool {
+        let floors = &self.floors(node, resource)[self.cycles() / 2..];
+        let has_returned =
+            floors.iter().rev().take(5).any(|last| floors.iter().all(|it| last <= it));
+        self.growth(node, resource).misses_target()
+            && !(resource == Resource::Descriptors && has_returned)
+    }
+
     /// A failure with its attempts, its cause, and what the nodes on both sides logged.
     fn describe(
         &self,
@@ -190,7 +200,7 @@ impl Run {
             let cells = MEASURED.map(|node| {
                 let growth = self.growth(node, resource);
                 let is_checked = resource != Resource::RaftLog;
-                let bold = if is_checked && growth.misses_target() { "**" } else { "" };
+                let bold = if is_checked && self.is_growing(node, resource) { "**" } else { "" };
                 let Growth { mean, slope, error } = growth;
                 let unit = if MEMORY.contains(&resource) { "MiB" } else { "%" };
                 format!("{mean:.0}, {bold}{slope:+.1} ± {error:.1} {unit}{bold}")
@@ -228,8 +238,7 @@ impl Run {
         }
         if self.cycles() as u64 * CYCLE.as_secs() >= FULL_RUN_SECONDS {
             for resource in MEMORY.into_iter().chain([Tasks, Descriptors, Disk]) {
-                let growing =
-                    MEASURED.iter().filter(|it| self.growth(it, resource).misses_target());
+                let growing = MEASURED.iter().filter(|it| self.is_growing(it, resource));
                 problems.extend(growing.map(|node| format!("{} of {node} grows", resource.name())));
             }
         }
