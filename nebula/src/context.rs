@@ -364,6 +364,8 @@ impl OuterCall {
     /// Reads the state of this thread; `None` outside of handlers.
     #[inline]
     pub(crate) fn current() -> Option<Self> {
+        // Unlike the closure below, this one is small enough to be inlined into each call.
+        with_call_state(|_| ())?;
         with_call_state(|state| Self {
             deadline: state.deadline(),
             cancelled: !state.outlives_caller
