@@ -192,6 +192,13 @@ impl Mesh {
         self.0.core.join_status.has_joined()
     }
 
+    /// Whether `view` has the records of all members of the cluster that this node has joined. A view
+    /// from before the join lacks no record either, but it lacks the members.
+    #[doc(hidden)]
+    pub fn is_synced(&self, view: &View) -> bool {
+        view.is_complete() && self.0.core.join_status.has_joined_as_of(view)
+    }
+
     /// Whether this node has [stopped waiting](MeshBuilder::bootstrap_timeout) for its other seeds,
     /// and has found no peer since. Those seeds may be running behind a partition, so the view says
     /// nothing about the size of the cluster. [`joining`](Self::joining) signals each change.

@@ -165,7 +165,7 @@ impl Dht {
     /// Whether the view shows all participants.
     fn knows_cluster(&self, view: &View) -> bool {
         let has_joined = self.mesh.has_joined() && !self.mesh.is_standalone();
-        has_joined && view.is_complete() && !view.nodes().is_empty()
+        has_joined && self.mesh.is_synced(view) && !view.nodes().is_empty()
     }
 
     async fn until_started(&self) {

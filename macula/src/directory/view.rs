@@ -18,6 +18,8 @@ pub struct View {
     missing_records: usize,
     /// The records lack the services that the access policy denies to their nodes.
     pub(crate) has_enforced_policy: bool,
+    /// The number of views before this one.
+    pub(crate) version: u64,
 }
 
 /// The nodes that changed since a view, with `None` for removed nodes.
@@ -100,7 +102,7 @@ impl View {
         }
         nodes.extend(old.cloned());
         let missing_records = nodes.iter().filter(|node| node.record.is_none()).count();
-        Self { nodes, providers, missing_records, has_enforced_policy: self.has_enforced_policy }
+        Self { nodes, providers, missing_records, version: self.version + 1, ..*self }
     }
 
     /// Creates a view of these nodes, for tests of code that reads views. For duplicate ids, the

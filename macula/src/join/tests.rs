@@ -190,6 +190,24 @@ async fn node_among_unresponsive_seeds_runs_standalone_and_merges_later() {
     }
 }
 
+/// A thread may read the view, and be preempted until the node has joined.
+#[tokio::test(start_paused = true)]
+async fn view_from_before_the_join_is_not_synced() {
+    let site = pods();
+    let node = site.start(1, &["pods:9443"]).await;
+    let alone = node.view();
+    assert!(alone.is_complete() && !node.is_synced(&alone));
+    timeout(TEST_TIMEOUT, node.joining().wait_for(|it| it.joined)).await.unwrap().unwrap();
+    let standalone = node.view();
+    assert!(node.is_synced(&standalone));
+
+    let peer = site.start(2, &[]).await;
+    reach(&[&node, &peer], 2).await;
+    tokio::time::sleep(SECOND).await;
+    assert!(node.is_synced(&node.view()));
+    assert!(!node.is_synced(&alone) && !node.is_synced(&standalone));
+}
+
 /// Starts host 1 of five seeds, and then host 2 and a client that knows only host 1.
 async fn provisional_cluster() -> (Site, [Mesh; 3]) {
     let pods = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5"];

@@ -1,12 +1,13 @@
 //! How far the node has come in joining its cluster.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use tokio::sync::watch;
 
 use super::cluster::Cluster;
 use super::local::LocalNode;
+use crate::directory::View;
 use crate::join::{Joining, Tried};
 use crate::wire::Introduction;
 
@@ -27,6 +28,8 @@ pub(super) struct JoinStatus {
     joining: watch::Sender<Joining>,
     /// The [`JoinStage`], for lock-free reads.
     stage: AtomicU8,
+    /// The version of the view with which the node reached that stage.
+    stage_view_version: AtomicU64,
     /// The node belongs to a [provisional](crate::join::provisional) cluster.
     is_provisional: AtomicBool,
     /// A peer has introduced itself as a member of a confirmed cluster.
@@ -42,6 +45,7 @@ impl JoinStatus {
             cluster: cluster.clone(),
             joining: watch::Sender::default(),
             stage: AtomicU8::new(JoinStage::Searching as u8),
+            stage_view_version: AtomicU64::default(),
             is_provisional: AtomicBool::default(),
             has_met_confirmed_peer: AtomicBool::default(),
             member_table_received: watch::Sender::default(),
@@ -50,6 +54,10 @@ impl JoinStatus {
 
     pub(super) fn has_joined(&self) -> bool {
         self.stage.load(Ordering::Acquire) != JoinStage::Searching as u8
+    }
+
+    pub(super) fn has_joined_as_of(&self, view: &View) -> bool {
+        self.has_joined() && view.version >= self.stage_view_version.load(Ordering::Acquire)
     }
 
     pub(super) fn is_standalone(&self) -> bool {
@@ -92,7 +100,11 @@ impl JoinStatus {
     /// Publishes the fields of [`Joining`]. A new stage always notifies the subscribers.
     pub(super) fn update_progress(&self, stage: JoinStage, met: bool, tried: Vec<Tried>) {
         self.joining.send_if_modified(|joining| {
-            let has_advanced = self.stage.fetch_max(stage as u8, Ordering::AcqRel) < stage as u8;
+            let has_advanced = self.stage.load(Ordering::Acquire) < stage as u8;
+            if has_advanced {
+                self.stage_view_version.store(self.cluster.view().version, Ordering::Release);
+                self.stage.store(stage as u8, Ordering::Release);
+            }
             let next = Joining { joined: self.has_joined(), met: joining.met || met, tried };
             let modified = has_advanced || *joining != next;
             *joining = next;

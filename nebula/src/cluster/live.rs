@@ -126,8 +126,7 @@ impl LiveCluster {
 
     /// Whether this node's own join is complete. Other nodes that join later do not change that.
     pub(crate) fn has_synced(&self, mesh: &Mesh) -> bool {
-        self.has_synced.load(Relaxed)
-            || (mesh.has_joined() && mesh.with_view(|it| it.is_complete()))
+        self.has_synced.load(Relaxed) || mesh.with_view(|view| mesh.is_synced(view))
     }
 
     /// Updates the state from the current view of the mesh.

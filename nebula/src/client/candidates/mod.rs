@@ -197,8 +197,7 @@ impl Candidates {
         };
         if nodes.is_empty() {
             // A node whose record has not arrived may serve the method.
-            let is_view_complete = view.is_complete() && local_node.mesh.has_joined();
-            if (is_view_complete || plan.wait == ProviderWaitLimit::NoWait)
+            if (local_node.mesh.is_synced(view) || plan.wait == ProviderWaitLimit::NoWait)
                 && let Some(bridges) = Self::bridges(local_node, plan, view)
             {
                 return Ok(bridges);

@@ -148,9 +148,9 @@ impl Candidates {
         loop {
             view_changes.mark_unchanged();
             service_changes.mark_unchanged();
-            let view = local_node.mesh.view();
             let joined = joining.borrow_and_update().joined;
-            let complete = joined && view.is_complete();
+            let view = local_node.mesh.view();
+            let complete = local_node.mesh.is_synced(&view);
             let mut no_candidates = None;
             plan.local = local_node.local_service_for(&plan.method);
             if complete || accepts_partial_view {
