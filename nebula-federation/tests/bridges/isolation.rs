@@ -160,6 +160,29 @@ async fn hung_method_leaves_slots_for_other_methods_and_events() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn hung_method_leaves_slots_of_its_caller_for_other_methods() {
+    let mut world = World::new();
+    let _office = world.node("hq", "office").serve(Disk).start().await.unwrap();
+    let till = world.start("shop", "till").await;
+    let _hq = world.bridge("hq", "hq").export(["Files"]).start().await.unwrap();
+    let mut limits = macula::Limits::default();
+    limits.max_calls_per_peer = 64;
+    let inner = world.node("shop", "shop").limits(limits);
+    let shop = Bridge::builder("shop", inner, world.node(OUTER, "shop"));
+    let _shop = shop.import(["Files@hq"]).start().await.unwrap();
+    offered(&till, "Files@hq", 1).await;
+
+    let files = FilesClient::new(&till);
+    for files in vec![files.clone(); 70] {
+        tokio::spawn(async move { files.hang().timeout(60 * SECOND).await });
+    }
+    sleep(2 * SECOND).await;
+    let result = files.hang().await;
+    assert!(matches!(result, Err(CallError::Overloaded { .. })), "{result:?}");
+    files.ping().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn downloads_and_calls_share_the_quota_without_exceeding_it() {
     let (_office, till) = start(&mut World::new(), small_quota()).await;
     let files = FilesClient::new(&till);

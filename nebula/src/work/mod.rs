@@ -112,3 +112,29 @@ impl WorkLog {
         found
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::guard::WorkStart;
+    use super::logic::outcome::WorkOutcome;
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn report_keeps_failing_work_and_counts_the_omitted_names() {
+        let log = WorkLog::default();
+        let run = |name: &str, count, outcome| {
+            for _ in 0..count {
+                log.meter(WorkKind::Job, name).begin(WorkStart::default()).finish(outcome, &"");
+            }
+        };
+        for number in 0..MAX_REPORTED + 2 {
+            run(&format!("Busy.job{number}"), 10, WorkOutcome::Succeeded);
+        }
+        run("Rare.job", 5, WorkOutcome::Failed("error"));
+        tokio::time::sleep(logic::series::WINDOW).await;
+        log.close_window(Instant::now());
+        let (reports, omitted) = log.report(Instant::now());
+        assert_eq!((reports.len(), omitted), (MAX_REPORTED, 3));
+        assert_eq!(reports[0].name, "Rare.job");
+    }
+}
