@@ -103,6 +103,8 @@ impl<'a> Request<'a> {
     }
 
     fn verify(&self) -> Result<(), &'static str> {
+        // Later versions deprecate this provider because it lacks post-quantum key exchange.
+        #[allow(deprecated)]
         let supported = rustls::crypto::ring::default_provider().signature_verification_algorithms;
         let algorithm = supported.all.iter().find(|it| {
             *it.public_key_alg_id() == *self.key_type
