@@ -50,6 +50,7 @@ mod monitor;
 mod own_record;
 mod own_relays;
 mod partial;
+mod race;
 mod reach;
 mod refresh;
 mod reporter;

@@ -9,11 +9,12 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::logic::cache::Cache;
 use super::logic::lookup::{Lookup, Outcome};
-use super::logic::message::{MAX_PROVIDERS, Reply, is_valid_key};
+use super::logic::message::{MAX_PROVIDERS, Reply, Request, is_valid_key};
 use super::logic::placement::{Placement, preference};
 use super::service::placement;
 use super::{Dht, DhtError, Provider, Providers};
 use crate::directory::View;
+use crate::identity::NodeId;
 use crate::sync::{Mutex, MutexGuard};
 
 const CACHE_TTL: Duration = Duration::from_secs(10);
@@ -114,7 +115,13 @@ impl Dht {
             let deadline = Instant::now() + ROUND_TIMEOUT;
             let request = &request;
             if let [node] = nodes[..] {
-                lookup.on_reply(node, self.send(node, request, deadline).await);
+                // An owner that is skipped is still queried as a publisher, if the lookup needs it.
+                let is_skipped = matches!(request, Request::Find { .. })
+                    && self.needs_dial(&node)
+                    && !Box::pin(self.race_dial(node, key, placement)).await;
+                if !is_skipped {
+                    lookup.on_reply(node, self.send(node, request, deadline).await);
+                }
                 continue;
             }
             let send = |node| async move {
@@ -134,6 +141,19 @@ impl Dht {
             lookup.on_reply(me, Ok(Reply::Own(own)));
         }
         lookup.finish()
+    }
+
+    fn needs_dial(&self, node: &NodeId) -> bool {
+        *node != self.state.me && !self.mesh.peer(node).connected
+    }
+
+    /// Returns whether `owner` connects promptly, and before the next owner answers. Without a
+    /// connection, no ping shows that it has crashed. A slow dial continues in the background.
+    async fn race_dial(&self, owner: NodeId, key: &str, placement: &Placement) -> bool {
+        let rivals = Vec::from_iter(placement.owners(key).skip_while(|it| *it != owner));
+        let max_wait = (2 * self.mesh.dial_head_start()).min(ROUND_TIMEOUT);
+        let race = self.mesh.first_to_answer(&rivals, max_wait);
+        timeout(max_wait, race).await == Ok(Some(owner))
     }
 
     fn to_providers(&self, key: &str, view: &View, found: Outcome, is_partial: bool) -> Providers {

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use macula::Mesh;
 use macula::identity::NodeId;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -14,14 +13,7 @@ use crate::contract::sticky_key::StickyKey;
 use crate::routing::candidate::{Candidate, Providers};
 use crate::routing::route::Route;
 
-/// The head start of a dial, as in Happy Eyeballs (RFC 8305), and in round trips on a long path.
-const DIAL_HEAD_START: Duration = Duration::from_millis(250);
-const DIAL_ROUND_TRIPS: u32 = 4;
-/// The head start of a ping, beyond its round-trip time.
-const PING_HEAD_START: Duration = Duration::from_millis(50);
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
-/// The most peers that join a race together, or from which the length of a path is estimated.
-const MAX_BATCH: usize = 32;
 
 /// Describes a remote node, with the load of all its services.
 pub(crate) fn describe(mesh: &Mesh, index: usize, node: NodeId) -> Candidate {
@@ -59,7 +51,7 @@ pub(crate) fn race_dial(
         Some(route.dial_alternatives()).filter(|alternatives| !alternatives.is_empty())?.to_vec();
     let mesh = mesh.clone();
     Some(Box::pin(async move {
-        sleep(dial_head_start(&mesh)).await;
+        sleep(mesh.dial_head_start()).await;
         first_to_answer(&mesh, &alternatives, deadline.saturating_duration_since(Instant::now()))
             .await
     }))
@@ -86,36 +78,8 @@ pub(crate) async fn ping_candidates(
     false
 }
 
-/// Pings or dials the candidates from the front, in growing batches of which each has a head start.
-async fn first_to_answer(mesh: &Mesh, mut rest: &[Candidate], timeout: Duration) -> Option<usize> {
-    let ping = |Candidate { node, index, .. }| async move {
-        mesh.answering(&[node], timeout).await.first().map(|_| index)
-    };
-    let mut pings = FuturesUnordered::new();
-    let mut batch = 1;
-    while !rest.is_empty() || !pings.is_empty() {
-        let head_start = rest.first().map_or(timeout, |first| {
-            first
-                .round_trip
-                .map_or_else(|| dial_head_start(mesh), |round_trip| round_trip + PING_HEAD_START)
-        });
-        for candidate in rest.split_off(..batch.min(rest.len()))? {
-            pings.push(ping(*candidate));
-        }
-        batch = (batch * 4).min(MAX_BATCH);
-        let until = Instant::now() + head_start;
-        while let Ok(Some(answer)) = timeout_at(until, pings.next()).await {
-            if answer.is_some() {
-                return answer;
-            }
-        }
-    }
-    None
-}
-
-/// The path to an unconnected node is assumed to be as long as the longest known one.
-fn dial_head_start(mesh: &Mesh) -> Duration {
-    let view = mesh.view();
-    let round_trips = view.nodes().iter().filter_map(|node| mesh.peer(&node.id).round_trip);
-    DIAL_HEAD_START.max(round_trips.take(MAX_BATCH).max().unwrap_or_default() * DIAL_ROUND_TRIPS)
+async fn first_to_answer(mesh: &Mesh, rivals: &[Candidate], timeout: Duration) -> Option<usize> {
+    let nodes = Vec::from_iter(rivals.iter().map(|rival| rival.node));
+    let winner = mesh.first_to_answer(&nodes, timeout).await?;
+    rivals.iter().find(|rival| rival.node == winner).map(|rival| rival.index)
 }

@@ -201,6 +201,23 @@ fn live_records_are_found_while_a_third_of_the_nodes_crash() {
 }
 
 #[test]
+fn new_node_does_not_wait_for_the_dial_to_each_crashed_owner() {
+    // With one crash, every key has a live owner. With three, some have none.
+    for (crashes, limit) in [(1, SECOND / 2), (3, 7 * SECOND / 2)] {
+        testing::run(1, async |mut cluster| {
+            let nodes: [_; 5] = start(&mut cluster, "n").await;
+            let _held = publish_keys(&nodes).await;
+            let (live, crashed) = nodes.split_at(nodes.len() - crashes);
+            crashed.iter().for_each(|node| cluster.pause(node));
+            let tool = cluster.node("tool").with(|it| it.hidden(true)).start().await;
+            let began = Instant::now();
+            assert_found(&tool, live).await;
+            assert!(began.elapsed() < limit, "{crashes} crashes: {:?}", began.elapsed());
+        });
+    }
+}
+
+#[test]
 fn records_are_found_while_the_participants_double() {
     testing::run(1, async |mut cluster| {
         let [web, old @ ..] = start::<5>(&mut cluster, "old").await;

@@ -176,7 +176,7 @@ pub(super) fn rows() -> Vec<Case> {
         row(
             "Mesh::flush Mesh::answering Mesh::probe Mesh::refresh ClusterHandle::refresh \
              Node::wait_for_services Node::wait_for_nodes Node::until_signal Cluster::settle \
-             Mesh::until_idle Mesh::sync_directory",
+             Mesh::until_idle Mesh::sync_directory Mesh::first_to_answer",
             async |w, cut| {
                 let (mesh, db) = (w.web.mesh(), w.db.id());
                 cut.run(mesh.until_idle()).await;
@@ -190,6 +190,8 @@ pub(super) fn rows() -> Vec<Case> {
                 cut.run(mesh.sync_directory(tokio::time::Instant::now() + SECOND, |_| true)).await;
                 cut.run(w.web.cluster().refresh(SECOND)).await;
                 assert_eq!(cut.next(async || mesh.answering(&[db], SECOND).await).await, [db]);
+                let winner = cut.next(async || mesh.first_to_answer(&[db], SECOND).await).await;
+                assert_eq!(winner, Some(db));
                 assert_eq!(cut.next(async || mesh.refresh(SECOND).await).await, []);
             },
         ),

@@ -136,12 +136,15 @@ pub(super) fn rows() -> Vec<Case> {
             with_file(w, &keys, &x.pick(0, i64::MAX).to_string()).await
         }),
         row(
-            "MeshBuilder::join_timeout Mesh::answering Mesh::refresh Mesh::shutdown",
+            "MeshBuilder::join_timeout Mesh::answering Mesh::first_to_answer Mesh::refresh \
+             Mesh::shutdown",
             [WORKS; 2],
             async |w, x| {
                 let mesh = w.mesh_builder(1).join_timeout(x.time()).start().await?;
                 assert_eq!(mesh.refresh(x.time()).await.is_empty(), x == Extreme::Max);
                 assert_eq!(mesh.answering(&[w.db.id()], x.time()).await.len(), x.pick(0, 1));
+                let winner = mesh.first_to_answer(&[w.db.id()], x.time()).await;
+                assert_eq!(winner, x.pick(None, Some(w.db.id())));
                 mesh.shutdown(x.time()).await;
                 Ok(())
             },
