@@ -270,29 +270,34 @@ pub(crate) async fn run_refresh_loop(
     let mut sampler = (!mesh.is_via_hub()).then(UsageSampler::new);
     let mut calls = CallMetricsSampler::new();
     let mut publishing = std::pin::pin!(live.gauges.publish(&mesh));
+    let mut was_drained = false;
     loop {
-        tokio::select! {
-                    () = &mut publishing => return,
-                    result = changed.changed() => {
-                        if result.is_err() {
-                            return;
-                        }
-                    }
-                    () = tokio::time::sleep_until(sample_at) => {
-                        let serving = u32::try_from(mesh.serving()).unwrap_or(u32::MAX);
-                        let mut sample = sampler.as_mut().map(|it| it.sample(serving, 0)).unwrap_or_default();
-                        observer.flush_calls(&live.served_calls);
-                        calls.add_to(&mut sample, &mesh, &live.served_calls);
-                        observer.on_sample(&mesh, &live.served_calls, &mut sample);
-        sample_at = observer.schedule_sample(&mesh);
-                        if mesh.share_fact(sample.encode().into()).is_err() {
-                            tracing::error!(
-                                target: "nebula::cluster::live",
-                                "cannot share the resource usage sample: it is too large"
-                            );
-                        }
-                    }
-                }
+        let is_sample_due = tokio::select! {
+            () = &mut publishing => return,
+            result = changed.changed() => match result {
+                Ok(()) => false,
+                Err(_) => return,
+            },
+            () = tokio::time::sleep_until(sample_at) => true,
+        };
+        if is_sample_due {
+            let serving = u32::try_from(mesh.serving()).unwrap_or(u32::MAX);
+            let mut sample = sampler.as_mut().map(|it| it.sample(serving, 0)).unwrap_or_default();
+            observer.flush_calls(&live.served_calls);
+            calls.add_to(&mut sample, &mesh, &live.served_calls);
+            observer.on_sample(&mesh, &live.served_calls, &mut sample);
+            sample_at = observer.schedule_sample(&mesh);
+            if mesh.share_fact(sample.encode().into()).is_err() {
+                tracing::error!(
+                    target: "nebula::cluster::live",
+                    "cannot share the resource usage sample: it is too large"
+                );
+            }
+            // `nebula drain` waits until one member knows, and the next command may ask another.
+            if std::mem::replace(&mut was_drained, sample.is_drained) != sample.is_drained {
+                mesh.broadcast_shared_fact();
+            }
+        }
         live.refresh(&mesh, &callers);
         live.check_contracts(&mesh, &contracts);
         observer.on_refresh(&mesh, live.nodes());

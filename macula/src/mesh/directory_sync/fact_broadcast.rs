@@ -8,8 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::DirectorySync;
-use crate::directory::facts::{LoadReportBatchEntry, decode_broadcast, encode_batch};
+use super::{DirectorySync, LOAD_REPORTS};
+use crate::directory::facts::{
+    LoadReportBatchEntry, LoadReportTable, decode_broadcast, encode_batch,
+};
 use crate::identity::NodeId;
 use crate::limits;
 use crate::mesh::Mesh;
@@ -34,7 +36,21 @@ impl Mesh {
     /// Returns the bytes if they exceed the limit.
     #[doc(hidden)]
     pub fn broadcast_fact(&self, fact: Bytes) -> Result<(), Bytes> {
-        self.0.directory.broadcast(fact)
+        let batch = {
+            let mut state = self.0.core.cluster.state();
+            state.broadcasts_mut().set_local(fact, Instant::now().into_std())?;
+            next_batch(state.broadcasts())
+        };
+        self.0.directory.broadcast(BROADCAST, batch);
+        Ok(())
+    }
+
+    /// Broadcasts the [gossiped fact](Self::share_fact) once, for a change that should not wait.
+    #[doc(hidden)]
+    pub fn broadcast_shared_fact(&self) {
+        let mut batch = next_batch(self.0.core.cluster.state().load_reports());
+        batch.retain(|entry| entry.node == self.id());
+        self.0.directory.broadcast(LOAD_REPORTS, batch);
     }
 
     /// Returns the latest [broadcast facts](Self::broadcast_fact) of these nodes, with their ages.
@@ -78,7 +94,8 @@ impl DirectorySync {
             bytes = if fits_in_datagram { bytes } else { 0 };
             fits_in_datagram
         };
-        all.chunk_by(fits_in_datagram).for_each(|batch| self.send_broadcast(link, datagram(batch)));
+        all.chunk_by(fits_in_datagram)
+            .for_each(|batch| self.send_broadcast(link, datagram(BROADCAST, batch)));
     }
 
     fn send_broadcast(&self, link: &PeerLink, datagram: Bytes) {
@@ -86,21 +103,14 @@ impl DirectorySync {
         link.send_datagram(datagram);
     }
 
-    fn broadcast(self: &Arc<Self>, fact: Bytes) -> Result<(), Bytes> {
-        let now = Instant::now().into_std();
-        let (members, mut batch) = {
-            let mut state = self.cluster.state();
-            state.broadcasts_mut().set_local(fact, now)?;
-            let batch =
-                state.broadcasts_mut().batch(limits::MAX_DATAGRAM_BYTES - 1, now, &mut rand::rng());
-            (Vec::from_iter(state.members().values().copied()), batch)
-        };
+    fn broadcast(self: &Arc<Self>, kind: u8, mut batch: Vec<LoadReportBatchEntry>) {
+        let members = Vec::from_iter(self.cluster.state().members().values().copied());
         let reaches_all =
             members.len() <= self.local.limits.kept_connections && !self.local.is_partial;
         if reaches_all {
             batch.truncate(1);
         }
-        let datagram = datagram(&batch);
+        let datagram = datagram(kind, &batch);
         for member in members {
             match self.connections.channel(&member.id) {
                 Some(channel) => self.send_broadcast(&channel.link, datagram.clone()),
@@ -117,10 +127,14 @@ impl DirectorySync {
                 None => {}
             }
         }
-        Ok(())
     }
 }
 
-fn datagram(batch: &[LoadReportBatchEntry]) -> Bytes {
-    [vec![BROADCAST], encode_batch(batch).unwrap_or_default()].concat().into()
+/// The facts that fit into one datagram, with this node's first.
+fn next_batch(table: &LoadReportTable) -> Vec<LoadReportBatchEntry> {
+    table.batch(limits::MAX_DATAGRAM_BYTES - 1, Instant::now().into_std(), &mut rand::rng())
+}
+
+fn datagram(kind: u8, batch: &[LoadReportBatchEntry]) -> Bytes {
+    [vec![kind], encode_batch(batch).unwrap_or_default()].concat().into()
 }

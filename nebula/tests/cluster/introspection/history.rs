@@ -285,3 +285,27 @@ fn rejection_expires_some_minutes_after_the_foreign_node_has_gone() {
         assert!(incidents(&node, IncidentKind::Refused)[0].last >= 6 * MINUTE);
     });
 }
+
+#[test]
+fn drain_and_resume_reach_all_members_without_waiting_for_gossip() {
+    run(1, async |mut cluster| {
+        let mut nodes = Vec::new();
+        for number in 0..12 {
+            nodes.push(cluster.node(format!("n{number}")).start().await);
+        }
+        cluster.settle().await;
+        let (admin, id) = (nodes[0].cluster(), nodes[1].id());
+        let count_witnesses = async || {
+            // One second for the node's next sample, and one for each member's next snapshot.
+            sleep(2 * SECOND + SECOND / 20).await;
+            let views = nodes.iter().filter_map(|node| node.nodes().get(id));
+            views.filter(|info| info.runtime().is_some_and(|it| it.is_drained)).count()
+        };
+        for _ in 0..3 {
+            admin.drain(id, SECOND).await.unwrap();
+            assert_eq!(count_witnesses().await, nodes.len());
+            admin.resume(id).await.unwrap();
+            assert_eq!(count_witnesses().await, 0);
+        }
+    });
+}
