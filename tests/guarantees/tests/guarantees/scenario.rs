@@ -158,6 +158,7 @@ impl Scenario {
         if faults.iter().any(|it| !it.providers.is_empty() && it.kind != FaultKind::BadHandlers) {
             converge(world).await;
         }
+        until(TIMEOUT, || !is_catching_up(world)).await;
         world.record(|history, now| history.recovered = Some(now));
         offer(world, SECOND, LOW_RATE).await.finish().await;
         sleep(ms(200)).await;
@@ -178,6 +179,18 @@ fn is_idle(world: &World) -> bool {
     world.workloads.iter().all(|workload| {
         let history = workload.history.lock();
         history.requests.iter().flat_map(|it| &it.executions).all(|it| it.ended.is_some())
+    })
+}
+
+/// Whether handlers are working off a backlog from the outage, behind which a new request would wait.
+fn is_catching_up(world: &World) -> bool {
+    world.workloads.iter().any(|workload| {
+        workload.history.lock().requests.iter().any(|request| {
+            request.executions.first().is_some_and(|first| {
+                first.started > request.started + TIMEOUT
+                    && workload.now() < first.started + SECOND / 4
+            })
+        })
     })
 }
 
