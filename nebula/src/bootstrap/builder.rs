@@ -431,6 +431,12 @@ impl NodeBuilder {
         self
     }
 
+    #[cfg(feature = "testing")]
+    pub(crate) fn constant_samples(mut self, are_constant: bool) -> Self {
+        self.settings.has_constant_samples = are_constant;
+        self
+    }
+
     /// Serves a value that implements a `#[service]` trait, or a [`Service`] with plugins and other
     /// settings. If it fails to start, so does the node.
     ///

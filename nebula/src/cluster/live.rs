@@ -26,7 +26,7 @@ use super::logic::conflict::{ConflictLog, conflicts};
 use super::logic::contract_conflict::ContractConflicts;
 use super::logic::gauges::GaugeValues;
 use super::peer_topologies::PeerTopologies;
-use super::sample::UsageSampler;
+use super::sample::Sampler;
 use super::{NodeFacts, NodeInfo, Nodes, Runtime};
 use crate::cluster::logic::contract_conflict::ContractConflict;
 use crate::cluster::logic::snapshot::{Path, path_to};
@@ -263,11 +263,12 @@ pub(crate) async fn run_refresh_loop(
     callers: CallerDirectory,
     contracts: Arc<ContractRegistry>,
     mut observer: impl ClusterObserver,
+    has_constant_samples: bool,
 ) {
     let mut changed = mesh.watch_view();
     let mut sample_at = Instant::now();
     // No node reads the metrics of a leaf's machine.
-    let mut sampler = (!mesh.is_via_hub()).then(UsageSampler::new);
+    let mut sampler = (!mesh.is_via_hub()).then(|| Sampler::new(has_constant_samples));
     let mut calls = CallMetricsSampler::new();
     let mut publishing = std::pin::pin!(live.gauges.publish(&mesh));
     let mut was_drained = false;

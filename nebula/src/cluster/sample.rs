@@ -16,6 +16,46 @@ use tokio::runtime::Handle;
 use super::cgroup::CgroupSampler;
 use super::logic::runtime::Runtime;
 
+/// The source of a node's samples.
+#[derive(Debug)]
+pub(crate) enum Sampler {
+    Measured(Box<UsageSampler>),
+    /// A simulated machine, on which only the uptime changes.
+    Constant {
+        started: tokio::time::Instant,
+    },
+}
+
+impl Sampler {
+    pub(crate) fn new(is_constant: bool) -> Self {
+        if is_constant {
+            Self::Constant { started: tokio::time::Instant::now() }
+        } else {
+            Self::Measured(Box::new(UsageSampler::new()))
+        }
+    }
+
+    pub(crate) fn sample(&mut self, in_flight: u32, queued: u32) -> Runtime {
+        match self {
+            Self::Measured(sampler) => sampler.sample(in_flight, queued),
+            Self::Constant { started } => Runtime {
+                cpu_permille: 100,
+                memory_used: 1 << 30,
+                memory_total: 4 << 30,
+                process_memory: 64 << 20,
+                workers: 1,
+                parallelism: 1,
+                in_flight,
+                queued,
+                uptime: started.elapsed(),
+                machine: "simulated".into(),
+                version: env!("CARGO_PKG_VERSION").into(),
+                ..Runtime::default()
+            },
+        }
+    }
+}
+
 /// Keeps the previous measurement as the baseline for the next.
 #[derive(Debug)]
 pub(crate) struct UsageSampler {

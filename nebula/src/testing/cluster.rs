@@ -28,6 +28,7 @@ const CLOCK_CHECK_DURATION: Duration = Duration::from_micros(20);
 /// runtime of the test ends.
 pub struct Cluster {
     shared: Arc<SimulatedCluster>,
+    has_constant_samples: bool,
 }
 
 /// The state that the cluster shares with the handles of its nodes.
@@ -64,7 +65,16 @@ impl Cluster {
             changed: watch::Sender::new(()),
             faults_changed: AtomicBool::new(false),
         };
-        Self { shared: Arc::new(shared) }
+        Self { shared: Arc::new(shared), has_constant_samples: false }
+    }
+
+    /// Makes the nodes that are prepared from now on report constant CPU and memory usage, instead
+    /// of that of the machine that runs the test.
+    ///
+    /// Each reports 10 % CPU usage, 1 of 4 GiB of memory, and its uptime in virtual time. Its call
+    /// metrics stay real.
+    pub fn constant_samples(&mut self) {
+        self.has_constant_samples = true;
     }
 
     /// The seed of the cluster.
@@ -90,6 +100,7 @@ impl Cluster {
         };
         let machine = SimulatedMachine::new(self.shared.seed, machine_id, name.into());
         let builder = machine.base_builder.clone_for_restart();
+        let builder = builder.constant_samples(self.has_constant_samples);
         machines.push(machine);
         TestNodeBuilder::new(builder, machine_index, self.shared.clone())
     }
@@ -325,7 +336,7 @@ impl Cluster {
         let observe = || self.shared.observe();
         let faults_changed = self.shared.faults_changed.swap(false, SeqCst);
         if let Err(table) = settle::settle(observe, &mut changed, faults_changed).await {
-            let Self { shared } = self;
+            let shared = &self.shared;
             panic!("{table}seed: {}\n{:?}", shared.seed, shared.network);
         }
     }
@@ -448,14 +459,11 @@ impl fmt::Debug for Cluster {
     }
 }
 
-/// Detects a paused clock by busy-waiting: a running clock advances meanwhile, whereas a paused
+/// Detects a paused clock by blocking the thread: a running clock advances meanwhile, whereas a paused
 /// clock advances only when all tasks are idle.
 fn clock_is_paused() -> bool {
-    let real_start = std::time::Instant::now();
     let virtual_start = Instant::now();
-    while real_start.elapsed() < CLOCK_CHECK_DURATION {
-        std::hint::spin_loop();
-    }
+    std::thread::sleep(CLOCK_CHECK_DURATION);
     Instant::now() == virtual_start
 }
 

@@ -72,6 +72,8 @@ pub(crate) struct NodeSettings {
     pub(crate) roles: Option<Roles>,
     pub(crate) generic_on_mismatch: bool,
     pub(crate) encode_local_calls: bool,
+    /// Set only for simulated nodes.
+    pub(crate) has_constant_samples: bool,
     pub(crate) overload_protection: bool,
     /// Routing rules by service. A later entry replaces an earlier one.
     pub(crate) routing: Vec<(String, Routing)>,

@@ -195,6 +195,7 @@ impl NodeBuilder {
                 callers.clone(),
                 Arc::clone(&contracts),
                 monitor,
+                settings.has_constant_samples,
             );
             let refresh_task = tokio::spawn(refresh_loop.boxed());
             let tags = settings.tags.iter().map(|tag| tag.as_str().into()).collect();
