@@ -70,6 +70,7 @@ use std::time::Duration;
 
 use arc_swap::Guard;
 use bytes::Bytes;
+use nebula_util::opaque::Opaque;
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 
@@ -89,7 +90,7 @@ use crate::reports::{MemberEvent, Traffic};
 /// The node runs until [`shutdown`](Self::shutdown) or process exit. Dropping the handles does not
 /// stop it.
 #[derive(Clone)]
-pub struct Mesh(Arc<MeshInner>);
+pub struct Mesh(Arc<Opaque<MeshInner>>);
 
 impl Mesh {
     /// Returns a builder for a node with this name. Operators and selectors refer to the node as

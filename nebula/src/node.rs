@@ -17,6 +17,7 @@ use std::sync::{Arc, Weak};
 use futures_util::future::BoxFuture;
 use macula::Mesh;
 use macula::identity::NodeId;
+use nebula_util::opaque::Opaque;
 use tokio::sync::watch;
 
 use self::cluster::ClusterHandle;
@@ -39,7 +40,7 @@ use crate::work::WorkLog;
 /// and its services run until [`shutdown`](Self::shutdown).
 #[derive(Clone)]
 pub struct Node {
-    pub(crate) shared: Arc<SharedNodeState>,
+    pub(crate) shared: Arc<Opaque<SharedNodeState>>,
 }
 
 /// The state that all handles of a node share.
@@ -68,8 +69,8 @@ impl Node {
 
     pub(crate) fn from_shared(shared: SharedNodeState) -> Self {
         shared.extensions.insert(shared.registry.clone());
-        let shared = Arc::new(shared);
-        let node: Weak<SharedNodeState> = Arc::downgrade(&shared);
+        let shared = Arc::new(Opaque::new(shared));
+        let node: Weak<Opaque<SharedNodeState>> = Arc::downgrade(&shared);
         // The cell is set only here, so this cannot fail.
         let _ = shared.server.node.set(node);
         Self { shared }

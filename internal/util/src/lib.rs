@@ -4,6 +4,7 @@ pub mod backoff;
 pub mod cancel;
 pub mod fnv;
 pub mod log_throttle;
+pub mod opaque;
 pub mod panics;
 pub mod probing;
 pub mod sync;

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::opaque::Opaque;
+
 use super::{Mesh, Reach, RelayLimits};
 use crate::error::StartError;
 use crate::identity::SecretKey;
@@ -479,6 +481,6 @@ impl MeshBuilder {
     ///
     /// Dropping the future [aborts](Mesh::abort) the node.
     pub async fn start(self) -> Result<Mesh, StartError> {
-        super::start::start(self).await.map(Mesh)
+        super::start::start(self).await.map(|inner| Mesh(Arc::new(Opaque::new(inner))))
     }
 }

@@ -75,7 +75,7 @@ impl Node {
     // Boxed so that it is compiled once, in this crate, and not in each program that awaits it.
     pub(super) fn shutdown_boxed(self) -> BoxFuture<'static, Result<()>> {
         Box::pin(in_runtime(Some(Arc::clone(self.calling_node())), async move {
-            let SharedNodeState { calling_node, server, .. } = &*self.shared;
+            let SharedNodeState { calling_node, server, .. } = &**self.shared;
             let ServingNode { services: managed, grace, .. } = &**server;
             let CallingNode { mesh, slots, refresh_task, background, .. } = &**calling_node;
             let started_at = Instant::now();
@@ -234,7 +234,7 @@ impl Node {
     /// Simulates a crash: stops immediately, without leaving the cluster.
     #[cfg(feature = "testing")]
     pub(crate) fn crash(&self) {
-        let SharedNodeState { calling_node, server, .. } = &*self.shared;
+        let SharedNodeState { calling_node, server, .. } = &**self.shared;
         let CallingNode { mesh, slots, refresh_task, background, .. } = &**calling_node;
         slots.all().iter().for_each(|served| served.close());
         mesh.abort();
