@@ -312,8 +312,7 @@ impl CallControl {
 
     /// Whether the deadline has been [removed](Self::lift_deadline).
     pub fn has_no_deadline(&self) -> bool {
-        // A removed deadline is stored as a time further ahead than any real deadline.
-        self.deadline().saturating_duration_since(Instant::now()) > 2 * MAX_TIME_LEFT
+        is_lifted(self.deadline())
     }
 
     /// Returns the call's input stream, or `None` for an in-process caller. The caller sends no
@@ -442,6 +441,11 @@ impl CallControl {
         headers
     }
 
+    /// Whether the handler has returned, or the deadline has passed.
+    pub(super) fn has_ended(&self) -> bool {
+        self.0.state.lock().is_finished
+    }
+
     /// Marks the call as finished if its deadline has passed, and returns whether it has passed.
     pub fn expire(&self) -> bool {
         let mut state = self.0.state.lock();
@@ -467,6 +471,11 @@ impl fmt::Debug for CallControl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("CallControl").field("deadline", &self.deadline()).finish_non_exhaustive()
     }
+}
+
+/// Whether a deadline was removed, which is stored as a time further ahead than any real deadline.
+pub(super) fn is_lifted(deadline: Instant) -> bool {
+    deadline.saturating_duration_since(Instant::now()) > 2 * MAX_TIME_LEFT
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ mod call_table;
 mod go_away;
 mod grants;
 mod health;
+mod lost_peer;
 mod pending_calls;
 mod port_probe;
 mod quota;

@@ -75,6 +75,21 @@ async fn stream_ends_with_an_error_when_a_bridge_stops_or_is_lost() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn bridge_stops_gracefully_although_the_caller_of_an_upload_is_lost() {
+    let mut shop = Shop::start(1).await;
+    let script = shop.world.node("shop", "script").hidden(true).start().await.unwrap();
+    let stock = crate::fixture::StockClient::new(&script);
+    let input = stream::iter([1]).chain(stream::pending());
+    tokio::spawn(async move { stock.sum(9, input).await });
+    until(|| shop.far_node.mesh().serving() == 1).await;
+    sleep(SECOND).await;
+    shop.world.kill(&script);
+    shop.shop_bridges[0].shutdown().await.unwrap();
+    until(|| shop.far_node.mesh().serving() == 0).await;
+    assert_eq!(shop.far.runs(), 0, "the handler must not take its input for complete");
+}
+
 /// Reads one item, and then rejects the call as not executed.
 struct RejectsLate;
 

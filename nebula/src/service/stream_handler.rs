@@ -48,7 +48,7 @@ impl StreamingCall {
         };
         let mut writer = self.control.reply_items().map_err(unread_stream_error)?;
         self.send(&mut writer, polled).await?;
-        writer.finish().await.map_err(unread_stream_error)?;
+        self.finish(&mut writer).await?;
         Ok(None)
     }
 
@@ -108,6 +108,22 @@ impl StreamingCall {
                 return self.poll_stop(Some(writer.progress()), cx).map(Err);
             }
             cx.waker().wake_by_ref();
+            self.poll_stop(Some(writer.progress()), cx).map(Err)
+        })
+        .await
+    }
+
+    /// Waits until the caller has received the whole stream. The timeouts of a running stream
+    /// apply, because a lost caller never acknowledges it.
+    async fn finish(&mut self, writer: &mut ItemWriter) -> Result<(), HandlerError> {
+        let mut idle_timer = IdleTimer::new(self.idle_timeout);
+        poll_fn(|cx| {
+            if let Poll::Ready(result) = writer.poll_finish(cx) {
+                return Poll::Ready(result.map_err(unread_stream_error));
+            }
+            if idle_timer.poll(writer.progress(), cx).is_ready() {
+                return Poll::Ready(Err(self.record_stop(StopReason::Idle)));
+            }
             self.poll_stop(Some(writer.progress()), cx).map(Err)
         })
         .await

@@ -95,6 +95,14 @@ impl IncomingCalls {
         streams.map(|((method, _), control)| (*method, control.clone())).collect()
     }
 
+    /// The controls of the requests that cannot finish without the peer: those with a stream, and
+    /// those whose reply is being sent.
+    pub(super) fn waiting_for_peer(&self) -> Vec<CallControl> {
+        let cancellations = self.cancellations.lock();
+        let controls = cancellations.running.values().map(|(_, control)| control);
+        controls.filter(|it| it.has_streams() || it.has_ended()).cloned().collect()
+    }
+
     /// Whether the method has fewer requests than there are free slots, of `max`.
     #[cold]
     pub(in crate::rpc) fn is_lightly_used(&self, method: CalledMethod, max: usize) -> bool {

@@ -100,6 +100,7 @@ impl Channel {
                 self.check_peer();
             }
         }
+        self.abort_waits_for_lost_peer();
         let signals = LivenessSignals {
             busy,
             has_received,

@@ -1,4 +1,5 @@
 use std::fmt;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
@@ -48,6 +49,8 @@ enum ItemWriterState {
     Writing(BoxFuture<'static, Result<SendStream, ItemsError>>),
     /// The items are sent as fragments, after the lane has taken an earlier one if it is full.
     OnLane(Option<DequeueSignal>),
+    /// The stream is closed, and the future tells whether the peer has received all of it.
+    Finishing(BoxFuture<'static, bool>),
     Finished,
     Failed(ItemsError),
 }
@@ -88,8 +91,13 @@ impl ItemWriter {
     }
 
     /// A counter that increases whenever data is sent or the reader consumes more.
+    ///
+    /// While the writer [finishes](Self::finish), each packet of the peer counts too, because a whole
+    /// window may still be in flight, and the reader gets none of it until a loss is repaired.
     pub fn progress(&self) -> u64 {
-        self.sent.wrapping_add(self.credit.granted())
+        let is_finishing = matches!(self.state, ItemWriterState::Finishing(_));
+        let packets = if is_finishing { self.link.packets_received() } else { 0 };
+        self.sent.wrapping_add(self.credit.granted()).wrapping_add(packets)
     }
 
     /// Writes buffered items as credit allows. Resolves when everything is written.
@@ -148,7 +156,9 @@ impl ItemWriter {
                         self.write(items, usize::try_from(credit).unwrap_or(usize::MAX));
                     }
                 }
-                ItemWriterState::Finished => return Poll::Ready(Err(ItemsError::Lost)),
+                ItemWriterState::Finishing(_) | ItemWriterState::Finished => {
+                    return Poll::Ready(Err(ItemsError::Lost));
+                }
             }
         }
     }
@@ -158,29 +168,38 @@ impl ItemWriter {
     ///
     /// # Cancel safety
     ///
-    /// Not cancel safe: the stream is closed even if the future is dropped, but a second call
-    /// fails.
+    /// The stream is closed even if the future is dropped, and a second call continues to wait.
     pub async fn finish(&mut self) -> Result<(), ItemsError> {
-        match std::mem::replace(&mut self.state, ItemWriterState::Finished) {
+        poll_fn(|cx| self.poll_finish(cx)).await
+    }
+
+    /// Like [`finish`](Self::finish), for a caller that watches the [`progress`](Self::progress)
+    /// meanwhile.
+    pub fn poll_finish(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ItemsError>> {
+        let mut is_received = match std::mem::replace(&mut self.state, ItemWriterState::Finished) {
             // The opening message contains the end marker. The lane (the connection's shared
             // message stream) delivers it before the connection closes.
-            ItemWriterState::Unopened => Ok(()),
+            ItemWriterState::Unopened => return Poll::Ready(Ok(())),
             ItemWriterState::Open(mut stream) => {
                 // The stream has not been finished or reset yet.
                 let _ = stream.finish();
-                match stream.stopped().await {
-                    Ok(None) => Ok(()),
-                    Ok(Some(_)) | Err(_) => Err(ItemsError::Lost),
-                }
+                async move { matches!(stream.stopped().await, Ok(None)) }.boxed()
             }
             ItemWriterState::OnLane(_) => {
-                self.link.confirm_fragments().await.then_some(()).ok_or(ItemsError::Lost)
+                let link = Arc::clone(&self.link);
+                async move { link.confirm_fragments().await }.boxed()
             }
+            ItemWriterState::Finishing(is_received) => is_received,
             unfinished => {
                 self.state = unfinished;
-                Err(ItemsError::Lost)
+                return Poll::Ready(Err(ItemsError::Lost));
             }
+        };
+        let polled = is_received.poll_unpin(cx);
+        if polled.is_pending() {
+            self.state = ItemWriterState::Finishing(is_received);
         }
+        polled.map(|is_received| is_received.then_some(()).ok_or(ItemsError::Lost))
     }
 
     /// Sends the response's opening message, with the first items inline if they are small.

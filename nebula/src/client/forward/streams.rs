@@ -119,15 +119,26 @@ impl ForwardedAttempt<'_> {
             }
             polled.map_err(Interrupted::Source)
         };
+        let delivered = async {
+            self.forward_items(next, &mut writer, &has_progressed).await?;
+            let mut progress = writer.progress();
+            let finished = poll_fn(|cx| {
+                if std::mem::replace(&mut progress, writer.progress()) != progress {
+                    has_progressed.store(true, Ordering::Relaxed);
+                }
+                writer.poll_finish(cx)
+            });
+            finished.await.map_err(|_| Interrupted::ReceiverClosed)
+        };
         let forwarded = tokio::select! {
             biased;
-            forwarded = self.forward_items(next, &mut writer, &has_progressed) => forwarded,
+            delivered = delivered => delivered,
             () = idle_at_shutdown => Err(Interrupted::ReceiverClosed),
         };
         match forwarded {
-            Ok(()) if writer.finish().await.is_ok() => Ok(Answer::default()),
+            Ok(()) => Ok(Answer::default()),
             Err(Interrupted::Source(error)) => Err(error),
-            Ok(()) | Err(Interrupted::ReceiverClosed) => Err(RpcError::Aborted),
+            Err(Interrupted::ReceiverClosed) => Err(RpcError::Aborted),
         }
     }
 

@@ -134,6 +134,15 @@ impl IncomingCall {
     async fn send_on_stream(self, message: Message, tail: Vec<Bytes>) {
         let channel = &self.channel;
         let control = &self.control;
+        // The peer may still wait until the deadline, if there is one, and the handler did run.
+        let record_undelivered = || {
+            let has_deadline = !control.has_no_deadline();
+            channel.record_unanswered(if has_deadline {
+                control.deadline()
+            } else {
+                Instant::now()
+            });
+        };
         let send = async {
             let arrived = match channel.link.send_on_stream(message, tail).await {
                 // If the link has closed, the caller sees the disconnect instead.
@@ -149,19 +158,17 @@ impl IncomingCall {
                 }
             };
             if !arrived {
-                // The peer has stopped reading the reply. It may still wait until the deadline, if
-                // there is one, and the handler did run.
-                channel.record_unanswered(if control.has_no_deadline() {
-                    Instant::now()
-                } else {
-                    control.deadline()
-                });
+                record_undelivered();
             }
         };
         tokio::select! {
             biased;
             () = send => {}
-            () = control.cancelled().cancelled() => {}
+            () = control.cancelled().cancelled() => {
+                if control.is_aborted() {
+                    record_undelivered();
+                }
+            }
             () = control.expired() => channel.record_unanswered(control.deadline()),
         }
     }

@@ -1,0 +1,37 @@
+//! Keeps a lost peer from delaying a shutdown.
+//!
+//! Guarantee: once the node drains, no stream and no unsent reply waits for a peer that has been
+//! unresponsive for [`LOST_AFTER`]. Otherwise only the close of the connection would end these waits,
+//! which for a peer that is not a member takes the idle timeout. Handlers without streams continue,
+//! because they do not depend on their caller.
+
+use std::time::Duration;
+
+use super::Channel;
+use super::pending_calls::PendingCall;
+use crate::rpc::RpcError;
+use crate::rpc::call_control::is_lifted;
+use crate::wire::Message;
+
+/// About the time after which the cluster declares a member dead.
+const LOST_AFTER: Duration = Duration::from_secs(5);
+
+impl Channel {
+    /// Aborts the calls that wait for the peer, if it is lost and this node drains.
+    pub(super) fn abort_waits_for_lost_peer(&self) {
+        if !self.is_unresponsive()
+            || !self.server.is_draining()
+            || self.link.time_since_received() < LOST_AFTER
+        {
+            return;
+        }
+        self.running.waiting_for_peer().iter().for_each(|control| control.abort());
+        let is_streaming = |call: &PendingCall| is_lifted(call.budget.deadline());
+        let failed =
+            self.calls().complete_if(is_streaming, |call| call.end(Err(RpcError::Disconnected)));
+        for (id, waker) in failed {
+            waker.wake();
+            let _ = self.link.lane.push(&Message::Cancel { id });
+        }
+    }
+}
