@@ -176,7 +176,7 @@ fn warnings(verifier: &Verifier, certificate: &Certificate, now: u64) -> Vec<Str
 }
 
 fn read_rules(dir: &Path) -> Result<CertificateRules, TrustError> {
-    Ok(CertificateRules::from_policy(load::read(&load::path_in(dir))?.as_ref()))
+    Ok(CertificateRules::from_policy(load::read_unless_foreign(&load::path_in(dir))?.as_ref()))
 }
 
 fn read_bundle(path: &Path) -> Result<CaBundle, TrustError> {

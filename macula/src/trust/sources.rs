@@ -189,10 +189,15 @@ impl TrustSources {
         Ok(Some(certs))
     }
 
-    /// Reads the policy in the certificate directory, if there is one.
-    pub(crate) fn read_access_policy(&self) -> Result<Option<Arc<AccessPolicy>>, TrustError> {
+    /// Reads the policy in the certificate directory, if there is one. A foreign file never lifts
+    /// the `current` policy.
+    pub(crate) fn read_access_policy(
+        &self,
+        current: Option<&AccessPolicy>,
+    ) -> Result<Option<Arc<AccessPolicy>>, TrustError> {
         let Some(dir) = &self.certs else { return Ok(None) };
-        Ok(load::read(&load::path_in(dir))?.map(Arc::new))
+        let read = if current.is_some() { load::read } else { load::read_unless_foreign };
+        Ok(read(&load::path_in(dir))?.map(Arc::new))
     }
 
     /// Wraps the reason why the node cannot use its own certificate.

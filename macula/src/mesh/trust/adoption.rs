@@ -30,7 +30,7 @@ pub(super) struct Candidates {
 
 impl Candidates {
     pub(super) fn read(sources: &TrustSources, current: &TrustPolicy, now: u64) -> Self {
-        let together = sources.read_access_policy().map(|access| {
+        let together = sources.read_access_policy(current.access.as_deref()).map(|access| {
             let certs = sources.read_certs(access.as_deref(), now);
             (access, certs)
         });

@@ -57,7 +57,7 @@ impl LoadedTrust {
         let mut cookies = sources.read_cookies()?;
         cookies.dedup_by(|a, b| a.has_same_cookie(b));
         warn_of_suspect_cookies(&cookies);
-        let access = sources.read_access_policy()?;
+        let access = sources.read_access_policy(None)?;
         access.iter().for_each(|policy| log_policy(&policy.status));
         let certs = sources.read_certs(access.as_deref(), unix_seconds(SystemTime::now()))?;
         let mut revocations = RevocationSet::default();

@@ -19,6 +19,10 @@ const MAX_RULE_BYTES: usize = 2048;
 
 type RuleList = Vec<Spanned<String>>;
 
+/// The fields of [`PolicyFile`].
+const KEYS: [&str; 8] =
+    ["mode", "admins", "voters", "job_runners", "bridges", "services", "events", "identities"];
+
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct PolicyFile {
@@ -77,6 +81,27 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<AccessPolicy, String> {
         postcard::to_stdvec(&(mode, &rules, &identities)).map_err(|error| error.to_string())?;
     let fingerprint = format!("{:.16}", blake3::hash(&canonical).to_hex().as_str());
     Ok(AccessPolicy { status: PolicyStatus { mode, fingerprint }, rules, identities })
+}
+
+/// Whether the file is the application's own: valid TOML with settings, but with neither a key of a
+/// policy nor a value that looks like a mode or a rule. Anything else may be a damaged policy.
+pub(crate) fn is_foreign(bytes: &[u8]) -> bool {
+    let table = text::decode(bytes).ok().and_then(|text| text.parse::<toml::Table>().ok());
+    let Some(table) = table.filter(|table| !table.is_empty()) else { return false };
+    let is_policy_key = |key: &String| KEYS.iter().any(|known| key.eq_ignore_ascii_case(known));
+    !table.keys().any(is_policy_key) && !table.values().any(has_verdict)
+}
+
+fn has_verdict(value: &toml::Value) -> bool {
+    match value {
+        toml::Value::String(text) => text.split_whitespace().next().is_some_and(|word| {
+            ["allow", "deny", "audit"].iter().any(|verdict| word.eq_ignore_ascii_case(verdict))
+        }),
+        // The parser limits the depth.
+        toml::Value::Array(values) => values.iter().any(has_verdict),
+        toml::Value::Table(table) => table.values().any(has_verdict),
+        _ => false,
+    }
 }
 
 /// Validates the values of a file, and finds their lines.

@@ -35,6 +35,24 @@ pub(in crate::trust) fn path_in(dir: &Path) -> PathBuf {
     dir.join(found.unwrap_or_else(|| POLICY_FILE.into()))
 }
 
+/// Like [`read`], for a node that has no policy yet: also returns `None` for a file that
+/// [belongs to the application](file::is_foreign), as it could before nodes read that name.
+pub(in crate::trust) fn read_unless_foreign(
+    path: &Path,
+) -> Result<Option<AccessPolicy>, TrustError> {
+    read(path).or_else(|error| {
+        if !read_bytes(path, MAX_FILE_BYTES)?.is_some_and(|bytes| file::is_foreign(&bytes)) {
+            return Err(error);
+        }
+        tracing::warn!(
+            target: "macula::trust",
+            %error,
+            "policy.toml has no key or rule of an access policy; this node runs without one"
+        );
+        Ok(None)
+    })
+}
+
 /// Returns `None` if the file does not exist.
 pub(in crate::trust) fn read(path: &Path) -> Result<Option<AccessPolicy>, TrustError> {
     match read_bytes(path, MAX_FILE_BYTES)? {

@@ -146,6 +146,32 @@ fn file_reads_alike_however_it_was_saved() {
 }
 
 #[test]
+fn only_a_file_without_any_trace_of_a_policy_is_foreign() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("policy.toml");
+    let read = |text: &str| {
+        std::fs::write(&path, text).unwrap();
+        assert!(load::read(&path).is_err(), "{text}");
+        load::read_unless_foreign(&path)
+    };
+    for foreign in ["[retry]\nattempts = 3", "\u{feff}name = 'allowance'\r\n[limits]\r\nmode = 1"] {
+        assert!(read(foreign).unwrap().is_none(), "{foreign}");
+    }
+    for damaged in [
+        "",
+        "# mode = 'deny'",
+        "[retry\nattempts = 3",
+        "mod = 'Deny'",
+        "Mode = 'dney'",
+        "[policy]\nmode = 'audit'",
+        "[service.Sales]\ncall = ['allow &web']",
+        "[retry]\nattempts = 3\n[events]",
+    ] {
+        assert!(read(damaged).is_err(), "{damaged}");
+    }
+}
+
+#[test]
 fn file_is_never_overlooked() {
     let dir = tempfile::tempdir().unwrap();
     let read = || load::read(&load::path_in(dir.path()));
