@@ -213,8 +213,9 @@ impl Mesh {
     /// the view says nothing about the total number of nodes.
     ///
     /// A cluster stops being provisional, permanently, when it has members at more than half of the
-    /// addresses of its seeds, or meets a cluster that is not provisional. On a member,
-    /// [`joining`](Self::joining) signals that change.
+    /// addresses of its seeds, or at half of them including the first in sort order, or when it meets
+    /// a cluster that is not provisional. After two minutes with several members, it takes the other
+    /// seeds for retired, and stops too. On a member, [`joining`](Self::joining) signals that change.
     pub fn is_provisional(&self) -> bool {
         let Core { local, join_status, .. } = &self.0.core;
         if !local.is_hidden {

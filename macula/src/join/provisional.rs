@@ -6,21 +6,25 @@
 //!
 //! # Guarantee
 //! A provisional node is confirmed, permanently, only when
-//! - it knows members at more than half of its seed addresses, which two disjoint groups with the
-//!   same seeds cannot both do;
+//! - it knows members at more than half of its seed addresses, or at exactly half including the
+//!   first, which two disjoint groups with the same seeds cannot both do;
+//! - its cluster has had several members for [`PROVISIONAL_TIMEOUT`], so that the seeds which have
+//!   not responded count as retired;
 //! - it connects to a peer of a confirmed cluster; or
 //! - a member that it has seen marked is confirmed.
 //!
 //! A cluster in which no node has run standalone is never provisional.
 //!
 //! # Limits
-//! Nodes that meet before any of them runs standalone are a confirmed cluster. Nodes up to 0.1.1
+//! A retired seed looks like a partitioned one, so a partition that outlasts the timeout gives two
+//! confirmed clusters. So do nodes that meet before any of them runs standalone. Nodes up to 0.1.1
 //! neither set nor read the mark, and a node behind a NAT does not set it.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
 
 use super::attempt::{KnownAddrs, KnownMembers};
 use crate::identity::NodeId;
@@ -28,6 +32,9 @@ use crate::identity::NodeId;
 /// The pseudo-address that marks the record of a provisional node.
 pub(crate) const PROVISIONAL_MARK: SocketAddr =
     SocketAddr::new(IpAddr::V6(Ipv6Addr::new(0xfd6f, 0, 0, 0, 0, 0, 0, 1)), 1);
+
+/// How long a cluster of several members stays provisional without its other seeds.
+pub(crate) const PROVISIONAL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What the record of another member says.
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +64,9 @@ impl MarkedPeers {
     }
 }
 
-/// Whether members are known at more than half of the seed addresses.
+/// Whether members are known at more than half of the seed addresses. As in Akka's keep-majority
+/// strategy, the lowest address of the first seed breaks a tie, but not for a node that is alone.
+/// `seeds` must have the same order on all nodes.
 ///
 /// A name without addresses counts as one unknown seed. Of a name with addresses in both IP
 /// families, only those in the family of `own_addr` count. A node that is not a seed counts only
@@ -71,10 +80,12 @@ pub(crate) fn knows_most_seeds<'a>(
     let is_own_family = |addr: &SocketAddr| addr.is_ipv4() == own_addr.is_ipv4();
     let mut addrs = BTreeMap::new();
     let mut unresolved = 0;
-    for seed in seeds {
+    let mut tie_breaker = None;
+    for (index, seed) in seeds.into_iter().enumerate() {
         unresolved += usize::from(seed.is_empty());
         let has_own_family = seed.keys().any(is_own_family);
         for (addr, node) in seed.iter().filter(|(addr, _)| !has_own_family || is_own_family(addr)) {
+            tie_breaker = tie_breaker.or((index == 0).then_some(*addr));
             let answered: &mut Option<NodeId> = addrs.entry(*addr).or_default();
             *answered = answered.or(*node);
         }
@@ -88,7 +99,10 @@ pub(crate) fn knows_most_seeds<'a>(
             && (is_seed || peers.iter().any(|peer| is_there(peer) && !peer.is_marked))
     };
     let known = addrs.iter().filter(is_known).count();
-    known + usize::from(is_seed) > addrs.len() - known + unresolved
+    let (found, absent) = (known + usize::from(is_seed), addrs.len() - known + unresolved);
+    // An address that is no longer in the map is this node's own.
+    let has_address = |addr| addrs.get_key_value(&addr).is_none_or(|seed| is_known(&seed));
+    found > absent || (found == absent && !peers.is_empty() && tie_breaker.is_some_and(has_address))
 }
 
 #[cfg(test)]
@@ -123,10 +137,21 @@ mod tests {
         assert!(knows_most(&[seed(&[1])], &[]));
         assert!(!knows_most(&[seed(&[1, 2])], &[]));
         assert!(knows_most(&[seed(&[1, 2, 3])], &second));
-        assert!(!knows_most(&[seed(&[1, 2, 3, 4])], &second));
+        assert!(!knows_most(&[seed(&[1, 2, 3, 4, 5])], &second));
         assert!(!knows_most(&[seed(&[1, 3, 4])], &second), "the member is not a seed");
-        assert!(!knows_most(&[seed(&[1, 2, 3]), seed(&[])], &second), "a name is unresolved");
-        assert!(!knows_most(&[seed(&[1, 2, 3, 4]), seed(&[2])], &second), "2 counts once");
+        assert!(!knows_most(&[seed(&[]), seed(&[1, 2, 3])], &second), "a name is unresolved");
+        assert!(!knows_most(&[seed(&[1, 2, 3, 4, 5]), seed(&[2])], &second), "2 counts once");
+    }
+
+    #[test]
+    fn only_the_half_with_the_first_address_wins_a_tie() {
+        let second = [peer(2, 1, true)];
+        assert!(knows_most(&[seed(&[1, 2, 3, 4])], &second));
+        assert!(knows_most(&[seed(&[2, 3]), seed(&[0, 1])], &second));
+        assert!(knows_most(&[seed(&[1]), seed(&[])], &second));
+        assert!(!knows_most(&[seed(&[0, 1, 2, 3])], &second));
+        assert!(!knows_most(&[seed(&[3, 4]), seed(&[1, 2])], &second));
+        assert!(!knows_most(&[seed(&[]), seed(&[1])], &second));
     }
 
     #[test]

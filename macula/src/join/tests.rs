@@ -270,6 +270,21 @@ async fn provisional_cluster_is_confirmed_when_the_retired_seeds_are_removed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn provisional_cluster_is_confirmed_when_its_other_seeds_stay_unresponsive() {
+    let (_site, nodes) = provisional_cluster().await;
+    tokio::time::sleep(65 * SECOND).await;
+    assert!(nodes.iter().all(|node| !node.is_provisional()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_without_other_members_stays_provisional() {
+    let site = pods();
+    let node = site.start(1, &["10.0.0.1:9443", "10.0.0.2:9443"]).await;
+    tokio::time::sleep(300 * SECOND).await;
+    assert!(node.is_standalone() && node.is_provisional());
+}
+
+#[tokio::test(start_paused = true)]
 async fn provisional_cluster_is_confirmed_when_it_meets_a_confirmed_one() {
     let (site, nodes) = provisional_cluster().await;
     site.cut(&[1, 2, 9], &[7, 8]);

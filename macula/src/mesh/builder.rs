@@ -265,7 +265,7 @@ impl MeshBuilder {
     /// dialling, and merges with the others when they respond. It keeps waiting while a seed rejects
     /// its credentials, so that a rollout with a wrong cluster secret stops at the first node. The
     /// nodes that join it are [provisional](crate::Mesh::is_provisional) until they have found more
-    /// than half of their seeds.
+    /// than half of their seeds, for at most two minutes.
     ///
     /// ```
     /// let node = macula::Mesh::builder("db-1").bootstrap_timeout(std::time::Duration::MAX);

@@ -30,7 +30,9 @@ use crate::join::attempt::{JoinAttemptResult, JoinRetries, KnownAddrs, KnownMemb
 use crate::join::lan::LanDiscovery;
 use crate::join::list::SeedLists;
 use crate::join::local_peers::LocalDiscovery;
-use crate::join::provisional::{MarkedPeers, PROVISIONAL_MARK, PeerMark, knows_most_seeds};
+use crate::join::provisional::{
+    MarkedPeers, PROVISIONAL_MARK, PROVISIONAL_TIMEOUT, PeerMark, knows_most_seeds,
+};
 use crate::join::resolve::NameResolver;
 use crate::join::{Seed, SeedError, Tried};
 use crate::limits::MAX_CONCURRENT_ATTEMPTS;
@@ -112,6 +114,7 @@ pub(super) fn start_joining(
         attempts: BTreeMap::new(),
         has_met_peer: false,
         marked_peers: MarkedPeers::default(),
+        provisional_since: None,
     };
     core.local.tasks.spawn(joiner.run());
 }
@@ -151,6 +154,8 @@ struct JoinTask {
     /// A member has joined or left.
     has_met_peer: bool,
     marked_peers: MarkedPeers,
+    /// When this node first had other members while it was provisional.
+    provisional_since: Option<Instant>,
 }
 
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -367,9 +372,22 @@ impl JoinTask {
         let seeds =
             self.attempts.iter().filter(|(target, _)| matches!(target, JoinTarget::Seed(_)));
         let seeds = seeds.map(|(_, attempts)| attempts.known_addrs());
-        (self.join_status.is_provisional() || !self.marked_peers.is_empty())
+        let is_provisional = (self.join_status.is_provisional() || !self.marked_peers.is_empty())
             && !is_peer_confirmed
-            && !knows_most_seeds(seeds, me.addr, known_members, &peers)
+            && !knows_most_seeds(seeds, me.addr, known_members, &peers);
+        if !is_provisional || peers.is_empty() {
+            return is_provisional;
+        }
+        let since = self.provisional_since.get_or_insert_with(Instant::now);
+        if since.elapsed() < PROVISIONAL_TIMEOUT {
+            return true;
+        }
+        tracing::warn!(
+            target: "macula::mesh::join",
+            timeout = ?PROVISIONAL_TIMEOUT,
+            "too few seeds have responded; taking the others for retired, and confirming the cluster"
+        );
+        false
     }
 
     fn publish_progress(&mut self) {
