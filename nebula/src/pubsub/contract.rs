@@ -4,6 +4,7 @@ use bytes::Bytes;
 use macula_macros::{api, service};
 use serde::{Deserialize, Serialize};
 
+use super::logic::claims::Claim;
 use super::logic::interest::{FilterUpdate, Interest};
 use super::logic::peer_queue::BatchHeader;
 use crate::context::Context;
@@ -70,6 +71,11 @@ pub(super) trait EventRetainer {
     /// Invalidates the retained events that are older than these [claims](super::logic::claims).
     #[api(idempotent, timeout = "5s")]
     async fn claim(&self, cx: &Context, claims: Vec<(Bytes, u64)>);
+
+    /// Like `claim`, but equal events are kept. Returns for each claim whether this node retains an
+    /// equal event. Nodes up to 0.1.2 lack it.
+    #[api(idempotent, timeout = "5s")]
+    async fn claim_values(&self, cx: &Context, claims: Vec<Claim>) -> Vec<bool>;
 }
 
 /// A node's retained events.

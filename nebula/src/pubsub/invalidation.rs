@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use macula::directory::View;
 use macula::identity::NodeId;
 use macula::trust::access::Permission;
@@ -58,16 +59,22 @@ pub(super) async fn receive_claims(topic: &Arc<Topic>, node: &Node) {
 struct RetainerService(Arc<Topic>, Node);
 
 impl EventRetainer for RetainerService {
-    async fn claim(&self, cx: &Context, claims: Vec<Claim>) {
-        let Some(caller) = cx.caller() else { return };
+    async fn claim(&self, cx: &Context, claims: Vec<(Bytes, u64)>) {
+        let claims = claims.into_iter().map(|(key, time)| Claim { key, time, digest: None });
+        self.claim_values(cx, claims.collect()).await;
+    }
+
+    async fn claim_values(&self, cx: &Context, claims: Vec<Claim>) -> Vec<bool> {
+        let Some(caller) = cx.caller() else { return Vec::new() };
         if self.1.mesh().authorize(caller.id, Permission::Publish(self.0.info.name)).is_err() {
-            return;
+            return Vec::new();
         }
-        for claim @ (key, time) in &claims {
+        let apply = |claim: &Claim| {
             // This node's next event of the key is then newer, even if its clock lags.
-            self.0.newest_event_times.lock().add(key, *time);
-            self.0.outbox.lock().on_claim(caller.id, claim);
-        }
+            self.0.newest_event_times.lock().add(&claim.key, claim.time);
+            self.0.outbox.lock().on_claim(caller.id, claim)
+        };
+        claims.iter().map(apply).collect()
     }
 }
 
@@ -79,10 +86,15 @@ pub(super) async fn send_claims(topic: Arc<Topic>, node: Node, peer: NodeId, wak
             return tracing::error!(target: "nebula::pubsub::hub", %error, "cannot send claims");
         }
     };
-    let advance = |acknowledged: Vec<Claim>| {
-        let mut outbox = topic.outbox.lock();
-        let queue = outbox.claims.queues.get_mut(&peer)?;
-        Arc::ptr_eq(&queue.wake, &wake).then(|| queue.advance(&acknowledged))
+    let advance =
+        |acknowledged: Vec<Claim>| topic.outbox.lock().advance_claims((peer, &wake), &acknowledged);
+    let claim_values = method_id(&service_name(&topic), "claim_values");
+    let send = async |claims: Vec<Claim>| {
+        if node.mesh().view().providers(claim_values).iter().any(|it| it.node == peer) {
+            return client.claim_values(claims).to(peer).no_wait().await;
+        }
+        let claims = claims.into_iter().map(|claim| (claim.key, claim.time)).collect();
+        client.claim(claims).to(peer).no_wait().await.map(|()| Vec::new())
     };
     let mut backoff = CLAIM_BACKOFF;
     let mut acknowledged = Vec::new();
@@ -90,12 +102,22 @@ pub(super) async fn send_claims(topic: Arc<Topic>, node: Node, peer: NodeId, wak
         if claims.is_empty() {
             topic.notify_changed();
             wake.notified().await;
-        } else if let Err(error) = client.claim(claims.clone()).to(peer).no_wait().await {
-            tracing::debug!(target: "nebula::pubsub::hub", %error, "cannot send claims; retrying");
-            tokio::time::sleep(backoff.next_delay()).await;
-        } else {
-            backoff.reset();
-            acknowledged = claims;
+            continue;
+        }
+        match send(claims.clone()).await {
+            Ok(are_shared) => {
+                // A peer that keeps its event has in effect sent the same claim.
+                for (claim, _) in claims.iter().zip(are_shared).filter(|(_, is_shared)| *is_shared)
+                {
+                    topic.outbox.lock().on_claim(peer, claim);
+                }
+                backoff.reset();
+                acknowledged = claims;
+            }
+            Err(error) => {
+                tracing::debug!(target: "nebula::pubsub::hub", %error, "cannot send claims; retrying");
+                tokio::time::sleep(backoff.next_delay()).await;
+            }
         }
     }
 }

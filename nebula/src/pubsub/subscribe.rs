@@ -369,8 +369,8 @@ impl SubscriptionGuard {
             if retained.forgotten > 0 {
                 evictions.push(Missed::new(&publisher, retained.forgotten, MissedReason::NotKept));
             }
-            // Keeps a node's timestamps monotonic in sequence number order, even if it published
-            // several events concurrently.
+            // Keeps a node's events in sequence number order, even if it published several
+            // concurrently, or an earlier one has the time of another publisher's equal event.
             let mut latest = 0;
             for frame in frames::read(&retained.events).unwrap_or_default() {
                 latest = frame.time.max(latest);
@@ -381,7 +381,7 @@ impl SubscriptionGuard {
                 let key = (self.topic.encoded_key)(&event)
                     .filter(|key| self.subscriber.key_selection.matches(key));
                 let Some(key) = key else { continue };
-                let time = (latest, publisher.id);
+                let time = (frame.time, publisher.id);
                 let known = newest.entry(key.clone()).or_insert(time);
                 *known = time.max(*known);
                 let bytes = frame.key.len() + frame.body.len();
@@ -390,17 +390,17 @@ impl SubscriptionGuard {
                 let trace = frame.trace.map(Box::new);
                 let cluster = frame.cluster.map(Arc::from);
                 let event = BufferedEvent { publisher, seq, event, trace, cluster, bytes };
-                retained_events.push((time, key, event));
+                retained_events.push((time, latest, key, event));
             }
         }
         for (key, (time, _)) in newest.iter().filter(|(_, (time, _))| *time > 0) {
             self.topic.newest_event_times.lock().add(key, *time);
         }
         // Nodes of 0.1.0-beta do not send publish times.
-        retained_events.retain(|(time, key, _)| time.0 == 0 || newest.get(key) == Some(time));
-        retained_events.sort_by_key(|(time, ..)| *time);
+        retained_events.retain(|(time, _, key, _)| time.0 == 0 || newest.get(key) == Some(time));
+        retained_events.sort_by_key(|((_, publisher), order, ..)| (*order, *publisher));
         let retained_events =
-            retained_events.into_iter().map(|((time, _), _, event)| (time, event)).collect();
+            retained_events.into_iter().map(|((time, _), _, _, event)| (time, event)).collect();
         let forgotten = evictions.iter().map(|missed| missed.count).sum();
         self.topic.metrics.missed(MissedReason::NotKept, forgotten);
         self.subscriber.seed_retained(start_positions, retained_events, evictions);

@@ -234,6 +234,77 @@ async fn event_that_was_replaced_during_a_partition_does_not_return() {
     assert_eq!(retained(&a).await, [(1, 1)]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn value_stays_while_any_node_that_published_it_is_alive() {
+    for (order, crashes) in [([2, 1, 0], false), ([2, 0, 1], true), ([0, 2, 1], false)] {
+        let mut cluster = Cluster::new(9);
+        let early = cluster.node("early").start().await;
+        let _subscription = early.subscribe::<Reading>().await.unwrap();
+        let mut replicas = Vec::new();
+        for name in ["a", "b", "c"] {
+            let node = cluster.node(name).start().await;
+            // The repetition is newer than the claim of the first event.
+            for _ in 0..2 {
+                node.publish(Reading { sensor: 0, value: 7 }).await.unwrap();
+                tokio::time::sleep(seconds(1)).await;
+            }
+            replicas.push(node);
+        }
+        for leaving in order {
+            for node in [&early, &replicas[order[2]]] {
+                assert_eq!(retained(node).await, [(0, 7)], "{order:?} before {leaving}");
+            }
+            if crashes {
+                cluster.kill(&replicas[leaving]);
+            } else {
+                cluster.shutdown(&replicas[leaving]).await.unwrap();
+            }
+            cluster.settle().await;
+        }
+        assert_eq!(retained(&early).await, []);
+    }
+}
+
+/// Each key gets one sequence of four writes, of two values by two nodes, and then `b` stops.
+#[tokio::test(start_paused = true)]
+async fn only_the_latest_value_survives_its_publisher_whatever_the_timing_of_claims() {
+    for (pause, crashes) in [(0, false), (7, true), (100, false)] {
+        let mut cluster = Cluster::new(10);
+        let nodes = [cluster.node("a").start().await, cluster.node("b").start().await];
+        cluster.everywhere().delay(nebula::testing::ms(5));
+        let write = |sensor: u32, step: u32| {
+            let bits = sensor >> (2 * step);
+            (bits as usize & 1, u64::from(bits >> 1 & 1))
+        };
+        for step in 0..4 {
+            for sensor in 0..256 {
+                let (node, value) = write(sensor, step);
+                nodes[node].publish(Reading { sensor, value }).await.unwrap();
+            }
+            tokio::time::sleep(nebula::testing::ms(pause)).await;
+        }
+        if crashes {
+            tokio::time::sleep(seconds(1)).await;
+            cluster.kill(&nodes[1]);
+        } else {
+            cluster.shutdown(&nodes[1]).await.unwrap();
+        }
+        cluster.settle().await;
+        let retained = std::collections::BTreeMap::from_iter(retained(&nodes[0]).await);
+        for sensor in 0..256 {
+            let latest = write(sensor, 3).1;
+            let mut unchanged =
+                (0..4).rev().map(|it| write(sensor, it)).take_while(|it| it.1 == latest);
+            let must_have = unchanged.any(|(node, _)| node == 0);
+            let value = retained.get(&sensor);
+            assert!(
+                value.map_or(!must_have, |it| *it == latest),
+                "{sensor:08b}, {pause}: {value:?}"
+            );
+        }
+    }
+}
+
 /// A signature key covers the types of a method's arguments and result, and so their encoding.
 #[tokio::test(start_paused = true)]
 async fn methods_for_feeds_and_claims_keep_their_wire_format() {
@@ -243,7 +314,7 @@ async fn methods_for_feeds_and_claims_keep_their_wire_format() {
     node.publish(Reading { sensor: 1, value: 1 }).await.unwrap();
     cluster.settle().await;
     let record = node.mesh().record(&node.id()).unwrap();
-    let ids_and_keys = ["deliver", "open_feed", "claim"].map(|name| {
+    let ids_and_keys = ["deliver", "open_feed", "claim", "claim_values"].map(|name| {
         let mut methods = record.services.iter().flat_map(|service| &service.methods);
         let method = methods.find(|method| method.name == name).unwrap();
         format!("{:016x} {:016x}", method.id, u64::from_be_bytes(method.key))
@@ -253,7 +324,8 @@ async fn methods_for_feeds_and_claims_keep_their_wire_format() {
         [
             "c7d85b37b3567653 5de6c74465086a7c",
             "f95158cf68d25ca2 9a2099f130c86181",
-            "31ecfaeaabfb32e6 7acec8f791ce0b4e"
+            "31ecfaeaabfb32e6 7acec8f791ce0b4e",
+            "e0d222a9cbdf4771 ba31a8cc0ad61817"
         ]
     );
 }

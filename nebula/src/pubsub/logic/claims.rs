@@ -1,19 +1,23 @@
 //! Write-invalidate protocol among the publishers of a type with `keep_last`.
 //!
-//! Guarantee: once all claims are delivered, only the newest event of a key is retained, so an older
-//! event cannot reappear when the newest one's node stops.
+//! Guarantee: once all claims are delivered, every retained event of a key equals its newest one, so
+//! an older value cannot reappear when the newest one's node stops.
 //!
-//! A publisher that starts to retain a key sends a *claim*, the key and its event's time, to the
-//! other publishers. A receiver drops its older event, or answers a newer one with its own claim.
-//! Further events of that key cost nothing until another publisher claims it.
+//! A publisher that starts to retain a key sends a *claim* to the other publishers: the key, and the
+//! time and digest of its event. A receiver drops its older event, and answers a newer one with its
+//! own claim. If the two events are equal, both nodes keep theirs under the later time, and *share*
+//! the key. Further events of a key cost nothing while it is not shared.
 //!
-//! Limits: [`MAX_PENDING`] undelivered claims per publisher.
+//! Limits: [`MAX_PENDING`] undelivered claims per publisher. Events are equal if their encodings
+//! are. A claim without a digest equals nothing: one from 0.1.2, or one that a third node forwards,
+//! which cannot know whether the claimant has changed the value since.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use macula::identity::NodeId;
+use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::event_times::NewestEventTimes;
@@ -25,8 +29,19 @@ const MAX_CLAIMS_PER_CALL: usize = 256;
 /// How many departed publishers are recognized when they return.
 const MAX_DEPARTED: usize = 1024;
 
-/// A key, and the time of its event in nanoseconds since the Unix epoch.
-pub(crate) type Claim = (Bytes, u64);
+/// The newest event of a key that a publisher knows.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Claim {
+    pub(crate) key: Bytes,
+    /// Nanoseconds since the Unix epoch.
+    pub(crate) time: u64,
+    /// The digest of the event's body, if the publisher retains it.
+    pub(crate) digest: Option<[u8; 32]>,
+}
+
+fn digest(event: &EncodedEvent) -> [u8; 32] {
+    blake3::hash(&event.body()).into()
+}
 
 /// The claims that this node owes to the other publishers of one event type.
 #[derive(Debug, Default)]
@@ -83,23 +98,35 @@ impl Claims {
         listed.into_iter().map(open).collect()
     }
 
-    /// Claims the key of an event that is about to be retained, unless this node holds the key.
+    /// Claims the key of an event that is about to be retained, unless only this node holds the key.
     pub(crate) fn on_publish(&mut self, event: &EncodedEvent, retained: &RetainedEvents) {
         let (key, Some(time)) = (event.key(), event.time()) else { return };
-        if !self.is_listed || retained.get(&key).is_none() {
+        if !self.is_listed || !retained.is_exclusive(&key) {
             self.queues.values_mut().for_each(|queue| queue.push(&key, time));
         }
     }
 
-    pub(crate) fn on_claim(&mut self, from: NodeId, claim: &Claim, retained: &mut RetainedEvents) {
-        let (key, time) = claim;
+    /// Applies the claim of another publisher. Returns whether the two now share its key.
+    pub(crate) fn on_claim(
+        &mut self,
+        from: NodeId,
+        claim: &Claim,
+        retained: &mut RetainedEvents,
+    ) -> bool {
+        let Claim { key, time, .. } = claim;
         self.received.add(key, *time);
-        let Some(local_time) = retained.get(key).and_then(EncodedEvent::time) else { return };
-        if local_time < *time {
+        let Some(local) = retained.get(key) else { return false };
+        let Some(local_time) = local.time() else { return false };
+        let is_equal = claim.digest.is_some_and(|theirs| theirs == digest(local));
+        if is_equal {
+            retained.share(key, local_time.max(*time));
+        } else if local_time < *time {
             retained.invalidate(key);
-        } else if let Some(queue) = self.queues.get_mut(&from).filter(|_| local_time > *time) {
+        }
+        if let Some(queue) = self.queues.get_mut(&from).filter(|_| local_time > *time) {
             queue.push(key, local_time);
         }
+        is_equal
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -118,14 +145,23 @@ impl ClaimQueue {
     }
 
     /// Removes the `acknowledged` claims, and returns the next ones to send.
-    pub(crate) fn advance(&mut self, acknowledged: &[Claim]) -> Vec<Claim> {
-        for (key, time) in acknowledged {
-            if self.pending.get(key) == Some(time) {
+    pub(crate) fn advance(
+        &mut self,
+        acknowledged: &[Claim],
+        retained: &RetainedEvents,
+    ) -> Vec<Claim> {
+        for Claim { key, time, .. } in acknowledged {
+            if self.pending.get(key).is_some_and(|pending| pending <= time) {
                 self.pending.remove(key);
             }
         }
-        let next = self.pending.iter().take(MAX_CLAIMS_PER_CALL);
-        next.map(|(key, time)| (key.clone(), *time)).collect()
+        let claim = |(key, pending): (&Bytes, &u64)| {
+            // The event may have been replaced since its key was queued.
+            let event = retained.get(key).filter(|event| event.time() >= Some(*pending));
+            let time = event.and_then(EncodedEvent::time).unwrap_or(*pending);
+            Claim { key: key.clone(), time, digest: event.map(digest) }
+        };
+        self.pending.iter().take(MAX_CLAIMS_PER_CALL).map(claim).collect()
     }
 }
 

@@ -132,6 +132,14 @@ impl EncodedEvent {
         Self([&[*flags][..], &length.to_be_bytes(), fields, key, frame.body].concat().into())
     }
 
+    /// A copy of this event with another publish time, if it has one.
+    pub(crate) fn with_time(&self, time: u64) -> Self {
+        let Some(frame) = self.frame().filter(|frame| frame.time > 0) else { return self.clone() };
+        let before = self.0.get(..self.0.len() - frame.body.len() - frame.key.len() - TIME_BYTES);
+        let parts = [before.unwrap_or_default(), &time.to_be_bytes(), frame.key, frame.body];
+        Self(parts.concat().into())
+    }
+
     /// Sets flags, and inserts fields after the header.
     fn with_fields(&self, added: u8, [first, second]: [&[u8]; 2]) -> Self {
         let Some(([flags, lengths @ ..], rest)) = self.0.split_first_chunk::<HEADER_BYTES>() else {

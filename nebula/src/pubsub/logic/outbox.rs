@@ -37,7 +37,7 @@ pub(crate) struct Outbox {
     /// By their ids. They neither count as receivers nor give receipts, because a browser must not
     /// satisfy a publisher that waits for a worker.
     pub(crate) feeds: BTreeMap<u64, FeedQueue>,
-    pub(crate) claims: Claims,
+    claims: Claims,
     /// The retained events, if the type has `keep_last`.
     retained: Option<RetainedEvents>,
     /// Taps that receive a copy of every event, for operators.
@@ -454,10 +454,20 @@ impl Outbox {
         self.claims.set_publishers(listed, this_node, retained)
     }
 
-    pub(crate) fn on_claim(&mut self, from: NodeId, claim: &Claim) {
-        if let Some(retained) = &mut self.retained {
-            self.claims.on_claim(from, claim, retained);
-        }
+    /// Applies a [claim](Claims::on_claim). Returns whether its key is now shared.
+    pub(crate) fn on_claim(&mut self, from: NodeId, claim: &Claim) -> bool {
+        self.retained.as_mut().is_some_and(|retained| self.claims.on_claim(from, claim, retained))
+    }
+
+    /// Removes the `acknowledged` claims, and returns the next ones for `peer`. Returns `None` if
+    /// the queue that `wake` belongs to is closed.
+    pub(crate) fn advance_claims(
+        &mut self,
+        (peer, wake): (NodeId, &Arc<Notify>),
+        acknowledged: &[Claim],
+    ) -> Option<Vec<Claim>> {
+        let queue = self.claims.queues.get_mut(&peer).filter(|it| Arc::ptr_eq(&it.wake, wake))?;
+        Some(queue.advance(acknowledged, self.retained.as_ref()?))
     }
 
     /// The number of undelivered events, counted once per receiver.

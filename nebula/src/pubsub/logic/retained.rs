@@ -25,6 +25,8 @@ pub(crate) struct RetainedEvents {
     bytes: usize,
     /// The keys whose last event was evicted.
     evicted: BTreeSet<Bytes>,
+    /// The numbers of the events of which another publisher retains an equal one.
+    shared: BTreeSet<u64>,
 }
 
 impl RetainedEvents {
@@ -65,6 +67,21 @@ impl RetainedEvents {
         self.events.values().filter_map(|event| Some((event.key(), event.time()?)))
     }
 
+    /// Whether this node retains an event of the key, and no other publisher an equal one.
+    pub(crate) fn is_exclusive(&self, key: &[u8]) -> bool {
+        self.seq_by_key.get(key).is_some_and(|seq| !self.shared.contains(seq))
+    }
+
+    /// Notes that another publisher retains an equal event. Both get the later `time`, or
+    /// subscribers would take the earlier one for replaced.
+    pub(crate) fn share(&mut self, key: &[u8], time: u64) {
+        let Some(seq) = self.seq_by_key.get(key) else { return };
+        self.shared.insert(*seq);
+        if let Some(event) = self.events.get_mut(seq).filter(|event| event.time() != Some(time)) {
+            *event = event.with_time(time);
+        }
+    }
+
     /// Removes the event of a key, which another publisher has replaced.
     pub(crate) fn invalidate(&mut self, key: &[u8]) {
         if let Some(seq) = self.seq_by_key.remove(key) {
@@ -78,6 +95,7 @@ impl RetainedEvents {
     }
 
     fn remove(&mut self, seq: u64) {
+        self.shared.remove(&seq);
         if let Some(event) = self.events.remove(&seq) {
             self.bytes -= event.len();
         }
