@@ -62,6 +62,8 @@ pub(crate) async fn bootstrap_and_watch(engine: Arc<VoterEngine>, node: Node, am
                 );
             }
         }
+        let is_spare = !is_expelled && is_spare(node.name(), &local, &other_voters);
+        engine.is_spare.store(is_spare, Ordering::Release);
         let unavailable_reason = if is_initialized && is_expelled {
             Some(format!(
                 "{0} was expelled in a recovery; stop it, delete its data directory, restart \
@@ -151,6 +153,14 @@ fn detect_older_group(local: &VoterInfo, other_voters: &FoundVoters) -> Option<S
          its data directory, and add it with `nebula voters add` or `set_voters`",
         format_voter_names(older)
     ))
+}
+
+/// Whether a membership is known, and none includes this node. A voter that has lost its data is
+/// still included by its name.
+fn is_spare(name: &str, local: &VoterInfo, other_voters: &FoundVoters) -> bool {
+    let infos = other_voters.values().flatten().flatten().chain([local]);
+    let mut voters = infos.flat_map(|info| &info.voters).peekable();
+    voters.peek().is_some() && voters.all(|(id, voter)| *id != local.id && voter != name)
 }
 
 /// Formats the voter names in `info`.

@@ -54,6 +54,9 @@ pub(crate) struct VoterEngine {
     pub(crate) unavailable_reason: watch::Sender<Option<String>>,
     /// Whether the Raft log was initialized when `unavailable_reason` was determined.
     pub(crate) was_initialized: AtomicBool,
+    /// Whether a Raft group exists in which no voter has this node's name, so that this voter waits
+    /// to be added or was removed.
+    pub(crate) is_spare: AtomicBool,
     /// Why this voter has stopped voting while its node keeps running.
     pub(crate) failure: OnceLock<String>,
     /// Why other voters have stopped voting, by voter id.
@@ -100,6 +103,7 @@ impl VoterEngine {
             reads,
             unavailable_reason: watch::Sender::default(),
             was_initialized: AtomicBool::new(false),
+            is_spare: AtomicBool::new(false),
             failure: OnceLock::new(),
             peer_failures: watch::Sender::default(),
             disk_usage: watch::Sender::default(),

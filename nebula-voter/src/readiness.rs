@@ -1,6 +1,7 @@
 //! Readiness gate: a voter's node becomes ready only when the voter is voting again.
 //!
-//! Restarting a voter while another is still down would cause all locks to be lost.
+//! Restarting a voter while another is still down would cause all locks to be lost. With the node's
+//! option `strict_readiness`, the gate also closes for a voter that is broken.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,14 +44,45 @@ struct ReadinessGate {
     has_voted: AtomicBool,
 }
 
+const NOT_VOTING: &str = "the local voter is not voting yet";
+
 #[plugin]
 impl Plugin for ReadinessGate {
     async fn ready(&self, _: &Host) -> Result<(), String> {
+        let has_contact = self.engine.has_leader_contact();
+        let has_voted = self.has_voted.fetch_or(has_contact, Ordering::Relaxed) || has_contact;
+        if self.engine.node.has_strict_readiness() {
+            self.check_strictly(has_voted)
+        } else if has_voted {
+            Ok(())
+        } else {
+            self.check_starting()
+        }
+    }
+}
+
+impl ReadinessGate {
+    /// Succeeds only with evidence that the voter works, or that no majority counts on it.
+    fn check_strictly(&self, has_voted: bool) -> Result<(), String> {
         let engine = &self.engine;
-        if self.has_voted.load(Ordering::Relaxed) || engine.has_leader_contact() {
-            self.has_voted.store(true, Ordering::Relaxed);
+        if let Some(reason) = engine.failure.get() {
+            return Err(format!("the local voter has stopped voting: {reason}"));
+        }
+        if engine.is_spare.load(Ordering::Acquire) {
             return Ok(());
         }
+        if let Some(reason) = engine.unavailable_reason.borrow().clone() {
+            return Err(reason);
+        }
+        if engine.unsynced.is_hung() {
+            return Err("the disk of the local voter is hung".to_owned());
+        }
+        has_voted.then_some(()).ok_or_else(|| NOT_VOTING.to_owned())
+    }
+
+    /// Fails only if a voter that has not voted yet could, so that no start order can deadlock.
+    fn check_starting(&self) -> Result<(), String> {
+        let engine = &self.engine;
         let voters = engine.voters();
         if !voters.contains_key(&engine.id) {
             // This voter is waiting for the other voters or for `set_voters`, which may be waiting
@@ -65,6 +97,6 @@ impl Plugin for ReadinessGate {
                 return Ok(());
             }
         }
-        Err("the local voter is not voting yet".to_owned())
+        Err(NOT_VOTING.to_owned())
     }
 }

@@ -9,6 +9,7 @@
 //! deadline and a cancellation token. Most handlers need neither: when the caller drops the call,
 //! the handler's future is dropped.
 
+pub(crate) mod cast_terms;
 pub(crate) mod errors;
 mod extras;
 pub(crate) mod trace;

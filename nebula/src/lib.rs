@@ -166,6 +166,7 @@ pub use macula::trust;
 pub use macula_macros::topology;
 pub use macula_macros::{IntoStatus, api, event, on_nodes, plugin, roles, sel, service};
 
+pub use bootstrap::behavior::BehaviorVersion;
 pub use bootstrap::builder::NodeBuilder;
 pub use call::{Call, CallError, Options};
 pub use client::intercept;
@@ -311,6 +312,8 @@ mod pages {
     struct Networks;
     #[doc = include_str!("../../docs/operations/security.md")]
     struct Security;
+    #[doc = include_str!("../../docs/operations/upgrading.md")]
+    struct Upgrading;
     #[doc = include_str!("../../docs/reference/configuration.md")]
     struct Configuration;
     #[doc = include_str!("../../docs/reference/limits.md")]

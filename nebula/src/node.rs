@@ -50,6 +50,7 @@ pub(crate) struct SharedNodeState {
     /// Server-side state, shared by this node's services.
     pub(crate) server: Arc<ServingNode>,
     pub(crate) is_client_only: bool,
+    pub(crate) has_strict_readiness: bool,
     pub(crate) registry: Registry,
     pub(crate) extensions: Extensions,
     pub(crate) history: Arc<NodeHistory>,
@@ -119,6 +120,12 @@ impl Node {
     /// [`NodeBuilder::generic_on_mismatch`](crate::NodeBuilder::generic_on_mismatch).
     pub fn is_generic(&self) -> bool {
         self.shared.is_client_only
+    }
+
+    /// The option [`strict_readiness`](crate::NodeBuilder::strict_readiness), for `nebula-voter`.
+    #[doc(hidden)]
+    pub fn has_strict_readiness(&self) -> bool {
+        self.shared.has_strict_readiness
     }
 
     /// The service with this wire name on this node.

@@ -19,6 +19,7 @@ pub use macula::{Io, Limits, Reach, RelayLimits, StartError};
 #[cfg(feature = "json")]
 pub use nebula_schema::SchemaDefinitions;
 
+pub use crate::bootstrap::behavior::ParseBehaviorVersionError;
 pub use crate::bootstrap::roles::Roles;
 #[cfg(feature = "json")]
 #[doc(hidden)]

@@ -271,6 +271,14 @@ impl CallControl {
         Ok(granted)
     }
 
+    /// Lowers the time and the number of the extensions that are left to at most these.
+    #[doc(hidden)]
+    pub fn limit_extensions(&self, time: Duration, extensions: u32) {
+        let budget = &mut self.0.state.lock().budget;
+        let (time, extensions) = (budget.room().min(time), budget.extensions().min(extensions));
+        *budget = DeadlineBudget::new(budget.deadline(), time, extensions);
+    }
+
     /// Notes that the call is queued. Several waits count as one.
     #[doc(hidden)]
     pub fn begin_wait(&self, since: Instant) {

@@ -2,4 +2,5 @@
 
 pub(crate) mod forgetful_disk;
 pub(crate) mod power_loss;
+mod readiness;
 mod restarts;

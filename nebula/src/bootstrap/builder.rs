@@ -1,5 +1,6 @@
 //! The builder of a node. Every setting has a default, and nothing happens before `start`.
 
+mod behavior;
 mod config;
 mod settings;
 mod start;
@@ -403,8 +404,9 @@ impl NodeBuilder {
     ///
     /// A standalone node is ready. Without a topology, neither it nor the nodes that join it have a
     /// `majority()` until they have found [more than half of their
-    /// seeds](macula::Mesh::is_provisional). Raft voters still wait for each other. A sole voter
-    /// waits for no other, so do not run one on each of several replicas.
+    /// seeds](macula::Mesh::is_provisional), or have waited together for two minutes. Raft voters
+    /// still wait for each other. A sole voter waits for no other, so do not run one on each of
+    /// several replicas.
     ///
     /// ```
     /// let node = nebula::Node::builder("db-1").bootstrap_timeout(std::time::Duration::MAX);

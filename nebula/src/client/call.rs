@@ -90,8 +90,9 @@ impl<'a, M: Method> Call<'a, M> {
     /// The closure runs once, so the call cannot fail over: see
     /// [`pick_with_failover`](Self::pick_with_failover).
     ///
-    /// The closure replaces any selector of the client, the method or the contract; filter with
-    /// [`Nodes::matching`] if you need both. The call fails if the closure picks no node or panics.
+    /// With [`pick_within_selector`](crate::NodeBuilder::pick_within_selector), the closure sees
+    /// only the nodes that the selector of the client, the method or the contract allows. Otherwise
+    /// it replaces that selector. The call fails if the closure picks no node or panics.
     pub fn pick(
         self,
         choose: impl FnOnce(Nodes) -> Option<NodeInfo> + Send + 'a,
@@ -125,9 +126,9 @@ impl<'a, M: Method> Call<'a, M> {
 
     /// Sends the call once to each node that `choose` picks from the method's current providers.
     ///
-    /// The closure runs once and replaces any selector. The order of its result, duplicates, and
-    /// nodes that it was not given are ignored. For a multicast call, it also sees unresponsive and
-    /// ejected nodes. A quorum of picked nodes cannot use `majority()`.
+    /// The closure runs once, and selectors apply as for [`pick`](Self::pick). The order of its
+    /// result, duplicates, and nodes that it was not given are ignored. For a multicast call, it
+    /// also sees unresponsive and ejected nodes. A quorum of picked nodes cannot use `majority()`.
     pub fn pick_many<I: IntoIterator<Item = NodeInfo>>(
         mut self,
         choose: impl FnOnce(Nodes) -> I + Send + 'a,

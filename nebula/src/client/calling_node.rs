@@ -98,6 +98,8 @@ pub(crate) struct NodeCallDefaults {
     pub(crate) timeout: Option<Duration>,
     pub(crate) max_extensions: Option<u32>,
     pub(crate) policy: Option<Policy>,
+    pub(crate) pick_within_selector: bool,
+    pub(crate) cast_backpressure: bool,
 }
 
 impl NodeRef {

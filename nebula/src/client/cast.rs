@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use macula::rpc::MAX_EXTENSIONS;
 use tokio::sync::oneshot;
 use tokio::task::coop::consume_budget;
 
@@ -22,14 +23,25 @@ use crate::client::error::CallError;
 use crate::client::error::attempt::Executed;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::future::{CallDispatch, UnicastState};
+use crate::client::headers::is_actor_waiting;
 use crate::client::method::CalledMethod;
 use crate::client::not_a_future::not_a_future;
 use crate::client::observe::{in_span, observe_call, outcome};
 use crate::client::plan::{CallPlan, CallStart};
+use crate::context::cast_terms::CastTerms;
+use crate::contract::limits::CallTimeLimits;
 use crate::contract::policy::Policy;
 use crate::contract::sticky_key::StickyKey;
 use crate::payload::method::Method;
 use crate::payload::values::{CallPayload, CallValues};
+
+/// The casts in flight to one actor. Few, so that a call does not wait long behind them.
+const ACTOR_WINDOW: usize = 32;
+/// The casts in flight to all actors of a service: well below the default `max_calls_per_peer`.
+const SERVICE_WINDOW: usize = 2048;
+/// An actor that waits for a window may be the one that must drain it, so it waits only where the
+/// default mailbox would overflow.
+const WINDOW_BETWEEN_ACTORS: usize = 1024;
 
 /// A fire-and-forget call of the method `M`: see [`Call::cast`](crate::Call::cast).
 ///
@@ -50,10 +62,11 @@ impl<'a, M: Method> Cast<'a, M> {
     /// Applies backpressure: waits until fewer than `calls` (at least 1) such casts from this node
     /// to the same service and actor are in flight. The timeout starts after that wait.
     ///
-    /// Without it, a sender that is faster than its receiver gets `Ok` for casts that are then
-    /// rejected as overloaded. Choose a number that the receiver can queue and handle within the
-    /// timeout. Only casts with the same number share a window, and a client without a node has
-    /// none. An actor that casts to itself must not use it.
+    /// With [`cast_backpressure`](crate::NodeBuilder::cast_backpressure), this replaces the default
+    /// window of an actor. Without either, a sender that is faster than its receiver gets `Ok` for
+    /// casts that are then rejected as overloaded; choose a number that the receiver can queue and
+    /// handle within the timeout. Only casts with the same number share a window, and a client
+    /// without a node has none. An actor that casts to itself must not use it.
     ///
     /// ```
     /// # use nebula::prelude::*;
@@ -96,14 +109,17 @@ fn cast(
 ) -> BoxFuture<'_, Result<(), CallError>> {
     async move {
         consume_budget().await;
-        let mut window = None;
-        if let Some((local_node, size)) = spec.node().zip(max_in_flight) {
-            let actor = if let Policy::Keyed(key) = spec.policy() { key.as_u64() } else { 0 };
-            let target = StickyKey::of(&(spec.method.names().0, actor)).as_u64();
-            window = Some(local_node.cast_windows.acquire(target, size).await);
+        let has_backpressure = spec.policy().is_keyed()
+            && spec.client_state.backend.node().is_some_and(|it| it.defaults.cast_backpressure);
+        let mut permits = Vec::new();
+        if let Some(local_node) = spec.node() {
+            for (target, size) in windows(&spec, max_in_flight, has_backpressure) {
+                permits.push(local_node.cast_windows.acquire(target, size).await);
+            }
         }
         let mut span = observe_call(&mut spec, &mut *payload, "cast");
-        let started = in_span(span.as_mut(), begin(&mut spec, &mut *payload)).await;
+        let started =
+            in_span(span.as_mut(), begin(&mut spec, &mut *payload, has_backpressure)).await;
         if let (Err(_), Some(span)) = (&started, &mut span) {
             span.finish(outcome(&started));
         }
@@ -112,9 +128,28 @@ fn cast(
             // The span moves to the task together with the call.
             Some(span) => UnicastState::Observed(Box::new((started?, span))),
         };
-        send(call, payload, spec.method.clone(), (spec.node(), window)).await
+        send(call, payload, spec.method.clone(), (spec.node(), permits)).await
     }
     .boxed()
+}
+
+/// The targets and sizes of the windows that a cast must pass. The actor's comes first, so that the
+/// senders of one hot actor do not fill the window of its service.
+fn windows(
+    spec: &CallSpec<'_>,
+    max_in_flight: Option<usize>,
+    has_backpressure: bool,
+) -> impl Iterator<Item = (u64, usize)> + use<> {
+    let [actor_size, service_size] = match (has_backpressure, is_actor_waiting()) {
+        (false, _) => [None, None],
+        (true, false) => [Some(ACTOR_WINDOW), Some(SERVICE_WINDOW)],
+        (true, true) => [Some(WINDOW_BETWEEN_ACTORS), None],
+    };
+    let service = spec.method.names().0;
+    let actor = if let Policy::Keyed(key) = spec.policy() { key.as_u64() } else { 0 };
+    let actor_window =
+        max_in_flight.or(actor_size).map(|size| (StickyKey::of(&(service, actor)).as_u64(), size));
+    actor_window.into_iter().chain(service_size.map(|size| (StickyKey::of(service).as_u64(), size)))
 }
 
 /// Finds the call's candidates. The call is not cancelled when the calling handler exits, and its
@@ -122,16 +157,22 @@ fn cast(
 async fn begin(
     spec: &mut CallSpec<'_>,
     payload: &mut dyn CallPayload,
+    has_backpressure: bool,
 ) -> Result<UnicastState<'static>, CallError> {
     spec.is_cast = true;
     let (mut start, precheck) = CallStart::now(spec);
     precheck.inspect_err(|error| spec.record_failure(error))?;
     if spec.policy().is_keyed() && spec.client_state.handler_context.is_none() {
-        // A message to an actor inherits no deadline, or a chain of messages would end with it.
-        let limits = &spec.defaults().limits;
+        let defaults = spec.defaults().limits;
         let options = &spec.options;
-        let overridden = limits.with(options.timeout, options.max_extensions);
-        start.time_budget = overridden.as_ref().unwrap_or(limits).budget(start.started, None);
+        let mut limits = defaults.with(options.timeout, options.max_extensions).unwrap_or(defaults);
+        if has_backpressure {
+            let terms = CastTerms { timeout: limits.timeout(), extensions: limits.extensions() };
+            terms.write(&mut start.headers);
+            limits = CallTimeLimits::new(terms.timeout, MAX_EXTENSIONS);
+        }
+        // A message to an actor inherits no deadline, or a chain of messages would end with it.
+        start.time_budget = limits.budget(start.started, None);
     }
     let mut plan = CallPlan::new(spec, start, spec.types_key(payload));
     plan.cancellation = None;
@@ -165,7 +206,7 @@ async fn send(
     mut call: UnicastState<'static>,
     mut payload: Box<dyn CallPayload>,
     method: CalledMethod,
-    (local_node, window): (Option<Arc<CallingNode>>, Option<WindowPermit>),
+    (local_node, permits): (Option<Arc<CallingNode>>, Vec<WindowPermit>),
 ) -> Result<(), CallError> {
     let (started, started_rx) = oneshot::channel();
     let counts = local_node.as_ref().map(|local_node| local_node.background.counts());
@@ -184,7 +225,7 @@ async fn send(
             polled
         });
         let result = result.await;
-        drop(window);
+        drop(permits);
         let Some(started) = started else { return count_guard.finish(result) };
         let _ = started.send(match result {
             Err(error) if error.executed() == Executed::No => Err(error),

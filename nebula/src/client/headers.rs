@@ -69,6 +69,14 @@ pub(crate) fn merge(
     }
 }
 
+/// Whether an actor is waiting for the code that runs on this thread.
+pub(crate) fn is_actor_waiting() -> bool {
+    let is_waiting = with_current_call(|current, inherited| {
+        current.is_some_and(|service| service.is_keyed()) || inherited.get(TURNS_HEADER).is_some()
+    });
+    is_waiting == Some(true)
+}
+
 /// Adds the call chain to the headers: the calling handler's actor, and the actors that are waiting
 /// for that handler.
 ///

@@ -166,7 +166,7 @@ impl CallSpec<'_> {
                     let name = record.map(|record| record.name.clone());
                     name.filter(|name| topology.contains(name)).into_iter().collect()
                 }
-                TargetFilter::Among(_) | TargetFilter::Picked(_) | TargetFilter::PickPending => {
+                TargetFilter::Among(_) | TargetFilter::Picked(_) | TargetFilter::PickPending(_) => {
                     Vec::new()
                 }
             })
@@ -196,6 +196,5 @@ impl CallSpec<'_> {
 /// Returns the error if the call's selector has a name or tag that the topology does not declare.
 /// Such a call always fails.
 fn selector_error(plan: &CallPlan, topology: Option<&Topology>) -> Option<String> {
-    let TargetFilter::Selector(selector) = &plan.targets else { return None };
-    topology?.check(selector).err().map(|selector_error| selector_error.to_string())
+    topology?.check(plan.targets.selector()?).err().map(|selector_error| selector_error.to_string())
 }

@@ -6,7 +6,7 @@
 
 use macula::identity::NodeId;
 
-use crate::cluster::{NodeInfo, Nodes};
+use crate::cluster::{NodeInfo, Nodes, Selector};
 
 /// A closure that picks nodes.
 pub(crate) enum NodePicker<'a> {
@@ -17,6 +17,8 @@ pub(crate) enum NodePicker<'a> {
 /// A closure that picks one node, and picks again on failover.
 pub(crate) struct RepeatedPick {
     pub(super) choose: Box<dyn FnMut(Nodes) -> Option<NodeInfo> + Send>,
+    /// The selector of the first pick, which applies to the later ones too.
+    pub(crate) selector: Option<Selector>,
     /// The nodes that the closure has picked in this round.
     pub(crate) tried: Vec<NodeId>,
     /// Whether untried candidates remain after the last pick.
@@ -25,6 +27,11 @@ pub(crate) struct RepeatedPick {
 
 impl RepeatedPick {
     pub(crate) fn new(choose: impl FnMut(Nodes) -> Option<NodeInfo> + Send + 'static) -> Box<Self> {
-        Box::new(Self { choose: Box::new(choose), tried: Vec::new(), has_untried: false })
+        Box::new(Self {
+            choose: Box::new(choose),
+            selector: None,
+            tried: Vec::new(),
+            has_untried: false,
+        })
     }
 }

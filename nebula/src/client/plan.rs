@@ -113,10 +113,21 @@ pub(crate) enum TargetFilter {
     Selector(Selector),
     Node(NodeId),
     Among(Arc<ReplicaSet>),
-    /// The nodes that a closure will pick from those that serve the method.
-    PickPending,
+    /// The nodes that a closure will pick from the providers that match the selector, if any.
+    PickPending(Option<Selector>),
     /// The nodes that a closure picked, and no others.
     Picked(Vec<NodeId>),
+}
+
+impl TargetFilter {
+    /// The selector that candidates must match.
+    #[inline]
+    pub(crate) fn selector(&self) -> Option<&Selector> {
+        match self {
+            Self::Selector(selector) | Self::PickPending(Some(selector)) => Some(selector),
+            _ => None,
+        }
+    }
 }
 
 impl CallPlan {
@@ -126,7 +137,11 @@ impl CallPlan {
         let targets = match &spec.target {
             CallTarget::Node(id) => TargetFilter::Node(*id),
             CallTarget::Among(replicas) => TargetFilter::Among(Arc::clone(replicas)),
-            CallTarget::Pick(_) => TargetFilter::PickPending,
+            CallTarget::Pick(_) => {
+                let node = client_state.backend.node();
+                let applies = node.is_some_and(|node| node.defaults.pick_within_selector);
+                TargetFilter::PickPending(spec.selector().filter(|_| applies).cloned())
+            }
             CallTarget::Unset => {
                 spec.selector().cloned().map_or(TargetFilter::AnyNode, TargetFilter::Selector)
             }
@@ -134,7 +149,7 @@ impl CallPlan {
         let has_replicas = matches!(targets, TargetFilter::Among(_));
         let via_hubs = spec.via_hubs();
         // A topology declares no leaves.
-        let has_selector = matches!(targets, TargetFilter::Selector(_)) && via_hubs.is_none();
+        let has_selector = targets.selector().is_some() && via_hubs.is_none();
         let topology = client_state
             .backend
             .node()

@@ -51,6 +51,14 @@ impl CallTimeLimits {
         }
     }
 
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    pub(crate) fn extensions(&self) -> u32 {
+        self.extensions
+    }
+
     /// The deadline budget of a call that starts at `started`, nested in a call with the deadline
     /// `inherited_deadline`.
     #[inline]

@@ -19,9 +19,11 @@ use super::logic::peers::Member;
 use super::logic::table::{Arrival, Availability, Settings, Table};
 use super::turn::{ActiveActor, Turn};
 use super::upkeep::HostContext;
+use super::waiting_cast::WaitingCast;
 use super::{Key, LeaveReason};
 use crate::client::key::check_key;
 use crate::context::Context;
+use crate::context::cast_terms::CAST_HEADER;
 use crate::context::trace::KEY_HEADER;
 use crate::contract::ServiceInfo;
 use crate::contract::sticky_key::StickyKey;
@@ -73,13 +75,14 @@ pub(super) struct WaitingCall {
     pub(super) deadline: Instant,
     /// The headers that nested calls inherit.
     pub(super) headers: Headers,
+    has_backpressure: bool,
 }
 
 impl WaitingCall {
-    fn new(cx: &Context, method: u16) -> Self {
+    fn new(cx: &Context, method: u16, has_backpressure: bool) -> Self {
         let timeout = cx.remaining();
         let deadline = cx.deadline();
-        Self { method, timeout, deadline, headers: cx.inherited_headers() }
+        Self { method, timeout, deadline, headers: cx.inherited_headers(), has_backpressure }
     }
 }
 
@@ -100,6 +103,10 @@ impl<T: Send + 'static> Waiter for MailboxWaiter<T> {
 
     fn method_and_timeout(&self) -> Option<(u16, Duration)> {
         self.call().map(|call| (call.method, call.timeout))
+    }
+
+    fn has_backpressure(&self) -> bool {
+        self.call().is_some_and(|call| call.has_backpressure)
     }
 }
 
@@ -216,11 +223,12 @@ impl<T: Send + 'static> Actors<T> {
     ) -> Result<CallAdmission<T>, Refusal> {
         let key = check_key(cx.header(KEY_HEADER))?;
         let key = if self.is_single_actor { "" } else { key };
+        let cast = cx.header(CAST_HEADER).and_then(|header| WaitingCast::new(cx, header));
         let mut queued = None;
         let mut arrive = |table: &mut ActorTable<T>| {
             let mut waiter = || {
                 let (sender, grant) = oneshot::channel();
-                let call = WaitingCall::new(cx, method);
+                let call = WaitingCall::new(cx, method, cast.is_some());
                 queued = Some((grant, call.clone()));
                 MailboxWaiter { sender, kind: WaiterKind::Call(call) }
             };
@@ -245,11 +253,12 @@ impl<T: Send + 'static> Actors<T> {
             (Arrival::Turn(id, actor), None) => {
                 let turn = Turn::new(Arc::clone(self), id, actor);
                 if let Some(slot) = gate.pass() {
+                    cast.inspect(WaitingCast::begin_method);
                     return Ok(CallAdmission::Admitted(turn, slot.keep()));
                 }
                 (
                     std::future::ready(Ok(Ok((turn, RunTime::default())))).left_future(),
-                    WaitingCall::new(cx, method),
+                    WaitingCall::new(cx, method, cast.is_some()),
                 )
             }
             (Arrival::Turn(id, actor), Some((grant, call))) => {
@@ -267,6 +276,17 @@ impl<T: Send + 'static> Actors<T> {
             _ => return Err(not_hosted_here()),
         };
         let gate = Arc::clone(gate);
+        if let Some(cast) = cast {
+            let admit = async move {
+                let (mut turn, _) =
+                    cast.wait_for(grant).await?.map_err(|_| not_hosted_here())??;
+                let slot = cast.wait_for_slot(&gate, &call.headers).await?;
+                cast.begin_method();
+                turn.method_start = Some((call.method, Instant::now()));
+                if turn.is_ready() { Ok((turn, slot)) } else { Err(not_hosted_here()) }
+            };
+            return Ok(CallAdmission::Queued(admit.boxed()));
+        }
         let reject_at = call.deadline - (call.timeout / 20).min(REJECTION_MARGIN);
         let admit = async move {
             let (mut turn, run_time) = grant.await.map_err(|_| not_hosted_here())??;

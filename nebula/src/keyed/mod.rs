@@ -135,6 +135,7 @@ mod supervise;
 mod timer;
 pub(crate) mod turn;
 pub(crate) mod upkeep;
+mod waiting_cast;
 
 pub use key::Key;
 pub use logic::table::LeaveReason;

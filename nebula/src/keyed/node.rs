@@ -152,7 +152,8 @@ impl Service {
     /// of the mailbox, it is rejected if less time is left than its method's mean run time or, once
     /// the actor is overloaded, its longest recent one. A call that is slower than all recent ones
     /// can still be interrupted. A call that times out while it waits fails with `Deadline` and
-    /// `Executed::No`. Timers are never rejected.
+    /// `Executed::No`. Timers, and casts with
+    /// [backpressure](crate::NodeBuilder::cast_backpressure), are not rejected by their mailbox.
     #[inline]
     pub fn mailbox(self, calls: usize) -> Self {
         self.set_keyed("mailbox", |settings| settings.mailbox = calls)

@@ -1,8 +1,10 @@
 //! Nodes of a cluster: connections, NATs, roles, topology, and what they report about each other.
 
+mod behavior;
 mod connections;
 mod dht;
 mod introspection;
 mod nat;
 mod roles;
+mod seeds;
 mod topology;

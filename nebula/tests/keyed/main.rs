@@ -2,6 +2,7 @@
 //! voters, and are tested in `nebula-voter`.
 
 mod activation;
+mod backpressure;
 mod calls;
 mod deactivation;
 mod fixture;

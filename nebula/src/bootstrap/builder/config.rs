@@ -1,15 +1,17 @@
 //! Reads the settings of a node from a file and from the environment.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fmt;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use macula::Reach;
-use nebula_config::{ConfigCell, ConfigChange, Schema, SectionDefinitions, SectionId, read_layers};
+use nebula_config::{
+    ConfigCell, ConfigChange, ConfigError, Schema, SectionDefinitions, SectionId, read_layers,
+};
 use serde::de::value::SeqAccessDeserializer;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
@@ -18,6 +20,9 @@ use super::settings::NodeSettings;
 use crate::cluster::Topology;
 use crate::cluster::routing::Routing;
 use crate::error::Result;
+
+/// The prefix of the variables that every node reads, and that releases up to 0.1.2 ignore.
+const COMPAT_PREFIX: &str = "NEBULA_COMPAT";
 
 /// Settings from a file or the environment. An absent setting keeps the value set in code.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -51,6 +56,9 @@ struct SettingOverrides {
     bootstrap_timeout: Option<HumanDuration>,
     grace: Option<HumanDuration>,
     overload_protection: Option<bool>,
+    pick_within_selector: Option<bool>,
+    cast_backpressure: Option<bool>,
+    strict_readiness: Option<bool>,
     routing: BTreeMap<String, Routing>,
     limits: LimitOverrides,
 }
@@ -176,8 +184,9 @@ impl NodeBuilder {
     /// `advertise`, `reach` (`"auto"` or `"direct"`), `relay` (`true` or `false`), `relay_tcp`,
     /// `tcp_links`, `unix_links`, `seeds`, `seed_files`, `local_discovery`, `lan` (with that feature),
     /// `runtime_dir`, `topology` (a file), `default_timeout`, `join_timeout`, `bootstrap_timeout`,
-    /// `grace`, `overload_protection`, `routing` and `limits`. The keys of the `limits` table are the
-    /// fields of [`Limits`](crate::Limits). Durations are written as `500ms`, `2s`, `5m` or `1h`.
+    /// `grace`, `overload_protection`, `pick_within_selector`, `cast_backpressure`,
+    /// `strict_readiness`, `routing` and `limits`. The keys of the `limits` table are the fields of
+    /// [`Limits`](crate::Limits). Durations are written as `500ms`, `2s`, `5m` or `1h`.
     ///
     /// ```
     /// # async fn start() -> nebula::Result<()> {
@@ -206,16 +215,40 @@ impl NodeBuilder {
     /// Reads the configuration from the environment variables with this prefix, which override the
     /// code and the [file](Self::config_file). With the prefix `NODE`, for example:
     /// `NODE__LISTEN=0.0.0.0:9443` and `NODE__LIMITS__MAX_BODY=1048576`.
+    ///
+    /// An unknown key is an error, also in older releases. To set a key that an older release must
+    /// tolerate, use the prefix `NEBULA_COMPAT`, which needs no call of this method. Those variables
+    /// override only the code, and an unknown key among them is logged and skipped.
     pub fn config_env(mut self, prefix: impl Into<String>) -> Self {
         self.settings.config_env = Some(prefix.into());
         self
     }
 }
 
+fn is_compat_variable(name: &OsStr) -> bool {
+    let key = name.as_encoded_bytes().strip_prefix(COMPAT_PREFIX.as_bytes());
+    key.is_some_and(|key| key.starts_with(b"__"))
+}
+
+fn read_overrides(
+    file: Option<&Path>,
+    prefix: Option<&str>,
+    variables: impl IntoIterator<Item = (OsString, OsString)>,
+) -> Result<SettingOverrides, ConfigError> {
+    let schema = Schema::new(SettingOverrides::default()).section(&SectionId::Service)?;
+    let mut changes =
+        vec![ConfigChange::Sections(SectionDefinitions::from([(SectionId::Service, schema)]))];
+    changes.extend(read_layers(file, prefix, variables)?);
+    let overrides = ConfigCell::new(changes)?.get::<SettingOverrides>(&SectionId::Service);
+    Ok(overrides.map(Arc::unwrap_or_clone).unwrap_or_default())
+}
+
 impl NodeSettings {
     /// Whether settings are read from a file or the environment.
     pub(super) fn has_config(&self) -> bool {
-        self.config_file.is_some() || self.config_env.is_some()
+        self.config_file.is_some()
+            || self.config_env.is_some()
+            || std::env::vars_os().any(|(name, _)| is_compat_variable(&name))
     }
 
     /// Merges the settings from the file and the environment into `self`. Blocks the thread.
@@ -231,16 +264,20 @@ impl NodeSettings {
         mut self,
         variables: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Self> {
-        let schema = Schema::new(SettingOverrides::default()).section(&SectionId::Service)?;
-        let mut changes =
-            vec![ConfigChange::Sections(SectionDefinitions::from([(SectionId::Service, schema)]))];
-        let file = self.config_file.as_deref();
-        let prefix = self.config_env.as_deref();
-        changes.extend(read_layers(file, prefix, variables)?);
-        if let Some(config) = ConfigCell::new(changes)?.get::<SettingOverrides>(&SectionId::Service)
-        {
-            self.apply_overrides(Arc::unwrap_or_clone(config))?;
+        let variables = Vec::from_iter(variables);
+        // One at a time, so that an unknown key does not hide the others.
+        for variable in variables.iter().filter(|(name, _)| is_compat_variable(name)) {
+            match read_overrides(None, Some(COMPAT_PREFIX), [variable.clone()]) {
+                Err(error @ ConfigError::Unknown { .. }) => tracing::warn!(
+                    target: "nebula::node::builder::settings",
+                    %error,
+                    "skipping a setting that this release does not know"
+                ),
+                overrides => self.apply_overrides(overrides?)?,
+            }
         }
+        let (file, prefix) = (self.config_file.as_deref(), self.config_env.as_deref());
+        self.apply_overrides(read_overrides(file, prefix, variables)?)?;
         Ok(self)
     }
 
@@ -282,6 +319,10 @@ impl NodeSettings {
         self.bootstrap_timeout = duration(config.bootstrap_timeout).or(self.bootstrap_timeout);
         set(&mut self.grace, duration(config.grace));
         set(&mut self.overload_protection, config.overload_protection);
+        let behavior = &mut self.behavior;
+        set(&mut behavior.pick_within_selector, config.pick_within_selector);
+        set(&mut behavior.cast_backpressure, config.cast_backpressure);
+        set(&mut behavior.strict_readiness, config.strict_readiness);
         for (service, routing) in config.routing {
             let earlier =
                 self.routing.iter().rfind(|(name, _)| name.eq_ignore_ascii_case(&service));
@@ -353,6 +394,25 @@ mod tests {
             (limits.max_body, limits.max_members, limits.dial_timeout),
             (5, 7, dial_timeout)
         );
+    }
+
+    #[test]
+    fn compat_variables_override_the_code_and_tolerate_only_unknown_keys() {
+        let variables = [
+            ("NEBULA_COMPAT__KEY_OF_A_LATER_RELEASE", "true"),
+            ("NEBULA_COMPAT__LIMITS__LIMIT_OF_A_LATER_RELEASE", "1"),
+            ("NEBULA_COMPAT__TABLE_OF_A_LATER_RELEASE__KEY", "1"),
+            ("NEBULA_COMPAT__LIMITS__MAX_BODY", "5"),
+            ("NEBULA_COMPAT__REALM", "compat"),
+            ("NEBULA_COMPAT__CAST_BACKPRESSURE", "false"),
+            ("NEBULA_COMPAT__GRACE", "1s"),
+        ];
+        let settings = with_overrides("grace = '2s'", &variables).unwrap();
+        assert_eq!(settings.realm.as_deref(), Some("compat"));
+        assert_eq!(settings.behavior.cast_backpressure, Some(false));
+        assert_eq!((settings.limits.unwrap().max_body, settings.grace.as_secs()), (5, 2));
+        let error = with_overrides("", &[("NEBULA_COMPAT__GRACE", "soon")]).unwrap_err();
+        assert!(error.contains("NEBULA_COMPAT__GRACE"), "{error}");
     }
 
     #[test]

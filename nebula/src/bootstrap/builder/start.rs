@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::NodeBuilder;
+use super::behavior::VERSION_VARIABLE;
 use super::settings::{check, must_be_client_only};
 use crate::bootstrap::monitor::NodeMonitor;
 use crate::client::background::BackgroundCalls;
@@ -58,6 +59,7 @@ impl NodeBuilder {
     ///   or tags that differ from those in the topology
     /// - a default timeout of zero or of more than 24 hours
     /// - one of the [`limits`](Self::limits) that must not be zero
+    /// - an invalid [behaviour version](Self::behavior_version) in the environment
     /// - an empty cluster secret
     /// - a seed that [`seed`](Self::seed) rejects, or an unreadable seed file
     /// - an attribute's selector that refers to a name or tag missing from the topology
@@ -98,6 +100,8 @@ impl NodeBuilder {
                 settings
             };
             check(&settings)?;
+            let version = std::env::var_os(VERSION_VARIABLE);
+            let behavior = settings.behavior.resolve(version.as_deref())?;
             let mut services = services_by_name(services, &settings.name)?;
             let is_client_only = must_be_client_only(&settings)?;
             let node_tags: BTreeSet<String> = settings.tags.iter().cloned().collect();
@@ -205,6 +209,8 @@ impl NodeBuilder {
                 timeout: settings.default_timeout,
                 max_extensions: settings.max_extensions,
                 policy: settings.policy,
+                pick_within_selector: behavior.pick_within_selector,
+                cast_backpressure: behavior.cast_backpressure,
             };
             let changes = watch::Sender::new(());
             let calling_node = Arc::new(CallingNode {
@@ -261,6 +267,7 @@ impl NodeBuilder {
                 calling_node,
                 server,
                 is_client_only,
+                has_strict_readiness: behavior.strict_readiness,
                 registry: Registry::default(),
                 extensions: Extensions::default(),
                 history,

@@ -201,7 +201,7 @@ impl ProviderQuery<'_> {
             bridged_service(record, id).filter(|(it, _)| is_bridged_name(&it.name, name))?;
         let selects_nodes = !matches!(plan.targets, TargetFilter::AnyNode) && !name.contains('@');
         let has_picker =
-            matches!(plan.targets, TargetFilter::PickPending | TargetFilter::Picked(_));
+            matches!(plan.targets, TargetFilter::PickPending(_) | TargetFilter::Picked(_));
         let exclusion = if plan.is_local_cluster_only
             || selects_nodes
             || has_picker

@@ -50,7 +50,7 @@ impl<'a> HubQuery<'a> {
             TargetFilter::Among(set) => {
                 Filter::Names(set.names.iter().map(ToString::to_string).collect())
             }
-            TargetFilter::PickPending | TargetFilter::Picked(_) => {
+            TargetFilter::PickPending(_) | TargetFilter::Picked(_) => {
                 return reject(
                     "`pick` needs node metrics, which hubs do not have; use a selector or `among`",
                 );

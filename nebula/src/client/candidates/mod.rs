@@ -146,9 +146,10 @@ impl Candidates {
             return reject("the calling node has been shut down; call through a running node");
         }
         match (&plan.targets, &plan.topology) {
-            (TargetFilter::Selector(selector), Some(declared)) => {
-                declared.topology.check(selector).or_else(|unknown| reject(&unknown.to_string()))
-            }
+            (
+                TargetFilter::Selector(selector) | TargetFilter::PickPending(Some(selector)),
+                Some(declared),
+            ) => declared.topology.check(selector).or_else(|unknown| reject(&unknown.to_string())),
             (TargetFilter::Among(replicas), _) if replicas.sets.iter().any(Vec::is_empty) => {
                 reject("the replica set is empty; pass at least one node name to `among`")
             }
@@ -203,7 +204,7 @@ impl Candidates {
                 return Ok(bridges);
             }
             return Err(match other_signature {
-                Some((node, theirs)) if !matches!(plan.targets, TargetFilter::PickPending) => {
+                Some((node, theirs)) if !matches!(plan.targets, TargetFilter::PickPending(_)) => {
                     NoCandidates::Incompatible(node, theirs)
                 }
                 _ => {

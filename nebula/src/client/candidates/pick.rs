@@ -84,10 +84,12 @@ impl Candidates {
         pick: NodePicker<'_>,
         repick: &mut Option<Box<RepeatedPick>>,
     ) -> Result<Self, NoCandidates> {
+        let selector = plan.targets.selector().cloned();
         self.pick_with(local_node, plan, |choices| match pick {
             NodePicker::Once(choose) => choose(one_shot_snapshot(choices)),
             NodePicker::Repeated(mut pick) => {
                 let chosen = pick.pick(choices);
+                pick.selector = selector;
                 *repick = Some(pick);
                 chosen
             }

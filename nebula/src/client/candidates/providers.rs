@@ -148,7 +148,7 @@ impl Providers for CallProviders<'_> {
                 Some(RoundRobinKey::for_method(method))
             }
             TargetFilter::Selector(selector) => Some(RoundRobinKey::for_selector(method, selector)),
-            TargetFilter::Node(_) | TargetFilter::PickPending | TargetFilter::Picked(_) => None,
+            TargetFilter::Node(_) | TargetFilter::PickPending(_) | TargetFilter::Picked(_) => None,
         }
     }
 }

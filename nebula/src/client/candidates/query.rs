@@ -43,8 +43,10 @@ impl TargetFilter {
     /// Returns the reason why a node does not match, if there is one.
     pub(super) fn exclusion_reason(&self, record: &NodeRecord) -> Option<String> {
         match self {
-            Self::AnyNode | Self::PickPending => None,
-            Self::Selector(selector) => selector.rejecting_clause(&record.name, &record.tags),
+            Self::AnyNode | Self::PickPending(None) => None,
+            Self::Selector(selector) | Self::PickPending(Some(selector)) => {
+                selector.rejecting_clause(&record.name, &record.tags)
+            }
             Self::Node(id) => (*id != record.node).then(|| "is not the target node".to_owned()),
             Self::Among(set) if set.contains(&record.name) => None,
             Self::Among(set) if set.contains(short_name(&record.name)) => {
@@ -56,10 +58,10 @@ impl TargetFilter {
     }
 
     fn matches(&self, record: &NodeRecord) -> bool {
-        match self {
+        match self.selector() {
             // Same result as `exclusion_reason`, without building the message.
-            Self::Selector(selector) => selector.matches(&record.name, &record.tags),
-            _ => self.exclusion_reason(record).is_none(),
+            Some(selector) => selector.matches(&record.name, &record.tags),
+            None => self.exclusion_reason(record).is_none(),
         }
     }
 
@@ -68,7 +70,7 @@ impl TargetFilter {
         match self {
             Self::Node(id) => std::slice::from_ref(id),
             Self::Picked(ids) => ids,
-            Self::AnyNode | Self::Selector(_) | Self::Among(_) | Self::PickPending => &[],
+            Self::AnyNode | Self::Selector(_) | Self::Among(_) | Self::PickPending(_) => &[],
         }
     }
 }

@@ -67,8 +67,12 @@ fn missing_nodes(local_node: &CallingNode, plan: &CallPlan, view: &View) -> Vec<
     let live: BTreeSet<_> = records.map(|record| &*record.name).collect();
     let declared = local_node.current_topology();
     let names = declared.iter().flat_map(|declared| match &plan.targets {
-        TargetFilter::Selector(selector) => declared.topology.configured(selector),
-        TargetFilter::AnyNode | TargetFilter::PickPending => declared.topology.names().collect(),
+        TargetFilter::Selector(selector) | TargetFilter::PickPending(Some(selector)) => {
+            declared.topology.configured(selector)
+        }
+        TargetFilter::AnyNode | TargetFilter::PickPending(None) => {
+            declared.topology.names().collect()
+        }
         TargetFilter::Among(set) => {
             declared.topology.names().filter(|it| set.contains(it)).collect()
         }
@@ -141,7 +145,7 @@ impl Candidates {
         let token = plan.cancellation.clone();
         let mut cancelled = pin!(cancelled(token.as_ref()));
         // A closure can pick only once, so it waits for this node's own join.
-        let has_picker = matches!(plan.targets, TargetFilter::PickPending);
+        let has_picker = matches!(plan.targets, TargetFilter::PickPending(_));
         let mut accepts_partial_view = !has_picker
             || local_node.live.has_synced(&local_node.mesh)
             || plan.wait == ProviderWaitLimit::NoWait;

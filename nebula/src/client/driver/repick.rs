@@ -24,7 +24,7 @@ impl CallDriver {
     pub(super) fn restart_pick(&mut self) -> Option<NodePicker<'static>> {
         let mut pick = self.repick.take()?;
         pick.tried.clear();
-        self.plan.targets = TargetFilter::PickPending;
+        self.plan.targets = TargetFilter::PickPending(pick.selector.clone());
         Some(NodePicker::Repeated(pick))
     }
 
@@ -36,7 +36,8 @@ impl CallDriver {
         else {
             return;
         };
-        let picked = std::mem::replace(&mut self.plan.targets, TargetFilter::PickPending);
+        let pending = TargetFilter::PickPending(pick.selector.clone());
+        let picked = std::mem::replace(&mut self.plan.targets, pending);
         let found = Candidates::find_now(local_node, &self.plan);
         match self.pick(found, Some(NodePicker::Repeated(pick))) {
             Ok(next) => self.begin_round(next),

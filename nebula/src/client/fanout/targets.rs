@@ -30,7 +30,8 @@ const TOPOLOGY_TIMEOUT: Duration = Duration::from_secs(1);
 // The causes of an unknown total.
 pub(super) const NOT_JOINED: &str = "this node is still joining the cluster; check its seeds";
 const PROVISIONAL_CLUSTER: &str = "the cluster is provisional until it has found more than half of \
-    its seeds; start the others, remove retired seeds, or give the nodes a topology";
+    its seeds, or has had several members for two minutes; start the others, remove retired \
+    seeds, or give the nodes a topology";
 const TOPOLOGY_PENDING: &str = "no provider has sent its topology yet; retry, or give this node \
     the topology";
 
@@ -172,7 +173,7 @@ impl Targets {
             TargetFilter::AnyNode => None,
             TargetFilter::Selector(selector) => Some(selector),
             TargetFilter::Among(replicas) => return Self::members(replicas, found),
-            TargetFilter::Node(_) | TargetFilter::PickPending | TargetFilter::Picked(_) => {
+            TargetFilter::Node(_) | TargetFilter::PickPending(_) | TargetFilter::Picked(_) => {
                 return Self::exactly(Arc::clone(found));
             }
         };

@@ -21,6 +21,12 @@ pub(crate) trait Waiter {
     /// The position of the called method, and the call's timeout. A waiter without them is always
     /// admitted.
     fn method_and_timeout(&self) -> Option<(u16, Duration)>;
+
+    /// Whether its sender limits how many it sends, and its timeout starts with its method. Such a
+    /// waiter is always admitted.
+    fn has_backpressure(&self) -> bool {
+        false
+    }
 }
 
 pub(crate) struct Mailbox<W> {
@@ -74,7 +80,9 @@ impl<W: Waiter> Mailbox<W> {
         capacity: usize,
         now: Duration,
     ) -> Result<(), Duration> {
-        if let Some((method, timeout)) = waiter.method_and_timeout() {
+        if let Some((method, timeout)) = waiter.method_and_timeout()
+            && !waiter.has_backpressure()
+        {
             // A scan for each rejected call would make overload quadratic.
             if !self.has_capacity(method, timeout, capacity)
                 && self.purged_at.replace(now) != Some(now)

@@ -1,0 +1,111 @@
+//! The readiness of a voter's node under each behaviour version, in a cluster that has both.
+
+use std::sync::atomic::Ordering;
+
+use nebula::BehaviorVersion::{self, V0_1_2, V0_1_3};
+use nebula::testing::{self, Cluster, TestNode, ms};
+use tokio::time::{sleep, timeout};
+
+use crate::tests::forgetful_disk::SimulatedDisk;
+use crate::tests::power_loss::{NAMES, SECOND, SimulatedVoter};
+
+/// Runs `test` for each version with a voter of that version, and two voters of the other one.
+fn run(test: impl AsyncFn(&mut Cluster, SimulatedVoter, &[SimulatedVoter], BehaviorVersion)) {
+    for (version, others) in [(V0_1_2, V0_1_3), (V0_1_3, V0_1_2)] {
+        testing::run(1, async |mut cluster| {
+            let mut voters = Vec::new();
+            for (name, version) in NAMES.into_iter().zip([others, others, version]) {
+                let node = cluster.node(name).with(|it| it.behavior_version(version)).start().await;
+                voters.push(SimulatedVoter::start(node, SimulatedDisk::default()).await);
+            }
+            for voter in &voters {
+                voter.running.ready(30 * SECOND).await.unwrap();
+            }
+            sleep(3 * SECOND).await;
+            assert!(voters.iter().all(|voter| is_ready(&voter.node)));
+            let voter = voters.pop().unwrap();
+            let test = test(&mut cluster, voter, &voters, version);
+            timeout(600 * SECOND, test).await.expect("test timed out");
+        });
+    }
+}
+
+fn is_ready(node: &TestNode) -> bool {
+    node.mesh().has_joined() && node.local_services().iter().all(|service| service.accepts_calls())
+}
+
+/// Whether any probe succeeds within 15 s, since one success lets a rollout continue.
+async fn becomes_ready(node: &TestNode) -> bool {
+    let probe = async {
+        while !is_ready(node) {
+            sleep(ms(20)).await;
+        }
+    };
+    timeout(15 * SECOND, probe).await.is_ok()
+}
+
+#[test]
+fn voter_that_has_stopped_is_ready_only_under_the_old_version() {
+    run(async |_, voter, others, version| {
+        voter.disk.fail_syncs();
+        others[0].node.lock("write").timeout(30 * SECOND).await.unwrap().release().await;
+        sleep(5 * SECOND).await;
+        assert_eq!(is_ready(&voter.node), version == V0_1_2);
+        assert!(others.iter().all(|voter| is_ready(&voter.node)));
+    });
+}
+
+#[test]
+fn voter_with_a_hung_disk_is_unready_until_the_disk_recovers() {
+    run(async |_, voter, others, version| {
+        voter.disk.hangs().store(true, Ordering::Relaxed);
+        others[0].node.lock("write").timeout(30 * SECOND).await.unwrap().release().await;
+        sleep(15 * SECOND).await;
+        assert_eq!(is_ready(&voter.node), version == V0_1_2);
+        voter.disk.hangs().store(false, Ordering::Relaxed);
+        assert!(becomes_ready(&voter.node).await);
+    });
+}
+
+#[test]
+fn voter_that_has_lost_its_data_is_unready_until_it_is_replaced() {
+    run(async |cluster, voter, others, version| {
+        voter.node.shutdown().await.unwrap();
+        let node = cluster.restart(&voter.node).await;
+        let voter = SimulatedVoter::start(node, SimulatedDisk::default()).await;
+        assert_eq!(becomes_ready(&voter.node).await, version == V0_1_2);
+        others[0].running.replace(NAMES[2], NAMES[2]).await.unwrap();
+        assert!(becomes_ready(&voter.node).await);
+    });
+}
+
+#[test]
+fn restarted_voter_without_a_majority_is_ready_only_under_the_old_version() {
+    run(async |cluster, voter, others, version| {
+        let web = cluster.node("web").start().await;
+        voter.node.shutdown().await.unwrap();
+        for other in others {
+            other.node.shutdown().await.unwrap();
+        }
+        let node = cluster.restart(&voter.node).await;
+        let voter = SimulatedVoter::start(node, voter.disk.restarted()).await;
+        assert_eq!(becomes_ready(&voter.node).await, version == V0_1_2);
+        let node = cluster.restart(&others[0].node).await;
+        let second = SimulatedVoter::start(node, others[0].disk.restarted()).await;
+        assert!(becomes_ready(&voter.node).await && becomes_ready(&second.node).await);
+        web.lock("write").timeout(30 * SECOND).await.unwrap().release().await;
+    });
+}
+
+#[test]
+fn working_voter_stays_ready_without_a_leader_and_a_spare_voter_is_ready() {
+    run(async |cluster, voter, others, version| {
+        let node = cluster.node("db-4").with(|it| it.behavior_version(version)).start().await;
+        let names = [NAMES[0], NAMES[1], "db-4"];
+        let spare = SimulatedVoter::start_among(node, SimulatedDisk::default(), false, names).await;
+        assert!(becomes_ready(&spare.node).await);
+        others.iter().for_each(|other| cluster.kill(&other.node));
+        sleep(15 * SECOND).await;
+        assert!(is_ready(&voter.node));
+    });
+}

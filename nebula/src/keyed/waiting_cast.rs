@@ -1,0 +1,74 @@
+//! Keeps a cast with backpressure alive until its method starts, by extending its deadline.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::rpc::admission::{Gate, Permit};
+use macula::rpc::{CallControl, Headers};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::actors::acquire_slot;
+use crate::context::Context;
+use crate::context::cast_terms::CastTerms;
+use crate::service::plugin::Refusal;
+
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(10);
+
+pub(super) struct WaitingCast {
+    control: CallControl,
+    terms: CastTerms,
+}
+
+impl WaitingCast {
+    #[cold]
+    pub(super) fn new(cx: &Context, header: &str) -> Option<Self> {
+        Some(Self { terms: CastTerms::parse(header)?, control: cx.control() })
+    }
+
+    /// Awaits `event`. Fails once the sender allows no further extension.
+    pub(super) async fn wait_for<T>(&self, event: impl Future<Output = T>) -> Result<T, Refusal> {
+        let mut event = pin!(event);
+        // The sender must learn of an extension before its own timer expires.
+        let step = self.terms.timeout / 2;
+        loop {
+            let extend_at = self.control.deadline().checked_sub(step).unwrap_or_else(Instant::now);
+            if let Ok(output) = timeout_at(extend_at, &mut event).await {
+                return Ok(output);
+            }
+            self.control.extend(step).map_err(|_| Refusal::Expired)?;
+        }
+    }
+
+    /// Waits for a slot of the service. The cast has its actor's turn, so retries keep the order.
+    pub(super) async fn wait_for_slot(
+        &self,
+        gate: &Arc<Gate>,
+        headers: &Headers,
+    ) -> Result<Permit, Refusal> {
+        let acquire = async {
+            loop {
+                match acquire_slot(gate, headers, self.control.deadline()).await {
+                    Err(Refusal::Overloaded { retry_after }) => {
+                        sleep(retry_after.max(MIN_RETRY_DELAY)).await;
+                    }
+                    result => return result,
+                }
+            }
+        };
+        self.wait_for(acquire).await?
+    }
+
+    /// Gives the method its own timeout and extensions.
+    pub(super) fn begin_method(&self) {
+        let CastTerms { timeout, extensions } = self.terms;
+        let remaining = self.control.deadline().saturating_duration_since(Instant::now());
+        let used = timeout.saturating_sub(remaining);
+        // Each extension costs a message, which a short wait is not worth.
+        if used > timeout / 16 {
+            // If the extensions are spent, the method still has half of its timeout.
+            let _ = self.control.extend(used);
+        }
+        self.control.limit_extensions(timeout.saturating_mul(extensions), extensions);
+    }
+}

@@ -1,0 +1,198 @@
+//! Casts to actors under each behaviour version.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use nebula::BehaviorVersion::{self, V0_1_2, V0_1_3};
+use nebula::Service;
+use nebula::keyed::Key;
+use nebula::prelude::*;
+use nebula::testing::{Cluster, TestNode, ms};
+use tokio::time::{Instant, sleep};
+
+use crate::fixture::{SECOND, run};
+
+#[service(global, keyed)]
+trait Log {
+    /// Appends the number after this delay.
+    #[api(max_extensions = 2)]
+    async fn append(&mut self, cx: &Context, number: u32, millis: u64);
+    /// Casts `append` to itself this many times.
+    #[api]
+    async fn fill(&mut self, count: u32);
+    #[api(idempotent)]
+    async fn entries(&self) -> Vec<Entry>;
+}
+
+#[derive(Clone, Debug, serde::Deserialize, serde::Serialize)]
+struct Entry {
+    number: u32,
+    /// The method's time at its start.
+    timeout: Duration,
+    extensions: usize,
+}
+
+struct LogActor(Key, Vec<Entry>);
+
+impl Log for LogActor {
+    async fn append(&mut self, cx: &Context, number: u32, millis: u64) {
+        let timeout = cx.remaining();
+        let extensions = (0..5).take_while(|_| number == 0 && cx.extend(ms(1)).is_ok()).count();
+        sleep(ms(millis)).await;
+        self.1.push(Entry { number, timeout, extensions });
+    }
+
+    async fn fill(&mut self, count: u32) {
+        let log = LogClient::new(&self.0.node().unwrap()).key(self.0.as_str());
+        for number in 1..=count {
+            log.append(number, 0).cast().await.unwrap();
+        }
+    }
+
+    async fn entries(&self) -> Vec<Entry> {
+        self.1.clone()
+    }
+}
+
+fn service() -> Service {
+    Service::keyed(async |key: Key| Ok::<_, nebula::Status>(LogActor(key, Vec::new())))
+}
+
+async fn start_sender(cluster: &mut Cluster, name: &str, version: BehaviorVersion) -> TestNode {
+    let node = cluster.node(name).with(|it| it.behavior_version(version)).start().await;
+    cluster.settle().await;
+    node
+}
+
+/// Casts the numbers from 1 to `count`, and returns those that the actor has appended in the end.
+async fn flood(node: &Node, key: &str, count: u32, millis: u64) -> Vec<u32> {
+    let log = LogClient::new(node).key(key);
+    for number in 1..=count {
+        log.append(number, millis).cast().await.unwrap();
+    }
+    appended(node, key).await
+}
+
+async fn appended(node: &Node, key: &str) -> Vec<u32> {
+    until_casts_finish(node).await;
+    let entries = LogClient::new(node).key(key).entries().await.unwrap();
+    entries.iter().map(|entry| entry.number).collect()
+}
+
+async fn until_casts_finish(node: &Node) {
+    while let counts = node.cast_counts()
+        && counts.begun > counts.answered + counts.failed
+    {
+        sleep(ms(100)).await;
+    }
+}
+
+#[test]
+fn fast_sender_loses_casts_only_under_the_old_version() {
+    for host_version in [V0_1_2, V0_1_3] {
+        run(1, async |mut cluster, _| {
+            let host = cluster.node("host").with(|it| it.behavior_version(host_version));
+            let host = host.serve_fresh(service).start().await;
+            let old = start_sender(&mut cluster, "old", V0_1_2).await;
+            let new = start_sender(&mut cluster, "new", V0_1_3).await;
+            // Under the old version, a local cast returns the error of a full mailbox.
+            let local = (host_version == V0_1_3).then_some((&host, V0_1_3));
+            for (node, version) in [(&old, V0_1_2), (&new, V0_1_3)].into_iter().chain(local) {
+                let numbers = flood(node, node.name(), 1500, 1).await;
+                if version == V0_1_3 {
+                    assert!(numbers.into_iter().eq(1..=1500), "{}", node.name());
+                } else {
+                    assert!(numbers.len() < 1500 && node.cast_counts().failed > 0);
+                }
+            }
+        });
+    }
+}
+
+#[test]
+fn casts_wait_for_a_slow_actor_with_a_small_mailbox() {
+    run(2, async |mut cluster, _| {
+        let host = cluster.node("host").with(|it| it.cast_backpressure(true));
+        let host = host.serve_fresh(|| service().mailbox(2)).start().await;
+        let remote = start_sender(&mut cluster, "remote", V0_1_3).await;
+        cluster.everywhere().delay(ms(40));
+        let send = async |node: &TestNode, first: u32| {
+            let log = LogClient::new(node).key("slow");
+            for number in first..first + 40 {
+                log.append(number, 900).cast().await.unwrap();
+            }
+            until_casts_finish(node).await;
+        };
+        tokio::join!(send(&host, 100), send(&remote, 200));
+        let (local, remote): (Vec<_>, Vec<_>) =
+            appended(&host, "slow").await.into_iter().partition(|number| *number < 200);
+        assert_eq!((local, remote), ((100..140).collect(), (200..240).collect()));
+    });
+}
+
+#[test]
+fn method_of_a_waiting_cast_has_its_own_timeout_and_extensions() {
+    run(3, async |mut cluster, _| {
+        cluster.node("host").serve_fresh(service).start().await;
+        let sender = start_sender(&mut cluster, "sender", V0_1_3).await;
+        let log = LogClient::new(&sender).key("ada");
+        log.entries().await.unwrap();
+        for _ in 0..4 {
+            log.append(0, 4000).cast().await.unwrap();
+        }
+        until_casts_finish(&sender).await;
+        let entries = log.entries().await.unwrap();
+        assert_eq!(entries.len(), 4);
+        for Entry { timeout, extensions, .. } in entries {
+            assert!((ms(4600)..=5 * SECOND).contains(&timeout), "{timeout:?}");
+            assert_eq!(extensions, 2);
+        }
+    });
+}
+
+#[test]
+fn burst_to_many_actors_stays_below_the_limits_of_their_node() {
+    run(4, async |mut cluster, _| {
+        let mut limits = nebula::Limits::default();
+        limits.max_calls_per_peer = 2400;
+        cluster.node("host").with(|it| it.limits(limits)).serve_fresh(service).start().await;
+        let sender = start_sender(&mut cluster, "sender", V0_1_3).await;
+        let logs = LogClient::new(&sender);
+        for key in 0..2600 {
+            logs.key(key.to_string()).append(1, 1000).cast().await.unwrap();
+        }
+        until_casts_finish(&sender).await;
+        assert_eq!(sender.cast_counts().answered, 2600);
+    });
+}
+
+#[test]
+fn senders_to_a_slow_actor_do_not_delay_casts_to_another() {
+    run(5, async |mut cluster, _| {
+        cluster.node("host").serve_fresh(service).start().await;
+        let sender = start_sender(&mut cluster, "sender", V0_1_3).await;
+        let [slow, fast] = ["slow", "fast"].map(|key| LogClient::new(&sender).key(key));
+        let blocked = join_all((1..3000).map(|it| slow.append(it, 1000).cast().into_future()));
+        let other = async {
+            sleep(SECOND).await;
+            let began = Instant::now();
+            fast.append(1, 0).cast().await.unwrap();
+            assert_eq!(fast.entries().await.unwrap().len(), 1);
+            assert!(began.elapsed() < ms(100));
+        };
+        tokio::select! {
+            _ = blocked => panic!("the casts to the slow actor did not wait"),
+            () = other => {}
+        }
+    });
+}
+
+#[test]
+fn actor_can_cast_to_itself_as_often_as_without_backpressure() {
+    run(6, async |mut cluster, _| {
+        let host = cluster.node("host").with(|it| it.behavior_version(V0_1_3));
+        let host = host.serve_fresh(service).start().await;
+        LogClient::new(&host).key("ada").fill(1024).await.unwrap();
+        assert!(appended(&host, "ada").await.into_iter().eq(1..=1024));
+    });
+}
