@@ -4,7 +4,7 @@
 #     kubectl apply --server-side -f deploy/kubernetes.yaml -f deploy/kubernetes-voters.yaml
 #     kubectl exec shop-voter-0 -- nebula voters
 #
-# Run the second command before each update too: Kubernetes restarts a voter even if another one is down.
+# Run the second command before each update too: a voter that is partitioned from the others stays ready.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -62,6 +62,9 @@ spec:
           image: shop
           imagePullPolicy: IfNotPresent
           env:
+            # The behaviour version: the release whose defaults the node uses.
+            - name: NEBULA_DEFAULTS
+              value: "0.1.3"
             - name: NODE__REALM
               value: shop
             # `[::]` is IPv6 and IPv4.

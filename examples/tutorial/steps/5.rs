@@ -61,7 +61,11 @@ fn topology() -> Topology {
 }
 
 fn builder(name: &str) -> nebula::NodeBuilder {
-    Node::builder(name).realm("tutorial").topology(topology()).config_env("NODE")
+    Node::builder(name)
+        .behavior_version(nebula::BehaviorVersion::V0_1_3)
+        .realm("tutorial")
+        .topology(topology())
+        .config_env("NODE")
 }
 
 async fn serve(name: &str) -> nebula::Result<()> {

@@ -21,7 +21,8 @@ async fn main() -> nebula::Result<()> {
     tracing::info!("health checks at http://{}", listener.local_addr()?);
 
     let name = format!("server@{}", var("HOSTNAME", "localhost"));
-    let node = Node::builder(name).realm("shop").config_env("NODE").serve(store).start().await?;
+    let builder = Node::builder(name).behavior_version(nebula::BehaviorVersion::V0_1_3);
+    let node = builder.realm("shop").config_env("NODE").serve(store).start().await?;
     tokio::spawn(axum::serve(listener, nebula_gateway::probes(&node)).into_future());
     node.run_until_signal().await
 }
