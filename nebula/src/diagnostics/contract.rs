@@ -16,10 +16,10 @@ use crate::client::calling_node::FailedCall;
 use crate::client::route_view::RouteView;
 use crate::client::statistics::OutgoingCalls;
 use crate::cluster::logic::contract_conflict::ContractConflict;
+use crate::cluster::logic::departures::Departure;
 use crate::context::Context;
 use crate::keyed::ObjectsReport;
 use crate::node::history::ClusterHistory;
-use crate::node::history::departures::Departure;
 use crate::node::history::figures::PastFigures;
 use crate::work::report::{WorkReport, WorkSamples};
 

@@ -16,9 +16,9 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use crate::cluster::logic::departures::Departure;
 use crate::codec;
 use crate::node::history::NodeHistory;
-use crate::node::history::departures::Departure;
 
 const MAGIC: &[u8] = b"nebgone1";
 /// Maximum file size in bytes.

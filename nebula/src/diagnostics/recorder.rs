@@ -16,10 +16,10 @@ use super::contract::NodeDiagnosticsClient;
 use super::departures_file::{departures_path, persist_departures, read_departures};
 use super::exclusion::Exclusion;
 use crate::client::error::CallError;
+use crate::cluster::logic::departures::Departure;
 use crate::cluster::{NodeInfo, Nodes, Runtime};
 use crate::node::Node;
 use crate::node::history::NodeHistory;
-use crate::node::history::departures::Departure;
 use crate::shared::storage_error;
 
 /// How long a stopped node's final record may lag behind the membership event that reports its

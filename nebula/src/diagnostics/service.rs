@@ -20,13 +20,13 @@ use super::contract::{
 use super::drain::{drain, exported_services, resume};
 use super::hub;
 use crate::client::route_view::RouteView;
+use crate::cluster::logic::departures::Departure;
 use crate::context::Context;
 use crate::contract::DIAGNOSTICS_SERVICE;
 use crate::keyed::ObjectsReport;
 use crate::keyed::report::ActorList;
 use crate::node::Node;
 use crate::node::history::ClusterHistory;
-use crate::node::history::departures::Departure;
 use crate::node::history::figures::PastFigures;
 use crate::pubsub::{EventCopy, EventTap, WantedEvents, published_events};
 use crate::service::instance::ServiceHandle;

@@ -4,6 +4,7 @@
 
 pub(crate) mod conflict;
 pub(crate) mod contract_conflict;
+pub(crate) mod departures;
 pub(crate) mod gauges;
 pub(crate) mod names;
 pub(crate) mod roster;

@@ -1,7 +1,6 @@
 //! A node's departures (nodes that left or were lost), past metrics and drain state, and the
 //! cluster's membership history, merged from several nodes.
 
-pub(crate) mod departures;
 pub(crate) mod figures;
 
 use std::sync::Arc;
@@ -13,9 +12,9 @@ use macula::{Incident, Mesh};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::history::departures::{Departure, DepartureTable, RETENTION};
 use super::history::figures::MetricsLog;
 use crate::cluster::Nodes;
+use crate::cluster::logic::departures::{Departure, DepartureTable, RETENTION};
 
 /// Maximum number of incidents taken from one node.
 const MAX_INCIDENTS: usize = 512;

@@ -1,6 +1,5 @@
 //! The nodes that have left or were lost in the last day.
 
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::collections::BTreeMap;
