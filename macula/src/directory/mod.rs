@@ -38,6 +38,8 @@ pub(crate) mod encoding;
 pub(crate) mod facts;
 pub(crate) mod record;
 pub(crate) mod replica;
+#[doc(hidden)]
+pub mod standing;
 mod view;
 
 pub use encoding::Metadata;

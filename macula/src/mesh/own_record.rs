@@ -16,7 +16,7 @@ use super::local::LocalNode;
 use super::reporter::Reporter;
 use super::shared_key::DuplicateKeyVerdict;
 use crate::directory::record::{NodeRecord, RecordError, ServiceRecord, SignedRecord};
-use crate::directory::{MAX_RECORD_BYTES, MAX_SERVICES, credential};
+use crate::directory::{MAX_RECORD_BYTES, MAX_SERVICES, credential, standing};
 use crate::error::ServeError;
 use crate::identity::{SecretKey, crypto};
 use crate::join::provisional::PROVISIONAL_MARK;
@@ -253,7 +253,7 @@ impl RecordPublisher {
         }
         replaced = None;
         let mut replace = || replaced = Some(self.local.server.services.swap(next.clone()));
-        let is_same = advertised(&old).eq(advertised(&next));
+        let is_same = advertised(&old).eq(advertised(&next)) && old.standings() == next.standings();
         if is_same || self.service_holds.load(Ordering::SeqCst) > 0 {
             replace();
             return Ok(());
@@ -290,7 +290,10 @@ impl RecordPublisher {
         {
             return Ok(());
         }
-        let mut records = services.iter().map(|service| service.record()).collect();
+        let mut records = Vec::from_iter(services.iter().map(|service| service.record()));
+        // The entry of a withdrawn service takes the place of its record, but a count does not.
+        let counted = table.standings().iter().filter(|standing| standing.replicas > 0);
+        records.extend(standing::embed(&Vec::from_iter(counted.copied())));
         credential::embed(&self.local.trust.policy.load().credential, &mut records);
         let mut record = self.cluster.state().local_record().record().with_services(records);
         // Assume the worst case: the version with the longest encoding.

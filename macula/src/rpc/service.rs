@@ -293,6 +293,13 @@ pub trait Handler: Send + Sync + 'static {
         false
     }
 
+    /// `Some` if the node's record has the service's [standing](crate::directory::standing), with
+    /// its replica count or 0. Must not change, block or panic.
+    #[doc(hidden)]
+    fn replicas(&self) -> Option<u16> {
+        None
+    }
+
     /// Whether [leaves](crate::trust::Role::Leaf) may call the service. If not, their calls are
     /// [denied](HandlerError::Denied). Must not block or panic.
     fn is_open_to_leaves(&self) -> bool {

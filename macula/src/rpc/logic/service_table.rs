@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::directory::standing::{self, Advertising, Standing, service_hash};
 use crate::directory::{MAX_RECORD_BYTES, ServiceRecord};
 use crate::error::ServeError;
 use crate::rpc::{Method, Service};
@@ -19,6 +20,7 @@ pub(crate) struct ServiceTable {
     /// The size of each service in the node record, in bytes.
     sizes: Vec<usize>,
     methods: BTreeMap<u64, (Arc<Service>, usize)>,
+    standings: Vec<Standing>,
 }
 
 impl ServiceTable {
@@ -61,7 +63,33 @@ impl ServiceTable {
                 }
             }
         }
-        Ok(Self { version: self.version + 1, services: services.to_vec(), sizes, methods })
+        let standings = self.standings_of(services);
+        let services = services.to_vec();
+        Ok(Self { version: self.version + 1, services, sizes, methods, standings })
+    }
+
+    /// The standings of these services, given which of them this table has had advertised.
+    fn standings_of(&self, services: &[Arc<Service>]) -> Vec<Standing> {
+        let mut started = self.standings.clone();
+        started.retain(|standing| standing.state != Advertising::Starting);
+        started.sort_unstable_by_key(|standing| standing.service);
+        let standing = |service: &Arc<Service>| {
+            let replicas = service.handler.replicas()?;
+            let hash = service_hash(&service.name);
+            let state = if service.advertised {
+                Advertising::Advertised
+            } else if started.binary_search_by_key(&hash, |standing| standing.service).is_ok() {
+                Advertising::Withdrawn
+            } else {
+                Advertising::Starting
+            };
+            Some(Standing { service: hash, replicas, state })
+        };
+        services.iter().filter_map(standing).collect()
+    }
+
+    pub(crate) fn standings(&self) -> &[Standing] {
+        &self.standings
     }
 
     /// The size of all services in the node record, in bytes.
@@ -74,16 +102,18 @@ impl ServiceTable {
         &self.services
     }
 
-    /// The records of the advertised services. Additional signature hashes of their methods are
-    /// included only if they fit, because they must not prevent a node from starting.
+    /// The records of the advertised services, and the standings. Additional signature hashes of
+    /// methods are included only if they fit, because they must not prevent a node from starting.
     pub(crate) fn records(&self) -> Vec<ServiceRecord> {
         let advertised = || self.services.iter().filter(|service| service.advertised);
         let with_all_hashes: Vec<_> =
             advertised().map(|service| service.record_with_all_hashes()).collect();
-        match postcard::to_stdvec(&with_all_hashes) {
+        let mut records = match postcard::to_stdvec(&with_all_hashes) {
             Ok(bytes) if bytes.len() <= MAX_RECORD_BYTES / 2 => with_all_hashes,
             _ => advertised().map(|service| service.record()).collect(),
-        }
+        };
+        records.extend(standing::embed(&self.standings));
+        records
     }
 
     pub(crate) fn find(&self, method: u64) -> Option<(&Arc<Service>, usize, &Method)> {

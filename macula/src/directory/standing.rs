@@ -1,0 +1,141 @@
+//! What a record says about services beyond their methods: which ones the node has without
+//! advertising them, and their replica counts. Not a stable API.
+//!
+//! Guarantee: the record that withdraws a service also lists its standing, so that no reader can
+//! take the node for one without the service.
+//!
+//! Protocol: older releases reject a record with a new field, so the entries are the metadata of a
+//! service without methods: base64, split into values under the keys `0` to `f`. An entry has 11
+//! bytes: the FNV-1a hash of the name, the replica count, both big endian, and the state. A service
+//! that is advertised and has no count has no entry.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use nebula_util::fnv::{FNV_OFFSET, fnv1a};
+
+use super::{MAX_METADATA, MAX_METADATA_VALUE_BYTES, NodeRecord, ServiceRecord};
+
+/// The name of the service with the entries. The access policy of 0.1.2 leaves this name open, and
+/// would report a new one as denied.
+pub const RECORD_NAME: &str = "nebula.topology";
+const ENTRY_BYTES: usize = 11;
+const BYTES_PER_VALUE: usize = MAX_METADATA_VALUE_BYTES / 4 * 3;
+
+/// The standing of one service on one node.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Standing {
+    /// The [hash](service_hash) of the service's name.
+    pub service: u64,
+    /// The number of replicas that the node has declared, or 0.
+    pub replicas: u16,
+    /// Whether the node advertises the service.
+    pub state: Advertising,
+}
+
+/// Whether a node advertises a service that it has.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Advertising {
+    /// The record lists the service.
+    Advertised = 0,
+    /// The node has never advertised it.
+    Starting = 1,
+    /// The node has stopped advertising it.
+    Withdrawn = 2,
+}
+
+/// Identifies a service in a [`Standing`].
+pub fn service_hash(name: &str) -> u64 {
+    fnv1a(FNV_OFFSET, name.as_bytes())
+}
+
+/// Returns the service that carries these entries, or `None` if the record says it all.
+pub(crate) fn embed(standings: &[Standing]) -> Option<ServiceRecord> {
+    let mut bytes = Vec::new();
+    for Standing { service, replicas, state } in standings {
+        if *replicas > 0 || *state != Advertising::Advertised {
+            bytes.extend(service.to_be_bytes());
+            bytes.extend(replicas.to_be_bytes());
+            bytes.push(*state as u8);
+        }
+    }
+    let values = bytes.chunks(BYTES_PER_VALUE).take(MAX_METADATA).enumerate();
+    let metadata = values.map(|(index, bytes)| (format!("{index:x}"), STANDARD.encode(bytes)));
+    (!bytes.is_empty()).then(|| ServiceRecord {
+        name: RECORD_NAME.to_owned(),
+        metadata: metadata.collect(),
+        ..ServiceRecord::default()
+    })
+}
+
+/// Returns the entries in a record, which are none if they are malformed.
+pub fn extract(record: &NodeRecord) -> Vec<Standing> {
+    let Some(service) = record.services.iter().rfind(|service| service.name == RECORD_NAME) else {
+        return Vec::new();
+    };
+    let encoded = String::from_iter(service.metadata.iter().map(|(_, value)| value));
+    let bytes = STANDARD.decode(encoded).unwrap_or_default();
+    let read = |[service @ .., high, low, state]: &[u8; ENTRY_BYTES]| Standing {
+        service: u64::from_be_bytes(*service),
+        replicas: u16::from_be_bytes([*high, *low]),
+        state: match state {
+            0 => Advertising::Advertised,
+            1 => Advertising::Starting,
+            // A state of a later release still makes the node a member.
+            _ => Advertising::Withdrawn,
+        },
+    };
+    bytes.as_chunks().0.iter().map(read).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::directory::{MAX_SERVICES, NodeStatus};
+    use crate::identity::NodeId;
+
+    fn record(services: impl IntoIterator<Item = ServiceRecord>) -> NodeRecord {
+        NodeRecord {
+            node: NodeId::from_bytes([1; 32]),
+            incarnation: 1,
+            version: 1,
+            name: "n".into(),
+            tags: [].into(),
+            addrs: Vec::new(),
+            status: NodeStatus::Serving,
+            services: services.into_iter().collect(),
+            topology: None,
+        }
+    }
+
+    #[test]
+    fn entries_keep_their_wire_format() {
+        let plain = Standing { service: 7, replicas: 0, state: Advertising::Advertised };
+        let drained =
+            Standing { service: service_hash("a"), replicas: 3, state: Advertising::Withdrawn };
+        assert_eq!(embed(&[plain]), None);
+        let service = embed(&[plain, drained]).unwrap();
+        assert_eq!(Vec::from_iter(service.metadata.iter()), [("0", "r2PcTIYB7IwAAwI=")]);
+        assert_eq!(extract(&record([service])), [drained]);
+    }
+
+    #[test]
+    fn entries_of_all_services_fit() {
+        let entry = |service| Standing { service, replicas: 9, state: Advertising::Starting };
+        let all = Vec::from_iter((0..MAX_SERVICES as u64).map(entry));
+        let record = record(embed(&all));
+        assert!(record.encode().is_ok());
+        assert_eq!(extract(&record), all);
+    }
+
+    #[test]
+    fn malformed_entries_are_ignored() {
+        for value in ["", "not base64!", "AAAA"] {
+            let metadata = [("0", value)].into_iter().collect();
+            let service =
+                ServiceRecord { name: RECORD_NAME.into(), metadata, ..Default::default() };
+            assert_eq!(extract(&record([service])), []);
+        }
+    }
+}
