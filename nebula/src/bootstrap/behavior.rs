@@ -17,6 +17,8 @@ pub(crate) struct Behavior {
     pub(crate) pick_within_selector: bool,
     pub(crate) cast_backpressure: bool,
     pub(crate) strict_readiness: bool,
+    pub(crate) require_defined_total: bool,
+    pub(crate) detailed_quorum_errors: bool,
 }
 
 impl BehaviorVersion {
@@ -27,11 +29,15 @@ impl BehaviorVersion {
                 pick_within_selector: false,
                 cast_backpressure: false,
                 strict_readiness: false,
+                require_defined_total: false,
+                detailed_quorum_errors: false,
             },
             Self::V0_1_3 => Behavior {
                 pick_within_selector: true,
                 cast_backpressure: true,
                 strict_readiness: true,
+                require_defined_total: true,
+                detailed_quorum_errors: true,
             },
         }
     }
@@ -48,6 +54,8 @@ impl BehaviorVersion {
 /// | [`pick_within_selector`](crate::NodeBuilder::pick_within_selector) | `false` | `true` |
 /// | [`cast_backpressure`](crate::NodeBuilder::cast_backpressure) | `false` | `true` |
 /// | [`strict_readiness`](crate::NodeBuilder::strict_readiness) | `false` | `true` |
+/// | [`require_defined_total`](crate::NodeBuilder::require_defined_total) | `false` | `true` |
+/// | [`detailed_quorum_errors`](crate::NodeBuilder::detailed_quorum_errors) | `false` | `true` |
 ///
 /// ```
 /// use nebula::{BehaviorVersion, Node};

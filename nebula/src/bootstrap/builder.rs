@@ -321,6 +321,22 @@ impl NodeBuilder {
         self
     }
 
+    /// Declares how many replicas of this node's services should run, like the `replicas` of a
+    /// Kubernetes Deployment. The default is 0, which declares no count.
+    /// [`Service::replicas`] overrides it for one service.
+    ///
+    /// A [`majority`](crate::call::majority) then counts at least this many members, so it needs no
+    /// stable names, and callers need no setting. A lost member stops counting once the reachable
+    /// members alone have filled the count for 10 s. Callers up to 0.1.2 ignore the count.
+    ///
+    /// ```
+    /// let builder = nebula::Node::builder("store-x7k2p").replicas(3);
+    /// ```
+    pub fn replicas(mut self, count: u16) -> Self {
+        self.settings.replicas = count;
+        self
+    }
+
     /// Sets the default call timeout. Defaults to 5 seconds. Calls, clients and attributes can
     /// override it. The node fails to start if it is zero or more than 24 hours.
     pub fn default_timeout(mut self, timeout: Duration) -> Self {

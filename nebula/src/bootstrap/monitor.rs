@@ -182,7 +182,7 @@ impl ClusterObserver for NodeMonitor {
             .tick(Instant::now(), |node| view.node(node).is_some() || behind_hubs.contains(node));
         #[cfg(feature = "metrics")]
         {
-            self.gauges.refresh(mesh, &self.slots, self.recorder.missing_node_count());
+            self.gauges.refresh(mesh, &self.slots, self.recorder.missing_node_count(mesh));
             self.methods.set_served(history.totals(mesh));
         }
         self.advance_work(mesh, history);

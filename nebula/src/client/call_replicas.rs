@@ -42,8 +42,8 @@ impl<M: Method, Targets> Call<'_, M, Targets> {
     /// here". This is not charged to the retry budget.
     ///
     /// The call returns such a reply only if every candidate has given one. If a node failed, a
-    /// member of the [replica set](Call::among) is absent, or the limit of 32 attempts is reached,
-    /// the call fails instead, because that node may have the data. A closure that panics does not
+    /// node is [missing](Call::missing_nodes), fewer run than the replica count, or the limit of 32
+    /// attempts is reached, the call fails instead, because another node may have the data. A closure that panics does not
     /// match. Multicast calls ignore the closure, and have `success` instead.
     ///
     /// ```

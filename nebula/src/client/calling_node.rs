@@ -100,6 +100,8 @@ pub(crate) struct NodeCallDefaults {
     pub(crate) policy: Option<Policy>,
     pub(crate) pick_within_selector: bool,
     pub(crate) cast_backpressure: bool,
+    pub(crate) require_defined_total: bool,
+    pub(crate) detailed_quorum_errors: bool,
 }
 
 impl NodeRef {

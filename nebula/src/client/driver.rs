@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep, timeout_at};
 
 use self::failure::have_others_declined;
 use crate::client::attempt::RunningAttempt;
@@ -33,6 +33,7 @@ use crate::client::failed::FailedAttempt;
 use crate::client::peers;
 use crate::client::picker::{NodePicker, RepeatedPick};
 use crate::client::plan::CallPlan;
+use crate::client::roster::{CallRoster, JOIN_TIMEOUT};
 use crate::payload::values::CallPayload;
 use crate::routing::route::Route;
 use crate::service::sequencer::Ticket;
@@ -125,6 +126,9 @@ impl CallDriver {
     ) -> Result<bool, CallError> {
         let Some(local_node) = &self.local_node else { return Ok(false) };
         let Some(found) = Candidates::try_find(local_node, &self.plan) else { return Ok(false) };
+        if self.plan.failover_if.is_some() && self.members_due_at(&found).is_some() {
+            return Ok(false);
+        }
         // The application's closure may take arbitrarily long.
         self.is_just_started = pick.is_none();
         let found = self.pick(found, pick.take());
@@ -156,13 +160,38 @@ impl CallDriver {
                 self.plan.local = local_node.local_service_for(&self.plan.method);
             }
             let pick = pick.or_else(|| self.restart_pick());
-            let found = Candidates::find(&local_node, &mut self.plan).await;
+            let limit = Instant::now() + self.plan.remaining() / 2;
+            let found = loop {
+                let revision = local_node.live.revision();
+                let found = Candidates::find(&local_node, &mut self.plan).await;
+                let due_at =
+                    self.plan.failover_if.as_ref().and_then(|_| self.members_due_at(&found));
+                let Some(until) = due_at.map(|at| at.min(limit)).filter(|at| *at > Instant::now())
+                else {
+                    break found;
+                };
+                // After the timeout, the next round takes the candidates as they are.
+                let _ = timeout_at(until, local_node.live.changed_since(revision)).await;
+            };
             let found = self.pick(found, pick);
             let adopted = self.use_candidates(found);
             self.record_failure(&adopted);
             adopted.map(|()| self)
         };
         in_runtime(node, search).boxed()
+    }
+
+    /// Until when `failover_if` waits for members that this node is still learning of.
+    #[cold]
+    fn members_due_at(&self, found: &Result<Candidates, NoCandidates>) -> Option<Instant> {
+        let found = found.as_ref().ok().filter(|found| found.bridged_id.is_none())?;
+        let local_node = self.local_node.as_deref()?;
+        let roster = CallRoster::for_unicast(local_node, &self.plan, &found.nodes)?;
+        let CallingNode { mesh, live, .. } = local_node;
+        let is_joining = mesh.view().nodes().len() > 1 && !live.has_synced(mesh);
+        let synced_at =
+            is_joining.then(|| live.joined_at().unwrap_or(self.plan.started) + JOIN_TIMEOUT);
+        roster.settles_at().max(synced_at).filter(|at| *at > Instant::now())
     }
 
     /// Adopts the candidates that were found, and schedules an attempt, unless the route must
@@ -243,7 +272,7 @@ impl CallDriver {
         payload: &mut dyn CallPayload,
         cx: &mut Context<'_>,
     ) -> Option<Result<(), Box<FailedAttempt>>> {
-        let Self { running, hedged, plan, candidates, repick, log, .. } = self;
+        let Self { local_node, running, hedged, plan, candidates, repick, log, .. } = self;
         let mut poll = |attempt: &mut RunningAttempt| match attempt.poll(plan, payload, cx) {
             Poll::Pending => None,
             Poll::Ready(Err(error)) => Some(Err(error)),
@@ -251,7 +280,7 @@ impl CallDriver {
                 if let Some(predicate) = &plan.failover_if
                     && !have_others_declined(
                         &attempt.node(),
-                        plan,
+                        (local_node.as_deref(), plan),
                         candidates,
                         repick.as_deref(),
                         log,

@@ -17,6 +17,7 @@ use crate::client::fanout::targets::{FanoutKind, Targets};
 use crate::client::plan::{CallPlan, CallStart, TargetFilter};
 use crate::client::reply::NodeRef;
 use crate::client::state::ClientBackend;
+use crate::cluster::logic::roster::{MemberState, Roster};
 use crate::cluster::{Selector, Topology};
 use crate::payload::method::Method;
 use crate::payload::types::TypesKey;
@@ -26,8 +27,8 @@ impl<M: Method, Targets> Call<'_, M, Targets> {
     /// according to this node's current view.
     ///
     /// This is the report in [`NoProvider`](crate::call::CallError::NoProvider) when no node is
-    /// eligible. It sends nothing and never waits, whereas the call itself would wait while this
-    /// node is still joining.
+    /// eligible, followed by the members of the service that are lost or not up. It sends nothing
+    /// and never waits, whereas the call itself would wait while this node is still joining.
     ///
     /// The report uses the selector of the call, or else of the client, the method or the service.
     /// A closure given to [`pick`](Call::pick) is not run, because it can run only once, so all
@@ -91,7 +92,7 @@ impl CallSpec<'_> {
             if query.plan.via_hubs.is_some() {
                 return not_looked_up(query.plan);
             }
-            let why = query.report(&query.local_node.mesh.view());
+            let why = with_absent_members(query, topology);
             match selector_error(query.plan, topology) {
                 Some(error) => why.with_fatal_error(&error),
                 None if why.askable() > 0 => why,
@@ -191,6 +192,25 @@ impl CallSpec<'_> {
         let topology = declared.as_deref().map(|it| &*it.topology);
         Some(inspect(ProviderQuery { local_node, plan: &plan }, topology))
     }
+}
+
+/// Reports the live nodes, and the members of the roster that are not running.
+fn with_absent_members(query: ProviderQuery<'_>, topology: Option<&Topology>) -> CandidateReport {
+    let ProviderQuery { local_node, plan } = query;
+    let view = local_node.mesh.view();
+    let report = query.report(&view);
+    if !matches!(plan.targets, TargetFilter::AnyNode | TargetFilter::Selector(_)) {
+        return report;
+    }
+    let selector = plan.targets.selector().cloned().unwrap_or_else(Selector::any);
+    let known = local_node.live.known_nodes(&local_node.mesh, plan.method.names().0);
+    let roster = Roster::new(&query.find(&view).nodes, &selector, topology, &known);
+    roster.members.iter().fold(report, |report, member| match member.state {
+        MemberState::Lost | MemberState::Absent => {
+            report.node(&member.name, member.state.description())
+        }
+        _ => report,
+    })
 }
 
 /// Returns the error if the call's selector has a name or tag that the topology does not declare.

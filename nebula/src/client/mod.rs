@@ -47,7 +47,7 @@ pub(crate) mod plan;
 pub(crate) mod raw;
 mod replicas;
 pub(crate) mod reply;
-mod roster;
+pub(crate) mod roster;
 pub(crate) mod route_view;
 pub(crate) mod routing;
 pub(crate) mod scatter;

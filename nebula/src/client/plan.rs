@@ -150,10 +150,11 @@ impl CallPlan {
         let via_hubs = spec.via_hubs();
         // A topology declares no leaves.
         let has_selector = targets.selector().is_some() && via_hubs.is_none();
+        let needs_roster = options.failover_if().is_some() && via_hubs.is_none();
         let topology = client_state
             .backend
             .node()
-            .filter(|_| has_selector)
+            .filter(|_| has_selector || needs_roster)
             .and_then(|node| node.current_topology());
         let info = method.contract().map(|(_, info)| info);
         let policy = spec.policy();

@@ -15,6 +15,7 @@ use macula::rpc::Headers;
 
 use self::late::{LateResults, ReplyDecoder};
 use crate::client::error::CallError;
+use crate::cluster::logic::roster::Absences;
 pub use crate::cluster::logic::snapshot::NodeRef;
 
 /// The placeholder node name in logs and replies for a service that is called without a node.
@@ -142,6 +143,8 @@ pub struct Replies<T, E = Infallible> {
 pub(crate) struct Coverage {
     pub(crate) total: usize,
     pub(crate) missing: Arc<[String]>,
+    /// Explains a majority that fails.
+    pub(crate) absences: Option<Arc<Absences>>,
 }
 
 impl Coverage {
@@ -201,11 +204,13 @@ impl<T, E> Replies<T, E> {
     ///
     /// - members of the [replica set](crate::Call::among), which also have an entry;
     /// - nodes that the selector names;
-    /// - matching nodes in the topology of this node, or else of the providers. Without a selector,
-    ///   nodes that this node has seen running in another role are left out;
-    /// - matching providers that this node has seen and that are now lost, drained, paused or
-    ///   incompatible, until they leave gracefully or `nebula forget` names them;
-    /// - matching nodes that were drained before this node could see their services.
+    /// - matching nodes in the topology of this node, or else of the providers, unless they are
+    ///   known to have another role;
+    /// - the other matching [members](crate::guide::multicast#the-roster) of the service: those that
+    ///   are lost, drained, paused, starting, denied or without the method.
+    ///
+    /// Declared [replicas](crate::NodeBuilder::replicas) that are not running have no name, and
+    /// count only in [`total`](Self::total).
     ///
     /// Empty for nodes that a closure picked. Unreachable clusters count only in
     /// [`total`](Self::total).
@@ -213,13 +218,15 @@ impl<T, E> Replies<T, E> {
         &self.coverage.missing
     }
 
-    /// The number of nodes that should exist: the targets and the [missing](Self::missing) nodes.
+    /// The number of nodes that should exist: the targets and the [missing](Self::missing) nodes,
+    /// but at least the replica count.
     /// For a [`majority`](crate::call::majority), the number of which it needed more than half.
     pub fn total(&self) -> usize {
         self.coverage.total
     }
 
-    /// Whether every node succeeded, and none is [missing](Self::missing).
+    /// Whether every node that should exist has succeeded. A value that the call's `success`
+    /// rejected is no success, although its entry is `Ok`.
     ///
     /// ```
     /// # fn check(replies: nebula::Replies<()>) {
@@ -229,7 +236,8 @@ impl<T, E> Replies<T, E> {
     /// # }
     /// ```
     pub fn is_complete(&self) -> bool {
-        self.all_ok() && self.len() >= self.total()
+        let are_accepted = self.tally.is_none_or(|tally| tally.successes >= self.len());
+        self.all_ok() && are_accepted && self.len() >= self.total() && self.missing().is_empty()
     }
 
     /// Whether every entry is a success. Unlike [`is_complete`](Self::is_complete), this ignores

@@ -1,34 +1,44 @@
-//! The roster of a multicast call: the topology that applies, the voters and the missing nodes. It
+//! The roster of a call: the topology that applies, the members, and what is still being fetched. It
 //! is cached until the cluster changes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use macula::identity::NodeId;
 use macula::sync::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use crate::client::calling_node::CallingNode;
-use crate::client::plan::CallPlan;
+use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::reply::NodeRef;
 use crate::client::reply::topology_mismatch::TopologyMismatch;
 use crate::cluster::logic::conflict::hash_of;
-use crate::cluster::logic::roster::Roster;
+use crate::cluster::logic::roster::{Absences, Roster, changed_voters};
 use crate::cluster::peer_topologies::PeerTopology;
+use crate::cluster::topology_cell::DeclaredTopology;
 use crate::cluster::{Selector, Topology, TopologyHash};
+use crate::contract::is_internal_service;
 
 /// The number of selectors per method whose rosters are cached.
 const MAX_CACHED: usize = 8;
+/// How long a node that has joined waits for the records of the members.
+pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long calls wait for the departures, and for a topology that no majority depends on.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct CallRoster {
     pub(crate) nodes: Roster,
+    pub(crate) absences: Arc<Absences>,
     /// This node's topology, or else that of the providers.
     pub(crate) topology: Option<Arc<Topology>>,
-    /// Set unless all topologies are known to declare the same voters.
+    /// Set unless the majorities of all topologies are known to intersect.
     pub(crate) mismatch: Option<TopologyMismatch>,
     /// Since when the topology of some provider is being fetched.
     pub(crate) fetching_since: Option<Instant>,
+    /// Since when the departures that other nodes know are being fetched.
+    departures_since: Option<Instant>,
     providers: Arc<[NodeRef]>,
     selector: Option<Selector>,
     /// The revision of the cluster, and the hash of this node's topology.
@@ -40,7 +50,7 @@ pub(crate) struct CallRoster {
 pub(crate) struct RosterCache(Mutex<VecDeque<Arc<CallRoster>>>);
 
 impl CallRoster {
-    /// Returns the roster for these providers, and starts to fetch their topologies if necessary.
+    /// Returns the roster for these providers, and starts to fetch what it lacks.
     pub(crate) fn get(
         local_node: &CallingNode,
         plan: &CallPlan,
@@ -58,7 +68,10 @@ impl CallRoster {
         {
             return roster;
         }
-        let roster = Arc::new(Self::new(local_node, plan, selector, providers, version));
+        let ours = plan.topology.as_deref();
+        let roster =
+            Self::new(local_node, plan.method.names(), (selector, ours), providers, version.0);
+        let roster = Arc::new(roster);
         if let Some(cache) = cache {
             let mut cache = cache.lock();
             cache.retain(|it| it.version == version);
@@ -68,64 +81,169 @@ impl CallRoster {
         roster
     }
 
-    fn new(
+    /// Returns the roster of a unicast call with these candidates, unless the call chooses its
+    /// nodes itself or leaves the cluster.
+    pub(crate) fn for_unicast(
         local_node: &CallingNode,
         plan: &CallPlan,
-        call_selector: Option<&Selector>,
-        providers: &Arc<[NodeRef]>,
-        version: (u64, Option<TopologyHash>),
-    ) -> Self {
-        let CallingNode { mesh, live, handle, .. } = local_node;
-        let selector = call_selector.cloned().unwrap_or_else(Selector::any);
-        let view = mesh.view();
-        let mut topology = plan.topology.as_ref().map(|ours| Arc::clone(&ours.topology));
-        let may_vote = |node: &&NodeRef| {
-            let declares = |ours: &Arc<Topology>| {
-                ours.tags_of(&node.name).is_some_and(|tags| selector.matches(&node.name, tags))
-            };
-            node.id != mesh.id() && topology.as_ref().is_none_or(declares)
-        };
-        let with_hash = |node: &NodeRef| Some((node.clone(), hash_of(&view, &node.id)?));
-        let mut peer_hashes =
-            Vec::from_iter(providers.iter().filter(may_vote).filter_map(with_hash));
-        let mut holders = BTreeMap::<_, Vec<NodeId>>::new();
-        for (node, hash) in peer_hashes.iter().filter(|(_, hash)| Some(*hash) != version.1) {
-            holders.entry(*hash).or_default().push(node.id);
-        }
+        candidates: &Arc<[NodeRef]>,
+    ) -> Option<Arc<Self>> {
+        let applies = matches!(plan.targets, TargetFilter::AnyNode | TargetFilter::Selector(_))
+            && plan.via_hubs.is_none()
+            && plan.method.is_global();
+        applies.then(|| Self::get(local_node, plan, plan.targets.selector(), candidates))
+    }
 
-        let mut differing = BTreeSet::from_iter(holders.keys().copied());
-        let mut fetching_since = None;
-        for (hash, holders) in holders {
-            match live.topologies.get((mesh, handle), hash, holders) {
-                PeerTopology::Known(other) => {
-                    let first = topology.get_or_insert_with(|| Arc::clone(&other));
-                    if first.configured(&selector) == other.configured(&selector) {
-                        differing.remove(&hash);
-                    }
-                }
-                PeerTopology::Pending(since) => fetching_since = fetching_since.max(Some(since)),
-                PeerTopology::Unsupported => {}
-            }
-        }
-        // Without a topology of its own, this node cannot say which side differs.
-        if version.1.is_some() || differing.is_empty() {
-            peer_hashes.retain(|(_, hash)| differing.contains(hash));
-        }
-        // The providers' topology may be about other nodes altogether.
-        topology.take_if(|it| version.1.is_none() && it.configured(&selector).is_empty());
-        let method = (plan.method.names().0, plan.method.wire_id());
+    fn new(
+        local_node: &CallingNode,
+        method @ (service, _): (&str, &str),
+        (call_selector, ours): (Option<&Selector>, Option<&DeclaredTopology>),
+        providers: &Arc<[NodeRef]>,
+        revision: u64,
+    ) -> Self {
+        let CallingNode { mesh, live, .. } = local_node;
+        let selector = call_selector.cloned().unwrap_or_else(Selector::any);
+        // Read first, so that departures which arrive meanwhile leave this roster unsettled.
+        let departures_since =
+            (!is_internal_service(service)).then(|| live.request_departures(mesh)).flatten();
+        let TopologyComparison { topology, mismatch, fetching_since } =
+            compare_topologies(local_node, service, (&selector, ours), providers);
+        let known = live.known_nodes(mesh, service);
+        let nodes = Roster::new(providers, &selector, topology.as_deref(), &known);
         Self {
-            nodes: live.roster(mesh, method, providers, &selector, topology.as_deref()),
+            absences: Arc::new(Absences::new(method, &nodes, topology.is_some())),
+            nodes,
             topology,
-            mismatch: TopologyMismatch::compare(version.1, peer_hashes.into_iter()),
+            mismatch,
             fetching_since,
+            departures_since,
             providers: Arc::clone(providers),
             selector: call_selector.cloned(),
-            version,
+            version: (revision, ours.map(|ours| ours.hash)),
         }
     }
 
     pub(crate) fn declares(&self, name: &str) -> bool {
         self.topology.as_ref().is_some_and(|topology| topology.contains(name))
     }
+
+    /// Whether every member is a provider.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.nodes.missing.is_empty() && self.providers.len() >= self.nodes.replicas
+    }
+
+    /// The time until which the first fetch of the departures is worth waiting for.
+    pub(crate) fn departures_due_at(&self) -> Option<Instant> {
+        Some(self.departures_since? + FETCH_TIMEOUT)
+    }
+
+    /// The time until which any fetch that may add members is worth waiting for.
+    pub(crate) fn settles_at(&self) -> Option<Instant> {
+        let topology_since = self.fetching_since.filter(|_| self.topology.is_none());
+        topology_since.map(|since| since + FETCH_TIMEOUT).max(self.departures_due_at())
+    }
+
+    /// Waits for the next change of an unsettled roster, but not beyond `limit`. Returns whether it
+    /// has waited.
+    async fn wait_to_settle(&self, local_node: &CallingNode, limit: Instant) -> bool {
+        let Some(until) = self.settles_at().map(|at| at.min(limit)) else { return false };
+        until > Instant::now()
+            && timeout_at(until, local_node.live.changed_since(self.version.0)).await.is_ok()
+    }
+}
+
+/// Returns the roster of a service, whichever methods its providers have, for the tools.
+pub(crate) async fn settled_roster(
+    local_node: &CallingNode,
+    service: &str,
+    selector: &Selector,
+) -> CallRoster {
+    let limit = Instant::now() + FETCH_TIMEOUT;
+    loop {
+        let revision = local_node.live.revision();
+        let providers = providers_of(local_node, service, selector).into();
+        let ours = local_node.current_topology();
+        let scope = (Some(selector), ours.as_deref());
+        let roster = CallRoster::new(local_node, (service, ""), scope, &providers, revision);
+        if !roster.wait_to_settle(local_node, limit).await {
+            return roster;
+        }
+    }
+}
+
+/// The matching nodes that advertise the service, with whichever methods, sorted by name.
+fn providers_of(local_node: &CallingNode, service: &str, selector: &Selector) -> Vec<NodeRef> {
+    let view = local_node.mesh.view();
+    let records = view.nodes().iter().filter_map(|node| node.record.as_deref()).filter(|record| {
+        record.status == macula::directory::NodeStatus::Serving
+            && record.services.iter().any(|it| it.name == service)
+            && selector.matches(&record.name, &record.tags)
+    });
+    let mut providers =
+        Vec::from_iter(records.map(|it| NodeRef { id: it.node, name: (*it.name).into() }));
+    providers.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
+    providers
+}
+
+struct TopologyComparison {
+    topology: Option<Arc<Topology>>,
+    mismatch: Option<TopologyMismatch>,
+    fetching_since: Option<Instant>,
+}
+
+/// Chooses the topology of a call, and compares it with those of all providers of the service.
+///
+/// The voters must agree exactly. Another provider, such as one that is being added, may differ by
+/// one voter, because its majorities then still intersect with those of this call.
+fn compare_topologies(
+    local_node: &CallingNode,
+    service: &str,
+    (selector, ours): (&Selector, Option<&DeclaredTopology>),
+    providers: &[NodeRef],
+) -> TopologyComparison {
+    let CallingNode { mesh, live, handle, .. } = local_node;
+    let view = mesh.view();
+    let our_hash = ours.map(|ours| ours.hash);
+    let mut topology = ours.map(|ours| Arc::clone(&ours.topology));
+    let is_declared = |name: &str| {
+        ours.is_none_or(|ours| {
+            ours.topology.tags_of(name).is_some_and(|it| selector.matches(name, it))
+        })
+    };
+    let voters = providers.iter().filter(|node| is_declared(&node.name));
+    let voters = BTreeSet::from_iter(voters.map(|node| node.id));
+    let mut peers = providers_of(local_node, service, selector);
+    peers.retain(|node| node.id != mesh.id());
+    let with_hash = |node: NodeRef| hash_of(&view, &node.id).map(|hash| (node, hash));
+    let mut peer_hashes = Vec::from_iter(peers.into_iter().filter_map(with_hash));
+    // The topologies of voters come first, so that a caller without one adopts theirs.
+    let mut holders = BTreeMap::<_, Vec<NodeId>>::new();
+    for (node, hash) in peer_hashes.iter().filter(|(_, hash)| Some(*hash) != our_hash) {
+        holders.entry((!voters.contains(&node.id), *hash)).or_default().push(node.id);
+    }
+
+    let mut differing = BTreeSet::new();
+    let mut fetching_since = None;
+    for ((is_outsider, hash), holders) in holders {
+        let differs = match live.topologies.get((mesh, handle), hash, holders) {
+            PeerTopology::Known(other) => {
+                let first = topology.get_or_insert_with(|| Arc::clone(&other));
+                changed_voters(first, &other, selector) > usize::from(is_outsider)
+            }
+            PeerTopology::Pending(since) => {
+                fetching_since = fetching_since.max(Some(since));
+                true
+            }
+            PeerTopology::Unsupported => !is_outsider,
+        };
+        differing.extend(differs.then_some(hash));
+    }
+    // Without a topology of its own, this node cannot say which side differs.
+    if our_hash.is_some() || differing.is_empty() {
+        peer_hashes.retain(|(_, hash)| differing.contains(hash));
+    }
+    // The providers' topology may be about other nodes altogether.
+    topology.take_if(|it| our_hash.is_none() && it.configured(selector).is_empty());
+    let mismatch = TopologyMismatch::compare(our_hash, peer_hashes.into_iter());
+    TopologyComparison { topology, mismatch, fetching_since }
 }

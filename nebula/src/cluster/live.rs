@@ -1,6 +1,7 @@
-//! Maintains a read-optimized view of the cluster: the node snapshot, the callers, and the nodes
-//! over which a majority is computed.
+//! Maintains a read-optimized view of the cluster: the node snapshot, the callers, and the inputs of
+//! rosters.
 
+mod known;
 mod seen;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,19 +12,21 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use macula::Mesh;
-use macula::directory::{NodeRecord, NodeStatus, View};
+use macula::directory::{NodeRecord, NodeStatus, View, standing};
 use macula::identity::NodeId;
 use macula::sync::Mutex;
 use macula::text::Safe;
-use tokio::sync::watch;
+use macula::trust::Role;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use self::seen::{SeenProvider, forget_departed};
+use self::seen::SeenNode;
 use super::call_history::{CallMetricsSampler, ServedCallHistory};
 use super::callers::{CallerDirectory, caller};
 use super::gauge::GaugeRegistry;
 use super::logic::conflict::{ConflictLog, conflicts};
 use super::logic::contract_conflict::ContractConflicts;
+use super::logic::departures::{Departure, DepartureTable};
 use super::logic::gauges::GaugeValues;
 use super::peer_topologies::PeerTopologies;
 use super::sample::Sampler;
@@ -59,7 +62,14 @@ pub(crate) struct LiveCluster {
     joined_at: OnceLock<Instant>,
     /// Whether this node has had the records of all members at some time since then.
     has_synced: AtomicBool,
-    seen: Mutex<BTreeMap<String, SeenProvider>>,
+    seen: Mutex<BTreeMap<String, SeenNode>>,
+    /// Locked after `seen`.
+    pub(crate) departures: Arc<Mutex<DepartureTable>>,
+    /// When a roster first needed the departures that other nodes know.
+    departures_needed_at: OnceLock<Instant>,
+    has_fetched_departures: AtomicBool,
+    /// Wakes the refresh loop early.
+    refresh_requested: Notify,
     /// Duplicate names among live nodes that have already been warned about.
     duplicate_names: Mutex<BTreeSet<String>>,
     /// Topology conflicts that have already been warned about.
@@ -90,6 +100,10 @@ impl LiveCluster {
             #[cfg(feature = "testing")]
             refreshed: tokio::sync::watch::Sender::new(()),
             seen: Mutex::default(),
+            departures: Arc::default(),
+            departures_needed_at: OnceLock::new(),
+            has_fetched_departures: AtomicBool::new(false),
+            refresh_requested: Notify::new(),
             duplicate_names: Mutex::default(),
             conflicts: Mutex::default(),
             contract_conflicts: Mutex::default(),
@@ -129,6 +143,45 @@ impl LiveCluster {
         self.has_synced.load(Relaxed) || mesh.with_view(|view| mesh.is_synced(view))
     }
 
+    /// Whether a roster needs the departures that other nodes know. Members would deny the request
+    /// of a leaf.
+    pub(crate) fn needs_departures(&self, mesh: &Mesh) -> bool {
+        let is_leaf = || mesh.certificate(&mesh.id()).is_some_and(|it| it.id.role == Role::Leaf);
+        self.departures_needed_at.get().is_some() && !is_leaf()
+    }
+
+    /// Requests the departures that other nodes know. Returns since when they are awaited, unless
+    /// they have arrived or there is no node to ask.
+    pub(crate) fn request_departures(&self, mesh: &Mesh) -> Option<Instant> {
+        let has_peers = || mesh.view().nodes().iter().any(|node| node.id != mesh.id());
+        if self.has_fetched_departures.load(Relaxed) || !has_peers() {
+            return None;
+        }
+        let since = *self.departures_needed_at.get_or_init(|| {
+            self.refresh_requested.notify_one();
+            Instant::now()
+        });
+        self.needs_departures(mesh).then_some(since)
+    }
+
+    pub(crate) fn mark_departures_fetched(&self) {
+        self.has_fetched_departures.store(true, Relaxed);
+        self.revision.send_modify(|revision| *revision += 1);
+    }
+
+    pub(crate) fn merge_departures(&self, departures: Vec<Departure>, now: Duration) {
+        self.departures.lock().merge(departures, now);
+        self.revision.send_modify(|revision| *revision += 1);
+    }
+
+    /// Removes a lost node from all rosters that neither declare nor name it. Returns whether this
+    /// node knows of its departure.
+    pub(crate) fn forget(&self, name: &str) -> bool {
+        let is_known = self.departures.lock().forget(name);
+        self.revision.send_modify(|revision| *revision += 1);
+        is_known
+    }
+
     /// Updates the state from the current view of the mesh.
     pub(crate) fn refresh(&self, mesh: &Mesh, callers: &CallerDirectory) {
         let has_joined = mesh.has_joined() && !mesh.is_standalone();
@@ -157,7 +210,7 @@ impl LiveCluster {
         let mut last_refresh = self.last_refresh.lock();
         if Arc::ptr_eq(&last_refresh.view, &view) {
             // Only samples and final records of departed nodes can be new.
-            return forget_departed(&mut self.seen.lock(), &view, |node| mesh.record(node));
+            return self.release_departed(&mut self.seen.lock(), mesh, &view);
         }
         self.record_providers(mesh, &view);
         self.warn_of_duplicate_names(&view);
@@ -279,6 +332,7 @@ pub(crate) async fn run_refresh_loop(
                 Ok(()) => false,
                 Err(_) => return,
             },
+            () = live.refresh_requested.notified() => false,
             () = tokio::time::sleep_until(sample_at) => true,
         };
         if is_sample_due {
@@ -345,7 +399,8 @@ pub(crate) fn node_facts(
     facts.needs_relay = record.needs_relay();
     facts.is_relay = record.is_relay();
     facts.draining = record.status != NodeStatus::Serving;
-    facts.services = record.services.iter().map(|service| service.name.clone()).collect();
+    let services = record.services.iter().filter(|service| service.name != standing::RECORD_NAME);
+    facts.services = services.map(|service| service.name.clone()).collect();
     if let Some((bytes, age)) = load_report {
         facts.runtime = Runtime::decode(&bytes);
         facts.last_seen = Some(age);

@@ -9,8 +9,9 @@ use macula::Mesh;
 use macula::sync::Mutex;
 use tokio::runtime::Handle;
 
+use crate::cluster::logic::roster::changed_voters;
 use crate::cluster::logic::topology::{Topology, TopologyHash};
-use crate::cluster::peer_topologies;
+use crate::cluster::{Selector, peer_topologies, tag};
 use crate::contract::{ServiceInfo, parse_selector};
 use crate::error::{Error, Result};
 
@@ -163,6 +164,24 @@ impl UncountedVotesWarning {
                  count; declare it, with its tags, in every node's topology"
             ),
         }
+    }
+}
+
+/// Warns if the majorities of the two topologies need not overlap, for a selector that a replica with
+/// this name is likely to have.
+pub(crate) fn warn_of_unsafe_change(name: &str, old: &Topology, new: &Topology) {
+    let Some(tags) = old.tags_of(name).or(new.tags_of(name)) else { return };
+    let selectors =
+        tags.iter().map(|name| tag(name.as_str())).chain(tags.is_empty().then(Selector::any));
+    let changes = selectors.map(|selector| (changed_voters(old, new, &selector), selector));
+    if let Some((voters @ 2.., selector)) = changes.max_by_key(|(voters, _)| *voters) {
+        tracing::warn!(
+            target: "nebula::service::topology_cell",
+            %selector,
+            voters,
+            "the reloaded topology changes several voters, so its majorities may not overlap with \
+             those of a partitioned node; add or remove one voter at a time"
+        );
     }
 }
 

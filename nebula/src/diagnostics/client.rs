@@ -138,8 +138,7 @@ pub(crate) async fn forget(node: &Node, name: &str) -> bool {
     };
     let mut peers = peers_to_query(node).into_iter();
     let mut calls = FuturesUnordered::new();
-    node.live().forget(name);
-    let mut was_known = node.history().departure_table.lock().forget(name);
+    let mut was_known = node.live().forget(name) && !node.mesh().is_hidden();
     loop {
         calls.extend(peers.by_ref().take(MAX_CONCURRENT_CALLS - calls.len()).map(notify));
         match calls.next().await {

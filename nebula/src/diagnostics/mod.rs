@@ -22,6 +22,7 @@
 mod calls;
 pub(crate) mod client;
 mod contract;
+mod departure_sync;
 mod departures_file;
 mod drain;
 #[cfg(feature = "json")]
@@ -36,6 +37,7 @@ mod node;
 mod recorder;
 #[doc(hidden)]
 pub mod recording;
+mod roster;
 mod service;
 
 pub use macula::{Incident, IncidentCause, IncidentKind};
@@ -57,4 +59,6 @@ pub(crate) use event_schema::describe_event;
 pub use event_watch::{EventWatch, WatchedEvent};
 pub use hub::HubReport;
 pub(crate) use recorder::HistoryRecorder;
+#[doc(hidden)]
+pub use roster::{MemberState, ServiceRoster};
 pub(crate) use service::{DiagnosticsService, NodeCell};

@@ -8,15 +8,15 @@ use futures_util::FutureExt as _;
 use macula::directory::{NodeStatus, View};
 use macula::identity::NodeId;
 use macula::{IncidentKind, Mesh};
-use nebula_util::backoff::Backoff;
 use tokio::sync::watch;
 
 use super::NodeCell;
-use super::contract::NodeDiagnosticsClient;
+use super::departure_sync::DepartureSync;
 use super::departures_file::{departures_path, persist_departures, read_departures};
 use super::exclusion::Exclusion;
-use crate::client::error::CallError;
+use crate::cluster::live::LiveCluster;
 use crate::cluster::logic::departures::Departure;
+use crate::cluster::logic::departures::members::Replacements;
 use crate::cluster::{NodeInfo, Nodes, Runtime};
 use crate::node::Node;
 use crate::node::history::NodeHistory;
@@ -29,13 +29,11 @@ const FINAL_RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 const REPLACEMENT_STARTUP_WINDOW: Duration = Duration::from_secs(120);
 /// Maximum number of tracked newcomers.
 const MAX_NEWCOMERS: usize = 64;
-/// How long the local departure table may differ from a peer's before the peer's table is fetched.
-/// Doubles while they keep differing.
-const SYNC_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(600));
 
 /// Records the history of the node and its cluster.
 pub(crate) struct HistoryRecorder {
     history: Arc<NodeHistory>,
+    live: Arc<LiveCluster>,
     node: NodeCell,
     /// The cluster at the last refresh, once this node has joined it.
     last_snapshot: Option<(Arc<View>, Nodes)>,
@@ -45,17 +43,15 @@ pub(crate) struct HistoryRecorder {
     newcomers: Vec<(NodeId, Duration)>,
     /// Sends the departure table's digest to the task that persists the table.
     digest: watch::Sender<u64>,
-    /// When other nodes' departure tables began to differ from the local table.
-    digest_mismatch_since: Option<Duration>,
-    /// The number of fetches since the tables last agreed.
-    sync_attempts: u32,
+    sync: DepartureSync,
+    replacements: Replacements,
     exclusion: Exclusion,
 }
 
 impl HistoryRecorder {
     /// Starts with the departures stored next to the key file, if the node has one.
     pub(crate) fn start(
-        history: Arc<NodeHistory>,
+        (history, live): (Arc<NodeHistory>, Arc<LiveCluster>),
         node: NodeCell,
         mesh: &Mesh,
         key_file: Option<&Path>,
@@ -67,20 +63,22 @@ impl HistoryRecorder {
                 .lock()
                 .merge(read_departures(path, SystemTime::now()), history.now());
         }
-        let (digest, changes) = watch::channel(history.departure_table.lock().digest());
+        let (digest, changes) =
+            watch::channel(history.departure_table.lock().digest_with_expired());
         if let Some(path) = path {
             let persist = persist_departures(path, Arc::clone(&history), mesh.clone(), changes);
             tokio::spawn(persist.boxed());
         }
         Self {
+            sync: DepartureSync::new(Arc::clone(&history), Arc::clone(&live)),
+            replacements: Replacements::default(),
             history,
+            live,
             node,
             last_snapshot: None,
             unconfirmed_departures: Vec::new(),
             newcomers: Vec::new(),
             digest,
-            digest_mismatch_since: None,
-            sync_attempts: 0,
             exclusion: Exclusion::default(),
         }
     }
@@ -91,28 +89,28 @@ impl HistoryRecorder {
         let history = &self.history;
         history.metrics.lock().add(sample, mesh.view().nodes().len(), history.started_at.elapsed());
         sample.is_drained = history.is_drained();
-        sample.departures_digest = truncate_digest(*self.digest.borrow());
+        sample.departures_digest = self.sync.digest();
         if let Some(node) = self.node.get().and_then(|node| node()) {
             self.exclusion.update(&node);
             record_storage_incidents(&node);
             node.server().dropped_fields.record_incidents(mesh);
-            self.sync_departures(node);
+            self.sync.repair(mesh);
         }
     }
 
     /// The number of lost nodes that are [missed](Departure::is_missed).
     #[cfg(feature = "metrics")]
-    pub(crate) fn missing_node_count(&self) -> usize {
-        self.history.departure_table.lock().missing_count()
+    pub(crate) fn missing_node_count(&self, mesh: &Mesh) -> usize {
+        if mesh.is_hidden() { 0 } else { self.history.departure_table.lock().missing_count() }
     }
 
     /// Call with each new snapshot of the cluster.
     pub(crate) fn refresh(&mut self, mesh: &Mesh, nodes: Nodes) {
-        // A hidden node's view is unreliable: it also drops live nodes that only this node cannot
-        // reach.
-        if mesh.is_hidden() || mesh.is_draining() {
+        // A leaf sees only its hub.
+        if mesh.is_via_hub() || mesh.is_draining() {
             return;
         }
+        self.sync.fetch_once(mesh);
         let view = mesh.view();
         let now = self.history.now();
         self.resolve_unconfirmed_departures(mesh, |(_, vanished_at)| {
@@ -124,13 +122,14 @@ impl HistoryRecorder {
             !Arc::ptr_eq(previous, &view) || known.len() != nodes.len()
         };
         let previous = self.last_snapshot.take();
-        if let Some((_, previous)) =
+        if let Some((previous_view, previous)) =
             previous.as_ref().filter(|last_snapshot| has_changed(last_snapshot))
         {
-            self.record_departures(mesh, previous, &nodes);
+            self.record_departures(mesh, (previous_view, previous), &nodes);
             self.record_arrivals(mesh, previous, &nodes);
         }
         let revoked = mesh.revoked_members();
+        let filled = self.live.filled_services(mesh);
         let mut table = self.history.departure_table.lock();
         table.mark_revoked(&revoked);
         self.newcomers.retain(|(id, joined_at)| {
@@ -140,7 +139,8 @@ impl HistoryRecorder {
         });
         let live_names = view.nodes().iter().filter_map(|node| Some(&*node.record.as_ref()?.name));
         table.prune(live_names, now);
-        let digest = table.digest();
+        self.replacements.update(&mut table, &filled, now);
+        let digest = table.digest_with_expired();
         drop(table);
         self.digest.send_if_modified(|known| std::mem::replace(known, digest) != digest);
         // Nodes that are already present when this node joins are not new arrivals.
@@ -149,12 +149,14 @@ impl HistoryRecorder {
         }
     }
 
-    fn record_departures(&mut self, mesh: &Mesh, previous: &Nodes, nodes: &Nodes) {
+    fn record_departures(&mut self, mesh: &Mesh, (view, previous): (&View, &Nodes), nodes: &Nodes) {
         let now = self.history.now();
         let mut departed = Vec::new();
         for node in previous.iter().filter(|node| nodes.get(node.id()).is_none()) {
             let has_left = has_left(mesh, &node);
-            departed.push(Departure::new(&node, has_left));
+            let record = view.node(&node.id()).and_then(|node| node.record.as_deref());
+            let membership = record.map(|it| self.live.membership(it)).unwrap_or_default();
+            departed.push(Departure { membership, ..Departure::new(&node, has_left) });
             if has_left {
                 record_incident(mesh, IncidentKind::Left, &node);
             } else {
@@ -200,61 +202,6 @@ impl HistoryRecorder {
             false
         });
     }
-
-    /// Merges the departures of a peer whose digest differs, since the peer may have been running
-    /// while this node was down.
-    fn sync_departures(&mut self, node: Node) {
-        let local_digest = truncate_digest(*self.digest.borrow());
-        let now = self.history.now();
-        let has_different_table = |peer: &NodeInfo| {
-            let digest = peer.runtime().map_or(0, |runtime| runtime.departures_digest);
-            digest != 0 && digest != local_digest && !peer.is_self() && peer.path().is_some()
-        };
-        let uptime = |peer: &NodeInfo| peer.runtime().map(|runtime| runtime.uptime);
-        let connected_nodes = self.last_snapshot.iter().flat_map(|(_, nodes)| nodes.connected());
-        let Some(peer) = connected_nodes.filter(has_different_table).max_by_key(uptime) else {
-            self.digest_mismatch_since = None;
-            self.sync_attempts = 0;
-            return;
-        };
-        // An empty table means that this node has just started. Otherwise wait longer, because this
-        // node may be about to observe the same departure itself.
-        let factor = if local_digest == 0 { 1 } else { 5 };
-        let delay = SYNC_BACKOFF.delay(self.sync_attempts) * factor;
-        if now.saturating_sub(*self.digest_mismatch_since.get_or_insert(now)) < delay {
-            return;
-        }
-        self.digest_mismatch_since = None;
-        self.sync_attempts = self.sync_attempts.saturating_add(1);
-        let history = Arc::clone(&self.history);
-        let sync = async move {
-            match fetch_departures(&node, &peer).await {
-                Ok(departures) => history.departure_table.lock().merge(departures, history.now()),
-                Err(error) => tracing::warn!(
-                    target: "nebula::diagnostics::recorder",
-                    peer = peer.name(),
-                    %error,
-                    "cannot fetch the departures of a peer; retrying with backoff"
-                ),
-            }
-        };
-        tokio::spawn(sync.boxed());
-    }
-}
-
-async fn fetch_departures(node: &Node, peer: &NodeInfo) -> Result<Vec<Departure>, CallError> {
-    let client = NodeDiagnosticsClient::new(node);
-    if peer.runtime().is_some_and(|runtime| &*runtime.version == "0.1.0") {
-        // That release has only the method that also returns up to a day of incidents.
-        Ok(client.cluster_history().to(peer.id()).no_wait().await?.departures)
-    } else {
-        client.departures().to(peer.id()).no_wait().await
-    }
-}
-
-/// Truncates a digest to fit into a sample. Only 0 maps to 0.
-fn truncate_digest(digest: u64) -> u16 {
-    ((digest >> 48) as u16).max((digest != 0).into())
 }
 
 fn has_left(mesh: &Mesh, node: &NodeInfo) -> bool {
@@ -263,8 +210,11 @@ fn has_left(mesh: &Mesh, node: &NodeInfo) -> bool {
 }
 
 fn record_incident(mesh: &Mesh, kind: IncidentKind, node: &NodeInfo) {
-    let addr = node.addr().map(|addr| addr.to_string()).unwrap_or_default();
-    mesh.note_incident(kind, node.name(), &addr);
+    // A hidden node records departures only for its own rosters.
+    if !mesh.is_hidden() {
+        let addr = node.addr().map(|addr| addr.to_string()).unwrap_or_default();
+        mesh.note_incident(kind, node.name(), &addr);
+    }
 }
 
 /// Records incidents in the layers above the mesh.

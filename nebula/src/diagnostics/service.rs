@@ -99,9 +99,7 @@ impl NodeDiagnostics for DiagnosticsService {
     }
 
     async fn forget(&self, name: String) -> bool {
-        let Some(node) = self.node() else { return false };
-        node.live().forget(&name);
-        node.history().departure_table.lock().forget(&name)
+        self.node().is_some_and(|node| node.live().forget(&name))
     }
 
     async fn drain(&self, within: Duration) -> Vec<String> {

@@ -12,7 +12,6 @@ use macula::rpc::admission::Gate;
 use macula::rpc::{
     Answer, Handled, Handler, HandlerError, HandlerFuture, Incoming, Method, Service, StopReason,
 };
-use nebula_util::fnv::method_id;
 use nebula_util::wait::deadline_after;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -20,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::client::forward::{Forwarder, Hop, Target};
 use crate::client::reply::NodeRef;
 use crate::cluster::Selector;
+use crate::cluster::logic::roster::Roster;
 use crate::contract::bridges::{CallHints, HINTS_HEADER};
 use crate::hubs::cache::Locations;
 use crate::hubs::listing::{MemberLister, list_leaves};
@@ -220,8 +220,8 @@ fn add_missing_members(
     );
     let topology = node.current_topology();
     let topology = topology.as_ref().map(|it| &*it.topology);
-    let method = (&*method.service, method_id(&method.service, &method.name));
-    let roster = node.live.roster(&node.mesh, method, &listed, selector, topology);
+    let known = node.live.known_nodes(&node.mesh, &method.service);
+    let roster = Roster::new(&listed, selector, topology, &known);
     listing.missing.extend(roster.missing.iter().cloned());
     for node in &listed {
         listing.missing.remove(&*node.name);

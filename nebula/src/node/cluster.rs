@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::directory::{NodeRecord, NodeStatus, View};
+use macula::directory::{NodeRecord, NodeStatus, View, standing};
 #[cfg(feature = "json")]
 use serde_json::Value;
 
@@ -73,6 +73,7 @@ impl ClusterHandle<'_> {
         let mut names: BTreeSet<String> =
             remote_services.map(|service| service.name.clone()).collect();
         names.extend(self.local_service_names());
+        names.remove(standing::RECORD_NAME);
         names.into_iter().collect()
     }
 

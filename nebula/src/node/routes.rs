@@ -8,7 +8,9 @@ use futures_util::stream::{self, Stream};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::cluster::routes::build::{self, KnownMethod, LiveNode, LiveRoutesInput};
-use crate::cluster::topology_cell::{DeclaredTopology, UncountedVotesWarning, check};
+use crate::cluster::topology_cell::{
+    DeclaredTopology, UncountedVotesWarning, check, warn_of_unsafe_change,
+};
 use crate::cluster::{RouteMethod, Routes, RoutesWatch, Topology};
 use crate::contract::{DIAGNOSTICS_SERVICE, MethodInfo, ServiceInfo};
 use crate::error::Result;
@@ -149,6 +151,10 @@ impl Node {
     /// ([`TopologyMismatch`](crate::QuorumError::TopologyMismatch)), so reload the same topology on
     /// all nodes, in any order. To change the tags of a node, restart it.
     ///
+    /// **Add or remove one voter at a time**, and finish each change on all nodes first. Otherwise
+    /// the two sides of a partition can each have a majority of their own topology. A replica logs a
+    /// warning if a reload changes several of the nodes that have one of its tags.
+    ///
     /// A topology can be replaced but not removed. To read it from a file:
     /// `node.reload_topology(Topology::from_file("nodes.toml")?)?`.
     ///
@@ -167,6 +173,9 @@ impl Node {
             self.mesh(),
             DeclaredTopology::new(topology),
             |old, new| {
+                if let Some(old) = old.filter(|_| serves_global) {
+                    warn_of_unsafe_change(self.name(), &old.topology, &new.topology);
+                }
                 let warning =
                     UncountedVotesWarning::for_node(self.name(), serves_global, &new.topology);
                 let previous = old.and_then(|old| {

@@ -44,6 +44,7 @@ pub(crate) struct ExportedService {
     is_internal: bool,
     is_keyed: bool,
     is_open_to_leaves: bool,
+    replicas: Option<u16>,
 }
 
 /// The properties of an exported service that are not part of its contract.
@@ -57,6 +58,8 @@ pub(crate) struct ExportOptions<'a> {
     /// Whether the service is advertised to other nodes from the beginning.
     pub(crate) advertised: bool,
     pub(crate) is_open_to_leaves: bool,
+    /// The replica count or 0, if the node is a member of the service's roster.
+    pub(crate) replicas: Option<u16>,
 }
 
 impl ExportOptions<'static> {
@@ -71,6 +74,7 @@ impl ExportOptions<'static> {
             started: 0,
             advertised: true,
             is_open_to_leaves: false,
+            replicas: None,
         }
     }
 }
@@ -98,6 +102,9 @@ pub(crate) fn export(
         is_internal: is_internal_service(info.service_name()),
         is_keyed: info.is_keyed(),
         is_open_to_leaves: options.is_open_to_leaves,
+        replicas: options
+            .replicas
+            .filter(|_| !is_internal_service(info.service_name()) && !info.is_served_by_leaves()),
     };
     let ExportOptions { version, class, metadata, started, advertised, .. } = options;
     let mut service = rpc::Service::new(info.service_name(), methods, Arc::new(handler));
@@ -272,6 +279,10 @@ fn with_load(handled: Handled, served: Arc<ServedService>, method_index: u16) ->
 impl rpc::Handler for ExportedService {
     fn is_internal(&self) -> bool {
         self.is_internal
+    }
+
+    fn replicas(&self) -> Option<u16> {
+        self.replicas
     }
 
     fn is_open_to_leaves(&self) -> bool {

@@ -42,6 +42,8 @@ pub(crate) struct ServingNode {
     /// The end of the grace period, once the shutdown has closed the services.
     pub(crate) grace_deadline: OnceLock<Instant>,
     pub(crate) has_overload_protection: bool,
+    /// The replica count of services that declare none, or 0.
+    pub(crate) replicas: u16,
     /// The node itself, for plugins that need it.
     pub(crate) node: OnceLock<Weak<dyn Any + Send + Sync>>,
 }

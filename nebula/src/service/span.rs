@@ -10,6 +10,7 @@ use super::failure::Failure;
 use super::served::ServedService;
 use crate::context::Context;
 use crate::context::trace::{self, new_span, spans_enabled};
+use crate::contract::DIAGNOSTICS_SERVICE;
 
 const TARGET: &str = "nebula::server";
 const NAME: &str = "nebula.serve";
@@ -37,7 +38,10 @@ impl ServerSpan {
     #[inline(never)]
     fn begin(served: &ServedService, method_index: u16, cx: &mut Context) -> Option<Box<Self>> {
         let method = served.info().at(method_index)?;
-        if !span_enabled!(target: TARGET, Level::DEBUG) {
+        // Like gossip, the replication of departures is not part of any trace.
+        let is_replication =
+            (method.service_name(), method.method_name()) == (DIAGNOSTICS_SERVICE, "departures");
+        if is_replication || !span_enabled!(target: TARGET, Level::DEBUG) {
             return None;
         }
         let parent = trace::parent_span(cx.headers());

@@ -1,5 +1,6 @@
 //! Counts allocations, as a measure of work that does not depend on the machine.
 
+mod churn;
 mod growth;
 mod links;
 mod local_calls;

@@ -6,5 +6,6 @@ mod dht;
 mod introspection;
 mod nat;
 mod roles;
+mod roster;
 mod seeds;
 mod topology;

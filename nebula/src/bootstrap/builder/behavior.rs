@@ -17,6 +17,8 @@ pub(crate) struct BehaviorSettings {
     pub(super) pick_within_selector: Option<bool>,
     pub(super) cast_backpressure: Option<bool>,
     pub(super) strict_readiness: Option<bool>,
+    pub(super) require_defined_total: Option<bool>,
+    pub(super) detailed_quorum_errors: Option<bool>,
 }
 
 impl BehaviorSettings {
@@ -45,6 +47,12 @@ impl BehaviorSettings {
                 .unwrap_or(defaults.pick_within_selector),
             cast_backpressure: self.cast_backpressure.unwrap_or(defaults.cast_backpressure),
             strict_readiness: self.strict_readiness.unwrap_or(defaults.strict_readiness),
+            require_defined_total: self
+                .require_defined_total
+                .unwrap_or(defaults.require_defined_total),
+            detailed_quorum_errors: self
+                .detailed_quorum_errors
+                .unwrap_or(defaults.detailed_quorum_errors),
         })
     }
 }
@@ -122,6 +130,34 @@ impl NodeBuilder {
     /// ```
     pub fn strict_readiness(mut self, on: bool) -> Self {
         self.settings.behavior.strict_readiness = Some(on);
+        self
+    }
+
+    /// Sets whether a [`majority`](crate::call::majority) is rejected, with
+    /// [`QuorumError::NoTarget`](crate::call::QuorumError::NoTarget) and before anything is sent,
+    /// unless a [replica count](Self::replicas), a topology or the call's own names define its
+    /// total. With `false`, it logs a warning. The default depends on the [`BehaviorVersion`].
+    ///
+    /// ```
+    /// let builder = nebula::Node::builder("web").require_defined_total(true);
+    /// ```
+    pub fn require_defined_total(mut self, on: bool) -> Self {
+        self.settings.behavior.require_defined_total = Some(on);
+        self
+    }
+
+    /// Sets whether a [`majority`](crate::call::majority) with too few live members fails with
+    /// [`QuorumError::NoTarget`](crate::call::QuorumError::NoTarget), whose message names the
+    /// method, the threshold, each absent member with its state, and the remedy.
+    ///
+    /// With `false`, it fails with [`Unreachable`](crate::call::QuorumError::Unreachable), which has
+    /// only two numbers, and the rest is logged. The default depends on the [`BehaviorVersion`].
+    ///
+    /// ```
+    /// let builder = nebula::Node::builder("web").detailed_quorum_errors(true);
+    /// ```
+    pub fn detailed_quorum_errors(mut self, on: bool) -> Self {
+        self.settings.behavior.detailed_quorum_errors = Some(on);
         self
     }
 }

@@ -51,6 +51,7 @@ struct SettingOverrides {
     lan: Option<bool>,
     runtime_dir: Option<PathBuf>,
     topology: Option<PathBuf>,
+    replicas: Option<u16>,
     default_timeout: Option<HumanDuration>,
     join_timeout: Option<HumanDuration>,
     bootstrap_timeout: Option<HumanDuration>,
@@ -59,6 +60,8 @@ struct SettingOverrides {
     pick_within_selector: Option<bool>,
     cast_backpressure: Option<bool>,
     strict_readiness: Option<bool>,
+    require_defined_total: Option<bool>,
+    detailed_quorum_errors: Option<bool>,
     routing: BTreeMap<String, Routing>,
     limits: LimitOverrides,
 }
@@ -184,8 +187,9 @@ impl NodeBuilder {
     /// `advertise`, `reach` (`"auto"` or `"direct"`), `relay` (`true` or `false`), `relay_tcp`,
     /// `tcp_links`, `unix_links`, `seeds`, `seed_files`, `local_discovery`, `lan` (with that feature),
     /// `runtime_dir`, `topology` (a file), `default_timeout`, `join_timeout`, `bootstrap_timeout`,
-    /// `grace`, `overload_protection`, `pick_within_selector`, `cast_backpressure`,
-    /// `strict_readiness`, `routing` and `limits`. The keys of the `limits` table are the fields of
+    /// `grace`, `replicas`, `overload_protection`, `pick_within_selector`, `cast_backpressure`,
+    /// `strict_readiness`, `require_defined_total`, `detailed_quorum_errors`, `routing` and `limits`.
+    /// The keys of the `limits` table are the fields of
     /// [`Limits`](crate::Limits). Durations are written as `500ms`, `2s`, `5m` or `1h`.
     ///
     /// ```
@@ -323,6 +327,9 @@ impl NodeSettings {
         set(&mut behavior.pick_within_selector, config.pick_within_selector);
         set(&mut behavior.cast_backpressure, config.cast_backpressure);
         set(&mut behavior.strict_readiness, config.strict_readiness);
+        set(&mut behavior.require_defined_total, config.require_defined_total);
+        set(&mut behavior.detailed_quorum_errors, config.detailed_quorum_errors);
+        set(&mut self.replicas, config.replicas);
         for (service, routing) in config.routing {
             let earlier =
                 self.routing.iter().rfind(|(name, _)| name.eq_ignore_ascii_case(&service));

@@ -63,6 +63,8 @@ pub(crate) struct NodeSettings {
     pub(crate) limits: Option<Limits>,
     pub(crate) io: Io,
     pub(crate) topology: Option<Topology>,
+    /// 0 if no count is declared.
+    pub(crate) replicas: u16,
     pub(crate) default_timeout: Option<Duration>,
     pub(crate) interceptors: InterceptorChain,
     pub(crate) policy: Option<Policy>,

@@ -143,7 +143,10 @@ impl NodeBuilder {
                         &slot,
                         served,
                         &callers,
-                        ExportOptions::from_contract(served.info()),
+                        ExportOptions {
+                            replicas: Some(settings.replicas),
+                            ..ExportOptions::from_contract(served.info())
+                        },
                     ));
                 }
             }
@@ -176,10 +179,15 @@ impl NodeBuilder {
             live.refresh(&mesh, &callers);
             let contracts =
                 Arc::new(ContractRegistry::new(services.values().map(|served| served.info())));
-            let history = Arc::new(NodeHistory::new());
+            let history = Arc::new(NodeHistory::new(Arc::clone(&live.departures)));
             let node = Arc::clone(&diagnostics);
             let key_file = settings.identity.as_deref();
-            let recorder = HistoryRecorder::start(Arc::clone(&history), node, &mesh, key_file);
+            let recorder = HistoryRecorder::start(
+                (Arc::clone(&history), Arc::clone(&live)),
+                node,
+                &mesh,
+                key_file,
+            );
             let seed = settings.random_seed.unwrap_or_else(rand::random);
             let routers = Routers::new(settings.overload_protection, seed, Instant::now());
             let statistics = CallStatistics::new(mesh.id(), &settings.name);
@@ -211,6 +219,8 @@ impl NodeBuilder {
                 policy: settings.policy,
                 pick_within_selector: behavior.pick_within_selector,
                 cast_backpressure: behavior.cast_backpressure,
+                require_defined_total: behavior.require_defined_total,
+                detailed_quorum_errors: behavior.detailed_quorum_errors,
             };
             let changes = watch::Sender::new(());
             let calling_node = Arc::new(CallingNode {
@@ -259,6 +269,7 @@ impl NodeBuilder {
                 grace_deadline: OnceLock::new(),
                 admitted: Default::default(),
                 has_overload_protection: settings.overload_protection,
+                replicas: settings.replicas,
                 node: OnceLock::new(),
             });
             let weak = Arc::downgrade(&server);

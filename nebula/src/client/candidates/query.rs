@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use macula::directory::standing::{self, Advertising};
 use macula::directory::{NodeRecord, NodeStatus, NodeView, ServiceRecord, View};
 use macula::identity::NodeId;
 
@@ -218,6 +219,13 @@ impl ProviderQuery<'_> {
             let info = local_node.live.nodes().get(node_view.id);
             if info.is_some_and(|info| info.runtime().is_some_and(|sample| sample.is_drained)) {
                 return Some("is drained".into());
+            }
+            let hash = standing::service_hash(service);
+            let mut standings = standing::extract(record).into_iter();
+            if standings.any(|it| it.service == hash && it.state != Advertising::Advertised)
+                && !local_node.live.has_served(&record.name, plan.method.wire_id())
+            {
+                return Some("has the service, but is not accepting calls to it now".into());
             }
             let import = missing_import(record, service).filter(|_| !plan.is_local_cluster_only);
             return import

@@ -2,6 +2,7 @@
 
 use super::{CallDriver, NextStep};
 use crate::client::attempt::RunningAttempt;
+use crate::client::calling_node::CallingNode;
 use crate::client::candidates::Candidates;
 use crate::client::counters;
 use crate::client::encoded_args::is_input_taken;
@@ -12,6 +13,7 @@ use crate::client::failed::FailedAttempt;
 use crate::client::picker::RepeatedPick;
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::reply::NodeRef;
+use crate::client::roster::CallRoster;
 use crate::payload::values::CallPayload;
 use crate::routing::failover::{MAX_ATTEMPTS, RetryDecision, RetryInfo};
 
@@ -161,11 +163,11 @@ impl CallDriver {
     }
 }
 
-/// Whether every node but `last` has given a reply that matched `failover_if`.
+/// Whether every member but `last` has given a reply that matched `failover_if`.
 #[cold]
 pub(super) fn have_others_declined(
     last: &NodeRef,
-    plan: &CallPlan,
+    (local_node, plan): (Option<&CallingNode>, &CallPlan),
     candidates: &Candidates,
     repick: Option<&RepeatedPick>,
     log: &AttemptLog,
@@ -179,5 +181,11 @@ pub(super) fn have_others_declined(
         TargetFilter::Among(set) => (1..set.names.len()).contains(&candidates.nodes.len()),
         _ => repick.is_some_and(|it| it.has_untried || !it.tried.iter().copied().all(has_declined)),
     };
-    !has_untried && candidates.nodes.iter().all(|node| has_declined(node.id))
+    let roster = || {
+        let local_node = local_node.filter(|_| candidates.bridged_id.is_none())?;
+        CallRoster::for_unicast(local_node, plan, &candidates.nodes)
+    };
+    !has_untried
+        && candidates.nodes.iter().all(|node| has_declined(node.id))
+        && roster().is_none_or(|roster| roster.is_complete())
 }

@@ -36,6 +36,8 @@ struct CandidateReportInner {
     suggestion: Option<Box<str>>,
     /// An error that prevents the call regardless of which nodes exist.
     fatal_error: Option<Box<str>>,
+    /// The fatal error is a whole message, about a quorum.
+    is_rejected_quorum: bool,
     nodes: NodeReasons,
     /// The number of eligible nodes.
     eligible_count: usize,
@@ -91,6 +93,12 @@ impl CandidateReport {
     pub(crate) fn with_fatal_error(mut self, text: &str) -> Self {
         self.0.fatal_error = Some(text.into());
         self
+    }
+
+    /// Sets the message of a quorum that is rejected although some nodes may be eligible.
+    pub(crate) fn with_rejected_quorum(mut self, message: &str) -> Self {
+        self.0.is_rejected_quorum = true;
+        self.with_fatal_error(message)
     }
 
     /// Suggests the method `name`, which has a similar name. No known node serves the requested
@@ -207,7 +215,10 @@ impl CandidateReport {
             Some(name) => write!(f, "`{service}{dot}{method}` (did you mean `{}`?)", Safe(name)),
         });
         if let Some(error) = fatal_error {
-            write!(f, "no eligible node for {requested}: {error}")?;
+            if !self.0.is_rejected_quorum {
+                write!(f, "no eligible node for {requested}: ")?;
+            }
+            f.write_str(error)?;
             return if f.alternate() { nodes.write_lines(f) } else { Ok(()) };
         }
         if *eligible_count > 0 {

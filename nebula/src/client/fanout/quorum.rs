@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
-use super::targets::NOT_JOINED;
+use super::targets::{NOT_JOINED, Targets};
 use super::{FanoutCall, SuccessPredicate};
 use crate::client::call_spec::{CallTarget, UnsentCall};
+use crate::client::error::candidate_report::CandidateReport;
 use crate::client::not_a_future::not_a_future;
 use crate::client::replicas::ReplicaSet;
 use crate::client::reply::fanout_error::{FirstError, QuorumError};
@@ -15,7 +16,10 @@ use crate::client::reply::topology_mismatch::TopologyMismatch;
 use crate::client::reply::{Reply, Votes};
 use crate::client::strategy::fanout::FanoutMachine;
 use crate::client::strategy::threshold::sealed::Required;
+use crate::cluster::logic::roster::MemberState;
 use crate::payload::method::{Error, Idempotent, Method, Value};
+
+const NOT_ELIGIBLE: &str = "is not up, or not eligible for this call";
 
 /// An unsent multicast call that needs a quorum of successes.
 ///
@@ -128,48 +132,72 @@ impl FanoutCall {
         if self.targets.why.as_ref().is_some_and(|why| why.has_fatal_error()) {
             return Err(QuorumError::NoTarget(self.why()));
         }
+        let options = self.local_node.as_ref().map(|node| node.defaults).unwrap_or_default();
+        let is_detailed = threshold.counts_configured() && options.detailed_quorum_errors;
         if threshold.counts_configured() {
             self.check_topology_agreement()?;
+            self.check_total_is_defined().map_err(QuorumError::NoTarget)?;
         }
         // Programs rely on `Unreachable` before the join, and without a live node.
-        if self.targets.unknown_total == Some(NOT_JOINED) {
+        if self.targets.unknown_total == Some(NOT_JOINED) && !is_detailed {
             let (service, method) = self.method.names();
             tracing::warn!(target: "nebula::client::fanout::quorum", service, method, "cannot compute a majority: {NOT_JOINED}");
         } else if let Some(cause) =
-            self.targets.unknown_total.filter(|_| !self.targets.nodes.is_empty())
+            self.targets.unknown_total.filter(|_| is_detailed || !self.targets.nodes.is_empty())
         {
             let error = format!("cannot compute a majority: {cause}");
             return Err(QuorumError::NoTarget(self.why().with_fatal_error(&error)));
         }
-        self.largest_quorum(threshold)
-            .map_err(|(workers, required)| QuorumError::Unreachable { workers, required })
+        self.largest_quorum(threshold).map_err(|(live, required)| {
+            let why = self.explain_unreachable(live, required);
+            if is_detailed {
+                QuorumError::NoTarget(why)
+            } else {
+                QuorumError::Unreachable { workers: live, required }
+            }
+        })
     }
 
     /// Checks that other callers would count a majority of the same nodes.
     fn check_topology_agreement(&self) -> Result<(), TopologyMismatch> {
+        let mismatch = self.targets.roster.as_ref().and_then(|roster| roster.mismatch.as_ref());
+        let Some(mismatch) = mismatch else { return Ok(()) };
+        let (service, method) = self.method.names();
+        tracing::info!(target: "nebula::client::fanout::quorum", service, method, "{mismatch}");
+        Err(mismatch.clone())
+    }
+
+    /// Rejects a majority whose total nothing defines, or else warns of it once.
+    fn check_total_is_defined(&self) -> Result<(), CandidateReport> {
+        const REMEDY: &str = "declare `replicas` on the providers, give the nodes a topology, or \
+            list the full names of the replicas with `among`";
         let Some((roster, local_node)) = self.targets.roster.as_ref().zip(self.local_node.as_ref())
         else {
             return Ok(());
         };
-        let (service, method) = self.method.names();
-        if let Some(mismatch) = &roster.mismatch {
-            tracing::info!(target: "nebula::client::fanout::quorum", service, method, "{mismatch}");
-            return Err(mismatch.clone());
-        }
-        if !roster.nodes.has_fixed_total
-            && self.targets.unknown_total.is_none()
-            // Only served methods are remembered, since a call by name can invent any number.
-            && !self.targets.nodes.is_empty()
-            && local_node.undefined_total_warnings.lock().insert(self.method.wire_id())
+        // Without a provider there is no node that could declare a count, and the call fails anyway.
+        if roster.nodes.has_fixed_total
+            || self.targets.unknown_total.is_some()
+            || self.targets.nodes.is_empty()
+            || !self.method.is_global()
         {
+            return Ok(());
+        }
+        let (service, method) = self.method.names();
+        if local_node.defaults.require_defined_total {
+            return Err(self.why().with_rejected_quorum(&format!(
+                "majority of `{service}.{method}` rejected before any call was sent: nothing \
+                 defines its total, so two majorities may not overlap; {REMEDY}"
+            )));
+        }
+        if local_node.undefined_total_warnings.lock().insert(self.method.wire_id()) {
             tracing::warn!(
                 target: "nebula::client::fanout::quorum",
                 service,
                 method,
                 total = self.targets.coverage.total,
-                "this majority counts only the providers that this node has seen, so two \
-                 majorities may not overlap; give the nodes a topology, or name the replicas with \
-                 `among`"
+                "this majority counts only the providers that this node has heard of, so two \
+                 majorities may not overlap; {REMEDY}"
             );
         }
         Ok(())
@@ -180,23 +208,47 @@ impl FanoutCall {
         self.targets.quorums(threshold).try_fold(0, |largest, (live, required)| {
             let live = if self.targets.unknown_total.is_some() { 0 } else { live };
             if (1..=live).contains(&required) {
-                return Ok(required.max(largest));
+                Ok(required.max(largest))
+            } else {
+                Err((live, required))
             }
-            let mut why = self.why();
-            for name in self.targets.coverage.missing.iter() {
-                why.set_reason(name, "is not up, or not eligible for this call");
-            }
-            // A report without per-node reasons would wrongly claim that no node is known.
-            let why = (why.nodes().len() > 0 || live == 0).then(|| why.to_string());
-            tracing::info!(
-                target: "nebula::client::fanout::quorum",
-                live,
-                required,
-                why,
-                "quorum rejected before any call was sent"
-            );
-            Err((live, required))
         })
+    }
+
+    /// Logs why a quorum has too few live nodes, and returns the report for the error.
+    fn explain_unreachable(&self, live: usize, required: usize) -> CandidateReport {
+        let Targets { roster, coverage, .. } = &self.targets;
+        let mut why = self.why();
+        match roster {
+            Some(roster) => {
+                for member in roster.nodes.members.iter().filter(|it| it.state != MemberState::Live)
+                {
+                    why.set_reason(&member.name, member.state.description());
+                }
+            }
+            None => coverage.missing.iter().for_each(|name| why.set_reason(name, NOT_ELIGIBLE)),
+        }
+        // A report without per-node reasons would wrongly claim that no node is known.
+        let reasons = (why.nodes().len() > 0 || live == 0).then(|| why.to_string());
+        let (service, method) = self.method.names();
+        let members = match roster {
+            Some(roster) if roster.nodes.total > 0 => roster.absences.to_string(),
+            _ => reasons
+                .clone()
+                .unwrap_or_else(|| format!("`{service}.{method}` has too few targets")),
+        };
+        tracing::info!(
+            target: "nebula::client::fanout::quorum",
+            live,
+            required,
+            why = reasons,
+            members = roster.is_some().then_some(&*members),
+            "quorum rejected before any call was sent"
+        );
+        let verb = if live == 1 { "is" } else { "are" };
+        why.with_rejected_quorum(&format!(
+            "quorum of {required} rejected before any call was sent: {live} {verb} live; {members}"
+        ))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Finds the targets of a multicast call, and the nodes that are missing among them.
 //!
-//! A call that has a provider waits only for this node's own join, for a topology that it has not
-//! seen before, or for more providers if it has `wait_for_provider`.
+//! A call that has a provider waits only for this node's own join, for the departures and the
+//! topologies that it has not fetched before, or for more providers if it has `wait_for_provider`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,16 +16,12 @@ use crate::client::picker::NodePicker;
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::replicas::ReplicaSet;
 use crate::client::reply::{Coverage, NodeRef};
-use crate::client::roster::CallRoster;
+use crate::client::roster::{CallRoster, JOIN_TIMEOUT};
 use crate::client::strategy::threshold::sealed::Required;
 use crate::contract::ProviderWaitLimit;
 
-/// How long a node that has joined waits for the records of the members.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same, once every node that the call expects is there.
+/// Replaces [`JOIN_TIMEOUT`] once every node that the call expects is there.
 const SHORT_JOIN_TIMEOUT: Duration = Duration::from_millis(100);
-/// How long calls wait for a topology that they need only to list the missing nodes.
-const TOPOLOGY_TIMEOUT: Duration = Duration::from_secs(1);
 
 // The causes of an unknown total.
 pub(super) const NOT_JOINED: &str = "this node is still joining the cluster; check its seeds";
@@ -192,10 +188,14 @@ impl Targets {
             }),
         };
         let missing = Arc::clone(&roster.nodes.missing);
-        let mut total = nodes.len() + missing.len();
+        let mut total = (nodes.len() + missing.len()).max(roster.nodes.replicas);
         let mut unknown_total = None;
+        let mut absences = None;
         if kind.is_majority() {
             total = roster.nodes.total;
+            let is_wanted =
+                local_node.defaults.detailed_quorum_errors || !roster.absences.is_empty();
+            absences = is_wanted.then(|| Arc::clone(&roster.absences));
             let has_found_cluster = mesh.has_joined() && !mesh.is_provisional();
             let knows_members = has_found_cluster && local_node.live.has_synced(mesh);
             if !roster.nodes.has_fixed_total && !knows_members {
@@ -206,7 +206,7 @@ impl Targets {
             }
             unknown_total = roster.fetching_since.map(|_| TOPOLOGY_PENDING).or(unknown_total);
         }
-        let coverage = Coverage { total, missing };
+        let coverage = Coverage { total, missing, absences };
         Self { nodes, coverage, roster: Some(roster), unknown_total, ..Self::default() }
     }
 
@@ -265,11 +265,15 @@ impl Targets {
         kind: &FanoutKind,
     ) -> Option<Instant> {
         let deadline = plan.time_budget.deadline();
+        let half_time = plan.started + deadline.saturating_duration_since(plan.started) / 2;
         let roster = self.roster.as_deref();
         let fetching_since = roster.and_then(|roster| roster.fetching_since);
         match (kind, plan.wait) {
             _ if kind.is_majority() && fetching_since.is_some() => return Some(deadline),
-            (_, ProviderWaitLimit::NoWait) => return None,
+            // The lost members are no providers that it could wait for, but part of its result.
+            (_, ProviderWaitLimit::NoWait) => {
+                return roster?.departures_due_at().map(|at| at.min(half_time));
+            }
             _ if matches!(plan.targets, TargetFilter::Node(_)) => return None,
             (FanoutKind::Quorum(threshold), ProviderWaitLimit::UntilDeadline)
                 if self.unknown_total.is_some()
@@ -279,19 +283,18 @@ impl Targets {
             }
             _ => {}
         }
-        let lacks_topology = roster.is_some_and(|roster| roster.topology.is_none());
-        let topology_deadline =
-            fetching_since.filter(|_| lacks_topology).map(|at| at + TOPOLOGY_TIMEOUT);
         let join_deadline = (!local_node.live.has_synced(&local_node.mesh)).then(|| {
             let has_fixed_total =
                 self.replicas.is_some() || roster.is_some_and(|it| it.nodes.has_fixed_total);
-            let is_complete = has_fixed_total && self.coverage.missing.is_empty();
+            let is_complete = has_fixed_total
+                && self.coverage.missing.is_empty()
+                && self.nodes.len() >= self.coverage.total;
             let timeout = if is_complete { SHORT_JOIN_TIMEOUT } else { JOIN_TIMEOUT };
             local_node.live.joined_at().unwrap_or(plan.started) + timeout
         });
-        // The call can do without either, so it keeps half of its time.
-        let until = topology_deadline.max(join_deadline)?;
-        Some(until.min(plan.started + deadline.saturating_duration_since(plan.started) / 2))
+        // The call can do without these, so it keeps half of its time.
+        let until = roster.and_then(CallRoster::settles_at).max(join_deadline)?;
+        Some(until.min(half_time))
     }
 }
 

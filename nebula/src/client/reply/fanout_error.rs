@@ -25,7 +25,9 @@ const MAX_NAMES_IN_MESSAGE: usize = 3;
 #[derive(Clone)]
 pub enum QuorumError<T, E = Infallible> {
     /// Fewer nodes are live than the quorum needs, or the quorum is zero (`at_least(0)`). Rejected
-    /// before any call, so nothing ran.
+    /// before any call, so nothing ran. With
+    /// [`detailed_quorum_errors`](crate::NodeBuilder::detailed_quorum_errors), a majority fails with
+    /// [`NoTarget`](Self::NoTarget) instead.
     Unreachable {
         /// The number of targeted nodes that are live.
         workers: usize,
@@ -33,7 +35,9 @@ pub enum QuorumError<T, E = Infallible> {
         required: usize,
     },
     /// No node can ever match, for example because the selector names a tag that the topology does
-    /// not declare; or the total of a [`majority`](crate::call::majority) is not known yet.
+    /// not declare; or the total of a [`majority`](crate::call::majority) is not known yet, or
+    /// [not defined](crate::NodeBuilder::require_defined_total); or a majority has too few live
+    /// members, and the node has [`detailed_quorum_errors`](crate::NodeBuilder::detailed_quorum_errors).
     /// Rejected before any call, so nothing ran.
     NoTarget(CandidateReport),
     /// A [`majority`](crate::call::majority) was requested among nodes whose topologies declare
@@ -230,6 +234,9 @@ pub(crate) fn write_outcome<T, E: fmt::Display>(
     }
     if let rejected @ 1.. = answered().saturating_sub(succeeded) {
         write!(f, "; {rejected} replied, but did not count as a success")?;
+    }
+    if let Some(absences) = &replies.coverage.absences {
+        write!(f, "; {absences}")?;
     }
     if f.alternate() { write_lines(replies, f) } else { Ok(()) }
 }

@@ -279,7 +279,7 @@ mod tests {
 
     #[test]
     fn failed_agreement_accounts_for_every_node() {
-        let coverage = Coverage { total: 5, missing: ["lost".to_owned()].into() };
+        let coverage = Coverage { total: 5, missing: ["lost".to_owned()].into(), absences: None };
         let mut machine = AgreementMachine::<u8, Infallible>::new((1..=4).map(node).collect(), 3)
             .with_coverage(coverage);
         for (index, value) in [7, 8, 8, 8].into_iter().enumerate() {

@@ -3,29 +3,32 @@
 //! Typestate markers track the source of a call's targets, because the targets are set
 //! once, and some thresholds apply only to some sources.
 
-/// More than half of the *configured* nodes, live or not.
+/// More than half of the nodes that should exist, live or not.
 ///
-/// The configured nodes are the members of the [replica set](crate::Call::among), if there is one.
-/// Otherwise they are the nodes that the selector names, and the matching nodes in the
-/// [`Topology`](crate::Topology) of this node or else of the providers. A live node is not called
-/// unless it is one of them.
+/// These are the members of the [replica set](crate::Call::among), if there is one. Otherwise they
+/// are the nodes that the selector names, and the matching nodes in the
+/// [`Topology`](crate::Topology) of this node or else of the providers; a live node is then not
+/// called unless it is one of them. Without a topology, they are the matching members of the
+/// service's [roster](crate::guide::multicast#the-roster). The total is at least the providers'
+/// [replica count](crate::NodeBuilder::replicas), less the reachable replicas that do not match.
 ///
-/// Any two majorities then overlap, even across a partition, provided that no two live processes
-/// have the same declared name. An orchestrator that starts a second `a` while the first is only
-/// partitioned breaks this, because each side then counts its own `a`. Give replicas an
-/// [`identity`](crate::NodeBuilder::identity), and never start a replica twice.
+/// # When majorities overlap
 ///
-/// If the topologies of this node and the targets declare different matching nodes, two majorities
-/// might not overlap, so the quorum is rejected with
-/// [`QuorumError::TopologyMismatch`](crate::call::QuorumError::TopologyMismatch). Other differences
-/// do not matter. [`at_least`] and [`available_majority`] are not rejected.
+/// - With names or a topology: always, provided that no two live processes have the same name. Give
+///   replicas an [`identity`](crate::NodeBuilder::identity), and never start a replica twice.
+/// - With a replica count: while no more replicas run than the smallest count, including those that
+///   are partitioned. One more may run, as in a rollout, if one of the two callers counts them all.
+/// - **If nothing defines the total, they need not overlap.** A short name such as `@db` for `db@h1`
+///   defines none. The call is [rejected](crate::NodeBuilder::require_defined_total), or logs a
+///   warning once per method. Until this node has joined, such a quorum is rejected as
+///   `Unreachable`, and while its cluster is [provisional](macula::Mesh::is_provisional), with
+///   [`QuorumError::NoTarget`](crate::call::QuorumError::NoTarget).
 ///
-/// **If nothing defines the total, two majorities need not overlap**, and a warning is logged once
-/// per method. This node then counts the matching names that it has seen serving the method, minus
-/// those that have since left gracefully, so to a new caller a single survivor is a majority. Until
-/// this node has joined, the quorum is rejected as `Unreachable`. While its cluster is
-/// [provisional](macula::Mesh::is_provisional), or no provider sends its topology, it is rejected with
-/// [`QuorumError::NoTarget`](crate::call::QuorumError::NoTarget), which names the cause.
+/// The quorum is rejected with
+/// [`QuorumError::TopologyMismatch`](crate::call::QuorumError::TopologyMismatch) if the topology of a
+/// voter declares other matching nodes than this node's, or if that of any other matching provider
+/// differs by more than one. It is also rejected while no provider sends its topology. [`at_least`]
+/// and [`available_majority`] are not rejected.
 ///
 /// For 1, 2, 3, 4, 5, 6, 7 configured nodes it needs 1, 2, 2, 3, 3, 4, 4 successes.
 pub const fn majority() -> Majority {

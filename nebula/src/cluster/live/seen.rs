@@ -1,4 +1,8 @@
-//! Remembers what each node has served, also after it was lost or drained.
+//! Remembers the earlier records of nodes, for what replicated state does not say: what a node of an
+//! older release has withdrawn, what a restarted node has yet to start, and a loss that the table of
+//! departures has not recorded yet.
+//!
+//! Limits: one entry per live name, per lost member in that table, and per loss in the last 30 s.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,94 +10,108 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use macula::Mesh;
-use macula::directory::{MAX_METHODS, NodeRecord, NodeStatus, View};
-use macula::identity::NodeId;
-use macula::trust::access::Permission;
+use macula::directory::standing::{self, Advertising, service_hash};
+use macula::directory::{MAX_METHODS, MAX_SERVICES, NodeRecord, NodeStatus, View};
 use tokio::time::Instant;
 
 use super::LiveCluster;
-use crate::cluster::logic::roster::{Roster, SeenNode};
-use crate::cluster::logic::snapshot::NodeRef;
-use crate::cluster::{Selector, Topology};
+use crate::cluster::logic::departures::members::Membership;
+use crate::contract::is_internal_service;
 
-/// The maximum number of remembered nodes.
-const MAX_REMEMBERED_NODES: usize = 16_384;
 /// For this time after its join, a node may still be starting its services.
 const STARTUP_TIME: Duration = Duration::from_secs(10);
+/// For this time, a node that has crashed and returned is expected to start the same services.
+const RESTART_TIME: Duration = Duration::from_secs(60);
+/// How long a loss is remembered if the table of departures does not record it.
+const UNRECORDED_LOSS_TIME: Duration = Duration::from_secs(30);
 
-/// The latest node with a given name that has served methods and has not left gracefully.
+/// The latest node with a given name, unless it has left gracefully.
 #[derive(Clone, Debug)]
-pub(super) struct SeenProvider {
-    record: Arc<NodeRecord>,
+pub(super) struct SeenNode {
+    pub(super) record: Arc<NodeRecord>,
     methods: BTreeSet<u64>,
     /// The methods that the node served earlier but no longer serves, at most [`MAX_METHODS`].
-    withdrawn: BTreeSet<u64>,
-    /// Whether an operator has said that the node is not expected back.
-    is_forgotten: bool,
+    former_methods: BTreeSet<u64>,
+    /// The services that this run has served and no longer lists, at most [`MAX_SERVICES`].
+    pub(super) former_services: BTreeSet<u64>,
+    /// The services of the crashed predecessor that this run has not listed yet.
+    inherited: BTreeSet<u64>,
     /// When the node joined, unless it was a member before this node.
     joined_at: Option<Instant>,
+    pub(super) lost_at: Option<Instant>,
 }
 
-impl LiveCluster {
-    /// Compares the current providers of a method with the nodes that should exist.
-    pub(crate) fn roster(
-        &self,
-        mesh: &Mesh,
-        (service, method): (&str, u64),
-        providers: &[NodeRef],
-        selector: &Selector,
-        topology: Option<&Topology>,
-    ) -> Roster {
-        self.record_providers(mesh, &mesh.view());
-        let nodes = self.nodes();
-        let drained = nodes.iter().filter(|it| it.runtime().is_some_and(|it| it.is_drained));
-        let drained = BTreeSet::from_iter(drained.map(|node| node.id()));
-        // A live node that the access policy denies the service is not expected to serve it.
-        let view = mesh.view();
-        let needed = Permission::to_serve(service, |_| None);
-        let is_denied = |id: &NodeId| needed.is_some_and(|it| mesh.denial(*id, it).is_some());
-        let known = view.nodes().iter().filter(|it| it.record.is_some());
-        let denied = BTreeSet::from_iter(known.map(|it| it.id).filter(is_denied));
-        let seen = self.seen.lock();
-        let seen = seen.iter().map(|(name, node)| {
-            let may_serve = !denied.contains(&node.record.node);
-            let serves = may_serve && node.methods.contains(&method);
-            // A node that was drained before this node joined may have served anything.
-            let has_withdrawn = node.withdrawn.contains(&method)
-                || (node.withdrawn.is_empty() && drained.contains(&node.record.node));
-            let is_expected = may_serve && (serves || has_withdrawn) && !node.is_forgotten;
-            SeenNode {
-                name,
-                tags: &node.record.tags,
-                serves,
-                may_be_starting: node.methods.is_empty()
-                    || node.joined_at.is_some_and(|at| at.elapsed() < STARTUP_TIME),
-                is_expected,
-            }
-        });
-        Roster::new(providers, selector, topology, seen)
-    }
+impl SeenNode {
+    fn new(record: &Arc<NodeRecord>, previous: Option<&Self>, joined_at: Option<Instant>) -> Self {
+        let methods = record.services.iter().flat_map(|service| &service.methods);
+        let methods = BTreeSet::from_iter(methods.map(|method| method.id));
+        let run = |record: &NodeRecord| (record.node, record.incarnation);
+        let same_run = previous.filter(|seen| run(&seen.record) == run(record));
+        let same_role = previous.filter(|seen| seen.record.tags == record.tags);
+        let earlier = same_role.into_iter().flat_map(|it| it.methods.union(&it.former_methods));
+        let former_methods = earlier.filter(|id| !methods.contains(id)).take(MAX_METHODS).copied();
+        let former_methods = former_methods.collect();
 
-    /// Stops listing a lost node as missing, unless it is declared or named.
-    pub(crate) fn forget(&self, name: &str) {
-        if self.nodes().by_name(name).is_none()
-            && let Some(node) = self.seen.lock().get_mut(name)
-        {
-            node.is_forgotten = true;
-            self.revision.send_modify(|revision| *revision += 1);
+        let mut listed = started_services(record);
+        listed.extend(standing::extract(record).iter().map(|standing| standing.service));
+        let unlisted = |services: BTreeSet<u64>| {
+            BTreeSet::from_iter(services.difference(&listed).take(MAX_SERVICES).copied())
+        };
+        let former = same_run.map(|seen| &started_services(&seen.record) | &seen.former_services);
+        let inherited = match same_run {
+            Some(seen) => seen.inherited.clone(),
+            None => same_role.map(Self::services).unwrap_or_default(),
+        };
+        Self {
+            former_services: unlisted(former.unwrap_or_default()),
+            inherited: unlisted(inherited),
+            record: Arc::clone(record),
+            methods,
+            former_methods,
+            joined_at: same_run.map_or(joined_at, |seen| seen.joined_at),
+            lost_at: None,
         }
     }
 
+    fn has_joined_within(&self, time: Duration) -> bool {
+        self.joined_at.is_some_and(|at| at.elapsed() < time)
+    }
+
+    pub(super) fn may_be_starting(&self) -> bool {
+        self.methods.is_empty() || self.has_joined_within(STARTUP_TIME)
+    }
+
+    pub(super) fn is_restarting(&self, service: u64) -> bool {
+        self.inherited.contains(&service) && self.has_joined_within(RESTART_TIME)
+    }
+
+    /// The services of which the node is a member if it is lost now.
+    pub(super) fn services(&self) -> BTreeSet<u64> {
+        let restarting = self.inherited.iter().copied().filter(|it| self.is_restarting(*it));
+        started_services(&self.record).into_iter().chain(restarting).collect()
+    }
+}
+
+/// The application's services that the node advertises or has withdrawn.
+fn started_services(record: &NodeRecord) -> BTreeSet<u64> {
+    let advertised = record.services.iter().filter(|service| !is_internal_service(&service.name));
+    let standings = standing::extract(record).into_iter();
+    let withdrawn = standings.filter(|it| it.state == Advertising::Withdrawn).map(|it| it.service);
+    advertised.map(|service| service_hash(&service.name)).chain(withdrawn).collect()
+}
+
+impl LiveCluster {
     /// Whether the live node with this name serves the method or has served it, also before a
     /// crash.
     pub(crate) fn has_served(&self, name: &str, method: u64) -> bool {
         let seen = self.seen.lock();
-        seen.get(name)
-            .is_some_and(|seen| seen.methods.contains(&method) || seen.withdrawn.contains(&method))
+        let has_method =
+            |it: &SeenNode| it.methods.contains(&method) || it.former_methods.contains(&method);
+        seen.get(name).is_some_and(has_method)
     }
 
     /// Maps each node name that `filter` accepts to the wire ids of the methods that the node has
-    /// served. Includes crashed nodes, but not nodes that have left gracefully.
+    /// served. Includes lost members, but not nodes that have left gracefully.
     pub(crate) fn seen(
         &self,
         mesh: &Mesh,
@@ -105,99 +123,53 @@ impl LiveCluster {
         seen.map(|(name, seen)| (name.clone(), seen.methods.clone())).collect()
     }
 
+    /// What the departure of the node with this last record must say for rosters.
+    pub(crate) fn membership(&self, record: &NodeRecord) -> Membership {
+        let seen = self.seen.lock();
+        let seen = seen.get(&record.name).filter(|seen| seen.record.node == record.node);
+        let mut withdrawn = seen.map_or_else(|| started_services(record), SeenNode::services);
+        for service in &record.services {
+            withdrawn.remove(&service_hash(&service.name));
+        }
+        Membership::new(record.incarnation, withdrawn)
+    }
+
     pub(super) fn record_providers(&self, mesh: &Mesh, view: &View) {
         let mut seen = self.seen.lock();
         for record in view.nodes().iter().filter_map(|node| node.record.as_ref()) {
             let previous = seen.get(&record.name);
-            if previous.is_some_and(|seen| Arc::ptr_eq(&seen.record, record) && !seen.is_forgotten)
-            {
+            if previous.is_some_and(|it| Arc::ptr_eq(&it.record, record) && it.lost_at.is_none()) {
                 continue;
             }
-            if record.status != NodeStatus::Serving {
-                if previous.is_some_and(|seen| seen.record.node == record.node) {
-                    seen.remove(&record.name);
-                }
-            } else if seen.len() < MAX_REMEMBERED_NODES || previous.is_some() {
-                let methods = record.services.iter().flat_map(|service| &service.methods);
-                let methods: BTreeSet<_> = methods.map(|method| method.id).collect();
-                // The replacement of a crashed node may start its services one by one.
-                let same_or_replaced = previous.filter(|seen| {
-                    seen.record.node == record.node
-                        || (seen.record.tags == record.tags && !seen.is_forgotten)
-                });
-                let previous_methods = same_or_replaced
-                    .into_iter()
-                    .flat_map(|seen| seen.methods.union(&seen.withdrawn));
-                let withdrawn =
-                    previous_methods.filter(|id| !methods.contains(id)).take(MAX_METHODS);
-                let withdrawn = withdrawn.copied().collect();
-                let joined_at = match previous {
-                    Some(seen) if seen.record.node == record.node => seen.joined_at,
-                    _ => self.has_synced.load(Relaxed).then(Instant::now),
-                };
-                let node = SeenProvider {
-                    record: record.clone(),
-                    methods,
-                    withdrawn,
-                    is_forgotten: false,
-                    joined_at,
-                };
+            if record.status == NodeStatus::Serving {
+                let joined_at = self.has_synced.load(Relaxed).then(Instant::now);
+                let node = SeenNode::new(record, previous, joined_at);
                 seen.insert(record.name.clone(), node);
+            } else if previous.is_some_and(|seen| seen.record.node == record.node) {
+                seen.remove(&record.name);
             }
         }
-        forget_departed(&mut seen, view, |node| mesh.record(node));
+        self.release_departed(&mut seen, mesh, view);
     }
-}
 
-/// Removes the nodes that have left gracefully. Their last record may have arrived together with
-/// the notice of their departure.
-pub(super) fn forget_departed(
-    seen: &mut BTreeMap<String, SeenProvider>,
-    view: &View,
-    last_record: impl Fn(&NodeId) -> Option<Arc<NodeRecord>>,
-) {
-    seen.retain(|_, seen| {
-        let node = &seen.record.node;
-        view.node(node).is_some()
-            || last_record(node).is_none_or(|last_record| last_record.status == NodeStatus::Serving)
-    });
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn departed_nodes_are_forgotten_and_crashed_ones_kept() {
-        let id = |number| NodeId::from_bytes([number; 32]);
-        let names = ["left", "crashed", "long gone"];
-        let record = |node: &NodeId, status| NodeRecord {
-            node: *node,
-            incarnation: 1,
-            version: 1,
-            name: "any".into(),
-            tags: [].into(),
-            addrs: Vec::new(),
-            status,
-            services: Vec::new(),
-            topology: None,
-        };
-        let seen = |number| {
-            let record = record(&id(number), NodeStatus::Serving).into();
-            SeenProvider {
-                record,
-                methods: [7].into(),
-                withdrawn: BTreeSet::new(),
-                is_forgotten: false,
-                joined_at: None,
+    /// Removes the departed nodes that are no longer members. The last record of a node that has
+    /// left gracefully may have arrived together with the notice of its departure.
+    pub(super) fn release_departed(
+        &self,
+        seen: &mut BTreeMap<String, SeenNode>,
+        mesh: &Mesh,
+        view: &View,
+    ) {
+        seen.retain(|name, seen| {
+            let node = &seen.record.node;
+            if view.node(node).is_some() {
+                return true;
             }
-        };
-        let mut all = names.into_iter().zip(1..).map(|(name, n)| (name.into(), seen(n))).collect();
-        forget_departed(&mut all, &View::default(), |node| match *node {
-            node if node == id(1) => Some(record(&node, NodeStatus::Draining).into()),
-            node if node == id(2) => Some(record(&node, NodeStatus::Serving).into()),
-            _ => None,
+            let is_recent =
+                seen.lost_at.get_or_insert_with(Instant::now).elapsed() < UNRECORDED_LOSS_TIME;
+            let is_member = self.departures.lock().get(name).map(|it| it.is_member());
+            let has_left = || mesh.record(node).is_some_and(|it| it.status != NodeStatus::Serving);
+            is_member.unwrap_or(is_recent) && !(is_recent && has_left())
         });
-        assert_eq!(all.into_keys().collect::<Vec<_>>(), ["crashed", "long gone"]);
     }
 }

@@ -1,6 +1,9 @@
-//! The nodes that have left or were lost in the last day.
+//! The nodes that have left or were lost in the last day, and the lost members of rosters, which
+//! [stay longer](members).
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+pub(crate) mod members;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,6 +12,7 @@ use std::time::Duration;
 use macula::identity::NodeId;
 use serde::{Deserialize, Serialize};
 
+use self::members::Membership;
 use crate::cluster::NodeInfo;
 use crate::contract::{LOCK_SERVICE, is_internal_service};
 
@@ -65,6 +69,9 @@ pub struct Departure {
     /// Whether it was removed because its certificate is revoked. Not reported by nodes up to 0.1.1.
     #[serde(default)]
     pub is_revoked: bool,
+    /// Not reported by nodes up to 0.1.2.
+    #[serde(default)]
+    pub(crate) membership: Membership,
 }
 
 impl Departure {
@@ -86,6 +93,7 @@ impl Departure {
             replaced_by: None,
             is_forgotten: false,
             is_revoked: false,
+            membership: Membership::default(),
         }
     }
 
@@ -99,7 +107,9 @@ impl Departure {
             || self.tags.iter().any(|tag| tag == macula::fleet::HUB);
         let is_resolved =
             self.has_left || self.is_forgotten || self.is_revoked || self.replaced_by.is_some();
-        !is_resolved && (had_role || self.uptime >= MAX_SCRIPT_UPTIME)
+        !is_resolved
+            && !self.membership.is_expired
+            && (had_role || self.uptime >= MAX_SCRIPT_UPTIME)
     }
 
     /// Whether a new node has the same role as the departed node. Only an operator can replace a
@@ -116,9 +126,18 @@ impl Departure {
         has_same_services && is_same_kind && !self.was_voter
     }
 
+    fn digest(&self) -> u64 {
+        let id = self.id.as_bytes().first_chunk().map_or(0, |id| u64::from_le_bytes(*id));
+        let flags = [self.has_left, self.is_forgotten, self.replaced_by.is_some()];
+        let sum =
+            flags.into_iter().fold(id | 1, |sum, flag| sum.wrapping_mul(3 + 2 * u64::from(flag)));
+        self.membership.mix_into(sum)
+    }
+
     fn string_bytes(&self) -> usize {
         let strings = [&self.name, &self.machine].into_iter().chain(&self.replaced_by);
-        strings.chain(&self.tags).chain(&self.services).map(|text| text.len() + 1).sum()
+        strings.chain(&self.tags).chain(&self.services).map(|text| text.len() + 1).sum::<usize>()
+            + self.membership.bytes()
     }
 }
 
@@ -138,15 +157,18 @@ impl DepartureTable {
     /// Merges departures that this node observed or another node reported.
     pub(crate) fn merge(&mut self, departures: Vec<Departure>, now: Duration) {
         for new in departures.into_iter().take(MAX_COUNT) {
-            if new.ago >= RETENTION || new.string_bytes() > MAX_DEPARTURE_BYTES {
+            let is_too_old = new.ago >= RETENTION && !new.membership.is_expired;
+            if is_too_old || new.string_bytes() > MAX_DEPARTURE_BYTES {
                 continue;
             }
             let departed_at = now.saturating_sub(new.ago);
             match self.by_name.get_mut(&new.name) {
                 Some((departure, recorded_at))
                     if departure.id == new.id
-                        && recorded_at.abs_diff(departed_at) < DEDUP_WINDOW =>
+                        && (recorded_at.abs_diff(departed_at) < DEDUP_WINDOW
+                            || departure.is_known_to_be(&new)) =>
                 {
+                    departure.membership.merge(new.membership);
                     departure.has_left |= new.has_left;
                     departure.is_forgotten |= new.is_forgotten;
                     departure.is_revoked |= new.is_revoked;
@@ -161,24 +183,27 @@ impl DepartureTable {
     }
 
     /// Evicts departures, oldest first, until the table is within its limits.
-    /// [Missed](Departure::is_missed) departures are evicted last.
+    /// The members of rosters are evicted last, and [missed](Departure::is_missed) nodes before them.
     fn evict_to_limits(&mut self) {
         let mut bytes: usize =
             self.by_name.values().map(|(departure, _)| departure.string_bytes()).sum();
         while bytes > MAX_BYTES || self.by_name.len() > MAX_COUNT {
-            let victim = self
-                .by_name
-                .values()
-                .min_by_key(|(departure, departed_at)| (departure.is_missed(), *departed_at));
+            let victim = self.by_name.values().min_by_key(|(departure, departed_at)| {
+                (departure.is_member(), departure.is_missed(), *departed_at)
+            });
             let Some(name) = victim.map(|(departure, _)| departure.name.clone()) else { return };
             bytes -=
                 self.by_name.remove(&name).map_or(0, |(departure, _)| departure.string_bytes());
         }
     }
 
-    /// Removes departures that are a day old, or whose name belongs to a live node.
+    /// Expires departures that are a day old, and removes those whose name belongs to a live node.
     pub(crate) fn prune<'n>(&mut self, live_names: impl Iterator<Item = &'n str>, now: Duration) {
-        self.by_name.retain(|_, (_, departed_at)| now.saturating_sub(*departed_at) < RETENTION);
+        self.by_name.retain(|_, (departure, departed_at)| {
+            let is_recent = now.saturating_sub(*departed_at) < RETENTION;
+            departure.membership.is_expired |= !is_recent && departure.is_member();
+            is_recent || departure.membership.is_expired
+        });
         if !self.by_name.is_empty() {
             live_names.for_each(|name| drop(self.by_name.remove(name)));
         }
@@ -186,6 +211,14 @@ impl DepartureTable {
 
     pub(crate) fn contains(&self, name: &str) -> bool {
         self.by_name.contains_key(name)
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&Departure> {
+        self.by_name.get(name).map(|(departure, _)| departure)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Departure> {
+        self.by_name.values().map(|(departure, _)| departure)
     }
 
     /// Marks a departure as graceful when the node's final record arrives late and shows that it
@@ -234,13 +267,19 @@ impl DepartureTable {
 
     /// The names of the [missed](Departure::is_missed) nodes that had this tag.
     pub(crate) fn missed_with_tag(&self, tag: &str) -> Vec<String> {
-        let missed =
-            self.by_name.values().map(|(departure, _)| departure).filter(|it| it.is_missed());
+        let missed = self.iter().filter(|it| it.is_missed());
         missed.filter(|it| it.tags.iter().any(|it| it == tag)).map(|it| it.name.clone()).collect()
     }
 
-    /// All departures, by name.
+    /// The departures of the last day, by name.
     pub(crate) fn read(&self, now: Duration) -> Vec<Departure> {
+        let mut departures = self.read_with_expired(now);
+        departures.retain(|departure| !departure.membership.is_expired);
+        departures
+    }
+
+    /// All departures, for a peer or for the file.
+    pub(crate) fn read_with_expired(&self, now: Duration) -> Vec<Departure> {
         let aged = |(departure, departed_at): &(Departure, Duration)| Departure {
             ago: now.saturating_sub(*departed_at),
             ..departure.clone()
@@ -248,15 +287,15 @@ impl DepartureTable {
         self.by_name.values().map(aged).collect()
     }
 
-    /// A hash that is equal for tables with the same departures. 0 if the table is empty.
+    /// A hash that is equal for tables with the same departures. 0 if there are none.
     pub(crate) fn digest(&self) -> u64 {
-        let hash_entry = |(departure, _): &(Departure, Duration)| {
-            let id = departure.id.as_bytes().first_chunk().map_or(0, |id| u64::from_le_bytes(*id));
-            let flags =
-                [departure.has_left, departure.is_forgotten, departure.replaced_by.is_some()];
-            flags.into_iter().fold(id | 1, |sum, flag| sum.wrapping_mul(3 + 2 * u64::from(flag)))
-        };
-        self.by_name.values().map(hash_entry).fold(0, u64::wrapping_add)
+        self.iter().map(Departure::digest).fold(0, u64::wrapping_add)
+    }
+
+    /// Like [`digest`](Self::digest), but it also changes when a departure expires.
+    pub(crate) fn digest_with_expired(&self) -> u64 {
+        let rotated = |it: &Departure| it.digest().rotate_left(it.membership.is_expired.into());
+        self.iter().map(rotated).fold(0, u64::wrapping_add)
     }
 }
 
@@ -297,7 +336,9 @@ mod tests {
 
     #[test]
     fn departure_expires_after_a_day_or_when_its_name_rejoins() {
-        let mut table = table([lost("a", 1, RETENTION - MINUTE), lost("b", 2, MINUTE)]);
+        let relay =
+            Departure { services: Vec::new(), was_relay: true, ..lost("a", 1, RETENTION - MINUTE) };
+        let mut table = table([relay, lost("b", 2, MINUTE)]);
         table.prune(["c"].into_iter(), NOW);
         assert_eq!(table.missing_count(), 2);
         table.prune(["b"].into_iter(), NOW + MINUTE);

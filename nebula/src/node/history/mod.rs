@@ -40,7 +40,7 @@ pub struct ClusterHistory {
 #[derive(Debug)]
 pub(crate) struct NodeHistory {
     pub(crate) started_at: Instant,
-    pub(crate) departure_table: Mutex<DepartureTable>,
+    pub(crate) departure_table: Arc<Mutex<DepartureTable>>,
     pub(crate) metrics: Mutex<MetricsLog>,
     pub(crate) is_drained: AtomicBool,
     /// The services that reject calls because of the drain.
@@ -59,10 +59,10 @@ pub(crate) struct DrainedService {
 }
 
 impl NodeHistory {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(departure_table: Arc<Mutex<DepartureTable>>) -> Self {
         Self {
             started_at: Instant::now(),
-            departure_table: Mutex::default(),
+            departure_table,
             metrics: Mutex::default(),
             is_drained: AtomicBool::new(false),
             drained: Mutex::default(),
@@ -85,15 +85,18 @@ impl NodeHistory {
         RETENTION + self.started_at.elapsed()
     }
 
+    /// All departures, for a peer or for the file.
     pub(crate) fn departures(&self) -> Vec<Departure> {
-        self.departure_table.lock().read(self.now())
+        self.departure_table.lock().read_with_expired(self.now())
     }
 
     /// The membership changes that this node has recorded, before merging with other nodes.
     pub(crate) fn local_cluster_history(&self, mesh: &Mesh) -> ClusterHistory {
         let mut incidents = mesh.incidents();
         incidents.retain(|incident| incident.kind.is_about_members());
-        ClusterHistory { departures: self.departures(), incidents, witnesses: 0 }
+        // A hidden node also drops live nodes that only it cannot reach, which is no history.
+        let departures = (!mesh.is_hidden()).then(|| self.departure_table.lock().read(self.now()));
+        ClusterHistory { departures: departures.unwrap_or_default(), incidents, witnesses: 0 }
     }
 }
 

@@ -68,6 +68,9 @@ pub struct Service {
     pub(super) patch: Option<Patch>,
     pub(super) paused: bool,
     singleton: bool,
+    /// Whether it is a singleton whose election has been set up.
+    pub(super) is_elected: bool,
+    pub(super) replicas: Option<u16>,
     pub(super) is_open_to_leaves: bool,
     pub(super) fairness_header: Option<String>,
     /// The actor settings, if the service is keyed.
@@ -142,7 +145,8 @@ impl Service {
 
     /// Clears the singleton flag, and returns whether the service was a singleton.
     pub(crate) fn take_singleton(&mut self) -> Result<bool, BadServiceName> {
-        Ok(std::mem::take(&mut self.singleton) || self.info()?.is_singleton())
+        self.is_elected = std::mem::take(&mut self.singleton) || self.info()?.is_singleton();
+        Ok(self.is_elected)
     }
 
     /// Whether the service starts paused.
@@ -170,6 +174,8 @@ impl Service {
             patch: None,
             paused: false,
             singleton: false,
+            is_elected: false,
+            replicas: None,
             is_open_to_leaves: false,
             fairness_header: None,
             keyed: None,
@@ -237,6 +243,19 @@ impl Service {
     /// bytes and values of at most 256 bytes.
     pub fn metadata(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.metadata.insert(key.into(), value.into());
+        self
+    }
+
+    /// Declares how many replicas of this service should run, instead of the
+    /// [count of its node](crate::NodeBuilder::replicas). 0 declares no count. A singleton has none.
+    ///
+    /// ```
+    /// # fn example(store: nebula::Service) -> nebula::Service {
+    /// store.replicas(5)
+    /// # }
+    /// ```
+    pub fn replicas(mut self, count: u16) -> Self {
+        self.replicas = Some(count);
         self
     }
 

@@ -170,6 +170,8 @@ impl Service {
                     started,
                     advertised: false,
                     is_open_to_leaves: self.is_open_to_leaves,
+                    // The standbys of a singleton are not missing from a multicast call.
+                    replicas: (!self.is_elected).then(|| self.replicas.unwrap_or(node.replicas)),
                 };
                 let exported = export(&instance.slot, &core, &node.callers, options);
                 let registration = node.mesh.serve(exported);

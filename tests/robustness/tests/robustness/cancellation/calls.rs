@@ -198,13 +198,15 @@ pub(super) fn rows() -> Vec<Case> {
         row(
             "ClusterHandle::report ClusterHandle::route_view ClusterHandle::history \
              ClusterHandle::forget ClusterHandle::figures ClusterHandle::objects \
-             ClusterHandle::describe ClusterHandle::describe_event ClusterHandle::samples",
+             ClusterHandle::describe ClusterHandle::describe_event ClusterHandle::samples \
+             ClusterHandle::roster",
             async |w, cut| {
                 let (cluster, db) = (w.web.cluster(), w.db.id());
                 cancels(w, &cut, cluster.route_view(db, "Shop", "work", None)).await;
                 cancels(w, &cut, cluster.history()).await;
                 cancels(w, &cut, cluster.samples(db, None, None)).await;
                 cancels(w, &cut, cluster.forget("gone")).await;
+                cancels(w, &cut, cluster.roster("Shop", &nebula::Selector::any())).await;
                 cancels(w, &cut, cluster.figures(db, MINUTE)).await;
                 cancels(w, &cut, cluster.objects(db, "Visits", None, 1)).await;
                 cancels(w, &cut, cluster.describe_event("Sold")).await;

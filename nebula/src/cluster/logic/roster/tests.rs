@@ -1,0 +1,99 @@
+mod model;
+
+use MemberState::{Denied, Live, Lost, Starting, Withdrawn};
+use macula::identity::NodeId;
+
+use super::*;
+
+fn node(name: &str, tag: &str, relation: Relation, replicas: u16) -> KnownNode {
+    KnownNode { name: name.to_owned(), tags: [tag.to_owned()].into(), relation, replicas }
+}
+
+/// Members named `a`, `b` and so on, with the tag `db`.
+fn members(states: &[MemberState], count: u16) -> Vec<KnownNode> {
+    let member = |(name, state): (char, &MemberState)| {
+        let count = if *state == Lost { 0 } else { count };
+        node(&name.to_string(), "db", Relation::Member(*state), count)
+    };
+    ('a'..).zip(states).map(member).collect()
+}
+
+fn roster(known: &[KnownNode], selector: &str, topology: Option<&Topology>) -> Roster {
+    let selector = if selector.is_empty() { Selector::any() } else { selector.parse().unwrap() };
+    let is_provider = |it: &&KnownNode| {
+        it.relation == Relation::Member(Live) && selector.matches(&it.name, &it.tags)
+    };
+    let reference =
+        |it: &KnownNode| NodeRef { id: NodeId::from_bytes([0; 32]), name: (*it.name).into() };
+    let providers = Vec::from_iter(known.iter().filter(is_provider).map(reference));
+    Roster::new(&providers, &selector, topology, known)
+}
+
+fn topology(names: &str, tag: &str) -> Topology {
+    names.split(' ').fold(Topology::new(), |topology, name| topology.node(name, [tag]).unwrap())
+}
+
+#[test]
+fn member_counts_in_every_state() {
+    let roster = roster(&members(&[Live, Withdrawn, Starting, Denied, Lost], 0), "", None);
+    assert_eq!((roster.total, roster.voters.len(), roster.has_fixed_total), (5, 1, false));
+    assert_eq!(*roster.missing, ["b", "c", "d", "e"]);
+}
+
+#[test]
+fn total_is_never_below_the_largest_count() {
+    let mut known = members(&[Live, Live], 3);
+    assert_eq!(roster(&known, "", None).total, 3);
+    known[1].replicas = 5;
+    assert_eq!(roster(&known, "&db", None).total, 5);
+    // The replica of another zone is one of the five, but the unreachable ones may be in this zone.
+    known[1].tags = ["west".to_owned()].into();
+    assert_eq!(roster(&known, "&db", None).total, 4);
+    assert_eq!(roster(&known, "@a", None).total, 1);
+}
+
+#[test]
+fn starting_replica_neither_raises_the_total_nor_fills_the_count() {
+    assert_eq!(roster(&members(&[Live, Live, Live, Starting], 3), "", None).total, 3);
+    assert!(!is_count_filled(&members(&[Live, Live, Starting, Lost], 3)));
+    assert!(is_count_filled(&members(&[Live, Live, Withdrawn, Lost], 3)));
+    assert!(!is_count_filled(&members(&[Live, Live, Live], 0)));
+}
+
+#[test]
+fn declared_node_counts_unless_it_is_known_to_have_another_role() {
+    let declared = topology("a b c", "db").node("web", ["web"]).unwrap();
+    let mut known = members(&[Live, Live], 0);
+    assert_eq!(roster(&known, "", Some(&declared)).total, 4);
+    known.push(node("web", "web", Relation::Unrelated, 0));
+    assert_eq!(roster(&known, "", Some(&declared)).total, 3);
+    // A replica joins before it serves.
+    known.push(node("c", "db", Relation::Unrelated, 0));
+    assert_eq!(roster(&known, "", Some(&declared)).total, 3);
+}
+
+#[test]
+fn denied_node_of_another_role_cannot_raise_the_total_or_the_count() {
+    let mut known = members(&[Live, Live, Live], 3);
+    known.push(node("web", "web", Relation::Member(Denied), 99));
+    assert_eq!(roster(&known, "", None).total, 3);
+}
+
+#[test]
+fn only_full_names_define_a_total() {
+    let known = [node("db@h1", "db", Relation::Member(Live), 0)];
+    assert!(!roster(&known, "@db", None).has_fixed_total);
+    assert!(roster(&known, r#"@"db@h1""#, None).has_fixed_total);
+}
+
+#[test]
+fn absences_name_each_member_with_its_state_and_a_remedy() {
+    let roster = roster(&members(&[Live, Withdrawn, Lost], 5), "", None);
+    assert_eq!(
+        Absences::new(("Store", "put"), &roster, false).to_string(),
+        "`Store.put` counts 5 members: b is drained, paused or not ready; c is lost; \
+         2 declared replicas are not up; restart or replace lost members; \
+         return withdrawn members to service, as `nebula resume` does; \
+         start the members that are down"
+    );
+}

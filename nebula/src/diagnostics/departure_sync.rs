@@ -1,0 +1,221 @@
+//! Replicates the table of departures.
+//!
+//! By anti-entropy: each node gossips a digest of its table, and fetches the table of a peer whose
+//! digest stays different. A node that needs a roster before the digests have agreed fetches the
+//! tables of some peers at once, so that its first multicast call knows the lost members. A hidden
+//! node does neither until it needs a roster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use macula::Mesh;
+use macula::identity::NodeId;
+use macula::rpc::{DeadlineBudget, Headers, Request};
+use nebula_codec::Format;
+use nebula_util::backoff::Backoff;
+use tokio::time::{Instant, timeout};
+
+use super::contract::NodeDiagnosticsClient;
+use crate::cluster::NodeInfo;
+use crate::cluster::live::LiveCluster;
+use crate::cluster::logic::departures::Departure;
+use crate::codec::{self, Wire};
+use crate::node::history::{ClusterHistory, NodeHistory};
+use crate::payload::codec::{CBOR, HEADER};
+use crate::payload::method::Service;
+
+/// How long the local table may differ from a peer's before the peer's table is fetched. Doubles
+/// while they keep differing.
+const SYNC_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(600));
+/// Several, because a peer may have just joined too.
+const INITIAL_PEERS: usize = 3;
+/// The number of consecutive seconds for which the digests must agree. A peer's sample may be older
+/// than a loss that happened just before this node joined.
+const AGREEMENT_ROUNDS: u32 = 5;
+/// How long a roster waits for the other peers after the first has answered. One may have crashed.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The arguments of a method that has none: an empty map.
+const NO_ARGUMENTS: &[u8] = &[0xa0];
+
+pub(super) struct DepartureSync {
+    history: Arc<NodeHistory>,
+    live: Arc<LiveCluster>,
+    /// Whether the first fetch has started, or is not needed.
+    has_started: bool,
+    /// The number of consecutive rounds in which all peers had the local digest.
+    agreements: u32,
+    /// When the tables of other nodes began to differ from the local table.
+    mismatch_since: Option<Instant>,
+    /// The number of fetches since the tables last agreed.
+    attempts: u32,
+}
+
+impl DepartureSync {
+    pub(super) fn new(history: Arc<NodeHistory>, live: Arc<LiveCluster>) -> Self {
+        Self { history, live, has_started: false, agreements: 0, mismatch_since: None, attempts: 0 }
+    }
+
+    /// The digest of the local table, truncated to fit into a sample. Only an empty table has 0.
+    pub(super) fn digest(&self) -> u16 {
+        let digest = self.live.departures.lock().digest();
+        ((digest >> 48) as u16).max((digest != 0).into())
+    }
+
+    /// Call with each snapshot. Starts the first fetch, once a roster needs it and the peers are known.
+    pub(super) fn fetch_once(&mut self, mesh: &Mesh) {
+        if !self.has_started && self.live.has_synced(mesh) {
+            self.fetch_from_oldest(mesh);
+        }
+    }
+
+    fn fetch_from_oldest(&mut self, mesh: &Mesh) {
+        if self.has_started || !self.live.needs_departures(mesh) {
+            return;
+        }
+        let view = mesh.view();
+        let mut peers = Vec::from_iter(view.nodes().iter().filter(|node| node.id != mesh.id()));
+        // A peer that has just started may know no departures yet. An incarnation is a start time.
+        peers.sort_by_cached_key(|node| {
+            let incarnation = node.record.as_ref().map_or(u64::MAX, |it| it.incarnation);
+            (mesh.peer(&node.id).suspect, incarnation)
+        });
+        let fetches =
+            peers.iter().take(INITIAL_PEERS).map(|it| self.merge_from(mesh, it.id, false));
+        let mut fetches = FuturesUnordered::from_iter(fetches);
+        if fetches.is_empty() {
+            return;
+        }
+        self.has_started = true;
+        let live = Arc::clone(&self.live);
+        let fetch = async move {
+            while fetches.next().await.is_some_and(|result| !is_fetched(result)) {}
+            let rest = fetches.map(is_fetched).count();
+            let mut rest = std::pin::pin!(rest);
+            let is_done = timeout(STRAGGLER_TIMEOUT, &mut rest).await.is_ok();
+            live.mark_departures_fetched();
+            if !is_done {
+                rest.await;
+            }
+        };
+        tokio::spawn(fetch.boxed());
+    }
+
+    /// Call every second. Merges the table of a peer whose digest differs, since the peer may have
+    /// been running while this node was down.
+    pub(super) fn repair(&mut self, mesh: &Mesh) {
+        // The record of some member may never arrive.
+        self.fetch_from_oldest(mesh);
+        if mesh.is_hidden() && !self.has_started {
+            return;
+        }
+        let local_digest = self.digest();
+        if !self.has_started {
+            self.count_agreement(local_digest);
+        }
+        let has_different_table = |peer: &NodeInfo| {
+            let digest = peer.runtime().map_or(0, |runtime| runtime.departures_digest);
+            digest != 0 && digest != local_digest && !peer.is_self() && peer.path().is_some()
+        };
+        let mut peers = Vec::from_iter(self.live.nodes().connected().filter(has_different_table));
+        if peers.is_empty() {
+            self.mismatch_since = None;
+            self.attempts = 0;
+            return;
+        }
+        // An empty table means that this node has just started. Otherwise wait longer, because this
+        // node may be about to observe the same departure itself.
+        let factor = if local_digest == 0 { 1 } else { 5 };
+        let delay = SYNC_BACKOFF.delay(self.attempts) * factor;
+        if self.mismatch_since.get_or_insert_with(Instant::now).elapsed() < delay {
+            return;
+        }
+        // The oldest peer knows most, but one of an older release may never agree.
+        peers.sort_by_key(|peer| std::cmp::Reverse(peer.runtime().map(|runtime| runtime.uptime)));
+        let peer = peers.swap_remove(self.attempts as usize % peers.len());
+        self.mismatch_since = None;
+        self.attempts = self.attempts.saturating_add(1);
+        let is_0_1_0 = peer.runtime().is_some_and(|runtime| &*runtime.version == "0.1.0");
+        let sync = self.merge_from(mesh, peer.id(), is_0_1_0).map(move |result| {
+            if let Err(error) = result {
+                tracing::warn!(
+                    target: "nebula::diagnostics::recorder",
+                    peer = peer.name(),
+                    error,
+                    "cannot fetch the departures of a peer; retrying with backoff"
+                );
+            }
+        });
+        tokio::spawn(sync.boxed());
+    }
+
+    /// Spares the first roster its fetch, and so a wait for a peer that has just become unresponsive.
+    fn count_agreement(&mut self, local_digest: u16) {
+        let nodes = self.live.nodes();
+        let peers = nodes.connected().filter(|peer| !peer.is_self());
+        let digests = Vec::from_iter(peers.map(|it| it.runtime().map(|it| it.departures_digest)));
+        let agree = !digests.is_empty() && digests.iter().all(|it| *it == Some(local_digest));
+        self.agreements = if agree { self.agreements + 1 } else { 0 };
+        if self.agreements == AGREEMENT_ROUNDS {
+            self.has_started = true;
+            self.live.mark_departures_fetched();
+        }
+    }
+
+    fn merge_from(
+        &self,
+        mesh: &Mesh,
+        peer: NodeId,
+        is_0_1_0: bool,
+    ) -> impl Future<Output = Result<(), String>> + use<> {
+        let (mesh, history, live) =
+            (mesh.clone(), Arc::clone(&self.history), Arc::clone(&self.live));
+        async move {
+            let departures: Vec<Departure> = if is_0_1_0 {
+                // That release has only the method that also returns up to a day of incidents.
+                fetch::<ClusterHistory>(&mesh, peer, "cluster_history").await?.departures
+            } else {
+                fetch(&mesh, peer, "departures").await?
+            };
+            live.merge_departures(departures, history.now());
+            Ok(())
+        }
+    }
+}
+
+/// Returns whether the first fetch from a peer has succeeded, and logs it otherwise.
+fn is_fetched(result: Result<(), String>) -> bool {
+    // Anti-entropy retries, and warns if it fails too.
+    let log = |error: &String| {
+        tracing::debug!(
+            target: "nebula::diagnostics::recorder",
+            error,
+            "cannot fetch the departures of a peer"
+        );
+    };
+    result.inspect_err(log).is_ok()
+}
+
+/// Calls a method of the diagnostics service directly on the mesh, so that the application's
+/// interceptors do not see a call at each start.
+async fn fetch<T: Wire>(mesh: &Mesh, peer: NodeId, method: &str) -> Result<T, String> {
+    let mut methods = <NodeDiagnosticsClient as Service>::INFO.methods().iter();
+    let info = methods.find(|info| info.method_name() == method).ok_or("unknown method")?;
+    let mut headers = Headers::new();
+    headers.insert_optional(HEADER, CBOR);
+    let request = Request {
+        method: info.wire_id(),
+        key: info.key(),
+        body: Bytes::from_static(NO_ARGUMENTS),
+        headers,
+        term: DeadlineBudget::fixed(Instant::now() + FETCH_TIMEOUT),
+        moved: None,
+        sent: None,
+        leave_if_silent: true,
+    };
+    let body = mesh.call_to(peer, request).await.result.map_err(|error| error.to_string())?;
+    codec::decode(&body, Format::Cbor).map_err(|error| error.to_string())
+}

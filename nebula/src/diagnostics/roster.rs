@@ -1,0 +1,59 @@
+//! The roster of a service, for the CLI.
+
+use crate::client::roster::settled_roster;
+use crate::cluster::Selector;
+pub use crate::cluster::logic::roster::MemberState;
+use crate::node::cluster::ClusterHandle;
+
+/// The members of a service, as a multicast call counts them.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ServiceRoster {
+    /// The name of the service.
+    pub service: String,
+    /// The members, sorted by name, each with the replica count that it declares, or 0.
+    pub members: Vec<(String, MemberState, u16)>,
+    /// The number of which a majority is more than half.
+    pub total: usize,
+    /// Whether a topology declares the members.
+    pub has_topology: bool,
+    /// The live members that count towards the total.
+    pub voters: Vec<String>,
+    /// The number of declared replicas of which no name is known.
+    pub vacancies: usize,
+    /// The members that count but are not live, with their states and the remedies, if there are any.
+    pub absences: Option<String>,
+}
+
+impl ServiceRoster {
+    /// The number of votes that make a majority.
+    pub fn required(&self) -> usize {
+        self.total / 2 + 1
+    }
+
+    /// Whether a member declares a replica count.
+    pub fn has_count(&self) -> bool {
+        self.members.iter().any(|(_, _, count)| *count > 0)
+    }
+}
+
+impl ClusterHandle<'_> {
+    /// Returns the matching members of a service, after waiting briefly for what this node lacks.
+    ///
+    /// This method is cancel safe.
+    #[doc(hidden)]
+    pub async fn roster(self, service: &str, selector: &Selector) -> ServiceRoster {
+        let roster = settled_roster(self.0.calling_node(), service, selector);
+        let roster = self.0.run_in_runtime(Box::pin(roster)).await;
+        let members = roster.nodes.members.iter();
+        ServiceRoster {
+            service: service.to_owned(),
+            members: members.map(|it| (it.name.clone(), it.state, it.replicas)).collect(),
+            total: roster.nodes.total,
+            has_topology: roster.topology.is_some(),
+            voters: roster.nodes.voters.iter().map(|node| node.name.to_string()).collect(),
+            vacancies: roster.absences.vacancies,
+            absences: (!roster.absences.is_empty()).then(|| roster.absences.to_string()),
+        }
+    }
+}

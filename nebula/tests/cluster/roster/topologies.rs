@@ -1,0 +1,74 @@
+//! Rosters of declared nodes.
+
+use nebula::testing::run;
+
+use super::*;
+
+fn topology(replicas: &[&str]) -> Topology {
+    replicas.iter().fold(Topology::new(), |it, name| it.node(*name, ["store"]).unwrap())
+}
+
+async fn write(caller: &Node) -> Result<usize, QuorumError<()>> {
+    let votes = StoreClient::new(caller).put().on(sel!(&store)).quorum(majority()).await?;
+    Ok(votes.total())
+}
+
+#[test]
+fn two_groups_with_their_own_topologies_get_no_majorities() {
+    run(1, async |mut cluster| {
+        let mut nodes = Vec::new();
+        for names in [["blue-1", "blue-2"], ["green-1", "green-2"]] {
+            nodes.extend(
+                start_replicas(&mut cluster, &names, |it| it.topology(topology(&names))).await,
+            );
+        }
+        for caller in [&nodes[0], &nodes[2]] {
+            let error = write(caller).await.unwrap_err();
+            assert!(matches!(error, QuorumError::TopologyMismatch { .. }), "{error}");
+        }
+    });
+}
+
+/// The procedure of the manual: start the new voter with the new topology, then reload the others.
+#[test]
+fn voters_are_added_one_at_a_time() {
+    run(2, async |mut cluster| {
+        let names = ["a", "b", "c", "d", "e"];
+        let mut nodes =
+            start_replicas(&mut cluster, &names[..3], |it| it.topology(topology(&names[..3])))
+                .await;
+        for count in [4, 5] {
+            let next = topology(&names[..count]);
+            nodes.extend(
+                start_replicas(&mut cluster, &names[count - 1..count], |it| {
+                    it.topology(next.clone())
+                })
+                .await,
+            );
+            assert_eq!(write(&nodes[0]).await.unwrap(), count - 1);
+            nodes.iter().for_each(|node| node.reload_topology(next.clone()).unwrap());
+            cluster.settle().await;
+            assert_eq!(write(&nodes[0]).await.unwrap(), count);
+        }
+    });
+}
+
+#[test]
+fn live_nodes_of_another_role_do_not_count() {
+    run(3, async |mut cluster| {
+        let (replicas, webs) = (["a", "b", "c"], ["web-1", "web-2", "web-3", "web-4"]);
+        let all =
+            webs.iter().fold(topology(&replicas), |it, name| it.node(*name, ["web"]).unwrap());
+        let nodes = start_replicas(&mut cluster, &replicas, |it| it.topology(all.clone())).await;
+        for name in webs {
+            cluster.node(name).tag("web").with(|it| it.topology(all.clone())).start().await;
+        }
+        cluster.settle().await;
+        assert_all_callers_get(&mut cluster, &nodes[0], Ok((2, 3)), &[]).await;
+
+        // A declared node keeps counting, even after a graceful shutdown.
+        cluster.shutdown(&nodes[2]).await.unwrap();
+        cluster.settle().await;
+        assert_all_callers_get(&mut cluster, &nodes[0], Ok((2, 3)), &["c"]).await;
+    });
+}
