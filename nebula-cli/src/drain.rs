@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use nebula::diagnostics::is_internal_service;
+use nebula::diagnostics::{ServiceRoster, is_internal_service};
 use nebula::{CallError, Node, NodeInfo};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
@@ -13,7 +13,7 @@ use crate::cli;
 use crate::error::{CommandError, CommandResult, request_error};
 use crate::output::{self, Output, join_limited};
 use crate::rows::{NodeRow, remote_nodes};
-use crate::survey::{query_all, reports};
+use crate::survey::{query_all, reports, rosters};
 
 /// How long `forget` waits for an unresponsive node to leave the membership.
 const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -35,11 +35,35 @@ pub(crate) async fn drain(
                 format!("only {names} {serves} {services}; add `--force` to drain {it} anyway");
             return Err(CommandError::NotRun(text));
         }
+        check_majorities(node, &selected).await?;
     }
     change_each(node, &selected, true, async |peer| {
         drain_one(node, peer, options.timeout, output).await
     })
     .await
+}
+
+/// A drained member still counts, so a drain can cost a service its majority. That is an error if the
+/// service declares a replica count, and a note if a topology declares its members.
+async fn check_majorities(node: &Node, selected: &[NodeInfo]) -> CommandResult {
+    let services = BTreeSet::from_iter(selected.iter().flat_map(NodeInfo::services));
+    for roster in rosters(node, services).await {
+        let is_spared = |name: &&String| selected.iter().all(|peer| peer.name() != *name);
+        let (left, required) = (roster.voters.iter().filter(is_spared).count(), roster.required());
+        if left >= required || left == roster.voters.len() {
+            continue;
+        }
+        let ServiceRoster { service, total, .. } = &roster;
+        let text = format!(
+            "this leaves {left} of the {total} members of {service} live, and a majority needs {required}"
+        );
+        if roster.has_count() {
+            return Err(CommandError::NotRun(format!("{text}; add `--force` to drain anyway")));
+        } else if roster.has_topology && roster.voters.len() >= required {
+            output::note(&text);
+        }
+    }
+    Ok(())
 }
 
 /// Changes the nodes one by one, and stops at the first failure.

@@ -54,7 +54,9 @@ pub(crate) async fn call(
         {
             output::note(text);
         }
-        report_missing(&targets.missing, targets.max_names(), options).map_err(|text| {
+        let mut missing = targets.missing.clone();
+        missing.extend((1..=targets.roster.vacancies).map(|it| format!("(declared replica {it})")));
+        report_missing(&missing, targets.max_names(), options).map_err(|text| {
             CommandError::NotRun(format!(
                 "{text}; the method did not run, because of `--require-all`"
             ))
@@ -180,7 +182,12 @@ async fn call_concurrently(
                 }
                 Err(QuorumError::Unreachable { workers, required }) => {
                     let method = format!("{}.{}", command.method.service, command.method.method);
-                    return not_run(&unreachable_quorum_text(&method, workers, required));
+                    let mut text = unreachable_quorum_text(&method, workers, required);
+                    if let (QuorumSize::Majority, Some(absences)) = (size, &targets.roster.absences)
+                    {
+                        text = format!("{text}. {absences}");
+                    }
+                    return not_run(&text);
                 }
                 Err(error) => return not_run(&error),
             }

@@ -4,9 +4,12 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
 use std::time::{Duration, SystemTime};
 
+use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use nebula::diagnostics::{ClusterHistory, Departure, NodeReport};
+use nebula::diagnostics::{
+    ClusterHistory, Departure, NodeReport, ServiceRoster, is_internal_service,
+};
 use nebula::lock::HeldLock;
 use nebula::trust::{Revocation, TrustStatus};
 use nebula::{Node, NodeId, NodeInfo, Selector};
@@ -56,6 +59,7 @@ pub(crate) struct ClusterSnapshot {
     /// One response for each node that was live when the snapshot began.
     pub(crate) responses: Vec<ReportResponse>,
     pub(crate) services: Vec<ServiceRow>,
+    pub(crate) rosters: Vec<ServiceRoster>,
     pub(crate) incidents: Vec<IncidentRow>,
     pub(crate) voters: Vec<VoterRow>,
     /// The held locks, or why the voters cannot list them.
@@ -123,7 +127,9 @@ impl ClusterSnapshot {
         };
         // The listing fails only if there is no hub.
         let leaves = leaves.unwrap_or_default().with_lost_hubs(&snapshot.departures);
-        Self { leaves, locks, topology_count, cli: Some(cli), ..snapshot }
+        let services = snapshot.services.iter().map(|row| &*row.service).collect();
+        let rosters = rosters(node, services).await;
+        Self { leaves, locks, rosters, topology_count, cli: Some(cli), ..snapshot }
     }
 
     pub(crate) fn new(
@@ -141,6 +147,7 @@ impl ClusterSnapshot {
             has_departure_reports: history.witnesses > 0,
             departures: history.departures,
             locks: Ok(Vec::new()),
+            rosters: Vec::new(),
             topology_count: 0,
             cli: None,
             leaves: LeafList::default(),
@@ -181,6 +188,13 @@ pub(crate) fn reports(responses: &[ReportResponse]) -> Vec<NamedReport<'_>> {
         .iter()
         .filter_map(|response| Some((&*response.name, response.report.as_ref().ok()?)))
         .collect()
+}
+
+/// The rosters of those of these services that belong to the application.
+pub(crate) async fn rosters(node: &Node, services: BTreeSet<&str>) -> Vec<ServiceRoster> {
+    let (any, services) = (Selector::any(), services.into_iter());
+    let services = services.filter(|name| !is_internal_service(name));
+    join_all(services.map(|name| node.cluster().roster(name, &any))).await
 }
 
 /// Requests reports from all other nodes.

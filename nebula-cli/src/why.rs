@@ -56,8 +56,12 @@ pub(crate) async fn why(
     output: Output,
 ) -> CommandResult {
     let name = format!("{}.{}", method.service, method.method);
-    let (responses, history) =
-        tokio::join!(timeout(REPORTS_TIMEOUT, query_all(node)), node.cluster().history());
+    let selector = on.cloned().unwrap_or_else(Selector::any);
+    let (responses, history, roster) = tokio::join!(
+        timeout(REPORTS_TIMEOUT, query_all(node)),
+        node.cluster().history(),
+        node.cluster().roster(&method.service, &selector)
+    );
     let responses = responses.unwrap_or_default();
     let mut eligible = Vec::new();
     let mut overloaded = Vec::new();
@@ -92,10 +96,10 @@ pub(crate) async fn why(
     }
     let departed =
         history.departures.iter().filter(|departed| departed.services.contains(&method.service));
-    let departed = departed
-        .map(NodeRow::departed)
-        .map(|row| (row.name.clone(), format!("former provider; {}", row.state_text())));
-    excluded.extend(departed);
+    for row in departed.map(NodeRow::departed) {
+        excluded.retain(|(name, _)| *name != row.name);
+        excluded.push((row.name.clone(), format!("former provider; {}", row.state_text())));
+    }
     let method_error =
         if eligible.is_empty() { unknown_method_error(node, method).await } else { None };
     if output == Output::Json {
@@ -118,6 +122,14 @@ pub(crate) async fn why(
         });
         let rows = eligible.chain(excluded).map(|(node, reason)| vec![node, reason]);
         output::table(&["NODE", "REASON"], &[], rows)?;
+        if roster.has_count()
+            || roster.has_topology
+            || (1..roster.required()).contains(&roster.voters.len())
+        {
+            let (required, total) = (roster.required(), roster.total);
+            let absences = roster.absences.map(|text| format!("; {text}")).unwrap_or_default();
+            output::text(&format!("a majority is {required} of {total}{absences}"))?;
+        }
     }
     match method_error {
         Some(error) if exit_zero => {

@@ -457,7 +457,7 @@ pub(crate) struct DrainCommand {
     /// Maximum time to wait for the calls in flight on each node, such as `90s` or `15m`
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub(crate) timeout: Duration,
-    /// Drain even if that leaves a service without a provider
+    /// Drain even if that leaves a service without a provider or a majority
     #[arg(long)]
     pub(crate) force: bool,
 }

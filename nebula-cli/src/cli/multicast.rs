@@ -19,8 +19,8 @@ pub(crate) struct MulticastOptions {
     pub(crate) first: bool,
     /// Call all eligible nodes concurrently, and succeed as soon as N of them have succeeded
     ///
-    /// N is a number, `majority` (more than half of the nodes that are named, or that the
-    /// providers' topology declares) or `available-majority` (more than half of the live providers).
+    /// N is a number, `majority` (more than half of the nodes that are named or declared, or
+    /// else of the service's replicas, live or not) or `available-majority` (more than half of the live providers).
     #[arg(long, value_name = "N", value_parser = quorum, conflicts_with_all = ["key", "batch"])]
     pub(crate) quorum: Option<QuorumSize>,
     /// Call all eligible nodes, at most N at a time, as in a rolling update

@@ -87,6 +87,11 @@ finding_ids! {
     "topology" {
         TopologyConflict = "topology-conflict": "Nodes have different topologies",
     }
+    "replicas" {
+        TooManyReplicas = "too-many-replicas": "More replicas run than the replica count",
+        ReplicaCountsDiffer = "replica-counts-differ": "Replicas declare different counts",
+        NoMajority = "no-majority": "Too few members of a service are live for a majority",
+    }
     "cookies" {
         NodeRejected = "node-rejected": "A node has another realm, cluster secret or protocol",
     }
@@ -247,7 +252,7 @@ mod tests {
             addresses versions clocks contracts signatures topology cookies refusals \
             rotation certificates cas revocations files relays proxies storage voters \
             services failures actors overload handlers stuck-calls calls bridges jobs \
-            gateways nodes policy hubs leaves work changes";
+            gateways nodes policy hubs leaves work changes replicas";
         let findings = "udp-blocked cluster-unreachable cli-seed-unresponsive seed-unresponsive \
             no-seed cluster-provisional node-unresponsive node-needs-relay node-indirect no-response \
             node-lost node-exited departures-unknown node-drained crash-loop \
@@ -268,7 +273,8 @@ mod tests {
             duplicate-leaf-name work-stopped work-failing work-stuck work-behind work-slower \
             work-quiet work-surge error-surge lock-contended \
             jobs-without-runner jobs-migrating policy-differs policy-unsupported policy-audit-only \
-            policy-not-in-cli policy-denied policy-would-deny";
+            policy-not-in-cli policy-denied policy-would-deny \
+            too-many-replicas replica-counts-differ no-majority";
         let ids = CHECKS.iter().map(|check| check_id(check));
         let ids = BTreeSet::from_iter(ids.chain(FINDINGS.iter().map(|(id, _)| *id)));
         assert_eq!(ids, checks.split(' ').chain(findings.split(' ')).collect());

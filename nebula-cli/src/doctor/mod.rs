@@ -9,6 +9,7 @@ mod ids;
 mod jobs;
 mod nodes;
 mod policy;
+mod replicas;
 mod setup;
 mod symptoms;
 mod trust;
@@ -101,6 +102,7 @@ fn run_checks(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         setup::check_contracts(snapshot),
         symptoms::check_signatures(snapshot),
         setup::check_topology(snapshot),
+        snapshot.rosters.iter().flat_map(replicas::check_roster).collect(),
         trust::check_trust(snapshot),
         policy::check_policy(snapshot),
         symptoms::check_slow_errors(snapshot),

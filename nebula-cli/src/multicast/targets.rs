@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use nebula::Node;
 use nebula::call::NodeRef;
+use nebula::diagnostics::ServiceRoster;
+use nebula::{Node, Selector};
 
 use super::Request;
 use crate::cli::CallCommand;
@@ -15,6 +16,8 @@ pub(super) struct Targets {
     pub(super) are_leaves: bool,
     pub(super) nodes: Vec<NodeRef>,
     pub(super) missing: BTreeSet<String>,
+    /// Empty unless the call goes to the members of a roster.
+    pub(super) roster: ServiceRoster,
     /// The hubs that have not listed their leaves, each with the reason.
     pub(super) missing_hubs: BTreeMap<String, String>,
     /// The error if the call finds no node.
@@ -23,15 +26,19 @@ pub(super) struct Targets {
 
 impl Targets {
     pub(super) async fn members(node: &Node, request: &Request<'_>, command: &CallCommand) -> Self {
-        let missing = if command.multicast.is_multicast() {
-            missing_nodes(node, request, command).await
-        } else {
-            BTreeSet::new()
-        };
+        let (mut missing, mut roster) = (BTreeSet::new(), ServiceRoster::default());
+        if command.multicast.is_multicast() {
+            missing.extend(request.missing_nodes().await);
+            if command.among().is_empty() {
+                let selector = command.on.clone().unwrap_or_else(Selector::any);
+                roster = node.cluster().roster(&command.method.service, &selector).await;
+            }
+        }
         Self {
             are_leaves: false,
             nodes: request.available_nodes(),
             missing,
+            roster,
             missing_hubs: BTreeMap::new(),
             why: request.why().to_string(),
         }
@@ -43,6 +50,7 @@ impl Targets {
             are_leaves: true,
             nodes: found.nodes,
             missing: found.missing.into_iter().collect(),
+            roster: ServiceRoster::default(),
             missing_hubs: found.missing_hubs,
             why: found.why.map_or_else(|| "no matching leaf is online".into(), |it| it.to_string()),
         }
@@ -52,22 +60,4 @@ impl Targets {
     pub(super) fn max_names(&self) -> usize {
         if self.are_leaves { MAX_LEAF_NAMES } else { usize::MAX }
     }
-}
-
-/// The nodes that should get the call, but are not eligible.
-async fn missing_nodes(
-    node: &Node,
-    request: &Request<'_>,
-    command: &CallCommand,
-) -> BTreeSet<String> {
-    // This node has just joined, so only other nodes remember the providers that were lost.
-    let departures = node.cluster().history().await.departures;
-    let lost = departures.into_iter().filter(|departure| {
-        let tags = departure.tags.iter().cloned().collect();
-        departure.is_missed()
-            && command.among().is_empty()
-            && departure.services.contains(&command.method.service)
-            && command.on.as_ref().is_none_or(|selector| selector.matches(&departure.name, &tags))
-    });
-    request.missing_nodes().await.into_iter().chain(lost.map(|departure| departure.name)).collect()
 }

@@ -1,0 +1,112 @@
+//! Checks that the majorities of a service intersect, and that it has one.
+
+use std::collections::BTreeMap;
+
+use nebula::diagnostics::{MemberState, ServiceRoster};
+
+use super::finding::{Finding, notice, problem};
+use super::ids::FindingId;
+use crate::output::join_limited;
+
+pub(super) fn check_roster(roster: &ServiceRoster) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(no_majority(roster));
+    if roster.has_count() && !roster.has_topology {
+        findings.extend(too_many_replicas(roster));
+        findings.extend(differing_counts(roster));
+    }
+    findings
+}
+
+/// The members that have accepted calls and are reachable, with their replica counts.
+fn running(roster: &ServiceRoster) -> impl Iterator<Item = (&str, u16)> {
+    let running = roster.members.iter().filter(|(_, state, _)| *state <= MemberState::Withdrawn);
+    running.map(|(name, _, count)| (&**name, *count))
+}
+
+fn too_many_replicas(roster: &ServiceRoster) -> Option<Finding> {
+    let smallest = running(roster).map(|(_, count)| count).filter(|count| *count > 0).min()?;
+    let (service, replicas) = (&roster.service, running(roster).count());
+    let text = format!("{service} runs {replicas} replicas, but declares {smallest}");
+    let remedy =
+        "stop the surplus replicas or raise `replicas`, and surge by at most one in a rollout";
+    match replicas.saturating_sub(smallest.into()) {
+        0 => None,
+        1 => Some(notice(FindingId::TooManyReplicas, format!("{text}, as in a rollout"), remedy)),
+        _ => {
+            let text = format!("{text}, so both sides of a partition may have a majority");
+            Some(problem(FindingId::TooManyReplicas, text, remedy))
+        }
+    }
+}
+
+fn differing_counts(roster: &ServiceRoster) -> Option<Finding> {
+    let mut by_count = BTreeMap::<_, Vec<_>>::new();
+    running(roster).for_each(|(name, count)| by_count.entry(count).or_default().push(name));
+    let describe = |(count, names): (&u16, &Vec<&str>)| match count {
+        0 => format!("none on {}", join_limited(names, 3)),
+        _ => format!("{count} on {}", join_limited(names, 3)),
+    };
+    let counts = Vec::from_iter(by_count.iter().map(describe)).join("; ");
+    let text = format!("the replicas of {} declare different counts: {counts}", roster.service);
+    let remedy = "finish the rollout; until then, only the smallest count holds in a partition";
+    (by_count.len() > 1).then(|| notice(FindingId::ReplicaCountsDiffer, text, remedy))
+}
+
+/// Without a count, nothing says that the service is called by majority, or with which selector. It
+/// is then only a notice, for the lost members that no other check names as the cause.
+fn no_majority(roster: &ServiceRoster) -> Option<Finding> {
+    let (live, required) = (roster.voters.len(), roster.required());
+    let absences = roster.absences.as_ref().filter(|_| live < required)?;
+    let text =
+        format!("a majority of {} needs {required} live members, and has {live}", roster.service);
+    let lost = roster.members.iter().filter(|(_, state, _)| *state == MemberState::Lost).count();
+    if roster.has_count() && !roster.has_topology {
+        Some(problem(FindingId::NoMajority, text, absences))
+    } else {
+        (live > 0 && lost >= live.max(2) && !roster.has_topology)
+            .then(|| notice(FindingId::NoMajority, text, absences))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use MemberState::{Live, Lost, Starting, Withdrawn};
+
+    use super::*;
+
+    fn findings(members: &[(MemberState, u16)]) -> Vec<(&'static str, bool)> {
+        let mut roster = ServiceRoster::default();
+        for (number, (state, count)) in members.iter().enumerate() {
+            roster.members.push((format!("db-{number}"), *state, *count));
+            roster.voters.extend((*state == Live).then(|| format!("db-{number}")));
+            roster.total += usize::from(*state != Starting);
+        }
+        roster.absences = (roster.voters.len() < roster.total).then(String::new);
+        check_roster(&roster).iter().map(|finding| (finding.id, finding.is_problem)).collect()
+    }
+
+    #[test]
+    fn one_surplus_replica_is_a_notice_and_two_are_a_problem() {
+        assert_eq!(findings(&[(Live, 3), (Live, 3), (Live, 3), (Starting, 3), (Lost, 0)]), []);
+        assert_eq!(findings(&[(Live, 3); 4]), [("too-many-replicas", false)]);
+        assert_eq!(findings(&[(Live, 3); 5]), [("too-many-replicas", true)]);
+        assert_eq!(findings(&[(Live, 0); 5]), []);
+    }
+
+    #[test]
+    fn smallest_count_applies_while_the_counts_differ() {
+        let differ = ("replica-counts-differ", false);
+        assert_eq!(findings(&[(Live, 3), (Live, 3), (Live, 0)]), [differ]);
+        let scaled_at_once = [(Live, 3), (Live, 3), (Live, 5), (Live, 5), (Live, 5)];
+        assert_eq!(findings(&scaled_at_once), [("too-many-replicas", true), differ]);
+    }
+
+    #[test]
+    fn lost_majority_is_a_problem_only_with_a_count() {
+        assert_eq!(findings(&[(Live, 3), (Withdrawn, 3), (Lost, 0)]), [("no-majority", true)]);
+        let replaced = [(Live, 0), (Live, 0), (Lost, 0), (Lost, 0)];
+        assert_eq!(findings(&replaced), [("no-majority", false)]);
+        assert_eq!(findings(&replaced[1..]), [("no-majority", false)]);
+        assert_eq!(findings(&[(Live, 0), (Lost, 0)]), []);
+    }
+}
