@@ -89,6 +89,9 @@ spec:
             # A node has the name of its pod.
             - name: VOTERS
               value: shop-voter-0,shop-voter-1,shop-voter-2
+            # The voters are not among the replicas that the Deployment declares.
+            - name: VOTER_ONLY
+              value: "1"
             - name: VOTES
               value: /var/lib/shop/votes
           ports:

@@ -36,6 +36,7 @@ kind: Deployment
 metadata:
   name: shop
 spec:
+  # Keep NODE__REPLICAS below equal to it.
   replicas: 3
   selector:
     matchLabels:
@@ -44,6 +45,7 @@ spec:
     rollingUpdate:
       # A new node is ready before an old one stops.
       maxUnavailable: 0
+      # With more, both sides of a partition could have a majority.
       maxSurge: 1
   template:
     metadata:
@@ -81,6 +83,9 @@ spec:
             # The behaviour version: the release whose defaults the node uses.
             - name: NEBULA_DEFAULTS
               value: "0.1.3"
+            # The total of a majority. A new pod replaces a lost one, whatever its name.
+            - name: NODE__REPLICAS
+              value: "3"
             - name: NODE__REALM
               value: shop
             # `[::]` is IPv6 and IPv4. The node advertises the address from which it reaches its seeds: that of its pod.

@@ -11,6 +11,7 @@ use nebula::{Node, Service, ServiceError, api, plugin, service};
 
 use crate::engine::VoterEngine;
 use crate::exchange::discovered_voters;
+use crate::writer::WriteBacklog;
 
 /// Local-only service that gates readiness: a node is ready when all its services accept calls.
 #[service(name = "nebula.voter")]
@@ -31,14 +32,17 @@ impl LocalVoter for ReadinessService {
 /// Starts the service.
 pub(crate) async fn serve_readiness_gate(
     engine: &Arc<VoterEngine>,
+    backlog: WriteBacklog,
     node: &Node,
 ) -> Result<(), ServiceError> {
-    let gate = ReadinessGate { engine: Arc::clone(engine), has_voted: AtomicBool::new(false) };
+    let gate =
+        ReadinessGate { engine: Arc::clone(engine), backlog, has_voted: AtomicBool::new(false) };
     node.serve(Service::new(ReadinessService).plugin(gate)).await.map(drop)
 }
 
 struct ReadinessGate {
     engine: Arc<VoterEngine>,
+    backlog: WriteBacklog,
     /// Keeps the node ready if the leader is lost later. Otherwise, all voter nodes would become
     /// unready at the same time.
     has_voted: AtomicBool,
@@ -74,7 +78,7 @@ impl ReadinessGate {
         if let Some(reason) = engine.unavailable_reason.borrow().clone() {
             return Err(reason);
         }
-        if engine.unsynced.is_hung() {
+        if self.backlog.is_hung() {
             return Err("the disk of the local voter is hung".to_owned());
         }
         has_voted.then_some(()).ok_or_else(|| NOT_VOTING.to_owned())

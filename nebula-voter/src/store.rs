@@ -28,7 +28,7 @@ use crate::runs::RunTimes;
 use crate::runtime::QuietRuntime;
 use crate::table::{Command, LeaderId, LockTable, Outcome};
 use crate::waiters::LockWaiters;
-use crate::writer::{JournalWriter, UnsyncedEntries};
+use crate::writer::{JournalWriter, UnsyncedEntries, WriteBacklog};
 
 openraft::declare_raft_types!(
     /// The `openraft` type configuration.
@@ -178,6 +178,10 @@ pub(crate) struct LogView(Arc<Mutex<InMemoryLog>>);
 impl VoterLogStore {
     pub(crate) fn view(&self) -> LogView {
         LogView(Arc::clone(&self.memory))
+    }
+
+    pub(crate) fn backlog(&self) -> WriteBacklog {
+        self.writer.backlog()
     }
 }
 

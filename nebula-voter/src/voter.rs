@@ -172,7 +172,7 @@ impl Voter {
         let state = Arc::clone(&table.state);
         let waiters = Arc::clone(&table.waiters);
         let unsynced = Arc::clone(&log.unsynced);
-        let view = log.view();
+        let (view, backlog) = (log.view(), log.backlog());
         let network = VoterNetwork::new(node, Arc::clone(&unsynced));
         let raft = Raft::new(id, Arc::new(self.config), network, log, table);
         let raft = raft
@@ -198,7 +198,7 @@ impl Voter {
         node.runtime().spawn(engine.stopped.clone().run_until_cancelled_owned(watch));
         node.runtime().spawn(monitor(Arc::clone(&engine), file));
         node.serve(Service::new(LockService(Arc::clone(&engine)))).await?;
-        serve_readiness_gate(&engine, node).await?;
+        serve_readiness_gate(&engine, backlog, node).await?;
         Ok(RunningVoter { engine })
     }
 }

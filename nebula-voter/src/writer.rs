@@ -4,8 +4,10 @@
 use std::collections::VecDeque;
 use std::fmt::{self, Debug};
 use std::io::{self, ErrorKind};
+use std::sync::Arc;
 use std::time::Duration;
 
+use macula::sync::Mutex;
 use openraft::LogId;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
@@ -33,12 +35,23 @@ type PendingWrite = (Vec<Change>, WriteCallback);
 /// Writes changes sequentially, with one fsync for all queued writes. Without a journal, writes
 /// complete immediately.
 #[derive(Clone)]
-pub(crate) struct JournalWriter(Option<mpsc::UnboundedSender<PendingWrite>>);
+pub(crate) struct JournalWriter(Option<mpsc::UnboundedSender<PendingWrite>>, WriteBacklog);
+
+/// When each write that has not completed was queued, oldest first.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct WriteBacklog(Arc<Mutex<VecDeque<Instant>>>);
+
+impl WriteBacklog {
+    /// Whether the disk is hung, whichever role the voter has.
+    pub(crate) fn is_hung(&self) -> bool {
+        self.0.lock().front().is_some_and(|queued_at| queued_at.elapsed() > HUNG_WRITE_THRESHOLD)
+    }
+}
 
 impl JournalWriter {
     /// Creates a writer that persists nothing.
     pub(crate) fn in_memory() -> Self {
-        Self(None)
+        Self(None, WriteBacklog::default())
     }
 
     /// Starts a writer thread, which exits when the last `JournalWriter` is dropped.
@@ -73,11 +86,24 @@ impl JournalWriter {
     /// Returns a writer, and the queue that the caller must drive to perform its writes.
     pub(crate) fn with_queue<D: JournalDisk>(journal: Journal<D>) -> (Self, JournalWriteQueue<D>) {
         let (sender, writes) = mpsc::unbounded_channel();
-        (Self(Some(sender)), JournalWriteQueue { writes, journal, write_error: None })
+        (
+            Self(Some(sender), WriteBacklog::default()),
+            JournalWriteQueue { writes, journal, write_error: None },
+        )
+    }
+
+    pub(crate) fn backlog(&self) -> WriteBacklog {
+        self.1.clone()
     }
 
     pub(crate) fn write(&self, changes: Vec<Change>, callback: WriteCallback) {
         let Some(queue) = &self.0 else { return callback(Ok(())) };
+        let backlog = self.backlog();
+        backlog.0.lock().push_back(Instant::now());
+        let callback: WriteCallback = Box::new(move |result| {
+            backlog.0.lock().pop_front();
+            callback(result);
+        });
         if let Err(mpsc::error::SendError((_, callback))) = queue.send((changes, callback)) {
             callback(Err(io::Error::other("the journal writer thread has exited")));
         }

@@ -9,6 +9,7 @@
 //! | `MACULA_COOKIE`, `MACULA_SEEDS` | cluster secret and seeds | |
 //! | `PROBES` | address for `/live`, `/ready` and `/metrics` | `127.0.0.1:8081` |
 //! | `VOTERS` | comma-separated names of the Raft voters, including this node | not a voter |
+//! | `VOTER_ONLY` | if set, the node does not serve `Greeter` | |
 //! | `VOTES` | data directory of the voter | `votes` |
 //! | `RUST_LOG` | log filter | `info` |
 
@@ -58,7 +59,9 @@ async fn main() -> nebula::Result<()> {
     let service = Service::new(English(name.clone())).plugin(Metrics::new());
     let node = Node::builder(name).config_env("NODE").intercept(ClientMetrics::new());
     let node = node.start().await?;
-    node.serve(service).await?;
+    if env::var_os("VOTER_ONLY").is_none() {
+        node.serve(service).await?;
+    }
     if let Some(voters) = env::var("VOTERS").ok().filter(|names| !names.trim().is_empty()) {
         let voter = Voter::new(env::var_os("VOTES").unwrap_or_else(|| "votes".into()));
         voter.among(voters.split(',').map(str::trim)).start_on(&node).await?;

@@ -55,21 +55,15 @@ impl Store for Memory {
     }
 }
 
-fn topology() -> Topology {
-    let add = |topology: Topology, name| topology.node(name, ["store"]).expect("a valid name");
-    ["kv-1", "kv-2", "kv-3"].into_iter().fold(Topology::new(), add)
-}
-
 fn builder(name: &str) -> nebula::NodeBuilder {
     Node::builder(name)
         .behavior_version(nebula::BehaviorVersion::V0_1_3)
         .realm("tutorial")
-        .topology(topology())
         .config_env("NODE")
 }
 
 async fn serve(name: &str) -> nebula::Result<()> {
-    let node = builder(name).tag("store").serve(Memory::default()).start().await?;
+    let node = builder(name).tag("store").replicas(3).serve(Memory::default()).start().await?;
     println!("{name} is serving");
     node.run_until_signal().await
 }

@@ -5,7 +5,7 @@ mod tests {
     use super::*;
 
     async fn server(cluster: &mut Cluster, name: &str) -> TestNode {
-        let node = cluster.node(name).with(|node| node.topology(topology()));
+        let node = cluster.node(name).with(|node| node.replicas(3));
         node.tag("store").serve(Memory::default()).start().await
     }
 

@@ -22,7 +22,7 @@ async fn main() -> nebula::Result<()> {
 
     let name = format!("server@{}", var("HOSTNAME", "localhost"));
     let builder = Node::builder(name).behavior_version(nebula::BehaviorVersion::V0_1_3);
-    let node = builder.realm("shop").config_env("NODE").serve(store).start().await?;
+    let node = builder.realm("shop").replicas(1).config_env("NODE").serve(store).start().await?;
     tokio::spawn(axum::serve(listener, nebula_gateway::probes(&node)).into_future());
     node.run_until_signal().await
 }
