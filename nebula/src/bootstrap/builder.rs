@@ -450,7 +450,8 @@ impl NodeBuilder {
     }
 
     #[cfg(feature = "testing")]
-    pub(crate) fn constant_samples(mut self, are_constant: bool) -> Self {
+    #[doc(hidden)]
+    pub fn constant_samples(mut self, are_constant: bool) -> Self {
         self.settings.has_constant_samples = are_constant;
         self
     }
