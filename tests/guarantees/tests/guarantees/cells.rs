@@ -1,6 +1,6 @@
 //! The table: every operation, on every path, under every condition.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::fmt;
 use std::sync::LazyLock;
 
@@ -11,34 +11,66 @@ use crate::paths::{PATHS, Path};
 /// The cells that do not apply, as [patterns](Cell::matches), each with its reason.
 const INAPPLICABLE: &[(&str, &str)] = &[
     ("!unary,idempotent,stream,keyed,feed/gateway/*", "the gateway has no such route"),
+    ("lock/!remote,undeclared/*", "the providers take the locks, whatever the path"),
+    ("pick,lookup/bridged,*_leaf/*", "the caller sees an intermediary instead of the providers"),
+    ("pick/cold/visitors", "a new caller waits for the record of each member before it picks"),
     ("job,event,feed,*group/cold,leaf/*", "hidden nodes cannot run jobs, publish or subscribe"),
-    ("all,first,quorum,keyed,event,feed,*group/preferred/*", "they ignore routing rules"),
-    ("all,first,quorum/bridged/*", "a multicast cannot address the nodes of another cluster"),
-    ("among*/bridged/*", "a replica set names nodes of the local cluster"),
-    ("among_dht/*leaf/*", "leaves cannot use the DHT"),
+    ("all,rolling,first,search,quorum/preferred,canary/*", "a multicast ignores routing rules"),
+    ("keyed,pipelined,event,feed,*group/preferred,canary/*", "they ignore routing rules"),
+    ("among*,record_dht/canary/*", "a replica set names the canary"),
+    (
+        "all,rolling,first,search,quorum/bridged/*",
+        "a multicast cannot address the nodes of another cluster",
+    ),
+    ("among*,record_dht/bridged/*", "a replica set names nodes of the local cluster"),
+    ("*_dht/*leaf/*", "leaves cannot use the DHT"),
     ("job/*_leaf/*", "leaves neither run jobs nor serve their methods"),
-    ("keyed,*group/to_leaf/*", "leaves host no actors and no workers"),
+    ("keyed,pipelined,*group/to_leaf/*", "leaves host no actors and no workers"),
     ("quorum/*_leaf/*", "a majority through hubs needs `among`"),
     ("acked_group/bridged/*", "the bridge acknowledges the event, not the worker"),
     ("private/!local,nested/*", "only the local node can call the service"),
-    ("private/*/zone_*,*crash,shutdown,restart,partition", "no other provider is involved"),
-    ("private/*/dead_flow,address_change", "the call uses no connection"),
+    ("private/*/zone_*,*crash,crash_loop,shutdown,restart,*partition", "no other node is involved"),
+    ("private/*/redeploy,rollout,drain,pause,scale_*,replacement", "no other node is involved"),
+    ("private/*/dead_flow,address_change,packet_loss", "the call uses no connection"),
+    ("private/*/second_topology,caller_away", "the call uses no connection"),
+    ("*/!relayed,bridged,*_leaf/hop_*", "the path has no intermediary"),
+    ("*/undeclared,to_leaf/second_topology", "the nodes have no topology"),
+    ("*/to_leaf/drain", "only members can be drained"),
+    ("event,feed,*group/*/pause,rollout", "they have no service of their own"),
+    ("keyed,pipelined/*/rollout", "a method of actors must be deployed before it is called"),
+    ("lock/*/rollout,hung_method,stalled_reader", "the service has only one method"),
+    ("pipelined/*/*hangs,*slow", "the calls of a hot key wait behind a bad call by design"),
+    (
+        "!unary,idempotent,cast,hedged,pick,declined,stream,*upload,job/*/searches",
+        "only load balancing could be misled by the errors",
+    ),
+    ("*/cold,bridged/searches", "the searches would not reach the node that balances the load"),
     ("*/relayed/dead_flow", "the in-memory network cannot tell relayed connections apart"),
     ("feed/nested/*", "handlers publish the feed on every path"),
     ("feed/*/*errors,*panics,*hangs,*slow,hot_row", "they affect the work before an event exists"),
     ("feed/*/caller_stalls,caller_cancels,caller_shutdown", "the caller only subscribes"),
-    ("job,event,group/!nested/caller_stalls", "the request returns as soon as it is queued"),
+    (
+        "job,event,group,nested_group/!nested/caller_stalls",
+        "the request returns as soon as it is queued",
+    ),
     ("event/*/*errors,*panics,hot_row", "a subscription has no handler"),
     ("*group/*/burst,hot_row", "a queue group is one first-in, first-out queue by design"),
     (
-        "private,keyed,event,feed,*group/*/hung_method",
+        "private,keyed,pipelined,event,feed,*group/*/hung_method",
         "there is no other method to share slots with",
     ),
-    ("private,keyed,*group/*/stalled_reader", "there is no stream or subscription to read"),
-    ("*/local/crash,shutdown,restart", "the caller would exit with the provider"),
-    ("*/cold/caller_freezes,caller_shutdown,stalled_reader", "each caller exits after a second"),
     (
-        "!cast,event,group/!nested/caller_shutdown",
+        "private,keyed,pipelined,*group/*/stalled_reader",
+        "there is no stream or subscription to read",
+    ),
+    ("*/local/crash,crash_loop,shutdown,restart", "the caller would exit with the provider"),
+    ("*/local/redeploy,replacement,caller_away", "the caller would exit with the provider"),
+    (
+        "*/cold/caller_freezes,caller_shutdown,caller_away,stalled_reader",
+        "each caller exits after a second",
+    ),
+    (
+        "!cast,event,group,nested_group/!nested/caller_shutdown",
         "a shutdown awaits only handlers and queued work",
     ),
     ("job/*/caller_shutdown", "no runner would be left"),
@@ -52,57 +84,46 @@ pub(crate) struct Cell {
 }
 
 impl Cell {
-    fn all() -> impl Iterator<Item = Self> {
-        CONDITIONS.iter().flat_map(|condition| {
-            PATHS.iter().flat_map(move |path| {
-                OPERATIONS.iter().map(move |operation| Self { operation, path, condition })
+    /// Includes the cells that do not apply.
+    fn matching(pattern: &str) -> impl Iterator<Item = Self> {
+        let parts = Vec::from_iter(pattern.split('/'));
+        let [operations, paths, conditions] = parts[..] else { unreachable!("it was validated") };
+        let paths = PATHS.iter().filter(move |it| part_matches(paths, it.name));
+        let operations = OPERATIONS.iter().filter(move |it| part_matches(operations, it.name));
+        let conditions = CONDITIONS.iter().filter(move |it| part_matches(conditions, it.name));
+        conditions.flat_map(move |condition| {
+            let operations = operations.clone();
+            paths.clone().flat_map(move |path| {
+                operations.clone().map(move |operation| Self { operation, path, condition })
             })
         })
     }
 
     pub(crate) fn applicable() -> &'static [Self] {
-        static CELLS: LazyLock<Vec<Cell>> =
-            LazyLock::new(|| Cell::all().filter(|cell| cell.applies()).collect());
+        static CELLS: LazyLock<Vec<Cell>> = LazyLock::new(|| select("*/*/*"));
         &CELLS
     }
 
-    /// A greedy selection in which each applicable pair of two dimensions occurs.
-    pub(crate) fn pairwise() -> Vec<Self> {
-        let mut covered = BTreeSet::new();
-        let mut selection = Vec::new();
-        // The last cells only pair operations with conditions. They use the plain remote path.
-        let mut cells = Self::applicable().to_vec();
-        for gain in [3, 2, 1] {
-            cells.sort_by_key(|cell| gain == 1 && cell.path.name != "remote");
-            for cell in &cells {
-                if cell.pairs().iter().filter(|pair| !covered.contains(*pair)).count() == gain {
-                    covered.extend(cell.pairs());
-                    selection.push(*cell);
-                }
-            }
-        }
-        selection
+    /// Cells that agree in this can run concurrently on the same nodes.
+    pub(crate) fn cluster(self) -> (&'static str, &'static str) {
+        (self.condition.name, self.path.name)
     }
 
     pub(crate) fn applies(self) -> bool {
-        !INAPPLICABLE.iter().any(|(pattern, _)| self.matches(pattern))
+        static EXCLUDED: LazyLock<HashSet<[&str; 3]>> = LazyLock::new(|| {
+            INAPPLICABLE.iter().flat_map(|(it, _)| Cell::matching(it)).map(Cell::names).collect()
+        });
+        !EXCLUDED.contains(&self.names())
     }
 
     /// A pattern is `operations/paths/conditions`. Each part lists names, which may contain one
     /// `*`, and a leading `!` negates the list: `unary,cast/!local/zone_*`.
     pub(crate) fn matches(self, pattern: &str) -> bool {
-        pattern.split('/').zip(self.names()).all(|(part, name)| {
-            globs(part).any(|glob| glob_matches(glob, name)) != part.starts_with('!')
-        })
+        pattern.split('/').zip(self.names()).all(|(part, name)| part_matches(part, name))
     }
 
     fn names(self) -> [&'static str; 3] {
         [self.operation.name, self.path.name, self.condition.name]
-    }
-
-    fn pairs(self) -> [[&'static str; 3]; 3] {
-        let [operation, path, condition] = self.names();
-        [[operation, path, "*"], [operation, "*", condition], ["*", path, condition]]
     }
 }
 
@@ -116,9 +137,14 @@ impl fmt::Display for Cell {
 pub(crate) fn validate(pattern: &str) {
     let parts = Vec::from_iter(pattern.split('/'));
     assert!(parts.len() == 3, "invalid pattern `{pattern}`: write operations/paths/conditions");
+    let names = [
+        Vec::from_iter(OPERATIONS.iter().map(|it| it.name)),
+        Vec::from_iter(PATHS.iter().map(|it| it.name)),
+        Vec::from_iter(CONDITIONS.iter().map(|it| it.name)),
+    ];
     for (dimension, part) in parts.into_iter().enumerate() {
         for glob in globs(part) {
-            let exists = Cell::all().any(|cell| glob_matches(glob, cell.names()[dimension]));
+            let exists = names[dimension].iter().any(|name| glob_matches(glob, name));
             assert!(exists, "invalid pattern `{pattern}`: nothing is named `{glob}`");
         }
     }
@@ -127,13 +153,17 @@ pub(crate) fn validate(pattern: &str) {
 /// The applicable cells that match. Panics with the reason if there is none.
 pub(crate) fn select(pattern: &str) -> Vec<Cell> {
     validate(pattern);
-    let cells = Vec::from_iter(Cell::applicable().iter().copied().filter(|it| it.matches(pattern)));
+    let cells = Vec::from_iter(Cell::matching(pattern).filter(|cell| cell.applies()));
     if cells.is_empty() {
-        let cell = Cell::all().find(|it| it.matches(pattern)).expect("the pattern excludes all");
+        let cell = Cell::matching(pattern).next().expect("the pattern excludes all");
         let (_, reason) = INAPPLICABLE.iter().find(|(cells, _)| cell.matches(cells)).unwrap();
         panic!("`{pattern}` does not apply: {reason}");
     }
     cells
+}
+
+fn part_matches(part: &str, name: &str) -> bool {
+    globs(part).any(|glob| glob_matches(glob, name)) != part.starts_with('!')
 }
 
 fn globs(part: &str) -> impl Iterator<Item = &str> {
@@ -154,15 +184,7 @@ fn inapplicable_cells_exist() {
 
 #[test]
 fn pattern_has_lists_wildcards_and_negation() {
-    let cells = select("*group/!local,re*,nested,*leaf/crash,restart");
+    let cells = select("group/!local,re*,nested,*leaf,undeclared/crash,restart");
     let names = Vec::from_iter(cells.iter().map(Cell::to_string));
     assert_eq!(names, ["group/bridged/crash", "group/bridged/restart"]);
-}
-
-#[test]
-fn pairwise_selection_covers_every_applicable_pair() {
-    let pairs = |cells: &[Cell]| BTreeSet::from_iter(cells.iter().flat_map(|cell| cell.pairs()));
-    let selection = Cell::pairwise();
-    println!("{} of {} cells", selection.len(), Cell::applicable().len());
-    assert_eq!(pairs(&selection), pairs(Cell::applicable()));
 }

@@ -1,38 +1,104 @@
 //! The faults that the product is known to have. A fix removes its entry.
 
 use crate::cells::{Cell, select};
-use crate::checker::Rule;
+use crate::checker::Rule::{self, *};
 
 pub(crate) struct KnownFailure {
     pub(crate) fault: &'static str,
-    pub(crate) rule: Rule,
-    /// [Patterns](Cell::matches) of the cells that must violate the rule.
+    /// The rule that the witness violates, and then those that the same fault may violate too.
+    pub(crate) rules: &'static [Rule],
+    /// A cell that must violate the first rule with seed 1, so that the entry cannot outlive a fix.
+    /// It may list further operations, if the fault needs them in the same cluster.
+    pub(crate) witness: &'static str,
+    /// [Patterns](Cell::matches) of the cells that may violate the rules.
     pub(crate) cells: &'static [&'static str],
-    /// Further cells that may violate it, because the fault depends on timing there.
-    pub(crate) sometimes: &'static [&'static str],
 }
 
-pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[];
+pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
+    KnownFailure {
+        fault: "the hedge timer fails a call as not run after its handler has extended the deadline",
+        rules: &[ExecutedIsTrue, Availability, Avoidance, GracefulChange, Isolation, FaultHits],
+        witness: "extended/remote/crash",
+        cells: &["extended/*/*"],
+    },
+    KnownFailure {
+        fault: "the call's timeout, instead of `idle`, limits the wait for an upload's first item",
+        rules: &[Availability, Failover, Avoidance, GracefulChange, Isolation, FairShare],
+        witness: "late_upload/remote/shutdown",
+        cells: &["late_upload/*/*"],
+    },
+    KnownFailure {
+        fault: "`pick` ignores the share of a canary",
+        rules: &[CanaryShare],
+        witness: "pick/canary/shutdown",
+        cells: &["pick/canary/*"],
+    },
+    KnownFailure {
+        fault: "errors that depend on the data eject healthy nodes for the whole service",
+        rules: &[FairShare],
+        witness: "unary/remote/searches",
+        cells: &["*/*/searches"],
+    },
+    KnownFailure {
+        fault: "a hub that has lost its cluster keeps its leaves",
+        rules: &[Avoidance],
+        witness: "unary/from_leaf/hop_isolated",
+        cells: &["*/*_leaf/hop_isolated"],
+    },
+    KnownFailure {
+        fault: "a hub forgets a departed publisher, so a returning leaf gets no `Missed`",
+        rules: &[NoSilentLoss],
+        witness: "feed/from_leaf/caller_away",
+        cells: &["feed/from_leaf/caller_away"],
+    },
+    KnownFailure {
+        fault: "after an outage of all hubs, the leaves that have returned count as the whole fleet",
+        rules: &[CompleteMeansAll],
+        witness: "all/to_leaf/hop_outage",
+        cells: &["all,rolling/to_leaf/hop_outage"],
+    },
+    KnownFailure {
+        fault: "after its only relay was down for a minute, a node finds the relay but no other node",
+        rules: &[
+            Convergence,
+            Availability,
+            Avoidance,
+            NoFalseAbsence,
+            NoSilentLoss,
+            StoredWorkRuns,
+        ],
+        witness: "among/relayed/hop_outage",
+        cells: &["*/relayed/hop_outage"],
+    },
+    KnownFailure {
+        fault: "`Cluster::kill` does not free a node that has used locks, whose session refers to it",
+        rules: &[NoLeaks],
+        witness: "lock/remote/crash_loop",
+        cells: &["lock/*/*crash,crash_loop,restart,replacement"],
+    },
+];
+
+/// The fault for which generated workloads may recover too slowly from an overload, with a seed
+/// that must.
+pub(crate) const KNOWN_SLOW_RECOVERY: Option<(u64, &str)> =
+    Some((15, "the adaptive limit's own rejections count as overload, and renew the limit"));
 
 impl KnownFailure {
-    pub(crate) fn is_expected_in(&self, cell: Cell) -> bool {
-        self.cells.iter().any(|pattern| cell.matches(pattern))
-    }
-
     pub(crate) fn excuses(&self, cell: Cell, rule: Rule) -> bool {
-        self.rule == rule && self.cells.iter().chain(self.sometimes).any(|it| cell.matches(it))
-    }
-
-    /// The cell with which CI checks that the fault still exists.
-    pub(crate) fn witness(&self) -> Cell {
-        select(self.cells[0])[0]
+        self.rules.contains(&rule) && self.cells.iter().any(|pattern| cell.matches(pattern))
     }
 }
 
 #[test]
-fn each_entry_names_applicable_cells_and_one_that_must_fail() {
+fn each_entry_names_applicable_cells_and_covers_its_witness() {
     for known in KNOWN_FAILURES {
-        assert!(!known.cells.is_empty(), "this entry could never expire: {}", known.fault);
-        known.cells.iter().chain(known.sometimes).for_each(|pattern| drop(select(pattern)));
+        known.cells.iter().for_each(|pattern| drop(select(pattern)));
+        let witness = select(known.witness);
+        assert!(
+            witness.iter().all(|cell| cell.cluster() == witness[0].cluster()),
+            "{}",
+            known.fault
+        );
+        assert!(witness.iter().any(|cell| known.excuses(*cell, known.rules[0])), "{}", known.fault);
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use macula::sync::Mutex;
 use nebula::testing::ms;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -13,6 +14,10 @@ use crate::history::{Request, TIMEOUT};
 use crate::workload::{Caller, Ticket};
 use crate::world::World;
 
+/// Requests per second that suffice to see a fault, and save CPU time.
+pub(crate) const LOW_RATE: f64 = 8.0;
+/// Leaves each operation at its own rate.
+pub(crate) const FULL_RATE: f64 = f64::INFINITY;
 /// A request that has not returned by then is recorded as never returning.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// When a request is neglected: before it is sent, in transit, in its handler, or near its reply.
@@ -31,12 +36,21 @@ pub(crate) enum UserMode {
 }
 
 /// Starts requests of each workload for this time, at its rate but at most `max_rate` per second.
-pub(crate) async fn offer(world: &Arc<World>, duration: Duration, max_rate: u32) -> InFlight {
+pub(crate) async fn offer(world: &Arc<World>, duration: Duration, max_rate: f64) -> InFlight {
+    offer_from(world.callers(), duration, max_rate).await
+}
+
+pub(crate) async fn offer_from(
+    callers: Vec<Caller>,
+    duration: Duration,
+    max_rate: f64,
+) -> InFlight {
     let generate = async |caller: Caller| {
-        let interval = Duration::from_secs(1) / caller.workload.operation.rate.min(max_rate);
+        let rate = max_rate.min(caller.workload.operation.rate.into());
+        let interval = Duration::from_secs_f64(rate.recip());
         let mut requests = JoinSet::new();
         for _ in 0..duration.as_nanos().div_ceil(interval.as_nanos()) {
-            let mode = world.get().unwrap_or_default();
+            let mode = caller.world.get().unwrap_or_default();
             if mode != UserMode::Gone {
                 requests.spawn(request(caller.clone(), mode));
             }
@@ -44,8 +58,25 @@ pub(crate) async fn offer(world: &Arc<World>, duration: Duration, max_rate: u32)
         }
         requests
     };
-    InFlight(join_all(world.callers().into_iter().map(generate)).await)
+    InFlight(join_all(callers.into_iter().map(generate)).await)
 }
+
+/// Starts one request beside the regular load.
+pub(crate) fn send_extra(caller: Caller) {
+    let world = caller.world.clone();
+    let extras = world.get::<Extras>().unwrap_or_default();
+    extras.0.lock().spawn(request(caller, UserMode::Attentive));
+    world.set(extras);
+}
+
+/// The requests that [`send_extra`] has started.
+pub(crate) fn take_extras(world: &World) -> InFlight {
+    let extras = world.get::<Extras>().unwrap_or_default();
+    InFlight(vec![std::mem::take(&mut *extras.0.lock())])
+}
+
+#[derive(Clone, Default)]
+struct Extras(Arc<Mutex<JoinSet<()>>>);
 
 #[must_use = "dropping the requests cancels them"]
 pub(crate) struct InFlight(Vec<JoinSet<()>>);

@@ -13,6 +13,7 @@ mod overload;
 mod paths;
 mod report;
 mod scenario;
+mod selection;
 mod tiers;
 mod work_record;
 mod workload;

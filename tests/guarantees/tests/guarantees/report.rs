@@ -3,15 +3,14 @@
 use std::panic;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::cells::Cell;
+use serde::{Deserialize, Serialize};
+
+use crate::cells::{Cell, select};
 use crate::checker::{self, Rule, Violation};
 use crate::history::History;
 use crate::known_failures::KnownFailure;
 use crate::scenario::Scenario;
 
-/// Runs are not deterministic, so a listed cell counts as passing only after this many seeds. An
-/// unexpected violation is never retried.
-const SEEDS_TO_PASS: u64 = 20;
 const WITNESSES_SHOWN: usize = 3;
 
 /// Set by any panic, because tokio would hide that of a background task.
@@ -38,20 +37,25 @@ impl Report {
         Self { known, problems: Vec::new() }
     }
 
-    /// Runs cells of one path and condition concurrently, in one cluster.
-    pub(crate) fn run_cells(&mut self, cells: &[Cell], first_seed: u64) {
-        let violated = self.run_once(cells, first_seed);
-        for &cell in cells {
-            for known in self.known.iter().filter(|known| known.is_expected_in(cell)) {
-                let expected = (cell.operation.name, known.rule);
-                let mut seeds = first_seed + 1..first_seed + SEEDS_TO_PASS;
-                if !violated.contains(&expected)
-                    && !seeds.any(|seed| self.run_once(&[cell], seed).contains(&expected))
-                {
-                    let KnownFailure { rule, fault, .. } = known;
-                    self.add(format!("{cell} passes {rule:?}; remove it from the entry: {fault}"));
-                }
-            }
+    /// Runs cells of one path and condition concurrently, in one cluster. Returns the rules that
+    /// they violate, including those of known failures.
+    pub(crate) fn run_cells(&mut self, cells: &[Cell], seed: u64) -> Vec<Rule> {
+        let scenario = Scenario::from_cells(cells, seed);
+        self.run(&scenario, &command(&format!("CELLS={scenario} SEED={seed}"), "nightly_cells"))
+    }
+
+    /// Checks that the product still has the fault.
+    pub(crate) fn run_witness(&mut self, known: &KnownFailure) {
+        let KnownFailure { fault, rules: [rule, ..], witness, .. } = known else {
+            panic!("the entry has no rule: {}", known.fault)
+        };
+        let mut cells = select(witness);
+        // As in a replay with `CELLS`.
+        cells.sort_by_key(|cell| cell.operation.name);
+        if !self.run_cells(&cells, 1).contains(rule) {
+            self.add(format!(
+                "{witness} passes {rule:?}; if it is fixed, remove the entry: {fault}"
+            ));
         }
     }
 
@@ -65,43 +69,57 @@ impl Report {
         assert!(headlines.is_empty(), "the output has the histories:\n{}", headlines.join("\n"));
     }
 
-    fn run_once(&mut self, cells: &[Cell], seed: u64) -> Vec<(&'static str, Rule)> {
-        let mut scenario = Scenario::from_cell(cells[0], seed);
-        scenario.operations = cells.iter().map(|cell| cell.operation).collect();
-        self.run(&scenario, &command(&format!("CELLS={scenario} SEED={seed}"), "nightly_cells"))
-    }
-
-    /// Returns the operation and the rule of each violation, including those of known failures.
-    fn run(&mut self, scenario: &Scenario, replay: &str) -> Vec<(&'static str, Rule)> {
+    fn run(&mut self, scenario: &Scenario, replay: &str) -> Vec<Rule> {
         println!("{scenario}, seed {}", scenario.seed);
-        let histories = panic::catch_unwind(|| scenario.run());
-        if HAS_PANICKED.swap(false, Ordering::Relaxed) || histories.is_err() {
+        let (findings, has_panicked) = replay::run(scenario.seed, || {
+            let findings = panic::catch_unwind(|| judge(scenario)).ok();
+            let has_panicked = findings.is_none() || HAS_PANICKED.swap(false, Ordering::Relaxed);
+            (findings.unwrap_or_default(), has_panicked)
+        });
+        if has_panicked {
             self.add(format!("{scenario} panics\n{replay}"));
         }
-        let mut violated = Vec::new();
-        for (operation, history) in scenario.operations.iter().zip(histories.unwrap_or_default()) {
-            for (rule, violation) in checker::check(&history) {
-                violated.push((operation.name, rule));
-                let headline =
-                    format!("{} violates {rule:?}: {}", operation.name, violation.summary);
-                let is_known = |cell| self.known.iter().any(|known| known.excuses(cell, rule));
-                if scenario.cells(operation).any(is_known) {
-                    println!("  known: {headline}");
-                } else {
-                    self.add(format!(
-                        "{scenario}: {headline}\n{}{replay}",
-                        excerpt(&history, &violation)
-                    ));
-                }
+        for Finding { operation, rule, summary, excerpt } in &findings {
+            let operation = scenario.operations[*operation];
+            let headline = format!("{} violates {rule:?}: {summary}", operation.name);
+            let is_known = |cell| self.known.iter().any(|known| known.excuses(cell, *rule));
+            // The operations of a cluster share its tasks and its heap.
+            let suspects =
+                if *rule == Rule::NoLeaks { &scenario.operations[..] } else { &[operation] };
+            if suspects.iter().flat_map(|it| scenario.cells(it)).any(is_known) {
+                println!("  known: {headline}");
+            } else {
+                self.add(format!("{scenario}: {headline}\n{excerpt}{replay}"));
             }
         }
-        violated
+        findings.iter().map(|finding| finding.rule).collect()
     }
 
     fn add(&mut self, problem: String) {
         println!("\nFAILED {problem}\n");
         self.problems.push(problem);
     }
+}
+
+/// A violation, in a form that can leave the process of its run.
+#[derive(Deserialize, Serialize)]
+struct Finding {
+    /// An index into the operations of the scenario.
+    operation: usize,
+    rule: Rule,
+    summary: String,
+    excerpt: String,
+}
+
+fn judge(scenario: &Scenario) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (operation, history) in scenario.run().iter().enumerate() {
+        for (rule, violation) in checker::check(history) {
+            let excerpt = excerpt(history, &violation);
+            findings.push(Finding { operation, rule, summary: violation.summary, excerpt });
+        }
+    }
+    findings
 }
 
 fn command(variables: &str, test: &str) -> String {
@@ -124,7 +142,6 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
-    use crate::cells::select;
     use crate::history::Outcome;
     use crate::operations::{OPERATIONS, Operation};
 
@@ -151,12 +168,12 @@ mod tests {
         test_support::isolate!();
         const FIXED: KnownFailure = KnownFailure {
             fault: "",
-            rule: Rule::AtMostOnce,
+            rules: &[Rule::AtMostOnce],
+            witness: SHORT_CELL,
             cells: &[SHORT_CELL],
-            sometimes: &[],
         };
         let mut report = Report::new(&[FIXED]);
-        report.run_cells(&[FIXED.witness()], 1);
+        report.run_witness(&FIXED);
         assert!(matches!(&*report.problems, [only] if only.contains("passes AtMostOnce")));
     }
 }

@@ -5,23 +5,24 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use nebula::testing::{self, Cluster, ms};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 use tokio::runtime::Handle;
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 
 use crate::cells::Cell;
-use crate::checker::{self, Rule};
+use crate::checker;
 use crate::conditions::{CONDITIONS, Condition, Subject};
-use crate::history::{FaultKind, History, PROVIDERS, ProviderId, TIMEOUT, Usage};
-use crate::load::{UserMode, offer};
+use crate::history::{FaultKind, History, PROPAGATION_TIME, PROVIDERS, ProviderId, TIMEOUT, Usage};
+use crate::load::{InFlight, LOW_RATE, UserMode, offer, offer_from, take_extras};
 use crate::operations::{OPERATIONS, Operation};
 use crate::paths::Path;
-use crate::workload::Workload;
+use crate::workload::{Caller, Workload};
 use crate::world::World;
 
 /// Counts for the whole process, so each test that runs scenarios starts with `isolate!()`.
@@ -29,13 +30,9 @@ use crate::world::World;
 static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Requests per second, to save CPU time, unless callers need samples to find a bad provider.
-const LOW_RATE: u32 = 8;
 /// The time for what must happen eventually. It exceeds the idle timeout of a connection, and the
 /// backoff of a job that has failed throughout a run.
 const EVENTUALLY: Duration = Duration::from_secs(70);
-/// The time for services and subscriptions to cross bridges after the membership has converged.
-const PROPAGATION_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub(crate) struct Scenario {
@@ -55,19 +52,23 @@ pub(crate) struct Step {
 }
 
 impl Scenario {
-    pub(crate) fn from_cell(Cell { operation, path, condition }: Cell, seed: u64) -> Self {
+    /// The cells must differ only in their operation.
+    pub(crate) fn from_cells(cells: &[Cell], seed: u64) -> Self {
+        let Cell { path, condition, .. } = cells[0];
+        let operations = cells.iter().map(|cell| cell.operation).collect();
         let steps = vec![Step { condition, delay: Duration::ZERO, victim: 0 }];
-        Self { seed, operations: vec![operation], path, steps, latency: ms(1) }
+        Self { seed, operations, path, steps, latency: ms(1) }
     }
 
     /// Up to three operations on one path, under up to three overlapping conditions.
     pub(crate) fn random(seed: u64) -> Self {
         let rng = &mut StdRng::seed_from_u64(seed);
         let cell = *Cell::applicable().choose(rng).unwrap();
-        let mut scenario = Self::from_cell(cell, seed);
+        let mut scenario = Self::from_cells(&[cell], seed);
         for condition in CONDITIONS.sample(rng, 3) {
             let is_new = scenario.steps.iter().all(|it| it.condition.subject != condition.subject);
-            if is_new && (Cell { condition, ..cell }).applies() {
+            let is_short = !condition.is_long() && !cell.condition.is_long();
+            if is_new && is_short && (Cell { condition, ..cell }).applies() {
                 let delay = ms(rng.random_range(0..5000));
                 let victim = rng.random_range(0..PROVIDERS);
                 scenario.steps.push(Step { condition, delay, victim });
@@ -89,11 +90,11 @@ impl Scenario {
         })
     }
 
-    /// Returns the history of each operation.
+    /// Returns the history of each operation. Within [`replay::run`], the seed determines them.
     pub(crate) fn run(&self) -> Vec<History> {
         let mut histories = testing::run(self.seed, async |it| self.record(it, &self.steps).await);
         // A control can only excuse failures, so it is not worth its time if there are none.
-        if histories.iter().flat_map(checker::check).any(|(rule, _)| rule == Rule::Isolation) {
+        if histories.iter().any(checker::needs_control) {
             let controls = testing::run(self.seed, async |it| self.record(it, &[]).await);
             for (history, control) in histories.iter_mut().zip(controls) {
                 history.control = Some(Box::new(control));
@@ -116,11 +117,6 @@ impl Scenario {
 
         self.load_under_faults(&world, steps).await;
         until_quiescent(&workloads, before_faults, |it| &mut it.growth_when_idle).await;
-        if workloads[0].history.lock().has_short_lived_callers {
-            // If a caller exits while it is unreachable, only the idle timeout ends its stream.
-            let is_idle = |id| world.provider(id).mesh().serving() == 0;
-            until(EVENTUALLY, || (0..PROVIDERS).all(is_idle)).await;
-        }
         world.stop().await;
         drop(world);
         until_quiescent(&workloads, before_start, |it| &mut it.growth_when_stopped).await;
@@ -129,20 +125,28 @@ impl Scenario {
 
     async fn load_under_faults(&self, world: &Arc<World>, steps: &[Step]) {
         let mut conditions = JoinSet::new();
+        let mut changes_of_nodes = Vec::new();
         for Step { condition, delay, victim } in steps.iter().cloned() {
             let world = world.clone();
-            conditions.spawn(async move {
+            let injection = conditions.spawn(async move {
                 sleep(delay).await;
                 (condition.inject)(world, victim).await;
             });
+            changes_of_nodes.extend((condition.subject == Subject::Nodes).then_some(injection));
         }
         // Avoidance is judged from 10 s after the last fault, and needs its full sample after that.
         let last_start = self.steps.iter().map(|step| step.delay).max().unwrap_or_default();
         let duration = self.steps.iter().map(|step| last_start + step.condition.duration).max();
-        let needs_samples =
-            self.steps.iter().any(|step| step.condition.subject == Subject::Handlers);
-        let max_rate = if needs_samples { u32::MAX } else { LOW_RATE };
-        offer(world, duration.unwrap_or_default(), max_rate).await.finish().await;
+        let rate = self.steps.iter().map(|step| step.condition.rate).fold(0.0, f64::max);
+        let mut load = vec![offer(world, duration.unwrap_or_default(), rate).await];
+        // A sequence of changes takes as long as the nodes need for it.
+        let planned_end = Instant::now();
+        while !changes_of_nodes.iter().all(AbortHandle::is_finished) {
+            assert!(planned_end.elapsed() < EVENTUALLY, "a change of the nodes never ends");
+            load.push(offer(world, SECOND, rate).await);
+        }
+        load.push(take_extras(world));
+        join_all(load.into_iter().map(InFlight::finish)).await;
         // An early repair would rescue the background work that went to a bad provider.
         until(TIMEOUT + SECOND, || is_idle(world)).await;
         conditions.shutdown().await;
@@ -155,12 +159,14 @@ impl Scenario {
         let (requests, ()) = tokio::join!(offer(world, SECOND, LOW_RATE), world.repair());
         requests.finish().await;
         let faults = world.workloads[0].history.lock().faults.clone();
-        if faults.iter().any(|it| !it.providers.is_empty() && it.kind != FaultKind::BadHandlers) {
+        if faults.iter().any(|it| !matches!(it.kind, FaultKind::BadHandlers | FaultKind::Neighbour))
+        {
             converge(world).await;
         }
         until(TIMEOUT, || !is_catching_up(world)).await;
         world.record(|history, now| history.recovered = Some(now));
         offer(world, SECOND, LOW_RATE).await.finish().await;
+        until_balanced(world).await;
         sleep(ms(200)).await;
         until(TIMEOUT + SECOND, || is_idle(world)).await;
     }
@@ -178,7 +184,7 @@ impl fmt::Display for Scenario {
 fn is_idle(world: &World) -> bool {
     world.workloads.iter().all(|workload| {
         let history = workload.history.lock();
-        history.requests.iter().flat_map(|it| &it.executions).all(|it| it.ended.is_some())
+        history.executions().all(|it| it.ended.is_some())
     })
 }
 
@@ -194,6 +200,20 @@ fn is_catching_up(world: &World) -> bool {
     })
 }
 
+/// Continues the load of each operation that still avoids a repaired provider.
+async fn until_balanced(world: &Arc<World>) {
+    let started = Instant::now();
+    while started.elapsed() < EVENTUALLY {
+        let is_uneven =
+            |it: &Caller| checker::shunned_provider(&it.workload.history.lock()).is_some();
+        let uneven = Vec::from_iter(world.callers().into_iter().filter(is_uneven));
+        if uneven.is_empty() {
+            break;
+        }
+        offer_from(uneven, SECOND, LOW_RATE).await.finish().await;
+    }
+}
+
 /// Waits until the membership has been correct for the propagation time.
 async fn converge(world: &World) {
     let mut since = Instant::now();
@@ -204,7 +224,11 @@ async fn converge(world: &World) {
         since.elapsed() >= PROPAGATION_TIME
     };
     until(EVENTUALLY, is_stable).await;
-    assert!(world.has_converged(), "the membership has not converged in {EVENTUALLY:?}");
+    if !world.has_converged() {
+        let listed =
+            Vec::from_iter(world.origin().nodes().connected().map(|it| it.name().to_owned()));
+        world.record(|history, _| history.diverged = Some(listed.join(", ")));
+    }
 }
 
 /// Records the growth since `baseline`, until no rule waits for anything.

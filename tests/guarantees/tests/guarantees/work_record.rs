@@ -8,10 +8,10 @@ use test_support::isolate;
 use tokio::time::sleep;
 
 use crate::access::start_operations;
-use crate::history::{PROVIDERS, Targets};
+use crate::history::{PROVIDERS, Targets, WORK_TIME};
 use crate::load::offer;
 use crate::paths::{PATHS, Path};
-use crate::workload::{Behaviour, WORK_TIME};
+use crate::workload::Behaviour;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -20,7 +20,7 @@ const SECOND: Duration = Duration::from_secs(1);
 fn each_success_and_error_is_recorded_once_on_every_path() {
     isolate!();
     for path in PATHS {
-        testing::run(1, async |cluster| check_path(cluster, path).await);
+        replay::run(1, || testing::run(1, async |cluster| check_path(cluster, path).await));
     }
 }
 
@@ -31,7 +31,7 @@ async fn check_path(cluster: Cluster, path: &'static Path) {
     sleep(5 * SECOND).await;
     for behaviour in [Behaviour::Healthy, Behaviour::Errors] {
         world.behaviours.iter().for_each(|it| it.send_modify(|it| *it = behaviour));
-        offer(&world, SECOND, 3).await.finish().await;
+        offer(&world, SECOND, 3.0).await.finish().await;
         sleep(SECOND).await;
     }
     // The retries of jobs must not finish while the record's window closes.

@@ -12,12 +12,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::history::{
-    Execution, Failure, History, Outcome, Process, ProviderId, Receipt, RequestId, Time,
+    Execution, Failure, History, Outcome, Process, ProviderId, Receipt, Request, RequestId, Tenure,
+    Time, WORK_TIME,
 };
 use crate::operations::Operation;
-use crate::world::World;
+use crate::world::{Build, World};
 
-pub(crate) const WORK_TIME: Duration = Duration::from_millis(100);
+/// The provider that has the item of [`Ticket::RareItem`].
+const RARE_ITEM_HOLDER: ProviderId = 2;
 const SLOW_WORK_TIME: Duration = Duration::from_secs(2);
 
 /// An operation in one run.
@@ -30,12 +32,21 @@ pub(crate) struct Workload {
 
 impl Workload {
     pub(crate) fn new(operation: &'static Operation) -> Arc<Self> {
-        let history = Mutex::new(History { contract: operation.contract, ..History::default() });
+        let history = Mutex::new(History::new(operation.contract));
         Arc::new(Self { operation, history, began: Instant::now(), hot_row: Default::default() })
     }
 
     pub(crate) fn now(&self) -> Time {
         self.began.elapsed()
+    }
+
+    /// Reads or changes the record of the ticket's request, unless the ticket is a neighbour's.
+    pub(crate) fn request<T>(
+        &self,
+        ticket: Ticket,
+        access: impl FnOnce(&mut Request) -> T,
+    ) -> Option<T> {
+        Some(access(&mut self.history.lock().requests[ticket.request()?]))
     }
 }
 
@@ -47,6 +58,8 @@ pub(crate) enum Ticket {
     Neighbour,
     /// A neighbour's request that needs a lock which all providers share.
     HotRow,
+    /// A neighbour's request for an item that one provider has.
+    RareItem,
 }
 
 impl Ticket {
@@ -67,6 +80,14 @@ impl Caller {
     /// Each operation has its own service, so that it learns about bad providers by itself.
     pub(crate) fn service(&self) -> String {
         format!("{}{}", self.workload.operation.name, self.world.path.service_suffix)
+    }
+
+    /// Puts the item of this request on one provider, and returns that provider.
+    pub(crate) fn place_item(&self, ticket: Ticket) -> ProviderId {
+        let inventory = self.world.inventory();
+        let holder = inventory[ticket.request().unwrap_or(0) % inventory.len()];
+        self.workload.request(ticket, |request| request.holder = Some(holder));
+        holder
     }
 
     /// Makes a request over the path of the run.
@@ -95,9 +116,11 @@ pub(crate) enum Behaviour {
 #[derive(Clone)]
 pub(crate) struct Provider {
     pub(crate) id: ProviderId,
+    pub(crate) build: Build,
     pub(crate) started: Time,
     pub(crate) workload: Arc<Workload>,
     pub(crate) behaviour: watch::Receiver<Behaviour>,
+    pub(crate) is_holding: watch::Receiver<bool>,
 }
 
 impl Provider {
@@ -110,15 +133,38 @@ impl Provider {
         let started = self.workload.now();
         let position = ticket.request().map(|request| {
             let executions = &mut self.workload.history.lock().requests[request].executions;
-            executions.push(Execution {
-                provider: self.id,
-                started,
-                ended: None,
-                is_complete: false,
-            });
+            executions.push(Execution { provider: self.id, started, ..Execution::default() });
             (request, executions.len() - 1)
         });
         RunningHandler { provider: self.clone(), ticket, position, is_complete: false }
+    }
+
+    /// Like [`begin`](Self::begin), for a handler that has a deadline.
+    pub(crate) fn begin_call(&self, ticket: Ticket, cx: &Context) -> RunningHandler {
+        let handler = self.begin(ticket);
+        let deadline = self.workload.now() + cx.remaining();
+        handler.record(|execution| execution.deadline = Some(deadline));
+        handler
+    }
+
+    pub(crate) fn has_item(&self, ticket: Ticket) -> bool {
+        let holder = self.workload.request(ticket, |request| request.holder).flatten();
+        let holder = holder.or((ticket == Ticket::RareItem).then_some(RARE_ITEM_HOLDER));
+        holder.is_none_or(|holder| holder == self.id)
+    }
+
+    /// Records in this list that the provider has an actor or a lock, until the guard is dropped.
+    pub(crate) fn begin_tenure(
+        &self,
+        list: fn(&mut History) -> &mut Vec<Tenure>,
+        name: String,
+        fencing_token: Option<u64>,
+    ) -> TenureGuard {
+        let started = self.workload.now();
+        let mut history = self.workload.history.lock();
+        let tenures = list(&mut history);
+        tenures.push(Tenure { name, provider: self.id, started, ended: None, fencing_token });
+        TenureGuard { workload: self.workload.clone(), list, index: tenures.len() - 1 }
     }
 
     /// Fails, panics or waits, if the provider is bad.
@@ -136,6 +182,19 @@ impl Provider {
     }
 }
 
+pub(crate) struct TenureGuard {
+    workload: Arc<Workload>,
+    list: fn(&mut History) -> &mut Vec<Tenure>,
+    pub(crate) index: usize,
+}
+
+impl Drop for TenureGuard {
+    fn drop(&mut self) {
+        (self.list)(&mut self.workload.history.lock())[self.index].ended =
+            Some(self.workload.now());
+    }
+}
+
 /// Records the end of a handler when it is dropped.
 pub(crate) struct RunningHandler {
     provider: Provider,
@@ -146,25 +205,46 @@ pub(crate) struct RunningHandler {
 }
 
 impl RunningHandler {
-    pub(crate) async fn work(mut self) -> Result<Receipt, String> {
+    /// Does the work of an ordinary handler.
+    pub(crate) async fn work(self) -> Result<Receipt, String> {
+        self.work_for(WORK_TIME).await
+    }
+
+    pub(crate) async fn work_for(mut self, time: Duration) -> Result<Receipt, String> {
+        self.step(time).await?;
+        Ok(self.complete())
+    }
+
+    /// Does a part of the work.
+    pub(crate) async fn step(&mut self, time: Duration) -> Result<(), String> {
         self.provider.misbehave().await?;
+        drop(self.provider.is_holding.wait_for(|is_holding| !is_holding).await);
         let row = &self.provider.workload.hot_row;
         let lock = if self.ticket == Ticket::HotRow { Some(row.lock().await) } else { None };
         // The neighbour's stored jobs outlive it, and must not continue the fault after its repair.
         let _lock = lock.filter(|_| self.provider.workload.history.lock().repaired.is_none());
-        sleep(WORK_TIME).await;
+        sleep(time).await;
+        Ok(())
+    }
+
+    pub(crate) fn complete(mut self) -> Receipt {
         self.is_complete = true;
-        Ok(Receipt { request: self.ticket.request(), provider: self.provider.id })
+        Receipt { request: self.ticket.request(), provider: self.provider.id }
+    }
+
+    pub(crate) fn record(&self, change: impl FnOnce(&mut Execution)) {
+        if let Some((request, index)) = self.position {
+            change(&mut self.provider.workload.history.lock().requests[request].executions[index]);
+        }
     }
 }
 
 impl Drop for RunningHandler {
     fn drop(&mut self) {
-        let Some((request, index)) = self.position else { return };
-        let workload = &self.provider.workload;
-        let execution = &mut workload.history.lock().requests[request].executions[index];
-        execution.ended = Some(workload.now());
-        execution.is_complete = self.is_complete;
+        self.record(|execution| {
+            execution.ended = Some(self.provider.workload.now());
+            execution.is_complete = self.is_complete;
+        });
     }
 }
 
@@ -175,6 +255,10 @@ impl Outcome {
 
     pub(crate) fn replied(receipt: Receipt) -> Self {
         Self { receipts: vec![receipt], ..Self::ok() }
+    }
+
+    pub(crate) fn absent() -> Self {
+        Self { is_absent: true, ..Self::ok() }
     }
 
     pub(crate) fn failed(executed: Option<bool>, error: impl Display) -> Self {

@@ -43,11 +43,11 @@ fn node_without_grants_achieves_nothing_on_any_path() {
     isolate!();
     for path in PATHS {
         let path = Box::leak(Box::new(Path { needs_certificates: true, ..*path }));
-        testing::run(1, async |cluster| check_path(cluster, path).await);
+        replay::run(1, || testing::run(1, async |cluster| check_path(cluster, path).await));
     }
 }
 
-/// Starts the wanted operations of the path, except the one that never leaves its process.
+/// Starts the wanted operations of the path, except variants and the one that never leaves its process.
 pub(crate) async fn start_operations(
     cluster: Cluster,
     path: &'static Path,
@@ -56,7 +56,9 @@ pub(crate) async fn start_operations(
     cluster.everywhere().delay(ms(1));
     let applies = |operation: &&Operation| {
         let cells = format!("{}/{}/*", operation.name, path.name);
-        operation.name != "private" && Cell::applicable().iter().any(|it| it.matches(&cells))
+        !operation.is_variant
+            && operation.name != "private"
+            && Cell::applicable().iter().any(|it| it.matches(&cells))
     };
     let workloads =
         Vec::from_iter(OPERATIONS.iter().filter(is_wanted).filter(applies).map(Workload::new));
@@ -96,6 +98,18 @@ async fn check_path(cluster: Cluster, path: &'static Path) {
         assert!(caller.is_some() || effects.claimed == 0, "a denial looks like work: {effects:?}");
     }
 
+    // An intermediary that lets a call pass does not excuse the provider from its own check.
+    let careless_hubs = |realm: &str, node: &str| match provider_id(node) {
+        Some(_) => policy("'allow @p*', 'allow @hub-*'"),
+        None => grant_all(realm, node),
+    };
+    if path.name.ends_with("_leaf") {
+        for effects in run_phase(&world, careless_hubs).await.iter().filter(|it| it.is_call) {
+            assert!(effects.providers.is_empty(), "a provider relied on its hub: {effects:?}");
+            assert!(effects.claimed == 0, "a denial looks like work: {effects:?}");
+        }
+    }
+
     for effects in run_phase(&world, |_, _| policy("")).await {
         assert!(effects.providers.is_empty(), "work was done without any grant: {effects:?}");
     }
@@ -111,6 +125,8 @@ async fn check_path(cluster: Cluster, path: &'static Path) {
 #[derive(Debug)]
 struct Effects {
     _cell: String,
+    /// Whether the providers see the caller. They get the events of a leaf from its hub.
+    is_call: bool,
     /// The providers that ran a handler, or that exchanged an event with the caller.
     providers: Vec<ProviderId>,
     /// The calls whose result does not say that they did not run.
@@ -125,7 +141,7 @@ async fn run_phase(
     world.set_policy(policy);
     sleep(RELOAD_TIME).await;
     let firsts = Vec::from_iter(world.workloads.iter().map(|it| it.history.lock().requests.len()));
-    offer(world, Duration::from_secs(2), 5).await.finish().await;
+    offer(world, Duration::from_secs(2), 5.0).await.finish().await;
     sleep(Duration::from_secs(1)).await;
     let effects = |(workload, first): (&Arc<Workload>, usize)| {
         let history = workload.history.lock();
@@ -136,6 +152,8 @@ async fn run_phase(
         let claimed = outcomes().filter(|it| !says_not_run(it)).count();
         Effects {
             _cell: format!("{}/{}", workload.operation.name, world.path.name),
+            is_call: history.contract.cancels_handlers
+                && history.contract.targets != Targets::Subscribers,
             providers: requests.iter().flat_map(|it| involved_providers(&history, it)).collect(),
             claimed: if history.contract.completion == Completion::Replied { claimed } else { 0 },
             errors: failures().map(|it| it.message.clone()).take(2).collect(),

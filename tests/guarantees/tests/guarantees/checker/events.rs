@@ -2,20 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::timeline::{has_exited, suffers};
 use super::{Verdict, Violation};
-use crate::history::{FaultKind, History, Process, Publication};
+use crate::history::{FaultKind, Gap, History, Publication};
 
 /// A subscriber gets each event that is published after it has subscribed, or a notice of its loss.
-/// Only the last events before the publisher crashes or the subscriber exits may vanish.
+/// Only the last events may vanish: before the subscriber exits, or the publisher crashes, or it
+/// exits while it has the only copy and cannot reach the subscriber.
 pub(super) fn no_silent_loss(history: &History) -> Verdict {
+    let is_stranded =
+        !history.setting.has_event_log && history.faults.iter().any(|it| it.kind.disconnects());
     for subscription in &history.subscriptions {
         let subscriber = subscription.subscriber;
         let received = BTreeSet::from_iter(subscription.received.iter().map(|(_, id)| *id));
         let mut heard_later = BTreeSet::new();
         let mut lost = Vec::new();
         for Publication { request, publisher, at } in history.publications.iter().rev() {
-            let is_cut_short =
-                suffers(history, *publisher, FaultKind::Crash) || has_exited(history, subscriber);
+            let is_cut_short = has_exited(history, subscriber)
+                || suffers(history, *publisher, FaultKind::Crash)
+                || (is_stranded && has_exited(history, *publisher));
             if received.contains(request) {
                 heard_later.insert(publisher);
             } else if *at > subscription.started
@@ -24,12 +29,46 @@ pub(super) fn no_silent_loss(history: &History) -> Verdict {
                 lost.push(*request);
             }
         }
-        if lost.len() as u64 > subscription.missed {
+        let missed = reported(&subscription.gaps);
+        if lost.len() as u64 > missed {
             lost.reverse();
-            let missed = subscription.missed;
             let summary =
                 format!("{subscriber:?} lost {} events, with notice of {missed}", lost.len());
             return Err(Violation { summary, witnesses: lost });
+        }
+    }
+    Ok(())
+}
+
+/// The notice of a loss stands between the events of that publisher which surround the loss, so
+/// that a subscriber can reload its data before it applies a later event.
+pub(super) fn missed_in_place(history: &History) -> Verdict {
+    // A notice that is absent, or events out of order, have no right place.
+    if no_silent_loss(history).and(event_order(history)).is_err() {
+        return Ok(());
+    }
+    for subscription in &history.subscriptions {
+        // Of each publisher: the position after its last received event, and its losses since.
+        let mut open = BTreeMap::<_, (usize, Vec<_>)>::new();
+        for publication in history.publications.iter().filter(|it| it.at > subscription.started) {
+            let (from, lost) = open.entry(publication.publisher).or_default();
+            let mut received = subscription.received.iter();
+            let Some(position) = received.position(|(_, id)| *id == publication.request) else {
+                lost.push(publication.request);
+                continue;
+            };
+            let between = |gap: &&Gap| (*from..=position).contains(&gap.position);
+            let missed = reported(subscription.gaps.iter().filter(between));
+            if lost.len() as u64 > missed {
+                let summary = format!(
+                    "{:?} got an event after a gap of {}, with notice of {missed} in that place",
+                    subscription.subscriber,
+                    lost.len()
+                );
+                return Err(Violation { summary, witnesses: lost.clone() });
+            }
+            *from = position + 1;
+            lost.clear();
         }
     }
     Ok(())
@@ -54,12 +93,7 @@ pub(super) fn event_order(history: &History) -> Verdict {
     Ok(())
 }
 
-pub(super) fn has_exited(history: &History, process: Process) -> bool {
-    suffers(history, process, FaultKind::Crash) || suffers(history, process, FaultKind::Shutdown)
-}
-
-fn suffers(history: &History, process: Process, kind: FaultKind) -> bool {
-    let mut faults = history.faults.iter().filter(|it| it.kind == kind && it.at > process.started);
-    faults
-        .any(|it| process.provider.map_or(it.providers.is_empty(), |id| it.providers.contains(&id)))
+/// The number of events that these notices report.
+fn reported<'a>(gaps: impl IntoIterator<Item = &'a Gap>) -> u64 {
+    gaps.into_iter().fold(0, |sum, gap| sum.saturating_add(gap.count))
 }

@@ -2,30 +2,51 @@
 //! and knows no operation, path or condition by name.
 
 mod availability;
+mod coverage;
 mod events;
+mod exclusion;
+mod multicast;
 mod resources;
 mod results;
+mod routing;
 mod tests;
+mod timeline;
 
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::availability::shunned_provider;
 use crate::history::{History, Request, RequestId};
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) enum Rule {
     OkMeansDone,
     StoredWorkRuns,
     ExecutedIsTrue,
     AtMostOnce,
     Deadlines,
+    HandlerDeadline,
+    BrokenInputAborts,
+    NoFalseAbsence,
     MajoritiesIntersect,
     AllMeansAll,
+    CompleteMeansAll,
     NoSilentLoss,
+    MissedInPlace,
     EventOrder,
+    OneActorPerKey,
+    ActorOrder,
+    LockIsExclusive,
     Availability,
     Failover,
     Avoidance,
-    GracefulShutdown,
+    GracefulChange,
     Isolation,
+    Convergence,
+    Recovery,
+    FairShare,
+    CanaryShare,
     NoLeaks,
+    FaultHits,
 }
 
 type Verdict = Result<(), Violation>;
@@ -37,16 +58,29 @@ const RULES: &[(Rule, Check)] = &[
     (Rule::ExecutedIsTrue, results::executed_is_true),
     (Rule::AtMostOnce, results::at_most_once),
     (Rule::Deadlines, results::deadlines),
-    (Rule::MajoritiesIntersect, results::majorities_intersect),
-    (Rule::AllMeansAll, results::all_means_all),
+    (Rule::HandlerDeadline, results::handler_deadline),
+    (Rule::BrokenInputAborts, results::broken_input_aborts),
+    (Rule::NoFalseAbsence, results::no_false_absence),
+    (Rule::MajoritiesIntersect, multicast::majorities_intersect),
+    (Rule::AllMeansAll, multicast::all_means_all),
+    (Rule::CompleteMeansAll, multicast::complete_means_all),
     (Rule::NoSilentLoss, events::no_silent_loss),
+    (Rule::MissedInPlace, events::missed_in_place),
     (Rule::EventOrder, events::event_order),
+    (Rule::OneActorPerKey, exclusion::one_actor_per_key),
+    (Rule::ActorOrder, exclusion::actor_order),
+    (Rule::LockIsExclusive, exclusion::lock_is_exclusive),
     (Rule::Availability, availability::availability),
     (Rule::Failover, availability::failover),
     (Rule::Avoidance, availability::avoidance),
-    (Rule::GracefulShutdown, availability::graceful_shutdown),
+    (Rule::GracefulChange, availability::graceful_change),
     (Rule::Isolation, availability::isolation),
+    (Rule::Convergence, availability::convergence),
+    (Rule::Recovery, availability::recovery),
+    (Rule::FairShare, routing::fair_share),
+    (Rule::CanaryShare, routing::canary_share),
     (Rule::NoLeaks, resources::no_leaks),
+    (Rule::FaultHits, coverage::fault_hits),
 ];
 
 #[derive(Debug)]
@@ -59,6 +93,11 @@ pub(crate) struct Violation {
 /// Returns the rules that the history violates.
 pub(crate) fn check(history: &History) -> Vec<(Rule, Violation)> {
     RULES.iter().filter_map(|(rule, check)| Some((*rule, check(history).err()?))).collect()
+}
+
+/// Whether a rule is violated that the same run without faults could excuse.
+pub(crate) fn needs_control(history: &History) -> bool {
+    [availability::isolation, availability::recovery].iter().any(|check| check(history).is_err())
 }
 
 /// Whether the rules hold that only say what must happen eventually.

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::multicast::entries;
+use super::timeline::{faults, healthy_providers, members};
 use super::{Verdict, forbid};
 use crate::history::{
-    Completion, Execution, Failure, FaultKind, History, Outcome, PROVIDERS, ProviderId, Request,
-    TIMEOUT, Targets,
+    Completion, Execution, Failure, History, ProviderId, Request, TIMEOUT, Targets,
 };
 
 /// Allows for the hops of the longest path, and for the items of a stream, which restart its
@@ -25,6 +26,7 @@ pub(super) fn ok_means_done(history: &History) -> Verdict {
         let is_whole = match contract.completion {
             // Each entry has its own result.
             _ if contract.targets == Targets::All => true,
+            _ if outcome.is_absent => true,
             Completion::Replied => !outcome.receipts.is_empty() && outcome.items == contract.items,
             Completion::Acknowledged => !done.is_empty(),
             Completion::Queued | Completion::Stored => true,
@@ -39,7 +41,7 @@ pub(super) fn ok_means_done(history: &History) -> Verdict {
 pub(super) fn stored_work_runs(history: &History) -> Verdict {
     forbid(history, "were stored, but never completed", |request| {
         history.contract.completion == Completion::Stored
-            && success(request).is_some()
+            && request.success().is_some()
             && !request.executions.iter().any(|it| it.is_complete)
     })
 }
@@ -61,7 +63,7 @@ pub(super) fn executed_is_true(history: &History) -> Verdict {
 pub(super) fn at_most_once(history: &History) -> Verdict {
     forbid(history, "ran twice", |request| {
         if history.contract.is_multicast() {
-            (0..PROVIDERS).any(|provider| runs(request, provider) > 1)
+            request.executions.iter().any(|it| runs(request, it.provider) > 1)
         } else {
             !history.contract.is_idempotent && request.executions.len() > 1
         }
@@ -76,15 +78,17 @@ pub(super) fn deadlines(history: &History) -> Verdict {
     forbid(history, "outlasted their deadline", |request| {
         // A stream's timeout restarts when it opens. From then on, only the caller enforces it.
         let is_stream = !history.contract.items.is_empty();
+        let sent = request.started + request.startup;
         let opened = request.executions.last().map(|it| it.started);
-        let opened = opened.filter(|at| is_stream && !is_late(request.started, Some(*at)));
+        let opened = opened.filter(|at| is_stream && !is_late(sent, Some(*at)));
         let is_caller_late =
-            is_late(opened.unwrap_or(request.started), request.returned.as_ref().map(|it| it.0));
+            is_late(opened.unwrap_or(sent), request.returned.as_ref().map(|it| it.0));
         let misses_cancellation = |handler: &Execution| {
-            let mut partitions = history.faults.iter().filter(|it| it.kind == FaultKind::Partition);
+            let mut partitions = history.faults.iter().filter(|it| it.kind.disconnects());
             is_stream
                 && handler.ended.is_some()
-                && partitions.any(|it| it.providers.contains(&handler.provider))
+                && partitions
+                    .any(|it| it.providers.is_empty() || it.providers.contains(&handler.provider))
         };
         let is_handler_late = history.contract.cancels_handlers
             && (request.executions.iter())
@@ -94,34 +98,44 @@ pub(super) fn deadlines(history: &History) -> Verdict {
     })
 }
 
-/// A majority has more than half of all providers, so that it intersects every other majority.
-pub(super) fn majorities_intersect(history: &History) -> Verdict {
-    forbid(history, "took a minority for a majority", |request| {
-        history.contract.targets == Targets::Majority
-            && success(request).is_some_and(|outcome| 2 * repliers(outcome).len() <= PROVIDERS)
+/// A handler's deadline is no later than its caller's, however many hops lie between them.
+pub(super) fn handler_deadline(history: &History) -> Verdict {
+    forbid(history, "gave a handler more time than they had", |request| {
+        // Each attempt of stored work has its own timeout. A request carries its remaining time,
+        // from which no node can subtract how long it was stuck in the network.
+        let is_restarted = history.contract.completion == Completion::Stored
+            || faults(history, request).any(|fault| fault.kind.disconnects());
+        !request.is_neglected
+            && request.executions.iter().any(|handler| {
+                let began =
+                    if is_restarted { handler.started } else { request.started + request.startup };
+                handler.deadline.is_some_and(|at| at > began + TIMEOUT + DEADLINE_MARGIN)
+            })
     })
 }
 
-/// The result of a call to all providers accounts for each declared provider once.
-pub(super) fn all_means_all(history: &History) -> Verdict {
-    forbid(history, "omitted or repeated a provider in their result", |request| {
-        history.contract.targets == Targets::All
-            && success(request)
-                .is_some_and(|outcome| (0..PROVIDERS).any(|id| entries(outcome, id) != 1))
+/// A handler never takes an input stream whose source has failed for a whole one.
+pub(super) fn broken_input_aborts(history: &History) -> Verdict {
+    forbid(history, "were completed with a part of their input", |request| {
+        request.has_broken_input && request.executions.iter().any(|it| it.is_complete)
     })
 }
 
-fn success(request: &Request) -> Option<&Outcome> {
-    request.returned.as_ref().map(|(_, outcome)| outcome).filter(|it| it.error.is_none())
-}
-
-fn repliers(outcome: &Outcome) -> BTreeSet<ProviderId> {
-    outcome.receipts.iter().map(|receipt| receipt.provider).collect()
-}
-
-fn entries(outcome: &Outcome, provider: ProviderId) -> usize {
-    let failed = outcome.failures.iter().map(|(id, _)| *id);
-    outcome.receipts.iter().map(|it| it.provider).chain(failed).filter(|id| *id == provider).count()
+/// "Not found" is never the result for an item that a member has.
+pub(super) fn no_false_absence(history: &History) -> Verdict {
+    forbid(history, "denied that an item exists", |request| {
+        let holders = if !history.contract.ignores_lost_holders {
+            members(history, request)
+        } else if faults(history, request)
+            .any(|it| it.providers.is_empty() && it.kind.disconnects())
+        {
+            BTreeSet::new()
+        } else {
+            healthy_providers(history, request)
+        };
+        request.success().is_some_and(|outcome| outcome.is_absent)
+            && request.holder.is_some_and(|holder| holders.contains(&holder))
+    })
 }
 
 fn runs(request: &Request, provider: ProviderId) -> usize {

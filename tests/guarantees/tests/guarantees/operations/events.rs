@@ -9,8 +9,10 @@ use nebula::pubsub::{Event, PublishError};
 use serde::{Deserialize, Serialize};
 
 use super::Operation;
-use crate::history::{Completion, Contract, Outcome, Process, Publication, Subscription, Targets};
-use crate::workload::{Caller, Provider, Ticket, WORK_TIME, Workload};
+use crate::history::{
+    Completion, Contract, Gap, Outcome, Process, Publication, Subscription, Targets, WORK_TIME,
+};
+use crate::workload::{Caller, Provider, Ticket, Workload};
 
 /// The event key that the user subscribes to.
 pub(crate) const USER_KEY: &str = "user";
@@ -22,7 +24,7 @@ const CONTRACT: Contract =
 
 /// The caller publishes, and each provider subscribes.
 pub(super) const EVENT: Operation = Operation {
-    contract: CONTRACT,
+    contract: Contract { has_handlers: false, ..CONTRACT },
     rate: 4,
     serve: |node, provider| subscribe_to_notices(node, provider).boxed(),
     ..Operation::new("event", |it, ticket| publish_notice(it, ticket).boxed())
@@ -73,7 +75,9 @@ impl Inbox {
         let subscription = &mut self.workload.history.lock().subscriptions[self.index];
         match item.map(|ticket| ticket.request().expect("only the user's key is subscribed")) {
             Ok(request) => subscription.received.push((self.workload.now(), request)),
-            Err(count) => subscription.missed = subscription.missed.saturating_add(count),
+            Err(count) => {
+                subscription.gaps.push(Gap { position: subscription.received.len(), count })
+            }
         }
     }
 }

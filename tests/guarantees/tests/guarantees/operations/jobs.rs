@@ -5,7 +5,7 @@ use nebula_jobs::Jobs;
 use nebula_jobs::testing::MemoryStore;
 
 use super::Operation;
-use super::calls::client;
+use super::service::client;
 use crate::history::{Completion, Contract, Outcome, TIMEOUT};
 use crate::workload::{Caller, Ticket};
 

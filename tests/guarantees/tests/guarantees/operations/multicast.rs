@@ -1,18 +1,42 @@
 //! Calls to many providers, and to replica sets.
 
+use std::fmt::Display;
+
 use futures_util::FutureExt as _;
 use nebula::prelude::*;
 
 use super::Operation;
-use super::calls::{LeafWorkClient, client, with_client};
-use crate::history::{Contract, Failure, Outcome, PROVIDERS, Receipt, Targets};
+use super::service::{client, with_client};
+use crate::history::{Contract, Failure, Outcome, PROVIDERS, Receipt, TIMEOUT, Targets, WORK_TIME};
 use crate::workload::{Caller, Ticket};
 use crate::world::provider_id;
 
 pub(super) const ALL: Operation = Operation {
     contract: Contract { targets: Targets::All, ..Contract::CALL },
     rate: 4,
+    prepare: |caller| note_missing_inventory(caller).boxed(),
     ..Operation::new("all", |it, ticket| all(it, ticket).boxed())
+};
+
+/// Calls a few providers at a time. In every fourth request, the caller rejects one reply.
+pub(super) const ROLLING: Operation = Operation {
+    contract: Contract { latency: WORK_TIME.saturating_mul(2), ..ALL.contract },
+    rate: 4,
+    prepare: ALL.prepare,
+    ..Operation::variant("rolling", |it, ticket| rolling(it, ticket).boxed())
+};
+
+/// One provider has the item, and the others rightly answer with an error.
+pub(super) const SEARCH: Operation = Operation {
+    contract: FIRST.contract,
+    rate: 4,
+    ..Operation::variant("search", |it, ticket| search(it, ticket).boxed())
+};
+
+pub(super) const AMONG_ALL: Operation = Operation {
+    contract: ALL.contract,
+    rate: 4,
+    ..Operation::new("among_all", |it, ticket| among_all(it, ticket).boxed())
 };
 
 pub(super) const FIRST: Operation = Operation {
@@ -29,7 +53,7 @@ pub(super) const QUORUM: Operation = Operation {
 
 /// A unicast call that fails over along a replica set, also after an error of the method.
 pub(super) const AMONG: Operation = Operation {
-    contract: Contract { is_idempotent: true, ..Contract::CALL },
+    contract: Contract { targets: Targets::Listed, is_idempotent: true, ..Contract::CALL },
     ..Operation::new("among", |it, ticket| among(it, ticket).boxed())
 };
 
@@ -41,14 +65,17 @@ pub(super) const AMONG_QUORUM: Operation = Operation {
 };
 
 /// All providers, in an order that depends on the request.
-fn replicas(ticket: Ticket) -> [String; PROVIDERS] {
-    std::array::from_fn(|at| format!("p{}", (ticket.request().unwrap_or(0) + at) % PROVIDERS))
+fn replicas(caller: &Caller, ticket: Ticket) -> Vec<String> {
+    let mut names = Vec::from_iter(caller.world.inventory().iter().map(|id| format!("p{id}")));
+    let first = ticket.request().unwrap_or(0) % names.len();
+    names.rotate_left(first);
+    names
 }
 
 async fn among(caller: Caller, ticket: Ticket) -> Outcome {
     with_client!(caller, |it| it
         .read(ticket)
-        .among(replicas(ticket))
+        .among(replicas(&caller, ticket))
         .failover_if(Result::is_err)
         .await)
     .map_or_else(Outcome::from, Outcome::replied)
@@ -57,43 +84,71 @@ async fn among(caller: Caller, ticket: Ticket) -> Outcome {
 async fn among_quorum(caller: Caller, ticket: Ticket) -> Outcome {
     from_votes(&with_client!(caller, |it| it
         .read(ticket)
-        .among(replicas(ticket))
+        .among(replicas(&caller, ticket))
         .quorum(majority())
         .hedge()
         .await))
 }
 
+/// Only an inventory declares devices.
+async fn note_missing_inventory(caller: Caller) {
+    let omits = caller.world.path.has_leaf_providers;
+    caller.workload.history.lock().setting.omits_offline_providers = omits;
+}
+
 async fn all(caller: Caller, ticket: Ticket) -> Outcome {
-    let replies = if caller.world.path.has_leaf_providers {
-        // Only an inventory declares devices.
-        let client = LeafWorkClient::named(&caller.node, &caller.service()).unwrap();
-        client.write(ticket).among(replicas(ticket)).all().await
-    } else {
-        client(&caller).write(ticket).all().await
-    };
-    match replies {
-        // With `among`, the missing nodes also have entries.
-        Ok(replies) if caller.world.path.has_leaf_providers => {
-            with_entries(Outcome::ok(), &replies)
-        }
-        Ok(replies) => {
-            let missing = replies.missing().iter().map(|name| {
-                let provider = provider_id(name).expect("only providers can be missing");
-                (provider, Failure { executed: Some(false), message: "missing".into() })
-            });
-            with_entries(Outcome { failures: missing.collect(), ..Outcome::ok() }, &replies)
-        }
-        Err(error) => Outcome::failed(Some(false), error),
+    with_client!(caller, |it| it.write(ticket).all().await).map_or_else(not_sent, from_replies)
+}
+
+async fn among_all(caller: Caller, ticket: Ticket) -> Outcome {
+    with_client!(caller, |it| it.write(ticket).among(replicas(&caller, ticket)).all().await)
+        .map_or_else(not_sent, from_replies)
+}
+
+async fn rolling(caller: Caller, ticket: Ticket) -> Outcome {
+    let rejected = ticket.request().filter(|id| id % 4 == 3).map(|id| id % PROVIDERS);
+    let is_accepted = move |receipt: &Receipt| Some(receipt.provider) != rejected;
+    // The timeout applies to each node, and there are at most two rounds.
+    let result = with_client!(caller, |it| {
+        let call = it.write(ticket).timeout(TIMEOUT / 2).all().rolling(4);
+        call.success(is_accepted).max_failures(usize::MAX).await
+    });
+    let mut outcome = result.map_or_else(not_sent, from_replies);
+    outcome.has_rejected_reply = !outcome.receipts.iter().all(is_accepted);
+    outcome
+}
+
+fn not_sent(error: impl Display) -> Outcome {
+    Outcome::failed(Some(false), error)
+}
+
+fn from_replies(replies: Replies<Receipt, String>) -> Outcome {
+    let mut outcome = Outcome { is_complete: replies.is_complete(), ..Outcome::ok() };
+    // With `among`, the missing nodes also have entries.
+    let missing = replies.missing().iter().filter(|name| replies.get(name).is_none());
+    for provider in missing.filter_map(|name| provider_id(name)) {
+        let failure = Failure { executed: Some(false), message: "missing".into() };
+        outcome.failures.push((provider, failure));
     }
+    with_entries(outcome, &replies)
 }
 
 async fn first(caller: Caller, ticket: Ticket) -> Outcome {
-    match &with_client!(caller, |it| it.write(ticket).first().await) {
+    from_first(&with_client!(caller, |it| it.write(ticket).first().await))
+}
+
+async fn search(caller: Caller, ticket: Ticket) -> Outcome {
+    caller.place_item(ticket);
+    from_first(&with_client!(caller, |it| it.locate(ticket).first().await))
+}
+
+fn from_first(result: &Result<Reply<Receipt>, FirstError<Receipt, String>>) -> Outcome {
+    match result {
         Ok(reply) => Outcome::replied(reply.value),
         Err(error @ FirstError::NoSuccess(replies)) => {
             with_entries(Outcome::failed(None, error), replies)
         }
-        Err(error) => Outcome::failed(Some(false), error),
+        Err(error) => not_sent(error),
     }
 }
 
@@ -110,7 +165,7 @@ fn from_votes(result: &Result<Votes<Receipt, String>, QuorumError<Receipt, Strin
         Err(error @ (QuorumError::NotReached(replies) | QuorumError::Deadline(replies))) => {
             with_entries(Outcome::failed(None, error), replies)
         }
-        Err(error) => Outcome::failed(Some(false), error),
+        Err(error) => not_sent(error),
     }
 }
 
@@ -119,7 +174,8 @@ fn with_entries<'a>(
     entries: impl IntoIterator<Item = &'a Entry<Receipt, String>>,
 ) -> Outcome {
     for entry in entries {
-        let provider = provider_id(&entry.node.name).expect("only providers are called");
+        // A lost hub has an entry for its unknown leaves.
+        let Some(provider) = provider_id(&entry.node.name) else { continue };
         match entry.result.clone() {
             Ok(receipt) => outcome.receipts.push(receipt),
             Err(error) => outcome.failures.push((provider, error.into())),

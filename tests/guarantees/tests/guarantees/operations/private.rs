@@ -16,14 +16,14 @@ pub(super) const PRIVATE: Operation = Operation {
 #[service]
 trait Disk {
     #[api]
-    async fn write(&self, ticket: Ticket) -> Result<Receipt, String>;
+    async fn write(&self, cx: &Context, ticket: Ticket) -> Result<Receipt, String>;
 }
 
 struct LocalDisk(Provider);
 
 impl Disk for LocalDisk {
-    async fn write(&self, ticket: Ticket) -> Result<Receipt, String> {
-        self.0.begin(ticket).work().await
+    async fn write(&self, cx: &Context, ticket: Ticket) -> Result<Receipt, String> {
+        self.0.begin_call(ticket, cx).work().await
     }
 }
 

@@ -1,15 +1,23 @@
 //! Events for a queue group that has a worker on each provider.
 
+use std::time::Duration;
+
 use futures_util::{FutureExt as _, TryFutureExt as _};
 use nebula::pubsub::{Event, PublishError, Published, Received};
-use nebula::{Node, event};
+use nebula::testing::ms;
+use nebula::{Node, event, service};
 use serde::{Deserialize, Serialize};
 
 use super::Operation;
-use crate::history::{Completion, Contract, Outcome};
+use crate::history::{Completion, Contract, Outcome, Targets};
 use crate::workload::{Caller, Provider, Ticket};
 
-const CONTRACT: Contract = Contract { cancels_handlers: false, min_providers: 2, ..Contract::CALL };
+const CONTRACT: Contract = Contract {
+    targets: Targets::Listed,
+    cancels_handlers: false,
+    min_providers: 2,
+    ..Contract::CALL
+};
 
 pub(super) const GROUP: Operation = Operation {
     contract: Contract { completion: Completion::Queued, ..CONTRACT },
@@ -26,6 +34,32 @@ pub(super) const ACKED_GROUP: Operation = Operation {
     ..Operation::new("acked_group", |it, ticket| publish_acknowledged(it, ticket).boxed())
 };
 
+/// Longer than the handlers of other operations, for which a shutdown would also wait.
+const ERRAND_TIME: Duration = ms(3000);
+
+/// The workers take long, and then call a service of their own node.
+pub(super) const NESTED_GROUP: Operation = Operation {
+    contract: Contract { latency: ERRAND_TIME, ..GROUP.contract },
+    serve: |node, provider| join_with_journal(node, provider).boxed(),
+    ..Operation::variant("nested_group", |it, ticket| publish_errand(it, ticket).boxed())
+};
+
+#[event(from_leaves)]
+#[derive(Debug, Deserialize, Serialize)]
+struct Errand(Ticket);
+
+#[service]
+trait Journal {
+    #[api]
+    async fn append(&self);
+}
+
+struct LocalJournal;
+
+impl Journal for LocalJournal {
+    async fn append(&self) {}
+}
+
 #[event(from_leaves)]
 #[derive(Debug, Deserialize, Serialize)]
 struct Chore(Ticket);
@@ -37,6 +71,26 @@ struct Order(Ticket);
 async fn join<E: Event>(node: Node, provider: Provider, ticket: fn(&E) -> Ticket) {
     let handle = move |event: Received<E>| provider.begin(ticket(&event)).work().map_ok(|_| ());
     node.subscribe::<E>().group("workers").each(handle).await.unwrap();
+}
+
+async fn join_with_journal(node: Node, provider: Provider) {
+    node.serve(LocalJournal).await.unwrap();
+    let journal = JournalClient::new(&node);
+    let handle = move |errand: Received<Errand>| {
+        let mut handler = provider.begin(errand.0);
+        let journal = journal.clone();
+        async move {
+            handler.step(ERRAND_TIME).await?;
+            journal.append().await.map_err(|error| error.to_string())?;
+            handler.complete();
+            Ok::<_, String>(())
+        }
+    };
+    node.subscribe::<Errand>().group("workers").concurrency(64).each(handle).await.unwrap();
+}
+
+async fn publish_errand(caller: Caller, ticket: Ticket) -> Outcome {
+    outcome(caller.node.publish(Errand(ticket)).await)
 }
 
 async fn publish(caller: Caller, ticket: Ticket) -> Outcome {

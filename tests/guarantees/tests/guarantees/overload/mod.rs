@@ -10,6 +10,7 @@ use test_support::isolate;
 
 use self::run::{harm, successes};
 use self::workload::Workload;
+use crate::known_failures::KNOWN_SLOW_RECOVERY;
 use crate::tiers::seeds;
 
 #[test]
@@ -32,6 +33,43 @@ fn nightly_protection_does_no_harm() {
 fn wrong_limit_does_no_harm() {
     isolate!();
     compare([188, 628, 723, 1911, 2800].into_iter());
+}
+
+#[test]
+#[ignore = "slow"]
+fn service_recovers_after_an_overload() {
+    isolate!();
+    check_recovery(seeds(6));
+}
+
+#[test]
+#[ignore = "nightly: 200 workloads, or that of SEED"]
+fn nightly_service_recovers_after_an_overload() {
+    isolate!();
+    check_recovery(seeds(200));
+}
+
+fn check_recovery(seeds: impl Iterator<Item = u64>) {
+    let slow = Vec::from_iter(seeds.filter(|seed| !recovers(*seed)));
+    match KNOWN_SLOW_RECOVERY {
+        Some((seed, fault)) => assert!(
+            slow.contains(&seed) || !recovers(seed),
+            "seed {seed} recovers; if it is fixed, remove the entry: {fault}"
+        ),
+        None => {
+            assert!(slow.is_empty(), "protection outlived the overload with the seeds {slow:?}")
+        }
+    }
+}
+
+/// Whether goodput after the overload returns to 97 % of that without protection.
+fn recovers(seed: u64) -> bool {
+    let (workload, recovered) = Workload::generate_recovery(seed);
+    let first = workload.calls().partition_point(|call| call.at < recovered);
+    let [on, off] =
+        [true, false].map(|is_protected| successes(&nodes::run(&workload, is_protected)[first..]));
+    println!("seed {seed}: {on} on, {off} off, after the overload");
+    on * 100 >= off * 97
 }
 
 fn compare(seeds: impl Iterator<Item = u64>) {

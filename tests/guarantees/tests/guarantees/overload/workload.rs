@@ -10,6 +10,8 @@ use rand::{RngExt, SeedableRng};
 
 /// The length of a generated workload, in timeouts.
 const LENGTH: f64 = 24.0;
+/// The time in which protection must stop costing calls after an overload, in timeouts.
+const RECOVERY_TIME: f64 = 10.0;
 
 /// What a handler does.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -116,6 +118,29 @@ impl Workload {
         let replicas = pick(rng, &[1, 1, 1, 2]);
         let is_remote = replicas > 1 || rng.random_ratio(1, 8);
         Self { seed, replicas, is_remote, pool, stall, classes }
+    }
+
+    /// A resource is overloaded, and then the load or the handler changes so that nothing is.
+    /// Returns the workload, and the time from which its service must have recovered.
+    pub(super) fn generate_recovery(seed: u64) -> (Self, Duration) {
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let timeout = pick(rng, &[1.0, 2.0, 5.0]);
+        let pool = pick(rng, &[2, 4, 8]);
+        let mut classes = std::iter::repeat_with(|| Class::generate(rng, timeout, pool));
+        let calm = classes.find(|it| matches!(it.part, Part::Pool | Part::Lock | Part::Worker));
+        let calm = Class { timeout, ..calm.unwrap() };
+        let end = timeout * pick(rng, &[8.0, 12.0]);
+        let rate = calm.rate * pick(rng, &[3.0, 4.0, 6.0]);
+        let overload = Class { active: 0.0..end, rate, ..calm.clone() };
+        let afterwards = if rng.random() {
+            calm
+        } else {
+            Class { part: Part::Sleep, time: timeout * rng.random_range(0.02..0.4), rate, ..calm }
+        };
+        let active = end..end + 2.0 * RECOVERY_TIME * timeout;
+        let classes = vec![overload, Class { active, ..afterwards }];
+        let workload = Self { seed, replicas: 1, is_remote: false, pool, stall: 0.0..0.0, classes };
+        (workload, Duration::from_secs_f64(end + RECOVERY_TIME * timeout))
     }
 
     /// All calls, in the order of their arrival.

@@ -34,14 +34,17 @@ struct ShortLivedNode {
 
 /// Starts the seed of the callers.
 async fn open(world: Arc<World>) -> Node {
-    world.record(|history, _| history.has_short_lived_callers = true);
+    world.record(|history, _| history.setting.has_short_lived_callers = true);
     world.launch(world.member("seed")).await
 }
 
 async fn send(caller: Caller, ticket: Ticket) -> Outcome {
     let current = caller.world.get::<ShortLivedNode>().filter(|it| it.started.elapsed() < LIFETIME);
     let current = current.unwrap_or_else(|| start(&caller.world));
-    Caller { node: current.node.clone().await, ..caller }.request(ticket).await
+    let began = Instant::now();
+    let node = current.node.clone().await;
+    caller.workload.request(ticket, |request| request.startup = began.elapsed());
+    Caller { node, ..caller }.request(ticket).await
 }
 
 fn start(world: &World) -> ShortLivedNode {

@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use nebula::prelude::*;
-use nebula::{RelayLimits, Routing};
+use nebula::{RelayLimits, Routing, Share};
 
 use crate::Task;
 use crate::history::{Outcome, PROVIDERS};
 use crate::workload::{Caller, Ticket};
-use crate::world::{REALM, World, topology};
+use crate::world::{FAR_ZONE, REALM, World};
 
 pub(crate) const PATHS: &[Path] = &[
     Path::new("local", |world| local(world).boxed()),
@@ -23,6 +23,8 @@ pub(crate) const PATHS: &[Path] = &[
     cold::COLD,
     nested::NESTED,
     Path::new("preferred", |world| preferred(world).boxed()),
+    Path::new("canary", |world| canary(world).boxed()),
+    Path { has_topology: false, ..Path::new("undeclared", |world| undeclared(world).boxed()) },
     Path { needs_certificates: true, ..Path::new("leaf", |world| leaf(world).boxed()) },
     Path { needs_relays: true, ..Path::new("relayed", |world| relayed(world).boxed()) },
     bridged::BRIDGED,
@@ -44,6 +46,7 @@ pub(crate) struct Path {
     pub(crate) needs_certificates: bool,
     pub(crate) needs_relays: bool,
     pub(crate) has_leaf_providers: bool,
+    pub(crate) has_topology: bool,
 }
 
 impl Path {
@@ -57,17 +60,29 @@ impl Path {
             needs_certificates: false,
             needs_relays: false,
             has_leaf_providers: false,
+            has_topology: true,
         }
     }
 }
 
 /// The caller is itself a provider.
 async fn local(world: Arc<World>) -> Node {
+    world.record(|history, _| history.setting.fallbacks = (1..2 * PROVIDERS).collect());
     world.provider(0).into()
 }
 
 async fn remote(world: Arc<World>) -> Node {
     world.launch(world.member("caller")).await
+}
+
+/// No node has a topology, and the providers only declare how many they are, as in a Deployment.
+async fn undeclared(world: Arc<World>) -> Node {
+    for workload in &world.workloads {
+        // A replica set has its own total.
+        let has_count = !workload.operation.name.starts_with("among");
+        workload.history.lock().setting.replicas = if has_count { PROVIDERS } else { 0 };
+    }
+    remote(world).await
 }
 
 /// A routing rule prefers the near zone.
@@ -76,21 +91,45 @@ async fn preferred(world: Arc<World>) -> Node {
     for workload in &world.workloads {
         node.set_routing(workload.operation.name, Routing::new().prefer(sel!(&near)));
     }
+    let far = (0..2 * PROVIDERS).filter(|id| FAR_ZONE.contains(&(id % PROVIDERS)));
+    world.record(|history, _| history.setting.fallbacks = far.clone().collect());
+    node
+}
+
+/// A routing rule gives `p4` a share of zero.
+async fn canary(world: Arc<World>) -> Node {
+    let node = world.launch(world.member("caller")).await;
+    let share = Share::new(sel!(@p4), 0.0).unwrap();
+    for workload in &world.workloads {
+        node.set_routing(workload.operation.name, Routing::new().share(share.clone()));
+    }
+    world.record(|history, _| {
+        history.setting.canary = Some(4);
+        history.setting.fallbacks = vec![4];
+    });
     node
 }
 
 async fn leaf(world: Arc<World>) -> Node {
     let (node, _) = world.host(REALM, "leaf", "device");
-    world.launch(world.with_seeds(node).topology(topology())).await
+    world.launch(world.join_providers(node)).await
 }
 
-/// No packet passes directly between the caller and a provider.
+/// No packet passes directly between the caller and the first providers.
 async fn relayed(world: Arc<World>) -> Node {
-    let relay = world.launch(world.member("relay").relay(RelayLimits::default())).await;
+    for is_spare in [false, true] {
+        let host = world.add_host(REALM, "member", "relay");
+        let start = move |world: Arc<World>| {
+            let relay = world.join_providers(world.node_on(host)).relay(RelayLimits::default());
+            relay.start().map(|relay| relay.unwrap().into()).boxed()
+        };
+        world.add_intermediary(is_spare, start).await;
+    }
+    let relay = world.intermediaries()[0].nodes[0].local_addr();
     let (node, addr) = world.host(REALM, "member", "caller");
     for provider in (0..PROVIDERS).map(|id| world.provider(id).local_addr()) {
         world.network.link_loss(addr, provider, 1.0);
         world.network.link_loss(provider, addr, 1.0);
     }
-    world.launch(node.seed(relay.local_addr().to_string()).topology(topology())).await
+    world.launch(world.with_topology(node.seed(relay.to_string()))).await
 }

@@ -7,8 +7,8 @@ use nebula::prelude::*;
 use tokio::time::sleep;
 
 use super::Path;
-use crate::history::Outcome;
-use crate::workload::{Caller, Ticket, WORK_TIME};
+use crate::history::{Outcome, WORK_TIME};
+use crate::workload::{Caller, Ticket};
 use crate::world::World;
 
 pub(super) const NESTED: Path = Path {

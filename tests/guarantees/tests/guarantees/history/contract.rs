@@ -1,0 +1,84 @@
+//! What the manual promises for an operation.
+
+use std::time::Duration;
+
+/// The default timeout of a call.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const WORK_TIME: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Contract {
+    pub(crate) targets: Targets,
+    pub(crate) completion: Completion,
+    pub(crate) is_idempotent: bool,
+    /// The items that a stream carries, in either direction.
+    pub(crate) items: &'static [u32],
+    /// How long a request takes in a healthy cluster, without the network.
+    pub(crate) latency: Duration,
+    /// Whether a request runs a handler. An event only reaches subscriptions.
+    pub(crate) has_handlers: bool,
+    /// Whether handlers are cancelled at the deadline of the request.
+    pub(crate) cancels_handlers: bool,
+    /// Whether the first reply cancels the other handlers of the request.
+    pub(crate) cancels_losers: bool,
+    /// Failover is required only while at most this many providers are lost.
+    pub(crate) survivable_losses: usize,
+    /// Whether "not found" covers only the providers that the caller can reach.
+    pub(crate) ignores_lost_holders: bool,
+    /// The number of healthy providers that can carry the load.
+    pub(crate) min_providers: usize,
+}
+
+impl Contract {
+    pub(crate) const CALL: Self = Self {
+        targets: Targets::Any,
+        completion: Completion::Replied,
+        is_idempotent: false,
+        items: &[],
+        latency: WORK_TIME,
+        has_handlers: true,
+        cancels_handlers: true,
+        cancels_losers: false,
+        survivable_losses: usize::MAX,
+        ignores_lost_holders: false,
+        min_providers: 1,
+    };
+
+    pub(crate) fn is_multicast(&self) -> bool {
+        matches!(self.targets, Targets::All | Targets::First | Targets::Majority)
+    }
+}
+
+impl Default for Contract {
+    fn default() -> Self {
+        Self::CALL
+    }
+}
+
+/// Who must handle a request.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Targets {
+    /// One provider, which load balancing and the routing rules choose.
+    Any,
+    /// One provider of a list, or one worker of a queue group.
+    Listed,
+    /// One provider, which the request's key determines.
+    Owner,
+    All,
+    First,
+    Majority,
+    Subscribers,
+}
+
+/// What `Ok` means.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Completion {
+    /// The work is done, and the caller has its receipt.
+    Replied,
+    /// The work is done.
+    Acknowledged,
+    /// The work will be done, unless something fails.
+    Queued,
+    /// The work will be done.
+    Stored,
+}

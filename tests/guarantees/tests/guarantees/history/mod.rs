@@ -1,0 +1,284 @@
+//! What the callers and handlers of one operation observed in one run. This is the only input of
+//! the checker, so it contains no type of the product.
+
+mod contract;
+mod display;
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::contract::{Completion, Contract, TIMEOUT, Targets, WORK_TIME};
+
+/// The virtual time since the start of the run.
+pub(crate) type Time = Duration;
+/// An index into [`History::requests`].
+pub(crate) type RequestId = usize;
+/// The number in a provider's name, such as `p0`.
+pub(crate) type ProviderId = usize;
+
+/// The number of providers at the start of a run.
+pub(crate) const PROVIDERS: usize = 5;
+/// The time that a caller has to find out that a provider is bad or lost.
+pub(crate) const DETECTION_TIME: Duration = Duration::from_secs(10);
+/// The time in which every node hears of a change in a healthy cluster, also across bridges.
+pub(crate) const PROPAGATION_TIME: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct History {
+    pub(crate) contract: Contract,
+    pub(crate) setting: Setting,
+    pub(crate) members: Vec<Member>,
+    pub(crate) requests: Vec<Request>,
+    /// In the order of publishing.
+    pub(crate) publications: Vec<Publication>,
+    pub(crate) subscriptions: Vec<Subscription>,
+    /// In the order of activation.
+    pub(crate) actors: Vec<Tenure>,
+    /// In the order of acquisition.
+    pub(crate) locks: Vec<Tenure>,
+    pub(crate) faults: Vec<Fault>,
+    /// When all faults were removed.
+    pub(crate) repaired: Option<Time>,
+    /// When the nodes had found each other again, or should have.
+    pub(crate) recovered: Option<Time>,
+    /// What the caller listed instead, if the nodes did not find each other again.
+    pub(crate) diverged: Option<String>,
+    /// From the idle cluster before the faults to the idle cluster after them.
+    pub(crate) growth_when_idle: Usage,
+    /// From before the first node started until the last node had stopped.
+    pub(crate) growth_when_stopped: Usage,
+    /// The same run without faults. If there is none, it is assumed to serve every request.
+    pub(crate) control: Option<Box<History>>,
+}
+
+impl History {
+    pub(crate) fn new(contract: Contract) -> Self {
+        let member = |provider| Member { provider, joined: Time::ZERO, left: None };
+        Self { contract, members: (0..PROVIDERS).map(member).collect(), ..Self::default() }
+    }
+
+    pub(crate) fn executions(&self) -> impl Iterator<Item = &Execution> {
+        self.requests.iter().flat_map(|request| &request.executions)
+    }
+
+    /// Whether routing sends no request of the operation to this provider in a healthy cluster.
+    pub(crate) fn avoids(&self, provider: ProviderId) -> bool {
+        self.contract.targets == Targets::Any && self.setting.fallbacks.contains(&provider)
+    }
+
+    /// Whether a handler that started in this period runs at its end on one of the providers, or
+    /// on any provider if routing avoids them all.
+    pub(crate) fn is_busy(&self, providers: &[ProviderId], period: RangeInclusive<Time>) -> bool {
+        let is_any = providers.iter().all(|id| self.avoids(*id));
+        self.executions().any(|it| {
+            (is_any || providers.contains(&it.provider))
+                && period.contains(&it.started)
+                && it.ended.is_none_or(|ended| ended >= *period.end())
+        })
+    }
+}
+
+/// What the path changes about the guarantees.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Setting {
+    /// Whether callers exit too soon to learn which providers are bad.
+    pub(crate) has_short_lived_callers: bool,
+    /// The providers that routing uses only if the others are in trouble.
+    pub(crate) fallbacks: Vec<ProviderId>,
+    /// The provider whose share of the calls is limited to zero.
+    pub(crate) canary: Option<ProviderId>,
+    /// The replica count that the providers declare, below which no total falls.
+    pub(crate) replicas: usize,
+    /// Whether a call to all providers has no targets other than those that are online.
+    pub(crate) omits_offline_providers: bool,
+    /// Whether the caller catches up on events at a third node, and not at their publisher.
+    pub(crate) has_event_log: bool,
+}
+
+/// The time in which a provider should exist, and so counts towards a total.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Member {
+    pub(crate) provider: ProviderId,
+    pub(crate) joined: Time,
+    /// When it was removed from the topology or, without one, shut down or was forgotten.
+    pub(crate) left: Option<Time>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Request {
+    pub(crate) id: RequestId,
+    pub(crate) started: Time,
+    /// How long the user waited for its own node to start, before the timeout began.
+    pub(crate) startup: Duration,
+    /// The only provider that has the requested item, if the providers have different data.
+    pub(crate) holder: Option<ProviderId>,
+    /// Whether the caller dropped the request, or stopped polling it for a while.
+    pub(crate) is_neglected: bool,
+    /// Whether the source of the request's input stream fails.
+    pub(crate) has_broken_input: bool,
+    pub(crate) returned: Option<(Time, Outcome)>,
+    pub(crate) executions: Vec<Execution>,
+    /// The numbers of the calls that the request pipelined, in the order in which they ran.
+    pub(crate) steps: Vec<u32>,
+}
+
+impl Request {
+    /// Whether the caller has done its part.
+    pub(crate) fn can_succeed(&self) -> bool {
+        !self.is_neglected && !self.has_broken_input
+    }
+
+    pub(crate) fn success(&self) -> Option<&Outcome> {
+        self.returned.as_ref().map(|(_, outcome)| outcome).filter(|it| it.error.is_none())
+    }
+}
+
+/// The result of a request.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Outcome {
+    /// `None` if the operation returned `Ok`.
+    pub(crate) error: Option<Failure>,
+    pub(crate) receipts: Vec<Receipt>,
+    /// The failed entries of a multicast.
+    pub(crate) failures: Vec<(ProviderId, Failure)>,
+    /// The items that arrived at the reading end of a stream.
+    pub(crate) items: Vec<u32>,
+    /// Whether a multicast claims to have succeeded on every provider.
+    pub(crate) is_complete: bool,
+    /// Whether the caller's own condition for success rejected one of the receipts.
+    pub(crate) has_rejected_reply: bool,
+    /// Whether the result claims that no provider has the requested item.
+    pub(crate) is_absent: bool,
+}
+
+/// The value that a handler returns for its work.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(crate) struct Receipt {
+    pub(crate) request: Option<RequestId>,
+    pub(crate) provider: ProviderId,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Failure {
+    /// Whether a handler started, if the error claims to know.
+    pub(crate) executed: Option<bool>,
+    pub(crate) message: String,
+}
+
+/// One run of a handler.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Execution {
+    pub(crate) provider: ProviderId,
+    pub(crate) started: Time,
+    /// The deadline that the handler saw when it started.
+    pub(crate) deadline: Option<Time>,
+    /// An index into [`History::actors`].
+    pub(crate) actor: Option<usize>,
+    /// When the handler returned, panicked or was dropped.
+    pub(crate) ended: Option<Time>,
+    pub(crate) is_complete: bool,
+}
+
+/// The time in which a provider had the actor of a key, or held a lock.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Tenure {
+    pub(crate) name: String,
+    pub(crate) provider: ProviderId,
+    pub(crate) started: Time,
+    pub(crate) ended: Option<Time>,
+    pub(crate) fencing_token: Option<u64>,
+}
+
+/// One incarnation of a node.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) struct Process {
+    /// `None` for the caller.
+    pub(crate) provider: Option<ProviderId>,
+    pub(crate) started: Time,
+}
+
+/// An event for which `publish` returned `Ok`.
+#[derive(Clone, Debug)]
+pub(crate) struct Publication {
+    pub(crate) request: RequestId,
+    pub(crate) publisher: Process,
+    pub(crate) at: Time,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Subscription {
+    pub(crate) subscriber: Process,
+    pub(crate) started: Time,
+    pub(crate) received: Vec<(Time, RequestId)>,
+    pub(crate) gaps: Vec<Gap>,
+}
+
+/// A notice of lost events.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Gap {
+    /// The number of events that the subscriber had received before the notice.
+    pub(crate) position: usize,
+    /// `u64::MAX` if the notice does not know it.
+    pub(crate) count: u64,
+}
+
+/// Trouble, or an operator's action. It lasts until [`History::repaired`].
+#[derive(Clone, Debug)]
+pub(crate) struct Fault {
+    pub(crate) kind: FaultKind,
+    pub(crate) providers: Vec<ProviderId>,
+    pub(crate) at: Time,
+    /// Since when the suite held handlers back, so that the fault would hit them.
+    pub(crate) armed: Time,
+    /// From when requests must avoid the fault.
+    pub(crate) detected: Time,
+    /// When the callers must know that a crashed provider has been replaced at its address.
+    pub(crate) replaced: Option<Time>,
+    /// When the nodes must have overcome the fault, if they need no repair for that.
+    pub(crate) overcome: Option<Time>,
+}
+
+impl Fault {
+    pub(crate) fn new(kind: FaultKind, providers: Vec<ProviderId>, at: Time) -> Self {
+        let detected = at + DETECTION_TIME;
+        Self { kind, providers, at, armed: at, detected, replaced: None, overcome: None }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum FaultKind {
+    /// The providers' handlers fail, hang or are slow.
+    BadHandlers,
+    Crash,
+    /// The caller cannot reach the providers.
+    Partition,
+    /// The providers shut down gracefully or, if none is named, the caller does.
+    Shutdown,
+    /// The providers stop serving gracefully, but keep running.
+    Withdrawal,
+    /// A provider joins, or an intermediary hands over to another.
+    Maintenance,
+    /// The nodes have different topologies.
+    TopologyConflict,
+    /// A hub, a bridge or a relay crashes, or loses its cluster.
+    Intermediary,
+    PacketLoss,
+    /// Another user of the cluster misbehaves.
+    Neighbour,
+}
+
+impl FaultKind {
+    /// Whether running nodes may be unable to reach each other.
+    pub(crate) fn disconnects(self) -> bool {
+        matches!(self, Self::Partition | Self::Intermediary | Self::PacketLoss)
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Usage {
+    pub(crate) tasks: isize,
+    /// Operations that share a cluster also share its growth.
+    pub(crate) heap_bytes: isize,
+}

@@ -1,0 +1,88 @@
+//! Streams from and to one provider.
+
+use std::time::Duration;
+
+use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
+use nebula::testing::ms;
+use tokio::time::sleep;
+
+use super::Operation;
+use super::service::{ITEMS, with_client};
+use crate::history::{Contract, Outcome, TIMEOUT, WORK_TIME};
+use crate::workload::{Caller, Ticket};
+
+const CONTRACT: Contract = Contract { items: &ITEMS, ..Contract::CALL };
+/// Longer than the timeout of the late upload, but shorter than its `idle`.
+const LATE_START: Duration = ms(2500);
+
+pub(super) const STREAM: Operation = Operation {
+    contract: CONTRACT,
+    ..Operation::new("stream", |it, ticket| download(it, ticket).boxed())
+};
+
+pub(super) const UPLOAD: Operation = Operation {
+    contract: CONTRACT,
+    ..Operation::new("upload", |it, ticket| upload(it, ticket, whole(), TIMEOUT).boxed())
+};
+
+/// The first item of every fourth upload comes after the call's timeout.
+pub(super) const LATE_UPLOAD: Operation = Operation {
+    contract: Contract { latency: LATE_START.saturating_add(WORK_TIME), ..CONTRACT },
+    ..Operation::variant("late_upload", |it, ticket| late_upload(it, ticket).boxed())
+};
+
+/// The source of every fourth upload fails before its last item.
+pub(super) const BROKEN_UPLOAD: Operation = Operation {
+    contract: CONTRACT,
+    ..Operation::variant("broken_upload", |it, ticket| broken_upload(it, ticket).boxed())
+};
+
+async fn download(caller: Caller, ticket: Ticket) -> Outcome {
+    let mut parts = match with_client!(caller, |it| it.download(ticket).await) {
+        Ok(parts) => parts,
+        Err(error) => return error.into(),
+    };
+    let mut outcome = Outcome::ok();
+    while let Some(part) = parts.next().await {
+        match part {
+            Ok(part) => part.add_to(&mut outcome),
+            Err(error) => outcome.error = Some(error.into()),
+        }
+    }
+    outcome
+}
+
+async fn late_upload(caller: Caller, ticket: Ticket) -> Outcome {
+    let delay = if is_fourth(ticket) { LATE_START } else { Duration::ZERO };
+    let source = stream::once(sleep(delay)).flat_map(|()| whole());
+    upload(caller, ticket, source, LATE_START - ms(200)).await
+}
+
+async fn broken_upload(caller: Caller, ticket: Ticket) -> Outcome {
+    if !is_fourth(ticket) {
+        return upload(caller, ticket, whole(), TIMEOUT).await;
+    }
+    caller.workload.request(ticket, |request| request.has_broken_input = true);
+    let failure = sleep(ms(50)).map(|()| Err("the disk has failed"));
+    upload(caller, ticket, whole().take(2).chain(stream::once(failure)), TIMEOUT).await
+}
+
+async fn upload(
+    caller: Caller,
+    ticket: Ticket,
+    source: impl Stream<Item = Result<u32, &'static str>> + Send + 'static,
+    timeout: Duration,
+) -> Outcome {
+    match with_client!(caller, |it| it.upload(ticket, source).timeout(timeout).await) {
+        Ok((receipt, items)) => Outcome { items, ..Outcome::replied(receipt) },
+        Err(error) => error.into(),
+    }
+}
+
+fn whole() -> impl Stream<Item = Result<u32, &'static str>> {
+    stream::iter(ITEMS.map(Ok))
+}
+
+fn is_fourth(ticket: Ticket) -> bool {
+    ticket.request().is_some_and(|id| id % 4 == 3)
+}

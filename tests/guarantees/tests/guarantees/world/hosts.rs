@@ -1,0 +1,117 @@
+//! The nodes that are not providers, and the credentials of all nodes.
+
+use std::net::SocketAddr;
+
+use nebula::prelude::*;
+use nebula::{BehaviorVersion, NodeBuilder, Reach};
+
+use super::{REALM, World, topology};
+use crate::access::grant_all;
+
+/// A machine, on which a node can be started more than once.
+#[derive(Clone, Copy)]
+pub(crate) struct Host {
+    realm: &'static str,
+    /// The role in its certificate.
+    role: &'static str,
+    name: &'static str,
+    number: u16,
+}
+
+impl Host {
+    pub(crate) fn addr(self) -> SocketAddr {
+        let [high, low] = self.number.to_be_bytes();
+        SocketAddr::from(([10, 1, high, low], 7000))
+    }
+}
+
+impl World {
+    pub(crate) fn add_host(
+        &self,
+        realm: &'static str,
+        role: &'static str,
+        name: &'static str,
+    ) -> Host {
+        let mut state = self.state.lock();
+        let host = Host { realm, role, name, number: (state.hosts.len() + 1).try_into().unwrap() };
+        state.hosts.push(host.addr());
+        state.isolated.iter().for_each(|node| self.network.partition(*node, host.addr()));
+        host
+    }
+
+    /// Prepares a node without seeds.
+    pub(crate) fn node_on(&self, host: Host) -> NodeBuilder {
+        let Host { realm, role, name, number } = host;
+        // In the outer realm, a bridge is named after its cluster.
+        let tag = (realm == "world" && self.authority.is_some()).then(|| format!("cluster.{name}"));
+        let tag = tag.or((name == "hub").then(|| "nebula.hub".to_owned()));
+        let name = format!("{name}-{number}");
+        let node = Node::builder(&name).memory(self.network.clone(), host.addr());
+        let node = node.random_seed((self.seed << 16) | u64::from(number));
+        let identity = Vec::from_iter([role, &name].into_iter().chain(tag.as_deref())).join("/");
+        self.configure(node.tags(tag), realm, &identity)
+    }
+
+    /// Prepares a node on a new machine, without seeds.
+    pub(crate) fn host(
+        &self,
+        realm: &'static str,
+        role: &'static str,
+        name: &'static str,
+    ) -> (NodeBuilder, SocketAddr) {
+        let host = self.add_host(realm, role, name);
+        (self.node_on(host), host.addr())
+    }
+
+    /// Prepares a member of the providers' cluster.
+    pub(crate) fn member(&self, name: &'static str) -> NodeBuilder {
+        self.join_providers(self.host(REALM, "member", name).0)
+    }
+
+    /// Gives the node the providers' addresses and their topology.
+    pub(crate) fn join_providers(&self, node: NodeBuilder) -> NodeBuilder {
+        self.with_topology(self.with_seeds(node))
+    }
+
+    pub(crate) fn with_seeds(&self, node: NodeBuilder) -> NodeBuilder {
+        let seeds = self.inventory().into_iter().map(|id| self.provider(id).local_addr());
+        seeds.fold(node, |node, seed| node.seed(seed.to_string()))
+    }
+
+    pub(crate) fn with_topology(&self, node: NodeBuilder) -> NodeBuilder {
+        if self.path.has_topology { node.topology(topology(self.inventory())) } else { node }
+    }
+
+    /// Starts a node that runs until the world stops.
+    pub(crate) async fn launch(&self, node: NodeBuilder) -> Node {
+        let node = node.start().await.unwrap();
+        self.state.lock().others.push(node.clone());
+        node
+    }
+
+    /// Sets the access policy of all present and future nodes. The path must have certificates.
+    pub(crate) fn set_policy(&self, policy: impl Fn(&str, &str) -> String + Send + 'static) {
+        let mut state = self.state.lock();
+        for (realm, name, file) in &state.policy_files {
+            std::fs::write(file, policy(realm, name)).unwrap();
+        }
+        state.policy = Some(Box::new(policy));
+    }
+
+    /// The settings that every node of the suite has.
+    pub(super) fn configure(&self, node: NodeBuilder, realm: &str, identity: &str) -> NodeBuilder {
+        let node = node.behavior_version(BehaviorVersion::latest()).constant_samples(true);
+        let node = node.realm(realm).cookie(format!("the secret of the realm {realm}"));
+        // `Auto` is the default on a real network.
+        let node = if self.path.needs_relays { node.reach(Reach::Auto) } else { node };
+        let Some((authority, dir)) = &self.authority else { return node };
+        let dir = dir.path().join(identity);
+        authority.issue(&dir, &format!("{realm}/{identity}"));
+        let name = identity.split('/').nth(1).unwrap();
+        let file = dir.join("policy.toml");
+        let mut state = self.state.lock();
+        std::fs::write(&file, state.policy.as_deref().unwrap_or(&grant_all)(realm, name)).unwrap();
+        state.policy_files.push((realm.to_owned(), name.to_owned(), file));
+        node.certs(dir).allow_cookie(false)
+    }
+}

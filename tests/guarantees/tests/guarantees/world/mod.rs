@@ -1,0 +1,239 @@
+//! The nodes of one run: five providers in two zones, and whatever the path and the conditions add.
+
+mod hosts;
+mod intermediaries;
+mod providers;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use axum::http::Extensions;
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
+use macula::MemoryNetwork;
+use macula::sync::Mutex;
+use nebula::prelude::*;
+use nebula::testing::{Cluster, TestNode};
+use tempfile::TempDir;
+use test_support::TestCa;
+use tokio::sync::{RwLock, watch};
+use tokio::task::JoinSet;
+
+use self::intermediaries::Intermediary;
+pub(crate) use self::intermediaries::Running;
+use self::providers::topology;
+pub(crate) use self::providers::{Build, FAR_ZONE, NEAR_ZONE, provider_id};
+use crate::Task;
+use crate::history::{Fault, FaultKind, History, PROVIDERS, ProviderId, Time};
+use crate::paths::{Path, hubs};
+use crate::workload::{Behaviour, Caller, Workload};
+
+/// The realm of the providers.
+pub(crate) const REALM: &str = "hq";
+
+/// Returns the access policy of a node, from its realm and its name.
+type PolicyFn = Box<dyn Fn(&str, &str) -> String + Send>;
+
+pub(crate) struct World {
+    pub(crate) path: &'static Path,
+    pub(crate) workloads: Vec<Arc<Workload>>,
+    pub(crate) network: MemoryNetwork,
+    /// Of the first providers, and of those that may join or replace them.
+    pub(crate) behaviours: [watch::Sender<Behaviour>; 2 * PROVIDERS],
+    /// While it is set, handlers wait before their work.
+    pub(crate) is_holding: watch::Sender<bool>,
+    seed: u64,
+    cluster: RwLock<Cluster>,
+    authority: Option<(TestCa, TempDir)>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The latest incarnation of each provider that has ever run.
+    providers: BTreeMap<ProviderId, TestNode>,
+    /// The providers that the operator wants to have.
+    inventory: BTreeSet<ProviderId>,
+    running: BTreeSet<ProviderId>,
+    intermediaries: Vec<Intermediary>,
+    /// The nodes that are neither providers nor intermediaries.
+    others: Vec<Node>,
+    /// The node on which operations start.
+    origin: Option<Node>,
+    /// The addresses of all nodes that are not providers.
+    hosts: Vec<SocketAddr>,
+    /// The nodes that a partition separates from all other nodes, including future hosts.
+    isolated: Vec<SocketAddr>,
+    policy: Option<PolicyFn>,
+    /// The realm, the name and the policy file of each node with a certificate.
+    policy_files: Vec<(String, String, PathBuf)>,
+    values: Extensions,
+    tasks: JoinSet<()>,
+    repairs: Vec<Task>,
+    cleanups: Vec<Task>,
+}
+
+impl World {
+    pub(crate) async fn start(
+        cluster: Cluster,
+        path: &'static Path,
+        workloads: Vec<Arc<Workload>>,
+    ) -> Arc<Self> {
+        let world = Arc::new(Self {
+            path,
+            workloads,
+            network: cluster.network().clone(),
+            behaviours: Default::default(),
+            is_holding: Default::default(),
+            seed: cluster.seed(),
+            cluster: RwLock::new(cluster),
+            authority: path.needs_certificates.then(|| (TestCa::new(), TempDir::new().unwrap())),
+            state: Mutex::new(State { inventory: (0..PROVIDERS).collect(), ..State::default() }),
+        });
+        if path.has_leaf_providers {
+            hubs::start(&world).await;
+        }
+        for id in 0..PROVIDERS {
+            world.start_provider(id).await;
+        }
+        let origin = (path.open)(world.clone()).await;
+        world.state.lock().origin = Some(origin);
+        world
+    }
+
+    /// Stops all nodes and tasks, and drops everything that refers to the world.
+    pub(crate) async fn stop(&self) {
+        let mut state = std::mem::take(&mut *self.state.lock());
+        state.tasks.shutdown().await;
+        let others = state.others.iter().map(async |it| it.shutdown().await.unwrap());
+        let intermediaries = state.intermediaries.into_iter().filter_map(|it| it.running);
+        let intermediaries = intermediaries.map(async |it| it.shutdown().await.unwrap());
+        tokio::join!(join_all(others), join_all(intermediaries), join_all(state.cleanups));
+        let cluster = self.cluster.read().await;
+        join_all(state.providers.values().map(async |it| cluster.shutdown(it).await.unwrap()))
+            .await;
+    }
+
+    pub(crate) fn on_stop(&self, cleanup: impl Future<Output = ()> + Send + 'static) {
+        self.state.lock().cleanups.push(cleanup.boxed());
+    }
+
+    /// Adds a step to [`repair`](Self::repair).
+    pub(crate) fn on_repair(&self, repair: impl Future<Output = ()> + Send + 'static) {
+        self.state.lock().repairs.push(repair.boxed());
+    }
+
+    /// Spawns a task that is aborted when the world stops.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.state.lock().tasks.spawn(task.boxed());
+    }
+
+    /// Stores the state of an adapter, by its type.
+    pub(crate) fn set<T: Clone + Send + Sync + 'static>(&self, value: T) {
+        self.state.lock().values.insert(value);
+    }
+
+    pub(crate) fn get<T: Clone + Send + Sync + 'static>(&self) -> Option<T> {
+        self.state.lock().values.get().cloned()
+    }
+
+    /// The node on which operations start.
+    pub(crate) fn origin(&self) -> Node {
+        self.state.lock().origin.clone().expect("the path is open")
+    }
+
+    /// The calling end of each workload.
+    pub(crate) fn callers(self: &Arc<Self>) -> Vec<Caller> {
+        let caller = |workload| Caller { world: self.clone(), workload, node: self.origin() };
+        self.workloads.iter().cloned().map(caller).collect()
+    }
+
+    /// Changes the history of each workload.
+    pub(crate) fn record(&self, change: impl Fn(&mut History, Time)) {
+        self.workloads.iter().for_each(|it| change(&mut it.history.lock(), it.now()));
+    }
+
+    pub(crate) fn record_fault(
+        &self,
+        kind: FaultKind,
+        providers: impl IntoIterator<Item = ProviderId>,
+    ) -> FaultId {
+        let providers = Vec::from_iter(providers);
+        self.record(|it, now| it.faults.push(Fault::new(kind, providers.clone(), now)));
+        FaultId(self.workloads[0].history.lock().faults.len() - 1)
+    }
+
+    /// Changes a recorded fault. The closure also gets the current time.
+    pub(crate) fn amend(&self, FaultId(index): FaultId, change: impl Fn(&mut Fault, Time)) {
+        self.record(|history, now| change(&mut history.faults[index], now));
+    }
+
+    /// Partitions these nodes from all other nodes.
+    pub(crate) fn isolate(&self, side: Vec<SocketAddr>) {
+        let mut state = self.state.lock();
+        let providers = state.providers.values().map(|it| it.local_addr());
+        for other in providers.chain(state.hosts.iter().copied()).filter(|it| !side.contains(it)) {
+            side.iter().for_each(|node| self.network.partition(*node, other));
+        }
+        state.isolated = side;
+    }
+
+    /// Ends all partitions.
+    pub(crate) fn heal(&self) {
+        self.state.lock().isolated.clear();
+        self.network.heal();
+    }
+
+    /// Removes all faults, and restarts the nodes that should be running.
+    pub(crate) async fn repair(self: &Arc<Self>) {
+        self.heal();
+        self.network.resume(self.origin().local_addr());
+        for behaviour in &self.behaviours {
+            behaviour.send_replace(Behaviour::Healthy);
+        }
+        self.restart_intermediaries().await;
+        let running = self.running_providers();
+        for id in self.inventory().into_iter().filter(|id| !running.contains(id)) {
+            self.restart(id, Build::Current).await;
+        }
+        let repairs = std::mem::take(&mut self.state.lock().repairs);
+        for repair in repairs {
+            repair.await;
+        }
+    }
+
+    /// Whether each member of the providers' cluster lists exactly the current providers, each
+    /// leaf is attached, and a caller on the other side of intermediaries is connected to them.
+    pub(crate) fn has_converged(&self) -> bool {
+        let origin = self.origin();
+        let providers = Vec::from_iter(self.inventory().iter().map(|id| self.provider(*id).into()));
+        let intermediaries = self.intermediaries();
+        let mut members = Vec::from_iter(intermediaries.iter().map(|it| it.nodes[0].clone()));
+        let is_connected = |node: &Node| node.nodes().connected().count() >= 2;
+        if self.path.has_leaf_providers {
+            let hubs = origin.nodes().connected().filter(|it| it.has_tag("nebula.hub"));
+            return providers.iter().all(|it| hubs::is_attached(self, it))
+                && BTreeSet::from_iter(hubs.map(|it| it.id()))
+                    == members.iter().map(Node::id).collect();
+        } else if origin.mesh().is_via_hub() {
+            if !hubs::is_attached(self, &origin) {
+                return false;
+            }
+        } else if self.path.service_suffix.is_empty() {
+            members.push(origin);
+        } else if !intermediaries.iter().flat_map(|it| &it.nodes).chain([&origin]).all(is_connected)
+        {
+            return false;
+        }
+        providers.iter().chain(&members).all(|node: &Node| {
+            let listed = node.nodes().connected().filter(|it| provider_id(it.name()).is_some());
+            listed.map(|it| it.id()).eq(providers.iter().map(Node::id))
+        })
+    }
+}
+
+/// The position of a fault in each history.
+#[derive(Clone, Copy)]
+pub(crate) struct FaultId(usize);
