@@ -148,6 +148,7 @@ fn lookup_does_not_return_none_while_a_member_is_absent() {
         let seed = nodes[0].local_addr().to_string();
         let new = cluster.node("new").with(|it| it.hidden(true).seed(seed)).start().await;
         assert_eq!(StoreClient::new(&new).get().failover_if(Option::is_none).await.unwrap(), None);
+        cluster.shutdown(&new).await.unwrap();
 
         cluster.kill(&nodes[2]);
         cluster.settle().await;
