@@ -5,7 +5,6 @@
 //! loss or replacement. Callers are thus independent, so the search follows one, collects what it
 //! may count in each state of the replicas, and then compares all pairs.
 
-use std::collections::HashSet;
 use std::time::Duration;
 
 use macula::directory::standing::service_hash;
@@ -105,7 +104,7 @@ impl State {
 
     fn successors(&self, model: &Model) -> Vec<Self> {
         let mut next = Vec::new();
-        let mut visited = HashSet::new();
+        let mut visited = BTreeSet::new();
         for (index, pair) in self.replicas.iter().zip(&self.beliefs).enumerate() {
             if !visited.insert(pair) {
                 continue;
@@ -198,7 +197,7 @@ fn explore(count: u16, names: usize) -> Outcomes {
         beliefs: vec![Belief::Unknown; names],
         departures: Arc::default(),
     };
-    let (mut visited, mut pending) = (HashSet::from([first.key()]), vec![first]);
+    let (mut visited, mut pending) = (BTreeSet::from([first.key()]), vec![first]);
     let mut outcomes = Outcomes::new();
     while let Some(state) = pending.pop() {
         let serving = state.replicas.iter().filter(|it| **it == Replica::Serving).count();
