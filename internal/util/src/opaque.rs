@@ -5,7 +5,7 @@ use std::ops::Deref;
 
 /// A box that is `Send` and `Sync` without the compiler looking at the fields of `T`.
 ///
-/// rustc proves these traits anew for each generic function, by visiting every type that a value
+/// rustc proves these traits again for each generic function, by visiting every type that a value
 /// can reach. A node reaches thousands, so without this box those proofs take half of the time to
 /// check `nebula`. Each access costs one indirect call.
 pub struct Opaque<T>(Box<dyn Borrow<T> + Send + Sync>);

@@ -2,7 +2,7 @@
 //!
 //! By anti-entropy: each node gossips a digest of its table, and fetches the table of a peer whose
 //! digest stays different. A node that needs a roster before the digests have agreed fetches the
-//! tables of some peers at once, so that its first multicast call knows the lost members. A hidden
+//! tables of some peers immediately, so that its first multicast call knows the lost members. A hidden
 //! node does neither until it needs a roster.
 
 use std::sync::Arc;

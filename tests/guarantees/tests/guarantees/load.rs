@@ -61,7 +61,7 @@ pub(crate) async fn offer_from(
     InFlight(join_all(callers.into_iter().map(generate)).await)
 }
 
-/// Starts one request beside the regular load.
+/// Starts one request alongside the regular load.
 pub(crate) fn send_extra(caller: Caller) {
     let world = caller.world.clone();
     let extras = world.get::<Extras>().unwrap_or_default();
