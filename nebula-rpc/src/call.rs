@@ -59,6 +59,7 @@ pub use crate::client::options::Options;
 pub use crate::client::raw::RawCall;
 pub use crate::client::reply::fanout_error::{FirstError, QuorumError};
 pub use crate::client::reply::{Entry, FullReply, NodeRef, Replies, Reply, Votes};
+pub use crate::client::rolling_upload::rolling_upload;
 pub use crate::client::scatter::{scatter, scatter_each};
 pub use crate::client::stored::{ConcurrencyLimits, StoreError, StoredCall};
 pub use crate::client::strategy::agreement::{Agreement, AgreementError, Answers};

@@ -48,6 +48,7 @@ pub(crate) mod proxy;
 pub(crate) mod raw;
 pub(crate) mod replicas;
 pub(crate) mod reply;
+pub(crate) mod rolling_upload;
 pub(crate) mod roster;
 pub(crate) mod route_view;
 pub(crate) mod routing;

@@ -1,8 +1,10 @@
 //! Multicast calls that reach their targets a few at a time, and stop on failure.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::fmt;
 use std::future::{pending, ready};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -23,11 +25,17 @@ use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::not_a_future::not_a_future;
 use crate::client::observe::in_span;
-use crate::client::proxy::Relocated;
+use crate::client::proxy::{ProxyRoute, Relocated};
 use crate::client::reply::fanout_error::{without_values, write_outcome};
 use crate::client::reply::{Entry, NodeRef, QuorumTally, Replies, ReplyHeadersByNode};
 use crate::client::strategy::kind::FanoutKind;
 use crate::error::Error;
+use crate::payload::values::CallPayload;
+
+pub(crate) type UnicastReply<'a> =
+    BoxFuture<'a, Result<(Box<dyn CallPayload>, Headers), CallError>>;
+/// Makes an attempt as a call of its own, because the targets cannot share a request.
+type Unicast<'a> = Box<dyn FnMut(&NodeRef) -> UnicastReply<'a> + Send + 'a>;
 
 /// An unsent rolling call: see [`All::rolling`](crate::call::All::rolling).
 ///
@@ -41,11 +49,16 @@ pub struct Rolling<'a, T, E> {
     max_failures: usize,
     pause: Option<Duration>,
     stop: BoxFuture<'a, ()>,
+    unicast: Option<Unicast<'a>>,
 }
 
 impl<'a, T: Send + 'a, E: Send + 'a> Rolling<'a, T, E> {
     pub(super) fn new(call: Multicast<'a, T, E>, batch: usize) -> Self {
-        Self { call, batch, max_failures: 0, pause: None, stop: pending().boxed() }
+        Self { call, batch, max_failures: 0, pause: None, stop: pending().boxed(), unicast: None }
+    }
+
+    pub(crate) fn with_unicast(self, unicast: Unicast<'a>) -> Self {
+        Self { unicast: Some(unicast), ..self }
     }
 
     /// Tolerates this many failed nodes, and stops at the next failure. The default is 0.
@@ -106,7 +119,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> Rolling<'a, T, E> {
     }
 
     async fn begin(self) -> Result<RollingCall<'a, T, E>, RollingError<T, E>> {
-        let Self { call, batch, max_failures, pause, stop } = self;
+        let Self { call, batch, max_failures, pause, stop, unicast } = self;
         if batch == 0 {
             return Err(RollingError::EmptyBatch);
         }
@@ -124,6 +137,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> Rolling<'a, T, E> {
             batch,
             pause,
             stop: Some(stop),
+            unicast,
             in_flight: FuturesUnordered::new(),
             next: 0,
         };
@@ -155,8 +169,13 @@ impl<'a, T: Send + 'a, E: Send + 'a> IntoFuture for Rolling<'a, T, E> {
             replies.coverage = call.scheduler.prepared.call.targets.coverage.clone();
             if call.scheduler.prepared.call.targets.replicas.is_some() {
                 // An absent member may have returned before its turn.
-                let absent = call.scheduler.nodes.iter().filter(|node| node.known_id().is_none());
-                replies.coverage.set_missing(absent.map(|node| node.name.to_string()).collect());
+                let listed = &call.scheduler.prepared.call.targets.nodes;
+                let returned =
+                    listed.iter().zip(&call.scheduler.nodes).filter(|(was, now)| was != now);
+                let returned = BTreeSet::from_iter(returned.map(|(was, _)| &*was.name));
+                let missing = replies.missing().iter().filter(|it| !returned.contains(it.as_str()));
+                let missing = missing.cloned().collect();
+                replies.coverage.set_missing(missing);
             }
             if call.scheduler.stop.is_none() {
                 Err(RollingError::Stopped(replies))
@@ -186,7 +205,8 @@ struct RollingScheduler<'a> {
     pause: Option<Duration>,
     /// `None` once the call has stopped.
     stop: Option<BoxFuture<'a, ()>>,
-    in_flight: FuturesUnordered<BoxFuture<'static, Progress>>,
+    unicast: Option<Unicast<'a>>,
+    in_flight: FuturesUnordered<BoxFuture<'a, Progress>>,
     /// The index of the first target that was neither called nor skipped.
     next: usize,
 }
@@ -206,7 +226,34 @@ impl Progress {
     }
 }
 
-impl RollingScheduler<'_> {
+impl<'a> RollingScheduler<'a> {
+    /// Starts the attempt on a target, with its new route if it was looked up again.
+    fn start(
+        &mut self,
+        index: usize,
+        route: Option<Arc<dyn ProxyRoute>>,
+    ) -> BoxFuture<'a, Progress> {
+        let Self { prepared, nodes, unicast, .. } = self;
+        let node = &nodes[index];
+        let unicast = unicast.as_mut().filter(|_| !prepared.call.targets.is_absent(node));
+        let Some((unicast, plan)) = unicast.zip(prepared.plan()) else {
+            let started = match route {
+                Some(route) => prepared.start_at(index, node, route),
+                None => prepared.start_on(index, node, true),
+            };
+            return Progress::after(index, started);
+        };
+        let checked = match route.as_ref().or(plan.via.route.as_ref()) {
+            Some(_) if plan.via.is_forwarded() => Err(CallError::NoProvider(
+                plan.empty_report().with_fatal_error("cannot roll an upload out to other clusters"),
+            )),
+            Some(route) => route.check(plan, node, true),
+            None => Ok(()),
+        };
+        let reply = checked.map_or_else(|error| ready(Err(error)).boxed(), |()| unicast(node));
+        reply.map(move |reply| Progress::Finished((index, reply))).boxed()
+    }
+
     /// Returns the next final result. A target keeps its slot while it is looked up again.
     async fn next_result(&mut self) -> Option<FanoutAttemptResult> {
         loop {
@@ -232,7 +279,7 @@ impl RollingScheduler<'_> {
                         return Some((index, Err(error)));
                     };
                     self.nodes[index] = node;
-                    Progress::after(index, self.prepared.start_at(index, &self.nodes[index], route))
+                    self.start(index, Some(route))
                 }
             };
             self.in_flight.push(next);
@@ -241,13 +288,13 @@ impl RollingScheduler<'_> {
 
     /// Starts the attempts that are due, and waits for one of those in flight.
     async fn next_progress(&mut self) -> Option<Progress> {
-        let Self { prepared, nodes, successors, relocator, batch, pause, stop, in_flight, next } =
-            self;
         // A ready result may stop the call, so check for one before starting new attempts.
-        if let Some(Some(result)) = in_flight.next().now_or_never() {
+        if let Some(Some(result)) = self.in_flight.next().now_or_never() {
             return Some(result);
         }
-        while let Some((signal, node)) = stop.as_mut().zip(nodes.get_mut(*next)) {
+        loop {
+            let Self { nodes, successors, batch, pause, stop, in_flight, next, .. } = self;
+            let Some((signal, node)) = stop.as_mut().zip(nodes.get_mut(*next)) else { break };
             let index = *next;
             let pause = pause.filter(|_| index > 0 && index.is_multiple_of(*batch));
             if in_flight.len() >= if pause.is_some() { 1 } else { *batch } {
@@ -270,13 +317,14 @@ impl RollingScheduler<'_> {
                 () = wait_until_due => {}
                 Some(result) = in_flight.next() => return Some(result),
             }
-            in_flight.push(Progress::after(index, prepared.start_on(index, node, true)));
-            *next += 1;
+            let attempt = self.start(index, None);
+            self.in_flight.push(attempt);
+            self.next += 1;
         }
-        if let Some(relocator) = relocator.as_ref().filter(|_| stop.is_none()) {
+        if let Some(relocator) = self.relocator.as_ref().filter(|_| self.stop.is_none()) {
             relocator.stop.cancel();
         }
-        in_flight.next().await
+        self.in_flight.next().await
     }
 }
 

@@ -15,11 +15,11 @@ const INAPPLICABLE: &[(&str, &str)] = &[
     ("pick,lookup/bridged,*_leaf/*", "the caller sees an intermediary instead of the providers"),
     ("pick/cold/visitors", "a new caller waits for the record of each member before it picks"),
     ("job,event,feed,*group/cold,leaf/*", "hidden nodes cannot run jobs, publish or subscribe"),
-    ("all,rolling,first,search,quorum/preferred,canary/*", "a multicast ignores routing rules"),
+    ("all,rolling*,first,search,quorum/preferred,canary/*", "a multicast ignores routing rules"),
     ("keyed,pipelined,event,feed,*group/preferred,canary/*", "they ignore routing rules"),
     ("among*,record_dht/canary/*", "a replica set names the canary"),
     (
-        "all,rolling,first,search,quorum/bridged/*",
+        "all,rolling*,first,search,quorum/bridged/*",
         "a multicast cannot address the nodes of another cluster",
     ),
     ("among*,record_dht/bridged/*", "a replica set names nodes of the local cluster"),

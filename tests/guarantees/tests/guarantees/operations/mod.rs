@@ -35,6 +35,7 @@ pub(crate) const OPERATIONS: &[Operation] = &[
     private::PRIVATE,
     multicast::ALL,
     multicast::ROLLING,
+    multicast::ROLLING_STREAM,
     multicast::FIRST,
     multicast::SEARCH,
     multicast::QUORUM,

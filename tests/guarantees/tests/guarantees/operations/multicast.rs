@@ -6,7 +6,7 @@ use futures_util::FutureExt as _;
 use nebula::prelude::*;
 
 use super::Operation;
-use super::service::{client, with_client};
+use super::service::{ITEMS, client, with_client};
 use crate::history::{Contract, Failure, Outcome, PROVIDERS, Receipt, TIMEOUT, Targets, WORK_TIME};
 use crate::workload::{Caller, Ticket};
 use crate::world::provider_id;
@@ -24,6 +24,14 @@ pub(super) const ROLLING: Operation = Operation {
     rate: 4,
     prepare: ALL.prepare,
     ..Operation::variant("rolling", |it, ticket| rolling(it, ticket).boxed())
+};
+
+/// Uploads a stream to a few providers at a time.
+pub(super) const ROLLING_STREAM: Operation = Operation {
+    contract: Contract { items: &ITEMS, ..ROLLING.contract },
+    rate: 4,
+    prepare: ALL.prepare,
+    ..Operation::variant("rolling_stream", |it, ticket| rolling_stream(it, ticket).boxed())
 };
 
 /// One provider has the item, and the others rightly answer with an error.
@@ -116,6 +124,15 @@ async fn rolling(caller: Caller, ticket: Ticket) -> Outcome {
     let mut outcome = result.map_or_else(not_sent, from_replies);
     outcome.has_rejected_reply = !outcome.receipts.iter().all(is_accepted);
     outcome
+}
+
+async fn rolling_stream(caller: Caller, ticket: Ticket) -> Outcome {
+    let result = with_client!(caller, |it| {
+        let call = || it.install(ticket, nebula::stream::iter(ITEMS)).timeout(TIMEOUT / 2);
+        nebula::call::rolling_upload(4, call).max_failures(usize::MAX).await
+    });
+    // Each handler has compared its items.
+    result.map_or_else(not_sent, |it| Outcome { items: ITEMS.into(), ..from_replies(it) })
 }
 
 fn not_sent(error: impl Display) -> Outcome {

@@ -52,6 +52,13 @@ macro_rules! work_service {
                 ticket: Ticket,
                 items: Incoming<u32>,
             ) -> Result<(Receipt, Vec<u32>), String>;
+            #[api(idle = "2s")]
+            async fn install(
+                &self,
+                cx: &Context,
+                ticket: Ticket,
+                items: Incoming<u32>,
+            ) -> Result<Receipt, String>;
             /// For neighbours: never returns.
             #[api(timeout = "120s")]
             async fn hang(&self);
@@ -113,6 +120,16 @@ macro_rules! work_service {
                 let handler = self.0.begin_call(ticket, cx);
                 let items = items.collect().await;
                 Ok((handler.work().await?, items))
+            }
+
+            async fn install(
+                &self,
+                cx: &Context,
+                ticket: Ticket,
+                items: Incoming<u32>,
+            ) -> Result<Receipt, String> {
+                let (receipt, items) = self.upload(cx, ticket, items).await?;
+                if items == ITEMS { Ok(receipt) } else { Err(format!("wrong items: {items:?}")) }
             }
 
             async fn hang(&self) {

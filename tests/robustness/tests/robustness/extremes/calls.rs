@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use futures_util::{StreamExt as _, stream};
 use nebula::bridging::Delivery;
-use nebula::call::{StoredCall, scatter_each};
+use nebula::call::{StoredCall, rolling_upload, scatter_each};
 use nebula::prelude::*;
 use nebula::pubsub::OpaqueEvents;
 use nebula::shared::{Counter, Key, Presence};
@@ -97,6 +97,12 @@ pub(super) fn rows() -> Vec<Case> {
                 Ok(w.shop.work(1).all().rolling(x.size()).await.map(drop)?)
             },
         ),
+        row("rolling_upload", ["batch", WORKS], async |w, x| {
+            let replies =
+                rolling_upload(x.size(), || w.shop.sum(nebula::stream::iter([1, 2]))).await?;
+            assert_eq!(Vec::from_iter(replies.ok()), [&3]);
+            Ok(())
+        }),
         row("Rolling::pause", [WORKS; 2], async |w, x| {
             let rolling = w.shop.work(1).among([w.db.name(), "absent"]).all().rolling(1);
             let rolling = rolling.max_failures(1).pause(x.time());
