@@ -157,6 +157,8 @@ named_enum! {
     PolicyMissing = "policy_missing",
     /// A rule of this node's `policy.toml` can never match. The subject has its line and the reason.
     PolicyFlawed = "policy_flawed",
+    /// This hub has not joined its cluster or has lost most of it, and sends its leaves to other hubs.
+    HubIsolated = "hub_isolated",
 }
 
 impl IncidentKind {

@@ -22,13 +22,15 @@ pub struct Limits {
     /// less than twice the limit in memory.
     pub max_body: usize,
     /// Timeout for a peer to prove that it belongs to the realm, counted from its first packet: 5
-    /// s.
+    /// s. For the sake of slow links, a hub gives six times as long to peers over TCP, and to up to
+    /// `max_admissions` further handshakes.
     pub admission_timeout: Duration,
     /// Maximum number of concurrent admission handshakes: 256. Above the limit, new connections are
     /// rejected. Above half of it, new peers must first pass address validation. With zero, the
     /// node accepts no incoming connections.
     pub max_admissions: usize,
-    /// Timeout for a dial, including the admission proof: 3 s.
+    /// Timeout for a dial, including the admission proof: 3 s. A leaf waits up to four times as long
+    /// after failed dials or on a slow link, and longer for a node that has begun to answer.
     pub dial_timeout: Duration,
     /// Time without any traffic after which a connection is closed: 30 s. Zero disables it.
     pub idle_timeout: Duration,
@@ -120,6 +122,9 @@ fn replace_zero<T: Default + PartialEq>(limit: &str, value: &mut T, default: T) 
 /// The number of maximum-size replies that may be queued for one peer. A peer that requests more
 /// without reading them is disconnected.
 pub(crate) const MAX_UNSENT_REPLIES: usize = 64;
+
+/// The multiple of the admission timeout that a hub grants to a handshake on a slow link.
+pub(crate) const SLOW_ADMISSION_FACTOR: u32 = 6;
 
 /// Maximum number of TCP connections to a relay.
 pub(crate) const MAX_TUNNELS: usize = 4096;

@@ -26,6 +26,8 @@ pub(crate) struct LeafList {
     pub(crate) rows: Vec<LeafRow>,
     /// The hubs whose leaves may be online without being listed, each with the reason.
     pub(crate) missing_hubs: BTreeMap<String, String>,
+    /// The leaves whose key a second device uses.
+    pub(crate) clones: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -61,14 +63,18 @@ impl LeafList {
         let leaves = node.cluster().leaves(selector).await?;
         let mut rows = Vec::from_iter(leaves.attached.into_iter().map(LeafRow::from));
         rows.sort_by(|a, b| natural_order(&a.name, &b.name));
-        Ok(Self { rows, missing_hubs: leaves.missing_hubs })
+        Ok(Self { rows, missing_hubs: leaves.missing_hubs, clones: leaves.clones })
     }
 
     /// However long ago a hub was lost, it may be partitioned and still have leaves.
     pub(crate) fn with_lost_hubs(mut self, departures: &[Departure]) -> Self {
         for hub in departures.iter().filter(|it| it.is_missed() && has_hub_tag(&it.tags)) {
             let reason = format!("was lost {} ago", age(hub.ago.as_secs()));
-            self.missing_hubs.entry(hub.name.clone()).or_insert(reason);
+            let known = self.missing_hubs.entry(hub.name.clone()).or_default();
+            // The hubs give the time only of a recent loss.
+            if known.is_empty() || known.starts_with("was lost,") {
+                *known = reason;
+            }
         }
         self
     }
@@ -108,7 +114,7 @@ pub(crate) async fn list(
         let lost = check_complete(&lost).err().filter(|_| !has_hubs(node));
         CommandError::NotRun(lost.unwrap_or_else(|| format!("cannot list the leaves: {error}")))
     })?;
-    let LeafList { rows, missing_hubs } = list.with_lost_hubs(&history.departures);
+    let LeafList { rows, missing_hubs, .. } = list.with_lost_hubs(&history.departures);
     let printed = match output {
         Output::Json => output::json(&json!(rows), output),
         Output::Table => print_table(rows, if all { usize::MAX } else { MAX_TABLE_ROWS }),

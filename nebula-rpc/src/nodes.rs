@@ -45,6 +45,8 @@ pub use crate::contract::sticky_key::StickyKey;
 pub use crate::features::fleet::leaf_targets::LeafTargets;
 #[cfg(feature = "fleets")]
 pub use crate::features::fleet::leaves::{LeafInfo, Leaves};
+#[cfg(feature = "fleets")]
+pub use crate::features::fleet::watch::LeafEvent;
 pub use crate::node::cluster::ClusterHandle;
 pub use crate::service::events::{Events, NodeEvent};
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use quinn::Connection;
-use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::sleep;
 
 use super::components::Core;
 use super::dispatch::Dispatcher;
@@ -15,6 +15,7 @@ use super::reach::Reachability;
 use super::reporter::Reporter;
 use super::upkeep::ConnectionSupervisor;
 use crate::identity::tls::has_hidden_node;
+use crate::limits::SLOW_ADMISSION_FACTOR;
 use crate::transport::admission::{self, AdmissionError, AdmittedPeer};
 
 /// The task that accepts connections.
@@ -28,6 +29,8 @@ pub(super) struct Acceptor {
     dispatcher: Arc<Dispatcher>,
     /// Limits concurrent handshakes.
     admissions: Arc<Semaphore>,
+    /// Limits the handshakes that outlast the admission timeout, so that they displace no others.
+    slow_admissions: Semaphore,
 }
 
 impl Acceptor {
@@ -37,6 +40,7 @@ impl Acceptor {
         hidden_peers: &Arc<HiddenPeers>,
         dispatcher: &Arc<Dispatcher>,
     ) -> Arc<Self> {
+        let max_slow = if core.local.is_hub { core.local.limits.max_admissions } else { 0 };
         Arc::new(Self {
             local: core.local.clone(),
             reach: core.reach.clone(),
@@ -46,6 +50,7 @@ impl Acceptor {
             hidden_peers: hidden_peers.clone(),
             dispatcher: dispatcher.clone(),
             admissions: Arc::new(Semaphore::new(core.local.limits.max_admissions)),
+            slow_admissions: Semaphore::new(max_slow),
         })
     }
 
@@ -70,11 +75,12 @@ impl Acceptor {
             let this = self.clone();
             self.local.tasks.spawn(async move {
                 let addr = incoming.remote_address();
-                let admission_timeout = this.local.limits.admission_timeout;
                 let mut connection = None;
-                let admitted =
-                    timeout(admission_timeout, this.admit(incoming, &mut connection)).await;
-                drop(permit);
+                let admitted = tokio::select! {
+                    biased;
+                    admitted = this.admit(incoming, &mut connection) => Some(admitted),
+                    () = this.until_timed_out(permit) => None,
+                };
                 let is_hidden_peer = connection.as_ref().is_some_and(has_hidden_node);
                 let timed_out = match connection {
                     Some(_) => AdmissionError::AuthenticationTimeout,
@@ -111,6 +117,16 @@ impl Acceptor {
                     _ => this.reporter.report_admission_failure(addr, &reason, is_hidden_peer),
                 }
             });
+        }
+    }
+
+    /// Holds the permit of a handshake for as long as that may take.
+    async fn until_timed_out(&self, permit: OwnedSemaphorePermit) {
+        let timeout = self.local.limits.admission_timeout;
+        sleep(timeout).await;
+        drop(permit);
+        if let Ok(_permit) = self.slow_admissions.try_acquire() {
+            sleep(timeout * (SLOW_ADMISSION_FACTOR - 1)).await;
         }
     }
 

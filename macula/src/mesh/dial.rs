@@ -10,16 +10,15 @@ pub(super) mod redial;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::atomic::AtomicU32;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quinn::Connection;
 use rand::RngExt;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::cluster::Cluster;
 use super::components::Core;
@@ -37,6 +36,9 @@ use crate::sync::Mutex;
 use crate::transport::admission::{self, AdmissionError, AdmittedPeer};
 use crate::transport::tunnel::TunnelTarget;
 use crate::transport::{CLOSE_DIAL_TIMEOUT, CLOSE_DONE, CLOSE_REFUSED, DialError};
+
+/// A leaf's whole dial may take this multiple of the time that its TLS handshake took.
+const HANDSHAKES_PER_DIAL: u32 = 4;
 
 /// Turns a dialled connection into a channel. This is the only upcall between the components: the
 /// handlers of a channel's messages themselves depend on the [`Dialler`].
@@ -57,8 +59,7 @@ enum DialOutcome {
 
 /// Opens outgoing connections, and chooses their paths.
 pub(super) struct Dialler {
-    /// Multiplies the dial timeout. Only a leaf's search for a hub changes it.
-    pub(super) timeout_factor: AtomicU32,
+    timeout_factor: AtomicU32,
     local: Arc<LocalNode>,
     reach: Arc<Reachability>,
     cluster: Arc<Cluster>,
@@ -91,6 +92,14 @@ impl Dialler {
         })
     }
 
+    /// Multiplies the timeouts of later dials. Only for a leaf, which dials one node at a time.
+    pub(super) fn set_timeout_factor(&self, factor: u32) {
+        self.timeout_factor.store(factor, Ordering::Relaxed);
+        if let Some(tunnels) = &self.local.endpoint.tunnels {
+            tunnels.timeout_factor.store(factor, Ordering::Relaxed);
+        }
+    }
+
     /// Connects to the node at this address if it belongs to the realm. If `expected` is set, only
     /// that node is accepted. The address may be a node's virtual address, if a relay to that node
     /// has been chosen.
@@ -107,6 +116,8 @@ impl Dialler {
             self.cluster.member(&node).is_some_and(|member| needs_relay(&member))
         });
         let stalled = expected.and_then(|node| self.stalled_channel(&node, addr));
+        let began = Instant::now();
+        let slow_timeout = OnceLock::new();
         let mut connection = None;
         let dialled = async {
             let connecting = self
@@ -116,6 +127,10 @@ impl Dialler {
                 .map_err(|error| DialError::Address(error.to_string()))?;
             let established =
                 connection.insert(connecting.await.map_err(AdmissionError::from_dial)?);
+            if self.local.is_via_hub {
+                slow_timeout
+                    .get_or_init(|| dial_timeout.max(began.elapsed() * HANDSHAKES_PER_DIAL));
+            }
             // A peer that was only paused keeps its connection, with the calls and their order.
             if let Some(stalled) = stalled
                 && redial::has_recovered(&stalled, established.rtt()).await
@@ -137,19 +152,24 @@ impl Dialler {
                 admitted => Ok(DialOutcome::New(established.clone(), admitted?.into())),
             }
         };
-        let dialled = async {
-            tokio::select! {
-                biased;
-                established = dialled => established,
-                // A NAT may reject some packets while forwarding others.
-                () = self.local.endpoint.until_port_refused(addr), if !needs_relay => {
-                    Err(DialError::NotListening)
-                }
-            }
+        let timed_out = async {
+            sleep(dial_timeout).await;
+            let Some(&timeout) = slow_timeout.get() else { return dial_timeout };
+            sleep_until(began + timeout).await;
+            timeout
         };
-        let error = match timeout(dial_timeout, dialled).await {
-            Ok(Ok(DialOutcome::Recovered(channel))) => return Ok(channel),
-            Ok(Ok(DialOutcome::New(established, admitted))) => {
+        let outcome = tokio::select! {
+            biased;
+            established = dialled => established,
+            // A NAT may reject some packets while forwarding others.
+            () = self.local.endpoint.until_port_refused(addr), if !needs_relay => {
+                Err(DialError::NotListening)
+            }
+            timeout = timed_out => Err(DialError::Timeout(timeout)),
+        };
+        let error = match outcome {
+            Ok(DialOutcome::Recovered(channel)) => return Ok(channel),
+            Ok(DialOutcome::New(established, admitted)) => {
                 let opener = self.opener.upgrade().ok_or(DialError::Closed)?;
                 let channel = opener.open_dialled(established, *admitted).await;
                 if expected.is_none() {
@@ -157,8 +177,7 @@ impl Dialler {
                 }
                 return Ok(channel);
             }
-            Ok(Err(error)) => error,
-            Err(_) => DialError::Timeout(dial_timeout),
+            Err(error) => error,
         };
         match (connection, &error) {
             (Some(connection), DialError::Refused(reason)) => reason.close(&connection),

@@ -15,6 +15,7 @@ pub(super) mod hub;
 mod multicast;
 pub(super) mod search;
 pub(crate) mod send;
+mod shedding;
 pub(crate) mod table;
 
 use nebula_util::fnv::method_id;
@@ -29,6 +30,8 @@ pub const HUB: &str = "nebula.hub";
 pub const FORWARD: u64 = crate::rpc::signed::FORWARD;
 /// The wire id of the method that forwards a call to many leaves.
 pub const MULTICAST: u64 = method_id(HUB, "multicast");
+/// The number of leaves that a leaf reports for its hub if any other hub is better.
+const MUST_MOVE: u32 = u32::MAX;
 
 /// Whether the node may have leaves. A hub withdraws its service once it has handed all of them over.
 pub fn is_hub(record: &NodeRecord) -> bool {

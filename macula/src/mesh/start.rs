@@ -124,9 +124,9 @@ pub(super) fn start(
                 (tunnels_at_own_port && listen.port() == 0).then_some((addr.ip(), 0).into());
             bind(addr).or_else(|error| bind(any_port.or_else(|| without_ipv6(addr)).ok_or(error)?))
         });
-        let listener = listener.transpose().inspect_err(|_| endpoint.close())?;
-        if let Some(listener) = listener.as_ref().filter(|_| is_hub) {
-            listener.add_capacity(builder.limits.max_leaves);
+        let mut listener = listener.transpose().inspect_err(|_| endpoint.close())?;
+        if let Some(listener) = listener.as_mut().filter(|_| is_hub) {
+            listener.expect_leaves();
         }
         let mapped_port = builder.advertise.filter(|_| tunnels_at_own_port).map(|addr| addr.port());
         let tcp_port = listener.as_ref().map(|listener| mapped_port.unwrap_or(listener.port));

@@ -1,5 +1,7 @@
 //! Checks the capacity of the hubs, and the names of their leaves.
 
+use std::collections::BTreeSet;
+
 use nebula::diagnostics::HubReport;
 
 use super::finding::{Finding, notice, passed, problem};
@@ -21,7 +23,8 @@ pub(super) fn check_hubs(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     });
     let reports = reports(&snapshot.responses).into_iter();
     let hubs = Vec::from_iter(reports.filter_map(|(name, it)| Some((name, it.hub.as_ref()?))));
-    missing.chain(check_capacity(&hubs)).chain(check_names(&snapshot.leaves.rows)).collect()
+    let duplicates = [check_names(&snapshot.leaves.rows), check_keys(&snapshot.leaves.clones)];
+    missing.chain(check_capacity(&hubs)).chain(duplicates.into_iter().flatten()).collect()
 }
 
 fn check_capacity(hubs: &[(&str, &HubReport)]) -> Vec<Finding> {
@@ -82,6 +85,17 @@ fn check_names(leaves: &[LeafRow]) -> Option<Finding> {
     })
 }
 
+fn check_keys(clones: &BTreeSet<String>) -> Option<Finding> {
+    (!clones.is_empty()).then(|| {
+        problem(
+            FindingId::DuplicateLeafName,
+            format!("several devices have the key of {}", join_limited(&Vec::from_iter(clones), 8)),
+            "calls reach only one of them: remove the identity file from the disk image, and give \
+             each device its own name",
+        )
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{from_value, json};
@@ -111,6 +125,13 @@ mod tests {
             let id = |it: &Finding| format!("{}{}", it.id, if it.is_problem { "!" } else { "" });
             assert_eq!(Vec::from_iter(findings.iter().map(id)).join(" "), expected, "{hubs:?}");
         }
+    }
+
+    #[test]
+    fn cloned_key_is_a_problem() {
+        assert!(check_keys(&[].into()).is_none());
+        let finding = check_keys(&["a".into()].into()).unwrap();
+        assert!(finding.is_problem && finding.text == "several devices have the key of a");
     }
 
     #[test]

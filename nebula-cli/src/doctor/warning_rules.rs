@@ -237,6 +237,13 @@ pub(super) fn rule(kind: IncidentKind) -> Option<WarningRule> {
         // The leaf tries the other hubs. `check_hubs` reports a problem if all are full.
         IncidentKind::HubFull => (FindingId::HubFull, None, RETENTION_SECONDS, CAPACITY_REMEDY),
         // A rejected leaf retries within a minute.
+        IncidentKind::HubIsolated => (
+            FindingId::HubMissing,
+            Some(ONGOING_SECONDS),
+            RETENTION_SECONDS,
+            "check the hub's seeds and its network, or run `nebula forget` for the members that \
+             will not return",
+        ),
         IncidentKind::LeafRejected => (
             FindingId::LeafRejected,
             Some(70),

@@ -116,7 +116,7 @@ fn is_startup_noise(incident: &Incident) -> bool {
 /// Whether incidents of this kind are recorded periodically while the condition persists.
 fn is_ongoing(kind: IncidentKind) -> bool {
     use IncidentKind::{
-        AbandonedWriterIds, CertificateExpiring, CertificateFlawed, DhtNotReplicated,
+        AbandonedWriterIds, CertificateExpiring, CertificateFlawed, DhtNotReplicated, HubIsolated,
         LoopbackAddress, MissingImport, NoRelay, NoSeed, PolicyFlawed, PolicyMissing, Provisional,
         ReloadFailed, SameKey, ServiceFailed, SilentSeed, Storage, UnpublishedExport,
         UnscopedEvents, VoterStopped, VoterWaits,
@@ -131,6 +131,7 @@ fn is_ongoing(kind: IncidentKind) -> bool {
             | ReloadFailed
             | AbandonedWriterIds
             | DhtNotReplicated
+            | HubIsolated
             | LoopbackAddress
             | MissingImport
             | NoSeed
@@ -275,6 +276,7 @@ impl IncidentRow {
                 format!("every authenticated client of {nodes} can read all `{subject}` events")
             }
             IncidentKind::HubFull => format!("{nodes} rejected a leaf{times}: {detail}"),
+            IncidentKind::HubIsolated => format!("the hub {nodes} {detail}"),
             IncidentKind::LeafRejected => {
                 format!("{nodes} rejected the leaf {subject}{times}: {detail}")
             }

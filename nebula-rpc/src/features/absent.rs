@@ -105,5 +105,5 @@ absent_methods! {
 
 absent_methods! {
     "fleets", "leaves need the Cargo feature `fleets` of nebula-rpc", Fleets;
-    crate::node::cluster::ClusterHandle<'_> { leaves(_selector); }
+    crate::node::cluster::ClusterHandle<'_> { leaves(_selector); watch_leaves(_selector); }
 }

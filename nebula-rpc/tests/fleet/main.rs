@@ -2,11 +2,16 @@
 
 mod calls;
 mod churn;
+mod completeness;
 mod events;
 mod fixture;
+mod isolation;
+mod links;
 mod multicast;
 mod outages;
 mod scale;
 mod streams;
 mod token;
 mod trust;
+mod uploads;
+mod watch;

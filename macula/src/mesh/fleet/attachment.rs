@@ -13,7 +13,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::heartbeat::Arrivals;
-use super::{HUB, notify};
+use super::{HUB, MUST_MOVE, notify};
 use crate::directory::NodeStatus;
 use crate::identity::NodeId;
 use crate::mesh::Mesh;
@@ -28,7 +28,7 @@ use crate::mesh::upkeep::ConnectionSupervisor;
 use crate::rpc::channel::{Channel, ControlMessageHandler};
 use crate::sync::Mutex;
 use crate::transport::link::{LaneStream, PeerLink};
-use crate::wire::fleet_message::{CurrentHub, HubAddr, HubList, Offer, Rejection};
+use crate::wire::fleet_message::{CurrentHub, HubAddr, HubList, MAX_KNOWN_HUBS, Offer, Rejection};
 use crate::wire::{FleetMessage, Message, TrustMessage};
 
 /// How long the former hub still lists the leaf.
@@ -37,8 +37,6 @@ const MOVE_OVERLAP: Duration = Duration::from_secs(2);
 const FORMER_HUB_TIMEOUT: Duration = Duration::from_secs(10);
 /// The leaves of a lost hub reconnect at random times within this period.
 const RECONNECT_SPREAD: Duration = Duration::from_millis(500);
-/// A number of leaves that makes any other hub the better one.
-const MUST_MOVE: u32 = u32::MAX;
 
 impl Mesh {
     /// Returns the hub to which this leaf is attached now.
@@ -83,6 +81,8 @@ impl Mesh {
 pub(super) struct AttachmentState {
     pub(super) channel: Option<Arc<Channel>>,
     pub(super) known_hubs: Vec<HubAddr>,
+    /// The hubs that are no longer named, latest first. They may be across a partition.
+    pub(super) former_hubs: Vec<HubAddr>,
     /// When to look for a hub, because the last one is lost or draining.
     pub(super) move_at: Option<Instant>,
     pub(super) is_unresponsive: bool,
@@ -155,7 +155,11 @@ impl Attachment {
     }
 
     /// Asks the peer to become this leaf's hub, only if it is better unless the leaf needs one.
-    pub(super) async fn request(&self, channel: &Arc<Channel>) -> Result<(), AttachError> {
+    pub(super) async fn request(
+        &self,
+        channel: &Arc<Channel>,
+        timeout_factor: u32,
+    ) -> Result<(), AttachError> {
         if !channel.link.supports_fleets() {
             channel.link.close();
             return Err(AttachError::OldRelease);
@@ -169,7 +173,8 @@ impl Attachment {
             FleetMessage::Attach { offer: offer.encode(), clock: self.clock(), current },
         );
         let answer = channel.link.closed.run_until_cancelled(answer);
-        let answer = timeout(self.local.limits.admission_timeout, answer).await;
+        let max_wait = self.local.limits.admission_timeout * timeout_factor;
+        let answer = timeout(max_wait + 2 * channel.link.round_trip(), answer).await;
         *self.pending.lock() = None;
         let result = match answer {
             Ok(Some(Ok(answer))) => answer.map_err(AttachError::from),
@@ -270,7 +275,13 @@ impl Attachment {
 
     fn learn(&self, HubList(hubs): HubList) {
         if !hubs.is_empty() {
-            self.state.send_modify(|state| state.known_hubs = hubs);
+            self.state.send_modify(|state| {
+                let mut former = std::mem::replace(&mut state.known_hubs, hubs);
+                former.append(&mut state.former_hubs);
+                former.retain(|hub| !state.known_hubs.contains(hub));
+                former.truncate(MAX_KNOWN_HUBS);
+                state.former_hubs = former;
+            });
         }
     }
 

@@ -1,16 +1,18 @@
 //! A member's side of attachments: accepts or rejects leaves, and hands them over.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use rand::seq::IndexedRandom;
 use tokio::sync::Semaphore;
 use tokio::task::coop::consume_budget;
-use tokio::time::{sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
+use super::shedding::{Shedding, Verdict};
 use super::table::{Leaf, LeafTable};
-use super::{is_hub, notify};
+use super::{MUST_MOVE, is_hub, notify};
 use crate::dht::{DhtError, Record};
 use crate::directory::{NodeRecord, NodeStatus, View};
 use crate::identity::NodeId;
@@ -67,10 +69,13 @@ impl Mesh {
         self.ask_leaves_to_move(within)
     }
 
-    /// While `on`, attaches no leaves, and asks those that are attached to move. Unlike a handover,
-    /// this does not change whether the hub [accepts leaves](Self::accepts_leaves).
+    /// While `on`, this hub keeps only the leaves that find no other. Each call with `on` makes the
+    /// attached leaves search again.
     pub fn shed_leaves(&self, on: bool) {
-        self.0.hub.is_shedding.store(on, SeqCst);
+        let table = self.0.hub.table.lock();
+        let attached = || table.all().into_iter().map(|it| it.record().node);
+        *self.0.hub.shedding.lock() = on.then(|| Shedding::new(attached(), Instant::now()));
+        drop(table);
         if on {
             self.ask_leaves_to_move(Duration::MAX);
         }
@@ -103,6 +108,19 @@ impl Mesh {
         self.0.hub.table.lock().with_short_name(name).cloned().collect()
     }
 
+    /// The version of the table of leaves, and the leaves that have changed since an earlier one,
+    /// unless that is too old or from another run.
+    pub fn leaf_changes(&self, since: Option<u64>) -> (u64, Option<BTreeSet<NodeId>>) {
+        let table = self.0.hub.table.lock();
+        (table.version(), since.and_then(|it| table.changed_since(it)))
+    }
+
+    /// The first lost hub that this node has heard of only from its leaves. That may be this node
+    /// before a restart.
+    pub fn hub_lost_by_leaves(&self) -> Option<NodeId> {
+        self.0.hub.lost_by_leaves.get().copied()
+    }
+
     /// An attached leaf.
     pub fn leaf(&self, id: &NodeId) -> Option<Leaf> {
         self.0.hub.table.lock().get(id).cloned()
@@ -118,7 +136,9 @@ pub(in crate::mesh) struct Hub {
     /// Locked before the connection pool.
     table: Mutex<LeafTable>,
     is_accepting: AtomicBool,
-    is_shedding: AtomicBool,
+    /// Locked after the table.
+    shedding: Mutex<Option<Shedding>>,
+    lost_by_leaves: OnceLock<NodeId>,
     replaced: Arc<Semaphore>,
     /// The other hubs in a view. The list is replaced only when it changes.
     other_hubs: Mutex<(Weak<View>, Arc<[HubAddr]>)>,
@@ -131,9 +151,10 @@ impl Hub {
             cluster: core.cluster.clone(),
             reporter: core.reporter.clone(),
             connections: core.connections.clone(),
-            table: Mutex::default(),
+            table: Mutex::new(LeafTable::new(core.local.server.verifier.clock.at(Instant::now()))),
             is_accepting: AtomicBool::new(false),
-            is_shedding: AtomicBool::new(false),
+            shedding: Mutex::default(),
+            lost_by_leaves: OnceLock::new(),
             replaced: Arc::new(Semaphore::new(MAX_REPLACED)),
             other_hubs: Mutex::default(),
         })
@@ -150,11 +171,14 @@ impl Hub {
         let name = offer.name();
         let known_hubs = self.other_hubs();
         let hubs = sample(&known_hubs);
+        if let Some(former) = current.as_ref().filter(|it| it.leaves == MUST_MOVE) {
+            self.note_former_hub(&channel.link.peer.id, former.id);
+        }
         let must_compare =
             current.filter(|hub| !self.send_revocation(channel, self.certificate_of(hub)));
         let inserted = if !self.local.is_hub {
             Err(Rejection::NotHub)
-        } else if must_compare.is_some_and(|hub| !is_far_busier(hub.leaves, self.leaf_count())) {
+        } else if must_compare.is_some_and(|hub| !self.is_better_than(&hub)) {
             Err(Rejection::NoBetter)
         } else {
             certify(channel, name, offer).and_then(|offer| {
@@ -164,6 +188,8 @@ impl Hub {
                         channel: channel.clone(),
                         known_hubs,
                         clock: NodeClock::new(clock),
+                        serial: 0,
+                        clone_seen_at: None,
                     },
                     hubs,
                 )
@@ -172,16 +198,32 @@ impl Hub {
         inserted.map_err(|reason| self.reject(channel, name, reason)).is_ok()
     }
 
+    fn is_better_than(&self, hub: &CurrentHub) -> bool {
+        let is_shedding = self.shedding.lock().is_some();
+        hub.leaves == MUST_MOVE || !is_shedding && is_far_busier(hub.leaves, self.leaf_count())
+    }
+
+    fn note_former_hub(&self, leaf: &NodeId, hub: NodeId) {
+        let is_unknown = if hub == self.local.me().id {
+            self.table.lock().is_new(leaf)
+        } else {
+            self.cluster.record(&hub).is_none()
+        };
+        if is_unknown {
+            self.lost_by_leaves.get_or_init(|| hub);
+        }
+    }
+
     fn insert(&self, leaf: Leaf, hubs: HubList) -> Result<(), Rejection> {
         let is_usable = self.local.trust.check_own_certificate().is_ok();
         let NodeRecord { node, name, .. } = leaf.record();
         let mut table = self.table.lock();
         // Under the lock, so that a handover misses no leaf, and a closed channel does not leak.
-        if !self.is_accepting.load(SeqCst)
-            || self.is_shedding.load(SeqCst)
-            || !is_usable
-            || leaf.channel.link.is_closed()
-        {
+        if !self.is_accepting.load(SeqCst) || !is_usable || leaf.channel.link.is_closed() {
+            return Err(Rejection::NotAccepting);
+        }
+        let verdict = self.shedding.lock().as_mut().map(|it| it.on_request(*node, Instant::now()));
+        if verdict == Some(Verdict::Reject) {
             return Err(Rejection::NotAccepting);
         }
         let is_namesake = |it: &&Leaf| it.record().name == *name && it.record().node != *node;
@@ -202,6 +244,12 @@ impl Hub {
         leaf.channel.mark_attached();
         self.connections.attach(&leaf.channel);
         self.confirm(&leaf.channel, count(&table) + 1, hubs);
+        if verdict == Some(Verdict::AttachAndRedirect) {
+            notify(
+                &leaf.channel,
+                FleetMessage::Redirect { within_ms: 0, hubs: HubList::default() },
+            );
+        }
         table.insert(leaf);
         Ok(())
     }
@@ -253,7 +301,10 @@ impl Hub {
         let Some(leaf) = table.on_channel(channel) else { return };
         let name = leaf.record().name.clone();
         match certify(channel, &name, offer) {
-            Ok(offer) => leaf.offer = offer,
+            Ok(offer) => {
+                leaf.offer = offer;
+                table.record_change(channel.link.peer.id);
+            }
             Err(reason) => {
                 drop(table);
                 self.reject(channel, &name, reason);
@@ -264,7 +315,9 @@ impl Hub {
     pub(in crate::mesh) fn heartbeat(&self, channel: &Arc<Channel>, clock: u64) {
         let hubs = self.other_hubs();
         let mut table = self.table.lock();
-        let Some(leaf) = table.on_channel(channel) else { return };
+        let Some(leaf) = table.on_channel(channel) else {
+            return table.check_for_clone(&channel.link.peer.id, clock, Instant::now());
+        };
         leaf.clock = NodeClock::new(clock);
         let is_known = Arc::ptr_eq(&std::mem::replace(&mut leaf.known_hubs, hubs.clone()), &hubs);
         self.confirm(channel, count(&table), sample(if is_known { &[] } else { &hubs }));

@@ -6,7 +6,6 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -30,7 +29,7 @@ use crate::mesh::reporter::Reporter;
 use crate::rpc::channel::Channel;
 use crate::text::Safe;
 use crate::util::log_throttle::{LogSubject, LogTopic};
-use crate::wire::fleet_message::Rejection;
+use crate::wire::fleet_message::{HubAddr, Rejection};
 
 const MIN_BACKOFF: Duration = Duration::from_millis(500);
 const BACKOFF: Backoff = Backoff::new(MIN_BACKOFF, Duration::from_secs(30));
@@ -38,9 +37,12 @@ const BACKOFF: Backoff = Backoff::new(MIN_BACKOFF, Duration::from_secs(30));
 const FULL_BACKOFF: Duration = Duration::from_secs(60);
 /// Only an attachment that lasts this long resets the backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
-/// After failed rounds, the first dial of a round has up to this multiple of the dial timeout, in
-/// case the link is slow.
+/// Callers count on the leaves to return soon after their hub, so a long round shortens the backoff.
+const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(35);
+/// The greatest multiple of the dial timeout.
 const MAX_TIMEOUT_FACTOR: u32 = 4;
+/// A round begins no third dial after this multiple of the dial timeout.
+const MAX_ROUND_FACTOR: u32 = 7;
 const DIALS_PER_ROUND: usize = 4;
 /// Each cross-check costs a handshake, which is as much as half an hour of heartbeats.
 const MAX_CROSS_CHECK_INTERVAL: Duration = Duration::from_secs(20 * 60);
@@ -54,6 +56,12 @@ struct Candidate {
     tcp_port: u16,
 }
 
+impl From<&HubAddr> for Candidate {
+    fn from(hub: &HubAddr) -> Self {
+        Self { host: None, addr: Ok(hub.addr), tcp_port: hub.tcp_port.unwrap_or(hub.addr.port()) }
+    }
+}
+
 pub(in crate::mesh) struct HubSearch {
     join_status: Arc<JoinStatus>,
     reporter: Arc<Reporter>,
@@ -62,9 +70,13 @@ pub(in crate::mesh) struct HubSearch {
     sources: DiscoverySources,
     /// The rest of a pass over all candidates, which may take several rounds.
     untried: VecDeque<Candidate>,
-    /// The current or the last hub. It is tried last in the first round, since it has just failed,
-    /// and first in the later ones, since it may be the only one that this leaf can reach.
+    /// The address that has worked last.
     last_hub: Option<Candidate>,
+    /// That address is not the hub's own, and may belong to a load balancer.
+    is_last_indirect: bool,
+    dial_timeout: Duration,
+    /// The multiple of the dial timeout that the last hub's round-trip time calls for.
+    link_factor: u32,
     /// The rounds that have failed in a row.
     failed_rounds: u32,
 }
@@ -84,6 +96,9 @@ impl HubSearch {
             sources,
             untried: VecDeque::new(),
             last_hub: None,
+            is_last_indirect: false,
+            dial_timeout: core.local.limits.dial_timeout,
+            link_factor: 1,
             failed_rounds: 0,
         }
     }
@@ -91,20 +106,18 @@ impl HubSearch {
     pub(in crate::mesh) async fn run(mut self) {
         let mut backoff = BACKOFF;
         loop {
+            let began = Instant::now();
             // Boxed, so that an idle leaf does not keep the state of a dial.
             let found = self.search().boxed().await;
             self.failed_rounds =
                 if found.is_ok() { 0 } else { self.failed_rounds.saturating_add(1) };
             let since = Instant::now();
-            let delay = backoff.next_delay().max(found.err().unwrap_or_default());
+            let max_delay = MAX_ROUND_INTERVAL.saturating_sub(since - began).max(MIN_BACKOFF);
+            let delay = backoff.next_delay().min(max_delay).max(found.err().unwrap_or_default());
             // A draining hub cannot wait for the backoff of failures that preceded the attachment.
             let redirect_delay = if found.is_ok() { MIN_BACKOFF } else { delay };
             self.wait_until_due(after_jittered(delay), after_jittered(redirect_delay)).await;
-            let is_redirected = {
-                let state = self.attachment.state.borrow();
-                state.channel.is_some() && !state.is_unresponsive
-            };
-            if found.is_ok() && (is_redirected || since.elapsed() >= STABLE_AFTER) {
+            if found.is_ok() && (self.is_redirected() || since.elapsed() >= STABLE_AFTER) {
                 backoff.reset();
             }
         }
@@ -134,25 +147,25 @@ impl HubSearch {
 
     /// Makes one round of dials. Fails with the least backoff.
     async fn search(&mut self) -> Result<(), Duration> {
-        if self.untried.is_empty() {
-            self.untried = self.candidates().await.into();
-        }
-        if let Some(last_hub) = self.last_hub.clone().filter(|_| self.failed_rounds > 0) {
-            self.untried.retain(|it| it.addr != last_hub.addr);
-            self.untried.push_front(last_hub);
-        }
+        self.plan_round().await;
+        let began = Instant::now();
         let mut tried = Vec::new();
         let mut dialled = BTreeSet::new();
         let mut is_any_full = false;
         while tried.len() < DIALS_PER_ROUND
+            && (tried.len() < 2 || began.elapsed() < self.dial_timeout * MAX_ROUND_FACTOR)
             && let Some(candidate) = self.untried.pop_front()
         {
             if candidate.addr.as_ref().is_ok_and(|addr| !dialled.insert(*addr)) {
                 continue;
             }
-            let factor = if tried.is_empty() { self.failed_rounds.saturating_add(1) } else { 1 };
-            self.dialler.timeout_factor.store(factor.min(MAX_TIMEOUT_FACTOR), Relaxed);
-            let Err(error) = self.try_attach(&candidate).await.1 else { return Ok(()) };
+            // Timeouts grow in case the link is slow. To keep the rounds short in case the addresses
+            // are dead, the first dial and the others take turns in that.
+            let is_only = tried.is_empty() && self.untried.is_empty();
+            let grows = is_only || tried.is_empty() != self.failed_rounds.is_multiple_of(2);
+            let growth = if grows { self.failed_rounds } else { 0 };
+            let factor = self.link_factor.saturating_add(growth).min(MAX_TIMEOUT_FACTOR);
+            let Err(error) = self.try_attach(&candidate, factor).await.1 else { return Ok(()) };
             if !self.attachment.state.borrow().needs_hub() {
                 // The current hub has only stalled.
                 self.untried = VecDeque::new();
@@ -177,6 +190,33 @@ impl HubSearch {
         }
         self.report_failure(tried);
         Err(if is_any_full && self.untried.is_empty() { FULL_BACKOFF } else { Duration::ZERO })
+    }
+
+    /// The address that has worked may be the only one that this leaf can reach, so it comes first,
+    /// unless it leads to a hub that has just failed or is sending the leaf away.
+    async fn plan_round(&mut self) {
+        let is_new_pass = self.untried.is_empty();
+        if is_new_pass {
+            self.untried = self.candidates().await.into();
+        }
+        let Some(last_hub) = self.last_hub.clone() else { return };
+        let position = if self.is_last_indirect {
+            0
+        } else if !self.is_redirected() {
+            usize::from(self.failed_rounds == 0)
+        } else if is_new_pass {
+            DIALS_PER_ROUND
+        } else {
+            return;
+        };
+        self.untried.retain(|it| it.addr != last_hub.addr);
+        self.untried.insert(position.min(self.untried.len()), last_hub);
+    }
+
+    /// Whether a leaf that looks for a hub still has one that works.
+    fn is_redirected(&self) -> bool {
+        let state = self.attachment.state.borrow();
+        state.channel.is_some() && !state.is_unresponsive
     }
 
     fn report_failure(&self, mut tried: Vec<Tried>) {
@@ -208,7 +248,7 @@ impl HubSearch {
         for (candidate, is_seed) in
             Vec::from_iter(hub.into_iter().chain(seeds).take(DIALS_PER_ROUND))
         {
-            match self.try_attach(&candidate).await {
+            match self.try_attach(&candidate, self.link_factor).await {
                 (Some(peer), Ok(()) | Err(AttachError::Rejected(_))) => {
                     if is_seed || holder(&peer).is_none_or(|it| Some(it) != holder(&current)) {
                         return;
@@ -224,16 +264,22 @@ impl HubSearch {
     async fn try_attach(
         &mut self,
         candidate: &Candidate,
+        timeout_factor: u32,
     ) -> (Option<Arc<Channel>>, Result<(), AttachError>) {
+        self.dialler.set_timeout_factor(timeout_factor);
         let channel = match dial(&self.dialler, candidate).await {
             Ok(channel) => channel,
             Err(reason) => return (None, Err(AttachError::Dial(reason))),
         };
-        let result = self.attachment.request(&channel).await;
+        let result = self.attachment.request(&channel, timeout_factor).await;
         if result.is_ok() {
             let link = &channel.link;
             tracing::info!(target: "macula::fleet", hub = %link.peer.addr, tcp = link.is_tunnelled, "attached to a hub");
             self.last_hub = Some(candidate.clone());
+            self.is_last_indirect = candidate.addr != Ok(link.peer.addr);
+            // A tunnel takes three round trips to open.
+            let factor = (4 * link.round_trip()).div_duration_f32(self.dial_timeout).ceil();
+            self.link_factor = (factor as u32).clamp(1, MAX_TIMEOUT_FACTOR);
             self.untried = VecDeque::new();
             self.join_status.update_progress(JoinStage::Complete, true, Vec::new());
         }
@@ -249,9 +295,12 @@ impl HubSearch {
         let mut all =
             Vec::from_iter([hubs, seeds].into_iter().flat_map(|it| it.into_iter().enumerate()));
         all.shuffle(&mut rand::rng());
-        let is_last = |it: &Candidate| self.last_addr().is_some_and(|last| it.addr == Ok(last));
-        all.sort_by_key(|(position, it)| if is_last(it) { DIALS_PER_ROUND } else { *position });
-        all.into_iter().map(|(_, candidate)| candidate).collect()
+        all.sort_by_key(|(position, _)| *position);
+        // A hub that sends this leaf away may be partitioned, and name only the hubs on its side.
+        let is_redirected = self.is_redirected();
+        let state = self.attachment.state.borrow();
+        let former = state.former_hubs.iter().filter(|_| is_redirected);
+        all.into_iter().map(|(_, candidate)| candidate).chain(former.map(Candidate::from)).collect()
     }
 
     fn last_addr(&self) -> Option<SocketAddr> {
@@ -261,11 +310,7 @@ impl HubSearch {
     fn known_hubs(&self) -> Vec<Candidate> {
         let mut hubs = self.attachment.state.borrow().known_hubs.clone();
         hubs.shuffle(&mut rand::rng());
-        Vec::from_iter(hubs.into_iter().map(|hub| Candidate {
-            host: None,
-            addr: Ok(hub.addr),
-            tcp_port: hub.tcp_port.unwrap_or(hub.addr.port()),
-        }))
+        hubs.iter().map(Candidate::from).collect()
     }
 
     /// The addresses of the seeds and of the members on this machine, in random order.

@@ -1,10 +1,11 @@
 //! The leaves that are attached to a hub.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use nebula_util::fnv::fnv1a;
+use tokio::time::Instant;
 
 use crate::dht::Publication;
 use crate::directory::NodeRecord;
@@ -12,6 +13,11 @@ use crate::identity::NodeId;
 use crate::rpc::channel::Channel;
 use crate::rpc::signed::NodeClock;
 use crate::wire::fleet_message::{HubAddr, Offer};
+
+/// A watcher that is further behind gets all leaves.
+const MAX_CHANGES: usize = 4096;
+/// Longer than a clone takes to send a heartbeat, back off and attach again.
+const CLONE_TTL: Duration = Duration::from_secs(90);
 
 /// A snapshot of an attached leaf.
 #[derive(Clone, Debug)]
@@ -22,6 +28,10 @@ pub struct Leaf {
     pub(super) known_hubs: Arc<[HubAddr]>,
     /// The leaf's clock, as of its last heartbeat.
     pub clock: NodeClock,
+    /// Identifies the attachment: the version of the table before it.
+    pub serial: u64,
+    /// When another process with the leaf's key has last sent a heartbeat.
+    pub(super) clone_seen_at: Option<Instant>,
 }
 
 impl Leaf {
@@ -55,6 +65,11 @@ impl Leaf {
         (!self.channel.is_unresponsive()).then(|| self.channel.link.last_round_trip())
     }
 
+    /// Whether a second device with the same key competes for this attachment.
+    pub fn has_clone(&self) -> bool {
+        self.clone_seen_at.is_some_and(|at| at.elapsed() < CLONE_TTL)
+    }
+
     /// Resolves when the leaf's connection has closed. This method is cancel safe.
     pub async fn disconnected(&self) {
         self.channel.link.closed.cancelled().await;
@@ -84,9 +99,51 @@ pub(super) struct LeafTable {
     publications: BTreeMap<NodeId, [Option<Publication>; 2]>,
     by_id: BTreeMap<NodeId, Leaf>,
     by_short_name: BTreeSet<(String, NodeId)>,
+    /// Grows by one with each change.
+    version: u64,
+    /// The leaves of the latest changes, oldest first.
+    changes: VecDeque<NodeId>,
 }
 
 impl LeafTable {
+    /// `version` must be random, so that no version of an earlier run is valid.
+    pub(super) fn new(version: u64) -> Self {
+        Self { version, ..Self::default() }
+    }
+
+    pub(super) fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// The leaves that have attached, changed or detached since a version, unless it is unknown.
+    pub(super) fn changed_since(&self, version: u64) -> Option<BTreeSet<NodeId>> {
+        let count = usize::try_from(self.version.checked_sub(version)?).ok()?;
+        Some(self.changes.range(self.changes.len().checked_sub(count)?..).copied().collect())
+    }
+
+    /// Whether the leaf is known never to have been attached.
+    pub(super) fn is_new(&self, id: &NodeId) -> bool {
+        self.changes.len() < MAX_CHANGES && !self.changes.contains(id)
+    }
+
+    pub(super) fn record_change(&mut self, id: NodeId) {
+        if self.changes.len() == MAX_CHANGES {
+            self.changes.pop_front();
+        }
+        self.changes.push_back(id);
+        self.version += 1;
+    }
+
+    /// Handles a heartbeat on a replaced connection. Each process has its own random clock.
+    pub(super) fn check_for_clone(&mut self, id: &NodeId, clock: u64, now: Instant) {
+        const MAX_DRIFT_MS: u64 = 3_600_000;
+        if let Some(leaf) = self.by_id.get_mut(id)
+            && leaf.clock.at(now).abs_diff(clock) > MAX_DRIFT_MS
+        {
+            leaf.clone_seen_at = Some(now);
+        }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.by_id.len()
     }
@@ -110,25 +167,46 @@ impl LeafTable {
         self.by_short_name.range(first..=last).filter_map(|(_, id)| self.by_id.get(id))
     }
 
-    pub(super) fn insert(&mut self, leaf: Leaf) {
-        self.remove(&leaf.record().node);
+    pub(super) fn insert(&mut self, mut leaf: Leaf) {
+        let id = leaf.record().node;
+        leaf.serial = self.version;
+        leaf.clone_seen_at = self.get(&id).and_then(|it| it.clone_seen_at);
+        self.remove(&id);
+        self.record_change(id);
         if let Some(publish) = &self.publish {
             let NodeRecord { node, name, .. } = leaf.record();
             self.publications
                 .insert(*node, [leaf_key(name), leaf_key(&node.to_string())].map(publish));
         }
         self.by_short_name.insert(leaf.name_key());
-        self.by_id.insert(leaf.record().node, leaf);
+        self.by_id.insert(id, leaf);
     }
 
     pub(super) fn remove(&mut self, id: &NodeId) {
         if let Some(leaf) = self.by_id.remove(id) {
             self.by_short_name.remove(&leaf.name_key());
             self.publications.remove(id);
+            self.record_change(*id);
         }
     }
 }
 
 fn short_name(name: &str) -> String {
     name.split_once('@').map_or(name, |(short, _)| short).to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_are_listed_only_since_a_version_that_the_log_covers() {
+        let [a, b] = [1, 2].map(|it| NodeId::from_bytes([it; 32]));
+        let mut table = LeafTable::new(10);
+        table.record_change(a);
+        let since = [9, 10, 11, 12].map(|it| table.changed_since(it));
+        assert_eq!(since, [None, Some([a].into()), Some([].into()), None]);
+        (0..MAX_CHANGES).for_each(|_| table.record_change(b));
+        assert_eq!([10, 11].map(|it| table.changed_since(it)), [None, Some([b].into())]);
+    }
 }

@@ -20,7 +20,7 @@ use super::stream::{ByteStream, for_datagrams};
 use super::{http, websocket};
 use crate::error::StartError;
 use crate::identity::tunnel_tls;
-use crate::limits::MAX_TUNNELS;
+use crate::limits::{MAX_TUNNELS, SLOW_ADMISSION_FACTOR};
 use crate::transport::memory::MemoryListener;
 
 /// Size of the accept backlog.
@@ -37,6 +37,7 @@ pub(crate) struct TunnelListener {
     listener: Listener,
     tls: TlsAcceptor,
     permits: Arc<Semaphore>,
+    admission_timeout: Duration,
     pub(crate) port: u16,
 }
 
@@ -62,12 +63,14 @@ impl TunnelListener {
         let tls = tunnel_tls::server();
         let tls = tls.map_err(|error| StartError::Crypto { reason: error.to_string() })?.into();
         let permits = Arc::new(Semaphore::new(MAX_TUNNELS));
-        Ok(Self { socket: Arc::clone(socket), listener, tls, permits, port })
+        let admission_timeout = socket.limits.admission_timeout;
+        Ok(Self { socket: Arc::clone(socket), listener, tls, permits, admission_timeout, port })
     }
 
-    /// Raises the limit of tunnels.
-    pub(crate) fn add_capacity(&self, tunnels: usize) {
-        self.permits.add_permits(tunnels);
+    /// Raises the limits for the leaves of a hub, which are many and may have slow links.
+    pub(crate) fn expect_leaves(&mut self) {
+        self.permits.add_permits(self.socket.limits.max_leaves);
+        self.admission_timeout *= SLOW_ADMISSION_FACTOR;
     }
 
     /// Returns the task that serves the next connection.
@@ -84,9 +87,9 @@ impl TunnelListener {
         let permit = permit.map_err(|_| io::Error::other("limit of tunnels reached"))?;
         let socket = Arc::clone(&self.socket);
         let tls = self.tls.clone();
+        let time_limit = self.admission_timeout;
         let serve = async move {
             let started_at = Instant::now();
-            let time_limit = socket.limits.admission_timeout;
             // Boxed, so that an open tunnel does not retain the memory of its handshake.
             match timeout(time_limit, upgrade(&socket, &tls, stream, peer).boxed()).await {
                 Ok(Ok((open, stream))) => {

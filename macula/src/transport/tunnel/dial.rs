@@ -107,10 +107,11 @@ impl TunnelSocket {
         let open = self.open(first.handshake.id, first.peer);
         let target = target.clone();
         let addr = open.tunnel.addr;
+        let admission_timeout = self.limits.admission_timeout * self.timeout_factor.load(Relaxed);
         let run = async move {
             tokio::select! {
                 () = open.keep_connected(first, &target) => {}
-                () = open.until_unneeded(open.socket.limits.admission_timeout) => {}
+                () = open.until_unneeded(admission_timeout) => {}
             }
         };
         Ok((addr, run.boxed()))
@@ -120,6 +121,10 @@ impl TunnelSocket {
     /// cannot.
     pub(crate) fn has_proxy(&self, host: &str) -> bool {
         !matches!(self.proxy(host), Ok(None))
+    }
+
+    fn dial_timeout(&self) -> Duration {
+        self.limits.dial_timeout * self.timeout_factor.load(Relaxed)
     }
 
     fn proxy(&self, host: &str) -> Result<Option<Proxy>, ProxyUrlError> {
@@ -136,7 +141,7 @@ impl TunnelSocket {
         previous: Option<Handshake>,
     ) -> BoxFuture<'a, io::Result<UpgradedStream>> {
         Box::pin(async move {
-            let dial_timeout = self.limits.dial_timeout;
+            let dial_timeout = self.dial_timeout();
             let deadline = Instant::now() + dial_timeout;
             let attempt = |route| {
                 let upgraded = timeout_at(deadline, self.upgrade(target, route, previous));
@@ -192,7 +197,7 @@ impl TunnelSocket {
             .map(|is_websocket| Handshake { id: TunnelId(rand::random()), is_websocket });
         let fallback =
             async { websocket.perform(self.connect_tls(target, route).await?, target).await };
-        match race(native.perform(opened, target), self.limits.dial_timeout / 3, fallback).await {
+        match race(native.perform(opened, target), self.dial_timeout() / 3, fallback).await {
             RaceOutcome::First(connected) | RaceOutcome::Fallback(connected, _) => Ok(connected),
             RaceOutcome::Neither(_, error) => Err(error),
         }

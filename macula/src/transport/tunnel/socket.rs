@@ -6,8 +6,8 @@ use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -39,6 +39,8 @@ pub(crate) struct TunnelSocket {
     /// The in-memory network for streams, or `None` for real TCP.
     pub(super) memory: Option<MemoryNetwork>,
     pub(super) limits: Limits,
+    /// Multiplies the timeouts of outgoing tunnels.
+    pub(crate) timeout_factor: AtomicU32,
     tunnels: Mutex<BTreeMap<SocketAddr, Arc<Tunnel>>>,
     pub(super) inbox_sender: mpsc::Sender<ReceivedBatch>,
     inbox: Mutex<Inbox>,
@@ -90,7 +92,17 @@ impl TunnelSocket {
         let (inbox_sender, arrivals) = mpsc::channel(MAX_QUEUED_TUNNEL_READS);
         let inbox = Mutex::new(Inbox { arrivals, rest: None, polls_udp_first: false });
         let proxy_failure = watch::Sender::new(None);
-        Self { udp, memory, limits, tunnels: Mutex::default(), inbox_sender, inbox, proxy_failure }
+        let timeout_factor = AtomicU32::new(1);
+        Self {
+            udp,
+            memory,
+            limits,
+            timeout_factor,
+            tunnels: Mutex::default(),
+            inbox_sender,
+            inbox,
+            proxy_failure,
+        }
     }
 
     /// Adds a tunnel. If a tunnel with the same id exists, the new one replaces it and inherits its

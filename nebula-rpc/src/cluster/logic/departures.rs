@@ -224,6 +224,12 @@ impl DepartureTable {
         self.by_name.values().map(|(departure, _)| departure)
     }
 
+    /// Each departure with the time at which it happened.
+    #[cfg(feature = "fleets")]
+    pub(crate) fn with_times(&self) -> impl Iterator<Item = (&Departure, Duration)> {
+        self.by_name.values().map(|(departure, at)| (departure, *at))
+    }
+
     /// Marks a departure as graceful when the node's final record arrives late and shows that it
     /// shut down.
     pub(crate) fn mark_graceful(&mut self, name: &str, id: NodeId) {

@@ -13,6 +13,7 @@ use macula::rpc::{
     Answer, Handled, Handler, HandlerError, HandlerFuture, Incoming, Method, Service, StopReason,
 };
 use nebula_util::wait::deadline_after;
+use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -28,15 +29,17 @@ use crate::features::fleet::hubs::protocol::{
     Filter, LOOKUP, Listing, Lookup, MAX_LISTED_FOR_LEAF, MethodFilter, NodeKind,
 };
 use crate::features::fleet::isolation::{is_isolated, shed_leaves_while_cut_off};
+use crate::features::fleet::watch::changes::{CHANGES, list_changes};
 use crate::features::forward::{Forwarder, Hop, Target};
 use crate::features::pubsub::leaves::{self as events, APPEND, CONFIRM, SUBSCRIBE, UPLOAD};
 use crate::node::Node;
 
 /// The methods, with their limits of calls in flight.
-const METHODS: [(&str, u64, usize); 7] = [
+const METHODS: [(&str, u64, usize); 8] = [
     ("forward", FORWARD, 1 << 17),
     ("multicast", MULTICAST, 1024),
     ("lookup", LOOKUP, 1 << 14),
+    ("changes", CHANGES, 1024),
     ("append", APPEND, 1024),
     ("subscribe", SUBSCRIBE, 1024),
     ("upload", UPLOAD, 1 << 16),
@@ -100,6 +103,7 @@ impl Handler for HubService {
     fn handle(&self, call: Incoming) -> HandlerFuture {
         match (self.0.get().and_then(Weak::upgrade), METHODS.get(call.method).map(|it| it.1)) {
             (Some(hub), Some(LOOKUP)) => hub.look_up(call).boxed(),
+            (Some(hub), Some(CHANGES)) => std::future::ready(hub.changes(&call)).boxed(),
             (Some(hub), Some(FORWARD)) if !hub.mesh.is_draining() => hub.forward(call).boxed(),
             (Some(hub), Some(MULTICAST)) if !hub.mesh.is_draining() => {
                 hub.mesh.clone().serve_multicast(call).boxed()
@@ -187,6 +191,15 @@ impl Hub {
         })
     }
 
+    fn changes(&self, call: &Incoming) -> Result<Answer, HandlerError> {
+        if self.mesh.is_leaf_peer(&call.caller.node) {
+            return Err(HandlerError::Malformed("a leaf cannot watch the fleet".into()));
+        }
+        let request = postcard::from_bytes(&call.body)
+            .map_err(|it| HandlerError::Malformed(format!("invalid request for changes: {it}")))?;
+        encode(&list_changes(&self.mesh, &self.locations.roster, &request))
+    }
+
     async fn forward(self: Arc<Self>, mut call: Incoming) -> Result<Answer, HandlerError> {
         let sender = call.caller.node;
         let next = self.mesh.next_hop(sender, &call.body)?;
@@ -234,9 +247,8 @@ fn add_missing_members(
     }
 }
 
-fn encode(listing: &Listing) -> Result<Answer, HandlerError> {
-    let body =
-        postcard::to_stdvec(listing).map_err(|it| HandlerError::Unwritable(it.to_string()))?;
+fn encode(reply: &impl Serialize) -> Result<Answer, HandlerError> {
+    let body = postcard::to_stdvec(reply).map_err(|it| HandlerError::Unwritable(it.to_string()))?;
     Ok(Bytes::from(body).into())
 }
 

@@ -2,57 +2,94 @@
 
 use std::time::Duration;
 
+use macula::IncidentKind;
 use macula::fleet::HUB;
+use nebula_util::backoff::Backoff;
 use tokio::time::{Instant, sleep};
 
 use crate::node::Node;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long an isolated hub turns leaves away. It then takes them again for a growing time, because
-/// the other hubs may have crashed.
-const SHEDDING_TIME: Duration = Duration::from_secs(60);
-const MAX_PAUSE: Duration = Duration::from_secs(3600);
+/// The leaves that have found no other hub search ever more rarely, since the others may have crashed.
+const SEARCH_BACKOFF: Backoff = Backoff::new(Duration::from_secs(120), Duration::from_secs(3600));
+/// Members that were lost within this time of a hub may be on its side of a partition.
+const SAME_EVENT: Duration = Duration::from_secs(60);
 
-/// Whether this node sees no other member, although it has seeds to find or has lost members.
+/// The members on one side of a possible partition. Leaves belong on the greater side.
+#[derive(Clone, Copy, Default, Eq, Ord, PartialEq, PartialOrd)]
+struct Side {
+    others: usize,
+    hubs: usize,
+}
+
+impl Side {
+    fn count(are_hubs: impl Iterator<Item = bool>) -> Self {
+        let mut side = Self::default();
+        are_hubs.for_each(|is_hub| *if is_hub { &mut side.hubs } else { &mut side.others } += 1);
+        side
+    }
+}
+
+/// Whether the members that leaves want to reach may be running without this hub seeing them.
 pub(crate) fn is_isolated(node: &Node) -> bool {
-    let mesh = node.mesh();
-    let view = mesh.view();
-    let is_alone = view.nodes().iter().all(|it| it.id == mesh.id() || it.record.is_none());
-    is_alone && (!mesh.has_joined() || mesh.is_standalone() || lost_members(node) != (0, 0))
+    let has_lost_all =
+        |(live, lost): (Side, Side)| live.others == 0 && (lost.others > 0 || live.hubs == 1);
+    why_cut_off(node).is_some() || sides(node).is_some_and(has_lost_all)
 }
 
-/// Whether the leaves could reach the lost members through a lost hub.
-fn may_be_cut_off(node: &Node) -> bool {
-    is_isolated(node) && matches!(lost_members(node), (1.., 1..))
+/// Why another hub may serve the leaves better. That never holds for both sides of a partition.
+fn why_cut_off(node: &Node) -> Option<&'static str> {
+    if !node.mesh().has_joined() || node.mesh().is_standalone() {
+        return Some("has not joined its cluster");
+    }
+    let (live, lost) = sides(node)?;
+    (lost.hubs > 0 && lost > live).then_some("has lost most of its cluster")
 }
 
-/// The numbers of lost hubs and of other lost members.
-fn lost_members(node: &Node) -> (usize, usize) {
-    let departures = node.shared.history.departure_table.lock();
-    let lost = || departures.iter().filter(|it| it.may_still_run());
-    let hubs = lost().filter(|it| it.tags.iter().any(|tag| tag == HUB)).count();
-    (hubs, lost().count() - hubs)
+/// The live and the lost members, unless none is lost.
+fn sides(node: &Node) -> Option<(Side, Side)> {
+    let history = node.history();
+    let lost = Vec::from_iter(
+        (history.departure_table.lock().with_times())
+            .filter(|(it, _)| it.may_still_run())
+            .map(|(it, at)| (it.tags.iter().any(|tag| tag == HUB), at)),
+    );
+    if lost.is_empty() {
+        return None;
+    }
+    let view = node.mesh().view();
+    let records = view.nodes().iter().filter_map(|it| it.record.as_deref());
+    let live = Side::count(records.map(|it| it.tags.contains(HUB)));
+    // Unrelated crashes must not add up to a partition.
+    let hubs_lost_at = Vec::from_iter(lost.iter().filter(|it| it.0).map(|it| it.1));
+    let counts = |at: Duration| {
+        live.others == 0 || hubs_lost_at.iter().any(|it| it.abs_diff(at) < SAME_EVENT)
+    };
+    Some((live, Side::count(lost.iter().filter(|it| counts(it.1)).map(|it| it.0))))
 }
 
 /// Sends the leaves to other hubs while this one is cut off. Those that find none stay attached.
 pub(super) async fn shed_leaves_while_cut_off(node: Node) {
-    let mut pause = SHEDDING_TIME;
-    let mut resume_at = Instant::now();
+    let mesh = node.mesh();
+    let mut backoff = SEARCH_BACKOFF;
+    let mut next_search = None;
     while !node.has_stopped() {
         sleep(CHECK_INTERVAL).await;
-        if !may_be_cut_off(&node) {
-            (pause, resume_at) = (SHEDDING_TIME, Instant::now());
-        } else if Instant::now() >= resume_at {
-            let (leaves, _) = node.mesh().leaf_count();
-            tracing::warn!(target: "macula::fleet", leaves, "this hub has lost its cluster; sending its leaves to other hubs");
-            node.mesh().shed_leaves(true);
-            let until = Instant::now() + SHEDDING_TIME;
-            while Instant::now() < until && may_be_cut_off(&node) {
-                sleep(CHECK_INTERVAL).await;
+        let Some(reason) = why_cut_off(&node) else {
+            if next_search.take().is_some() {
+                mesh.shed_leaves(false);
+                backoff.reset();
             }
-            node.mesh().shed_leaves(false);
-            resume_at = Instant::now() + pause;
-            pause = MAX_PAUSE.min(2 * pause);
+            continue;
+        };
+        let (leaves, _) = mesh.leaf_count();
+        if leaves > 0 {
+            mesh.note_incident(IncidentKind::HubIsolated, "", reason);
+        }
+        if next_search.is_none_or(|at| at <= Instant::now()) {
+            tracing::warn!(target: "macula::fleet", leaves, reason, "this hub is isolated; sending its leaves to other hubs");
+            mesh.shed_leaves(true);
+            next_search = Some(Instant::now() + backoff.next_delay());
         }
     }
 }

@@ -10,10 +10,10 @@ use crate::cluster::IntoSelector;
 use crate::cluster::logic::snapshot::NodeRef;
 use crate::error::{Error, Result};
 use crate::features::fleet::hubs::lookup::look_up;
-use crate::features::fleet::hubs::protocol::{Filter, Listing, Lookup, NodeKind};
+use crate::features::fleet::hubs::protocol::{Filter, Listed, Lookup, NodeKind};
 use crate::node::cluster::ClusterHandle;
 
-const TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of [`ClusterHandle::leaves`].
 #[derive(Clone, Debug)]
@@ -21,9 +21,14 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Leaves {
     /// The leaves that are attached to a hub, sorted by name.
     pub attached: Vec<LeafInfo>,
-    /// The hubs that did not answer or were just lost, by name and with the reason. Unless this is
-    /// empty, more leaves may be online.
+    /// The hubs that did not answer or are lost, by name and with the reason. Unless this is empty,
+    /// more leaves may be online. A lost hub stays here until it returns, is replaced or is
+    /// [forgotten](ClusterHandle::forget), and for at least 45 s.
     pub missing_hubs: BTreeMap<String, String>,
+    /// The names of the attached leaves whose identity key a second device uses, as after cloning a
+    /// disk image. Calls reach only one of the two. A clone is noticed within 40 s, and listed for
+    /// up to 90 s after it has gone.
+    pub clones: BTreeSet<String>,
 }
 
 /// A leaf that is attached to a hub.
@@ -44,6 +49,21 @@ pub struct LeafInfo {
     pub attached_for: Duration,
     /// The round-trip time from the hub, or `None` if the leaf has stopped answering it.
     pub round_trip: Option<Duration>,
+}
+
+impl LeafInfo {
+    pub(super) fn new(leaf: Listed, hubs: &BTreeMap<NodeId, String>) -> Self {
+        let details = leaf.details.unwrap_or_default();
+        Self {
+            id: leaf.id,
+            name: leaf.name,
+            tags: details.tags,
+            services: details.services,
+            hub: NodeRef { id: leaf.hub, name: hubs.get(&leaf.hub).map_or("", |it| it).into() },
+            attached_for: leaf.age,
+            round_trip: leaf.round_trip,
+        }
+    }
 }
 
 impl ClusterHandle<'_> {
@@ -85,24 +105,11 @@ impl ClusterHandle<'_> {
             };
             let roster = &node.feature::<super::Fleets>().locations.roster;
             let found = look_up(node.mesh(), roster, &lookup, true, deadline_after(TIMEOUT)).await;
-            let Listing { nodes, hubs, gaps, .. } = found.map_err(Error::new)?;
-            let attached = nodes.into_iter().map(|leaf| {
-                let details = leaf.details.unwrap_or_default();
-                LeafInfo {
-                    id: leaf.id,
-                    name: leaf.name,
-                    tags: details.tags,
-                    services: details.services,
-                    hub: NodeRef {
-                        id: leaf.hub,
-                        name: hubs.get(&leaf.hub).map_or("", |it| it).into(),
-                    },
-                    attached_for: leaf.age,
-                    round_trip: leaf.round_trip,
-                }
-            });
-            let missing_hubs = gaps.into_values().map(|gap| (gap.hub, gap.reason)).collect();
-            Ok(Leaves { attached: attached.collect(), missing_hubs })
+            let listing = found.map_err(Error::new)?;
+            let missing_hubs = listing.missing_hubs();
+            let clones = listing.clones().map(str::to_owned).collect();
+            let attached = listing.nodes.into_iter().map(|leaf| LeafInfo::new(leaf, &listing.hubs));
+            Ok(Leaves { attached: attached.collect(), missing_hubs, clones })
         }))
     }
 }

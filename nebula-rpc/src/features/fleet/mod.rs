@@ -1,4 +1,4 @@
-//! [Fleets](crate::guide::fleets): calls from and to leaves, being a hub, and listing the leaves.
+//! [Fleets](crate::guide::fleets): calls from and to leaves, being a hub, and listing and watching leaves.
 //!
 //! macula keeps the attachments and signs the calls, and [`hubs`] finds the leaves.
 
@@ -11,6 +11,7 @@ pub(crate) mod leaf_targets;
 pub(crate) mod leaves;
 mod route;
 mod targets;
+pub(crate) mod watch;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

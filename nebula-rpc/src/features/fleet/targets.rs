@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::candidates::HubQuery;
 use super::hubs::cache::Locations;
 use super::hubs::located::Located;
-use super::hubs::protocol::MAX_LISTED_FOR_LEAF;
+use super::hubs::protocol::{MAX_LISTED_FOR_LEAF, clone_of};
 use crate::client::calling_node::CallingNode;
 use crate::client::candidates::NoCandidates;
 use crate::client::plan::{CallPlan, TargetFilter};
@@ -91,10 +91,19 @@ pub(super) async fn find_targets(
     let located = Arc::new(located);
     let Proxied { nodes, route } = query.proxied(Arc::clone(&located));
     let (nodes, coverage) = match &plan.targets {
-        TargetFilter::Among(_) => (nodes, Coverage::default()),
+        TargetFilter::Among(_) => (nodes, duplicates(&located)),
         _ => listed(plan, kind, &located, is_named),
     };
     Ok(ProxiedTargets { nodes, routes: vec![route], coverage, why })
+}
+
+/// A call `among` names reaches one device per name, and so misses the others.
+fn duplicates(Located { nodes, summary, .. }: &Located) -> Coverage {
+    let namesakes = nodes.chunk_by(|a, b| a.name == b.name).filter_map(|it| it.get(1));
+    let namesakes = namesakes.map(|it| format!("{} (a second node with its name)", it.name));
+    let mut coverage = Coverage::default();
+    coverage.set_missing(summary.clones().map(clone_of).chain(namesakes).collect());
+    coverage
 }
 
 fn listed(
@@ -130,6 +139,7 @@ fn listed(
             );
         }
     }
+    missing.extend(summary.clones().map(clone_of));
     let total = nodes.len().max(listed + missing.len());
     let mut coverage = Coverage { total, ..Coverage::default() };
     coverage.set_missing(missing.into_iter().collect());

@@ -31,7 +31,7 @@ const NOT_SETTINGS: &str = "ConcurrencyLimits::method ConcurrencyLimits::service
     ServiceInfo::find Service::started View::providers View::provider_list next_generation \
     MeshBuilder::identity_in_life NodeBuilder::random_seed MemoryNetwork::new Cluster::new run \
     Leaf::is_open Leaf::types_key NodeClock::new hub_request run_blocking_method \
-    StoredCall::with_size_limit";
+    Mesh::leaf_changes StoredCall::with_size_limit";
 
 /// A public function, future type or field.
 #[derive(Debug)]

@@ -1,4 +1,4 @@
-//! The fuzz target for lookups and listings.
+//! The fuzz target for lookups, listings and changes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::protocol::{Details, Filter, Gap, Listed, Listing, Lookup, MethodFilter, NodeKind};
+use crate::features::fleet::watch::changes::{Changes, ChangesRequest};
 
 const LEAF: NodeId = NodeId::from_bytes([1; 32]);
 const HUB: NodeId = NodeId::from_bytes([2; 32]);
@@ -29,6 +30,10 @@ pub(crate) fn run(bytes: &[u8]) {
         };
         let is_named = filter.names().is_none_or(|it| it.iter().any(|it| it.starts_with("till-7")));
         assert!(!filter.matches(&record) || is_named, "the index by name would miss a match");
+    }
+    drop(postcard::from_bytes::<ChangesRequest>(bytes));
+    if let Ok(decoded) = postcard::from_bytes::<Changes>(bytes) {
+        round_trip(&decoded);
     }
     if let Ok(decoded) = postcard::from_bytes::<Listing>(bytes) {
         round_trip(&decoded);
@@ -87,9 +92,16 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
     };
     let selector: Selector = "&eu @till-7".parse().expect("the selector is valid");
     vec![
-        lookup(NodeKind::Leaves, Filter::Selector(selector)),
+        lookup(NodeKind::Leaves, Filter::Selector(selector.clone())),
         lookup(NodeKind::Leaves, Filter::Names(["till-7".into(), "till-8".into()].into())),
         lookup(NodeKind::Members, Filter::Node(HUB)),
         round_trip(&listing()),
+        round_trip(&ChangesRequest { selector, since: Some(7) }),
+        round_trip(&Changes {
+            version: 9,
+            changed: Some([LEAF].into()),
+            attached: listing().nodes.into_iter().map(|leaf| (8, leaf)).collect(),
+            summary: Listing { nodes: Vec::new(), ..listing() },
+        }),
     ]
 }

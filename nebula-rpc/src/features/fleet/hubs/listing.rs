@@ -14,7 +14,7 @@ use macula::trust::access::Permission;
 use rand::seq::SliceRandom;
 use tokio::time::Instant;
 
-use super::protocol::{Details, Filter, Listed, Listing, Lookup, MethodFilter};
+use super::protocol::{Details, Filter, Listed, Listing, Lookup, MethodFilter, clone_of};
 use crate::cluster::Selector;
 use crate::cluster::{VersionRequirement, short_name};
 use crate::contract::bridges::CLUSTERS_METADATA;
@@ -82,12 +82,13 @@ fn matching_leaves(mesh: &Mesh, lookup: &Lookup) -> Listing {
             break;
         } else {
             listing.nodes.push(describe(mesh, leaf, method));
+            listing.missing.extend(leaf.has_clone().then(|| clone_of(name)));
         }
     }
     listing
 }
 
-fn describe(mesh: &Mesh, leaf: &Leaf, method: Option<&MethodRecord>) -> Listed {
+pub(crate) fn describe(mesh: &Mesh, leaf: &Leaf, method: Option<&MethodRecord>) -> Listed {
     let record = leaf.record();
     let details = || {
         let services = record.services.iter().map(|it| (it.name.clone(), it.version.clone()));

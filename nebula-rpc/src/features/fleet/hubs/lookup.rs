@@ -8,13 +8,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use macula::Mesh;
 use macula::fleet::{hub_request, is_hub, leaf_key};
 use macula::identity::NodeId;
 use macula::rpc::{DeadlineBudget, Request, RpcError};
+use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
 use super::listing::list_leaves;
@@ -71,51 +72,56 @@ pub(crate) async fn look_up(
                 return Ok(listing);
             }
         }
-        let mut unanswered = listing.hubs.clone();
-        let ask_hub = async |hub: NodeId| (hub, ask(mesh, hub, lookup, &body, deadline).await);
-        let asked = unanswered.clone();
-        let mut answers = FuturesUnordered::from_iter(asked.keys().copied().map(ask_hub));
-        let mut until = deadline;
-        while let Ok(Some((id, answer))) = timeout_at(until, answers.next()).await {
-            let hub = unanswered.remove(&id).unwrap_or_default();
-            match answer {
-                Ok(part) => listing.merge(part),
-                Err(error) => {
-                    let is_transient =
-                        !matches!(error, RpcError::Silent | RpcError::Deadline { .. });
-                    listing.has_stalled_hub |= !is_transient;
-                    listing.gaps.insert(
-                        id,
-                        Gap {
-                            hub,
-                            reason: format!("did not list its leaves: {error}"),
-                            is_transient,
-                        },
-                    );
-                }
-            }
-            if !needs_all && listing.nodes.iter().any(|node| node.round_trip.is_some()) {
-                until = until.min(Instant::now() + GRACE_PERIOD);
-            }
-        }
-        listing.has_stalled_hub |= !unanswered.is_empty();
-        for (id, hub) in &listing.hubs {
-            let (reason, is_transient) = match (asked.contains_key(id), unanswered.contains_key(id))
-            {
-                (true, false) => continue,
-                (true, true) => ("did not list its leaves in time", false),
-                (false, _) => ("is not in this node's view of the cluster", true),
-            };
-            listing.gaps.entry(*id).or_insert(Gap {
-                hub: hub.clone(),
-                reason: reason.into(),
-                is_transient,
-            });
-        }
+        let ask = |hub| ask(mesh, hub, lookup, &body, deadline);
+        ask_hubs(&mut listing, ask, needs_all, deadline).await;
         listing
     };
     listing.remove_duplicates();
     Ok(listing)
+}
+
+/// Adds the answer of each hub in `listing`, or else a gap.
+pub(crate) async fn ask_hubs<F: Future<Output = Result<Listing, RpcError>>>(
+    listing: &mut Listing,
+    ask: impl Fn(NodeId) -> F,
+    needs_all: bool,
+    deadline: Instant,
+) {
+    let mut unanswered = listing.hubs.clone();
+    let ask_hub = |hub: NodeId| ask(hub).map(move |answer| (hub, answer));
+    let asked = unanswered.clone();
+    let mut answers = FuturesUnordered::from_iter(asked.keys().copied().map(ask_hub));
+    let mut until = deadline;
+    while let Ok(Some((id, answer))) = timeout_at(until, answers.next()).await {
+        let hub = unanswered.remove(&id).unwrap_or_default();
+        match answer {
+            Ok(part) => listing.merge(part),
+            Err(error) => {
+                let is_transient = !matches!(error, RpcError::Silent | RpcError::Deadline { .. });
+                listing.has_stalled_hub |= !is_transient;
+                listing.gaps.insert(
+                    id,
+                    Gap { hub, reason: format!("did not list its leaves: {error}"), is_transient },
+                );
+            }
+        }
+        if !needs_all && listing.nodes.iter().any(|node| node.round_trip.is_some()) {
+            until = until.min(Instant::now() + GRACE_PERIOD);
+        }
+    }
+    listing.has_stalled_hub |= !unanswered.is_empty();
+    for (id, hub) in &listing.hubs {
+        let (reason, is_transient) = match (asked.contains_key(id), unanswered.contains_key(id)) {
+            (true, false) => continue,
+            (true, true) => ("did not list its leaves in time", false),
+            (false, _) => ("is not in this node's view of the cluster", true),
+        };
+        listing.gaps.entry(*id).or_insert(Gap {
+            hub: hub.clone(),
+            reason: reason.into(),
+            is_transient,
+        });
+    }
 }
 
 /// Asks only the hubs that have published the one leaf that the lookup names.
@@ -151,7 +157,17 @@ async fn ask(
     if hub == mesh.id() {
         return Ok(list_leaves(mesh, lookup).await);
     }
-    let request = hub_request(LOOKUP, body.clone(), DeadlineBudget::fixed(deadline));
+    call_hub(mesh, hub, LOOKUP, body.clone(), deadline).await
+}
+
+pub(crate) async fn call_hub<T: DeserializeOwned>(
+    mesh: &Mesh,
+    hub: NodeId,
+    method: u64,
+    body: Bytes,
+    deadline: Instant,
+) -> Result<T, RpcError> {
+    let request = hub_request(method, body, DeadlineBudget::fixed(deadline));
     let reply = mesh.call_to(hub, Request { leave_if_silent: true, ..request }).await.result?;
     postcard::from_bytes(&reply).map_err(|error| RpcError::ReplyUnwritable(error.to_string()))
 }

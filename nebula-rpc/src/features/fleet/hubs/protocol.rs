@@ -17,6 +17,8 @@ pub(crate) const LOOKUP: u64 = method_id(HUB, "lookup");
 /// The most nodes that a leaf can look up at a time.
 pub(crate) const MAX_LISTED_FOR_LEAF: usize = 1024;
 const MAX_REASONS: usize = 8;
+/// Follows the name of a clone among the missing nodes.
+const CLONE_SUFFIX: &str = " (a second device with its key)";
 /// A leaf that moves is heard by its former hub for less than this time.
 const MAX_MOVE_TIME: Duration = Duration::from_secs(15);
 
@@ -89,7 +91,7 @@ pub(crate) struct Listing {
     pub(crate) is_exclusive: bool,
     /// Why some matching nodes are not listed, by name.
     pub(crate) reasons: BTreeMap<String, String>,
-    /// Nodes that have the service but cannot take the call, and hubs that were lost long ago.
+    /// Nodes that have the service but cannot take the call, clones, and hubs that were lost long ago.
     pub(crate) missing: BTreeSet<String>,
     /// The names of the live hubs, so that a caller notices those that it does not know.
     pub(crate) hubs: BTreeMap<NodeId, String>,
@@ -145,7 +147,21 @@ impl Listing {
         self.reasons.extend(other.reasons);
         self.missing.extend(other.missing);
         self.hubs.extend(other.hubs);
-        self.gaps.extend(other.gaps);
+        for (id, gap) in other.gaps {
+            self.gaps.entry(id).or_insert(gap);
+        }
+    }
+
+    /// The names of the leaves whose key a second device uses.
+    pub(crate) fn clones(&self) -> impl Iterator<Item = &str> {
+        self.missing.iter().filter_map(|it| it.strip_suffix(CLONE_SUFFIX))
+    }
+
+    /// For a lookup without a method: the hubs whose leaves may be online unlisted, and why.
+    pub(crate) fn missing_hubs(&self) -> BTreeMap<String, String> {
+        let lost = self.missing.iter().filter(|it| !it.ends_with(CLONE_SUFFIX));
+        let lost = lost.map(|hub| (hub.clone(), "was lost, and may still have leaves".to_owned()));
+        lost.chain(self.gaps.values().map(|gap| (gap.hub.clone(), gap.reason.clone()))).collect()
     }
 
     /// Sorts the nodes by name, and keeps only the newest attachment of each device. A leaf that
@@ -155,13 +171,18 @@ impl Listing {
         self.nodes.sort_unstable_by_key(|node| (node.id, node.age));
         self.nodes.dedup_by(|older, newer| {
             if older.id == newer.id && older.idle_time.saturating_add(MAX_MOVE_TIME) < newer.age {
-                self.missing.insert(format!("{} (a second device with its key)", older.name));
+                self.missing.insert(clone_of(&older.name));
             }
             older.id == newer.id
         });
         self.nodes.sort_unstable_by(|a, b| (&a.name, a.age, a.id).cmp(&(&b.name, b.age, b.id)));
         self.nodes.dedup_by(|older, newer| older.name == newer.name && older.idle_time > newer.age);
     }
+}
+
+/// The entry for the clone of a leaf among the missing nodes.
+pub(crate) fn clone_of(name: &str) -> String {
+    format!("{name}{CLONE_SUFFIX}")
 }
 
 #[cfg(test)]

@@ -32,6 +32,23 @@ struct RosterState {
     view: Weak<View>,
     live: BTreeMap<HubRun, String>,
     lost: BTreeMap<HubRun, (String, Instant)>,
+    /// When this node became a hub, also by its wall clock.
+    own_start: Option<(Instant, u64)>,
+    /// The earliest start of any hub that this node has seen.
+    first_start: Option<u64>,
+}
+
+impl RosterState {
+    /// After a restart of the whole cluster, only the returning leaves know that there was a fleet.
+    /// An older hub would know of the loss, and report it.
+    fn gap_after_cold_start(&self, mesh: &Mesh) -> Option<(NodeId, Gap)> {
+        let (since, started) = self.own_start?;
+        let head_start = Duration::from_millis(started.saturating_sub(self.first_start?));
+        let is_early = since.elapsed().max(head_start) < REATTACH_TIME;
+        let lost = mesh.hub_lost_by_leaves().filter(|_| is_early)?;
+        let reason = "has just started, and its leaves may not have attached again".into();
+        Some((lost, Gap { hub: mesh.name().to_owned(), reason, is_transient: false }))
+    }
 }
 
 impl HubRoster {
@@ -44,6 +61,9 @@ impl HubRoster {
             let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
             let live = records.filter_map(|it| Some((run_of(it)?, it.name.clone()))).collect();
             let previous = std::mem::replace(&mut state.live, live);
+            let own_run = state.live.keys().find(|run| run.0 == mesh.id());
+            state.own_start = state.own_start.or(own_run.map(|run| (Instant::now(), run.1)));
+            state.first_start = state.live.keys().map(|run| run.1).chain(state.first_start).min();
             // Leaves can only begin to return when there is a hub.
             if previous.is_empty() && !state.live.is_empty() {
                 state.lost.values_mut().for_each(|(_, since)| *since = Instant::now());
@@ -77,7 +97,7 @@ impl HubRoster {
         });
         Listing {
             hubs: state.live.iter().map(|((id, _), name)| (*id, name.clone())).collect(),
-            gaps: gaps.collect(),
+            gaps: state.gap_after_cold_start(mesh).into_iter().chain(gaps).collect(),
             missing: missing.into_iter().collect(),
             ..Listing::default()
         }

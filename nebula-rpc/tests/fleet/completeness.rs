@@ -1,0 +1,83 @@
+//! A result is complete only if no device can be missing from it.
+
+use nebula::nodes::{Selector, node};
+use nebula::prelude::*;
+use tokio::time::sleep;
+
+use crate::fixture::*;
+
+#[tokio::test(start_paused = true)]
+async fn fleet_is_incomplete_while_it_returns_to_a_cluster_that_remembers_nothing() {
+    for keeps_key in [false, true] {
+        let mut fleet = Fleet::new(1);
+        fleet.add_hub(|hub| hub).await;
+        for _ in 0..4 {
+            fleet.add_leaf().await;
+        }
+        let (cluster, hub) = (&fleet.cluster, &fleet.hubs[0]);
+        cluster.kill(hub);
+        sleep(120 * SECOND).await;
+        let hub =
+            if keeps_key { cluster.restart(hub).await } else { cluster.restart_as_new(hub).await };
+        let till = TillClient::new(&hub);
+        for _ in 0..46 {
+            if let Ok(replies) = till.name().all().await {
+                assert!(replies.ok().count() == 4 || !replies.is_complete(), "{replies:?}");
+            }
+            sleep(SECOND).await;
+        }
+        assert!(till.name().all().await.unwrap().is_complete());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn list_of_leaves_misses_a_lost_hub_for_as_long_as_calls_do() {
+    let mut fleet = Fleet::new(1);
+    let (web, till) = fleet.start(2, 1).await;
+    fleet.cluster.kill(&fleet.hubs[1]);
+    sleep(70 * SECOND).await;
+    let leaves = web.cluster().leaves(Selector::any()).await.unwrap();
+    assert_eq!(Vec::from_iter(leaves.missing_hubs.keys()), ["hub-1"]);
+    assert_eq!(till.name().all().await.unwrap().missing(), ["hub-1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn devices_with_one_key_are_reported_on_one_hub_and_on_two() {
+    for hubs in [1, 2] {
+        let mut fleet = Fleet::new(1);
+        let (web, till) = fleet.start(hubs, 0).await;
+        let dir = tempfile::tempdir().unwrap();
+        let mut devices = Vec::new();
+        for number in 0..2 {
+            let key = dir.path().join(number.to_string());
+            if number > 0 {
+                std::fs::copy(dir.path().join("0"), &key).unwrap();
+            }
+            let device = Node::builder("till").realm("testing").cookie("of a cluster in a test");
+            let addr = ([10, 9, 0, 1 + number as u8], 7000).into();
+            let device = device.memory(fleet.cluster.network().clone(), addr).identity(key);
+            let device = device.seed(fleet.hubs[number % hubs].local_addr().to_string());
+            devices.push(device.serve(Device::default()).start().await.unwrap());
+        }
+        for _ in 0..3 {
+            sleep(40 * SECOND).await;
+            let leaves = web.cluster().leaves(Selector::any()).await.unwrap();
+            assert_eq!((leaves.clones, leaves.missing_hubs), (["till".into()].into(), [].into()));
+            for selector in [Selector::any(), node("till")] {
+                let replies = till.name().on(selector).all().await.unwrap();
+                assert_eq!(replies.missing(), ["till (a second device with its key)"]);
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn device_that_keeps_restarting_with_its_key_is_no_clone() {
+    let mut fleet = Fleet::new(1);
+    let (_, till) = fleet.start(2, 1).await;
+    for pause in [2, 2, 18, 25] {
+        fleet.cluster.restart(&fleet.leaves[0]).await;
+        sleep(pause * SECOND).await;
+        assert!(till.name().all().await.unwrap().is_complete());
+    }
+}

@@ -1,0 +1,55 @@
+//! A hub without its cluster keeps only the leaves that find no other.
+
+use macula::IncidentKind;
+use tokio::time::sleep;
+
+use crate::fixture::*;
+
+#[tokio::test(start_paused = true)]
+async fn leaves_move_to_the_side_of_a_partition_that_has_more_members() {
+    let mut fleet = Fleet::new(1);
+    fleet.start(2, 3).await;
+    fleet.add_hub(|hub| hub).await;
+    let api = fleet.node("member", "api", "ops").start().await;
+    let db = fleet.node("member", "db", "ops").start().await;
+    // The leaves learn of the third hub.
+    sleep(21 * SECOND).await;
+    let far = [&fleet.hubs[2], &api, &db].map(|it| it.local_addr());
+    for near in api.nodes().iter().filter_map(|it| it.addr()).filter(|it| !far.contains(it)) {
+        far.iter().for_each(|far| fleet.cluster.network().partition(near, *far));
+    }
+    within(60 * SECOND, || fleet.counts() == [0, 0, 3]).await;
+    assert_eq!(TillClient::new(&api).name().all().await.unwrap().ok().count(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hub_that_has_not_joined_sends_its_leaves_elsewhere() {
+    let mut fleet = Fleet::new(1);
+    let (web, till) = fleet.start(2, 1).await;
+    fleet.cluster.partition(&[&fleet.hubs[1]], &[&fleet.hubs[0], &web]);
+    fleet.hubs[1] = fleet.cluster.restart_as_new(&fleet.hubs[1]).await;
+    fleet.hubs[0].mesh().redirect_leaves(SECOND);
+    within(60 * SECOND, || fleet.counts() == [0, 1]).await;
+    fleet.hubs[0].mesh().accept_leaves();
+    within(40 * SECOND, || fleet.counts() == [1, 0]).await;
+    till.name().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_survivor_takes_new_leaves_and_says_that_it_is_isolated() {
+    let mut fleet = Fleet::new(1);
+    let (web, _) = fleet.start(2, 0).await;
+    fleet.cluster.kill(&web);
+    fleet.cluster.kill(&fleet.hubs[1]);
+    sleep(20 * SECOND).await;
+    fleet.add_leaf().await;
+    let till = TillClient::new(&fleet.hubs[0]);
+    let mut dials = Vec::new();
+    for _ in 0..20 {
+        till.name().await.unwrap();
+        dials.push(fleet.leaves[0].mesh().traffic().dials);
+        sleep(5 * SECOND).await;
+    }
+    assert!(dials[0] < dials[13] && dials[13] == dials[19], "the search must end: {dials:?}");
+    assert!(fleet.hubs[0].mesh().incidents().iter().any(|it| it.kind == IncidentKind::HubIsolated));
+}
