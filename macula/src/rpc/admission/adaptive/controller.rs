@@ -9,6 +9,7 @@
 //! - The limit is removed as soon as its budget is exhausted, or its [lease](super::lease) ends.
 //! - A limit rejects calls whether or not the hidden queue still exists, so its rejections prove
 //!   nothing. It is raised every few timeouts, and stays low only if that does not raise goodput.
+//!   Where the latency is too high for that, the limit must pass a [check](super::queue_check).
 //!
 //! Replicas may share the hidden queue, and one that removes its limit fills that queue for all. So
 //! a small share of the capacity ends only a trial.
@@ -19,12 +20,13 @@ use super::budget::{Budget, Round};
 use super::capacity::Capacity;
 use super::detector::Collapse;
 use super::lease::Lease;
+use super::queue_check::QueueCheck;
 use super::stats::CallStats;
 use super::window::Window;
 use super::{Outcome, Ticket};
 
 /// The highest target latency, as a share of the timeout.
-const MAX_TARGET: f64 = 0.6;
+pub(super) const MAX_TARGET: f64 = 0.6;
 /// The limit grows with each call that is faster than this share of the timeout.
 const SLOW_START_BELOW: f64 = 0.4;
 /// A call has not queued if it takes at most this multiple of the latency without a queue.
@@ -36,6 +38,8 @@ const CRUISE_GAIN: f64 = 2.5;
 const HEADROOM_GAIN: f64 = 2.0;
 const HEADROOM_INTERVAL: u32 = 3;
 const MIN_HEADROOM: f64 = 1.35;
+/// Slower methods do not cruise, because a headroom probe could hardly raise their limit.
+const MAX_CRUISE_LATENCY: f64 = 1.0 / 6.0;
 /// The credit that load shedding and a latency probe require, in full queues.
 const SHEDDING_CREDIT: f64 = 0.3;
 const PROBE_CREDIT: f64 = 1.5;
@@ -89,6 +93,7 @@ pub(super) struct Controller {
     window: Window,
     budget: Budget,
     lease: Lease,
+    queue_check: QueueCheck,
     /// The effective timeout.
     timeout: Duration,
     capacity: Capacity,
@@ -119,6 +124,7 @@ impl Controller {
             window: Window::default(),
             budget: Budget::default(),
             lease: Lease::new(now, timeout, recent.rate(recent.started) / capacity.rate),
+            queue_check: QueueCheck::default(),
             timeout,
             capacity,
             min_latency: collapse.min_latency,
@@ -131,13 +137,14 @@ impl Controller {
     }
 
     pub(super) fn limit(&self) -> usize {
-        let max_target = self.timeout.mul_f64(MAX_TARGET);
+        let share = if self.queue_check.lowers_limit { MAX_TARGET / 2.0 } else { MAX_TARGET };
+        let max_target = self.timeout.mul_f64(share);
         let (target, min_limit) = match self.phase {
             Phase::Drain { .. } | Phase::ProbeCapacity => (max_target, 3),
             Phase::ProbeLatency { .. } => (self.min_latency / 2, 1),
             Phase::Cruise { .. } => (self.min_latency.mul_f64(CRUISE_GAIN).min(max_target), 3),
             Phase::ProbeHeadroom { .. } => {
-                (self.min_latency.mul_f64(CRUISE_GAIN * HEADROOM_GAIN).min(max_target), 6)
+                (self.min_latency.mul_f64(CRUISE_GAIN * HEADROOM_GAIN).min(max_target * 5 / 4), 6)
             }
         };
         (self.capacity.calls_in(target).round() as usize).max(min_limit)
@@ -231,7 +238,10 @@ impl Controller {
         self.last_completion = now;
         self.latency = (self.latency * 7 + elapsed) / 8;
         self.round.bypassed = self.round.bypassed.saturating_add(has_bypassed.into());
-        if matches!(self.phase, Phase::ProbeCapacity) && self.round.is_saturated() {
+        if matches!(self.phase, Phase::ProbeCapacity)
+            && self.round.is_saturated()
+            && !self.queue_check.has_shortened_queue(now)
+        {
             self.slow_start(elapsed);
         }
         self.sample_latency(now, ticket);
@@ -286,7 +296,12 @@ impl Controller {
         self.round.started_at = now;
         self.budget.settle(&round, full_queue);
         self.lease.update(now, &round, self.is_trial());
-        self.lease.controls_queue(&round) && self.advance_phase(now, &round)
+        // Goodput under a lowered limit says nothing about the capacity.
+        let is_paused = self.queue_check.lowers_limit && matches!(self.phase, Phase::ProbeCapacity);
+        self.queue_check.update(now, &round, self.timeout, self.is_trial());
+        self.lease.controls_queue(&round)
+            && !self.queue_check.has_failed()
+            && (is_paused || self.advance_phase(now, &round))
     }
 
     fn is_round_over(&self) -> bool {
@@ -297,6 +312,10 @@ impl Controller {
             Phase::ProbeLatency { sample, .. } => {
                 span >= self.timeout * 3 / 2
                     || (sample.completed >= PROBE_CALLS && sample.span >= sample.latency() * 3)
+            }
+            // Goodput follows the limit only after one latency.
+            Phase::ProbeHeadroom { .. } if span < (self.latency * 4).min(self.timeout * 3 / 2) => {
+                false
             }
             Phase::ProbeCapacity | Phase::Cruise { .. } | Phase::ProbeHeadroom { .. } => {
                 span >= self.timeout
@@ -340,8 +359,7 @@ impl Controller {
                 self.min_latency = sample.latency();
                 self.phase = if may_fall {
                     Phase::probe_latency()
-                } else if self.min_latency > self.timeout.mul_f64(MAX_TARGET / CRUISE_GAIN) {
-                    // A cruise would not shorten the queue, but only freeze the limit.
+                } else if self.min_latency > self.timeout.mul_f64(MAX_CRUISE_LATENCY) {
                     Phase::ProbeCapacity
                 } else {
                     self.cruise(now, now + self.timeout * MAX_CRUISE)
@@ -389,7 +407,8 @@ impl Controller {
     fn spend_credit(&mut self, round: &Round, is_steady: bool) {
         let credit = self.budget.credit / self.capacity.calls_in(self.timeout);
         let may_shed = is_steady && round.load() > self.capacity.rate && credit > SHEDDING_CREDIT;
-        let is_probe_useful = round.dropped > 0 && self.min_latency < self.timeout / 6;
+        let is_probe_useful =
+            round.dropped > 0 && self.min_latency < self.timeout.mul_f64(MAX_CRUISE_LATENCY);
         // A probe causes a backlog, and rejecting those calls would start a retry storm.
         self.mode = Mode::Queueing;
         if may_shed && is_probe_useful && round.is_healthy() && credit > PROBE_CREDIT {

@@ -16,17 +16,17 @@ use super::budget::Round;
 const LEASE: u32 = 5;
 const MAX_DRAIN: f64 = 32.0;
 /// A latency that stays above this share of the timeout is not caused by a queue, and would shrink
-/// the limit for ever. Replicas that share a queue need up to three rounds to shorten it.
+/// the limit for ever. Replicas that share a queue need up to three timeouts to shorten it.
 const MAX_LATENCY: f64 = 0.7;
-const MAX_SLOW_ROUNDS: u32 = 4;
+const MAX_SLOW_TIME: u32 = 4;
 
 #[derive(Debug)]
 pub(super) struct Lease {
     expires_at: Duration,
     /// The effective timeout.
     timeout: Duration,
-    /// The number of rounds in a row whose latency was above [`MAX_LATENCY`].
-    slow_rounds: u32,
+    /// For how long the latency has been above [`MAX_LATENCY`].
+    slow_time: Duration,
     /// Whether a call has completed in a round after the drain.
     pub(super) has_recovered: bool,
 }
@@ -37,7 +37,7 @@ impl Lease {
         // The work of lost calls may still be queued, as in a channel.
         let drain = (3.0 * load).min(MAX_DRAIN);
         let expires_at = now + timeout.mul_f64(2.0 + drain).max(timeout * LEASE);
-        Self { expires_at, timeout, slow_rounds: 0, has_recovered: false }
+        Self { expires_at, timeout, slow_time: Duration::ZERO, has_recovered: false }
     }
 
     /// Whether the lease has expired, or the limit holds back calls that do not need the bottleneck.
@@ -57,7 +57,9 @@ impl Lease {
             self.expires_at = expires_at;
         }
         let is_slow = round.calls.latency() > self.timeout.mul_f64(MAX_LATENCY);
-        self.slow_rounds = if is_slow { self.slow_rounds + 1 } else { 0 };
+        // A trial has shown no gain yet, so its short rounds count in full.
+        let span = if is_trial { self.timeout } else { round.calls.span };
+        self.slow_time = if is_slow { self.slow_time + span } else { Duration::ZERO };
     }
 
     /// Whether the round looks like one queue that the limit controls. If not, the workload
@@ -65,6 +67,6 @@ impl Lease {
     pub(super) fn controls_queue(&self, round: &Round) -> bool {
         // Waiting for the work of lost calls to drain is free only while no call completes.
         let is_failing = self.has_recovered && round.timed_out > round.calls.completed / 2 + 1;
-        !is_failing && self.slow_rounds < MAX_SLOW_ROUNDS
+        !is_failing && self.slow_time < self.timeout * MAX_SLOW_TIME
     }
 }

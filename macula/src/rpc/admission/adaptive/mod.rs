@@ -30,6 +30,7 @@ mod capacity;
 mod controller;
 mod detector;
 mod lease;
+mod queue_check;
 #[cfg(test)]
 mod sim;
 mod stall_probe;

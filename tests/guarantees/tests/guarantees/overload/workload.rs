@@ -132,10 +132,13 @@ impl Workload {
         let end = timeout * pick(rng, &[8.0, 12.0]);
         let rate = calm.rate * pick(rng, &[3.0, 4.0, 6.0]);
         let overload = Class { active: 0.0..end, rate, ..calm.clone() };
+        let sleep =
+            |share: f64| Class { part: Part::Sleep, time: timeout * share, rate, ..calm.clone() };
         let afterwards = if rng.random() {
-            calm
+            // Calls this slow resemble the queue that a limit aims for.
+            if rng.random() { sleep(rng.random_range(0.4..0.8)) } else { calm }
         } else {
-            Class { part: Part::Sleep, time: timeout * rng.random_range(0.02..0.4), rate, ..calm }
+            sleep(rng.random_range(0.02..0.4))
         };
         let active = end..end + 2.0 * RECOVERY_TIME * timeout;
         let classes = vec![overload, Class { active, ..afterwards }];

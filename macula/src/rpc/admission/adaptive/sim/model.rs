@@ -1,4 +1,4 @@
-//! Discrete-event model: callers, the limiter, and handlers that wait for a FIFO pool.
+//! Discrete-event model: callers, a limiter for each replica, and handlers that wait for a FIFO pool.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -53,6 +53,8 @@ pub(super) struct Scenario<'a> {
     pub(super) duration: f64,
     pub(super) timeout: f64,
     pub(super) pool: usize,
+    /// The number of nodes that share the pool. They get the calls in turn.
+    pub(super) replicas: usize,
     /// From this time on, the pool has no limit.
     pub(super) bottleneck_until: f64,
     /// The flows, each with its request rate (per second) as a function of time.
@@ -99,7 +101,7 @@ struct Model<'a> {
     now: Duration,
     events: BTreeMap<(Duration, u64), Event>,
     scheduled: u64,
-    limiter: Limiter<usize>,
+    limiters: Vec<Limiter<usize>>,
     requests: Vec<Request>,
     calls: Vec<Call>,
     /// The wait list of the pool: calls by their start order.
@@ -115,7 +117,7 @@ impl Scenario<'_> {
             now: Duration::ZERO,
             events: BTreeMap::new(),
             scheduled: 0,
-            limiter: Limiter::new(usize::MAX),
+            limiters: Vec::from_iter((0..self.replicas).map(|_| Limiter::new(usize::MAX))),
             requests: Vec::new(),
             calls: Vec::new(),
             waiting: BTreeSet::new(),
@@ -160,10 +162,11 @@ impl Model<'_> {
         let work = (self.scenario.work)(self.now.as_secs_f64(), &mut self.rng);
         self.calls.push(Call { request, work, state: State::Ended });
         self.requests[request].attempts += 1;
+        let limiter = &mut self.limiters[call % self.scenario.replicas];
         let arrival = if self.scenario.has_limiter {
-            self.limiter.arrive(self.now, self.requests[request].flow, timeout, || call)
+            limiter.arrive(self.now, self.requests[request].flow, timeout, || call)
         } else {
-            Arrival::Start(self.limiter.start(self.now, timeout))
+            Arrival::Start(limiter.start(self.now, timeout))
         };
         match arrival {
             Arrival::Start(ticket) => self.start(call, ticket),
@@ -182,13 +185,14 @@ impl Model<'_> {
     }
 
     fn end(&mut self, call: usize, outcome: Outcome) {
+        let limiter = &mut self.limiters[call % self.scenario.replicas];
         match std::mem::replace(&mut self.calls[call].state, State::Ended) {
             State::Ended => return,
-            State::Queued(number) => drop(self.limiter.leave(number)),
+            State::Queued(number) => drop(limiter.leave(number)),
             State::Running { ticket, has_connection } => {
                 self.busy -= usize::from(has_connection);
                 self.waiting.remove(&(ticket.started, call));
-                self.limiter.end(self.now, ticket, outcome);
+                limiter.end(self.now, ticket, outcome);
             }
         }
         if outcome == Outcome::Completed {
@@ -210,7 +214,9 @@ impl Model<'_> {
 
     /// Starts the calls that the limiter admits, and hands out free connections.
     fn dispatch(&mut self) {
-        while let Some((call, decision)) = self.limiter.next_decision(self.now) {
+        while let Some((call, decision)) =
+            self.limiters.iter_mut().find_map(|it| it.next_decision(self.now))
+        {
             match decision {
                 Ok(ticket) => self.start(call, ticket),
                 Err(_) => self.fail(call, true),

@@ -47,6 +47,7 @@ impl Service {
             duration: timeouts * self.timeout,
             timeout: self.timeout,
             pool: self.pool,
+            replicas: 1,
             bottleneck_until: f64::INFINITY,
             load: &Vec::from_iter(load),
             work: &|_, rng| Some(self.service_time * self.shape.draw(rng)),
@@ -148,6 +149,33 @@ fn goodput_recovers_from_a_spike_despite_retries() {
     });
 }
 
+/// Whether goodput is back ten timeouts after an overload, when calls take `later` without a pool.
+fn recovers(service: Service, later: f64, load: f64) -> (bool, Summary) {
+    let end = 20.0 * service.timeout;
+    let work = |at, rng: &mut StdRng| {
+        Some(if at < end { service.service_time } else { later } * service.shape.draw(rng))
+    };
+    let run = |has_limiter| {
+        let rate = |at| service.capacity() * if at < end { 3.0 } else { load };
+        let scenario = Scenario {
+            seed: service.seed,
+            duration: 2.0 * end,
+            timeout: service.timeout,
+            pool: service.pool,
+            replicas: 1,
+            bottleneck_until: end,
+            load: &[(FLOW, &rate)],
+            work: &work,
+            attempts: 1,
+            stall: 0.0..0.0,
+            has_limiter,
+        };
+        service.summary(&scenario.run(), 30.0, 40.0)
+    };
+    let with = run(true);
+    (with.success >= 0.97 || with.success >= 0.97 * run(false).success, with)
+}
+
 #[test]
 fn limit_does_not_outlive_its_bottleneck() {
     // Afterwards, calls take this multiple of their former time, or this share of the timeout.
@@ -156,31 +184,42 @@ fn limit_does_not_outlive_its_bottleneck() {
     assert_all(
         cases.step_by(test_support::by_profile(7, 7, 1)),
         |&((service, (factor, share)), load)| {
-            let end = 20.0 * service.timeout;
             let later = factor * service.service_time + share * service.timeout;
-            let work = |at, rng: &mut StdRng| {
-                Some(if at < end { service.service_time } else { later } * service.shape.draw(rng))
-            };
-            let run = |has_limiter| {
-                let rate = |at| service.capacity() * if at < end { 3.0 } else { load };
-                let scenario = Scenario {
-                    seed: service.seed,
-                    duration: 2.0 * end,
-                    timeout: service.timeout,
-                    pool: service.pool,
-                    bottleneck_until: end,
-                    load: &[(FLOW, &rate)],
-                    work: &work,
-                    attempts: 1,
-                    stall: 0.0..0.0,
-                    has_limiter,
-                };
-                service.summary(&scenario.run(), 30.0, 40.0)
-            };
-            let with = run(true);
-            (with.success >= 0.97 || with.success >= 0.97 * run(false).success, with)
+            recovers(service, later, load)
         },
     );
+}
+
+/// Services that are fast, barely fast enough to cruise, and too slow for that.
+fn small_services() -> impl Iterator<Item = Service> {
+    let shapes = [Shape::Fixed, Shape::Uniform].into_iter();
+    let sizes =
+        shapes.flat_map(|shape| [(1, 0.03), (8, 0.15), (8, 0.22)].map(|size| (shape, size)));
+    sizes.flat_map(|(shape, (pool, service_time))| {
+        (0..seeds()).map(move |seed| Service { shape, pool, service_time, timeout: 1.0, seed })
+    })
+}
+
+#[test]
+fn slow_calls_are_not_mistaken_for_a_queue() {
+    let times = [0.5, 0.55, 0.6, 0.65, 0.7, 0.8];
+    let cases = small_services().flat_map(|service| times.map(|later| (service, later)));
+    assert_all(cases.step_by(test_support::by_profile(5, 5, 1)), |&(service, later)| {
+        recovers(service, later, 3.0)
+    });
+}
+
+#[test]
+fn shared_queue_is_not_mistaken_for_slow_calls() {
+    let cases = (0..seeds()).flat_map(|seed| [1, 2, 5].map(|replicas| (seed, replicas)));
+    assert_all(cases, |&(seed, replicas)| {
+        let pool = 8 * replicas;
+        let service =
+            Service { shape: Shape::Uniform, pool, service_time: 0.2, timeout: 1.0, seed };
+        let requests = service.run(30.0, &[(FLOW, &|_| 2.0)], |it| it.replicas = replicas);
+        let steady = service.summary(&requests, 10.0, 30.0);
+        (steady.goodput >= 0.9 * service.capacity(), steady)
+    });
 }
 
 #[test]
@@ -234,6 +273,7 @@ fn run_method(
         duration,
         timeout,
         pool,
+        replicas: 1,
         bottleneck_until,
         load,
         work,
