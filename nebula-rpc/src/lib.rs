@@ -241,7 +241,7 @@ pub mod __private {
     pub use crate::client::declared::arguments::{IsContext, IsIncoming, ok_items};
     pub use crate::client::declared::borrowed::{BorrowProbe, Lends};
     pub use crate::client::declared::checked::{
-        HasApiAttribute, IfOk, check_declared, check_reply, check_request, check_value,
+        IfOk, check_declared, check_reply, check_request, check_value,
     };
     pub use crate::client::declared::probe::{Code, ItemProbe, Probe, code};
     pub use crate::client::declared::reply::{ReplyForm, Returns};

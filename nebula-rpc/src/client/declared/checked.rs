@@ -24,13 +24,6 @@ impl<T, const CHECK: bool> Identity<CHECK> for T {
     type Type = T;
 }
 
-/// Never implemented. It explains a client's call of a method that lacks `#[api]`.
-#[diagnostic::on_unimplemented(
-    message = "this method has no `#[api]` attribute, so `{Self}` cannot call it",
-    label = "add `#[api]` to this method in the service's trait"
-)]
-pub trait HasApiAttribute {}
-
 /// [`Wire`], with advice for a type that is named like tonic's wrappers.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be sent to another node",

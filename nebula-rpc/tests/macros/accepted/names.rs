@@ -102,3 +102,26 @@ impl Users for Plain {}
 async fn generated_module_does_not_conflict_with_user_modules() {
     assert_eq!(UsersClient::local(Plain).answer().await.unwrap(), 6);
 }
+
+#[nebula::service]
+trait Label {
+    #[api]
+    async fn print(&self);
+    #[expect(dead_code)]
+    fn trim(&self);
+}
+
+impl std::ops::Deref for LabelClient {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        " label "
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_can_dereference_to_a_method_that_lacks_the_api_attribute() {
+    let mut cluster = nebula::testing::Cluster::new(1);
+    let node = cluster.node("a").start().await;
+    assert_eq!(LabelClient::new(&node).trim(), "label");
+}
