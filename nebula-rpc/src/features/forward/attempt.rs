@@ -72,15 +72,17 @@ impl ForwardedCall<'_> {
         let requests_load = attempt.ticket.requests_load
             && request.headers.get(RUN_TIME_HEADER).is_none()
             && request.headers.insert_optional(RUN_TIME_HEADER, WITH_LOAD);
+        let mut has_replied = false;
         let result = if hints.has_streams {
-            Box::pin(attempt.run_with_streams(request)).await
+            Box::pin(attempt.run_with_streams(request, &mut has_replied)).await
         } else {
             let response = self.mesh().call_to(target.node, request).await;
+            has_replied = response.load.is_some();
             response.result.map(|body| Answer { body, headers: response.headers })
         };
         attempt.is_finished = true;
-        let mut answer =
-            result.inspect_err(|it| *attempt.outcome.lock() = Outcome::from_error(it, true))?;
+        let mut answer = result
+            .inspect_err(|it| *attempt.outcome.lock() = Outcome::from_error(it, has_replied))?;
         if requests_load {
             take_load_report(self.router, &target.node, &mut answer.headers);
             answer.headers.remove(RUN_TIME_HEADER);
