@@ -117,6 +117,7 @@ pub(crate) async fn gateway(
         .adapt_schemas(!gateway.no_adapt_schemas)
         .multiplex_events(gateway.multiplex_events)
         .trace_ids(!gateway.no_trace_ids)
+        .mcp_sessions(gateway.mcp_sessions)
         .check_tool_arguments(!gateway.no_check_tool_arguments);
     let router = builder.origins(&gateway.origin).compression(!gateway.no_compression).router();
     let address = listener.local_addr().unwrap_or(gateway.listen);

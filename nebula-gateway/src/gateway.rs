@@ -43,6 +43,8 @@ pub(crate) struct ApiSettings {
     pub(crate) adapts_schemas: bool,
     /// Whether the arguments of a tool are checked against their schema.
     pub(crate) checks_arguments: bool,
+    /// Whether `initialize` returns a session id.
+    pub(crate) has_mcp_sessions: bool,
 }
 
 /// Exposes selected services and events of a cluster over HTTP.
@@ -84,6 +86,7 @@ impl Gateway {
                 version: env!("CARGO_PKG_VERSION").to_owned(),
                 adapts_schemas: true,
                 checks_arguments: true,
+                has_mcp_sessions: false,
             },
             methods: BTreeMap::new(),
             events: BTreeSet::new(),
@@ -233,6 +236,23 @@ impl Gateway {
     /// `nebula gateway` has `--no-check-tool-arguments`.
     pub fn check_tool_arguments(mut self, enabled: bool) -> Self {
         self.settings.checks_arguments = enabled;
+        self
+    }
+
+    /// Sets whether MCP's `initialize` returns an `mcp-session-id`. Disabled by default.
+    ///
+    /// In the protocol versions of 2025, `notifications/cancelled` stops a tool only with that id,
+    /// and only on the gateway that has the request. Clients send the header with each request, so
+    /// a CORS policy in front of the gateway must allow it. `nebula gateway` has `--mcp-sessions`.
+    ///
+    /// ```
+    /// # fn example(node: &nebula::Node) {
+    /// let gateway = nebula_gateway::Gateway::new(node).expose_tools("Oven", ["bake"]);
+    /// let router = gateway.mcp_sessions(true).router();
+    /// # }
+    /// ```
+    pub fn mcp_sessions(mut self, enabled: bool) -> Self {
+        self.settings.has_mcp_sessions = enabled;
         self
     }
 

@@ -57,6 +57,9 @@ pub(crate) struct GatewayCommand {
     /// Pass the arguments of tools on without comparing them with their schema
     #[arg(long)]
     pub(crate) no_check_tool_arguments: bool,
+    /// Give MCP clients a session id, with which they can cancel a tool
+    #[arg(long)]
+    pub(crate) mcp_sessions: bool,
     /// Start no traces, and do not return the header `nebula-trace-id`
     #[arg(long)]
     pub(crate) no_trace_ids: bool,

@@ -1,6 +1,6 @@
 //! Cancellation in the protocol versions that have `notifications/cancelled`.
 //!
-//! Request ids are unique only per client, so `initialize` gives each client a random session id.
+//! Request ids are unique only per client, so `initialize` can give a client a random session id.
 //! The gateway stores nothing for a session but its requests in flight, and accepts any session id.
 //!
 //! Limit: a notification cancels only requests on the gateway that receives it.

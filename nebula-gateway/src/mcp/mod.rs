@@ -91,8 +91,8 @@ pub(crate) async fn handle(
             // This cannot fail: it contains valid JSON only.
             let result = serde_json::to_string(&result).unwrap_or_default();
             let body = format!(r#"{{"jsonrpc":"2.0","id":{id},"result":{result}}}"#);
-            let session =
-                (message.method == "initialize").then(|| [(SESSION_HEADER, new_session_id())]);
+            let session = (server.settings.has_mcp_sessions && message.method == "initialize")
+                .then(|| [(SESSION_HEADER, new_session_id())]);
             (session, json_response(200, body)).into_response()
         }
         Err(error) => error.response(Some(id)),

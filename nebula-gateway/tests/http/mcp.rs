@@ -393,7 +393,15 @@ async fn cancellation_stops_only_the_clients_own_tool_in_every_version() {
         tokio::time::sleep(nebula::testing::ms(5000)).await;
         Arc::strong_count(&calls) - 2
     };
-    let app = Gateway::new(&nodes.gateway).expose_tools("Oven", ["bake"]).router();
+    let gateway = || Gateway::new(&nodes.gateway).expose_tools("Oven", ["bake"]);
+    let initialize = Request::post("/mcp").header("content-type", "application/json");
+    let initialize = initialize.body(Body::from(request("initialize", json!({})))).unwrap();
+    let by_default = gateway().router().oneshot(initialize).await.unwrap();
+    assert_eq!(
+        (by_default.status().as_u16(), by_default.headers().get("mcp-session-id")),
+        (200, None)
+    );
+    let app = gateway().mcp_sessions(true).router();
     let send = |headers: &[Header<'_>], body: String| {
         let request = Request::post("/mcp").header("content-type", "application/json");
         let request = headers.iter().fold(request, |it, (key, value)| it.header(*key, *value));
