@@ -176,23 +176,33 @@ async fn resume_one(node: &Node, peer: &NodeInfo, output: Output) -> CommandResu
 
 pub(crate) async fn forget(node: &Node, names: &[String], output: Output) -> CommandResult {
     crate::policy::require_admin(node, "forget")?;
+    let mut failures = Vec::new();
     for name in names {
-        wait_until_departed(node, name).await?;
-        let departures = node.cluster().history().await.departures;
-        if !node.cluster().forget(name).await {
-            let is_lost =
-                departures.iter().any(|it| it.name == *name && !it.has_left && !it.is_forgotten);
-            let reason = if is_lost {
-                "no node has accepted the request; under a policy, it needs admin rights"
-            } else {
-                "no lost node has this name; see `nebula nodes`"
-            };
-            return Err(CommandError::NotRun(format!("cannot forget {name}: {reason}")));
+        match forget_one(node, name, output).await {
+            Err(CommandError::NotRun(reason)) => failures.push(reason),
+            result => result?,
         }
-        print(name, "forgotten", output)?;
-        if departures.iter().any(|departure| departure.name == *name && departure.was_voter) {
-            eprintln!("nebula: forgetting a node does not remove its voter; see `nebula voters`");
-        }
+    }
+    // Not `Partial`, because the scripts of earlier releases expect this status.
+    if failures.is_empty() { Ok(()) } else { Err(CommandError::NotRun(failures.join("; "))) }
+}
+
+async fn forget_one(node: &Node, name: &str, output: Output) -> CommandResult {
+    wait_until_departed(node, name).await?;
+    let departures = node.cluster().history().await.departures;
+    if !node.cluster().forget(name).await {
+        let is_lost =
+            departures.iter().any(|it| it.name == name && !it.has_left && !it.is_forgotten);
+        let reason = if is_lost {
+            "no node has accepted the request; under a policy, it needs admin rights"
+        } else {
+            "no lost node has this name; see `nebula nodes`"
+        };
+        return Err(CommandError::NotRun(format!("cannot forget {name}: {reason}")));
+    }
+    print(name, "forgotten", output)?;
+    if departures.iter().any(|departure| departure.name == name && departure.was_voter) {
+        eprintln!("nebula: forgetting a node does not remove its voter; see `nebula voters`");
     }
     Ok(())
 }

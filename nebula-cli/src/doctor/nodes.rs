@@ -112,14 +112,8 @@ pub(super) fn check_departures(snapshot: &ClusterSnapshot) -> Vec<Finding> {
             && !departure.is_revoked
             && departure.ago < NOTICE_RETENTION
     };
-    let exited =
-        snapshot.departures.iter().filter(is_recent_exit).map(|departure| {
-            match &departure.replaced_by {
-                Some(new) => format!("{} (replaced by {new})", departure.name),
-                None => departure.name.clone(),
-            }
-        });
-    let exited: Vec<_> = exited.collect();
+    let exited = snapshot.departures.iter().filter(is_recent_exit);
+    let exited = Vec::from_iter(exited.map(|departure| describe_exited(departure, snapshot)));
     if !exited.is_empty() {
         let text = format!("{} exited without a graceful shutdown", join_limited(&exited, 4));
         let remedy = "unless it was a crash, call `node.shutdown().await` before the program exits";
@@ -148,6 +142,21 @@ pub(super) fn check_departures(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         ));
     }
     findings
+}
+
+/// A similar new node silences the alarm about a lost one, but does not remove it from a roster.
+fn describe_exited(departure: &Departure, snapshot: &ClusterSnapshot) -> String {
+    let name = &departure.name;
+    let rosters = snapshot.rosters.iter();
+    let rosters = rosters.filter(|it| it.members.iter().any(|(member, ..)| member == name));
+    let services = Vec::from_iter(rosters.map(|it| &it.service));
+    match &departure.replaced_by {
+        _ if !services.is_empty() => {
+            format!("{name} (still counts as a member of {})", join_limited(&services, 3))
+        }
+        Some(new) => format!("{name} (replaced by {new})"),
+        None => name.clone(),
+    }
 }
 
 fn lost_nodes_finding(host: &str, lost: &[&Departure], has_live_nodes: bool) -> Finding {

@@ -194,6 +194,16 @@ fn lost_node_is_a_problem_unless_transient_replaced_or_forgotten() {
 }
 
 #[test]
+fn lost_node_that_a_roster_counts_is_not_called_replaced() {
+    let mut snapshot = snapshot(json!({}), vec![departure("c", json!({ "replaced_by": "b" }))]);
+    let mut roster = nebula::diagnostics::ServiceRoster::default();
+    roster.service = "Users".into();
+    roster.members.push(("c".into(), nebula::diagnostics::MemberState::Lost, 0));
+    snapshot.rosters.push(roster);
+    assert_found(&snapshot, &["! lost: c (still counts as a member of Users) exited"]);
+}
+
+#[test]
 fn service_without_a_node_is_a_problem_when_it_is_called_or_should_run() {
     let service = |state: &str, since| {
         json!({ "services": [{

@@ -25,6 +25,9 @@ pub(crate) struct NodeRow {
     /// Why a node is [`MemberState::Left`]. It is no state, because scripts match the states.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_revoked: bool,
+    /// Whether the node counts as left only because an operator has forgotten it.
+    #[serde(skip)]
+    pub(crate) is_forgotten: bool,
     pub(crate) tags: Vec<String>,
     pub(crate) services: Vec<String>,
     /// For a node behind a NAT, its private address.
@@ -155,6 +158,7 @@ impl NodeRow {
                 _ => MemberState::Up,
             },
             is_revoked: false,
+            is_forgotten: false,
             tags: node.tags().iter().cloned().collect(),
             services: services.map(str::to_owned).collect(),
             address: node.addr(),
@@ -179,6 +183,7 @@ impl NodeRow {
                 MemberState::Lost
             },
             is_revoked: node.is_revoked,
+            is_forgotten: node.is_forgotten && !node.has_left,
             tags: node.tags.clone(),
             services: node.services.clone(),
             address: node.addr,
@@ -265,6 +270,7 @@ impl NodeRow {
     pub(crate) fn state_text(&self) -> String {
         match self.gone_seconds {
             Some(seconds) if self.is_revoked => format!("revoked {} ago", age(seconds)),
+            Some(seconds) if self.is_forgotten => format!("lost {} ago, forgotten", age(seconds)),
             Some(seconds) => format!("{} {} ago", self.state, age(seconds)),
             None => self.state.to_string(),
         }
@@ -318,6 +324,7 @@ impl NodeRow {
             id: name.to_owned(),
             state: MemberState::Up,
             is_revoked: false,
+            is_forgotten: false,
             tags: Vec::new(),
             services: Vec::new(),
             address: Some(([10, 0, 0, machine], 9443).into()),

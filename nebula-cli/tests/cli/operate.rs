@@ -51,6 +51,12 @@ async fn forget_rejects_a_running_node_and_waits_for_a_killed_one() {
     let departures = cluster.node.cluster().history().await.departures;
     let departure = departures.iter().find(|gone| gone.name == "relay-1");
     assert!(departure.is_some_and(|gone| !gone.is_missed()), "{departures:?}");
+
+    let with_typos = run(&cluster, &["forget", "typo-1", "relay-1", "typo-2", "--table"]).await;
+    for part in ["cannot forget typo-1", "relay-1 is forgotten", "cannot forget typo-2"] {
+        assert_output(&with_typos, 4, part);
+    }
+    expect_soon(&cluster, &["nodes", "--table"], 0, "ago, forgotten").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
