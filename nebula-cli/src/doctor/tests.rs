@@ -93,6 +93,20 @@ fn warning_is_a_problem_while_ongoing_and_then_expires() {
 }
 
 #[test]
+fn rejected_messages_are_no_data_loss_and_displace_none() {
+    let mut incidents = vec![incident("dropped_field", "S.m0", (30, 30))];
+    for number in 0..10 {
+        let mut rejected = incident("dropped_field", &format!("S.m{number}"), (1, 1));
+        rejected["detail"] = "`max` is unknown, which `deny_dropped_fields` rejects".into();
+        incidents.push(rejected);
+    }
+    let mut expected = vec!["`S.m0` may have lost data"];
+    expected.extend(["a rejected a message of"; 4]);
+    expected.push("6 more findings");
+    assert_found(&snapshot(json!({ "incidents": incidents }), Vec::new()), &expected);
+}
+
+#[test]
 fn duplicate_address_is_named_unless_it_belongs_to_relays() {
     let mut snapshot = snapshot(json!({}), Vec::new());
     snapshot.nodes[1].address = snapshot.nodes[0].address;

@@ -22,8 +22,11 @@ const REVOKED_REMEDY: &str = "the revocation is in force: stop that node, or giv
 const RELAY_STARTUP_SECONDS: u64 = 20;
 
 pub(super) fn check_warnings(snapshot: &ClusterSnapshot) -> Vec<Finding> {
+    // A long list is truncated, and must keep the real losses.
+    let mut incidents = Vec::from_iter(&snapshot.incidents);
+    incidents.sort_by_key(|it| it.is_prevented_loss());
     let mut findings: Vec<_> =
-        snapshot.incidents.iter().filter_map(|it| classify(it, snapshot)).collect();
+        incidents.into_iter().filter_map(|it| classify(it, snapshot)).collect();
     findings.extend(undated_rejections(snapshot));
     if findings.iter().all(|finding| finding.check != "cookies") {
         findings.push(passed("cookies", "no node was rejected recently"));

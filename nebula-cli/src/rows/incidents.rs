@@ -51,6 +51,7 @@ pub(crate) fn incident_rows(
                     *node
                 }
                 IncidentKind::Refused | IncidentKind::MissingImport => &incident.detail,
+                kind if is_prevented_loss(kind, &incident.detail) => "rejected",
                 _ => "",
             };
             let key = (incident.kind, &incident.subject, discriminator);
@@ -105,6 +106,11 @@ fn membership_rows(history: &ClusterHistory) -> Vec<IncidentRow> {
         }
     }
     rows
+}
+
+/// Nodes report a message that `deny_dropped_fields` rejected as a dropped field, without a cause.
+fn is_prevented_loss(kind: IncidentKind, detail: &str) -> bool {
+    kind == IncidentKind::DroppedField && detail.contains("`deny_dropped_fields` rejects")
 }
 
 fn is_startup_noise(incident: &Incident) -> bool {
@@ -185,6 +191,11 @@ impl IncidentRow {
         let service =
             self.subject.rsplit_once('.').filter(|_| is_method_incident).map(|(name, _)| name);
         self.subject == name || service == Some(name)
+    }
+
+    /// Whether a message was rejected, because it would have lost a field.
+    pub(crate) fn is_prevented_loss(&self) -> bool {
+        is_prevented_loss(self.kind, &self.detail)
     }
 
     /// Merges in an incident that ended earlier.
@@ -282,6 +293,9 @@ impl IncidentRow {
             }
             IncidentKind::Denied => format!("denied by {nodes}: {subject}: {detail}"),
             IncidentKind::WouldDeny => format!("would be denied by {nodes}: {subject}: {detail}"),
+            IncidentKind::DroppedField if self.is_prevented_loss() => {
+                format!("{nodes} rejected a message of `{subject}`{times}: {detail}")
+            }
             IncidentKind::DroppedField => {
                 format!("`{subject}` may have lost data on {nodes}{times}: {detail}")
             }

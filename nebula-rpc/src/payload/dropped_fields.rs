@@ -83,7 +83,7 @@ impl DroppedFieldLog {
     }
 }
 
-/// The error of a contract with `deny_dropped_fields`.
+/// The error of a contract with `deny_dropped_fields`. The CLI recognises it by its wording.
 pub(crate) fn rejection(field: &DroppedField) -> String {
     format!(
         "{field}, which `deny_dropped_fields` rejects; if the field was renamed, add `#[serde(alias)]`"
