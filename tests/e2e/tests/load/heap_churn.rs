@@ -21,7 +21,7 @@ const NOISE: isize = 4 << 10;
 
 /// Returns the number of bytes in use. A reallocation counts as an allocation or a deallocation of
 /// the difference in size.
-fn in_use() -> isize {
+pub(crate) fn in_use() -> isize {
     let stats = HEAP.stats();
     stats.bytes_allocated as isize - stats.bytes_deallocated as isize
 }

@@ -5,6 +5,7 @@ mod cancellation;
 mod fixture;
 mod heap_calls;
 mod heap_churn;
+mod heap_hubs;
 mod heap_restarts;
 mod link_quality;
 mod membership;
