@@ -40,7 +40,6 @@ impl Acceptor {
         hidden_peers: &Arc<HiddenPeers>,
         dispatcher: &Arc<Dispatcher>,
     ) -> Arc<Self> {
-        let max_slow = if core.local.is_hub { core.local.limits.max_admissions } else { 0 };
         Arc::new(Self {
             local: core.local.clone(),
             reach: core.reach.clone(),
@@ -50,7 +49,7 @@ impl Acceptor {
             hidden_peers: hidden_peers.clone(),
             dispatcher: dispatcher.clone(),
             admissions: Arc::new(Semaphore::new(core.local.limits.max_admissions)),
-            slow_admissions: Semaphore::new(max_slow),
+            slow_admissions: Semaphore::new(core.local.max_slow_admissions()),
         })
     }
 

@@ -37,6 +37,11 @@ pub(super) struct LocalNode {
 }
 
 impl LocalNode {
+    /// The handshakes that may outlast the admission timeout. Only a hub expects slow links.
+    pub(super) fn max_slow_admissions(&self) -> usize {
+        if self.is_hub { self.limits.max_admissions } else { 0 }
+    }
+
     /// Whether periodic work may be rare. A leaf may run on a battery, but one with a policy must
     /// follow it as promptly as a member.
     pub(super) fn saves_power(&self) -> bool {

@@ -126,7 +126,7 @@ pub(super) fn start(
         });
         let mut listener = listener.transpose().inspect_err(|_| endpoint.close())?;
         if let Some(listener) = listener.as_mut().filter(|_| is_hub) {
-            listener.expect_leaves();
+            listener.expect_slow_peers(builder.limits.max_leaves);
         }
         let mapped_port = builder.advertise.filter(|_| tunnels_at_own_port).map(|addr| addr.port());
         let tcp_port = listener.as_ref().map(|listener| mapped_port.unwrap_or(listener.port));

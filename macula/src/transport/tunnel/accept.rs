@@ -67,9 +67,9 @@ impl TunnelListener {
         Ok(Self { socket: Arc::clone(socket), listener, tls, permits, admission_timeout, port })
     }
 
-    /// Raises the limits for the leaves of a hub, which are many and may have slow links.
-    pub(crate) fn expect_leaves(&mut self) {
-        self.permits.add_permits(self.socket.limits.max_leaves);
+    /// Raises the limits for this many further peers, which may have slow links.
+    pub(crate) fn expect_slow_peers(&mut self, count: usize) {
+        self.permits.add_permits(count);
         self.admission_timeout *= SLOW_ADMISSION_FACTOR;
     }
 
