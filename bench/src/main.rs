@@ -11,7 +11,7 @@ use harness::args::Args;
 const USAGE: &str = "\
 use one of
   calls [--workloads ID,…] [--only CANDIDATE,…] [--rounds 11] [--slice MS]
-        [--baseline PROGRAM] [--output FILE]
+        [--parts ID,…] [--handlers] [--baseline PROGRAM] [--output FILE]
   idle [--nodes 10] [--seconds 60] [--local-discovery] [--baseline PROGRAM]
   instructions [--only PREFIX,…] [--accept]
   overload [--only pool|cpu|inline] [--chart FILE]";

@@ -1,13 +1,14 @@
 //! What the handlers of all candidates do.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use harness::Failure;
 use tokio::sync::{mpsc, oneshot};
 use tokio_postgres::{NoTls, Statement};
 
-use crate::messages::Item;
+use crate::messages::{Item, Work};
 
 /// Creates the table that [`Backend::select`] reads.
 pub const SCHEMA: &str = "create table items (id int8 primary key, name text); \
@@ -53,6 +54,25 @@ impl Backend {
         let _ = self.0.driver.send(reply);
         let _ = replied.await;
         value
+    }
+
+    /// Occupies the thread before or after the round trip.
+    pub async fn work(&self, work: Work) -> Work {
+        let occupy = || {
+            let (began, time) = (Instant::now(), Duration::from_micros(work.micros));
+            if work.blocks {
+                std::thread::sleep(time);
+            }
+            while began.elapsed() < time {}
+        };
+        if !work.is_after_await {
+            occupy();
+        }
+        self.echo(()).await;
+        if work.is_after_await {
+            occupy();
+        }
+        work
     }
 
     /// Reads the item's name by its primary key, on one pipelined connection.

@@ -3,8 +3,10 @@
 //! This package does not depend on nebula, so it is not rebuilt while nebula is being tuned.
 
 pub mod backend;
+pub mod floor;
 pub mod load;
 pub mod messages;
+pub mod socket;
 pub mod tarpc;
 pub mod tonic;
 pub mod workloads;
@@ -15,7 +17,7 @@ use futures_util::{Stream, StreamExt, TryStreamExt};
 use harness::Failure;
 
 use self::messages::Item;
-use self::workloads::{Call, QUORUM, STREAM_ITEMS};
+use self::workloads::{Call, STREAM_ITEMS, majority_of};
 
 /// A client with one connection to each server. Unicast calls go to the first server.
 pub trait Client: Send + Sync + 'static {
@@ -43,7 +45,7 @@ async fn quorum(
     mut calls: FuturesUnordered<impl Future<Output = Result<Item, Failure>> + Send + 'static>,
 ) -> Result<Item, Failure> {
     let mut reply = None;
-    for _ in 0..QUORUM {
+    for _ in 0..majority_of(calls.len()) {
         reply = calls.next().await.transpose()?;
     }
     tokio::spawn(calls.count());

@@ -8,13 +8,12 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
 use crate::Client;
-use crate::workloads::{Load, Workload};
+use crate::workloads::{Call, Load, Workload};
 
 /// The calls of one slice of time.
 pub struct Sample {
-    pub calls: usize,
     pub elapsed: Duration,
-    pub p99: Duration,
+    pub latencies: Vec<Duration>,
 }
 
 /// Runs a workload for `time`. Every call sends a clone of the message.
@@ -32,12 +31,20 @@ pub fn run(
     // Calls at least once. Latency counts from when a call was due: no coordinated omission.
     let mut spawn = |mut due: Instant, end: Instant| {
         let (client, call) = (Arc::clone(client), Arc::clone(&call));
+        // The callers are at different points of the mix.
+        let (mixed_in, offset) = (workload.mixed_in, callers.len() * 31);
         let caller = async move {
             let mut latencies = Vec::new();
             while due <= end {
                 client.call((*call).clone()).await?;
                 let sent = std::mem::replace(&mut due, Instant::now());
                 latencies.push(due - sent);
+                if let Some((one_in, work)) = mixed_in
+                    && (offset + latencies.len()).is_multiple_of(one_in)
+                {
+                    client.call(Call::Work(work)).await?;
+                    due = Instant::now();
+                }
             }
             Ok::<_, Failure>(latencies)
         };
@@ -56,9 +63,8 @@ pub fn run(
     }
     let latencies = runtime.block_on(callers.join_all());
     let elapsed = began.elapsed();
-    let mut latencies = latencies.into_iter().collect::<Result<Vec<_>, _>>()?.concat();
-    let calls = latencies.len();
-    Ok(Sample { calls, elapsed, p99: *latencies.select_nth_unstable(calls * 99 / 100).1 })
+    let latencies = latencies.into_iter().collect::<Result<Vec<_>, _>>()?.concat();
+    Ok(Sample { elapsed, latencies })
 }
 
 /// Checks one reply, and then makes `times` calls with each caller.

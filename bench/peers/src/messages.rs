@@ -100,3 +100,12 @@ pub struct Raw {
     #[prost(bytes = "bytes")]
     pub bytes: Bytes,
 }
+
+/// Makes a handler occupy its thread.
+#[derive(Clone, Copy, Default, Deserialize, PartialEq, Serialize)]
+pub struct Work {
+    pub micros: u64,
+    /// Whether it sleeps instead of computing.
+    pub blocks: bool,
+    pub is_after_await: bool,
+}

@@ -1,28 +1,22 @@
 //! tarpc with bincode, over a Unix socket or TLS.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use harness::{Failure, tls};
+use harness::Failure;
 use serde_json::Value;
 use tarpc::context::{self, Context};
 use tarpc::serde_transport::Transport;
 use tarpc::server::{BaseChannel, Channel};
 use tarpc::tokio_serde::formats::Bincode;
-use tokio::io::{AsyncRead, AsyncWrite, BufReader};
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::Client;
 use crate::backend::Backend;
 use crate::messages::{Embeddings, File, Item, Items, Labels, Order, Series};
+use crate::socket::{self, Listen, Socket};
 use crate::workloads::Call;
-
-/// The read buffer below TLS, as large as nebula's. Without it, rustls reads 4 KiB at a time.
-const READ_BUFFER: usize = 128 << 10;
 
 #[tarpc::service]
 trait Echo {
@@ -82,61 +76,22 @@ impl Echo for Backend {
     }
 }
 
-/// Runs the TLS handshake of the server or the client.
-async fn encrypt(
-    stream: TcpStream,
-    is_server: bool,
-) -> Result<TlsStream<BufReader<TcpStream>>, Failure> {
-    stream.set_nodelay(true)?;
-    let stream = BufReader::with_capacity(READ_BUFFER, stream);
-    let mut stream = if is_server {
-        TlsStream::from(TlsAcceptor::from(Arc::new(tls::server()?)).accept(stream).await?)
-    } else {
-        let connector = TlsConnector::from(Arc::new(tls::client()?));
-        connector.connect("localhost".try_into()?, stream).await?.into()
-    };
-    match &mut stream {
-        TlsStream::Client(stream) => stream.get_mut().1.set_buffer_limit(Some(2 * READ_BUFFER)),
-        TlsStream::Server(stream) => stream.get_mut().1.set_buffer_limit(Some(2 * READ_BUFFER)),
-    }
-    Ok(stream)
-}
-
-async fn answer(
-    stream: impl AsyncRead + AsyncWrite + 'static,
-    backend: Backend,
-) -> Result<(), Failure> {
+async fn answer(stream: Socket, backend: Backend) -> Result<(), Failure> {
     let transport = Transport::from((stream, Bincode::default()));
     let calls = BaseChannel::with_defaults(transport).execute(backend.serve());
     calls.for_each(async |call| drop(tokio::spawn(call))).await;
     Ok(())
 }
 
-/// Serves one client on the Unix socket at `path`, or else with TLS. Returns the address.
+/// Serves one client, and returns the address.
 ///
 /// # Errors
 /// The socket cannot be bound.
-pub fn serve(
-    path: Option<String>,
-    backend: Backend,
-) -> BoxFuture<'static, Result<String, Failure>> {
-    Box::pin(async {
-        if let Some(path) = path {
-            let listener = UnixListener::bind(&path)?;
-            tokio::spawn(async move { answer(listener.accept().await?.0, backend).await });
-            return Ok(path);
-        }
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let addr = listener.local_addr()?;
-        tokio::spawn(async move {
-            let stream = encrypt(listener.accept().await?.0, true).await?;
-            answer(stream, backend).await
-        });
-        Ok(addr.to_string())
-    })
+pub fn serve(listen: Listen, backend: Backend) -> BoxFuture<'static, Result<String, Failure>> {
+    Box::pin(socket::serve(listen, |socket| answer(socket, backend)))
 }
 
-fn client(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> EchoClient {
+fn client(stream: Socket) -> EchoClient {
     let transport = Transport::from((stream, Bincode::default()));
     EchoClient::new(tarpc::client::Config::default(), transport).spawn()
 }
@@ -149,10 +104,7 @@ pub fn connect(addrs: Vec<String>) -> BoxFuture<'static, Result<Arc<dyn Client>,
     Box::pin(async {
         let mut servers = Vec::new();
         for addr in addrs {
-            servers.push(match addr.parse::<SocketAddr>() {
-                Ok(addr) => client(encrypt(TcpStream::connect(addr).await?, false).await?),
-                Err(_) => client(UnixStream::connect(addr).await?),
-            });
+            servers.push(client(socket::connect(&addr).await?));
         }
         Ok(Arc::new(Tarpc(servers)) as _)
     })
@@ -186,12 +138,14 @@ impl Client for Tarpc {
                 Call::All(value) => Call::All(crate::all(each(value).collect()).await?),
                 Call::Quorum(value) => Call::Quorum(crate::quorum(each(value).collect()).await?),
                 Call::Raw(value) => Call::Raw(server.raw(cx, value).await?),
-                Call::OldItem(_) | Call::Download(_) => return Err("not supported by tarpc".into()),
+                Call::OldItem(_) | Call::Download(_) | Call::Work(_) => {
+                    return Err("not supported by tarpc".into());
+                }
             })
         })
     }
 
     fn supports(&self, call: &Call) -> bool {
-        !matches!(call, Call::OldItem(_) | Call::Download(_))
+        !matches!(call, Call::OldItem(_) | Call::Download(_) | Call::Work(_))
     }
 }

@@ -23,6 +23,7 @@ use self::generated::echo_server::{Echo, EchoServer};
 use crate::Client;
 use crate::backend::Backend;
 use crate::messages::{Embeddings, File, Item, Items, Labels, OldItem, Order, Raw, Series};
+use crate::socket::Listen;
 use crate::workloads::{Call, STREAM_ITEMS};
 
 const MAX_MESSAGE: usize = 32 << 20;
@@ -88,25 +89,27 @@ impl Echo for Backend {
     }
 }
 
-/// Serves on the Unix socket at `path`, or else with TLS. Returns the URL, followed by the lines of
-/// the certificate.
+/// Serves, and returns the URL, followed by the lines of the certificate.
 ///
 /// # Errors
 /// The socket cannot be bound.
-pub fn serve(path: Option<String>, backend: Backend) -> Result<String, Failure> {
+pub fn serve(listen: Listen, backend: Backend) -> Result<String, Failure> {
     let service = EchoServer::new(backend).max_decoding_message_size(MAX_MESSAGE);
     let mut server = Server::builder()
         .initial_stream_window_size(WINDOW / 2)
         .initial_connection_window_size(WINDOW);
-    if let Some(path) = path {
-        let listener = UnixListener::bind(&path)?;
-        let incoming = stream::poll_fn(move |cx| {
-            listener.poll_accept(cx).map_ok(|(stream, _)| stream).map(Some)
-        });
-        tokio::spawn(server.add_service(service).serve_with_incoming(incoming));
-        return Ok(format!("unix://{path}"));
-    }
-    let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into())?.with_nodelay(Some(true));
+    let ip = match listen {
+        Listen::Tls(ip) => ip,
+        Listen::Unix(path) => {
+            let listener = UnixListener::bind(&path)?;
+            let incoming = stream::poll_fn(move |cx| {
+                listener.poll_accept(cx).map_ok(|(stream, _)| stream).map(Some)
+            });
+            tokio::spawn(server.add_service(service).serve_with_incoming(incoming));
+            return Ok(format!("unix://{path}"));
+        }
+    };
+    let incoming = TcpIncoming::bind((ip, 0).into())?.with_nodelay(Some(true));
     let addr = incoming.local_addr()?;
     let own = rcgen::generate_simple_self_signed([addr.ip().to_string()])?;
     let identity = Identity::from_pem(own.cert.pem(), own.signing_key.serialize_pem());
@@ -154,6 +157,10 @@ async fn old_item(server: Channel, value: OldItem) -> Result<OldItem, Failure> {
 }
 
 impl Client for Tonic {
+    fn supports(&self, call: &Call) -> bool {
+        !matches!(call, Call::Work(_))
+    }
+
     fn call(&self, call: Call) -> BoxFuture<'_, Result<Call, Failure>> {
         let mut server = EchoClient::new(self.0[0].clone()).max_decoding_message_size(MAX_MESSAGE);
         let each =
@@ -179,6 +186,7 @@ impl Client for Tonic {
                 Call::All(value) => Call::All(crate::all(each(value).collect()).await?),
                 Call::Quorum(value) => Call::Quorum(crate::quorum(each(value).collect()).await?),
                 Call::Raw(bytes) => Call::Raw(server.raw(Raw { bytes }).await?.into_inner().bytes),
+                Call::Work(_) => return Err("not measured with tonic".into()),
                 Call::Download(bytes) => {
                     let items = server.download(Raw { bytes }).await?.into_inner();
                     Call::Download(crate::download(items).await?.bytes)

@@ -6,11 +6,10 @@ use serde_json::{Value, json};
 
 use self::Load::{Callers, Rate};
 use crate::messages::{
-    Embeddings, File, Item, Items, Labels, OldItem, Order, Payment, Point, Series, Vector,
+    Embeddings, File, Item, Items, Labels, OldItem, Order, Payment, Point, Series, Vector, Work,
 };
 
 pub const SERVERS: usize = 3;
-pub const QUORUM: usize = 2;
 pub const STREAM_ITEMS: usize = 256;
 
 /// A method and its argument, which is also the expected reply.
@@ -32,6 +31,7 @@ pub enum Call {
     Raw(Bytes),
     /// The reply is a stream of [`STREAM_ITEMS`] copies.
     Download(Bytes),
+    Work(Work),
 }
 
 #[derive(Clone, Copy)]
@@ -43,50 +43,94 @@ pub enum Load {
 }
 
 pub struct Workload {
-    pub id: &'static str,
+    pub id: String,
     pub load: Load,
-    pub title: &'static str,
-    pub call: fn() -> Call,
+    pub title: String,
+    pub call: Box<dyn Fn() -> Call + Send + Sync>,
+    /// Replaces one call in so many, and does not count for latency.
+    pub mixed_in: Option<(usize, Work)>,
 }
 
-pub const WORKLOADS: &[Workload] = &[
-    row("item-1", Callers(1), "a struct of five fields", || Call::Item(item(7))),
-    row("item-64", Callers(64), "a struct of five fields", || Call::Item(item(7))),
-    row("items", Callers(8), "500 structs", || Call::Items(Items { items: items(500) })),
-    row("file", Callers(8), "a struct with a `Vec<u8>` of 256 KiB", file),
-    row("embeddings", Callers(8), "32 `Vec<f32>` of 768", embeddings),
-    row("series", Callers(8), "5,000 `(i64, f64)`", series),
-    row("labels", Callers(8), "a map of 100 strings", labels),
-    row("all-1", Callers(1), "`all()` on three nodes", || Call::All(item(7))),
-    row("all-32", Callers(32), "`all()` on three nodes", || Call::All(item(7))),
-    row("quorum-32", Callers(32), "a quorum of two in three", || Call::Quorum(item(7))),
-    row("prost", Callers(8), "nested prost messages", order),
-    row("json", Callers(8), "a `serde_json::Value` of 20 objects", || Call::Json(json!(items(20)))),
-    row("old-types", Callers(64), "an older version of the struct", old_item),
-    row("postgres", Callers(64), "a Postgres query", || Call::Query(item(7))),
-    row("bytes-1", Callers(1), "`Bytes`, 64 B", || Call::Raw(bytes(64))),
-    row("bytes-64", Callers(64), "`Bytes`, 64 B", || Call::Raw(bytes(64))),
-    row("bytes-4k", Callers(8), "`Bytes`, 4 KiB", || Call::Raw(bytes(4 << 10))),
-    row("bytes-64k", Callers(8), "`Bytes`, 64 KiB", || Call::Raw(bytes(64 << 10))),
-    row("bytes-4m", Callers(1), "`Bytes`, 4 MiB", || Call::Raw(bytes(4 << 20))),
-    row("stream-64", Callers(1), "a stream of 256 × 64 B", || Call::Download(bytes(64))),
-    row("stream-64k", Callers(1), "a stream of 256 × 64 KiB", || Call::Download(bytes(64 << 10))),
-    row("open-loop", Rate(10_000), "a struct of five fields", || Call::Item(item(7))),
-];
+pub const fn majority_of(servers: usize) -> usize {
+    servers / 2 + 1
+}
+
+/// The rows that compare the libraries.
+pub fn messages() -> Vec<Workload> {
+    vec![
+        row("item-1", Callers(1), "a struct of five fields", || Call::Item(item(7))),
+        row("item-64", Callers(64), "a struct of five fields", || Call::Item(item(7))),
+        row("items", Callers(8), "500 structs", || Call::Items(Items { items: items(500) })),
+        row("file", Callers(8), "a struct with a `Vec<u8>` of 256 KiB", file),
+        row("embeddings", Callers(8), "32 `Vec<f32>` of 768", embeddings),
+        row("series", Callers(8), "5,000 `(i64, f64)`", series),
+        row("labels", Callers(8), "a map of 100 strings", labels),
+        row("all-1", Callers(1), "`all()`", || Call::All(item(7))),
+        row("all-32", Callers(32), "`all()`", || Call::All(item(7))),
+        row("quorum-32", Callers(32), "a majority", || Call::Quorum(item(7))),
+        row("prost", Callers(8), "nested prost messages", order),
+        row("json", Callers(8), "a `serde_json::Value` of 20 objects", || {
+            Call::Json(json!(items(20)))
+        }),
+        row("old-types", Callers(64), "an older version of the struct", old_item),
+        row("postgres", Callers(64), "a Postgres query", || Call::Query(item(7))),
+        row("bytes-1", Callers(1), "`Bytes`, 64 B", || Call::Raw(bytes(64))),
+        row("bytes-64", Callers(64), "`Bytes`, 64 B", || Call::Raw(bytes(64))),
+        row("bytes-4k", Callers(8), "`Bytes`, 4 KiB", || Call::Raw(bytes(4 << 10))),
+        row("bytes-64k", Callers(8), "`Bytes`, 64 KiB", || Call::Raw(bytes(64 << 10))),
+        row("bytes-4m", Callers(1), "`Bytes`, 4 MiB", || Call::Raw(bytes(4 << 20))),
+        row("stream-64", Callers(1), "a stream of 256 × 64 B", || Call::Download(bytes(64))),
+        row("stream-64k", Callers(1), "a stream of 256 × 64 KiB", || {
+            Call::Download(bytes(64 << 10))
+        }),
+        row("open-loop", Rate(10_000), "a struct of five fields", || Call::Item(item(7))),
+        row("open-all", Rate(3_000), "`all()`", || Call::All(item(7))),
+        row("cold", Rate(200), "a struct of five fields", || Call::Item(item(7))),
+    ]
+}
+
+/// The rows with expensive handlers, which compare two builds of nebula.
+pub fn handlers() -> Vec<Workload> {
+    let mut rows = Vec::new();
+    for (micros, verb) in
+        [(5, "compute"), (20, "compute"), (100, "compute"), (5000, "compute"), (2000, "block")]
+    {
+        for when in ["before", "after"] {
+            let work = Work { micros, blocks: verb == "block", is_after_await: when == "after" };
+            for (mix, call, one_in) in [
+                ("alone", Call::Work(work), None),
+                ("mixed", Call::Item(item(7)), Some(20)),
+                ("rare", Call::Work(Work::default()), Some(1000)),
+            ] {
+                let id = format!("{verb}-{micros}-{when}-{mix}");
+                let title = format!("{verb} for {micros} µs {when} an await, {mix}");
+                let row = row(&id, Callers(32), &title, move || call.clone());
+                rows.push(Workload { mixed_in: one_in.map(|count| (count, work)), ..row });
+            }
+        }
+    }
+    rows
+}
 
 impl Workload {
     /// # Errors
     /// No workload has this id.
-    pub fn find(id: &str) -> Result<&'static Self, Failure> {
-        WORKLOADS.iter().find(|workload| workload.id == id).ok_or_else(|| {
-            let ids: Vec<_> = WORKLOADS.iter().map(|workload| workload.id).collect();
+    pub fn find(id: &str) -> Result<Self, Failure> {
+        let all = || messages().into_iter().chain(handlers());
+        all().find(|workload| workload.id == id).ok_or_else(|| {
+            let ids: Vec<_> = all().map(|workload| workload.id).collect();
             format!("unknown workload `{id}`; use one of {}", ids.join(", ")).into()
         })
     }
 }
 
-const fn row(id: &'static str, load: Load, title: &'static str, call: fn() -> Call) -> Workload {
-    Workload { id, load, title, call }
+fn row(
+    id: &str,
+    load: Load,
+    title: &str,
+    call: impl Fn() -> Call + Send + Sync + 'static,
+) -> Workload {
+    Workload { id: id.into(), load, title: title.into(), call: Box::new(call), mixed_in: None }
 }
 
 fn item(id: u64) -> Item {

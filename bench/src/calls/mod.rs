@@ -1,5 +1,6 @@
 //! `-- calls`: nebula, tarpc and tonic with ordinary messages and handlers, in interleaved rounds.
 
+mod namespaces;
 pub mod nebula;
 mod report;
 pub mod roles;
@@ -10,18 +11,54 @@ use harness::Failure;
 use harness::args::Args;
 use harness::meter::Meter;
 use harness::process::Process;
-use peers::workloads::{Load, SERVERS, WORKLOADS, Workload};
+use peers::workloads::{self, Load, SERVERS, Workload};
 use test_support::postgres::Postgres;
 
+use self::namespaces::Namespace;
 use self::report::{Round, Row};
 
-/// The tables, with their candidates. Ratios compare the first candidate with each of the others.
-const PARTS: [(&str, &[&str]); 2] = [
-    ("Unix sockets", &["nebula-unix", "tarpc-unix", "tonic-unix"]),
-    ("TLS on loopback", &["nebula-tcp", "tarpc-tcp", "tonic-tcp", "nebula-quic"]),
+/// One cluster, and its tables.
+struct Part {
+    id: &'static str,
+    title: &'static str,
+    /// Ratios compare the first candidate with each of the others.
+    candidates: &'static [&'static str],
+    servers: usize,
+    /// `None` for all.
+    workloads: Option<&'static [&'static str]>,
+}
+
+const UNIX: Part = Part {
+    id: "unix",
+    title: "Unix sockets",
+    candidates: &["nebula-unix", "tarpc-unix", "tonic-unix", "floor-unix"],
+    servers: SERVERS,
+    workloads: None,
+};
+const TLS: Part = Part {
+    id: "tls",
+    title: "TLS on loopback",
+    candidates: &["nebula-tcp", "tarpc-tcp", "tonic-tcp", "floor-tcp", "nebula-quic"],
+    ..UNIX
+};
+const NAMESPACES: Part = Part {
+    id: "namespaces",
+    title: "TLS between two network namespaces",
+    workloads: Some(&["item-1", "item-64", "all-32", "quorum-32"]),
+    ..TLS
+};
+const MULTICAST: Option<&[&str]> = Some(&["all-32", "quorum-32"]);
+const PARTS: [Part; 7] = [
+    UNIX,
+    Part { id: "unix-10", servers: 10, workloads: MULTICAST, ..UNIX },
+    Part { id: "unix-30", servers: 30, workloads: MULTICAST, ..UNIX },
+    TLS,
+    Part { id: "tls-10", servers: 10, workloads: MULTICAST, ..TLS },
+    Part { id: "tls-30", servers: 30, workloads: MULTICAST, ..TLS },
+    NAMESPACES,
 ];
-/// An open-loop round lasts this many slices, because a percentile needs more calls than a rate.
-const OPEN_LOOP_SLICES: u64 = 3;
+/// The rounds of an open-loop workload last at least this long in total.
+const OPEN_LOOP_MILLIS: u64 = 5000;
 
 /// The processes of one library on one transport.
 struct Candidate {
@@ -38,14 +75,23 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     let (baseline, output) = (args.option("--baseline"), args.option("--output"));
     let workloads: Vec<_> = match args.option("--workloads") {
         Some(ids) => ids.split(',').map(Workload::find).collect::<Result<_, _>>()?,
-        None => WORKLOADS.iter().collect(),
+        None if args.flag("--handlers") => workloads::handlers(),
+        None => workloads::messages(),
+    };
+    let find_part = |id: &str| {
+        let unknown = || format!("unknown part `{id}`; use one of {:?}", PARTS.map(|it| it.id));
+        PARTS.into_iter().find(|part| part.id == id).ok_or_else(unknown)
+    };
+    let parts: Vec<_> = match args.option("--parts") {
+        Some(ids) => ids.split(',').map(find_part).collect::<Result<_, _>>()?,
+        None => PARTS.into(),
     };
     args.end()?;
     if rounds == 0 || slice == 0 {
         return Err("`--rounds` and `--slice` must be at least 1".into());
     }
     let is_chosen = |id: &&str| only.split(',').any(|part| id.contains(part));
-    if !PARTS.iter().any(|(_, ids)| ids.iter().any(is_chosen)) {
+    if !parts.iter().any(|part| part.candidates.iter().any(is_chosen)) {
         return Err(format!("no candidate matches `{only}`; try `nebula-unix,tarpc-unix`").into());
     }
 
@@ -58,35 +104,44 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
         postgres.url("postgres")
     });
     options.extend(url.iter().flat_map(|url| ["--postgres", url]));
-    for (title, ids) in PARTS {
-        let start = |id| Candidate::start(&program, id, &options);
+    for part in parts {
+        let is_in_part = |it: &&Workload| part.workloads.is_none_or(|ids| ids.contains(&&*it.id));
+        let workloads = Vec::from_iter(workloads.iter().filter(is_in_part));
+        let names = Vec::from_iter(part.candidates.iter().copied().filter(is_chosen));
+        if workloads.is_empty() || names.is_empty() {
+            continue;
+        }
+        let namespaces = (part.id == NAMESPACES.id).then(namespaces::pair).transpose()?;
+        let start = |program: &Path, name| {
+            Candidate::start(program, name, &options, part.servers, namespaces.as_ref())
+        };
         let mut candidates: Vec<_> =
-            ids.iter().copied().filter(is_chosen).map(start).collect::<Result<_, _>>()?;
-        let Some(first) = candidates.first() else { continue };
+            names.iter().map(|name| start(&program, *name)).collect::<Result<_, _>>()?;
         if let Some(program) = &baseline {
-            let candidate = Candidate::start(program.as_ref(), first.name, &options)?;
-            candidates.push(Candidate { name: "baseline", ..candidate });
+            candidates.push(Candidate { name: "baseline", ..start(program.as_ref(), names[0])? });
         }
         let rows = workloads.iter().map(|it| measure(&mut candidates, it, rounds, slice));
         let rows: Vec<_> = rows.collect::<Result<_, _>>()?;
         let names: Vec<_> = candidates.iter().map(|candidate| candidate.name).collect();
-        text += &report::part(title, &names, &rows);
+        text +=
+            &report::part(&format!("{}, {} providers", part.title, part.servers), &names, &rows);
     }
     print!("{text}");
     Ok(output.map_or(Ok(()), |path| std::fs::write(path, text))?)
 }
 
-fn measure(
+fn measure<'a>(
     candidates: &mut [Candidate],
-    workload: &'static Workload,
+    workload: &'a Workload,
     rounds: usize,
     slice: u64,
-) -> Result<Row, Failure> {
+) -> Result<Row<'a>, Failure> {
     let millis = match workload.load {
         Load::Callers(_) => slice,
-        Load::Rate(_) => slice * OPEN_LOOP_SLICES,
+        Load::Rate(_) => slice.max(OPEN_LOOP_MILLIS.div_ceil(rounds as u64)),
     };
-    let mut row = Row { workload, rounds: vec![Vec::new(); candidates.len()] };
+    let mut row =
+        Row { workload, rounds: vec![Vec::new(); candidates.len()], percentiles: Vec::new() };
     let mut order = Vec::new();
     for (candidate, rounds) in candidates.iter_mut().zip(&mut row.rounds) {
         let [is_supported] = candidate.client.order(&format!("warm-up {} {slice}", workload.id))?;
@@ -99,22 +154,39 @@ fn measure(
         // No candidate always runs after the same other one.
         order.reverse();
     }
+    for (candidate, rounds) in candidates.iter_mut().zip(&row.rounds) {
+        let percentiles = (!rounds.is_empty()).then(|| candidate.client.order("percentiles"));
+        row.percentiles.push(percentiles.transpose()?);
+    }
     Ok(row)
 }
 
 impl Candidate {
-    fn start(program: &Path, name: &'static str, options: &[&str]) -> Result<Self, Failure> {
+    fn start(
+        program: &Path,
+        name: &'static str,
+        options: &[&str],
+        count: usize,
+        namespaces: Option<&[Namespace; 2]>,
+    ) -> Result<Self, Failure> {
+        let start = |namespace: Option<&Namespace>, words: &[&str]| match namespace {
+            None => Process::start_program(program, words),
+            Some(Namespace { name, ip }) => {
+                let prefix = ["netns", "exec", name, &program.to_string_lossy()];
+                Process::start_program("ip".as_ref(), &[&prefix, words, &["--ip", ip]].concat())
+            }
+        };
         let (mut servers, mut addrs) = (Vec::new(), Vec::<String>::new());
-        for _ in 0..SERVERS {
+        for _ in 0..count {
             let mut words = [&["server", name], options].concat();
             words.extend(addrs.first().map(String::as_str));
-            let mut server = Process::start_program(program, &words)?;
+            let mut server = start(namespaces.map(|[servers, _]| servers), &words)?;
             addrs.push(server.line()?);
             servers.push(server);
         }
         let mut words = vec!["client", name];
         words.extend(addrs.iter().map(String::as_str));
-        let mut client = Process::start_program(program, &words)?;
+        let mut client = start(namespaces.map(|[_, client]| client), &words)?;
         client.line()?;
         let ids: Vec<_> = servers.iter().chain([&client]).map(Process::id).collect();
         Ok(Self { name, client, meter: Meter::with(&ids), _servers: servers })
@@ -122,12 +194,11 @@ impl Candidate {
 
     fn round(&mut self, workload: &Workload, millis: u64) -> Result<Round, Failure> {
         let mark = self.meter.mark()?;
-        let [calls, seconds, p99, is_on_transport] =
+        let [calls, seconds, is_on_transport] =
             self.client.order(&format!("run {} {millis}", workload.id))?;
         let used = self.meter.since(mark)?;
         Ok(Round {
             rate: calls / seconds,
-            p99_micros: p99 * 1e6,
             cpu_micros: used.cpu.as_secs_f64() * 1e6 / calls,
             other_cores: used.others,
             is_on_transport: is_on_transport > 0.0,

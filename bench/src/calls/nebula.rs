@@ -13,8 +13,8 @@ use nebula::NodeBuilder;
 use nebula::prelude::*;
 use peers::Client;
 use peers::backend::Backend;
-use peers::messages::{Embeddings, File, Item, Items, Labels, Order, Series};
-use peers::workloads::{Call, QUORUM, SERVERS, STREAM_ITEMS};
+use peers::messages::{Embeddings, File, Item, Items, Labels, Order, Series, Work};
+use peers::workloads::{Call, STREAM_ITEMS, majority_of};
 use serde_json::Value;
 
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -40,6 +40,8 @@ trait Echo {
     async fn json(&self, value: Value) -> Value;
     #[api]
     async fn query(&self, value: Item) -> Result<Item, String>;
+    #[api]
+    async fn work(&self, value: Work) -> Work;
     #[api]
     async fn raw(&self, value: Bytes) -> Bytes;
     #[api]
@@ -102,6 +104,10 @@ impl Echo for Backend {
         self.select(value).await
     }
 
+    async fn work(&self, value: Work) -> Work {
+        Backend::work(self, value).await
+    }
+
     async fn raw(&self, value: Bytes) -> Bytes {
         value
     }
@@ -138,17 +144,21 @@ pub async fn serve(
 }
 
 /// Starts a client, and waits until it has discovered all servers.
-pub async fn connect(node: NodeBuilder, transport: Transport) -> Result<Arc<dyn Client>, Failure> {
+pub async fn connect(
+    node: NodeBuilder,
+    transport: Transport,
+    servers: usize,
+) -> Result<Arc<dyn Client>, Failure> {
     let node = node.start().await?;
     let replicas = ReplicaClient::new(&node);
     let discovered = async {
-        while replicas.item(Item::default()).available_nodes().len() < SERVERS {
+        while replicas.item(Item::default()).available_nodes().len() < servers {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     tokio::time::timeout(DISCOVERY_TIMEOUT, discovered).await?;
     let (server, old) = (EchoClient::new(&node), old::EchoClient::new(&node));
-    Ok(Arc::new(Nebula { server, old, replicas, node, transport }))
+    Ok(Arc::new(Nebula { server, old, replicas, node, transport, servers }))
 }
 
 struct Nebula {
@@ -157,6 +167,7 @@ struct Nebula {
     replicas: ReplicaClient,
     node: Node,
     transport: Transport,
+    servers: usize,
 }
 
 impl Client for Nebula {
@@ -178,13 +189,16 @@ impl Client for Nebula {
                 }
                 Call::All(value) => {
                     let replies = replicas.item(value).all().await?;
-                    let last = replies.into_iter().flat_map(|entry| entry.result).nth(SERVERS - 1);
+                    let last =
+                        replies.into_iter().flat_map(|entry| entry.result).nth(self.servers - 1);
                     Call::All(last.ok_or("a reply is missing")?)
                 }
                 Call::Quorum(value) => {
-                    let votes = replicas.item(value).quorum(at_least(QUORUM)).await?;
+                    let votes =
+                        replicas.item(value).quorum(at_least(majority_of(self.servers))).await?;
                     Call::Quorum(votes.into_iter().next().ok_or("no vote")?.result?)
                 }
+                Call::Work(value) => Call::Work(server.work(value).await?),
                 Call::Raw(value) => Call::Raw(server.raw(value).await?),
                 Call::Download(value) => {
                     Call::Download(peers::download(server.download(value).await?).await?)

@@ -1,5 +1,6 @@
 //! The server and client processes. Each has tokio's default runtime, and exits when its stdin closes.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -7,8 +8,9 @@ use harness::args::Args;
 use harness::{Failure, orders};
 use macula::Transport;
 use peers::backend::Backend;
+use peers::socket::Listen;
 use peers::workloads::Workload;
-use peers::{load, tarpc, tonic};
+use peers::{floor, load, tarpc, tonic};
 use tokio::runtime::Runtime;
 
 use super::nebula;
@@ -30,20 +32,30 @@ fn candidate(args: &mut Args) -> Result<(String, Transport, Runtime), Failure> {
     Ok((library.to_owned(), transport, runtime))
 }
 
-/// `server CANDIDATE --sockets DIRECTORY [--postgres URL] [FIRST_SERVER]`
+fn ip(args: &mut Args) -> Result<IpAddr, Failure> {
+    Ok(args.option("--ip").as_deref().unwrap_or("127.0.0.1").parse()?)
+}
+
+/// `server CANDIDATE [--ip IP] --sockets DIRECTORY [--postgres URL] [FIRST_SERVER]`
 pub fn server(mut args: Args) -> Result<(), Failure> {
     let (library, transport, runtime) = candidate(&mut args)?;
     let name = format!("server-{}", std::process::id());
     let sockets = args.option("--sockets").ok_or("missing `--sockets`")?;
-    let path = (transport == Transport::Unix).then(|| format!("{sockets}/{name}"));
+    let ip = ip(&mut args)?;
+    let listen = match transport {
+        Transport::Unix => Listen::Unix(format!("{sockets}/{name}")),
+        _ => Listen::Tls(ip),
+    };
     let mut node = None;
     let addr = runtime.block_on(async {
         let backend = Backend::start(args.option("--postgres")).await?;
         match library.as_str() {
-            "tarpc" => tarpc::serve(path, backend).await,
-            "tonic" => tonic::serve(path, backend),
+            "floor" => floor::serve(listen, backend).await,
+            "tarpc" => tarpc::serve(listen, backend).await,
+            "tonic" => tonic::serve(listen, backend),
             _ => {
-                let started = nebula::serve(nebula::node(&name, transport), args.next(), backend);
+                let builder = nebula::node(&name, transport).listen((ip, 0).into());
+                let started = nebula::serve(builder, args.next(), backend);
                 Ok(node.insert(started.await?).local_addr().to_string())
             }
         }
@@ -52,31 +64,40 @@ pub fn server(mut args: Args) -> Result<(), Failure> {
     orders::carry_out(|_, _| Ok(Vec::new()))
 }
 
-/// `client CANDIDATE SERVER…`
+/// `client CANDIDATE [--ip IP] SERVER…`
 pub fn client(mut args: Args) -> Result<(), Failure> {
     let (library, transport, runtime) = candidate(&mut args)?;
+    let ip = ip(&mut args)?;
+    let addrs = Vec::from_iter(args);
     let client = match library.as_str() {
-        "tarpc" => runtime.block_on(tarpc::connect(args.collect()))?,
-        "tonic" => runtime.block_on(tonic::connect(args.collect()))?,
+        "floor" => runtime.block_on(floor::connect(addrs))?,
+        "tarpc" => runtime.block_on(tarpc::connect(addrs))?,
+        "tonic" => runtime.block_on(tonic::connect(addrs))?,
         _ => {
-            let node = args.fold(nebula::node("client", transport), |node, addr| node.seed(addr));
-            runtime.block_on(nebula::connect(node, transport))?
+            let node = nebula::node("client", transport).listen((ip, 0).into());
+            let node = addrs.iter().fold(node, |node, addr| node.seed(addr.clone()));
+            runtime.block_on(nebula::connect(node, transport, addrs.len()))?
         }
     };
+    // Of all rounds of a workload, because one stall of the machine decides the p99 of a round.
+    let mut all_latencies: Vec<Duration> = Vec::new();
     orders::ready("-")?;
     orders::carry_out(|order, mut words| {
-        let workload = Workload::find(&words.next().unwrap_or_default())?;
+        if order == "percentiles" {
+            let mut sorted = std::mem::take(&mut all_latencies);
+            sorted.sort_unstable();
+            return Ok([50, 99]
+                .map(|it| sorted[sorted.len() * it / 100].as_secs_f64() * 1e6)
+                .into());
+        }
+        let workload = &Workload::find(&words.next().unwrap_or_default())?;
         let time = Duration::from_millis(words.number("the duration")?);
         let (call, run) = ((workload.call)(), || load::run(&runtime, &client, workload, time));
         if order == "run" {
-            let load::Sample { calls, elapsed, p99 } = run()?;
+            let load::Sample { elapsed, latencies } = run()?;
+            all_latencies.extend(&latencies);
             let is_on_transport = client.is_on_transport(&call).into();
-            return Ok(vec![
-                calls as f64,
-                elapsed.as_secs_f64(),
-                p99.as_secs_f64(),
-                is_on_transport,
-            ]);
+            return Ok(vec![latencies.len() as f64, elapsed.as_secs_f64(), is_on_transport]);
         }
         if !client.supports(&call) {
             return Ok(vec![0.0]);

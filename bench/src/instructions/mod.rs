@@ -15,11 +15,12 @@ use std::process::{Command, Stdio};
 
 use harness::Failure;
 use harness::args::Args;
+use macula::Transport;
 use tokio::runtime::{Builder, Runtime};
 
 use self::local::{here, snapshots_and_selectors, through, waiting};
 use self::remote::{
-    over_udp, remote, with_certificates, with_keys, with_names, with_relay_sockets, workload,
+    over, remote, with_certificates, with_keys, with_names, with_relay_sockets, workload,
 };
 
 /// The operations, and the number of repetitions of each.
@@ -65,6 +66,7 @@ const OPERATIONS: &[(&str, u32)] = &[
     ("calls-old-types", 10),
     ("syscalls-64-times-100", 10),
     ("syscalls-64k-times-100", 3),
+    ("syscalls-unix-times-100", 20),
 ];
 /// The tolerated relative increase over the baseline in the file. The counts of remote calls vary
 /// with packet boundaries, and system call counts depend on how two threads interleave.
@@ -199,8 +201,9 @@ pub fn count(mut args: Args) -> Result<(), Failure> {
         "remote-64k" => runtime.block_on(remote(times, 1, 64 << 10)),
         "remote-sticky-by-64" => runtime.block_on(with_keys(times, false)),
         "remote-keyed-by-64" => runtime.block_on(with_keys(times, true)),
-        "syscalls-64-times-100" => over_udp(100 * times, 64),
-        "syscalls-64k-times-100" => over_udp(100 * times, 64 << 10),
+        "syscalls-64-times-100" => over(Transport::Quic, 100 * times, 64),
+        "syscalls-64k-times-100" => over(Transport::Quic, 100 * times, 64 << 10),
+        "syscalls-unix-times-100" => over(Transport::Unix, 100 * times, 64),
         _ => match name.strip_prefix("calls-") {
             Some(id) => runtime.block_on(workload(id, times)),
             None => Err(format!("unknown operation `{name}`").into()),

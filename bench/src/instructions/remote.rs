@@ -78,8 +78,9 @@ pub async fn workload(id: &str, times: u32) -> Result<(), Failure> {
         servers.push(calls::nebula::serve(node(&network, number), seed, backend).await?);
     }
     let client =
-        calls::nebula::connect(node(&network, SERVERS).seed(seed), Transport::Quic).await?;
-    peers::load::repeat(client, Workload::find(id)?, times).await
+        calls::nebula::connect(node(&network, SERVERS).seed(seed), Transport::Quic, SERVERS)
+            .await?;
+    peers::load::repeat(client, &Workload::find(id)?, times).await
 }
 
 /// Concurrent calls of a handler that does not await.
@@ -173,9 +174,9 @@ pub async fn with_keys(times: u32, is_keyed: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Calls over UDP, one at a time. Each of the two nodes has one thread.
-pub fn over_udp(times: u32, bytes: usize) -> Result<(), Failure> {
-    let node = |name| calls::nebula::node(name, Transport::Quic);
+/// Calls over UDP or a link, one at a time. Each of the two nodes has one thread.
+pub fn over(transport: Transport, times: u32, bytes: usize) -> Result<(), Failure> {
+    let node = |name| calls::nebula::node(name, transport);
     let serving = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let server = serving.block_on(node("server").serve(Parrot).start())?;
     let client = node("client").seed(server.local_addr().to_string());
