@@ -59,11 +59,26 @@ impl UnixSocket {
 
 impl AsyncRead for UnixSocket {
     fn poll_read(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.reader).poll_read(cx, buf)
+        // A short read has drained the socket. Since tokio 1.55, a pipe would read again to find out.
+        let capacity = buf.remaining();
+        loop {
+            ready!(self.reader.poll_read_ready(cx))?;
+            let read = self.reader.try_io(|| match self.reader.try_read_buf(buf)? {
+                // This error makes `try_io` clear the readiness that it saw before the read.
+                length if 0 < length && length < capacity => Err(ErrorKind::WouldBlock.into()),
+                _ => Ok(()),
+            });
+            if buf.remaining() < capacity {
+                return Poll::Ready(Ok(()));
+            }
+            if !read.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
+                return Poll::Ready(read);
+            }
+        }
     }
 }
 
