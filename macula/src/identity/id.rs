@@ -1,5 +1,6 @@
 //! Node ids, and the member identity of one generation of a node.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::net::SocketAddr;
 use std::str::FromStr;
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 ///
 /// `Display` prints 64 lower-case hexadecimal digits, and `Debug` the first ten. The wire format is
 /// 32 bytes.
-#[derive(Clone, Copy, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
+#[derive(Clone, Copy, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub struct NodeId([u8; 32]);
 
 impl NodeId {
@@ -29,6 +30,25 @@ impl NodeId {
     /// line.
     pub fn short(&self) -> String {
         format!("{self:?}")
+    }
+}
+
+// The order of the bytes, without a call of `memcmp`: each request looks its node up several times.
+impl Ord for NodeId {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        let halves = |id: &Self| {
+            let (halves, _) = id.0.as_chunks();
+            (u128::from_be_bytes(halves[0]), u128::from_be_bytes(halves[1]))
+        };
+        halves(self).cmp(&halves(other))
+    }
+}
+
+impl PartialOrd for NodeId {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
     }
 }
 

@@ -1,4 +1,4 @@
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::rpc::CallControl;
@@ -30,12 +30,50 @@ pub(in crate::rpc) struct IncomingCalls {
 #[derive(Debug, Default)]
 struct Cancellations {
     /// The methods and controls of requests that did not complete on their first poll.
-    running: BTreeMap<u64, (CalledMethod, CallControl)>,
+    running: RunningCalls,
     /// The most recent requests that were cancelled before they arrived: a cancellation is small
     /// and may overtake its request.
     early: VecDeque<u64>,
     /// The connection has closed.
     closed: bool,
+}
+
+/// Sorted by id. Most requests arrive and finish in that order, so a deque beats a tree.
+#[derive(Debug, Default)]
+struct RunningCalls(VecDeque<(u64, (CalledMethod, CallControl))>);
+
+/// A larger deque frees its memory when it becomes empty.
+const MAX_IDLE_CAPACITY: usize = 64;
+
+impl RunningCalls {
+    fn values(&self) -> impl DoubleEndedIterator<Item = &(CalledMethod, CallControl)> {
+        self.0.iter().map(|(_, call)| call)
+    }
+
+    fn insert(
+        &mut self,
+        id: u64,
+        call: (CalledMethod, CallControl),
+    ) -> Option<(CalledMethod, CallControl)> {
+        if self.0.back().is_none_or(|(last, _)| *last < id) {
+            self.0.push_back((id, call));
+            return None;
+        }
+        let earlier = self.remove(id);
+        self.0.insert(self.0.partition_point(|it| it.0 < id), (id, call));
+        earlier
+    }
+
+    fn remove(&mut self, id: u64) -> Option<(CalledMethod, CallControl)> {
+        let (_, call) = match self.0.pop_front_if(|it| it.0 == id) {
+            Some(oldest) => oldest,
+            None => self.0.remove(self.0.binary_search_by_key(&id, |it| it.0).ok()?)?,
+        };
+        if self.0.is_empty() && self.0.capacity() > MAX_IDLE_CAPACITY {
+            self.0 = VecDeque::new();
+        }
+        Some(call)
+    }
 }
 
 impl IncomingCalls {
@@ -113,14 +151,14 @@ impl IncomingCalls {
 
     /// Unregisters a request.
     pub(in crate::rpc) fn unregister(&self, id: u64) {
-        self.cancellations.lock().running.remove(&id);
+        self.cancellations.lock().running.remove(id);
     }
 
     /// Cancels a request that the peer has abandoned.
     pub(super) fn cancel(&self, id: u64) {
         let control = {
             let mut cancellations = self.cancellations.lock();
-            let control = cancellations.running.remove(&id);
+            let control = cancellations.running.remove(id);
             // A request on the lane arrived before its cancellation, so it has already finished.
             if control.is_none() && has_dedicated_stream(id) && !cancellations.closed {
                 if cancellations.early.len() == MAX_EARLY_CANCELLATIONS {
@@ -148,7 +186,7 @@ impl IncomingCalls {
             cancellations.closed = true;
             std::mem::take(&mut cancellations.running)
         };
-        running.into_values().for_each(|(_, control)| control.cancel());
+        running.values().for_each(|(_, control)| control.cancel());
     }
 
     /// Stores the control of a request, or cancels it if the request is already cancelled. Returns
