@@ -1,6 +1,7 @@
 //! A pool of tasks for the handlers of one connection.
 //!
-//! Each call that awaits has a task to itself, so handlers run in parallel and fail separately.
+//! Unless it is [cheap](super::shared_task), a call that awaits has a task to itself, so that
+//! handlers run in parallel.
 //! Reusing that task saves three costs per call: the spawn, a timer, and a poll that only replaces
 //! the waker, since the reader makes the first poll with the waker of an idle task.
 //!
@@ -11,9 +12,9 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
@@ -21,17 +22,15 @@ use futures_util::FutureExt;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::polls::TimedCall;
+use super::polls::{SLOW_POLL, TimedCall};
+use super::shared_task::SharedTask;
 use crate::io::CallSpawner;
 use crate::sync::Mutex;
 use crate::util::on_drop::OnDrop;
 
 /// The longest time for which a task stays idle before it exits.
 const KEEP_ALIVE: Duration = Duration::from_millis(100);
-/// After a longer poll, replies do not wait for other handlers, which would delay them by far more
-/// than a shared write saves.
-const SLOW_POLL: Duration = Duration::from_micros(200);
-/// The number of writes to which that applies.
+/// The number of writes after a slow poll that do not wait for other handlers.
 const UNBATCHED_WRITES: u32 = 16;
 
 #[derive(Default)]
@@ -43,6 +42,7 @@ pub(in crate::rpc) struct TaskPool {
     /// Read under the lock.
     is_closed: AtomicBool,
     unbatched_writes: AtomicU32,
+    pub(super) shared: OnceLock<Arc<SharedTask>>,
 }
 
 /// The exclusive right to give a task its next call.
