@@ -1,6 +1,7 @@
 //! Outgoing calls, metrics of incoming calls, and the state and path of peers.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 use std::time::Duration;
@@ -16,7 +17,10 @@ use super::reach::PeerPath;
 use crate::identity::NodeId;
 use crate::reports::PeerState;
 use crate::rpc::client::ChannelProvider;
-use crate::rpc::{CallCounts, Request, ResponseFuture, StartInput, VectoredRequest};
+use crate::rpc::{
+    CallCounts, CompletionQueue, QueuedRequest, Request, RequestTemplate, ResponseFuture,
+    StartInput, VectoredRequest,
+};
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::wire::ReplyStatus;
 
@@ -100,6 +104,19 @@ impl Mesh {
             Some((now, waker)) => ResponseFuture::sent(&self.0.dialler, node, request, now, waker),
             None => ResponseFuture::new(self.0.dialler.clone(), node, request),
         }
+    }
+
+    /// Sends a request whose result goes to `queue` with `index`. Returns `None` if that would have
+    /// to wait, for example for a connection; nothing was sent then.
+    #[doc(hidden)]
+    pub fn send_queued(
+        &self,
+        node: &NodeId,
+        request: &mut RequestTemplate,
+        queue: &Arc<CompletionQueue>,
+        index: usize,
+    ) -> Option<QueuedRequest> {
+        request.send(self.0.dialler.channel(node)?, queue, index)
     }
 
     /// The node's [`Limits::max_body`](crate::Limits::max_body).

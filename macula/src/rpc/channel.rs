@@ -21,10 +21,12 @@ use futures_util::FutureExt;
 use tokio::time::Instant;
 
 use self::call_table::CallTable;
+pub(super) use self::call_table::{Recipient, ResultSink};
 use self::go_away::{GracefulClose, LastCallTime};
 use self::grants::Grants;
 pub(crate) use self::health::TICK;
-pub(super) use self::pending_calls::{CompletedCall, PendingCall};
+pub use self::pending_calls::CompletedCall;
+pub(super) use self::pending_calls::PendingCall;
 use self::pending_calls::{DeadlineTimer, PeerLoad};
 use self::quota::LeafQuota;
 use self::running::IncomingCalls;

@@ -19,6 +19,7 @@ pub mod admission;
 mod call_control;
 pub(crate) mod channel;
 pub(crate) mod client;
+mod completion_queue;
 pub(crate) mod logic;
 mod request_progress;
 mod response_future;
@@ -37,6 +38,10 @@ pub use crate::wire::headers::{
     MAX_HEADERS_BYTES, MAX_LONG_HEADER_VALUE_BYTES, MAX_LONG_HEADERS_BYTES,
 };
 pub use call_control::{CallControl, StopReason};
+#[doc(hidden)]
+pub use channel::CompletedCall;
+#[doc(hidden)]
+pub use completion_queue::{CompletionQueue, QueuedRequest, RequestTemplate};
 pub use logic::call_counters::{CallCounts, is_nearly_expired};
 pub use logic::call_terms::{DeadlineBudget, NotExtended};
 pub use request_progress::{DeadlineExtension, SentFlag};

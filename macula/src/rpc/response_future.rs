@@ -2,13 +2,14 @@ use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, poll_fn};
 use tokio::time::Instant;
 
-use super::channel::{Channel, CompletedCall, PendingCall};
+use super::channel::{Channel, CompletedCall, PendingCall, Recipient};
 use super::client::{ChannelProvider, ready_channel};
 use super::streaming_call::{ReplyItems, StartInput, open};
 use super::{DeadlineBudget, HeaderError, Headers, Phase, Request, Response, RpcError};
@@ -51,8 +52,8 @@ enum ResponseStage {
     Opening(BoxFuture<'static, (Response, Option<ReplyItems>)>),
     /// The handler has started streaming its response.
     Items(Box<ReplyItems>),
-    /// The request could not be sent.
-    SendFailed(Response),
+    /// The request could not be sent, or its response is already known.
+    Ready(Response),
     /// The call has completed. Contains the arrival time of the reply, if there was one.
     Completed(Option<Instant>),
 }
@@ -69,6 +70,11 @@ impl ResponseFuture {
     /// The response to a request that is sent as part of another.
     pub(crate) fn from_future(response: BoxFuture<'static, Response>) -> Self {
         Self(ResponseStage::SlowPath(response))
+    }
+
+    /// Continues a request that was sent for a completion queue.
+    pub(super) fn resume(sent: SentRequest, result: Option<CompletedCall>) -> Self {
+        Self(result.map_or(ResponseStage::Waiting(sent), |it| ResponseStage::Ready(it.response)))
     }
 
     pub(crate) fn opening(
@@ -108,10 +114,7 @@ impl ResponseFuture {
     /// been sent or has completed.
     pub fn deadline(&self) -> Option<Instant> {
         match &self.0 {
-            ResponseStage::Waiting(sent) => {
-                let calls = sent.channel.calls();
-                calls.peek(sent.id).map(|call| call.budget.deadline())
-            }
+            ResponseStage::Waiting(sent) => sent.deadline(),
             _ => None,
         }
     }
@@ -136,10 +139,7 @@ impl ResponseFuture {
     ) -> Self {
         let budget = request.request.term;
         let started = try_send(connector, node, request, now, waker);
-        Self(
-            started
-                .unwrap_or_else(|error| ResponseStage::SendFailed(error_response(error, budget))),
-        )
+        Self(started.unwrap_or_else(|error| ResponseStage::Ready(error_response(error, budget))))
     }
 }
 
@@ -171,9 +171,9 @@ impl Future for ResponseFuture {
                 ResponseStage::Completed(_) | ResponseStage::Items(_) => {
                     return Poll::Pending;
                 }
-                ResponseStage::Start(..) | ResponseStage::SendFailed(_) => {
+                ResponseStage::Start(..) | ResponseStage::Ready(_) => {
                     match std::mem::replace(&mut self.0, ResponseStage::Completed(None)) {
-                        ResponseStage::SendFailed(response) => return Poll::Ready(response),
+                        ResponseStage::Ready(response) => return Poll::Ready(response),
                         ResponseStage::Start(connector, node, request) => {
                             let now = Instant::now();
                             *self = Self::sent(&connector, node, request, now, cx.waker());
@@ -256,46 +256,40 @@ pub(super) fn register(
     waker: &Waker,
 ) -> Result<(SentRequest, VectoredMessage), RpcError> {
     let length = request.body_len();
-    let VectoredRequest { request, tail } = request;
-    let Request { method, key, body, headers, term: budget, moved, sent, leave_if_silent } =
-        request;
+    let VectoredRequest { mut request, tail } = request;
+    let budget = request.term;
     let remaining = budget.deadline().saturating_duration_since(now);
     if remaining.is_zero() {
         return Err(RpcError::Deadline { phase: Phase::Dial });
     }
-    if !channel.link.accepts_headers(&headers) {
+    if !channel.link.accepts_headers(&request.headers) {
         return Err(RpcError::Malformed(HeaderError::OldRelease.to_string()));
     }
-    let call = PendingCall { fails_if_unresponsive: leave_if_silent, budget, extension: moved };
+    let call = PendingCall {
+        fails_if_unresponsive: request.leave_if_silent,
+        budget,
+        extension: request.moved.take(),
+    };
     let needs_stream = !channel.link.reserve_lane(length);
-    let id =
-        channel.calls().insert(call, needs_stream, waker.clone()).ok_or_else(connection_closed)?;
+    let id = channel
+        .calls()
+        .insert(call, needs_stream, Recipient::Task(waker.clone()))
+        .ok_or_else(connection_closed)?;
     channel.record_call();
     channel.schedule_expiry(budget.deadline());
-    let request = SentRequest {
-        channel,
-        id,
-        budget,
-        may_have_arrived: !needs_stream,
-        completed: false,
-        has_streams: false,
-    };
-    let extension_budget = budget.room();
-    let extensions = budget.extensions();
-    let message = Message::Request {
-        id,
-        method,
-        key,
-        remaining,
-        extension_budget,
-        extensions,
-        headers,
-        body,
-    };
-    if let Some(sent) = sent {
+    if let Some(sent) = &request.sent {
         sent.set();
     }
-    Ok((request, (message, tail)))
+    let message = request_message(id, request, remaining);
+    Ok((SentRequest::new(channel, id, budget, !needs_stream), (message, tail)))
+}
+
+#[inline]
+pub(super) fn request_message(id: u64, request: Request, remaining: Duration) -> Message {
+    let Request { method, key, body, headers, term, .. } = request;
+    let extension_budget = term.room();
+    let extensions = term.extensions();
+    Message::Request { id, method, key, remaining, extension_budget, extensions, headers, body }
 }
 
 /// A request that was sent. Dropping it cancels the request unless its reply has arrived.
@@ -308,12 +302,25 @@ pub(super) struct SentRequest {
     /// with its stream, and there is nothing to cancel.
     pub(super) may_have_arrived: bool,
     /// The reply has been returned.
-    completed: bool,
+    pub(super) completed: bool,
     /// The call may have item streams, which close with it.
     pub(super) has_streams: bool,
 }
 
 impl SentRequest {
+    pub(super) fn new(
+        channel: Arc<Channel>,
+        id: u64,
+        budget: DeadlineBudget,
+        may_have_arrived: bool,
+    ) -> Self {
+        Self { channel, id, budget, may_have_arrived, completed: false, has_streams: false }
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.channel.calls().peek(self.id).map(|call| call.budget.deadline())
+    }
+
     /// Resolves when the request completes, which the channel guarantees by the deadline.
     pub(super) fn poll(&mut self, cx: &Context<'_>) -> Poll<CompletedCall> {
         let completed = ready!(self.channel.calls().poll(self.id, cx.waker()));

@@ -5,6 +5,7 @@ mod growth;
 mod idle_connection;
 mod links;
 mod local_calls;
+mod multicast;
 mod oversized;
 mod stragglers;
 

@@ -1,6 +1,9 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+use std::collections::hash_map::Entry;
+use std::fmt::Debug;
 use std::hash::{BuildHasherDefault, Hasher};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 /// A connection's in-flight requests, and the results that their callers have not polled yet.
@@ -28,10 +31,26 @@ type CallMap<T> = std::collections::HashMap<u64, T, BuildHasherDefault<IdHasher>
 
 #[derive(Debug)]
 enum CallTableEntry<W, E> {
-    Waiting(W, Waker),
+    Waiting(W, Recipient<E>),
     /// Temporary state between `Waiting` and `Completed`.
     Completing,
     Completed(E),
+}
+
+/// Where the result of a call goes.
+#[derive(Debug)]
+pub(crate) enum Recipient<E> {
+    /// It stays in the table until this task polls it.
+    Task(Waker),
+    /// It leaves the table, with this index.
+    Sink(Arc<dyn ResultSink<E>>, usize),
+}
+
+/// Collects the results of several calls. Both methods return the task to wake, if any.
+pub(crate) trait ResultSink<E>: Debug + Send + Sync {
+    fn push(&self, index: usize, result: E) -> Option<Waker>;
+    /// Stops holding results back for a batch.
+    fn flush(&self) -> Option<Waker>;
 }
 
 /// A table above this capacity frees its memory when it becomes empty.
@@ -43,20 +62,19 @@ impl<W, E> CallTable<W, E> {
     }
 
     /// Adds a request and returns its id, or `None` if the table is closed. `has_dedicated_stream`
-    /// means that the request is sent on a dedicated stream. `waker` is woken when the call
-    /// completes.
+    /// means that the request is sent on a dedicated stream.
     pub(crate) fn insert(
         &mut self,
         waiter: W,
         has_dedicated_stream: bool,
-        waker: Waker,
+        recipient: Recipient<E>,
     ) -> Option<u64> {
         if self.closed {
             return None;
         }
         let id = self.next_id + u64::from(has_dedicated_stream);
         self.next_id += 2;
-        self.calls.insert(id, CallTableEntry::Waiting(waiter, waker));
+        self.calls.insert(id, CallTableEntry::Waiting(waiter, recipient));
         self.waiting += 1;
         Some(id)
     }
@@ -92,7 +110,11 @@ impl<W, E> CallTable<W, E> {
     /// its waker. Returns `Ready(None)` for an unknown id.
     pub(crate) fn poll(&mut self, id: u64, waker: &Waker) -> Poll<Option<E>> {
         match self.calls.get_mut(&id) {
-            Some(CallTableEntry::Waiting(_, stored_waker)) => {
+            Some(CallTableEntry::Waiting(_, recipient @ Recipient::Sink(..))) => {
+                *recipient = Recipient::Task(waker.clone());
+                Poll::Pending
+            }
+            Some(CallTableEntry::Waiting(_, Recipient::Task(stored_waker))) => {
                 stored_waker.clone_from(waker);
                 Poll::Pending
             }
@@ -145,10 +167,20 @@ impl<W, E> CallTable<W, E> {
     /// The wakers of all pending calls, in the order of their ids.
     pub(crate) fn wakers(&self) -> Vec<Waker> {
         let waker = |id| match self.calls.get(&id)? {
-            CallTableEntry::Waiting(_, waker) => Some(waker.clone()),
+            CallTableEntry::Waiting(_, Recipient::Task(waker)) => Some(waker.clone()),
+            CallTableEntry::Waiting(_, Recipient::Sink(sink, _)) => sink.flush(),
             CallTableEntry::Completing | CallTableEntry::Completed(_) => None,
         };
         self.waiting_ids(|_| true).into_iter().filter_map(waker).collect()
+    }
+
+    /// Flushes the sinks of all pending calls, and returns the tasks to wake.
+    pub(crate) fn flush_sinks(&self) -> Vec<Waker> {
+        let flush = |entry: &CallTableEntry<W, E>| match entry {
+            CallTableEntry::Waiting(_, Recipient::Sink(sink, _)) => sink.flush(),
+            _ => None,
+        };
+        self.calls.values().filter_map(flush).collect()
     }
 
     /// The number of pending calls.
@@ -163,25 +195,40 @@ impl<W, E> CallTable<W, E> {
 
     #[inline]
     fn try_complete(&mut self, id: u64, to_result: impl FnOnce(W) -> E) -> Option<Waker> {
-        let state =
-            self.calls.get_mut(&id).filter(|state| matches!(state, CallTableEntry::Waiting(..)))?;
-        let CallTableEntry::Waiting(waiter, waker) =
-            std::mem::replace(state, CallTableEntry::Completing)
-        else {
-            return None;
+        let Entry::Occupied(mut entry) = self.calls.entry(id) else { return None };
+        let (waiter, recipient) = match entry.insert(CallTableEntry::Completing) {
+            CallTableEntry::Waiting(waiter, recipient) => (waiter, recipient),
+            completed => {
+                entry.insert(completed);
+                return None;
+            }
         };
-        *state = CallTableEntry::Completed(to_result(waiter));
         self.waiting -= 1;
-        Some(waker)
+        Some(match recipient {
+            Recipient::Task(waker) => {
+                entry.insert(CallTableEntry::Completed(to_result(waiter)));
+                waker
+            }
+            Recipient::Sink(sink, index) => {
+                entry.remove();
+                self.shrink_if_empty();
+                sink.push(index, to_result(waiter)).unwrap_or_else(|| Waker::noop().clone())
+            }
+        })
     }
 
     #[inline]
     fn remove(&mut self, id: u64) -> Option<CallTableEntry<W, E>> {
         let removed = self.calls.remove(&id);
+        self.shrink_if_empty();
+        removed
+    }
+
+    #[inline]
+    fn shrink_if_empty(&mut self) {
         if self.calls.is_empty() && self.calls.capacity() > MAX_IDLE_CAPACITY {
             self.calls = CallMap::default();
         }
-        removed
     }
 
     fn find_waiting(&mut self, id: u64) -> Option<&mut W> {
@@ -286,7 +333,8 @@ mod tests {
                     Step::Insert(has_dedicated_stream) => {
                         let number = 2 * (calls.len() as u64 + 1) + u64::from(has_dedicated_stream);
                         let woken = Arc::<WakeCounter>::default();
-                        let id = table.insert(number, has_dedicated_stream, woken.clone().into());
+                        let task = Recipient::Task(woken.clone().into());
+                        let id = table.insert(number, has_dedicated_stream, task);
                         prop_assert_eq!(id, Some(number));
                         calls.insert(number, (Known::Waiting, woken));
                     }
@@ -354,7 +402,7 @@ mod tests {
             let closed: Vec<_> = table.close(end).into_iter().map(|(id, _)| id).collect();
             prop_assert_eq!(closed, left);
             prop_assert_eq!(table.len(), 0);
-            prop_assert_eq!(table.insert(0, false, Waker::noop().clone()), None);
+            prop_assert_eq!(table.insert(0, false, Recipient::Task(Waker::noop().clone())), None);
         }
     }
 
@@ -362,8 +410,9 @@ mod tests {
     fn call_table_frees_its_memory_when_many_calls_have_ended() {
         let mut table = CallTable::new();
         let waker = Waker::noop();
-        let ids: Vec<_> =
-            (0..10_000).filter_map(|n| table.insert(n, false, waker.clone())).collect();
+        let ids: Vec<_> = (0..10_000)
+            .filter_map(|n| table.insert(n, false, Recipient::Task(waker.clone())))
+            .collect();
         assert!(table.calls.capacity() >= 10_000);
         for id in ids {
             let _ = table.complete(id, |waiter| waiter);

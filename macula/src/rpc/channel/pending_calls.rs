@@ -32,10 +32,11 @@ pub(crate) struct PendingCall {
 
 /// The result of a request, until its caller polls it.
 #[derive(Debug)]
-pub(crate) struct CompletedCall {
-    pub(crate) response: Response,
+pub struct CompletedCall {
+    /// The reply or the error.
+    pub response: Response,
     /// The arrival time of the reply, if there was one.
-    pub(crate) replied: Option<Instant>,
+    pub replied: Option<Instant>,
 }
 
 impl PendingCall {
@@ -90,7 +91,8 @@ impl DeadlineTimer {
 }
 
 impl Channel {
-    /// Schedules a check at `deadline`, which fails the requests that have expired by then.
+    /// Schedules a check at `deadline`, which fails the requests that have expired by then, and
+    /// flushes the completion queues of the others.
     pub(crate) fn schedule_expiry(&self, deadline: Instant) {
         self.deadlines.add(deadline);
     }
@@ -120,14 +122,15 @@ impl Channel {
         // below.
         self.deadlines.due.store(NEVER, SeqCst);
         let now = Instant::now();
-        let (expired, next) = {
+        let (expired, flushed, next) = {
             let mut calls = self.calls();
             let expired = calls.complete_if(
                 |call| call.budget.deadline() <= now,
                 |call| call.end(Err(RpcError::Deadline { phase: Phase::Run })),
             );
-            (expired, calls.pending().map(|call| call.budget.deadline()).min())
+            (expired, calls.flush_sinks(), calls.pending().map(|call| call.budget.deadline()).min())
         };
+        flushed.into_iter().for_each(std::task::Waker::wake);
         if let Some(next) = next {
             self.deadlines.add(next);
         }

@@ -2,6 +2,7 @@
 
 mod resend;
 mod response;
+pub(crate) mod shared;
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::task::Waker;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use macula::rpc::STREAM_LIMIT_HEADER;
 use macula::rpc::{DeadlineBudget, DeadlineExtension, Request, ResponseFuture, SentFlag};
@@ -22,6 +23,7 @@ use crate::payload::load_report::WITH_LOAD;
 use crate::payload::values::CallPayload;
 
 /// The parts of a request other than the call's arguments and options.
+#[derive(Clone)]
 pub(super) struct RemoteRequest {
     pub(super) local_node: Arc<CallingNode>,
     pub(super) target: NodeRef,
@@ -44,7 +46,7 @@ pub(super) struct RemoteRequest {
 
 impl RemoteRequest {
     /// Sends the request: immediately if `send_immediately` supplies the time and the task,
-    /// otherwise on the first poll. All requests are created here.
+    /// otherwise on the first poll.
     ///
     /// # Errors
     ///
@@ -57,9 +59,43 @@ impl RemoteRequest {
         retains_args: bool,
         send_immediately: Option<(Instant, &Waker)>,
     ) -> Result<ResponseFuture, String> {
+        let (mut request, mut tail) = self.build(plan, (args, payload), retains_args)?;
+        let encoding = self.encoding;
+        let mesh = &self.local_node.mesh;
+        let mut node = self.target.id;
+        if let Some(route) = &plan.via.route {
+            let is_polled = send_immediately.is_some();
+            let outbound = Outbound { node, request, tail, is_polled };
+            match route.dispatch(mesh, outbound, self.hints(plan))? {
+                Dispatch::Send(it) => (node, request, tail) = (it.node, it.request, it.tail),
+                Dispatch::Sent(response) => return Ok(response),
+            }
+        }
+        Ok(match plan.streams {
+            None => mesh.call_vectored(node, request, tail, send_immediately),
+            Some(options) => {
+                // Samples are requested without the input.
+                let input =
+                    payload.input().filter(|_| !matches!(encoding, NegotiatedEncoding::Samples(_)));
+                let start = |input| {
+                    upload::start(input, encoding.codec(), options, &self.local_node.handle)
+                };
+                mesh.open_vectored(node, request, tail, input.map(start))
+            }
+        })
+    }
+
+    /// Returns the request, and the chunks that continue its body. All requests are created here.
+    #[inline(always)]
+    pub(super) fn build(
+        &mut self,
+        plan: &CallPlan,
+        (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
+        retains_args: bool,
+    ) -> Result<(Request, Vec<Bytes>), String> {
         let missing = plan.missing_args(self.key);
         let encode = || self.encoding.encode((args, payload), missing, retains_args);
-        let (encoding, mut body) = with_size_limit(self.local_node.mesh.max_body(), encode)?;
+        let (encoding, body) = with_size_limit(self.local_node.mesh.max_body(), encode)?;
         self.encoding = encoding;
         let mut request = Request {
             method: plan.wire_id(),
@@ -81,28 +117,7 @@ impl RemoteRequest {
         let value = if self.requests_load { WITH_LOAD } else { "" };
         self.requests_run_time =
             self.requests_run_time && request.headers.insert_optional(RUN_TIME_HEADER, value);
-        let mesh = &self.local_node.mesh;
-        let mut node = self.target.id;
-        if let Some(route) = &plan.via.route {
-            let is_polled = send_immediately.is_some();
-            let outbound = Outbound { node, request, tail: body.tail, is_polled };
-            match route.dispatch(mesh, outbound, self.hints(plan))? {
-                Dispatch::Send(it) => (node, request, body.tail) = (it.node, it.request, it.tail),
-                Dispatch::Sent(response) => return Ok(response),
-            }
-        }
-        Ok(match plan.streams {
-            None => mesh.call_vectored(node, request, body.tail, send_immediately),
-            Some(options) => {
-                // Samples are requested without the input.
-                let input =
-                    payload.input().filter(|_| !matches!(encoding, NegotiatedEncoding::Samples(_)));
-                let start = |input| {
-                    upload::start(input, encoding.codec(), options, &self.local_node.handle)
-                };
-                mesh.open_vectored(node, request, body.tail, input.map(start))
-            }
-        })
+        Ok((request, body.tail))
     }
 
     fn hints(&self, plan: &CallPlan) -> CallHints {

@@ -63,10 +63,9 @@ impl<'a, T: Send + 'a, E: Send + 'a> IntoFuture for Agreed<'a, T, E> {
                 let required = call.required(&*threshold).map_err(AgreementError::NotSent)?;
                 let mut machine = AgreementMachine::new(call.targets.nodes.to_vec(), required)
                     .with_coverage(call.targets.coverage.clone());
-                while !machine.is_decided() && call.receive().await {
-                    let pending_results = &mut call.pending_results;
+                while !machine.is_decided() && call.receive(required, 1).await {
                     for (TargetResult { index, result, elapsed, .. }, is_success) in
-                        classifier.classify_all(pending_results)
+                        call.take_results(&classifier)
                     {
                         machine.add(index, (result, is_success), elapsed, |a, b| {
                             equal_catching_panics(&*is_equal, a, b)
@@ -74,8 +73,9 @@ impl<'a, T: Send + 'a, E: Send + 'a> IntoFuture for Agreed<'a, T, E> {
                     }
                 }
                 let result = machine.finish(|node| {
-                    let result =
-                        Err(CallError::Cancelled(call.unanswered_log(&node, Outcome::Cancelled)));
+                    let result = Err(CallError::Cancelled(
+                        call.in_flight.unanswered_log(&node, Outcome::Cancelled),
+                    ));
                     Entry { node, result, elapsed: call.started.elapsed() }
                 });
                 call.record_result(result.is_ok());

@@ -79,9 +79,8 @@ pub(super) fn stream_all<'a, T: Send + 'a, E: Send + 'a>(
     let started = async move {
         let (mut prepared, classifier) = call.prepare(FanoutKind::All).await;
         let mut spans = ObserverSet(std::mem::take(&mut prepared.spans));
-        let local_node = prepared.call.local_node.clone();
-        let call = in_runtime(local_node, in_span(spans.only(), async { prepared.start() })).await;
-        let machine = FanoutMachine::all(call.targets.nodes.to_vec(), || call.reject());
+        let call = prepared.call;
+        let machine = FanoutMachine::all(call.targets.nodes.clone(), || call.reject());
         let machine = machine.inspect_err(|_| spans.end("failed")).ok()?;
         Some(StreamedAll { machine, call, classifier, spans, tally: OutcomeTally::default() })
     };
@@ -143,7 +142,7 @@ impl OutcomeTally {
 /// A call to every target whose entries are read as they arrive.
 struct StreamedAll<'a, T, E> {
     machine: FanoutMachine<T, E>,
-    call: FanoutCall,
+    call: Box<FanoutCall>,
     classifier: ReplyClassifier<'a, T, E>,
     spans: ObserverSet,
     tally: OutcomeTally,
@@ -156,7 +155,7 @@ async fn step<T, E>(
     let mut all = all?;
     let next = in_runtime(
         all.call.local_node.clone(),
-        all.call.step(&mut all.machine, &mut all.classifier),
+        all.call.step(&mut all.machine, &mut all.classifier, 1),
     );
     let has_more = in_span(all.spans.only(), next).await;
     let mut entries: Vec<_> = all.machine.drain().collect();
@@ -165,7 +164,7 @@ async fn step<T, E>(
         return Some((entries, Some(all)));
     }
     let StreamedAll { machine, call, mut spans, mut tally, .. } = all;
-    let unanswered = |_, node: &_| call.unanswered_log(node, Outcome::Cancelled);
+    let unanswered = |_, node: &_| call.in_flight.unanswered_log(node, Outcome::Cancelled);
     entries.extend(machine.into_replies(call.started.elapsed(), unanswered));
     tally.record(&entries);
     call.record_result(!tally.any_failed);

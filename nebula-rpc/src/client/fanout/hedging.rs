@@ -54,11 +54,11 @@ impl FanoutCall {
     pub(super) fn call_spares(&mut self, needed: usize) {
         let Some(mut spares) = self.spares.take() else { return };
         let now = Instant::now();
-        let timely_attempts = if now < spares.hedge_at { self.deadlines.len() } else { 0 };
+        let timely_attempts = if now < spares.hedge_at { self.in_flight.len() } else { 0 };
         let nodes = Arc::clone(&self.targets.nodes);
         for index in spares.order.by_ref().take(needed.saturating_sub(timely_attempts)) {
             let started = spares.request.start(&self.targets, (index, &nodes[index]), false);
-            self.add(index, started);
+            self.in_flight.add(index, started);
         }
         if timely_attempts == 0 {
             spares.hedge_at = now + spares.delay;

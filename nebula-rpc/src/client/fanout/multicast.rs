@@ -77,7 +77,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     /// Dropping the future cancels the calls in flight. The method may have run on some nodes.
     pub fn all(self) -> BoxFuture<'a, Result<Replies<T, E>, NoTarget>> {
         self.run(FanoutKind::All, outcome_of_all, |mut call, classifier| async move {
-            let machine = FanoutMachine::all(call.targets.nodes.to_vec(), || call.reject())?;
+            let machine = FanoutMachine::all(Arc::clone(&call.targets.nodes), || call.reject())?;
             let replies = call
                 .run(machine, classifier, |all, elapsed, log| all.into_replies(elapsed, log))
                 .await;
@@ -107,7 +107,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     /// Dropping the future cancels the calls in flight. The method may have run on some nodes.
     pub fn first(self) -> BoxFuture<'a, Result<Reply<T>, FirstError<T, E>>> {
         self.run(FanoutKind::First, multicast_outcome, |mut call, classifier| async move {
-            let machine = FanoutMachine::first(call.targets.nodes.to_vec(), || call.reject())?;
+            let machine = FanoutMachine::first(Arc::clone(&call.targets.nodes), || call.reject())?;
             let first =
                 call.run(machine, classifier, |it, elapsed, log| it.into_first(elapsed, log)).await;
             call.record_result(first.is_ok());
@@ -189,14 +189,13 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
         self,
         kind: FanoutKind,
         outcome: fn(&R) -> &'static str,
-        run: impl FnOnce(FanoutCall, ReplyClassifier<'a, T, E>) -> F + Send + 'a,
+        run: impl FnOnce(Box<FanoutCall>, ReplyClassifier<'a, T, E>) -> F + Send + 'a,
     ) -> BoxFuture<'a, R> {
         let Self { local_node, prepare, classifier } = self;
         let future = async move {
             let mut prepared = prepare(kind).await;
             let mut spans = ObserverSet(std::mem::take(&mut prepared.spans));
-            let call = async move { run(prepared.start(), classifier).await };
-            let result = in_span(spans.only(), pin!(call)).await;
+            let result = in_span(spans.only(), pin!(run(prepared.call, classifier))).await;
             spans.end(outcome(&result));
             result
         };

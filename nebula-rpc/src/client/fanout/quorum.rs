@@ -115,7 +115,7 @@ impl FanoutCall {
         threshold: &dyn Required,
     ) -> Result<FanoutMachine<T, E>, QuorumError<T, E>> {
         let required = self.required(threshold)?;
-        let mut machine = FanoutMachine::quorum(self.targets.nodes.to_vec(), required)?;
+        let mut machine = FanoutMachine::quorum(Arc::clone(&self.targets.nodes), required)?;
         if let Some(replicas) = self.targets.replicas.as_ref().filter(|it| it.sets.len() > 1) {
             for (set, (_, required)) in replicas.sets.iter().zip(self.targets.quorums(threshold)) {
                 machine.require_among(set.clone(), required);

@@ -6,108 +6,105 @@
 // replica stale, and a write should be idempotent too. Only `first` cancels those of an idempotent
 // method, since it is nearly always a read.
 
-use std::future::ready;
+use std::pin::Pin;
 use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, ready};
 
 use futures_util::FutureExt as _;
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use tokio::time::{Instant, timeout_at};
 
-use super::{FanoutCall, split_headers};
+use super::FanoutCall;
 use crate::client::calling_node::spawn;
-use crate::client::error::CallError;
-use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
+use crate::client::error::attempt::Outcome;
+use crate::client::reply::Entry;
 use crate::client::reply::late::LateResults;
-use crate::client::reply::{Entry, NodeRef};
 use crate::client::straggler_budget::{DEFAULT_STRAGGLER_BUDGET, StragglerPermit};
 use crate::client::strategy::fanout::TargetResult;
-use crate::cluster::logic::snapshot::Path;
 use crate::contract::Stragglers;
-use crate::payload::values::CallPayload;
 
-/// Reports the result of a straggler when it is dropped, if the caller can still read it.
-struct Straggler {
-    node: NodeRef,
-    path: Path,
-    started: Instant,
-    max_deadline: Instant,
+/// Runs the stragglers of a call to completion. Dropping it cancels them.
+struct DecidedCall {
+    call: Box<FanoutCall>,
+    /// Gone if the caller cannot read the results any more.
     late: Weak<LateResults>,
-    permit: Option<StragglerPermit>,
-    is_over_budget: bool,
-    result: Option<Result<Box<dyn CallPayload>, CallError>>,
-}
-
-impl Straggler {
-    fn finish(mut self, result: Result<Box<dyn CallPayload>, CallError>) {
-        self.result = Some(result);
-    }
-}
-
-impl Drop for Straggler {
-    fn drop(&mut self) {
-        self.permit = None;
-        let Some(late) = self.late.upgrade() else { return };
-        let elapsed = self.started.elapsed();
-        let log = |outcome| {
-            let details = (Phase::Run, outcome, Executed::Unknown);
-            Attempt::finished(&self.node, self.path, elapsed, details).into()
-        };
-        let result = match self.result.take() {
-            Some(result) => result,
-            None if self.is_over_budget => Err(CallError::Cancelled(log(Outcome::OverBudget))),
-            None if Instant::now() >= self.max_deadline => {
-                Err(CallError::Deadline(log(Outcome::TimedOut)))
-            }
-            None => Err(CallError::Cancelled(log(Outcome::Cancelled))),
-        };
-        late.push(Entry { node: self.node.clone(), result, elapsed });
-    }
+    /// By the index of the target.
+    permits: Vec<Option<StragglerPermit>>,
 }
 
 impl FanoutCall {
     /// Ends a call that is decided: cancels the attempts in flight, or lets them finish in the
     /// background. Returns their results if there are any and the caller `reads_results`.
-    pub(super) fn finish_stragglers(mut self, reads_results: bool) -> Option<Arc<LateResults>> {
-        let count = self.pending_results.len() + self.deadlines.len();
-        let cancels = self.stragglers == Stragglers::Cancel;
-        if count == 0 || (cancels && !reads_results) {
-            return None;
+    pub(super) fn finish_stragglers(
+        mut self: Box<Self>,
+        reads_results: bool,
+    ) -> Option<Arc<LateResults>> {
+        let count = self.in_flight.results.len() + self.in_flight.len();
+        let late = (reads_results && count > 0).then(|| LateResults::new(count));
+        let local_node = self.local_node.take();
+        // Both hold arguments that the budget does not count.
+        self.spares = None;
+        self.in_flight.spare_payload = None;
+        let weak = late.as_ref().map(Arc::downgrade).unwrap_or_default();
+        let mut decided = DecidedCall { call: self, late: weak, permits: Vec::new() };
+        let Self { in_flight, stragglers, straggler_budget, .. } = &mut *decided.call;
+        if *stragglers == Stragglers::Cancel || in_flight.len() == 0 {
+            return late;
         }
-        let late = reads_results.then(|| LateResults::new(count));
-        if let Some(late) = &late {
-            for TargetResult { index, result, elapsed, .. } in self.pending_results.drain(..) {
-                late.push(Entry { node: self.targets.nodes[index].clone(), result, elapsed });
+        let Some(local_node) = local_node else {
+            spawn(decided.boxed());
+            return late;
+        };
+        let limit = straggler_budget.unwrap_or(DEFAULT_STRAGGLER_BUDGET);
+        decided.permits = Vec::from_iter((0..in_flight.nodes.len()).map(|index| {
+            let permit = local_node.stragglers.admit(
+                &in_flight.nodes[index],
+                in_flight.bytes(index)?,
+                limit,
+            );
+            if permit.is_none() {
+                in_flight.cancel(index, Outcome::OverBudget);
             }
-        }
-        let limit = self.straggler_budget.unwrap_or(DEFAULT_STRAGGLER_BUDGET);
-        let attempts = self.attempts.take().into_iter().flatten();
-        let running = FuturesUnordered::new();
-        for attempt in attempts.filter(|attempt| self.deadlines.is_in_flight(attempt.index)) {
-            let node = &self.targets.nodes[attempt.index];
-            let budget = self.local_node.as_ref().filter(|_| !cancels).map(|it| &it.stragglers);
-            let permit = budget.and_then(|budget| budget.admit(node, attempt.bytes, limit));
-            let straggler = Straggler {
-                node: node.clone(),
-                path: self.path_to(node),
-                started: self.started,
-                max_deadline: self.max_deadline,
-                late: late.as_ref().map(Arc::downgrade).unwrap_or_default(),
-                is_over_budget: budget.is_some() && permit.is_none(),
-                permit,
-                result: None,
-            };
-            if !cancels && !straggler.is_over_budget {
-                running.push(attempt.map(|(_, reply)| straggler.finish(split_headers(reply).0)));
-            }
-        }
-        if !running.is_empty() {
-            // Each attempt expires at its own deadline, so this timeout is only a backstop.
-            let run_stragglers = timeout_at(self.max_deadline, running.for_each(ready)).map(drop);
-            match &self.local_node {
-                Some(local_node) => local_node.background.run(run_stragglers),
-                None => spawn(run_stragglers.boxed()),
-            }
-        }
+            permit
+        }));
+        decided.report();
+        local_node.background.run(decided);
         late
+    }
+}
+
+impl DecidedCall {
+    fn report(&mut self) {
+        let in_flight = &mut self.call.in_flight;
+        while let Some(TargetResult { index, result, elapsed, .. }) = in_flight.results.pop_front()
+        {
+            drop(self.permits.get_mut(index).and_then(Option::take));
+            if let Some(late) = self.late.upgrade() {
+                late.push(Entry { node: in_flight.nodes[index].clone(), result, elapsed });
+            }
+        }
+    }
+}
+
+impl Future for DecidedCall {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        // A reply that waits for the others holds its permit, which a small budget cannot afford.
+        let may_wait = self.late.strong_count() == 0 && self.call.straggler_budget.is_none();
+        let batch = if may_wait { usize::MAX } else { 1 };
+        while ready!(self.call.in_flight.poll_results(cx, batch, None)) {
+            self.report();
+        }
+        Poll::Ready(())
+    }
+}
+
+impl Drop for DecidedCall {
+    fn drop(&mut self) {
+        if self.late.strong_count() > 0 {
+            let in_flight = &mut self.call.in_flight;
+            (0..in_flight.nodes.len())
+                .for_each(|index| in_flight.cancel(index, Outcome::Cancelled));
+            self.report();
+        }
     }
 }

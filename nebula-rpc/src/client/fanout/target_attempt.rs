@@ -1,7 +1,61 @@
-//! The deadlines of the attempts of a multicast call.
+//! The attempt on one target of a multicast call, as a future with a deadline.
 
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use macula::rpc::{CallControl, DeadlineExtension};
 use tokio::time::Instant;
+
+use super::FanoutAttemptResult;
+use crate::client::attempt::RunningAttempt;
+use crate::client::encoded_args::EncodedArgs;
+use crate::client::error::CallError;
+use crate::client::error::attempt::Outcome;
+use crate::client::error::attempt_log::AttemptLog;
+use crate::client::plan::CallPlan;
+use crate::payload::values::CallPayload;
+
+/// Creates the payload for a reply.
+pub(super) type NewPayload = fn() -> Box<dyn CallPayload>;
+
+/// The attempt on one target. Nothing is sent before the first poll.
+pub(super) struct TargetAttempt {
+    /// The size of the encoded arguments.
+    pub(super) bytes: usize,
+    pub(super) result: BoxFuture<'static, FanoutAttemptResult>,
+}
+
+pub(super) type StartedAttempt = Result<(TargetAttempt, AttemptDeadline), CallError>;
+
+impl Future for TargetAttempt {
+    type Output = FanoutAttemptResult;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        self.result.poll_unpin(cx)
+    }
+}
+
+impl TargetAttempt {
+    pub(super) fn new(
+        index: usize,
+        (attempt, extension): (RunningAttempt, DeadlineExtension),
+        plan: Arc<CallPlan>,
+        args: &EncodedArgs,
+        payload: Box<dyn CallPayload>,
+    ) -> (Self, AttemptDeadline) {
+        let deadline = match &attempt {
+            RunningAttempt::Local(attempt) => AttemptDeadline::Local(attempt.control.clone()),
+            RunningAttempt::Remote(_) => {
+                AttemptDeadline::Remote(plan.time_budget.deadline(), extension)
+            }
+        };
+        let result = PendingReply { index, attempt, payload: Some(payload), plan }.boxed();
+        (Self { bytes: args.retained_bytes(), result }, deadline)
+    }
+}
 
 /// The deadline of one attempt.
 #[derive(Debug)]
@@ -13,7 +67,7 @@ pub(crate) enum AttemptDeadline {
 }
 
 impl AttemptDeadline {
-    fn at(&self) -> Instant {
+    pub(super) fn at(&self) -> Instant {
         match self {
             Self::Local(control) => control.deadline(),
             Self::Remote(initial, extension) => *initial + extension.by(),
@@ -21,7 +75,7 @@ impl AttemptDeadline {
     }
 
     /// Whether the deadline has passed. After that, no handler can extend it.
-    fn is_expired(&self, now: Instant) -> bool {
+    pub(super) fn is_expired(&self, now: Instant) -> bool {
         match self {
             Self::Local(control) => control.expire(),
             Self::Remote(..) => self.at() <= now,
@@ -29,88 +83,44 @@ impl AttemptDeadline {
     }
 }
 
-/// The deadlines of the attempts that are still open, by the index of their target.
-#[derive(Debug, Default)]
-pub(crate) struct InFlightDeadlines {
-    by_target: Vec<Option<AttemptDeadline>>,
-    in_flight: usize,
-    /// A lower bound of the deadlines, so that a reply costs no pass over all attempts.
-    earliest: Option<Instant>,
+/// Runs the attempt on the target with this index. An `async fn` would be twice as large.
+struct PendingReply {
+    index: usize,
+    attempt: RunningAttempt,
+    /// Receives the reply. `None` once the attempt has finished.
+    payload: Option<Box<dyn CallPayload>>,
+    plan: Arc<CallPlan>,
 }
 
-impl InFlightDeadlines {
-    /// The time before which no attempt expires; `None` when no attempt is open.
-    pub(crate) fn next(&self) -> Option<Instant> {
-        self.earliest.filter(|_| self.in_flight > 0)
-    }
+impl Future for PendingReply {
+    type Output = FanoutAttemptResult;
 
-    pub(crate) fn len(&self) -> usize {
-        self.in_flight
-    }
-
-    pub(crate) fn is_in_flight(&self, index: usize) -> bool {
-        matches!(self.by_target.get(index), Some(Some(_)))
-    }
-
-    /// Adds the deadline of a target's only attempt.
-    pub(crate) fn insert(&mut self, index: usize, deadline: AttemptDeadline) {
-        self.earliest = self.next().into_iter().chain([deadline.at()]).min();
-        self.by_target.resize_with(self.by_target.len().max(index + 1), || None);
-        self.by_target[index] = Some(deadline);
-        self.in_flight += 1;
-    }
-
-    /// Removes the deadline of a finished attempt. Returns whether the attempt was open.
-    pub(crate) fn close(&mut self, index: usize) -> bool {
-        let was_in_flight = self.by_target.get_mut(index).and_then(Option::take).is_some();
-        self.in_flight -= usize::from(was_in_flight);
-        was_in_flight
-    }
-
-    /// Removes and returns the attempts whose deadlines have passed.
-    pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<usize> {
-        if self.next().is_none_or(|next| now < next) {
-            return Vec::new();
-        }
-        let expired = self.by_target.iter_mut().enumerate().filter_map(|(index, deadline)| {
-            deadline.take_if(|deadline| deadline.is_expired(now)).map(|_| index)
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let Self { index, attempt, payload, plan } = self.get_mut();
+        let Some(mut reply) = payload.take() else { return Poll::Pending };
+        let Poll::Ready(result) = attempt.poll(plan, &mut *reply, cx) else {
+            *payload = Some(reply);
+            return Poll::Pending;
+        };
+        let result = result.map(|headers| (reply, headers)).map_err(|failed| {
+            plan.recorder().inspect(|recorder| recorder.unanswered(&failed.attempt));
+            let log = AttemptLog::default().proxied(plan.via.is_exclusive());
+            failed.into_call_error(&plan.method, log)
         });
-        let expired = Vec::from_iter(expired);
-        self.in_flight -= expired.len();
-        self.earliest = self.by_target.iter().flatten().map(AttemptDeadline::at).min();
-        expired
+        Poll::Ready((*index, result))
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use macula::rpc::DeadlineBudget;
-
-    use super::*;
-
-    const MS: Duration = Duration::from_millis(1);
-
-    #[tokio::test(start_paused = true)]
-    async fn next_deadline_is_the_earliest_of_the_open_attempts() {
-        let start = Instant::now();
-        let control = CallControl::new(DeadlineBudget::new(start + 100 * MS, 900 * MS, 9));
-        let remote = |ms| AttemptDeadline::Remote(start + ms * MS, DeadlineExtension::default());
-        let mut deadlines = InFlightDeadlines::default();
-        let all = [AttemptDeadline::Local(control.clone()), remote(100), remote(100), remote(300)];
-        all.into_iter().enumerate().for_each(|(index, it)| deadlines.insert(index, it));
-        assert_eq!(deadlines.next(), Some(start + 100 * MS));
-        control.extend(100 * MS).unwrap();
-        deadlines.close(2);
-        deadlines.close(9);
-        tokio::time::sleep(100 * MS).await;
-        assert_eq!(deadlines.take_expired(Instant::now()), [1]);
-        assert!(deadlines.take_expired(Instant::now()).is_empty());
-        assert_eq!(deadlines.next(), Some(start + 200 * MS));
-        tokio::time::sleep(200 * MS).await;
-        assert_eq!(deadlines.take_expired(Instant::now()), [0, 3]);
-        assert_eq!(deadlines.next(), None);
-        assert!(control.extend(MS).is_err(), "an expired deadline must not be extended");
+impl Drop for PendingReply {
+    /// Counts an attempt that is dropped because its call has timed out.
+    fn drop(&mut self) {
+        if self.payload.is_some()
+            && self.plan.remaining().is_zero()
+            && let Some(recorder) = self.plan.recorder()
+        {
+            let mut attempt = self.attempt.cancelled_entry();
+            attempt.outcome = Outcome::TimedOut;
+            recorder.unanswered(&attempt);
+        }
     }
 }

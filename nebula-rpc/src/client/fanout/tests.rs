@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, pending};
-use macula::rpc::DeadlineExtension;
+use macula::rpc::{CallControl, DeadlineBudget, DeadlineExtension};
 
-use super::deadlines::AttemptDeadline;
+use super::target_attempt::{AttemptDeadline, TargetAttempt};
 use super::*;
 use crate::client::reply::tests::node;
 use crate::contract::{MethodInfo, ServiceInfo};
@@ -34,13 +34,13 @@ impl Method for Next {
 fn call(
     deadlines: [Instant; 2],
     results: [BoxFuture<'static, FanoutAttemptResult>; 2],
-) -> FanoutCall {
+) -> Box<FanoutCall> {
     let targets = Targets::exactly([node(1), node(2)].into());
-    let mut call = FanoutCall::new(CalledMethod::typed::<Next>(None), targets, Instant::now());
-    call.max_deadline = deadlines[1];
+    let mut call =
+        FanoutCall::new(CalledMethod::typed::<Next>(None), targets, None, Instant::now());
     for (index, result) in results.into_iter().enumerate() {
         let deadline = AttemptDeadline::Remote(deadlines[index], DeadlineExtension::default());
-        call.add(index, Ok((TargetAttempt { index, bytes: 0, result }, deadline)));
+        call.in_flight.add(index, Ok((TargetAttempt { bytes: 0, result }, deadline)));
     }
     call
 }
@@ -66,10 +66,11 @@ async fn straggler_finishes(stragglers: Stragglers, slow: Duration) -> bool {
     };
     let results = [async { replied(0) }.boxed(), straggler.boxed()];
     let deadline = Instant::now() + Duration::from_secs(5);
-    let mut call = FanoutCall { stragglers, ..call([deadline; 2], results) };
-    assert!(call.receive().await);
-    let pending_results: Vec<_> = ReplyClassifier { decode: decode_typed::<Next>, success: None }
-        .classify_all(&mut call.pending_results)
+    let mut call = call([deadline; 2], results);
+    call.stragglers = stragglers;
+    assert!(call.receive(1, 1).await);
+    let pending_results: Vec<_> = call
+        .take_results(&ReplyClassifier { decode: decode_typed::<Next>, success: None })
         .collect();
     assert!(matches!(pending_results[..], [(TargetResult { index: 0, result: Ok(0), .. }, _)]));
     call.finish_stragglers(false);
@@ -87,9 +88,10 @@ async fn stragglers_are_cancelled_or_finish_before_the_deadline() {
 
 /// Returns the indices of the attempts that timed out.
 async fn late(call: &mut FanoutCall) -> Vec<usize> {
-    assert!(call.receive().await);
+    assert!(call.receive(1, 1).await);
     let late = call
-        .pending_results
+        .in_flight
+        .results
         .drain(..)
         .filter(|it| matches!(it.result, Err(CallError::Deadline(_))));
     late.map(|came| came.index).collect()
@@ -104,6 +106,20 @@ async fn deadline_expires_only_its_own_attempts() {
     assert_eq!(start.elapsed(), 2 * second);
     assert_eq!(late(&mut call).await, [0]);
     assert_eq!(start.elapsed(), 3 * second);
+}
+
+#[tokio::test(start_paused = true)]
+async fn extended_attempt_expires_at_its_new_deadline() {
+    let (start, second) = (Instant::now(), Duration::from_secs(1));
+    let control = CallControl::new(DeadlineBudget::new(start + second, 9 * second, 9));
+    let mut call = call([start + second; 2], [async { replied(0) }.boxed(), pending().boxed()]);
+    assert!(late(&mut call).await.is_empty());
+    let attempt = TargetAttempt { bytes: 0, result: pending().boxed() };
+    call.in_flight.add(0, Ok((attempt, AttemptDeadline::Local(control.clone()))));
+    control.extend(second).unwrap();
+    assert_eq!((late(&mut call).await, start.elapsed()), (vec![1], second));
+    assert_eq!((late(&mut call).await, start.elapsed()), (vec![0], 2 * second));
+    assert!(control.extend(second).is_err(), "an expired deadline must not be extended");
 }
 
 /// Attempts that expire at the same deadline are returned together, whether the attempt's timer or

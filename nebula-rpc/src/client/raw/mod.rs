@@ -245,8 +245,9 @@ impl<'a, V: Wire> RawCall<'a, V> {
     pub async fn reply(self) -> Result<FullReply<V>, CallError<V>> {
         let began = Instant::now();
         self.check(RawRequest::Call)?;
-        let (payload, metadata) = self.send(RawRequest::Call).await.map_err(CallError::widen)?;
-        let value = payload.into_reply()?;
+        let (mut payload, metadata) =
+            self.send(RawRequest::Call).await.map_err(CallError::widen)?;
+        let value = payload.take_reply()?;
         Ok(metadata.reply(value, began.elapsed()))
     }
 
@@ -274,7 +275,7 @@ impl<'a, V: Wire> RawCall<'a, V> {
         let (mut payload, _) = self.send(RawRequest::Stream).await.map_err(CallError::widen)?;
         match payload.stream.take() {
             Some(stream) => Ok(Streaming::open_json(stream)),
-            None => Ok(Streaming::once(payload.into_reply()?)),
+            None => Ok(Streaming::once(payload.take_reply()?)),
         }
     }
 
@@ -402,7 +403,7 @@ impl<V: Wire> JsonPayload<V> {
     }
 
     /// Returns the value that the method returned, or its own error.
-    fn into_reply(mut self) -> Result<V, CallError<V>> {
+    fn take_reply(&mut self) -> Result<V, CallError<V>> {
         let reply = self.reply.take().or_else(|| serde_json::from_str("null").ok().map(Ok));
         reply.ok_or_else(|| CallError::Protocol(AttemptLog::default()))?.map_err(CallError::App)
     }

@@ -78,8 +78,8 @@ impl<'a, V: Wire> RawCall<'a, V> {
     }
 }
 
-fn decode<V: Wire>(payload: Box<dyn CallPayload>) -> Result<V, CallError<V>> {
-    let payload: Box<dyn Any> = payload;
-    let payload = payload.downcast::<JsonPayload<V>>();
-    payload.map_err(|_| CallError::Protocol(AttemptLog::default()))?.into_reply()
+fn decode<V: Wire>(payload: &mut dyn CallPayload) -> Result<V, CallError<V>> {
+    let payload: &mut dyn Any = payload;
+    let payload = payload.downcast_mut::<JsonPayload<V>>();
+    payload.ok_or_else(|| CallError::Protocol(AttemptLog::default()))?.take_reply()
 }

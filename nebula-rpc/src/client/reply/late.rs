@@ -13,7 +13,7 @@ use crate::client::error::CallError;
 use crate::payload::values::CallPayload;
 
 /// Restores the types of a reply.
-pub(crate) type ReplyDecoder<T, E> = fn(Box<dyn CallPayload>) -> Result<T, CallError<E>>;
+pub(crate) type ReplyDecoder<T, E> = fn(&mut dyn CallPayload) -> Result<T, CallError<E>>;
 
 type LateEntry = Entry<Box<dyn CallPayload>>;
 
@@ -88,7 +88,7 @@ impl<T, E> Votes<T, E> {
         let typed = self.late.clone().map(|(late, decode)| {
             late.stream().map(move |Entry { node, result, elapsed }| Entry {
                 node,
-                result: result.map_err(CallError::widen).and_then(decode),
+                result: result.map_err(CallError::widen).and_then(|mut it| decode(&mut *it)),
                 elapsed,
             })
         });

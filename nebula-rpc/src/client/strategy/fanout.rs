@@ -8,6 +8,7 @@
 //! like any other, and only the driver's clock decides when an attempt expires.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use macula::rpc::Headers;
@@ -54,7 +55,7 @@ struct QuorumSet {
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone))]
 pub(crate) struct FanoutMachine<T, E> {
-    targets: Vec<NodeRef>,
+    targets: Arc<[NodeRef]>,
     /// The number of successes that complete the call. `None` waits for all targets.
     required: Option<usize>,
     /// Empty unless the quorum is joint.
@@ -74,14 +75,16 @@ pub(crate) struct FanoutMachine<T, E> {
 impl<T, E> FanoutMachine<T, E> {
     /// Deduplicates the targets, keeping the first occurrence and the order. A bridge counts once
     /// for each cluster.
-    fn new(mut targets: Vec<NodeRef>, required: Option<usize>) -> Self {
+    fn new(targets: impl Into<Arc<[NodeRef]>>, required: Option<usize>) -> Self {
+        let mut targets = targets.into();
         // Providers are usually sorted, which proves them distinct.
         if !targets.is_sorted_by(|a, b| a.id < b.id)
             && !targets.is_sorted_by(|a, b| a.name < b.name)
         {
             let mut seen = std::collections::BTreeSet::new();
-            targets.retain(|node| seen.insert(node.clone()));
+            targets = targets.iter().filter(|node| seen.insert(*node)).cloned().collect();
         }
+        let capacity = required.unwrap_or(0).min(targets.len());
         Self {
             answered: vec![false; targets.len()],
             outstanding: targets.len(),
@@ -90,7 +93,7 @@ impl<T, E> FanoutMachine<T, E> {
             required,
             sets: Vec::new(),
             coverage: Coverage::default(),
-            successes: Vec::new(),
+            successes: Vec::with_capacity(capacity),
             reply_headers: ReplyHeadersByNode::default(),
             decision: None,
             is_expired: false,
@@ -99,17 +102,19 @@ impl<T, E> FanoutMachine<T, E> {
 
     /// Waits for every target. Fails with `why` if there is none.
     pub(crate) fn all(
-        targets: Vec<NodeRef>,
+        targets: impl Into<Arc<[NodeRef]>>,
         why: impl FnOnce() -> CandidateReport,
     ) -> Result<Self, NoTarget> {
+        let targets = targets.into();
         if targets.is_empty() { Err(NoTarget(why())) } else { Ok(Self::new(targets, None)) }
     }
 
     /// Waits for one success. Fails with `why` if there is no target.
     pub(crate) fn first(
-        targets: Vec<NodeRef>,
+        targets: impl Into<Arc<[NodeRef]>>,
         why: impl FnOnce() -> CandidateReport,
     ) -> Result<Self, FirstError<T, E>> {
+        let targets = targets.into();
         if targets.is_empty() {
             Err(FirstError::NoTarget(why()))
         } else {
@@ -119,7 +124,7 @@ impl<T, E> FanoutMachine<T, E> {
 
     /// Waits for `required` successes. Fails if that is 0, or more than there are targets.
     pub(crate) fn quorum(
-        targets: Vec<NodeRef>,
+        targets: impl Into<Arc<[NodeRef]>>,
         required: usize,
     ) -> Result<Self, QuorumError<T, E>> {
         let machine = Self::new(targets, Some(required));
@@ -149,6 +154,16 @@ impl<T, E> FanoutMachine<T, E> {
         let Some(required) = self.required else { return self.outstanding };
         let needed = required.saturating_sub(self.successes.len());
         self.sets.iter().map(|set| set.needed).fold(needed, usize::max)
+    }
+
+    /// The least number of further results that can decide the call, either way.
+    pub(crate) fn results_until_decision(&self) -> usize {
+        let needed = self.needed();
+        let sets = self.sets.iter().map(|set| (set.outstanding, set.needed));
+        let quorums = sets.chain(self.required.map(|_| (self.outstanding, needed)));
+        quorums
+            .map(|(outstanding, needed)| outstanding.saturating_sub(needed) + 1)
+            .fold(needed, usize::min)
     }
 
     /// Processes a batch of simultaneous results, each paired with whether the caller accepts its
@@ -225,10 +240,10 @@ impl<T, E> FanoutMachine<T, E> {
             if self.decision.is_some() { CallError::Cancelled } else { CallError::Deadline };
         let mut entries = self.non_votes;
         entries.extend(self.successes.into_iter().map(|(index, reply)| (index, reply.into())));
-        for (index, (node, answered)) in self.targets.into_iter().zip(self.answered).enumerate() {
+        for (index, (node, answered)) in self.targets.iter().zip(self.answered).enumerate() {
             if !answered {
-                let result = Err(unanswered_error(log(index, &node)));
-                entries.push((index, Entry { node, result, elapsed }));
+                let result = Err(unanswered_error(log(index, node)));
+                entries.push((index, Entry { node: node.clone(), result, elapsed }));
             }
         }
         entries.sort_unstable_by_key(|(index, _)| *index);

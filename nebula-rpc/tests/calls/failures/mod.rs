@@ -17,6 +17,7 @@ mod names;
 mod nested;
 mod overload;
 mod payload;
+mod reply_batches;
 mod selectors;
 mod stragglers;
 mod targets;

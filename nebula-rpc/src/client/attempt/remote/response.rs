@@ -8,8 +8,10 @@ use tokio::time::Instant;
 
 use super::RemoteAttempt;
 use crate::client::attempt::AttemptResult;
+use crate::client::attempt::request::RemoteRequest;
 use crate::client::encoding::NegotiatedEncoding;
 use crate::client::plan::CallPlan;
+use crate::client::reply::NodeRef;
 use crate::client::streams::source::{OpenedItems, OpenedStream, StreamOrigin};
 use crate::client::tracked::{TrackedAttempt, take_load_report};
 use crate::payload::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER};
@@ -114,7 +116,6 @@ impl RemoteAttempt {
         payload.open(&mut Some(OpenedStream { items, origin, idle_timeout }));
     }
 
-    /// Decodes a reply, which uses the request's encoding unless the reply headers name another.
     fn read_reply(
         &self,
         body: &Bytes,
@@ -122,12 +123,6 @@ impl RemoteAttempt {
         plan: &CallPlan,
         payload: &mut dyn CallPayload,
     ) -> Result<(), String> {
-        let codec = if headers.get(HEADER) == Some(CBOR) {
-            CallCodec::Cbor
-        } else {
-            self.request.encoding.codec()
-        };
-        headers.remove(HEADER);
         if let Some(history) = self.history.as_ref().filter(|_| self.request.requests_run_time) {
             let micros = headers.get(RUN_TIME_HEADER).and_then(|micros| micros.parse().ok());
             history.router.batcher.set_run_time(micros);
@@ -136,22 +131,52 @@ impl RemoteAttempt {
                 take_load_report(&history.router, &self.request.target.id, headers);
             }
         }
-        let log = Some(&self.request.local_node.dropped_fields);
-        DroppedFieldLog::check_call(log, plan.method.info(), codec, || {
-            codec.read_reply(body, payload)
-        })
+        self.request.read_reply(body, headers, plan, payload)
     }
 
-    /// Adds the reply to the statistics and to the latency estimate of the method.
     #[inline]
     fn record_reply(&self, plan: &CallPlan, is_error: bool, payload: &mut dyn CallPayload) {
-        let Some(history) = &self.history else { return };
         // The clock was read when the reply arrived.
         let at = self.response_future.replied().unwrap_or_else(Instant::now);
-        let elapsed = at.saturating_duration_since(self.began);
-        history.latency.observe(elapsed);
-        if let Some(recorder) = plan.recorder() {
-            recorder.replied(&self.request.target, (elapsed, at), is_error.then_some(payload));
+        record_reply(plan, &self.request.target, (self.began, at), is_error.then_some(payload));
+    }
+}
+
+impl RemoteRequest {
+    /// Decodes a reply, which uses the request's encoding unless the reply headers name another.
+    #[inline]
+    pub(super) fn read_reply(
+        &self,
+        body: &Bytes,
+        headers: &mut Headers,
+        plan: &CallPlan,
+        payload: &mut dyn CallPayload,
+    ) -> Result<(), String> {
+        let named = headers.get(HEADER);
+        let codec = if named == Some(CBOR) { CallCodec::Cbor } else { self.encoding.codec() };
+        let log = Some(&self.local_node.dropped_fields);
+        DroppedFieldLog::check_call(log, plan.method.info(), codec, || {
+            codec.read_reply(body, payload)
+        })?;
+        if named.is_some() {
+            headers.remove(HEADER);
         }
+        Ok(())
+    }
+}
+
+/// Adds a reply to the statistics and to the latency estimate of the method.
+#[inline]
+pub(super) fn record_reply(
+    plan: &CallPlan,
+    target: &NodeRef,
+    (began, at): (Instant, Instant),
+    error: Option<&mut dyn CallPayload>,
+) {
+    let Some(history) = &plan.history else { return };
+    let elapsed = at.saturating_duration_since(began);
+    history.latency.observe(elapsed);
+    if let Some(recorder) = plan.recorder() {
+        recorder.replied(target, (elapsed, at), error);
     }
 }

@@ -26,7 +26,7 @@ impl<T, E> FanoutMachine<T, E> {
 #[test]
 fn fan_out_lists_a_repeated_target_once() {
     let fanout = FanoutMachine::<u8, ()>::new(vec![node(1), node(2), node(1)], None);
-    assert_eq!((fanout.targets, fanout.outstanding), (vec![node(1), node(2)], 2));
+    assert_eq!((fanout.targets.to_vec(), fanout.outstanding), (vec![node(1), node(2)], 2));
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn fan_out_returns_one_entry_for_each_target_in_their_order() {
 }
 
 fn all_of(nodes: u8) -> FanoutMachine<u8, ()> {
-    FanoutMachine::all((1..=nodes).map(node).collect(), || unreachable!()).unwrap()
+    FanoutMachine::all((1..=nodes).map(node).collect::<Vec<_>>(), || unreachable!()).unwrap()
 }
 
 fn no_log(_: usize, _: &NodeRef) -> AttemptLog {
@@ -75,7 +75,7 @@ fn all_without_a_target_is_an_error() {
 fn all_calls_a_repeated_node_once() {
     let twice = vec![node(1), node(1)];
     let all = FanoutMachine::<(), ()>::all(twice, || unreachable!()).unwrap();
-    assert_eq!(all.targets, [node(1)]);
+    assert_eq!(*all.targets, [node(1)]);
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn first_success_wins_and_the_last_failure_decides() {
 fn first_ignores_results_after_the_deadline() {
     let twice = vec![node(1), node(1)];
     let mut first = FanoutMachine::<u8, ()>::first(twice, || unreachable!()).unwrap();
-    assert_eq!(first.targets, [node(1)]);
+    assert_eq!(*first.targets, [node(1)]);
     first.on_deadline();
     assert_eq!(first.on_reply(0, Ok(1), MS, true), None);
     assert!(first.into_first(MS, |_, _| AttemptLog::default()).is_err());

@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use super::*;
 
 fn machine(nodes: usize, required: usize) -> FanoutMachine<usize, ()> {
-    FanoutMachine::quorum((0..nodes as u8).map(node).collect(), required).unwrap()
+    FanoutMachine::quorum((0..nodes as u8).map(node).collect::<Vec<_>>(), required).unwrap()
 }
 
 /// Counts the nodes of `order` with this result.
@@ -88,7 +88,7 @@ fn quorum_matches_the_definition_for_up_to_five_nodes_in_every_order() {
 #[test]
 fn unreachable_quorum_is_rejected_before_any_call() {
     for (nodes, required) in [(0, 1), (0, 2), (1, 2), (2, 3), (3, 0), (0, 0)] {
-        let targets = (0..nodes).map(node).collect();
+        let targets: Vec<_> = (0..nodes).map(node).collect();
         match FanoutMachine::<(), ()>::quorum(targets, required).unwrap_err() {
             QuorumError::Unreachable { workers, required: needed } => {
                 assert_eq!((workers, needed), (nodes as usize, required));
@@ -101,7 +101,7 @@ fn unreachable_quorum_is_rejected_before_any_call() {
 #[test]
 fn quorum_counts_a_repeated_node_once() {
     let quorum = FanoutMachine::<(), ()>::quorum(vec![node(1), node(2), node(1)], 2).unwrap();
-    assert_eq!(quorum.targets, [node(1), node(2)]);
+    assert_eq!(*quorum.targets, [node(1), node(2)]);
     let refused = FanoutMachine::<(), ()>::quorum(vec![node(1), node(1), node(1)], 2);
     assert!(matches!(refused.unwrap_err(), QuorumError::Unreachable { workers: 1, required: 2 }));
 }

@@ -1,0 +1,148 @@
+//! One request for many targets. A target gets a [`RemoteAttempt`] only if it does not simply reply.
+
+use std::sync::Arc;
+
+use macula::rpc::{
+    CompletedCall, CompletionQueue, DeadlineExtension, QueuedRequest, RequestTemplate,
+};
+use tokio::time::Instant;
+
+use super::RemoteAttempt;
+use super::response::record_reply;
+use crate::client::attempt::request::RemoteRequest;
+use crate::client::calling_node::CallingNode;
+use crate::client::encoded_args::EncodedArgs;
+use crate::client::encoding::NegotiatedEncoding;
+use crate::client::observe::record_attempt;
+use crate::client::plan::CallPlan;
+use crate::client::reply::NodeRef;
+use crate::client::tracked;
+use crate::payload::values::CallPayload;
+use crate::routing::health::Ticket;
+use crate::routing::outcome::Outcome;
+
+pub(crate) struct SharedRequest {
+    request: RemoteRequest,
+    template: RequestTemplate,
+    pub(crate) plan: Arc<CallPlan>,
+    pub(crate) args: EncodedArgs,
+    began: Instant,
+}
+
+/// The state of one target, which must be [finished](SharedRequest::finish) or
+/// [resumed](SharedRequest::resume).
+pub(crate) struct SentCopy {
+    pub(crate) request: QueuedRequest,
+    ticket: Option<Ticket>,
+}
+
+impl SharedRequest {
+    /// Returns `None` if each target needs a request of its own.
+    pub(crate) fn new(
+        local_node: &Arc<CallingNode>,
+        plan: &Arc<CallPlan>,
+        targets: &[NodeRef],
+        (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
+    ) -> Option<Self> {
+        let is_plain = plan.via.route.is_none()
+            && plan.streams.is_none()
+            && plan.cancellation.is_none()
+            && !plan.policy.is_keyed();
+        let first = targets.iter().find(|it| is_plain && takes_copy(local_node, plan, it))?;
+        let mut request = RemoteRequest {
+            local_node: Arc::clone(local_node),
+            target: first.clone(),
+            time_budget: plan.time_budget,
+            key: plan.signature_key_for(local_node, &first.id),
+            encoding: NegotiatedEncoding::initial(plan.types_key),
+            aborts_if_unresponsive: false,
+            needs_same_types: false,
+            requests_run_time: false,
+            requests_load: false,
+            extension: None,
+            sent: None,
+        };
+        // The attempt on each target reports an error.
+        let (built, _) =
+            request.build(plan, (args, payload), true).ok().filter(|(_, tail)| tail.is_empty())?;
+        let began = Instant::now();
+        let template = RequestTemplate::new(built, began, local_node.mesh.max_body())?;
+        Some(Self { request, template, plan: Arc::clone(plan), args: args.clone(), began })
+    }
+
+    /// Returns `None` if nothing was sent, because the target needs an attempt.
+    pub(crate) fn send(
+        &mut self,
+        target: &NodeRef,
+        queue: &Arc<CompletionQueue>,
+        index: usize,
+    ) -> Option<SentCopy> {
+        let Self { request: RemoteRequest { local_node, key, .. }, template, plan, began, .. } =
+            self;
+        if !takes_copy(local_node, plan, target)
+            || plan.signature_key_for(local_node, &target.id) != *key
+        {
+            return None;
+        }
+        let request = local_node.mesh.send_queued(&target.id, template, queue, index)?;
+        record_attempt(&target.name);
+        let ticket = Ticket::remote(*began, plan.counts_for_error_rate(), false);
+        Some(SentCopy { request, ticket: plan.router().map(|it| it.begin(&target.id, ticket)) })
+    }
+
+    /// Decodes a reply into the payload, and returns the time of its arrival. Returns the copy if
+    /// the request has failed.
+    pub(crate) fn finish(
+        &self,
+        (target, copy): (&NodeRef, SentCopy),
+        CompletedCall { response, replied }: &mut CompletedCall,
+        payload: &mut dyn CallPayload,
+    ) -> Result<Instant, SentCopy> {
+        let (Ok(body), Some(at)) = (&response.result, *replied) else { return Err(copy) };
+        if self.request.read_reply(body, &mut response.headers, &self.plan, payload).is_err() {
+            return Err(copy);
+        }
+        copy.request.finish();
+        let is_error = payload.is_error();
+        if let Some((router, ticket)) = self.plan.router().zip(copy.ticket) {
+            let outcome = Outcome::from_reply(is_error);
+            tracked::report(router, target, ticket, response.term.deadline(), outcome);
+        }
+        record_reply(&self.plan, target, (self.began, at), is_error.then_some(payload));
+        Ok(at)
+    }
+
+    /// Builds the attempt that would have sent the copy, which resends it or reports its failure.
+    #[cold]
+    pub(crate) fn resume(
+        &self,
+        (target, copy): (&NodeRef, SentCopy),
+        result: Option<CompletedCall>,
+        extension: DeadlineExtension,
+    ) -> Box<RemoteAttempt> {
+        Box::new(RemoteAttempt {
+            request: RemoteRequest {
+                target: target.clone(),
+                extension: Some(extension),
+                ..self.request.clone()
+            },
+            began: self.began,
+            resends: 0,
+            args: Some(Box::new(self.args.clone())),
+            history: self.plan.history.clone(),
+            ticket: copy.ticket,
+            response_future: copy.request.into_response(result),
+            barrier: None,
+            is_waker_registered: false,
+            cancellation: None,
+        })
+    }
+}
+
+/// Whether the target is a remote node that has not rejected the default encoding.
+fn takes_copy(local_node: &CallingNode, plan: &CallPlan, target: &NodeRef) -> bool {
+    let history = plan.history.as_ref();
+    target.known_id().is_some_and(|id| id != local_node.id())
+        && history
+            .is_none_or(|it| it.encoding(&local_node.mesh, &target.id, plan.types_key).is_none())
+}

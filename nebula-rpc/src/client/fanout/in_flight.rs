@@ -1,0 +1,317 @@
+//! The targets of a multicast call that have no result yet, before and after the call is decided.
+//!
+//! Most targets get a copy of one request, whose connection enforces the deadline and puts the
+//! reply into the call's completion queue. The others have an attempt, which wakes the same queue.
+//!
+//! Guarantee: each target gets one result, by its deadline. Targets whose deadlines have passed
+//! expire together, so that no decision depends on their order.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker, ready};
+
+use futures_util::FutureExt as _;
+use macula::identity::NodeId;
+use macula::rpc::{CompletedCall, CompletionQueue, DeadlineExtension};
+use tokio::task::coop::{has_budget_remaining, unconstrained};
+use tokio::time::{Instant, Sleep, sleep_until};
+
+use super::target_attempt::{AttemptDeadline, NewPayload, StartedAttempt, TargetAttempt};
+use super::{AttemptReply, split_headers};
+use crate::client::attempt::RunningAttempt;
+use crate::client::attempt::remote::shared::{SentCopy, SharedRequest};
+use crate::client::error::CallError;
+use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
+use crate::client::error::attempt_log::AttemptLog;
+use crate::client::reply::NodeRef;
+use crate::client::strategy::fanout::TargetResult;
+use crate::cluster::logic::snapshot::Path;
+use crate::payload::values::CallPayload;
+
+/// Limits the space that a call to a whole fleet reserves in advance.
+const MAX_RESERVED_REPLIES: usize = 64;
+
+/// Dropping it cancels the requests.
+pub(super) struct InFlight {
+    pub(super) nodes: Arc<[NodeRef]>,
+    local_id: Option<NodeId>,
+    started: Instant,
+    /// By the index of the target.
+    slots: Vec<Option<Slot>>,
+    len: usize,
+    queue: Arc<CompletionQueue>,
+    pub(super) shared: Option<(SharedRequest, NewPayload)>,
+    /// Receives the next reply.
+    pub(super) spare_payload: Option<Box<dyn CallPayload>>,
+    /// A lower bound of the deadlines, so that a result costs no pass over all slots.
+    earliest: Option<Instant>,
+    /// The number of slots with an attempt. Only they need the timer.
+    attempts: usize,
+    timer: Option<Pin<Box<Sleep>>>,
+    /// The results that have not been taken yet.
+    pub(super) results: VecDeque<TargetResult<Box<dyn CallPayload>>>,
+}
+
+enum Slot {
+    Copy(SentCopy),
+    Attempt(TargetAttempt, AttemptDeadline, Arc<SlotWaker>),
+}
+
+struct SlotWaker {
+    queue: Arc<CompletionQueue>,
+    index: usize,
+    is_queued: AtomicBool,
+}
+
+impl Wake for SlotWaker {
+    fn wake(self: Arc<Self>) {
+        if !self.is_queued.swap(true, Ordering::AcqRel) {
+            self.queue.notify(self.index);
+        }
+    }
+}
+
+impl InFlight {
+    pub(super) fn new(nodes: Arc<[NodeRef]>, local_id: Option<NodeId>, started: Instant) -> Self {
+        Self {
+            slots: nodes.iter().map(|_| None).collect(),
+            queue: CompletionQueue::new(nodes.len().min(MAX_RESERVED_REPLIES)),
+            nodes,
+            local_id,
+            started,
+            len: 0,
+            shared: None,
+            spare_payload: None,
+            earliest: None,
+            attempts: 0,
+            timer: None,
+            results: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    /// The size of the encoded arguments, if this target is in flight.
+    pub(super) fn bytes(&self, index: usize) -> Option<usize> {
+        match self.slots[index].as_ref()? {
+            Slot::Copy(_) => Some(self.shared.as_ref()?.0.args.retained_bytes()),
+            Slot::Attempt(attempt, ..) => Some(attempt.bytes),
+        }
+    }
+
+    /// Sends the shared request to a target, and returns whether that was possible.
+    pub(super) fn send_copy(&mut self, index: usize) -> bool {
+        let Some((shared, _)) = &mut self.shared else { return false };
+        let Some(copy) = shared.send(&self.nodes[index], &self.queue, index) else { return false };
+        let deadline = shared.plan.time_budget.deadline();
+        self.insert(index, Slot::Copy(copy), deadline);
+        true
+    }
+
+    /// Adds an attempt, which sends nothing before the next poll.
+    pub(super) fn add(&mut self, index: usize, started: StartedAttempt) {
+        match started {
+            Ok((attempt, deadline)) => {
+                let queue = Arc::clone(&self.queue);
+                let waker = Arc::new(SlotWaker { queue, index, is_queued: false.into() });
+                waker.wake_by_ref();
+                let at = deadline.at();
+                self.attempts += 1;
+                self.insert(index, Slot::Attempt(attempt, deadline, waker), at);
+            }
+            Err(error) => self.push_result(index, Err(error), Instant::now()),
+        }
+    }
+
+    fn insert(&mut self, index: usize, slot: Slot, deadline: Instant) {
+        self.earliest = Some(self.earliest.map_or(deadline, |it| it.min(deadline)));
+        self.slots[index] = Some(slot);
+        self.len += 1;
+    }
+
+    fn remove(&mut self, index: usize) -> Option<Slot> {
+        let slot = self.slots[index].take()?;
+        self.len -= 1;
+        self.attempts -= usize::from(matches!(slot, Slot::Attempt(..)));
+        Some(slot)
+    }
+
+    /// Resolves with one result, or with all that expire at a deadline. There may be none if a
+    /// deadline was extended, or at `wake_at`. Replies wake the task only once there are `batch`.
+    /// Resolves to false if no more results can arrive.
+    pub(super) fn poll_results(
+        &mut self,
+        cx: &mut Context<'_>,
+        batch: usize,
+        wake_at: Option<Instant>,
+    ) -> Poll<bool> {
+        if !self.results.is_empty() || self.len == 0 {
+            return Poll::Ready(!self.results.is_empty());
+        }
+        // Only the connection of a copy limits how long a reply waits for the others.
+        while let Poll::Ready((index, result)) =
+            self.queue.poll_next(cx, batch.min(self.len - self.attempts))
+        {
+            let must_yield = self.advance(index, result);
+            if let Some(first) = self.results.front() {
+                if matches!(first.result, Err(CallError::Deadline(_))) {
+                    self.expire(cx);
+                }
+                return Poll::Ready(true);
+            }
+            if must_yield {
+                cx.waker().wake_by_ref();
+                break;
+            }
+        }
+        let deadline = self.earliest.filter(|_| self.attempts > 0);
+        let Some(due) = deadline.into_iter().chain(wake_at).min() else { return Poll::Pending };
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(due)));
+        if timer.deadline() != due {
+            timer.as_mut().reset(due);
+        }
+        // A local handler may have exhausted the task's coop budget.
+        ready!(unconstrained(timer.as_mut()).poll_unpin(cx));
+        self.expire(cx);
+        Poll::Ready(true)
+    }
+
+    /// Handles a completion. Returns whether the task must yield to other tasks.
+    fn advance(&mut self, index: usize, result: Option<CompletedCall>) -> bool {
+        if let (Some(Slot::Copy(_)), Some(result)) = (&self.slots[index], result) {
+            self.finish_copy(index, result);
+        }
+        let Some(Slot::Attempt(attempt, _, slot_waker)) = &mut self.slots[index] else {
+            return false;
+        };
+        slot_waker.is_queued.swap(false, Ordering::AcqRel);
+        let waker = Waker::from(Arc::clone(slot_waker));
+        let Poll::Ready((_, reply)) = attempt.poll_unpin(&mut Context::from_waker(&waker)) else {
+            return slot_waker.is_queued.load(Ordering::Acquire) || !has_budget_remaining();
+        };
+        self.remove(index);
+        self.push_result(index, reply, Instant::now());
+        false
+    }
+
+    fn finish_copy(&mut self, index: usize, mut result: CompletedCall) {
+        let (Some(Slot::Copy(copy)), Some((shared, new_payload))) =
+            (self.remove(index), &self.shared)
+        else {
+            return;
+        };
+        let mut payload = self.spare_payload.take().unwrap_or_else(new_payload);
+        match shared.finish((&self.nodes[index], copy), &mut result, &mut *payload) {
+            Ok(at) => self.push_result(index, Ok((payload, result.response.headers)), at),
+            Err(copy) => {
+                if let Some(attempt) = self.resume(index, copy, Some(result)) {
+                    self.add(index, Ok(attempt));
+                }
+            }
+        }
+    }
+
+    fn resume(
+        &self,
+        index: usize,
+        copy: SentCopy,
+        result: Option<CompletedCall>,
+    ) -> Option<(TargetAttempt, AttemptDeadline)> {
+        let (shared, new_payload) = self.shared.as_ref()?;
+        let extension = DeadlineExtension::default();
+        let attempt = shared.resume((&self.nodes[index], copy), result, extension.clone());
+        let attempt = (RunningAttempt::Remote(attempt), extension);
+        Some(TargetAttempt::new(
+            index,
+            attempt,
+            Arc::clone(&shared.plan),
+            &shared.args,
+            new_payload(),
+        ))
+    }
+
+    /// Collects the results that have arrived, and expires the targets whose deadlines have passed.
+    #[cold]
+    fn expire(&mut self, cx: &mut Context<'_>) {
+        let collect = poll_fn(|cx| {
+            // Bounded, because an attempt may keep waking itself.
+            for _ in 0..2 * self.slots.len() {
+                let (index, result) = ready!(self.queue.poll_next(cx, 1));
+                self.advance(index, result);
+            }
+            Poll::Ready(())
+        });
+        let _ = unconstrained(collect).poll_unpin(cx);
+        let now = Instant::now();
+        if self.earliest.take_if(|at| *at <= now).is_none() {
+            return;
+        }
+        for index in 0..self.slots.len() {
+            let (is_expired, at) = match &self.slots[index] {
+                None => continue,
+                Some(Slot::Attempt(_, deadline, _)) => (deadline.is_expired(now), deadline.at()),
+                Some(Slot::Copy(copy)) => match copy.request.deadline() {
+                    Some(at) => (at <= now, at),
+                    // It has completed just now, perhaps by expiring together with the others.
+                    None => {
+                        self.earliest = Some(now);
+                        return self.expire(cx);
+                    }
+                },
+            };
+            if is_expired {
+                self.cancel(index, Outcome::TimedOut);
+            } else {
+                self.earliest = Some(self.earliest.map_or(at, |it| it.min(at)));
+            }
+        }
+    }
+
+    /// Cancels the request to a target that is in flight, and gives it an error with this outcome.
+    pub(super) fn cancel(&mut self, index: usize, outcome: Outcome) {
+        if self.slots[index].is_some() {
+            self.abandon(index);
+            let error = if outcome == Outcome::TimedOut {
+                CallError::Deadline
+            } else {
+                CallError::Cancelled
+            };
+            let error = error(self.unanswered_log(&self.nodes[index], outcome));
+            self.push_result(index, Err(error), Instant::now());
+        }
+    }
+
+    fn abandon(&mut self, index: usize) {
+        if let Some(Slot::Copy(copy)) = self.remove(index) {
+            // An attempt reports its end when it is dropped.
+            drop(self.resume(index, copy, None));
+        }
+    }
+
+    fn push_result(&mut self, index: usize, reply: AttemptReply, at: Instant) {
+        let elapsed = at.saturating_duration_since(self.started);
+        let (result, headers) = split_headers(reply);
+        self.results.push_back(TargetResult { index, result, elapsed, headers });
+    }
+
+    /// Returns the attempt log for a target that has not replied, with the given outcome.
+    pub(super) fn unanswered_log(&self, target: &NodeRef, outcome: Outcome) -> AttemptLog {
+        let is_local = target.known_id().is_none_or(|id| self.local_id == Some(id));
+        let path = if is_local { Path::Local } else { Path::Direct };
+        let details = (Phase::Run, outcome, Executed::Unknown);
+        Attempt::finished(target, path, self.started.elapsed(), details).into()
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        if self.len > 0 {
+            (0..self.slots.len()).for_each(|index| self.abandon(index));
+        }
+    }
+}
