@@ -120,6 +120,8 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
         if let Some(program) = &baseline {
             candidates.push(Candidate { name: "baseline", ..start(program.as_ref(), names[0])? });
         }
+        // So that each caller makes about as many calls per round in a larger cluster.
+        let slice = slice * (part.servers / SERVERS) as u64;
         let rows = workloads.iter().map(|it| measure(&mut candidates, it, rounds, slice));
         let rows: Vec<_> = rows.collect::<Result<_, _>>()?;
         let names: Vec<_> = candidates.iter().map(|candidate| candidate.name).collect();

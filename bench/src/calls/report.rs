@@ -28,7 +28,7 @@ pub struct Row<'a> {
 
 pub fn heading(rounds: usize, slice: u64) -> Result<String, Failure> {
     Ok(format!(
-        "# Calls\n\n{}\nEach number is the median of {rounds} interleaved rounds of {slice} ms. \
+        "# Calls\n\n{}\nEach number is the median of {rounds} interleaved rounds of {slice} ms per three providers. \
          Ratios are computed within each round,\nand have their quartiles in brackets. Percentiles cover all rounds. {}, {}. \
          See the [method](../README.md#calls).\n",
         harness::machine::provenance()?,
