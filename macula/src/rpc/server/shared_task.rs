@@ -24,6 +24,7 @@ use crate::sync::{Mutex, MutexGuard};
 use crate::util::on_drop::OnDrop;
 
 const TICK: Duration = Duration::from_millis(10);
+const MAX_IDLE_TICKS: u32 = 3;
 /// The shared task enforces no deadlines, so a call needs this much time left.
 pub(super) const MIN_TIME_LEFT: Duration = Duration::from_millis(50);
 /// How long a saturated connection does without the shared task.
@@ -45,9 +46,10 @@ struct State {
     free: Vec<Slot>,
     ready: VecDeque<usize>,
     worker: Option<Waker>,
-    /// Since the last tick: the time in handlers, and whether calls have overlapped.
+    /// The time in handlers since the last tick.
     busy: Duration,
-    was_shared: bool,
+    /// The ticks since calls last overlapped.
+    idle_ticks: u32,
 }
 
 #[derive(Default)]
@@ -117,7 +119,9 @@ impl TaskPool {
             }
             return None;
         }
-        state.was_shared |= is_concurrent;
+        if is_concurrent {
+            state.idle_ticks = 0;
+        }
         let slot = state.free.pop().unwrap_or_else(|| {
             let index = state.entries.len();
             state.entries.push(Entry::default());
@@ -202,8 +206,8 @@ impl Runner {
             if took > SLOW_POLL {
                 let preempted = delay_before.and_then(|it| run_queue_delay()?.checked_sub(it));
                 took = took.saturating_sub(preempted.unwrap_or_default());
-                call.cost().filter(|_| took > SLOW_POLL).inspect(|cost| cost.record_stall(calls));
             }
+            call.cost().inspect(|cost| cost.record_shared(took, calls));
             self.evict(self.task.put(slot, polled.is_pending().then_some(call), took));
         }
     }
@@ -224,11 +228,12 @@ impl Runner {
     /// Returns whether the task continues.
     fn tick(&self, elapsed: Duration) -> bool {
         let Some(mut state) = self.state() else { return false };
-        let State { entries, free, busy, was_shared, .. } = &mut *state;
+        let State { entries, free, busy, idle_ticks, .. } = &mut *state;
+        *idle_ticks += 1;
         let is_stalled =
             entries.iter().any(|it| it.has_seen_tick && it.is_woken && it.call.is_some());
         let is_saturated = std::mem::take(busy) > elapsed * MAX_BUSY_PERCENT / 100;
-        if is_stalled || is_saturated || !std::mem::take(was_shared) {
+        if is_stalled || is_saturated || *idle_ticks > MAX_IDLE_TICKS {
             drop(state);
             self.evict(self.stop(is_saturated.then(|| Instant::now() + BACKOFF)));
             return false;
