@@ -21,7 +21,7 @@ use crate::wire::Message;
 
 /// An unread reply keeps its read buffer alive, and counts as in flight for load balancing. So it
 /// must not wait for a slow node.
-const MAX_BATCH_DELAY: Duration = Duration::from_millis(10);
+const MAX_BATCH_DELAY: Duration = Duration::from_millis(15);
 
 /// The index of a request with its result, or an index from [`CompletionQueue::notify`].
 type Completion = (usize, Option<CompletedCall>);

@@ -19,7 +19,7 @@ use macula::rpc::{CompletedCall, CompletionQueue, DeadlineExtension};
 use tokio::task::coop::{has_budget_remaining, unconstrained};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::target_attempt::{AttemptDeadline, NewPayload, StartedAttempt, TargetAttempt};
+use super::target_attempt::{NewPayload, StartedAttempt, TargetAttempt};
 use super::{AttemptReply, split_headers};
 use crate::client::attempt::RunningAttempt;
 use crate::client::attempt::remote::shared::{SentCopy, SharedRequest};
@@ -57,7 +57,7 @@ pub(super) struct InFlight {
 
 enum Slot {
     Copy(SentCopy),
-    Attempt(TargetAttempt, AttemptDeadline, Arc<SlotWaker>),
+    Attempt(TargetAttempt, Arc<SlotWaker>),
 }
 
 struct SlotWaker {
@@ -116,13 +116,13 @@ impl InFlight {
     /// Adds an attempt, which sends nothing before the next poll.
     pub(super) fn add(&mut self, index: usize, started: StartedAttempt) {
         match started {
-            Ok((attempt, deadline)) => {
+            Ok(attempt) => {
                 let queue = Arc::clone(&self.queue);
                 let waker = Arc::new(SlotWaker { queue, index, is_queued: false.into() });
                 waker.wake_by_ref();
-                let at = deadline.at();
+                let at = attempt.deadline.at();
                 self.attempts += 1;
-                self.insert(index, Slot::Attempt(attempt, deadline, waker), at);
+                self.insert(index, Slot::Attempt(attempt, waker), at);
             }
             Err(error) => self.push_result(index, Err(error), Instant::now()),
         }
@@ -186,12 +186,13 @@ impl InFlight {
         if let (Some(Slot::Copy(_)), Some(result)) = (&self.slots[index], result) {
             self.finish_copy(index, result);
         }
-        let Some(Slot::Attempt(attempt, _, slot_waker)) = &mut self.slots[index] else {
+        let Some(Slot::Attempt(attempt, slot_waker)) = &mut self.slots[index] else {
             return false;
         };
         slot_waker.is_queued.swap(false, Ordering::AcqRel);
         let waker = Waker::from(Arc::clone(slot_waker));
-        let Poll::Ready((_, reply)) = attempt.poll_unpin(&mut Context::from_waker(&waker)) else {
+        let Poll::Ready((_, reply)) = attempt.result.poll_unpin(&mut Context::from_waker(&waker))
+        else {
             return slot_waker.is_queued.load(Ordering::Acquire) || !has_budget_remaining();
         };
         self.remove(index);
@@ -221,7 +222,7 @@ impl InFlight {
         index: usize,
         copy: SentCopy,
         result: Option<CompletedCall>,
-    ) -> Option<(TargetAttempt, AttemptDeadline)> {
+    ) -> Option<TargetAttempt> {
         let (shared, new_payload) = self.shared.as_ref()?;
         let extension = DeadlineExtension::default();
         let attempt = shared.resume((&self.nodes[index], copy), result, extension.clone());
@@ -254,7 +255,9 @@ impl InFlight {
         for index in 0..self.slots.len() {
             let (is_expired, at) = match &self.slots[index] {
                 None => continue,
-                Some(Slot::Attempt(_, deadline, _)) => (deadline.is_expired(now), deadline.at()),
+                Some(Slot::Attempt(TargetAttempt { deadline, .. }, _)) => {
+                    (deadline.is_expired(now), deadline.at())
+                }
                 Some(Slot::Copy(copy)) => match copy.request.deadline() {
                     Some(at) => (at <= now, at),
                     // It has completed just now, perhaps by expiring together with the others.

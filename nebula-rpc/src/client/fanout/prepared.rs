@@ -9,8 +9,7 @@ use tokio::time::Instant;
 use super::FanoutCall;
 use super::hedging::Spares;
 use super::record::CallRecord;
-pub(super) use super::target_attempt::StartedAttempt;
-use super::target_attempt::{NewPayload, TargetAttempt};
+use super::target_attempt::{NewPayload, StartedAttempt, TargetAttempt};
 use super::targets::Targets;
 use crate::client::attempt::RunningAttempt;
 use crate::client::attempt::remote::AttemptOptions;
@@ -51,19 +50,21 @@ impl PreparedCall {
     pub(crate) async fn new(
         mut spec: CallSpec<'_>,
         mut payload: Box<dyn CallPayload>,
-        new_reply_payload: fn() -> Box<dyn CallPayload>,
+        new_reply_payload: NewPayload,
         kind: FanoutKind,
     ) -> Self {
         let mut span = observe_call(&mut spec, &mut *payload, kind.name());
         let prepare = pin!(async {
             let (start, mut precheck) = CallStart::now(&spec);
-            let mut plan = CallPlan::new(&spec, start, spec.types_key(&*payload));
+            // On the heap from the start, so that this future stays in the allocator's small classes.
+            let mut shared_plan = Arc::new(CallPlan::new(&spec, start, spec.types_key(&*payload)));
+            let plan = Arc::make_mut(&mut shared_plan);
             plan.is_multicast = true;
             let margin = DeadlineMargin::new(&spec);
             plan.time_budget =
                 margin.as_ref().map_or(plan.time_budget, |margin| margin.apply(plan.time_budget));
             let node = spec.client_state.backend.node();
-            let record = node.and_then(|node| CallRecord::new(node, &plan, &kind));
+            let record = node.and_then(|node| CallRecord::new(node, plan, &kind));
             let targets = match &spec.client_state.backend {
                 ClientBackend::InProcess(served) => {
                     plan.local = Some(Arc::clone(served));
@@ -72,7 +73,7 @@ impl PreparedCall {
                 ClientBackend::Node { local_node, local } => {
                     plan.local = spec.method.find_in(local).map(|(served, _)| served.into_arc());
                     let pick = spec.take_pick();
-                    Targets::find(local_node, &mut plan, &kind, pick, precheck.is_ok()).await
+                    Targets::find(local_node, plan, &kind, pick, precheck.is_ok()).await
                 }
             };
             if precheck.is_ok() && Instant::now() >= plan.time_budget.deadline() {
@@ -84,7 +85,7 @@ impl PreparedCall {
             call.record = record;
             let request = precheck.map(|()| Request {
                 local_node: spec.node(),
-                plan: Arc::new(plan),
+                plan: shared_plan,
                 margin,
                 payload,
                 args: EncodedArgs::default(),
@@ -143,32 +144,6 @@ impl PreparedCall {
             _ => None,
         }
     }
-
-    /// Starts the attempt of the target `index` on `node`. With `restarts_timeout`, the call's timeout
-    /// is measured from now.
-    pub(super) fn start_on(
-        &mut self,
-        index: usize,
-        node: &NodeRef,
-        restarts_timeout: bool,
-    ) -> StartedAttempt {
-        self.call.start_on(index, node, restarts_timeout)
-    }
-
-    /// Like [`start_on`](Self::start_on), for a target of a rolling call that was looked up again.
-    pub(super) fn start_at(
-        &mut self,
-        index: usize,
-        node: &NodeRef,
-        route: Arc<dyn ProxyRoute>,
-    ) -> StartedAttempt {
-        let request = self.call.requests[0].as_mut().map_err(|error| error.clone())?;
-        let listed = Arc::clone(&request.plan);
-        Arc::make_mut(&mut request.plan).via.route = Some(route);
-        let started = request.start(&self.call.targets, (index, node), true);
-        request.plan = listed;
-        started
-    }
 }
 
 impl FanoutCall {
@@ -197,6 +172,8 @@ impl FanoutCall {
         }
     }
 
+    /// Starts the attempt of the target `index` on `node`. With `restarts_timeout`, the call's timeout
+    /// is measured from now.
     pub(super) fn start_on(
         &mut self,
         index: usize,
@@ -210,6 +187,21 @@ impl FanoutCall {
         let at = index.min(self.requests.len() - 1);
         let request = self.requests[at].as_mut().map_err(|error| error.clone())?;
         request.start(&self.targets, (index, node), restarts_timeout)
+    }
+
+    /// Like [`start_on`](Self::start_on), for a target of a rolling call that was looked up again.
+    pub(super) fn start_at(
+        &mut self,
+        index: usize,
+        node: &NodeRef,
+        route: Arc<dyn ProxyRoute>,
+    ) -> StartedAttempt {
+        let request = self.requests[0].as_mut().map_err(|error| error.clone())?;
+        let listed = Arc::clone(&request.plan);
+        Arc::make_mut(&mut request.plan).via.route = Some(route);
+        let started = request.start(&self.targets, (index, node), true);
+        request.plan = listed;
+        started
     }
 }
 

@@ -14,9 +14,10 @@ use macula::rpc::Headers;
 use tokio::time::sleep;
 
 use super::multicast::{Multicast, ObserverSet};
-use super::prepared::{PreparedCall, StartedAttempt};
+use super::prepared::PreparedCall;
 use super::relocation::Relocator;
 use super::successors::Successors;
+use super::target_attempt::StartedAttempt;
 use super::{FanoutAttemptResult, ReplyClassifier};
 use crate::client::calling_node::in_runtime;
 use crate::client::error::CallError;
@@ -220,7 +221,7 @@ enum Progress {
 impl Progress {
     fn after(index: usize, started: StartedAttempt) -> BoxFuture<'static, Self> {
         match started {
-            Ok((attempt, _)) => attempt.map(Self::Finished).boxed(),
+            Ok(attempt) => attempt.result.map(Self::Finished).boxed(),
             Err(error) => ready(Self::Finished((index, Err(error)))).boxed(),
         }
     }
@@ -238,8 +239,8 @@ impl<'a> RollingScheduler<'a> {
         let unicast = unicast.as_mut().filter(|_| !prepared.call.targets.is_absent(node));
         let Some((unicast, plan)) = unicast.zip(prepared.plan()) else {
             let started = match route {
-                Some(route) => prepared.start_at(index, node, route),
-                None => prepared.start_on(index, node, true),
+                Some(route) => prepared.call.start_at(index, node, route),
+                None => prepared.call.start_on(index, node, true),
             };
             return Progress::after(index, started);
         };

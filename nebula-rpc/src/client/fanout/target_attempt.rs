@@ -25,18 +25,11 @@ pub(super) type NewPayload = fn() -> Box<dyn CallPayload>;
 pub(super) struct TargetAttempt {
     /// The size of the encoded arguments.
     pub(super) bytes: usize,
+    pub(super) deadline: AttemptDeadline,
     pub(super) result: BoxFuture<'static, FanoutAttemptResult>,
 }
 
-pub(super) type StartedAttempt = Result<(TargetAttempt, AttemptDeadline), CallError>;
-
-impl Future for TargetAttempt {
-    type Output = FanoutAttemptResult;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        self.result.poll_unpin(cx)
-    }
-}
+pub(super) type StartedAttempt = Result<TargetAttempt, CallError>;
 
 impl TargetAttempt {
     pub(super) fn new(
@@ -45,7 +38,7 @@ impl TargetAttempt {
         plan: Arc<CallPlan>,
         args: &EncodedArgs,
         payload: Box<dyn CallPayload>,
-    ) -> (Self, AttemptDeadline) {
+    ) -> Self {
         let deadline = match &attempt {
             RunningAttempt::Local(attempt) => AttemptDeadline::Local(attempt.control.clone()),
             RunningAttempt::Remote(_) => {
@@ -53,7 +46,7 @@ impl TargetAttempt {
             }
         };
         let result = PendingReply { index, attempt, payload: Some(payload), plan }.boxed();
-        (Self { bytes: args.retained_bytes(), result }, deadline)
+        Self { bytes: args.retained_bytes(), deadline, result }
     }
 }
 

@@ -40,7 +40,7 @@ fn call(
         FanoutCall::new(CalledMethod::typed::<Next>(None), targets, None, Instant::now());
     for (index, result) in results.into_iter().enumerate() {
         let deadline = AttemptDeadline::Remote(deadlines[index], DeadlineExtension::default());
-        call.in_flight.add(index, Ok((TargetAttempt { bytes: 0, result }, deadline)));
+        call.in_flight.add(index, Ok(TargetAttempt { bytes: 0, deadline, result }));
     }
     call
 }
@@ -114,8 +114,9 @@ async fn extended_attempt_expires_at_its_new_deadline() {
     let control = CallControl::new(DeadlineBudget::new(start + second, 9 * second, 9));
     let mut call = call([start + second; 2], [async { replied(0) }.boxed(), pending().boxed()]);
     assert!(late(&mut call).await.is_empty());
-    let attempt = TargetAttempt { bytes: 0, result: pending().boxed() };
-    call.in_flight.add(0, Ok((attempt, AttemptDeadline::Local(control.clone()))));
+    let deadline = AttemptDeadline::Local(control.clone());
+    let attempt = TargetAttempt { bytes: 0, deadline, result: pending().boxed() };
+    call.in_flight.add(0, Ok(attempt));
     control.extend(second).unwrap();
     assert_eq!((late(&mut call).await, start.elapsed()), (vec![1], second));
     assert_eq!((late(&mut call).await, start.elapsed()), (vec![0], 2 * second));
