@@ -181,7 +181,7 @@ fn named_args<'b>(
     expected: usize,
     names: &[&str],
 ) -> Result<Vec<&'b [u8]>, Malformed> {
-    let (given_names, values) = split_before_last(bytes)?;
+    let (given_names, values) = split_args(bytes)?;
     if given_names.len() > expected {
         return Err(too_many_args(names, &given_names));
     }
@@ -211,25 +211,15 @@ const MAX_NAME_BYTES: usize = 64;
 
 /// Splits arguments in the named encoding into their names and their bytes.
 pub(crate) fn split_args(bytes: &[u8]) -> Result<(Vec<String>, Vec<&[u8]>), Malformed> {
-    let (names, values) = split_before_last(bytes)?;
-    if let Some(last) = values.last() {
-        expect_end(read::take::<IgnoredAny>(last, Format::Cbor)?.1)?;
-    }
-    Ok((names, values))
-}
-
-/// Like [`split_args`], but does not scan the last argument, which gets all remaining bytes.
-fn split_before_last(bytes: &[u8]) -> Result<(Vec<String>, Vec<&[u8]>), Malformed> {
     let (given, mut rest) = read::take_map_head(bytes)?;
     if given > MAX_ARGS {
         return Err(Malformed::of(format!("expected at most {MAX_ARGS} arguments, got {given}")));
     }
     let mut names = Vec::new();
     let mut values = Vec::new();
-    for number in 1..=given {
+    for _ in 0..given {
         let (name, value) = read::take::<String>(rest, Format::Cbor)?;
-        let after =
-            if number < given { read::take::<IgnoredAny>(value, Format::Cbor)?.1 } else { &[] };
+        let (IgnoredAny, after) = read::take(value, Format::Cbor)?;
         names.push(name);
         values.push(value.strip_suffix(after).unwrap_or_default());
         rest = after;
