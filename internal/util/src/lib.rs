@@ -2,6 +2,7 @@
 
 pub mod backoff;
 pub mod cancel;
+pub mod event_store;
 pub mod fnv;
 pub mod log_throttle;
 pub mod opaque;

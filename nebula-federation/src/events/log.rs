@@ -2,11 +2,12 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use nebula::bridging::{EventCursor, OpaqueBatch};
 use nebula::pubsub::OpaqueEvent;
+use nebula_util::event_store::{ByteSize, CompactedLog, RingLog};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -33,6 +34,12 @@ pub(super) enum Item {
         run: u64,
         next: u64,
     },
+}
+
+impl ByteSize for Item {
+    fn bytes(&self) -> usize {
+        self.size()
+    }
 }
 
 impl Item {
@@ -80,22 +87,20 @@ struct RunRange {
 
 #[derive(Debug)]
 pub(super) struct Log {
-    /// The offset of the first entry.
-    start: LogOffset,
-    entries: VecDeque<(Instant, Item)>,
-    bytes: usize,
+    id: u64,
+    entries: RingLog<(Instant, Item)>,
     runs: BTreeMap<u64, RunRange>,
-    retained: RetainedEvents,
+    /// The newest event of each key, if the event type has `keep_last`.
+    retained: CompactedLog<Bytes, OpaqueEvent>,
 }
 
 impl Log {
     pub(super) fn new(id: u64) -> Self {
         Self {
-            start: LogOffset { log: id, index: 0 },
-            entries: VecDeque::new(),
-            bytes: 0,
+            id,
+            entries: RingLog::default(),
             runs: BTreeMap::new(),
-            retained: RetainedEvents::default(),
+            retained: CompactedLog::default(),
         }
     }
 
@@ -104,7 +109,7 @@ impl Log {
     }
 
     pub(super) fn start_offset(&self) -> LogOffset {
-        self.start
+        self.offset_at(0)
     }
 
     pub(super) fn end_offset(&self) -> LogOffset {
@@ -112,7 +117,7 @@ impl Log {
     }
 
     fn offset_at(&self, entry_index: usize) -> LogOffset {
-        LogOffset { index: self.start.index + entry_index as u64, ..self.start }
+        LogOffset { log: self.id, index: self.entries.start() + entry_index as u64 }
     }
 
     pub(super) fn append(&mut self, batch: &OpaqueBatch, now: Instant) {
@@ -120,11 +125,21 @@ impl Log {
         let first_live = opened.or(events.first().map(|event| event.number)).unwrap_or(end);
         self.skip_to(run, first_live, now);
         for event in events {
-            self.retained.insert(event);
+            self.retain(event);
             let item = if event.number < first_live { Item::Retained } else { Item::Event };
             self.push(item(event.clone(), event.time), now);
         }
         self.skip_to(run, end, now);
+    }
+
+    fn retain(&mut self, event: &OpaqueEvent) {
+        let previous = self.retained.get(event.key_bytes());
+        if event.time > 0
+            && previous.is_none_or(|(_, it)| it.time <= event.time || it.run == event.run)
+        {
+            self.retained.push(event.key_bytes().clone(), event.clone(), event.size());
+            while self.retained.pop_excess(MAX_RETAINED, MAX_RETAINED_BYTES).is_some() {}
+        }
     }
 
     fn skip_to(&mut self, run: u64, next: u64, now: Instant) {
@@ -145,12 +160,8 @@ impl Log {
         {
             self.runs.remove(&least_recent);
         }
-        self.bytes += item.size();
-        self.entries.push_back((now, item));
-        while self.entries.len() > MAX_ENTRIES || self.bytes > MAX_BYTES {
-            let Some((_, oldest)) = self.entries.pop_front() else { break };
-            self.start.index += 1;
-            self.bytes -= oldest.size();
+        self.entries.push((now, item));
+        while let Some((_, (_, oldest))) = self.entries.pop_excess(MAX_ENTRIES, MAX_BYTES) {
             let (run, end) = oldest.position_after();
             self.runs.entry(run).and_modify(|range| range.first = range.first.max(end));
         }
@@ -203,7 +214,7 @@ impl Log {
     pub(super) fn seek(&self, cursor: &EventCursor, all_retained: bool) -> Page {
         let skipped = self.start_cursor().ahead_of(cursor);
         let is_before = |cursor: &EventCursor, it: &OpaqueEvent| cursor.is_past(it.run, it.number);
-        let retained = self.retained.events.values().filter(|event| {
+        let retained = self.retained.since(0).map(|(.., event)| event).filter(|event| {
             if is_before(cursor, event) { all_retained } else { is_before(&skipped, event) }
         });
         let positions =
@@ -221,8 +232,8 @@ impl Log {
     /// Reads from an offset until `max_bytes` are reached. Returns `None` if the offset was evicted
     /// or belongs to another log.
     pub(super) fn read(&self, from: LogOffset, max_bytes: usize) -> Option<Page> {
-        let first = usize::try_from(from.index.checked_sub(self.start.index)?).ok()?;
-        if from.log != self.start.log || first > self.entries.len() {
+        let first = usize::try_from(from.index.checked_sub(self.entries.start())?).ok()?;
+        if from.log != self.id || first > self.entries.len() {
             return None;
         }
         let mut items = Vec::new();
@@ -239,42 +250,5 @@ impl Log {
             }
         }
         Some(Page { items, next: self.offset_at(end) })
-    }
-}
-
-/// The newest event of each key, if the event type has `keep_last`.
-#[derive(Debug, Default)]
-struct RetainedEvents {
-    /// In insertion order.
-    events: BTreeMap<u64, OpaqueEvent>,
-    by_key: BTreeMap<Bytes, u64>,
-    bytes: usize,
-}
-
-impl RetainedEvents {
-    fn insert(&mut self, event: &OpaqueEvent) {
-        let previous_id = self.by_key.get(event.key_bytes()).copied();
-        let previous = previous_id.and_then(|id| self.events.get(&id));
-        if event.time == 0 || previous.is_some_and(|it| it.time > event.time && it.run != event.run)
-        {
-            return;
-        }
-        let id = self.events.last_key_value().map_or(0, |(id, _)| id + 1);
-        previous_id.into_iter().for_each(|previous_id| self.remove(previous_id));
-        self.by_key.insert(event.key_bytes().clone(), id);
-        self.events.insert(id, event.clone());
-        self.bytes += event.size();
-        while (self.events.len() > MAX_RETAINED || self.bytes > MAX_RETAINED_BYTES)
-            && let Some((&oldest, _)) = self.events.first_key_value()
-        {
-            self.remove(oldest);
-        }
-    }
-
-    fn remove(&mut self, id: u64) {
-        if let Some(event) = self.events.remove(&id) {
-            self.by_key.remove(event.key_bytes());
-            self.bytes -= event.size();
-        }
     }
 }

@@ -1,8 +1,9 @@
 //! Bounded storage for a feed: a replay log, and the last event of each key.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::SystemTime;
+
+use nebula_util::event_store::{ByteSize, CompactedLog, RingLog};
 
 use super::filter::EventKey;
 
@@ -41,8 +42,8 @@ pub(super) struct Entry {
     pub(super) message: Message,
 }
 
-impl Entry {
-    pub(super) fn bytes(&self) -> usize {
+impl ByteSize for Entry {
+    fn bytes(&self) -> usize {
         let json = if let Message::Event(json) = &self.message { json.len() } else { 0 };
         size_of::<Self>() + json + self.key.as_ref().map_or(0, |key| key.as_str().len())
     }
@@ -52,8 +53,7 @@ impl Entry {
 #[derive(Debug, Default)]
 pub(super) struct ReplayLog {
     /// Each entry with the offset after it.
-    entries: VecDeque<(u64, Arc<Entry>)>,
-    bytes: usize,
+    entries: RingLog<(u64, Arc<Entry>)>,
     /// The offset and the position after the last evicted entry.
     start_offset: u64,
     start_position: u64,
@@ -62,7 +62,7 @@ pub(super) struct ReplayLog {
 impl ReplayLog {
     /// A copy with only some entries. All evicted events count as its own.
     pub(super) fn filtered(&self, matches: impl Fn(&Entry) -> bool) -> Self {
-        let mut copy = Self { entries: VecDeque::new(), bytes: 0, ..*self };
+        let mut copy = Self { entries: RingLog::default(), ..*self };
         self.entries.iter().filter(|(_, it)| matches(it)).for_each(|(_, entry)| copy.push(entry));
         copy
     }
@@ -73,25 +73,17 @@ impl ReplayLog {
 
     pub(super) fn push(&mut self, entry: &Arc<Entry>) {
         let end = self.entries.back().map_or(self.start_offset, |(offset, _)| *offset);
-        self.bytes += entry.bytes();
-        self.entries
-            .push_back((end.saturating_add(entry.message.event_count()), Arc::clone(entry)));
+        self.entries.push((end.saturating_add(entry.message.event_count()), Arc::clone(entry)));
     }
 
     /// Evicts the oldest entries beyond the limits. Returns the bytes that this has freed, which
     /// exclude entries that another log still holds.
     pub(super) fn trim(&mut self, max_entries: usize, max_bytes: usize) -> usize {
         let mut freed = 0;
-        while (self.len() > max_entries || (self.bytes > max_bytes && self.len() > 1))
-            && let Some((offset, entry)) = self.entries.pop_front()
-        {
+        while let Some((_, (offset, entry))) = self.entries.pop_excess(max_entries, max_bytes) {
             self.start_offset = offset;
             self.start_position = entry.position;
-            self.bytes -= entry.bytes();
             freed += ENTRY_REF_BYTES + Arc::into_inner(entry).map_or(0, |entry| entry.bytes());
-        }
-        if self.entries.capacity() / 4 > self.len() {
-            self.entries.shrink_to_fit();
         }
         freed
     }
@@ -120,49 +112,27 @@ impl ReplayLog {
 
 /// The newest event of each key, for a type with `keep_last`.
 #[derive(Debug, Default)]
-pub(super) struct Retained {
-    by_position: BTreeMap<u64, Entry>,
-    /// The publish time and the position of each key's event.
-    by_key: BTreeMap<Option<EventKey>, (SystemTime, u64)>,
-    bytes: usize,
-}
+pub(super) struct Retained(CompactedLog<Option<EventKey>, (SystemTime, Entry)>);
 
 impl Retained {
     /// Returns `false` if this event or a newer one of its key is already retained.
     pub(super) fn insert(&mut self, entry: &Entry, published: SystemTime) -> bool {
-        match self.by_key.get(&entry.key) {
-            Some((retained_time, _)) if *retained_time >= published => return false,
-            Some(&(_, position)) => self.remove(position),
-            None => {}
+        if self.0.get(&entry.key).is_some_and(|(_, (time, _))| *time >= published) {
+            return false;
         }
-        self.by_key.insert(entry.key.clone(), (published, entry.position));
-        self.by_position.insert(entry.position, entry.clone());
-        self.bytes += entry.bytes();
-        while (self.by_key.len() > MAX_KEYS || self.bytes > MAX_BYTES)
-            && let Some(&oldest) = self.by_position.keys().next().filter(|it| **it < entry.position)
-        {
-            self.remove(oldest);
-        }
+        self.0.push(entry.key.clone(), (published, entry.clone()), entry.bytes());
+        while self.0.pop_excess(MAX_KEYS, MAX_BYTES).is_some() {}
         true
     }
 
     /// Removes the event of a key whose later events were lost.
     pub(super) fn invalidate(&mut self, key: &Option<EventKey>) {
-        if let Some(&(_, position)) = self.by_key.get(key) {
-            self.remove(position);
-        }
-    }
-
-    fn remove(&mut self, position: u64) {
-        if let Some(entry) = self.by_position.remove(&position) {
-            self.by_key.remove(&entry.key);
-            self.bytes -= entry.bytes();
-        }
+        self.0.remove(key);
     }
 
     /// The events in the order of their arrival.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Entry> {
-        self.by_position.values()
+        self.0.since(0).map(|(.., (_, entry))| entry)
     }
 }
 
@@ -202,8 +172,8 @@ mod tests {
         for position in 8..2 * MAX_KEYS as u64 {
             retained.insert(&entry(position, position, 1), time(9));
         }
-        assert_eq!((retained.by_key.len(), positions(&retained)[0]), (MAX_KEYS, MAX_KEYS as u64));
+        assert_eq!((retained.iter().count(), positions(&retained)[0]), (MAX_KEYS, MAX_KEYS as u64));
         retained.insert(&entry(99_999, "large", MAX_BYTES), time(9));
-        assert_eq!((retained.by_key.len(), positions(&retained)), (1, vec![99_999]));
+        assert_eq!((retained.iter().count(), positions(&retained)), (1, vec![99_999]));
     }
 }

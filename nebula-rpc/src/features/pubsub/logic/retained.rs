@@ -3,9 +3,10 @@
 //! Limits: [`MAX_KEYS`] and [`MAX_BYTES`]. Beyond them, the oldest events are evicted. New
 //! subscribers are told how many keys were evicted. That count is capped at [`MAX_EVICTED_KEYS`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use nebula_util::event_store::CompactedLog;
 
 use super::frames::EncodedEvent;
 
@@ -20,85 +21,63 @@ pub(crate) const MAX_EVICTED_KEYS: usize = 16_384;
 /// The last events by key.
 #[derive(Debug, Default)]
 pub(crate) struct RetainedEvents {
-    seq_by_key: BTreeMap<Bytes, u64>,
-    events: BTreeMap<u64, EncodedEvent>,
-    bytes: usize,
+    /// Each event, and whether another publisher retains an equal one.
+    events: CompactedLog<Bytes, (EncodedEvent, bool)>,
     /// The keys whose last event was evicted.
     evicted: BTreeSet<Bytes>,
-    /// The numbers of the events of which another publisher retains an equal one.
-    shared: BTreeSet<u64>,
 }
 
 impl RetainedEvents {
     /// Retains an event, replacing the previous event of its key. Numbers must increase.
     pub(crate) fn insert(&mut self, seq: u64, event: EncodedEvent) {
-        if let Some(previous) = self.seq_by_key.insert(event.key(), seq) {
-            self.remove(previous);
-        }
-        if !self.evicted.is_empty() {
-            self.evicted.remove(&event.key());
-        }
-        self.bytes += event.len();
-        self.events.insert(seq, event);
-        while self.events.len() > 1 && (self.events.len() > MAX_KEYS || self.bytes > MAX_BYTES) {
-            let Some((&oldest, event)) = self.events.first_key_value() else { break };
-            // Copy the key, so that it does not keep the event's buffer alive.
-            let key = Bytes::copy_from_slice(&event.key());
-            self.seq_by_key.remove(&key);
+        let key = event.key();
+        let bytes = event.len();
+        self.evicted.remove(&key);
+        self.events.insert(seq, key, (event, false), bytes);
+        while let Some((_, key, _)) = self.events.pop_excess(MAX_KEYS, MAX_BYTES) {
             if self.evicted.len() < MAX_EVICTED_KEYS {
-                self.evicted.insert(key);
+                // Copy the key, so that it does not keep the event's buffer alive.
+                self.evicted.insert(Bytes::copy_from_slice(&key));
             }
-            self.remove(oldest);
         }
     }
 
     /// The events whose key passes the filter, in publish order.
     pub(crate) fn matching(&self, matches: impl Fn(&[u8]) -> bool) -> Vec<(u64, EncodedEvent)> {
-        let matching = self.events.iter().filter(|(_, event)| matches(&event.key()));
-        matching.map(|(seq, event)| (*seq, event.clone())).collect()
+        let matching = self.events.since(0).filter(|(_, key, _)| matches(key));
+        matching.map(|(seq, _, (event, _))| (seq, event.clone())).collect()
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<&EncodedEvent> {
-        self.events.get(self.seq_by_key.get(key)?)
+        self.events.get(key).map(|(_, (event, _))| event)
     }
 
     /// Each retained key with the time of its event.
     pub(crate) fn times(&self) -> impl Iterator<Item = (Bytes, u64)> {
-        self.events.values().filter_map(|event| Some((event.key(), event.time()?)))
+        self.events.since(0).filter_map(|(_, key, (event, _))| Some((key.clone(), event.time()?)))
     }
 
     /// Whether this node retains an event of the key, and no other publisher an equal one.
     pub(crate) fn is_exclusive(&self, key: &[u8]) -> bool {
-        self.seq_by_key.get(key).is_some_and(|seq| !self.shared.contains(seq))
+        self.events.get(key).is_some_and(|(_, (_, is_shared))| !is_shared)
     }
 
     /// Notes that another publisher retains an equal event. Both get the later `time`, or
     /// subscribers would take the earlier one for replaced.
     pub(crate) fn share(&mut self, key: &[u8], time: u64) {
-        let Some(seq) = self.seq_by_key.get(key) else { return };
-        self.shared.insert(*seq);
-        if let Some(event) = self.events.get_mut(seq).filter(|event| event.time() != Some(time)) {
-            *event = event.with_time(time);
-        }
+        let Some((seq, (event, _))) = self.events.get(key) else { return };
+        let event = event.with_time(time);
+        self.events.insert(seq, event.key(), (event.clone(), true), event.len());
     }
 
     /// Removes the event of a key, which another publisher has replaced.
     pub(crate) fn invalidate(&mut self, key: &[u8]) {
-        if let Some(seq) = self.seq_by_key.remove(key) {
-            self.remove(seq);
-        }
+        self.events.remove(key);
     }
 
     /// How many evicted keys pass the filter.
     pub(crate) fn count_evicted(&self, matches: impl Fn(&[u8]) -> bool) -> u64 {
         self.evicted.iter().filter(|key| matches(key)).count() as u64
-    }
-
-    fn remove(&mut self, seq: u64) {
-        self.shared.remove(&seq);
-        if let Some(event) = self.events.remove(&seq) {
-            self.bytes -= event.len();
-        }
     }
 }
 
@@ -134,7 +113,6 @@ mod tests {
             last.insert(seq, event(seq, 1));
         }
         assert_eq!((numbers(&last).len(), numbers(&last)[0]), (MAX_KEYS, 2 * MAX_KEYS as u64));
-        assert_eq!(last.seq_by_key.len(), MAX_KEYS);
         assert_eq!(last.count_evicted(|_| true), 2 * MAX_KEYS as u64);
         assert_eq!(last.count_evicted(|key| key == 7_u64.to_be_bytes()), 1);
         // The key is retained again, which evicts another key.
@@ -143,6 +121,6 @@ mod tests {
         assert_eq!(last.count_evicted(|_| true), 2 * MAX_KEYS as u64);
         last.insert(10_000, event(0, MAX_BYTES));
         assert_eq!(numbers(&last), [10_000]);
-        assert_eq!((last.seq_by_key.len(), last.bytes), (1, event(0, MAX_BYTES).len()));
+        assert_eq!(last.events.bytes(), event(0, MAX_BYTES).len());
     }
 }
