@@ -65,7 +65,7 @@ pub(crate) struct UsageSampler {
     cgroup: CgroupSampler,
     parallelism: u16,
     machine: Box<str>,
-    started: Instant,
+    started: tokio::time::Instant,
     /// The time of the last sample, and the total busy time of the workers until then.
     last: Option<(Instant, Duration)>,
 }
@@ -102,7 +102,7 @@ impl UsageSampler {
             cgroup: CgroupSampler::new(),
             parallelism,
             machine: machine().into(),
-            started: Instant::now(),
+            started: tokio::time::Instant::now(),
             last: None,
         }
     }
@@ -115,7 +115,7 @@ impl UsageSampler {
             process_memory: process_memory(),
             in_flight,
             queued,
-            uptime: now - self.started,
+            uptime: self.started.elapsed(),
             parallelism: self.parallelism,
             machine: self.machine.clone(),
             version: env!("CARGO_PKG_VERSION").into(),
