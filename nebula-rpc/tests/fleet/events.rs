@@ -1,5 +1,9 @@
 //! Events from and to leaves.
 
+mod history;
+mod receivers;
+mod schedules;
+
 use std::sync::{Arc, Mutex};
 
 use nebula::event;
@@ -35,6 +39,8 @@ events! {
     Config(key = 0, to_leaves, own_keys, keep_last);
     AnyConfig(name = "Config", key = 0, to_leaves);
     Sold(key = 0, from_leaves, own_keys);
+    Command(key = 0, to_leaves, own_keys);
+    Reading(key = 0, from_leaves, idempotent);
     Secret(key = 0);
     StolenSecret(name = "Secret", key = 0, to_leaves, from_leaves);
 }

@@ -31,11 +31,13 @@ use crate::features::fleet::hubs::protocol::{
 use crate::features::fleet::isolation::{is_isolated, shed_leaves_while_cut_off};
 use crate::features::fleet::watch::changes::{CHANGES, list_changes};
 use crate::features::forward::{Forwarder, Hop, Target};
-use crate::features::pubsub::leaves::{self as events, APPEND, CONFIRM, SUBSCRIBE, UPLOAD};
+use crate::features::pubsub::leaves::{
+    self as events, APPEND, CONFIRM, REPLICATE, SUBSCRIBE, SUBSCRIBERS, UNSUBSCRIBE, UPLOAD,
+};
 use crate::node::Node;
 
 /// The methods, with their limits of calls in flight.
-const METHODS: [(&str, u64, usize); 8] = [
+const METHODS: [(&str, u64, usize); 11] = [
     ("forward", FORWARD, 1 << 17),
     ("multicast", MULTICAST, 1024),
     ("lookup", LOOKUP, 1 << 14),
@@ -44,6 +46,9 @@ const METHODS: [(&str, u64, usize); 8] = [
     ("subscribe", SUBSCRIBE, 1024),
     ("upload", UPLOAD, 1 << 16),
     ("confirm", CONFIRM, 1 << 16),
+    ("replicate", REPLICATE, 1024),
+    ("unsubscribe", UNSUBSCRIBE, 1024),
+    ("subscribers", SUBSCRIBERS, 64),
 ];
 const MAX_LEAF_LOOKUP_BYTES: usize = 64 << 10;
 /// The interval at which open streams are authorized again.
@@ -95,6 +100,7 @@ impl HubService {
             while !running.has_stopped() && changes.changed().await.is_ok() {}
         });
         crate::features::support::spawn(node, shed_leaves_while_cut_off(node.clone()));
+        events::upkeep::start(node);
         hub.mesh.accept_leaves();
     }
 }
@@ -108,9 +114,9 @@ impl Handler for HubService {
             (Some(hub), Some(MULTICAST)) if !hub.mesh.is_draining() => {
                 hub.mesh.clone().serve_multicast(call).boxed()
             }
-            (Some(hub), Some(method @ (APPEND | SUBSCRIBE | UPLOAD | CONFIRM))) => {
+            (Some(hub), Some(method)) if !matches!(method, FORWARD | MULTICAST) => {
                 let node = (hub.node)()
-                    .filter(|_| matches!(method, APPEND | CONFIRM) || !hub.mesh.is_draining());
+                    .filter(|_| !matches!(method, SUBSCRIBE | UPLOAD) || !hub.mesh.is_draining());
                 async move {
                     let node = node.ok_or(HandlerError::Draining)?;
                     events::serve(&node, method, call, is_isolated).await

@@ -4,21 +4,23 @@ use bytes::Bytes;
 use macula::identity::NodeId;
 use nebula_codec::Format;
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 
 use super::logic::frames::{self, EncodedEvent};
 use super::logic::interest::Interest;
-use super::logic::leaf_log::{EventLog, MAX_AGE, Reader};
+use super::logic::leaf_log::{EventLog, MAX_AGE, Triggers};
 use super::logic::leaf_positions::LeafPositions;
 use super::logic::leaf_protocol::{
-    Append, Confirm, LeafOrigin, Page, PagePart, Source, Subscribe, Upload, owner,
+    Absence, Append, Confirm, Continuity, LeafOrigin, Loss, Millis, Page, PagePart, ReplicaState,
+    Replicate, Run, Segment, Source, Subscribe, Tail, Upload, UploadTimes, owner,
 };
+use super::logic::leaf_reader::Reader;
 use super::logic::peer_queue::BatchHeader;
 use super::logic::receipt::DeliveryOutcome;
 
 const LEAF: NodeId = NodeId::from_bytes([1; 32]);
 const LEAF_NAME: &str = "till-7";
 const PUBLISHER: NodeId = NodeId::from_bytes([2; 32]);
+const TIMES: UploadTimes = UploadTimes { this: 9000, previous: Some(-5) };
 const MAX_STEPS: usize = 16;
 
 /// One byte, followed by a body as it is on the wire.
@@ -32,10 +34,14 @@ enum Step {
     RelayedKey(Bytes),
     HubLoss(u64),
     Expire,
+    Replicate(Millis, Replicate),
+    ReplicaState(ReplicaState),
+    Trailers(Absence, Continuity, UploadTimes),
 }
 
 pub(crate) fn run(mut bytes: &[u8]) {
-    let mut now = Instant::now();
+    let mut now = 0;
+    let triggers = &mut Triggers::new();
     let mut log = EventLog::default();
     let mut positions = LeafPositions::default();
     let mut reader = Reader::new(LEAF_NAME, subscribe(), now);
@@ -46,7 +52,7 @@ pub(crate) fn run(mut bytes: &[u8]) {
         match step {
             Step::Append(append) => {
                 is_confined &= append.source.own_keys;
-                log.append(PUBLISHER, append, now);
+                log.append(PUBLISHER, append, now, triggers);
             }
             Step::Subscribe(request) => reader = Reader::new(LEAF_NAME, request, now),
             Step::Page(page) => {
@@ -56,14 +62,21 @@ pub(crate) fn run(mut bytes: &[u8]) {
                 }
             }
             Step::Upload(upload) => relay(&upload, &mut positions),
-            Step::Confirm(..) => {}
+            Step::Replicate(_, Replicate::Segment { run, segment, .. }) => {
+                is_confined &= run.source.own_keys;
+                log.merge(run, segment, |at| at.min(now), triggers);
+            }
+            Step::Trailers(.., times) => {
+                positions.expects_previous(1, times, now);
+            }
+            Step::Confirm(..) | Step::Replicate(..) | Step::ReplicaState(_) => {}
             Step::RelayedKey(key) => {
-                LeafOrigin::read(&key).and_then(|origin| positions.accept(&origin));
+                LeafOrigin::read(&key).and_then(|origin| positions.accept(&origin, true));
             }
             Step::HubLoss(count) => positions.on_hub_loss(count),
             Step::Expire => {
-                now += 2 * MAX_AGE;
-                log.expire(now, |_| true);
+                now += 2 * MAX_AGE.as_millis() as Millis;
+                log.expire(now, |_| true, triggers);
             }
         }
         let pages = std::iter::repeat_with(|| log.read(&mut reader, now));
@@ -75,12 +88,12 @@ pub(crate) fn run(mut bytes: &[u8]) {
 }
 
 fn relay(upload: &Upload, positions: &mut LeafPositions) {
-    for (seq, event) in upload.relayed(LEAF, LEAF_NAME).unwrap_or_default() {
+    for (seq, event) in upload.relayed(LEAF, LEAF_NAME, TIMES).unwrap_or_default() {
         let key = event.key();
         let origin = LeafOrigin::read(&key).expect("a relayed event has an origin");
         assert_eq!((origin.id, origin.name, origin.seq), (LEAF, LEAF_NAME, seq));
-        positions.accept(&origin);
-        assert_eq!(positions.accept(&origin), None, "a duplicate was accepted");
+        positions.accept(&origin, true);
+        assert_eq!(positions.accept(&origin, true), None, "a duplicate was accepted");
     }
 }
 
@@ -153,11 +166,40 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
         Step::HubLoss(2),
         Step::RelayedKey(encode(&origin).into()),
     ];
+    let segment = |segment| {
+        let source = Source { name: "web".into(), key_type: Some(8), own_keys: true };
+        let run = Run { id: 9, publisher: PUBLISHER, source };
+        Step::Replicate(70, Replicate::Segment { event: "Price".into(), hub_run: 6, run, segment })
+    };
+    let loss = Loss { at: -20, was_retained: true };
+    let events = vec![(60, event("till-7", 4))];
+    let replication = vec![
+        Step::Replicate(
+            70,
+            Replicate::Offer { event: "Price".into(), runs: vec![9], forgotten_at: Some(-90) },
+        ),
+        Step::ReplicaState(ReplicaState { hub_run: 6, next: vec![1] }),
+        segment(Segment::Losses(vec![(2, encode(&"till-7").into(), loss)])),
+        segment(Segment::Retained(vec![(3, 50, event("till-7/tea", 3))])),
+        segment(Segment::Tail(Tail {
+            from: 1,
+            first: 4,
+            at: 60,
+            unkeyed_loss: Some((1, -30)),
+            events,
+        })),
+        Step::Replicate(70, Replicate::Complete { hub_run: 6, since: -100 }),
+        Step::Trailers(
+            Absence { duration: MAX_AGE, open_runs: vec![9] },
+            Continuity { broken_at: Some("hub".into()), open_runs: vec![10] },
+            TIMES,
+        ),
+    ];
     let round_trip = |step: &Step| {
         let bytes = encode(step);
         assert!(postcard::from_bytes::<Step>(&bytes).is_ok_and(|it| encode(&it) == bytes));
         bytes
     };
-    let sequences = [to_leaves, vec![Step::Page(page)], from_leaves];
+    let sequences = [to_leaves, vec![Step::Page(page)], from_leaves, replication];
     sequences.map(|steps| steps.iter().flat_map(round_trip).collect()).into()
 }

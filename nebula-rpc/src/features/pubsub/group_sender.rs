@@ -185,6 +185,10 @@ pub(super) async fn dispatch_to_workers(
             Ok(()) = view_changes.changed() => refresh_workers(&mut workers, &mut health),
             () = wake.notified() => {}
             () = close_timer => {
+                if topic.is_relay() && topic.awaits_lost_workers(&node, &group) {
+                    close_at = None;
+                    continue;
+                }
                 let Some(abandoned) = topic.outbox.lock().close_unused_group(&group) else { continue };
                 topic.refresh_cached_flags();
                 if abandoned > 0 {

@@ -23,6 +23,7 @@ use super::logic::feeds::{FEED_PREFIX, ListedFeed, read_feeds, read_hubs};
 use super::logic::frames;
 use super::logic::interest::{FilterUpdate, Interest, KeyFilter};
 use super::logic::outbox::{EventDestination, Outbox};
+use super::logic::run_log::RunLog;
 use super::logic::subscribing_nodes::{
     EVENT_SERVICE_PREFIX, SubscribingNodes, read_subscribers_of_leaves, read_subscribing_nodes,
     split_group_service,
@@ -45,7 +46,7 @@ pub(super) struct EventHub {
     /// Whether the publisher service is running. Locked while the service starts.
     is_publishing: tokio::sync::Mutex<bool>,
     is_watching_publishers: AtomicBool,
-    closed: CancellationToken,
+    pub(super) closed: CancellationToken,
 }
 
 /// Another event type has the same name.
@@ -148,6 +149,10 @@ pub(super) async fn start_publishing(
         }
         *is_publishing = true;
         spawn(&node, watch_directory(Arc::clone(&hub), node.clone()));
+    }
+    if topic.info.to_leaves {
+        let run = topic.leaf_run();
+        topic.outbox.lock().leaf_log.get_or_insert_with(|| Box::new(RunLog::new(run)));
     }
     if topic.info.keep_last {
         receive_claims(&topic, &node).await;
@@ -478,5 +483,6 @@ pub(crate) async fn close(node: &Node) {
             );
         }
     }
+    super::leaves::replicate::hand_over(node).await;
     hub.close();
 }

@@ -129,7 +129,8 @@ impl Node {
 
 impl ClusterHandle<'_> {
     /// The nodes that receive events of this type, this node included. Groups are not counted. A
-    /// node stays listed for 30 seconds after its last subscription has ended.
+    /// node stays listed for 30 seconds after its last subscription has ended. Only the hubs know the
+    /// subscriptions of leaves: see [`leaf_subscribers`](Self::leaf_subscribers).
     pub fn subscribers<E: Event>(self) -> Vec<NodeRef> {
         self.instances(&E::INFO.service()).into_iter().map(node_of).collect()
     }

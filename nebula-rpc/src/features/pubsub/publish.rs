@@ -137,8 +137,9 @@ impl<'n, E: Event> Publish<'n, E> {
     /// # }
     /// ```
     ///
-    /// Without a worker, publishing fails with [`PublishError::NoWorker`] after the timeout. It is
-    /// not available on a leaf.
+    /// Without a worker, publishing fails with [`PublishError::NoWorker`] after the timeout. A leaf
+    /// does not wait for a worker: the other receivers get the event, and publishing fails with
+    /// [`PublishError::NotReceived`]. It always does so at a hub of 0.1.2, which names no groups.
     pub fn acknowledged_by(mut self, group: impl Into<String>) -> Self {
         self.options.required_groups.push(group.into());
         self.acknowledged()
@@ -331,7 +332,8 @@ impl PendingPublish {
         self.wait_for_subscribers(&outgoing.key, deadline).await?;
         let (queued, local_deliveries) = self.wait_for_capacity(outgoing, trace, deadline).await?;
         let published = Published::new(&queued, local_deliveries);
-        wait_for_receipts(queued, &self.options.required_groups, deadline).await?;
+        wait_for_receipts(queued, &self.options.required_groups, self.topic.is_via_hub, deadline)
+            .await?;
         Ok(published)
     }
 
@@ -342,8 +344,8 @@ impl PendingPublish {
         deadline: Instant,
     ) -> Result<(), PublishError> {
         let wanted = self.options.min_receivers;
-        let groups = &self.options.required_groups;
-        if (wanted > 0 || !groups.is_empty()) && self.topic.is_via_hub {
+        let groups = if self.topic.is_via_hub { &[] } else { &self.options.required_groups[..] };
+        if wanted > 0 && self.topic.is_via_hub {
             let reason = "a leaf cannot count subscribers; use `.acknowledged()`, which fails if there is none";
             return Err(PublishError::Service(reason.into()));
         }
@@ -391,22 +393,26 @@ impl PendingPublish {
 async fn wait_for_receipts(
     queued: PublishSummary,
     required_groups: &[String],
+    is_via_hub: bool,
     deadline: Instant,
 ) -> Result<(), PublishError> {
-    // A group may have lost its last worker just before the event was queued.
-    let is_queued = |group: &&String| {
-        let mut receivers = queued.receipts.iter().map(|(receiver, _)| receiver);
-        receivers.any(|it| matches!(it, EventDestination::Group(name) if name == *group))
-    };
-    let mut missing =
-        Vec::from_iter(required_groups.iter().filter(|it| !is_queued(it)).map(|it| {
-            NotReceived::new(EventDestination::Group(it.clone()), DeliveryOutcome::NotDelivered)
-        }));
+    let mut missing = Vec::new();
+    let mut groups = Vec::new();
     for (receiver, receipt) in queued.receipts {
-        let delivery = receipt.wait(deadline).await;
+        let (delivery, relayed_to) = receipt.wait_relayed(deadline).await;
+        groups.extend(relayed_to);
+        if let EventDestination::Group(group) = &receiver {
+            groups.push(group.clone());
+        }
         if delivery != DeliveryOutcome::Done {
             missing.push(NotReceived::new(receiver, delivery));
         }
+    }
+    // A group may have lost its last worker just before the event was queued.
+    for group in required_groups.iter().filter(|it| !groups.contains(it)) {
+        let delivery =
+            if is_via_hub { DeliveryOutcome::Unknown } else { DeliveryOutcome::NotDelivered };
+        missing.push(NotReceived::new(EventDestination::Group(group.clone()), delivery));
     }
     if missing.is_empty() { Ok(()) } else { Err(PublishError::NotReceived(missing)) }
 }

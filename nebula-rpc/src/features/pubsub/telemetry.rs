@@ -73,13 +73,14 @@ struct TopicCounters {
 }
 
 /// The reasons for missed events, each with its `reason` label value.
-const REASONS: [(MissedReason, &str); 6] = [
+const REASONS: [(MissedReason, &str); 7] = [
     (MissedReason::SlowSubscriber, "slow_subscriber"),
     (MissedReason::SlowConnection, "slow_connection"),
     (MissedReason::Disconnected, "disconnected"),
     (MissedReason::Unreadable, "unreadable"),
     (MissedReason::NotKept, "not_kept"),
     (MissedReason::Denied, "denied"),
+    (MissedReason::HistoryLost, "history_lost"),
 ];
 
 #[cfg(feature = "metrics")]

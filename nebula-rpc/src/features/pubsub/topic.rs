@@ -12,6 +12,7 @@ use macula::sync::{Mutex, RwLock};
 use nebula_codec::Format;
 use nebula_util::fnv::fnv1a;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::event::{self, Event, EventInfo};
 use super::leaves::receive::RelaySessions;
@@ -19,6 +20,7 @@ use super::logic::buffer::MissedReason;
 use super::logic::cursor::EventCursor;
 use super::logic::event_times::NewestEventTimes;
 use super::logic::key_bytes::key_bytes;
+use super::logic::leaf_protocol::Millis;
 use super::logic::outbox::{NeededEncodings, Outbox, OutgoingEvent, PublishSummary};
 use super::logic::subscribing_nodes::{EVENT_SERVICE_PREFIX, EventTypeKeys};
 use super::subscribers::{DeferredWork, DeliveredEvent, LocalSubscriptions, SharedEvent};
@@ -64,8 +66,11 @@ pub(super) struct Topic {
     pub(super) has_logged_key_mismatch: AtomicBool,
     pub(super) publishers: Mutex<BTreeMap<NodeId, Arc<PublisherState>>>,
     pub(super) relays: RelaySessions,
+    /// On a hub, held while the events of an upload are queued.
+    pub(super) upload_admission: tokio::sync::Mutex<()>,
     /// Whether this node is a leaf.
     pub(super) is_via_hub: bool,
+    pub(super) node_started_at: Instant,
     /// Notified when capacity may be available, and when subscribers join or leave. Uses
     /// `notify_waiters`, so a `Notified` future receives wakeups as soon as it is created.
     pub(super) changed: Notify,
@@ -127,7 +132,9 @@ impl Topic {
             has_logged_key_mismatch: AtomicBool::new(false),
             publishers: Mutex::default(),
             relays: RelaySessions::default(),
+            upload_admission: tokio::sync::Mutex::default(),
             is_via_hub: node.mesh().is_via_hub(),
+            node_started_at: node.shared.history.started_at,
             changed: Notify::new(),
             metrics: TopicMetrics::new(node, E::INFO.name),
             receiver: tokio::sync::Mutex::default(),
@@ -183,6 +190,9 @@ impl Topic {
             return Err(NotPublished::QueueFull);
         }
         let queued = outbox.publish(outgoing, needs_receipts);
+        if let (Some(log), Some(event)) = (&mut outbox.leaf_log, &outgoing.cbor) {
+            log.push(event.clone(), self.node_started_at.elapsed().as_millis() as Millis);
+        }
         let local_deliveries = event.map_or(0, |event| {
             let publisher = &self.this_node;
             let run = outbox.run();

@@ -318,6 +318,7 @@ pub(super) async fn start_receiver(topic: Arc<Topic>, node: Node) -> Result<bool
         // Always set, because its presence signals that this release advertises its key type.
         let key = topic.type_keys.key.map_or_else(|| "?".to_owned(), |key| format!("{key:x}"));
         service = service.metadata(KEY_TYPE_METADATA, key).metadata(ORIGINS_METADATA, "1");
+        topic.relays.start();
         let service = node.serve(service).await?;
         topic.receiving_since.store(started_at_millis(&service), Ordering::SeqCst);
         *receiver = Some(service);

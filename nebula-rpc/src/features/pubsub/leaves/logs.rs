@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 use std::time::Duration;
 
 use macula::identity::NodeId;
@@ -9,27 +10,27 @@ use macula::rpc::{HandlerError, RpcError};
 use macula::sync::Mutex;
 use macula::trust::access::Permission;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
-use super::{APPEND, call};
+use super::replicate::backfill;
+use super::{APPEND, call, clock, to_rpc_error};
 use crate::features::pubsub::contract::BatchReply;
 use crate::features::pubsub::logic::cursor::EventCursor;
-use crate::features::pubsub::logic::leaf_log::{EventLog, Reader, Trigger};
-use crate::features::pubsub::logic::leaf_protocol::{Append, PagePart, Source};
+use crate::features::pubsub::logic::feeds::loss_marker_count;
+use crate::features::pubsub::logic::frames;
+use crate::features::pubsub::logic::leaf_log::{EventLog, Triggers};
+use crate::features::pubsub::logic::leaf_protocol::{Append, Millis, PagePart, Run, Source};
+use crate::features::pubsub::logic::leaf_reader::{Reader, Trigger};
 use crate::features::pubsub::logic::peer_queue::EventBatch;
 use crate::features::pubsub::topic::Topic;
 use crate::node::Node;
 
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
-const MAX_PUBLISHERS: usize = EventCursor::MAX_RUNS / 2;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-#[derive(Default)]
-pub(super) struct HubLogs(Mutex<LogTable>);
-
-#[derive(Default)]
-struct LogTable {
-    by_event: BTreeMap<String, Arc<SharedLog>>,
-    expired_at: Option<Instant>,
+pub(super) struct HubLogs {
+    /// Random, regenerated at each process start.
+    pub(super) run: u64,
+    by_event: Mutex<BTreeMap<String, Arc<SharedLog>>>,
+    complete_since: AtomicI64,
 }
 
 #[derive(Default)]
@@ -45,38 +46,95 @@ struct LogState {
 }
 
 impl HubLogs {
-    pub(super) fn open(node: &Node, event: &str) -> Arc<SharedLog> {
-        let logs = node.extensions().get_or_insert_with(Self::default);
-        let mut table = logs.0.lock();
-        let now = Instant::now();
-        if table.expired_at.is_none_or(|at| at + EXPIRY_INTERVAL <= now) {
-            table.expired_at = Some(now);
-            let view = node.mesh().view();
-            table.by_event.retain(|_, shared| {
-                let log = &mut shared.0.lock().log;
-                log.expire(now, |publisher| view.node(publisher).is_some());
-                !log.is_empty() || Arc::strong_count(shared) > 1
-            });
-        }
-        Arc::clone(table.by_event.entry(event.to_owned()).or_default())
+    pub(super) fn for_node(node: &Node) -> Arc<Self> {
+        node.extensions().get_or_insert_with(|| Self {
+            run: rand::random(),
+            by_event: Mutex::default(),
+            complete_since: AtomicI64::new(0),
+        })
+    }
+
+    pub(super) fn open(&self, event: &str) -> Arc<SharedLog> {
+        Arc::clone(self.by_event.lock().entry(event.to_owned()).or_default())
+    }
+
+    /// The logs that have publishers.
+    pub(super) fn all(&self) -> Vec<(String, Arc<SharedLog>)> {
+        let logs = self.by_event.lock();
+        let used = logs.iter().filter(|(_, log)| !log.inspect(EventLog::is_empty));
+        used.map(|(event, log)| (event.clone(), Arc::clone(log))).collect()
+    }
+
+    /// Each run with events since this time is in the logs, or its publisher will send it.
+    pub(super) fn complete_since(&self) -> Millis {
+        self.complete_since.load(SeqCst)
+    }
+
+    pub(super) fn extend_history(&self, since: Millis) {
+        self.complete_since.fetch_min(since, SeqCst);
+    }
+
+    pub(super) fn restart_history(&self, now: Millis) {
+        self.complete_since.store(now, SeqCst);
+    }
+
+    /// Changes when there is something new for the other hubs.
+    pub(super) fn version(&self) -> (Millis, u64) {
+        let add = |sum, log: &EventLog| {
+            log.runs().map(|it| it.run.id.wrapping_add(it.next())).fold(sum, u64::wrapping_add)
+        };
+        let logs = self.by_event.lock();
+        (self.complete_since(), logs.values().fold(0, |sum, it| it.inspect(|log| add(sum, log))))
+    }
+
+    pub(super) fn expire(&self, node: &Node) {
+        let view = node.mesh().view();
+        let now = clock(node);
+        self.by_event.lock().retain(|_, shared| {
+            shared.write(|log, triggers| log.expire(now, |it| view.node(it).is_some(), triggers));
+            Arc::strong_count(shared) > 1 || !shared.inspect(EventLog::is_empty)
+        });
     }
 }
 
 impl SharedLog {
-    /// Returns the reader's next events. If there are none yet, it waits for them, or `until`.
+    pub(super) fn inspect<R>(&self, read: impl FnOnce(&EventLog) -> R) -> R {
+        read(&self.0.lock().log)
+    }
+
+    /// Changes the log, and wakes the readers whose triggers that has fired.
+    pub(super) fn write<R>(&self, change: impl FnOnce(&mut EventLog, &mut Triggers) -> R) -> R {
+        let LogState { log, waiting, triggers, .. } = &mut *self.0.lock();
+        let head = Arc::new(log.head());
+        let mut fired = Triggers::new();
+        let result = change(log, &mut fired);
+        let fired = fired.into_iter().flat_map(|it| triggers.range((it, 0)..=(it, u64::MAX)));
+        for reader in fired.filter_map(|(_, id)| waiting.remove(id)) {
+            // The subscription may have ended.
+            let _ = reader.send(Arc::clone(&head));
+        }
+        result
+    }
+
+    /// Returns the reader's next events, and its open runs if they differ from `open_runs`. If there
+    /// is neither, it waits for them, or `until`.
     pub(super) async fn read(
         &self,
+        node: &Node,
         reader: &mut Reader,
+        open_runs: Option<&[u64]>,
         until: impl Future<Output = ()>,
-    ) -> Vec<PagePart> {
+    ) -> (Vec<PagePart>, Option<Vec<u64>>) {
         let mut until = std::pin::pin!(until);
         loop {
             let (sender, mut woken) = oneshot::channel();
             let waiter = {
                 let mut state = self.0.lock();
-                let parts = state.log.read(reader, Instant::now());
-                if !parts.is_empty() {
-                    return parts;
+                let parts = state.log.read(reader, clock(node));
+                let changed =
+                    Some(state.log.open_runs(reader)).filter(|it| Some(&it[..]) != open_runs);
+                if !parts.is_empty() || changed.is_some() {
+                    return (parts, changed);
                 }
                 let waiter =
                     Waiter { log: self, id: state.next_id, triggers: state.log.triggers(reader) };
@@ -90,7 +148,7 @@ impl SharedLog {
                 () = &mut until => {
                     let state = self.0.lock();
                     reader.cursor.merge(&woken.try_recv().unwrap_or_else(|_| state.log.head().into()));
-                    return Vec::new();
+                    return (Vec::new(), None);
                 }
             }
             drop(waiter);
@@ -120,25 +178,33 @@ pub(super) fn append(
     publisher: NodeId,
     append: Append,
 ) -> Result<BatchReply, HandlerError> {
-    if node.mesh().is_leaf_peer(&publisher) {
-        return Err(HandlerError::Malformed("a leaf cannot publish to other leaves".into()));
-    }
     node.mesh().require(publisher, Some(Permission::Publish(&append.event)))?;
-    let shared = HubLogs::open(node, &append.event);
-    let LogState { log, waiting, triggers, .. } = &mut *shared.0.lock();
-    let head = Arc::new(log.head());
-    if log.publisher_count() >= MAX_PUBLISHERS && head.get(append.head.run).is_none() {
-        return Err(HandlerError::Overloaded { retry_after: EXPIRY_INTERVAL });
+    HubLogs::for_node(node).open(&append.event).write(|log, triggers| {
+        if !log.has_capacity_for(append.head.run) {
+            return Err(HandlerError::Overloaded { retry_after: RETRY_DELAY });
+        }
+        let next = log.append(publisher, append, clock(node), triggers);
+        Ok(next.map_or(BatchReply::Reopen, BatchReply::Next))
+    })
+}
+
+impl Topic {
+    /// This node as a publisher for leaves.
+    pub(in crate::features::pubsub) fn leaf_run(&self) -> Run {
+        let source = Source {
+            name: self.this_node.name.to_string(),
+            key_type: self.type_keys.key,
+            own_keys: self.info.own_keys,
+        };
+        Run { id: self.outbox.lock().run(), publisher: self.this_node.id, source }
     }
-    let Some((next, fired)) = log.append(publisher, append, Instant::now()) else {
-        return Ok(BatchReply::Reopen);
-    };
-    let fired = fired.into_iter().flat_map(|it| triggers.range((it, 0)..=(it, u64::MAX)));
-    for reader in fired.filter_map(|(_, id)| waiting.remove(id)) {
-        // The subscription may have ended.
-        let _ = reader.send(Arc::clone(&head));
-    }
-    Ok(BatchReply::Next(next))
+}
+
+/// Whether the hub may lack events before or within the batch.
+fn leaves_gap(EventBatch { head, events }: &EventBatch) -> bool {
+    let frames = frames::read(events).unwrap_or_default();
+    let count = frames.iter().filter(|it| loss_marker_count(it).is_none()).count();
+    head.opened > Some(1) || head.first + count as u64 != head.end
 }
 
 /// Sends a batch of this node's events to the log of a hub.
@@ -148,19 +214,14 @@ pub(in crate::features::pubsub) async fn send_to_hub(
     hub: NodeId,
     batch: EventBatch,
 ) -> Result<BatchReply, RpcError> {
-    let to_rpc_error = |error| match error {
-        HandlerError::Denied(reason) => RpcError::Denied(reason),
-        _ => RpcError::Draining,
-    };
     node.mesh().require(hub, Some(Permission::Subscribe(topic.info.name))).map_err(to_rpc_error)?;
-    let source = Source {
-        name: node.name().to_owned(),
-        key_type: topic.type_keys.key,
-        own_keys: topic.info.own_keys,
-    };
+    let run = topic.leaf_run();
+    if leaves_gap(&batch) {
+        backfill(node, topic, hub, run.clone(), batch.head.end).await?;
+    }
     let request = Append {
         event: topic.versioned_name().to_owned(),
-        source,
+        source: run.source,
         head: batch.head,
         events: batch.events,
     };

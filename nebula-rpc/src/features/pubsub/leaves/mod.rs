@@ -2,17 +2,22 @@
 //!
 //! **To leaves.** A publisher sends each event once to every hub, which appends it to a log
 //! (`logs.rs`). One task per subscription pushes pages of that log (`push.rs`) to the leaf
-//! (`subscription.rs`), which resumes at its position when it attaches to another hub.
+//! (`subscription.rs`), which resumes at its position when it attaches to another hub. Publishers and
+//! hubs fill the gaps in each hub's logs (`replicate.rs`).
 //!
 //! **From leaves.** A leaf uploads its queue (`upload.rs`). The hub publishes the events in a topic
 //! of its own (`relay.rs`), and replies once the subscribers have them, so that the leaf repeats
 //! what a crashed hub had. Subscribers drop duplicates and count gaps (`receive.rs`).
 
+#[cfg(feature = "fleets")]
+mod listing;
 pub(super) mod logs;
 mod push;
 pub(super) mod receive;
 pub(super) mod relay;
+pub(super) mod replicate;
 pub(super) mod subscription;
+pub(crate) mod upkeep;
 pub(super) mod upload;
 
 use std::time::Duration;
@@ -30,6 +35,7 @@ use nebula_util::wait::deadline_after;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::logic::leaf_protocol::Millis;
 use super::logic::peer_queue::MAX_BYTES;
 use super::publish::MAX_EVENT_BYTES;
 use crate::node::Node;
@@ -39,6 +45,9 @@ pub(crate) const APPEND: u64 = method_id(HUB, "append");
 pub(crate) const SUBSCRIBE: u64 = method_id(HUB, "subscribe");
 pub(crate) const UPLOAD: u64 = method_id(HUB, "upload");
 pub(crate) const CONFIRM: u64 = method_id(HUB, "confirm");
+pub(crate) const REPLICATE: u64 = method_id(HUB, "replicate");
+pub(crate) const UNSUBSCRIBE: u64 = method_id(HUB, "unsubscribe");
+pub(crate) const SUBSCRIBERS: u64 = method_id(HUB, "subscribers");
 /// The unadvertised service of a leaf with subscriptions.
 const LEAF_SERVICE: &str = "nebula.leaf";
 const PUSH: u64 = method_id(LEAF_SERVICE, "push");
@@ -60,15 +69,36 @@ pub(crate) async fn serve(
     let caller = call.caller.node;
     let leaf = || node.mesh().leaf(&caller).ok_or(HandlerError::Draining);
     match method {
-        SUBSCRIBE => {
-            reply(&push::subscribe(node, leaf()?, decode(&call.body, MAX_SUBSCRIBE_BYTES)?)?)
-        }
+        SUBSCRIBE => reply(&push::subscribe(
+            node,
+            leaf()?,
+            decode(&call.body, MAX_SUBSCRIBE_BYTES)?,
+            is_isolated,
+        )?),
         UPLOAD => {
             let upload = decode(&call.body, MAX_UPLOAD_BYTES)?;
             reply(&relay::publish(node, leaf()?, upload, is_isolated(node)).await?)
         }
         CONFIRM => reply(&relay::confirm(node, caller, decode(&call.body, 32)?).await),
+        UNSUBSCRIBE => reply(&push::unsubscribe(node, caller, decode(&call.body, 32)?)),
+        _ if node.mesh().is_leaf_peer(&caller) => Err(HandlerError::Malformed(
+            "a leaf cannot publish to other leaves, or list them".into(),
+        )),
+        SUBSCRIBERS => reply(&push::subscribers(node, &decode::<String>(&call.body, 1024)?)),
+        REPLICATE => reply(&replicate::serve(node, caller, decode(&call.body, 2 * MAX_BYTES)?)?),
         _ => reply(&logs::append(node, caller, decode(&call.body, MAX_BYTES)?)?),
+    }
+}
+
+fn clock(node: &Node) -> Millis {
+    node.shared.history.started_at.elapsed().as_millis() as Millis
+}
+
+/// The error of a hub that has called itself.
+fn to_rpc_error(error: HandlerError) -> RpcError {
+    match error {
+        HandlerError::Denied(reason) => RpcError::Denied(reason),
+        _ => RpcError::Draining,
     }
 }
 

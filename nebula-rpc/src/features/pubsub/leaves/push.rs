@@ -1,7 +1,7 @@
 //! A hub's task for the subscription of a leaf. It has one page in flight, so a slow leaf only falls
 //! behind in the shared log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,11 +15,14 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::logs::HubLogs;
-use super::{BACKOFF, PUSH, call, permanent_error};
+use super::logs::{HubLogs, SharedLog};
+use super::{BACKOFF, PUSH, call, clock, permanent_error};
 use crate::features::pubsub::logic::frames::EncodedEvent;
-use crate::features::pubsub::logic::leaf_log::{MAX_AGE, Reader};
-use crate::features::pubsub::logic::leaf_protocol::{MAX_SUBSCRIPTIONS_PER_LEAF, Page, Subscribe};
+use crate::features::pubsub::logic::leaf_log::MAX_AGE;
+use crate::features::pubsub::logic::leaf_protocol::{
+    Absence, Continuity, MAX_SUBSCRIPTIONS_PER_LEAF, Page, Subscribe, Trailer, before,
+};
+use crate::features::pubsub::logic::leaf_reader::Reader;
 use crate::features::support::spawn;
 use crate::node::Node;
 
@@ -29,10 +32,20 @@ const POSITION_INTERVAL: Duration = MAX_AGE.saturating_sub(Duration::from_secs(6
 const BYTES_PER_PERMIT: usize = 8 << 10;
 const MAX_BYTES_IN_FLIGHT: usize = 256 << 20;
 const MAX_EVENT_NAME_BYTES: usize = 255;
+/// How long a returning leaf waits for a hub's history to arrive, and for a hub to find its cluster.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(10);
+const ISOLATION_TIMEOUT: Duration = Duration::from_secs(60);
+const HISTORY_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+struct PushTask {
+    subscription: u64,
+    event: String,
+    handle: AbortHandle,
+}
 
 struct Pushers {
     /// By leaf and slot.
-    tasks: Mutex<BTreeMap<(NodeId, u8), AbortHandle>>,
+    tasks: Mutex<BTreeMap<(NodeId, u8), PushTask>>,
     in_flight: Semaphore,
     handover: Notify,
 }
@@ -42,7 +55,26 @@ pub(crate) fn report_positions(node: &Node) {
     node.extensions().get::<Pushers>().inspect(|it| it.handover.notify_waiters());
 }
 
-pub(super) fn subscribe(node: &Node, leaf: Leaf, request: Subscribe) -> Result<(), HandlerError> {
+pub(super) fn subscribers(node: &Node, event: &str) -> BTreeSet<NodeId> {
+    let Some(pushers) = node.extensions().get::<Pushers>() else { return BTreeSet::new() };
+    let tasks = pushers.tasks.lock();
+    tasks.iter().filter(|(_, task)| task.event == event).map(|((leaf, _), _)| *leaf).collect()
+}
+
+/// Returns whether the leaf had this subscription.
+pub(super) fn unsubscribe(node: &Node, leaf: NodeId, (slot, id): (u8, u64)) -> bool {
+    let Some(pushers) = node.extensions().get::<Pushers>() else { return false };
+    let mut tasks = pushers.tasks.lock();
+    tasks.get(&(leaf, slot)).is_some_and(|task| task.subscription == id)
+        && tasks.remove(&(leaf, slot)).inspect(|task| task.handle.abort()).is_some()
+}
+
+pub(super) fn subscribe(
+    node: &Node,
+    leaf: Leaf,
+    (request, Trailer(absence)): (Subscribe, Trailer<Absence>),
+    is_isolated: fn(&Node) -> bool,
+) -> Result<(), HandlerError> {
     if request.slot >= MAX_SUBSCRIPTIONS_PER_LEAF || request.event.len() > MAX_EVENT_NAME_BYTES {
         return Err(HandlerError::Malformed("invalid slot or event name".into()));
     }
@@ -57,20 +89,24 @@ pub(super) fn subscribe(node: &Node, leaf: Leaf, request: Subscribe) -> Result<(
         leaf,
         event: request.event.clone(),
         shared: Arc::clone(&pushers),
+        is_isolated,
     };
     pusher.authorize()?;
+    let subscription = request.id;
+    let event = request.event.clone();
     let mut tasks = pushers.tasks.lock();
     let task = spawn(node, async move {
         tokio::select! {
             () = pusher.leaf.disconnected() => {}
-            () = pusher.run(request) => {}
+            () = pusher.run(request, absence) => {}
         }
         let mut tasks = pusher.shared.tasks.lock();
-        if tasks.get(&slot).is_some_and(|it| it.id() == tokio::task::id()) {
+        if tasks.get(&slot).is_some_and(|it| it.handle.id() == tokio::task::id()) {
             tasks.remove(&slot);
         }
     });
-    tasks.insert(slot, task.abort_handle()).inspect(AbortHandle::abort);
+    let task = PushTask { subscription, event, handle: task.abort_handle() };
+    tasks.insert(slot, task).inspect(|replaced| replaced.handle.abort());
     Ok(())
 }
 
@@ -79,6 +115,7 @@ struct Pusher {
     leaf: Leaf,
     event: String,
     shared: Arc<Pushers>,
+    is_isolated: fn(&Node) -> bool,
 }
 
 impl Pusher {
@@ -87,23 +124,51 @@ impl Pusher {
         require(self.leaf.record().node).and_then(|()| require(self.node.id()))
     }
 
-    async fn run(&self, request: Subscribe) {
-        let log = HubLogs::open(&self.node, &self.event);
+    /// Whether this hub knows every run that may have had events in the leaf's absence.
+    async fn covers(&self, log: &SharedLog, absence: Absence) -> bool {
+        let logs = HubLogs::for_node(&self.node);
+        let since = before(clock(&self.node), absence.duration);
+        let began = Instant::now();
+        let mut deadline = began + HISTORY_TIMEOUT;
+        while log.inspect(|log| log.forgotten_at < Some(since)) && Instant::now() < deadline {
+            if logs.complete_since() <= since
+                && log.inspect(|log| absence.open_runs.iter().all(|run| log.get(*run).is_some()))
+            {
+                return true;
+            }
+            if began.elapsed() < ISOLATION_TIMEOUT && (self.is_isolated)(&self.node) {
+                deadline = Instant::now() + HISTORY_TIMEOUT;
+            }
+            sleep(HISTORY_POLL_INTERVAL).await;
+        }
+        false
+    }
+
+    async fn run(&self, request: Subscribe, absence: Option<Absence>) {
+        let log = HubLogs::for_node(&self.node).open(&self.event);
         let subscription = request.id;
-        let mut reader = Reader::new(&self.leaf.record().name, request, Instant::now());
+        let mut reader = Reader::new(&self.leaf.record().name, request, clock(&self.node));
+        let is_covered = match absence {
+            Some(absence) => self.covers(&log, absence).await,
+            None => true,
+        };
+        // Unset, so that a first page confirms the subscription.
+        let mut open_runs = None;
         let mut number = 1;
         loop {
             let reported = reader.cursor.clone();
-            // The first page confirms the subscription.
             let until = async {
-                if number > 1 {
-                    let _ = timeout(POSITION_INTERVAL, self.shared.handover.notified()).await;
-                }
+                let _ = timeout(POSITION_INTERVAL, self.shared.handover.notified()).await;
             };
-            let parts = log.read(&mut reader, until).await;
+            let (parts, changed) =
+                log.read(&self.node, &mut reader, open_runs.as_deref(), until).await;
             let cursor = reader.cursor.ahead_of(&reported);
-            if number == 1 || !cursor.is_empty() {
-                if !Box::pin(self.push(Page { subscription, number, cursor, parts })).await {
+            if changed.is_some() || !cursor.is_empty() {
+                open_runs = changed.clone().or(open_runs);
+                let broken_at = (number == 1 && !is_covered).then(|| self.node.name().to_owned());
+                let trailer = Trailer(changed.map(|open_runs| Continuity { broken_at, open_runs }));
+                if !Box::pin(self.push(Page { subscription, number, cursor, parts }, trailer)).await
+                {
                     return;
                 }
                 number += 1;
@@ -112,7 +177,7 @@ impl Pusher {
     }
 
     /// Retries until the leaf has the page, and returns whether it is still subscribed.
-    async fn push(&self, mut page: Page) -> bool {
+    async fn push(&self, mut page: Page, trailer: Trailer<Continuity>) -> bool {
         let record = self.leaf.record();
         let mut backoff = BACKOFF;
         while self.node.mesh().leaf(&record.node).is_some() {
@@ -122,10 +187,11 @@ impl Pusher {
                     page.parts.iter().flat_map(|it| &it.events).map(EncodedEvent::len).sum();
                 let _permit =
                     self.shared.in_flight.acquire_many((bytes / BYTES_PER_PERMIT) as u32).await;
-                let error = match call(self.node.mesh(), record.node, PUSH, &page).await {
-                    Ok(is_subscribed) => return is_subscribed,
-                    Err(error) => error,
-                };
+                let error =
+                    match call(self.node.mesh(), record.node, PUSH, &(&page, &trailer)).await {
+                        Ok(is_subscribed) => return is_subscribed,
+                        Err(error) => error,
+                    };
                 tracing::debug!(target: "nebula::pubsub::transfer", leaf = %Safe(&record.name), %error, "cannot send events to leaf; retrying");
                 for part in page.parts.iter_mut().filter(|_| permanent_error(&error).is_some()) {
                     part.missed =

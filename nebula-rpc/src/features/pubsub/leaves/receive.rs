@@ -9,6 +9,7 @@ use macula::fleet::HUB;
 use macula::identity::NodeId;
 use macula::sync::Mutex;
 use nebula_codec::Format;
+use tokio::time::Instant;
 
 use crate::client::reply::NodeRef;
 use crate::context::Context;
@@ -16,7 +17,7 @@ use crate::features::pubsub::event::EventInfo;
 use crate::features::pubsub::logic::buffer::{Missed, MissedReason};
 use crate::features::pubsub::logic::frames::{self, EncodedEvent};
 use crate::features::pubsub::logic::leaf_positions::LeafPositions;
-use crate::features::pubsub::logic::leaf_protocol::{LeafOrigin, owner};
+use crate::features::pubsub::logic::leaf_protocol::{LeafOrigin, Millis, Trailer, owner};
 use crate::features::pubsub::logic::sequence::OrderedBatch;
 use crate::features::pubsub::subscribers::{DeferredWork, DeliveredEvent, SharedEvent};
 use crate::features::pubsub::topic::Topic;
@@ -27,15 +28,22 @@ use crate::node::Node;
 pub(in crate::features::pubsub) const LEAF_HEADER: &str = "nebula-leaf";
 /// The number of sessions at which those of departed hubs are forgotten.
 const MAX_SESSIONS: usize = 1024;
+/// The time in which all hubs learn of a new subscriber.
+const ANNOUNCE_TIME: Millis = 5000;
 
 /// Apart from the sessions of publishers, because a hub can also publish the type itself.
 #[derive(Default)]
 pub(in crate::features::pubsub) struct RelaySessions {
     hubs: Mutex<BTreeMap<NodeId, Arc<PublisherState>>>,
     positions: Mutex<LeafPositions>,
+    subscribed_at: Mutex<Option<Instant>>,
 }
 
 impl RelaySessions {
+    pub(in crate::features::pubsub) fn start(&self) {
+        *self.subscribed_at.lock() = Some(Instant::now());
+    }
+
     pub(in crate::features::pubsub) fn get(&self, node: &Node, hub: NodeId) -> Arc<PublisherState> {
         let mut hubs = self.hubs.lock();
         if hubs.len() >= MAX_SESSIONS {
@@ -113,9 +121,15 @@ impl Topic {
     ) {
         let OrderedBatch { missed, batch, first_new_seq } = ordered;
         self.relays.positions.lock().on_hub_loss(missed.saturating_add(batch.head.lost));
+        let age = self.relays.subscribed_at.lock().map(|at| at.elapsed()).unwrap_or_default();
+        let now = age.as_millis() as Millis - ANNOUNCE_TIME;
         let frames = frames::read(&batch.events).unwrap_or_default();
         for frame in frames.iter().filter(|frame| frame.seq >= *first_new_seq) {
-            let Some(origin) = LeafOrigin::read(frame.key) else { continue };
+            let Ok((origin, Trailer(times))) =
+                postcard::from_bytes::<(LeafOrigin<'_>, _)>(frame.key)
+            else {
+                continue;
+            };
             let leaf = &Arc::new(NodeRef { id: origin.id, name: origin.name.into() });
             let decoded = self.decode_with_key(frame.body);
             let decoded =
@@ -125,7 +139,9 @@ impl Topic {
             }
             // Held during the delivery, so that events through two hubs stay in order.
             let mut positions = self.relays.positions.lock();
-            let Some(gap) = positions.accept(&origin) else { continue };
+            let expects_previous =
+                times.is_some_and(|it| positions.expects_previous(batch.head.run, it, now));
+            let Some(gap) = positions.accept(&origin, expects_previous) else { continue };
             let subscribers = self.subscribers.read();
             for (count, reason) in [
                 (gap, MissedReason::Disconnected),

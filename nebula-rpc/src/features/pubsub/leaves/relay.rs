@@ -4,22 +4,30 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use macula::fleet::Leaf;
 use macula::identity::NodeId;
 use macula::rpc::HandlerError;
 use macula::sync::Mutex;
 use macula::trust::access::Permission;
+use tokio::sync::MutexGuard;
 use tokio::time::{Instant, timeout};
 
+use super::clock;
+use super::upkeep::Receivers;
 use crate::features::pubsub::event::EventInfo;
 use crate::features::pubsub::hub::{EventHub, load_subscribing_nodes};
 use crate::features::pubsub::logic::frames::EncodedEvent;
 use crate::features::pubsub::logic::group_queue::JobQueue;
-use crate::features::pubsub::logic::leaf_protocol::{Confirm, Upload};
+use crate::features::pubsub::logic::leaf_protocol::{
+    Confirm, Trailer, Upload, UploadTimes, before,
+};
 use crate::features::pubsub::logic::outbox::{EventDestination, OutgoingEvent};
 use crate::features::pubsub::logic::receipt::{DeliveryOutcome, Receipt};
 use crate::features::pubsub::logic::subscribing_nodes::{
-    EVENT_SERVICE_PREFIX, EventTypeKeys, SubscribingNodes, read_subscribers_of_leaves,
+    EVENT_SERVICE_PREFIX, EventTypeKeys, SubscribingNodes, group_service,
+    read_subscribers_of_leaves,
 };
 use crate::features::pubsub::opaque::OpaqueEvent;
 use crate::features::pubsub::publish::ensure_publishing;
@@ -29,6 +37,7 @@ use crate::node::Node;
 /// How long a slow subscriber may delay a leaf's next batch.
 pub(super) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(1);
 const RECEIPT_TIMEOUT: Duration = Duration::from_secs(30);
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
 const SMALL_BATCH_BYTES: usize = 4 << 10;
 /// What each event costs of a leaf's quota, in bytes.
 const EVENT_COST: usize = 1 << 10;
@@ -64,25 +73,32 @@ impl Unconfirmed {
 pub(super) async fn publish(
     node: &Node,
     leaf: Leaf,
-    upload: Upload,
+    (upload, Trailer(previous)): (Upload, Trailer<Duration>),
     is_isolated: bool,
 ) -> Result<(), HandlerError> {
     let record = leaf.record();
     for publisher in [record.node, node.id()] {
         node.mesh().require(publisher, Some(Permission::Publish(&upload.event)))?;
     }
-    let events = upload.relayed(record.node, &record.name);
+    let now = clock(node);
+    let times = UploadTimes { this: now, previous: previous.map(|age| before(now, age)) };
+    let events = upload.relayed(record.node, &record.name, times);
     let events = events.ok_or_else(|| HandlerError::Malformed("invalid event batch".into()))?;
     leaf.charge(events.len() * EVENT_COST);
     let deadline = Instant::now() + RECEIPT_TIMEOUT;
     let topic = open(node, &upload.event, deadline).await?;
-    // The subscribers that an isolated hub does not see may exist.
-    if is_isolated && topic.as_ref().is_none_or(|it| it.outbox.lock().count_receivers(&[]) == 0) {
+    // The subscribers that this hub does not see may exist.
+    if topic.as_ref().is_none_or(|it| it.outbox.lock().count_receivers(&[]) == 0)
+        && (is_isolated
+            || Receivers::may_exist(node, &format!("{EVENT_SERVICE_PREFIX}{}", upload.event)))
+    {
         return Err(HandlerError::Draining);
     }
-    if let Some(topic) = topic.as_ref().filter(|_| !upload.skips_groups) {
-        topic.wait_for_groups(events.iter().map(|(_, event)| event.len()).sum()).await?;
-    }
+    let bytes = events.iter().map(|(_, event)| event.len()).sum();
+    let admission = match topic.as_ref().filter(|_| !upload.skips_groups) {
+        Some(topic) => Some(topic.wait_for_groups(bytes).await?),
+        None => None,
+    };
     let last = events
         .iter()
         .map(|(seq, _)| *seq)
@@ -102,22 +118,51 @@ pub(super) async fn publish(
             of_last = receipts;
         }
     }
+    drop(admission);
     of_last.retain(|(receiver, _)| matches!(receiver, EventDestination::Node(_)));
-    // The events stay queued for a slower subscriber.
-    let _ = timeout(DELIVERY_TIMEOUT, outcome(of_last)).await;
+    // The events stay queued for a slower subscriber, unless this hub is partitioned from all.
+    if timeout(DELIVERY_TIMEOUT, outcome(of_last)).await != Ok(DeliveryOutcome::Done)
+        && let Some(topic) = &topic
+        && !reaches_a_receiver(node, topic).await
+    {
+        return Err(HandlerError::Overran);
+    }
     Ok(())
 }
 
+async fn reaches_a_receiver(node: &Node, topic: &Topic) -> bool {
+    let deadline = Instant::now() + PING_TIMEOUT;
+    let receivers = Receivers::listed(node, &topic.service).into_iter();
+    let mut pings =
+        FuturesUnordered::from_iter(receivers.map(|id| node.mesh().read_clock(id, deadline)));
+    while let Some(reply) = pings.next().await {
+        if reply.is_ok() {
+            return true;
+        }
+    }
+    false
+}
+
 /// A request of its own, so that a slow worker does not delay the leaf's next events.
-pub(super) async fn confirm(node: &Node, leaf: NodeId, event: Confirm) -> DeliveryOutcome {
+pub(super) async fn confirm(
+    node: &Node,
+    leaf: NodeId,
+    event: Confirm,
+) -> (DeliveryOutcome, Trailer<Vec<String>>) {
     let receipts = Unconfirmed::of(node).lock().receipts.remove(&(leaf, event));
-    match receipts {
+    let groups =
+        Vec::from_iter(receipts.iter().flatten().filter_map(|(receiver, _)| match receiver {
+            EventDestination::Group(group) => Some(group.clone()),
+            EventDestination::Node(_) => None,
+        }));
+    let outcome = match receipts {
         None => DeliveryOutcome::Unknown,
         Some(receipts) if receipts.is_empty() => {
             DeliveryOutcome::Failed("no node subscribes to this type with `from_leaves`".into())
         }
         Some(receipts) => outcome(receipts).await,
-    }
+    };
+    (outcome, Trailer(Some(groups)))
 }
 
 async fn outcome(receipts: Receipts) -> DeliveryOutcome {
@@ -173,9 +218,24 @@ impl Topic {
         self.type_keys == EventTypeKeys::RELAYED
     }
 
+    /// Whether to keep the events of a group without workers, which the leaves no longer have. They
+    /// are not worth blocking the other receivers.
+    pub(in crate::features::pubsub) fn awaits_lost_workers(
+        &self,
+        node: &Node,
+        group: &str,
+    ) -> bool {
+        let may_return = Receivers::may_exist(node, &group_service(&self.service, group));
+        let outbox = self.outbox.lock();
+        may_return
+            && (outbox.count_receivers(&[]) == 0
+                || outbox.groups.get(group).is_some_and(|it| it.queue.is_half_empty()))
+    }
+
     /// Waits until every group has capacity for a batch of these bytes. A leaf with a backlog sends full
-    /// batches, and gets only half of a queue, so it costs the other leaves nothing.
-    async fn wait_for_groups(&self, bytes: usize) -> Result<(), HandlerError> {
+    /// batches, and gets only half of a queue, so it costs the other leaves nothing. The guard keeps
+    /// the uploads on other threads from taking that capacity.
+    async fn wait_for_groups(&self, bytes: usize) -> Result<MutexGuard<'_, ()>, HandlerError> {
         let has_capacity = |queue: &JobQueue| {
             queue.has_capacity_for_batch(bytes)
                 && (bytes <= SMALL_BATCH_BYTES || queue.is_half_empty())
@@ -183,9 +243,11 @@ impl Topic {
         let until_capacity = async {
             loop {
                 let changed = self.changed.notified();
+                let admission = self.upload_admission.lock().await;
                 if self.outbox.lock().groups.values().all(|group| has_capacity(&group.queue)) {
-                    return;
+                    return admission;
                 }
+                drop(admission);
                 changed.await;
             }
         };

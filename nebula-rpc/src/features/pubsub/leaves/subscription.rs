@@ -1,22 +1,26 @@
 //! A leaf's task for one of its subscriptions, which follows the leaf from hub to hub.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use bytes::Bytes;
 use futures_util::FutureExt;
 use macula::Mesh;
 use macula::identity::NodeId;
 use macula::rpc::admission::Gate;
 use macula::rpc::{Handler, HandlerFuture, Incoming, Method, Service};
 use macula::sync::Mutex;
+use nebula_util::event_store::CompactedLog;
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    BACKOFF, LEAF_SERVICE, MAX_SUBSCRIBE_BYTES, PUSH, SUBSCRIBE, call, decode, permanent_error,
-    reply,
+    BACKOFF, LEAF_SERVICE, MAX_SUBSCRIBE_BYTES, PUSH, SUBSCRIBE, UNSUBSCRIBE, call, decode,
+    permanent_error, reply,
 };
 use crate::client::reply::NodeRef;
 use crate::features::pubsub::error::SubscribeError;
@@ -24,8 +28,10 @@ use crate::features::pubsub::logic::buffer::{Missed, MissedReason};
 use crate::features::pubsub::logic::cursor::EventCursor;
 use crate::features::pubsub::logic::frames::EncodedEvent;
 use crate::features::pubsub::logic::interest::Interest;
+use crate::features::pubsub::logic::leaf_log::MAX_AGE;
 use crate::features::pubsub::logic::leaf_protocol::{
-    MAX_SUBSCRIPTIONS_PER_LEAF, Page, PagePart, Subscribe,
+    Absence, Continuity, MAX_OPEN_RUNS, MAX_SUBSCRIPTIONS_PER_LEAF, Page, PagePart, Subscribe,
+    Trailer,
 };
 use crate::features::pubsub::logic::peer_queue::MAX_BYTES;
 use crate::features::pubsub::subscribers::{DeferredWork, DeliveredEvent, LocalSubscription};
@@ -37,15 +43,25 @@ use crate::node::Node;
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 /// With a filter of a quarter of its size, this many positions fit into a request.
 const MAX_RESUMED_RUNS: usize = 1024;
+/// The limits of the keys whose newest event a subscription remembers.
+const MAX_KEYS: usize = 1024;
+const MAX_KEY_BYTES: usize = 64 << 10;
+/// How long a leaf may take to notice that its hub is gone: twice the default idle timeout.
+const DETECTION_TIME: Duration = Duration::from_secs(60);
+/// If the wall clock gains this much on the monotonic one, the device has probably been suspended.
+/// A device that gains more has set its clock.
+const SUSPENSION: Range<Duration> = Duration::from_secs(60)..Duration::from_secs(30 * 24 * 3600);
+
+type Push = (Page, Trailer<Continuity>);
 
 /// The queue of pages and the current id of each subscription, by slot.
 #[derive(Default)]
-struct Slots(Mutex<BTreeMap<u8, (mpsc::Sender<Page>, u64)>>);
+struct Slots(Mutex<BTreeMap<u8, (mpsc::Sender<Push>, u64)>>);
 
 impl Handler for Slots {
     fn handle(&self, call: Incoming) -> HandlerFuture {
-        let found = decode::<Page>(&call.body, 2 * MAX_BYTES).map(|page| {
-            (self.0.lock().values().find(|(_, id)| *id == page.subscription).cloned(), page)
+        let found = decode::<Push>(&call.body, 2 * MAX_BYTES).map(|page| {
+            (self.0.lock().values().find(|(_, id)| *id == page.0.subscription).cloned(), page)
         });
         async move {
             match found? {
@@ -100,6 +116,10 @@ pub(in crate::features::pubsub) async fn subscribe(
         started: Some(started),
         started_at: None,
         cursor: EventCursor::default(),
+        open_runs: None,
+        followed_until: (Instant::now(), SystemTime::now()),
+        last_page: 0,
+        newest: CompactedLog::default(),
     };
     let task = AbortOnDropHandle::new(spawn(node, follower.run()));
     match timeout(START_TIMEOUT, start).await {
@@ -112,7 +132,7 @@ impl Slots {
     fn take(
         self: &Arc<Self>,
         mesh: &Mesh,
-        pages: mpsc::Sender<Page>,
+        pages: mpsc::Sender<Push>,
     ) -> Result<u8, SubscribeError> {
         let mut slots = self.0.lock();
         let limit = MAX_SUBSCRIPTIONS_PER_LEAF;
@@ -140,10 +160,30 @@ struct Follower {
     subscriber: Arc<LocalSubscription>,
     slots: Arc<Slots>,
     slot: u8,
-    pages: mpsc::Receiver<Page>,
+    pages: mpsc::Receiver<Push>,
     started: Option<oneshot::Sender<Result<(), String>>>,
     started_at: Option<Instant>,
     cursor: EventCursor,
+    /// `None` after a hub of 0.1.2, whose history no other hub inherits.
+    open_runs: Option<Vec<u64>>,
+    /// The last time at which a hub is known to have served this subscription.
+    followed_until: (Instant, SystemTime),
+    /// The number of the last page of the current hub.
+    last_page: u64,
+    /// The publish time, the publisher and the arrival of the newest event of each retained key.
+    newest: CompactedLog<Bytes, (u64, NodeId, Instant)>,
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        let id = self.slots.0.lock().get(&self.slot).map(|(_, id)| *id);
+        if let (Some(id), Some(hub), Ok(runtime)) = (id, self.mesh.hub(), Handle::try_current()) {
+            let mesh = self.mesh.clone();
+            let request = (self.slot, id);
+            // If this fails, the reply to the hub's next page ends the subscription.
+            runtime.spawn(async move { call::<bool>(&mesh, hub, UNSUBSCRIBE, &request).await });
+        }
+    }
 }
 
 impl Follower {
@@ -156,6 +196,11 @@ impl Follower {
                 () = self.follow(hub) => return,
                 () = moved => {}
             }
+            if std::mem::take(&mut self.last_page) > 0 {
+                let (instant, time) = self.followed_until;
+                let served = instant.elapsed().saturating_sub(DETECTION_TIME);
+                self.followed_until = (instant + served, time + served);
+            }
         }
     }
 
@@ -165,7 +210,7 @@ impl Follower {
             let request = self.next_request();
             let requested_at = Instant::now();
             let Err(error) = call::<()>(&self.mesh, hub, SUBSCRIBE, &request).await else {
-                break (request.id, requested_at);
+                break (request.0.id, requested_at);
             };
             let reason = permanent_error(&error);
             if let Some(reason) = &reason
@@ -177,15 +222,22 @@ impl Follower {
             tracing::warn!(target: "nebula::pubsub::subscribe", event = self.topic.info.name, error, "cannot subscribe at hub; retrying");
             sleep(backoff.next_delay()).await;
         };
-        let mut last = 0;
-        while let Some(page) = self.pages.recv().await {
-            if page.subscription == id && page.number > last {
-                let reason = if last == 0 {
+        while let Some((page, Trailer(continuity))) = self.pages.recv().await {
+            if page.subscription == id && page.number > self.last_page {
+                let reason = if self.last_page == 0 {
                     MissedReason::Disconnected
                 } else {
                     MissedReason::SlowConnection
                 };
-                last = page.number;
+                if let Some(name) = continuity.as_ref().and_then(|it| it.broken_at.as_deref()) {
+                    self.report_lost_history(&NodeRef { id: hub, name: name.into() });
+                }
+                if self.last_page == 0 || continuity.is_some() {
+                    self.open_runs =
+                        continuity.map(|it| it.open_runs.into_iter().take(MAX_OPEN_RUNS).collect());
+                }
+                self.last_page = page.number;
+                self.followed_until = (Instant::now(), SystemTime::now());
                 self.cursor.merge(&page.cursor);
                 if self.started_at.is_none() {
                     self.started_at = Some(requested_at);
@@ -198,25 +250,38 @@ impl Follower {
         }
     }
 
-    fn next_request(&self) -> Subscribe {
+    fn next_request(&self) -> (Subscribe, Trailer<Absence>) {
         let id = rand::random();
         self.slots.0.lock().entry(self.slot).and_modify(|slot| slot.1 = id);
         let fits = |only: &Vec<_>| {
             postcard::to_stdvec(only).is_ok_and(|it| it.len() <= MAX_SUBSCRIBE_BYTES / 4)
         };
         let cursor = self.cursor.positions().into_iter().rev().take(MAX_RESUMED_RUNS).collect();
-        Subscribe {
+        let (instant, time) = self.followed_until;
+        let gained = time.elapsed().unwrap_or_default().saturating_sub(instant.elapsed());
+        let suspended = if SUSPENSION.contains(&gained) { gained } else { Duration::ZERO };
+        let duration = instant.elapsed() + suspended;
+        let request = Subscribe {
             slot: self.slot,
             id,
             event: self.topic.versioned_name().to_owned(),
             key_type: self.topic.type_keys.key,
             only: self.subscriber.key_selection.interests().filter(fits),
-            resume: self.started_at.map(|at| (at.elapsed(), cursor)),
-        }
+            resume: self.started_at.map(|at| (at.elapsed() + suspended, cursor)),
+        };
+        (request, Trailer(self.open_runs.clone().map(|open_runs| Absence { duration, open_runs })))
     }
 
-    fn deliver(&self, part: &PagePart, reason: MissedReason) {
-        let Self { topic, subscriber, .. } = self;
+    fn report_lost_history(&self, hub: &NodeRef) {
+        let missed = Missed::new(hub, 1, MissedReason::HistoryLost);
+        self.topic.metrics.missed(missed.reason, 1);
+        let mut deferred = DeferredWork::default();
+        self.subscriber.push_missed(missed, &mut deferred);
+        self.topic.metrics.missed(MissedReason::SlowSubscriber, deferred.run());
+    }
+
+    fn deliver(&mut self, part: &PagePart, reason: MissedReason) {
+        let Self { topic, subscriber, newest, .. } = self;
         let publisher =
             &Arc::new(NodeRef { id: part.publisher.0, name: part.publisher.1.as_str().into() });
         let mut deferred = DeferredWork::default();
@@ -231,6 +296,20 @@ impl Follower {
         for frame in part.events.iter().map(EncodedEvent::frame) {
             match frame.and_then(|frame| Some((frame, topic.decode_with_key(frame.body)?))) {
                 Some((frame, (event, key))) if subscriber.key_selection.matches(&key) => {
+                    if frame.time > 0 {
+                        // The previous hub may have had a newer value than this one.
+                        if newest.get(&key).is_some_and(|(_, (time, from, at))| {
+                            *time > frame.time && *from != publisher.id && at.elapsed() < MAX_AGE
+                        }) {
+                            continue;
+                        }
+                        newest.push(
+                            key.clone(),
+                            (frame.time, publisher.id, Instant::now()),
+                            key.len(),
+                        );
+                        while newest.pop_excess(MAX_KEYS, MAX_KEY_BYTES).is_some() {}
+                    }
                     topic.metrics.received(1);
                     subscriber.push(
                         [&DeliveredEvent::new(publisher, &frame, &key, &event)],

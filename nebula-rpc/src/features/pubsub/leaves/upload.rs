@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::{BACKOFF, CONFIRM, UPLOAD, call, permanent_error};
 use crate::client::reply::NodeRef;
 use crate::features::pubsub::logic::frames;
-use crate::features::pubsub::logic::leaf_protocol::{Confirm, Upload};
+use crate::features::pubsub::logic::leaf_protocol::{Confirm, Trailer, Upload};
 use crate::features::pubsub::logic::peer_queue::PeerQueue;
 use crate::features::pubsub::logic::receipt::{DeliveryOutcome, ReceiptSender, report_outcome};
 use crate::features::pubsub::logic::subscribing_nodes::{
@@ -53,6 +53,7 @@ fn with_queue<R>(topic: &Topic, work: impl FnOnce(&mut PeerQueue) -> R) -> Optio
 
 async fn upload_queue(mesh: Mesh, topic: Arc<Topic>, wake: Arc<Notify>) {
     let mut lost = 0;
+    let mut previous = None;
     let mut used_until = Instant::now();
     let mut pace = |cost| {
         used_until = used_until.max(Instant::now()) + cost;
@@ -79,7 +80,11 @@ async fn upload_queue(mesh: Mesh, topic: Arc<Topic>, wake: Arc<Notify>) {
             acknowledged: receipts.keys().copied().collect(),
             events: batch.events.clone(),
         };
-        match if count > 0 { Some(send(&mesh, &topic, &mut upload).await) } else { None } {
+        match if count > 0 {
+            Some(send(&mesh, &topic, &mut upload, &mut previous).await)
+        } else {
+            None
+        } {
             None => {}
             Some(Ok(hub)) => {
                 lost = 0;
@@ -108,19 +113,25 @@ async fn upload_queue(mesh: Mesh, topic: Arc<Topic>, wake: Arc<Notify>) {
 }
 
 async fn confirm(mesh: Mesh, hub: NodeId, event: Confirm, receipt: ReceiptSender) {
-    let outcome = loop {
+    let (outcome, Trailer(groups)) = loop {
         match call(&mesh, hub, CONFIRM, &event).await {
             Err(RpcError::Overloaded { retry_after }) => {
                 sleep(retry_after.max(TIME_PER_CALL)).await
             }
-            result => break result.unwrap_or(DeliveryOutcome::Unknown),
+            result => break result.unwrap_or((DeliveryOutcome::Unknown, Trailer(None))),
         }
     };
-    report_outcome(Some(receipt), outcome);
+    receipt.report_relayed(outcome, groups.unwrap_or_default());
 }
 
-/// Retries until a hub has accepted or rejected the events, and returns that hub.
-async fn send(mesh: &Mesh, topic: &Topic, upload: &mut Upload) -> Result<NodeId, String> {
+/// Retries until a hub has accepted or rejected the events, and returns that hub. `previous` is when
+/// the last accepted upload was sent.
+async fn send(
+    mesh: &Mesh,
+    topic: &Topic,
+    upload: &mut Upload,
+    previous: &mut Option<Instant>,
+) -> Result<NodeId, String> {
     let mut backoff = BACKOFF;
     loop {
         let (hub, moved) = mesh.attachment().await;
@@ -129,12 +140,17 @@ async fn send(mesh: &Mesh, topic: &Topic, upload: &mut Upload) -> Result<NodeId,
             moved.await;
             sleep(2 * super::relay::DELIVERY_TIMEOUT).await;
         };
+        let sent_at = Instant::now();
+        let request = (&*upload, Trailer(previous.map(|at| sent_at - at)));
         let result = tokio::select! {
-            result = call(mesh, hub, UPLOAD, upload) => result,
+            result = call(mesh, hub, UPLOAD, &request) => result,
             () = abandoned => Err(RpcError::Disconnected),
         };
         let error = match result {
-            Ok(()) => return Ok(hub),
+            Ok(()) => {
+                *previous = Some(sent_at);
+                return Ok(hub);
+            }
             Err(error) => error,
         };
         if let Some(reason) = permanent_error(&error) {

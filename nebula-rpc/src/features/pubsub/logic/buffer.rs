@@ -223,6 +223,10 @@ pub enum MissedReason {
     NotKept,
     /// This node's [access policy](crate::guide::policy) did not let it subscribe for some time.
     Denied,
+    /// This leaf was offline for longer than the history of its hub reaches back, for example because
+    /// all hubs and a publisher have restarted. Any number of events may be lost, including none. The
+    /// `publisher` is the hub, and the `count` is 1.
+    HistoryLost,
 }
 
 impl MissedReason {
@@ -232,6 +236,7 @@ impl MissedReason {
             Self::SlowConnection => "the connection was too slow",
             Self::Disconnected => "the node was temporarily unreachable",
             Self::Denied => "the access policy did not let this node subscribe",
+            Self::HistoryLost => "the hub has no history of the time that this leaf was offline",
             Self::Unreadable => "this program has an incompatible event type",
             Self::NotKept => "the node has too many keys to retain the last event of each",
         }
@@ -254,6 +259,9 @@ impl fmt::Display for Missed {
         let events = if self.count == 1 { "event" } else { "events" };
         let were = if self.count == 1 { "was" } else { "were" };
         let reason = self.reason.explanation();
+        if self.reason == MissedReason::HistoryLost {
+            return write!(f, "events may have been missed at {}: {reason}", self.publisher);
+        }
         write!(f, "{} {events} of {} {were} missed: {reason}", self.count, self.publisher)
     }
 }

@@ -39,7 +39,7 @@ pub(crate) struct Claim {
     pub(crate) digest: Option<[u8; 32]>,
 }
 
-fn digest(event: &EncodedEvent) -> [u8; 32] {
+pub(super) fn digest(event: &EncodedEvent) -> [u8; 32] {
     blake3::hash(&event.body()).into()
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula::identity::NodeId;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::cursor::EventCursor;
 use super::frames::{self, EncodedEvent};
@@ -20,6 +20,24 @@ pub(crate) const RELAYED: u64 = u64::from_be_bytes(*b"fromleaf");
 pub(crate) const MAX_SUBSCRIPTIONS_PER_LEAF: u8 = 32;
 /// More than a batch of the smallest events has.
 const MAX_UPLOADED_EVENTS: usize = 2048;
+pub(crate) const MAX_OPEN_RUNS: usize = 256;
+
+/// A reading of one node's monotonic clock. Times before that node's start are negative.
+pub(crate) type Millis = i64;
+
+pub(crate) fn before(time: Millis, by: Duration) -> Millis {
+    time.saturating_sub(by.as_millis().try_into().unwrap_or(Millis::MAX))
+}
+
+/// An option at the end of a message, which nodes of 0.1.2 neither send nor read.
+#[derive(Debug, Serialize)]
+pub(crate) struct Trailer<T>(pub(crate) Option<T>);
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Trailer<T> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        Ok(Self(Option::deserialize(from).unwrap_or_default()))
+    }
+}
 
 /// From a publisher to a hub. The reply is a `BatchReply`.
 #[derive(Debug, Deserialize, Serialize)]
@@ -37,6 +55,93 @@ pub(crate) struct Source {
     pub(crate) name: String,
     pub(crate) key_type: Option<u64>,
     pub(crate) own_keys: bool,
+}
+
+/// From a publisher or a hub to a hub, after the sender's clock.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) enum Replicate {
+    /// Asks for the next sequence number of each run.
+    Offer {
+        event: String,
+        runs: Vec<u64>,
+        forgotten_at: Option<Millis>,
+    },
+    Segment {
+        event: String,
+        hub_run: u64,
+        run: Run,
+        segment: Segment,
+    },
+    /// The sender has offered all runs that had events since this time.
+    Complete {
+        hub_run: u64,
+        since: Millis,
+    },
+}
+
+/// The reply to [`Replicate`].
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct ReplicaState {
+    /// Random, so that a transfer cannot continue across a restart of the hub.
+    pub(crate) hub_run: u64,
+    pub(crate) next: Vec<u64>,
+}
+
+/// One process of a publisher.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Run {
+    pub(crate) id: u64,
+    pub(crate) publisher: NodeId,
+    pub(crate) source: Source,
+}
+
+/// A part of the log of a run. Each `u64` is a sequence number.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) enum Segment {
+    Losses(Vec<(u64, Bytes, Loss)>),
+    Retained(Vec<(u64, Millis, EncodedEvent)>),
+    Tail(Tail),
+}
+
+/// The last event of a key that a log no longer has.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(crate) struct Loss {
+    pub(crate) at: Millis,
+    /// Whether it was evicted as the retained event of its key.
+    pub(crate) was_retained: bool,
+}
+
+/// The events from `first` on. The segments before it cover `from..first`, which ends by `at`.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Tail {
+    pub(crate) from: u64,
+    pub(crate) first: u64,
+    pub(crate) at: Millis,
+    pub(crate) unkeyed_loss: Option<(u64, Millis)>,
+    pub(crate) events: Vec<(Millis, EncodedEvent)>,
+}
+
+/// The trailer of a [`Subscribe`]: what a hub must know to prove that the leaf has missed nothing.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Absence {
+    pub(crate) duration: Duration,
+    pub(crate) open_runs: Vec<u64>,
+}
+
+/// The trailer of the first [`Page`], and of each that changes it.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Continuity {
+    /// The name of the hub, if its logs do not cover the leaf's absence.
+    pub(crate) broken_at: Option<String>,
+    /// The runs of which the leaf may get more events.
+    pub(crate) open_runs: Vec<u64>,
+}
+
+/// The trailer of the first [`LeafOrigin`] of an upload, in the hub's clock.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(crate) struct UploadTimes {
+    pub(crate) this: Millis,
+    pub(crate) previous: Option<Millis>,
 }
 
 /// From a leaf to its hub. It replaces the leaf's subscription with the same slot.
@@ -72,7 +177,7 @@ pub(crate) struct PagePart {
     pub(crate) events: Vec<EncodedEvent>,
 }
 
-/// From a leaf to its hub.
+/// From a leaf to its hub. Its trailer is the age of the previous upload.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Upload {
     pub(crate) event: String,
@@ -87,7 +192,7 @@ pub(crate) struct Upload {
 }
 
 /// From a leaf to its hub: the run and the sequence number of an uploaded event that needs a
-/// receipt. The reply is its `DeliveryOutcome`.
+/// receipt. The reply is its `DeliveryOutcome`, with the names of its groups as a trailer.
 pub(crate) type Confirm = (u64, u64);
 
 /// The key of a relayed event. Subscribers take the real key from the event, because a leaf could
@@ -109,9 +214,15 @@ impl<'a> LeafOrigin<'a> {
 
 impl Upload {
     /// Re-encodes the events with the leaf's proved identity. Returns `None` if they are invalid.
-    pub(crate) fn relayed(&self, id: NodeId, name: &str) -> Option<Vec<(u64, EncodedEvent)>> {
+    pub(crate) fn relayed(
+        &self,
+        id: NodeId,
+        name: &str,
+        times: UploadTimes,
+    ) -> Option<Vec<(u64, EncodedEvent)>> {
         let frames = frames::read(&self.events).filter(|it| it.len() <= MAX_UPLOADED_EVENTS)?;
         let mut lost = self.lost;
+        let mut times = Some(times);
         let relay = |frame: frames::EventFrame<'_>| {
             let origin = LeafOrigin {
                 id,
@@ -120,7 +231,9 @@ impl Upload {
                 seq: frame.seq,
                 lost: std::mem::take(&mut lost),
             };
-            let key = |out: &mut Vec<u8>| postcard::to_io(&origin, out).map(drop);
+            let key = |out: &mut Vec<u8>| {
+                postcard::to_io(&(origin, Trailer(times.take())), out).map(drop)
+            };
             let body = |out: &mut Vec<u8>| {
                 out.extend_from_slice(frame.body);
                 Ok(())

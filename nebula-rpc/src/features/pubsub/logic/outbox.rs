@@ -10,14 +10,16 @@ use bytes::Bytes;
 use macula::identity::NodeId;
 use tokio::sync::Notify;
 
-use super::claims::{Claim, Claims};
+use super::claims::{Claim, Claims, digest};
 use super::feeds::{FeedQueue, ListedFeed};
 use super::frames::{EncodedEvent, Origin};
 use super::group_queue::{GroupJob, JobQueue};
+use super::leaf_reader::SortedKey;
 use super::pacing::{self, FillLevel, ReceiverState};
 use super::peer_queue::{PeerQueue, SendSession};
 use super::receipt::{Receipt, ReceiptSender, receipt};
 use super::retained::RetainedEvents;
+use super::run_log::RunLog;
 use super::subscribing_nodes::{EventTypeKeys, SubscribingNode, SubscribingNodes};
 use crate::client::reply::NodeRef;
 use crate::features::pubsub::tap::TapSender;
@@ -40,6 +42,8 @@ pub(crate) struct Outbox {
     claims: Claims,
     /// The retained events, if the type has `keep_last`.
     retained: Option<RetainedEvents>,
+    /// What new hubs get, if the type has `to_leaves`.
+    pub(crate) leaf_log: Option<Box<RunLog>>,
     /// Taps that receive a copy of every event, for operators.
     taps: Vec<TapSender>,
     needed_encodings: NeededEncodings,
@@ -141,6 +145,7 @@ impl Outbox {
             feeds: BTreeMap::new(),
             claims: Claims::default(),
             retained: retains_events.then(RetainedEvents::default),
+            leaf_log: None,
             taps: Vec::new(),
             needed_encodings: NeededEncodings { compact: false, cbor: retains_events },
             directory_version: 0,
@@ -168,6 +173,7 @@ impl Outbox {
         self.needed_encodings = NeededEncodings {
             compact: !self.peers.values().all(needs_field_names),
             cbor: self.retained.is_some()
+                || self.leaf_log.is_some()
                 || !self.taps.is_empty()
                 || !self.feeds.is_empty()
                 || !self.groups.is_empty()
@@ -460,6 +466,14 @@ impl Outbox {
 
     /// Applies a [claim](Claims::on_claim). Returns whether its key is now shared.
     pub(crate) fn on_claim(&mut self, from: NodeId, claim: &Claim) -> bool {
+        let key = SortedKey(claim.key.clone());
+        if let Some(log) = &mut self.leaf_log
+            && let Some((_, event)) = log.retained(&key)
+            && event.time() < Some(claim.time)
+            && claim.digest != Some(digest(event))
+        {
+            log.invalidate(&key);
+        }
         self.retained.as_mut().is_some_and(|retained| self.claims.on_claim(from, claim, retained))
     }
 

@@ -22,7 +22,7 @@ pub(crate) enum DeliveryOutcome {
 /// The sending half of a receipt.
 #[derive(Debug)]
 pub(crate) struct ReceiptSender {
-    sender: oneshot::Sender<DeliveryOutcome>,
+    sender: oneshot::Sender<(DeliveryOutcome, Vec<String>)>,
     /// Whether a worker may be handling the event, or the publisher has withdrawn it.
     state: Arc<Mutex<ReceiptState>>,
 }
@@ -30,7 +30,7 @@ pub(crate) struct ReceiptSender {
 /// The receiving half of a receipt, held by the publisher.
 #[derive(Debug)]
 pub(crate) struct Receipt {
-    receiver: oneshot::Receiver<DeliveryOutcome>,
+    receiver: oneshot::Receiver<(DeliveryOutcome, Vec<String>)>,
     state: Arc<Mutex<ReceiptState>>,
 }
 
@@ -54,6 +54,11 @@ pub(crate) fn receipt() -> (ReceiptSender, Receipt) {
 }
 
 impl ReceiptSender {
+    /// Reports the outcome at a hub, which has relayed the event to these groups.
+    pub(crate) fn report_relayed(self, delivery: DeliveryOutcome, groups: Vec<String>) {
+        let _ = self.sender.send((delivery, groups));
+    }
+
     /// Marks the event as sent. Returns `false` if the publisher has withdrawn it.
     pub(crate) fn try_mark_sent(&self) -> bool {
         let mut state = self.state.lock();
@@ -77,21 +82,26 @@ impl ReceiptSender {
 impl Receipt {
     /// Waits for the outcome until the deadline. An event that was not sent by then is withdrawn.
     pub(crate) async fn wait(self, deadline: Instant) -> DeliveryOutcome {
+        self.wait_relayed(deadline).await.0
+    }
+
+    /// Like [`wait`](Self::wait), and also returns the groups to which a hub has relayed the event.
+    pub(crate) async fn wait_relayed(self, deadline: Instant) -> (DeliveryOutcome, Vec<String>) {
         if let Ok(delivery) = timeout_at(deadline, self.receiver).await {
-            return delivery.unwrap_or(DeliveryOutcome::Unknown);
+            return delivery.unwrap_or((DeliveryOutcome::Unknown, Vec::new()));
         }
         let mut state = self.state.lock();
         if *state == ReceiptState::Sent {
-            return DeliveryOutcome::Unknown;
+            return (DeliveryOutcome::Unknown, Vec::new());
         }
         *state = ReceiptState::Withdrawn;
-        DeliveryOutcome::NotDelivered
+        (DeliveryOutcome::NotDelivered, Vec::new())
     }
 }
 
 /// Reports the outcome to the publisher, which may have dropped its receipt.
 pub(crate) fn report_outcome(receipt: Option<ReceiptSender>, delivery: DeliveryOutcome) {
     if let Some(receipt) = receipt {
-        let _ = receipt.sender.send(delivery);
+        receipt.report_relayed(delivery, Vec::new());
     }
 }

@@ -7,6 +7,10 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{Case, row};
 use crate::world::{SECOND, TillClient};
 
+#[nebula::event(to_leaves)]
+#[derive(serde::Deserialize, serde::Serialize)]
+struct Price;
+
 pub(super) fn rows() -> Vec<Case> {
     vec![
         row(
@@ -27,6 +31,14 @@ pub(super) fn rows() -> Vec<Case> {
                 assert_eq!(holders.await.unwrap(), []);
             },
         ),
+        row("ClusterHandle::leaf_subscribers", async |w, cut| {
+            let (_hub, leaf) = w.fleet(w.builder(1)).await.unwrap();
+            let _prices = leaf.subscribe::<Price>().await.unwrap();
+            let found = cut
+                .next(async || w.web.cluster().leaf_subscribers::<Price>(sel!(!&eu)).await)
+                .await;
+            assert_eq!(found.unwrap().attached.len(), 1);
+        }),
         row("Batches::call Mesh::serve_multicast", async |w, cut| {
             let (hub, leaf) = w.fleet(w.builder(1)).await.unwrap();
             let serving = || (hub.mesh().serving(), leaf.mesh().serving());

@@ -1,0 +1,194 @@
+//! Anti-entropy for the logs of hubs: a publisher or a hub sends a hub what its replicas lack.
+//!
+//! A publisher does so before a batch that would leave a gap. Hubs do so periodically and when they
+//! stop, so that the events of departed publishers outlive a rolling restart.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use macula::fleet::HUB;
+use macula::identity::NodeId;
+use macula::rpc::{HandlerError, RpcError};
+use macula::trust::access::Permission;
+use tokio::time::{sleep, timeout};
+
+use super::logs::HubLogs;
+use super::{BACKOFF, REPLICATE, call, clock, permanent_error, to_rpc_error};
+use crate::features::pubsub::logic::feeds::{ListedFeed, read_hubs};
+use crate::features::pubsub::logic::leaf_protocol::{
+    Millis, ReplicaState, Replicate, Run, Segment,
+};
+use crate::features::pubsub::topic::Topic;
+use crate::node::Node;
+
+const SYNC_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_HANDOVER_TIME: Duration = Duration::from_secs(10);
+/// After this many failures, a hub that has crashed would have left the view.
+const FAILURES_BEFORE_WARNING: u32 = 8;
+
+pub(super) fn serve(
+    node: &Node,
+    caller: NodeId,
+    (sent_at, request): (Millis, Replicate),
+) -> Result<ReplicaState, HandlerError> {
+    let mesh = node.mesh();
+    let is_hub = mesh.record(&caller).is_some_and(|it| it.tags.contains(HUB));
+    let logs = HubLogs::for_node(node);
+    let now = clock(node);
+    let to_local = |at: Millis| now.saturating_sub(sent_at.saturating_sub(at).max(0));
+    let next = match request {
+        Replicate::Offer { event, runs, forgotten_at } if is_hub || forgotten_at.is_none() => {
+            logs.open(&event).write(|log, _| {
+                log.forgotten_at = log.forgotten_at.max(forgotten_at.map(to_local));
+                runs.iter().map(|run| log.get(*run).map_or(1, |it| it.next())).collect()
+            })
+        }
+        Replicate::Segment { event, hub_run, run, segment }
+            if hub_run == logs.run && (is_hub || run.publisher == caller) =>
+        {
+            if run.publisher != caller {
+                mesh.require(caller, Some(Permission::Subscribe(&event)))?;
+            }
+            let view = mesh.view();
+            if run.publisher == caller || view.node(&run.publisher).is_some() {
+                mesh.require(run.publisher, Some(Permission::Publish(&event)))?;
+            }
+            let next = logs.open(&event).write(|log, triggers| {
+                let next = log
+                    .has_capacity_for(run.id)
+                    .then(|| log.merge(run, segment, to_local, triggers));
+                log.expire(now, |publisher| view.node(publisher).is_some(), triggers);
+                next.flatten()
+            });
+            vec![next.ok_or(HandlerError::Overloaded { retry_after: SYNC_INTERVAL })?]
+        }
+        Replicate::Complete { hub_run, since } if is_hub && hub_run == logs.run => {
+            logs.extend_history(to_local(since));
+            Vec::new()
+        }
+        // This hub has restarted, or lacks the caller's record. The caller starts again.
+        _ => return Err(HandlerError::Draining),
+    };
+    Ok(ReplicaState { hub_run: logs.run, next })
+}
+
+async fn send(node: &Node, hub: NodeId, request: Replicate) -> Result<ReplicaState, RpcError> {
+    let request = (clock(node), request);
+    if hub == node.id() {
+        return serve(node, hub, request).map_err(to_rpc_error);
+    }
+    call(node.mesh(), hub, REPLICATE, &request).await
+}
+
+/// Brings a hub's replica of each run at least to the number beside it. Returns the hub's run.
+async fn transfer(
+    node: &Node,
+    hub: NodeId,
+    event: &str,
+    (heads, forgotten_at): (Vec<(Run, u64)>, Option<Millis>),
+    segments: impl Fn(u64, u64) -> Option<Vec<Segment>>,
+) -> Result<u64, RpcError> {
+    let runs = heads.iter().map(|(run, _)| run.id).collect();
+    let offer = Replicate::Offer { event: event.to_owned(), runs, forgotten_at };
+    let ReplicaState { hub_run, next } = send(node, hub, offer).await?;
+    for ((run, head), from) in heads.into_iter().zip(next) {
+        let lacking = if from < head { segments(run.id, from) } else { None };
+        for segment in lacking.unwrap_or_default() {
+            let request =
+                Replicate::Segment { event: event.to_owned(), hub_run, run: run.clone(), segment };
+            match send(node, hub, request).await {
+                Ok(state) if state.next.first() < Some(&head) => {}
+                // Another node may have been faster. A denial is in the hub's audit log.
+                Ok(_) | Err(RpcError::Denied(_)) => break,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(hub_run)
+}
+
+/// Hubs of 0.1.2 lack the method.
+fn has_replicas(node: &Node, hub: NodeId) -> bool {
+    node.mesh().record(&hub).is_none_or(|it| {
+        let mut hubs = it.services.iter().filter(|it| it.name == HUB);
+        hubs.all(|it| it.methods.iter().any(|method| method.id == REPLICATE))
+    })
+}
+
+/// Sends a hub the events of this node before the number `end`.
+pub(super) async fn backfill(
+    node: &Node,
+    topic: &Topic,
+    hub: NodeId,
+    run: Run,
+    end: u64,
+) -> Result<(), RpcError> {
+    if hub != node.id() && !has_replicas(node, hub) {
+        return Ok(());
+    }
+    let segments = |_, from| Some(topic.outbox.lock().leaf_log.as_ref()?.segments(from));
+    match transfer(node, hub, topic.versioned_name(), (vec![(run, end)], None), segments).await {
+        Err(error) if permanent_error(&error).is_some() => {
+            tracing::warn!(target: "nebula::pubsub::transfer", event = topic.info.name, %error, "cannot send earlier events to hub; its leaves will miss them");
+            Ok(())
+        }
+        result => result.map(drop),
+    }
+}
+
+pub(super) fn other_hubs(node: &Node) -> Vec<ListedFeed> {
+    let mut hubs = read_hubs(&node.mesh().view());
+    hubs.retain(|hub| hub.node != node.id() && has_replicas(node, hub.node));
+    hubs
+}
+
+/// Sends another hub all logs, and then the time since which they are complete.
+async fn sync(node: &Node, hub: NodeId) -> Result<(), RpcError> {
+    let logs = HubLogs::for_node(node);
+    let since = logs.complete_since();
+    let hub_run = transfer(node, hub, "", Default::default(), |_, _| None).await?;
+    for (event, shared) in logs.all() {
+        if node.mesh().is_granted(hub, Permission::Subscribe(&event)) {
+            let heads = shared.inspect(|log| {
+                (log.runs().map(|it| (it.run.clone(), it.next())).collect(), log.forgotten_at)
+            });
+            let segments = |run, from| shared.inspect(|log| Some(log.get(run)?.segments(from)));
+            transfer(node, hub, &event, heads, segments).await?;
+        }
+    }
+    send(node, hub, Replicate::Complete { hub_run, since }).await.map(drop)
+}
+
+pub(super) async fn keep_in_sync(node: Node, hub: NodeId) {
+    let logs = HubLogs::for_node(&node);
+    loop {
+        let version = logs.version();
+        let mut backoff = BACKOFF;
+        for failures in 1.. {
+            let Err(error) = sync(&node, hub).await else { break };
+            if failures < FAILURES_BEFORE_WARNING {
+                tracing::debug!(target: "nebula::pubsub::transfer", %hub, %error, "cannot replicate events to hub; retrying");
+            } else {
+                tracing::warn!(target: "nebula::pubsub::transfer", %hub, %error, "cannot replicate events to hub; retrying");
+            }
+            sleep(backoff.next_delay()).await;
+        }
+        sleep(SYNC_INTERVAL).await;
+        while logs.version() == version {
+            sleep(SYNC_INTERVAL).await;
+        }
+    }
+}
+
+/// Leaves the logs of a hub that stops with the other hubs.
+pub(in crate::features::pubsub) async fn hand_over(node: &Node) {
+    if node.extensions().get::<HubLogs>().is_none_or(|logs| logs.all().is_empty()) {
+        return;
+    }
+    let limit = node.remaining_grace().clamp(SYNC_INTERVAL, MAX_HANDOVER_TIME);
+    let hubs = other_hubs(node).into_iter();
+    let results = join_all(hubs.map(|hub| timeout(limit, sync(node, hub.node)))).await;
+    if !results.is_empty() && !results.iter().any(|it| matches!(it, Ok(Ok(())))) {
+        tracing::warn!(target: "nebula::pubsub::transfer", ?results, "cannot hand events over to another hub");
+    }
+}

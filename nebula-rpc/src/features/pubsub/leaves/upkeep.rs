@@ -1,0 +1,152 @@
+//! The background task of a hub, and what it concludes from the cluster's membership.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::directory::{NodeRecord, NodeStatus};
+use macula::fleet::{HUB, is_hub};
+use macula::identity::NodeId;
+use macula::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::logs::HubLogs;
+use super::replicate::{keep_in_sync, other_hubs};
+use super::{BACKOFF, clock};
+use crate::cluster::logic::departures::{Departure, RETENTION};
+use crate::features::pubsub::hub::EventHub;
+use crate::features::pubsub::logic::leaf_protocol::{FROM_LEAVES_METADATA, before};
+use crate::features::support::spawn;
+use crate::node::Node;
+
+const TICK: Duration = Duration::from_secs(1);
+const MAX_RECEIVERS: usize = 4096;
+
+fn is_serving_hub(node: &Node) -> bool {
+    node.mesh().record(&node.id()).is_some_and(|it| is_hub(&it))
+}
+
+pub(crate) fn start(node: &Node) {
+    let closed = EventHub::for_node(node).closed.clone();
+    spawn(node, closed.run_until_cancelled_owned(run(node.clone())));
+}
+
+async fn run(node: Node) {
+    let logs = HubLogs::for_node(&node);
+    let receivers = node.extensions().get_or_insert_with(Receivers::default);
+    let mut views = node.mesh().watch_view();
+    let mut peers = BTreeMap::new();
+    let mut inquiry = None;
+    let mut was_drained = false;
+    let mut has_view_changed = true;
+    while !node.has_stopped() {
+        logs.expire(&node);
+        if has_view_changed {
+            if !is_serving_hub(&node) {
+                was_drained |= inquiry.take().is_some();
+            } else if inquiry.is_none() {
+                // Publishers send nothing to a drained hub.
+                if was_drained {
+                    logs.restart_history(clock(&node));
+                }
+                inquiry = Some(AbortOnDropHandle::new(spawn(&node, inquire(node.clone()))));
+            }
+            receivers.update(&node);
+            let hubs = other_hubs(&node);
+            peers.retain(|id, _| hubs.iter().any(|hub| hub.id == *id));
+            for hub in hubs {
+                let start =
+                    || AbortOnDropHandle::new(spawn(&node, keep_in_sync(node.clone(), hub.node)));
+                peers.entry(hub.id).or_insert_with(start);
+            }
+        }
+        has_view_changed = match timeout(TICK, views.changed()).await {
+            Ok(Err(_)) => return,
+            changed => changed.is_ok(),
+        };
+    }
+}
+
+fn was_hub(departure: &Departure) -> bool {
+    departure.tags.iter().any(|tag| tag == HUB)
+}
+
+/// Extends the history of a new hub back to the last time that a member other than a hub stopped.
+/// All publishers since then are still running, and send their own logs.
+async fn inquire(node: Node) {
+    // A member that starts may hide the departure of its namesake.
+    let least_uptime = || {
+        let members = node.nodes().iter().filter(|it| !it.has_tag(HUB));
+        members.map(|it| Some(it.runtime()?.uptime.saturating_add(it.last_seen()?))).min()?
+    };
+    let mut backoff = BACKOFF;
+    loop {
+        sleep(TICK).await;
+        if node.mesh().is_synced(&node.mesh().view()) && least_uptime().is_some() {
+            let history = node.cluster().history().await;
+            if let Some(uptime) = least_uptime().filter(|_| history.witnesses > 0) {
+                let departures = history.departures.iter().filter(|it| !was_hub(it));
+                let stable_for = departures.map(|it| it.ago).fold(uptime.min(RETENTION), Ord::min);
+                return HubLogs::for_node(&node).extend_history(before(clock(&node), stable_for));
+            }
+            tracing::debug!(target: "nebula::pubsub::transfer", "no member has sent its history; retrying");
+            sleep(backoff.next_delay()).await;
+        }
+    }
+}
+
+/// The members that accept events of leaves, by name, with the time at which each was lost.
+#[derive(Default)]
+pub(super) struct Receivers(Mutex<BTreeMap<String, Receiver>>);
+
+type Receiver = (Arc<NodeRecord>, Option<Instant>);
+
+/// The services of a node's subscriptions and workers for the events of leaves.
+fn receiving_services(record: &NodeRecord) -> impl Iterator<Item = &str> {
+    let services = record.services.iter().filter(|_| record.status == NodeStatus::Serving);
+    services.filter(|it| it.metadata.get(FROM_LEAVES_METADATA).is_some()).map(|it| &*it.name)
+}
+
+/// The service of an event type stands for its groups too.
+fn receives(record: &NodeRecord, service: &str) -> bool {
+    receiving_services(record).any(|it| it == service || it.split('@').next() == Some(service))
+}
+
+impl Receivers {
+    fn update(&self, node: &Node) {
+        let mut known = self.0.lock();
+        let has_capacity = known.len() < MAX_RECEIVERS;
+        known.retain(|_, (_, lost_at)| {
+            has_capacity && lost_at.get_or_insert_with(Instant::now).elapsed() < RETENTION
+        });
+        for record in node.mesh().view().nodes().iter().filter_map(|it| it.record.as_ref()) {
+            if receiving_services(record).next().is_some() {
+                known.insert(record.name.clone(), (Arc::clone(record), None));
+            } else {
+                known.remove(&record.name);
+            }
+        }
+    }
+
+    /// The members in the view that have this service.
+    pub(super) fn listed(node: &Node, service: &str) -> Vec<NodeId> {
+        let view = node.mesh().view();
+        let records = view.nodes().iter().filter_map(|it| it.record.as_deref());
+        records.filter(|it| receives(it, service)).map(|it| it.node).collect()
+    }
+
+    /// Whether a service that the view lacks may be running behind a partition.
+    pub(super) fn may_exist(node: &Node, service: &str) -> bool {
+        let Some(known) = node.extensions().get::<Self>() else { return false };
+        let view = node.mesh().view();
+        let known = known.0.lock();
+        let departures = node.shared.history.departure_table.lock();
+        let may_run = |(record, lost_at): &Receiver| {
+            receives(record, service)
+                && lost_at.is_none_or(|at| at.elapsed() < RETENTION)
+                && departures.get(&record.name).is_none_or(Departure::may_still_run)
+        };
+        !view.is_complete() || known.values().any(may_run)
+    }
+}

@@ -1,0 +1,122 @@
+//! Catching up at hubs that were not there when the events were published.
+
+use std::time::Duration;
+
+use nebula::pubsub::MissedReason;
+use nebula::testing::TestNode;
+
+use super::*;
+
+/// A new hub can tell that a member is older than a subscription if they are this far apart.
+const UPTIME_ACCURACY: Duration = Duration::from_secs(3);
+
+fn disconnect_leaves(fleet: &Fleet, web: &TestNode) {
+    let members = Vec::from_iter(fleet.hubs.iter().chain([web]));
+    fleet.cluster.partition(&Vec::from_iter(&fleet.leaves), &members);
+}
+
+async fn reconnect_leaves(fleet: &Fleet) {
+    fleet.cluster.heal();
+    let is_attached =
+        |leaf: &TestNode| fleet.hubs.iter().any(|hub| hub.mesh().leaf(&leaf.id()).is_some());
+    within(120 * SECOND, || fleet.leaves.iter().all(is_attached)).await;
+    sleep(12 * SECOND).await;
+}
+
+async fn redeploy(fleet: &Fleet, node: &TestNode) -> TestNode {
+    fleet.cluster.shutdown(node).await.unwrap();
+    fleet.cluster.restart_as_new(node).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn events_of_a_departed_publisher_survive_a_rolling_restart_of_the_hubs() {
+    let mut fleet = Fleet::new(1);
+    let (web, _) = fleet.start(2, 1).await;
+    let mut prices = fleet.leaves[0].subscribe::<Price>().await.unwrap();
+    disconnect_leaves(&fleet, &web);
+    web.publish(Price("tea".into(), 1)).await.unwrap();
+    redeploy(&fleet, &web).await;
+    for index in 0..2 {
+        fleet.hubs[index] = redeploy(&fleet, &fleet.hubs[index]).await;
+    }
+    reconnect_leaves(&fleet).await;
+    assert_eq!(drain(&mut prices).await, [Ok(1)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn restart_of_the_only_hub_is_reported_only_if_a_publisher_is_gone_too() {
+    for is_redeployed in [false, true] {
+        let mut fleet = Fleet::new(1);
+        let (web, _) = fleet.start(1, 1).await;
+        sleep(UPTIME_ACCURACY).await;
+        let mut prices = fleet.leaves[0].subscribe::<Price>().await.unwrap();
+        disconnect_leaves(&fleet, &web);
+        sleep(SECOND).await;
+        web.publish(Price("tea".into(), 1)).await.unwrap();
+        if is_redeployed {
+            redeploy(&fleet, &web).await;
+        }
+        fleet.hubs[0] = redeploy(&fleet, &fleet.hubs[0]).await;
+        reconnect_leaves(&fleet).await;
+        let first = timeout(SECOND, prices.next()).await.unwrap().unwrap();
+        let expected = if is_redeployed { Err(MissedReason::HistoryLost) } else { Ok(1) };
+        assert_eq!(first.map(|it| it.1).map_err(|it| it.reason), expected);
+        assert_eq!(drain(&mut prices).await, []);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_hub_reports_losses_only_for_the_keys_that_had_any() {
+    let mut fleet = Fleet::new(1);
+    let (web, _) = fleet.start(1, 1).await;
+    sleep(UPTIME_ACCURACY).await;
+    let leaf = fleet.leaves[0].clone();
+    let mut eu = leaf.subscribe::<Price>().matching("eu.#").await.unwrap();
+    let mut us = leaf.subscribe::<Price>().matching("us.*").await.unwrap();
+    let mut tea = leaf.subscribe::<Price>().matching("*.tea").await.unwrap();
+    let mut configs = leaf.subscribe::<Config>().await.unwrap();
+    disconnect_leaves(&fleet, &web);
+    web.publish(Price("eu".into(), 1)).await.unwrap();
+    for (key, number) in [("till-00", 1), ("till-00", 2), ("till-0/tax", 3)] {
+        web.publish(Config(key.into(), number)).await.unwrap();
+    }
+    sleep(310 * SECOND).await;
+    fleet.hubs[0] = redeploy(&fleet, &fleet.hubs[0]).await;
+    reconnect_leaves(&fleet).await;
+    assert_eq!(drain(&mut eu).await, [Err(1)]);
+    assert_eq!((drain(&mut us).await, drain(&mut tea).await), (vec![], vec![]));
+    assert_eq!(drain(&mut configs).await, [Ok(3)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn value_of_a_departed_publisher_reaches_only_older_subscriptions() {
+    let mut fleet = Fleet::new(1);
+    let (web, _) = fleet.start(1, 1).await;
+    let mut older = fleet.leaves[0].subscribe::<Config>().await.unwrap();
+    disconnect_leaves(&fleet, &web);
+    sleep(SECOND).await;
+    web.publish(Config("till-0".into(), 1)).await.unwrap();
+    fleet.cluster.shutdown(&web).await.unwrap();
+    sleep(310 * SECOND).await;
+    reconnect_leaves(&fleet).await;
+    let mut newer = fleet.leaves[0].subscribe::<Config>().await.unwrap();
+    assert_eq!((drain(&mut older).await, drain(&mut newer).await), (vec![Ok(1)], vec![]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_device_of_a_large_fleet_has_a_retained_value_also_at_a_new_hub() {
+    let mut fleet = Fleet::new(1);
+    let (web, _) = fleet.start(1, 1).await;
+    let devices = test_support::env_number("DEVICES").unwrap_or(by_profile(2500, 2500, 100_000));
+    // Together they exceed both the send queue and the recent events.
+    let width = (3_000_000 / devices).min(1000) as usize;
+    for number in 0..devices {
+        web.publish(Config(format!("till-{number}/{number:width$}"), number)).await.unwrap();
+    }
+    for _ in 0..2 {
+        reconnect_leaves(&fleet).await;
+        let mut configs = fleet.leaves[0].subscribe::<Config>().await.unwrap();
+        assert_eq!(drain(&mut configs).await, [Ok(0)]);
+        fleet.hubs[0] = redeploy(&fleet, &fleet.hubs[0]).await;
+    }
+}

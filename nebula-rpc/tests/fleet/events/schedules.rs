@@ -1,0 +1,392 @@
+//! Random schedules of hub restarts, partitions, redeployments and offline devices, on real nodes.
+//!
+//! `SIM_SEEDS` sets their number and `SEED` the first. A seed fixes the schedule, but not every race.
+
+mod oracle;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use nebula::testing::TestNode;
+use rand::prelude::*;
+use test_support::env_number;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use self::oracle::{Entry, Publication};
+use super::*;
+
+const STEPS: usize = 5;
+const LEAVES: usize = 2;
+/// Members, and a device that was offline, have reconnected after this time.
+const RECOVERY_TIME: Duration = Duration::from_secs(70);
+/// All hubs know of a member's subscription after this time.
+const ANNOUNCE_TIME: Duration = Duration::from_secs(6);
+
+type Inbox = Arc<Mutex<Vec<Entry>>>;
+
+async fn record<E: Numbered>(node: &TestNode) -> Inbox {
+    let mut events = node.subscribe::<E>().await.unwrap();
+    let inbox = Inbox::default();
+    let entries = Arc::clone(&inbox);
+    tokio::spawn(async move {
+        while let Some(next) = events.next().await {
+            entries.lock().unwrap().push((Instant::now(), next.map(|it| it.number())));
+        }
+    });
+    inbox
+}
+
+struct Backend {
+    node: TestNode,
+    run: u64,
+    readings: Inbox,
+    subscribed_at: Instant,
+}
+
+struct Terminal {
+    commands: Inbox,
+    configs: Inbox,
+    /// Each was published as a command and as a configuration.
+    published: Vec<Publication>,
+    is_offline: bool,
+    /// Since when a complete result must include it.
+    expected_at: Arc<Mutex<Option<Instant>>>,
+}
+
+/// The time from a partition until all members have met again.
+#[derive(Default)]
+struct Split {
+    first_number: u64,
+    /// The bits of the members on one side, hubs first. Zero once the network has healed.
+    side: u32,
+    stopped_runs: Vec<u64>,
+    /// A hub has stopped, or one side has had none.
+    has_lacked_hub: bool,
+}
+
+struct World {
+    rng: StdRng,
+    fleet: Fleet,
+    backends: Vec<Backend>,
+    terminals: Vec<Terminal>,
+    readings: Vec<Publication>,
+    handled: Arc<Mutex<BTreeSet<u64>>>,
+    split: Option<Split>,
+    may_lack_history: bool,
+    next_number: u64,
+    checks: JoinSet<Result<(), String>>,
+    began: Instant,
+    trace: Vec<String>,
+}
+
+impl World {
+    async fn new(seed: u64) -> Self {
+        let mut world = Self {
+            rng: StdRng::seed_from_u64(seed),
+            fleet: Fleet::new(seed),
+            backends: Vec::new(),
+            terminals: Vec::new(),
+            readings: Vec::new(),
+            handled: Arc::default(),
+            split: None,
+            may_lack_history: false,
+            next_number: 0,
+            checks: JoinSet::new(),
+            began: Instant::now(),
+            trace: Vec::new(),
+        };
+        world.fleet.cluster.constant_samples();
+        for _ in 0..*[1, 2, 2, 2].choose(&mut world.rng).unwrap() {
+            world.fleet.add_hub(|hub| hub).await;
+        }
+        for index in 0..world.rng.random_range(1..=2) {
+            let node = world.fleet.node("member", &format!("web-{index}"), "ops").start().await;
+            let backend = world.start_backend(node).await;
+            world.backends.push(backend);
+        }
+        sleep(ANNOUNCE_TIME).await;
+        for index in 0..LEAVES {
+            world.fleet.add_leaf().await;
+            world.terminals.push(Terminal {
+                commands: record::<Command>(&world.fleet.leaves[index]).await,
+                configs: record::<Config>(&world.fleet.leaves[index]).await,
+                published: Vec::new(),
+                is_offline: false,
+                expected_at: Arc::new(Mutex::new(Some(Instant::now()))),
+            });
+        }
+        world
+    }
+
+    async fn start_backend(&mut self, node: TestNode) -> Backend {
+        let readings = record::<Reading>(&node).await;
+        // Only one has a worker, so that a subscriber may be all that a publisher reaches.
+        if node.name() == "web-0" {
+            let handled = Arc::clone(&self.handled);
+            let worker = node.subscribe::<Reading>().group("database").each(move |reading| {
+                handled.lock().unwrap().insert(reading.1);
+                async {}
+            });
+            worker.await.unwrap();
+        }
+        Backend { node, run: self.rng.random(), readings, subscribed_at: Instant::now() }
+    }
+
+    fn note(&mut self, what: String) {
+        self.trace.push(format!("{:.1?} {what}", self.began.elapsed()));
+    }
+
+    fn members(&self) -> Vec<&TestNode> {
+        self.fleet.hubs.iter().chain(self.backends.iter().map(|it| &it.node)).collect()
+    }
+
+    fn have_members_met(&self) -> bool {
+        let members = self.members();
+        let sees_all = |node: &&TestNode| {
+            let nodes = node.nodes();
+            members.iter().all(|it| nodes.get(it.id()).is_some_and(|it| it.connected()))
+        };
+        members.iter().all(sees_all)
+    }
+
+    fn rewire(&self) {
+        let cluster = &self.fleet.cluster;
+        let members = self.members();
+        let bits = self.split.as_ref().map_or(0, |it| it.side);
+        let side = |bit| {
+            Vec::from_iter(
+                (0..members.len()).filter(|it| (bits >> it) & 1 == bit).map(|it| members[it]),
+            )
+        };
+        cluster.heal();
+        cluster.partition(&side(0), &side(1));
+        for (leaf, _) in self.fleet.leaves.iter().zip(&self.terminals).filter(|it| it.1.is_offline)
+        {
+            cluster.partition(&[leaf], &members);
+        }
+    }
+
+    async fn restart(&mut self, node: TestNode) -> TestNode {
+        let [is_graceful, keeps_key]: [bool; 2] = self.rng.random();
+        self.note(format!("stop {}: graceful {is_graceful}, keeps key {keeps_key}", node.name()));
+        if is_graceful {
+            // A partition may make the shutdown miss its deadline.
+            let _ = self.fleet.cluster.shutdown(&node).await;
+        } else {
+            self.fleet.cluster.kill(&node);
+        }
+        if node.name().starts_with("hub") && self.rng.random() {
+            self.work().await;
+        }
+        self.note(format!("start {}", node.name()));
+        if keeps_key {
+            self.fleet.cluster.restart(&node).await
+        } else {
+            self.fleet.cluster.restart_as_new(&node).await
+        }
+    }
+
+    async fn inject_fault(&mut self) {
+        let hubs = self.fleet.hubs.len();
+        match self.rng.random_range(0..9) {
+            0..3 => {
+                self.may_lack_history |= hubs == 1 || self.split.is_some();
+                self.split.iter_mut().for_each(|split| split.has_lacked_hub = true);
+                let index = self.rng.random_range(0..hubs);
+                self.fleet.hubs[index] = self.restart(self.fleet.hubs[index].clone()).await;
+            }
+            3..5 => {
+                let index = self.rng.random_range(0..self.backends.len());
+                self.split.iter_mut().for_each(|it| it.stopped_runs.push(self.backends[index].run));
+                let node = self.restart(self.backends[index].node.clone()).await;
+                self.backends[index] = self.start_backend(node).await;
+            }
+            5..7 => {
+                let side = self.rng.random_range(1..(1 << self.members().len()) - 1);
+                let split = self
+                    .split
+                    .get_or_insert(Split { first_number: self.next_number, ..Split::default() });
+                split.side = if split.side == 0 { side } else { 0 };
+                let side = split.side;
+                let all_hubs = (1 << hubs) - 1;
+                split.has_lacked_hub |= side != 0 && [0, all_hubs].contains(&(side & all_hubs));
+                self.note(format!(
+                    "partition {side:04b} of {hubs} hubs and {} backends",
+                    self.backends.len()
+                ));
+            }
+            _ => {
+                let index = self.rng.random_range(0..LEAVES);
+                let terminal = &mut self.terminals[index];
+                terminal.is_offline ^= true;
+                *terminal.expected_at.lock().unwrap() =
+                    (!terminal.is_offline).then(|| Instant::now() + RECOVERY_TIME);
+                self.note(format!("toggle the link of till-{index}"));
+            }
+        }
+        self.rewire();
+        if let Some(split) = self.split.as_ref().filter(|it| it.has_lacked_hub) {
+            for event in self.terminals.iter_mut().flat_map(|it| &mut it.published) {
+                event.may_be_stranded |=
+                    event.number >= split.first_number && split.stopped_runs.contains(&event.run);
+            }
+        }
+    }
+
+    fn publication(&mut self, node: &TestNode, run: u64) -> Publication {
+        let number = self.next_number;
+        self.next_number += 1;
+        self.note(format!("  {} publishes {number}", node.name()));
+        Publication {
+            number,
+            at: Instant::now(),
+            publisher: node.id(),
+            run,
+            may_be_stranded: false,
+        }
+    }
+
+    async fn upload(&mut self, index: usize) {
+        let leaf = self.fleet.leaves[index].clone();
+        let event = self.publication(&leaf, index as u64);
+        let number = event.number;
+        self.readings.push(event);
+        let handled = Arc::clone(&self.handled);
+        self.checks.spawn(async move {
+            let publish = leaf.publish(Reading(String::new(), number)).timeout(3600 * SECOND);
+            if number % 3 > 0 {
+                publish.await.unwrap();
+            } else if publish.acknowledged_by("database").await.is_ok()
+                && !handled.lock().unwrap().contains(&number)
+            {
+                return Err(format!("no worker has handled the acknowledged event {number}"));
+            }
+            Ok(())
+        });
+        sleep(ms(1)).await;
+    }
+
+    /// Publishes in both directions, lets some time pass, and calls all devices.
+    async fn work(&mut self) {
+        let backend = self.backends.choose(&mut self.rng).unwrap();
+        let web = backend.node.clone();
+        let event = self.publication(&web, backend.run);
+        let index = self.rng.random_range(0..LEAVES);
+        web.publish(Command(format!("till-{index}"), event.number)).await.unwrap();
+        web.publish(Config(format!("till-{index}"), event.number)).await.unwrap();
+        self.terminals[index].published.push(event);
+        self.upload(index).await;
+
+        let have_met = self.have_members_met();
+        let pause = *[1, 1, 3, 3, 10, 25].choose(&mut self.rng).unwrap();
+        // Rarely for longer than hubs keep events.
+        let pause = if self.rng.random_ratio(1, 100) { 310 } else { pause };
+        sleep(pause * SECOND).await;
+        self.split.take_if(|split| split.side == 0 && have_met && pause >= 10);
+
+        let expected = Vec::from_iter(self.terminals.iter().map(|it| Arc::clone(&it.expected_at)));
+        let began = self.began;
+        self.checks.spawn(async move {
+            let called_at = Instant::now();
+            let Ok(replies) = TillClient::new(&web).name().all().await else { return Ok(()) };
+            let online =
+                expected.iter().filter(|it| it.lock().unwrap().is_some_and(|at| at <= called_at));
+            if replies.is_complete() && replies.len() < online.count() {
+                return Err(format!(
+                    "the call of {} at {:.1?} is falsely complete",
+                    web.name(),
+                    called_at - began
+                ));
+            }
+            Ok(())
+        });
+        sleep(ms(20)).await;
+    }
+
+    fn verdict(&self) -> Result<(), String> {
+        let show = |error, received: &[Entry]| {
+            let entries = received.iter().map(|(at, it)| {
+                format!(
+                    "{:.1?} {:?}",
+                    *at - self.began,
+                    it.as_ref().map_err(|it| (&it.publisher.name, it.count, it.reason))
+                )
+            });
+            format!("{error}: {}", Vec::from_iter(entries).join(", "))
+        };
+        for Terminal { commands, configs, published, .. } in &self.terminals {
+            let commands = commands.lock().unwrap();
+            oracle::delivered_or_reported(published, &commands, self.began)
+                .and(oracle::no_false_notice(published, &commands, self.may_lack_history))
+                .map_err(|it| show(it, &commands))?;
+            let configs = configs.lock().unwrap();
+            let Some(newest) = published.last() else { continue };
+            let is_running = self.backends.iter().any(|it| it.run == newest.run);
+            oracle::ends_on_newest(newest, is_running, &configs)
+                .and(oracle::no_false_notice(published, &configs, self.may_lack_history))
+                .map_err(|it| show(it, &configs))?;
+        }
+        for Backend { node, readings, subscribed_at, .. } in &self.backends {
+            let readings = readings.lock().unwrap();
+            oracle::delivered_or_reported(
+                &self.readings,
+                &readings,
+                *subscribed_at + ANNOUNCE_TIME,
+            )
+            .map_err(|it| show(format!("on {}, {it}", node.name()), &readings))?;
+        }
+        Ok(())
+    }
+
+    async fn wait_until(&self, condition: impl Fn() -> bool) {
+        let deadline = Instant::now() + 3 * RECOVERY_TIME;
+        while !condition() && Instant::now() < deadline {
+            sleep(SECOND).await;
+        }
+    }
+
+    async fn run(&mut self) -> Result<(), String> {
+        for _ in 0..STEPS {
+            self.inject_fault().await;
+            self.work().await;
+        }
+        self.note("heal".into());
+        self.fleet.cluster.heal();
+        self.wait_until(|| self.have_members_met()).await;
+        // A member may learn of a gap only from the device's next event.
+        for index in 0..LEAVES {
+            self.upload(index).await;
+        }
+        while let Some(check) = self.checks.join_next().await {
+            check.unwrap()?;
+        }
+        self.wait_until(|| self.verdict().is_ok()).await;
+        // For duplicates and stale values.
+        sleep(3 * SECOND).await;
+        self.verdict()
+    }
+}
+
+#[test]
+fn every_event_is_delivered_or_reported_and_no_result_is_falsely_complete() {
+    let first = env_number("SEED");
+    let count = env_number("SIM_SEEDS").or(first.map(|_| 1)).unwrap_or(by_profile(2, 6, 1000));
+    let fails = |seed: &u64| {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        runtime.enable_all().start_paused(true).build().unwrap().block_on(async {
+            let mut world = World::new(*seed).await;
+            let result = world.run().await;
+            world
+                .members()
+                .into_iter()
+                .chain(&world.fleet.leaves)
+                .for_each(|it| world.fleet.cluster.kill(it));
+            result
+                .inspect_err(|it| println!("SEED={seed}: {it}\n{}", world.trace.join("\n")))
+                .is_err()
+        })
+    };
+    let failed = Vec::from_iter((first.unwrap_or(0)..).take(count as usize).filter(fails));
+    assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
+}
