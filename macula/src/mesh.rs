@@ -19,7 +19,7 @@
 //!    `HiddenPeers`, `Dispatcher`, `Acceptor`.
 //!
 //! The one exception is the trait `ChannelOpener`, through which the `Dialler` hands a new
-//! connection up to the `Dispatcher`. `docs/internals/architecture.md` lists what each one owns.
+//! connection up to the `Dispatcher`.
 //!
 //! # Lock order
 //!

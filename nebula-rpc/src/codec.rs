@@ -17,6 +17,20 @@
 //! |---|---|---|
 //! | [`Format::Postcard`] | equal types: compare their [`type_key`] | short, without names |
 //! | [`Format::Cbor`] | types that differ as serde allows: new fields with defaults, other order | longer, with the names of fields and variants |
+//!
+//! # Supported types
+//!
+//! Any type that serde supports can be sent, including `untagged`, `tag`, `flatten`,
+//! `skip_serializing_if`, `serde_json::Value`, `Box<RawValue>`, maps with any key type, `i128`,
+//! nested options and NaN. The exceptions are:
+//!
+//! | value | result |
+//! |---|---|
+//! | a value that is nested more than 128 levels deep; each struct, list, `Some` and non-unit variant adds a level | an error before sending; for a reply, after the method has run |
+//! | a value whose `Serialize` is lossy, such as an IPv6 address with a scope | arrives without the omitted part |
+//! | an integer wider than 64 bits or a `RawValue`, inside `untagged`, `tag` or `flatten` | rejected |
+//! | NaN or infinity in the reply to a call by name | an error, because JSON cannot represent them |
+//! | a call with the maximum number of headers to a node whose type definitions differ | rejected, because the self-describing encoding needs one more header |
 
 use bytes::Bytes;
 pub use nebula_codec::Format;
@@ -232,6 +246,42 @@ pub fn type_key<T: Wire>() -> Option<u64> {
 /// assert_eq!(schema["$ref"], "#/$defs/User");
 /// assert_eq!(schema["$defs"]["User"]["required"], serde_json::json!(["name"]));
 /// ```
+///
+/// # Names
+///
+/// Inside `flatten`, `tag` and `untagged`, serde does not expose the name of a plain enum, so the
+/// enum is named after its field, as in `OrderPayment`.
+///
+/// # Gaps
+///
+/// | cause | what is not described |
+/// |---|---|
+/// | a string or an integer has its own validation, such as a phone number or a `serde_repr` enum | which values it accepts; `examples` has some |
+/// | a field has `skip_deserializing` | its type |
+/// | a required field rejects all sample values, such as a string with a checksum | which of the following fields are required |
+/// | a type deserializes a `serde_json::Value` and validates it itself | that type |
+/// | a type serializes differently than it deserializes, through `serialize_with`, `skip_serializing_if` without `default`, `rename(serialize = ..)` or `into` | the part that differs, in results, errors and events |
+/// | `flatten` of an `Option` of an enum with `tag` | the enum |
+/// | a map with numeric keys inside `flatten`, `tag` or `untagged` | that serde can write such a map, but reads only an empty one |
+/// | `flatten` of an enum that has neither `tag` nor `untagged` | the enum, and the flattened fields after it |
+/// | `other` in an enum with `tag`, or in an enum inside `flatten`, `tag` or `untagged` | the variants |
+/// | an `untagged` enum has a tuple or array variant alongside another tuple, array, list or struct | the items of the tuples |
+/// | a type is huge, such as deeper than 48 levels | its deeply nested parts, or the whole type |
+///
+/// Probing sees only what the samples reveal. In these cases, the schema is silently incomplete or
+/// wrong, unless a service takes it from a derived `JsonSchema`:
+///
+/// - A variant with `skip_deserializing` is missing. The output schemas of MCP tools admit it,
+///   except in an `untagged` enum.
+/// - An optional field with `skip_serializing_if` is missing if its struct contains `flatten`, is
+///   itself flattened, or is one of several structs in an `untagged` enum. If the struct also has a
+///   flattened map, the schema treats the field as an entry of that map.
+/// - Inside `flatten`, `tag` and `untagged`, two types with the same name, such as `Tree<A>` and
+///   `Tree<B>`, may be mistaken for one type if they are recursive or if one contains the other.
+///   Outside `untagged`, structs are distinguished by the types of their direct fields.
+///
+/// With or without the derive, a form that no sample reveals goes unnoticed, such as a chrono date
+/// after the year 9999, or a date type that also accepts `"never"`.
 #[cfg(feature = "json")]
 pub fn json_schema<T: Wire>() -> serde_json::Value {
     schema::standalone_schema::<T>(None)

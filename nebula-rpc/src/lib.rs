@@ -1,6 +1,5 @@
-//! A clustered RPC framework: annotate a trait, serve it, and call it from any node of an encrypted
-//! cluster. It also provides pub/sub events, CRDTs and leader election, without a broker or a
-//! database.
+//! A clustered RPC framework: annotate a trait, serve it, and call it from any node of a cluster.
+//! It also provides pub/sub events, CRDTs and leader election, without a broker or a database.
 //!
 //! The package is `nebula-rpc`. Until it is published, add `git` or `path` to its line:
 //!
@@ -40,8 +39,9 @@
 //! ```
 //!
 //! The macro generates `GreeterClient`. `global` exposes the service to other nodes, and the realm
-//! is the name of the cluster. Continue with the [tutorial](guide::first_call) or [Coming
-//! from tonic](guide::from_tonic). The manual is in the [`guide`] module.
+//! is the name of the cluster. Continue with the [tutorial](guide::first_call), or with the pages
+//! for users of [tonic](guide::from_tonic) and [tarpc](guide::from_tarpc). The manual is in the
+//! [`guide`] module.
 //!
 //! # I want to …
 //!
@@ -74,15 +74,8 @@
 //!
 //! # Guarantees
 //!
-//! | guaranteed | not guaranteed |
-//! |---|---|
-//! | A call ends by its deadline, with a value or an error. | A stream has no deadline while it runs: limit it with `idle`. |
-//! | An error says whether the method ran, did not run, or may have run. | If the reply is lost, the caller does not learn whether it ran. |
-//! | A method that is not `idempotent` runs at most once for each call and node. | It may not run at all: there is no exactly-once execution. |
-//! | Only distinct nodes that returned a success count for a quorum. | A write that missed its quorum is not rolled back. |
-//! | Only nodes that have the cluster secret can join the realm, and traffic between machines is encrypted. | Any member may call any method and offer any service. |
-//!
-//! [Guarantees](guide::guarantees) has the details.
+//! [Guarantees](guide::guarantees) says what you can rely on when nodes crash or the network is
+//! partitioned, who can call a service, and which connections are encrypted.
 //!
 //! # Cargo features
 //!

@@ -53,6 +53,21 @@
 //!
 //! When a service stops, active streams have 90 % of the grace period to finish. A stream that
 //! sends nothing for one second is closed earlier, unless a handler is reading it.
+//!
+//! # Limits
+//!
+//! Two nodes share 512 streams, but a method that declares `max_concurrent`, itself or through its
+//! service, can have that many. Above 7,000, raise `Limits::max_calls_per_peer` on the server too.
+//! A leaf can open no more than its hub's `Limits::leaf_calls_per_second`, which is 200 by default.
+//! Through a bridge, a method gets eight ninths of `Quota::calls` (`--max-calls`), which is 911
+//! streams by default.
+//!
+//! An open stream takes about 2 KiB on the caller and 5 KiB on the server, and one that is not read
+//! also holds its items. Declaring a limit costs no memory. A connection keeps the tables that its
+//! peak needed: after 5,000 concurrent streams, 1.1 MiB on both nodes together.
+//!
+//! A node that shuts down aborts the uploads and unsent replies of a peer that has been
+//! unresponsive for five seconds.
 
 mod adapters;
 

@@ -43,6 +43,17 @@
 //! other members.
 //!
 //! The cluster never sends a new secret, because a thief of the old one would receive it too.
+//!
+//! # X509-SVID rules
+//!
+//! | certificate | must have | must not have |
+//! |---|---|---|
+//! | a node's | a critical key usage with `digitalSignature`; both `serverAuth` and `clientAuth`, if it has an extended key usage | `keyCertSign` or `cRLSign` |
+//! | an intermediate CA | a critical key usage with `keyCertSign` | a SPIFFE id with a path |
+//! | a CA in `ca.crt` | `CA:TRUE`; `keyCertSign`, if it has a key usage | a SPIFFE id with a path; an expiry in the past |
+//!
+//! A node's certificate never acts as an issuer. A self-signed one in `ca.crt` vouches only for its
+//! own id and key, and mode `deny` rejects it.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 

@@ -57,6 +57,17 @@ pub fn migration_sql() -> String {
 /// ```
 /// assert!(nebula_jobs::online_migration_sql().contains("create index concurrently"));
 /// ```
+///
+/// # During a migration
+///
+/// These limits also apply while a node migrates the table itself:
+///
+/// | until | limits |
+/// |---|---|
+/// | the owner begins to migrate format 1 | `run`, `pause`, `cron` and unique keys fail. |
+/// | the columns are added | `cron` waits, and jobs that crash their process are not isolated. |
+/// | format 4 is complete | Jobs are not debounced, nor scheduled by actor or tenant. |
+/// | the indexes are built | Runners see only the 10,000 oldest due jobs of each priority, so one method's backlog can delay the others. Claims under `cluster_concurrency` scan the table. |
 pub fn online_migration_sql() -> String {
     format!(
         "{}-- Run it with psql, outside a transaction and not through a pooler.

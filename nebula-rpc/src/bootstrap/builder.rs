@@ -370,6 +370,12 @@ impl NodeBuilder {
     ///
     /// The mailbox of an actor sheds load either way.
     ///
+    /// An adaptive limit starts as a trial that only queues calls, and rejects calls once goodput
+    /// has risen. It is removed when it costs more calls than it has saved. Every few timeouts it
+    /// doubles for a moment, to test whether the bottleneck is still there. If nearly all calls
+    /// hang, the node occasionally delays new ones by up to a third of the usual timeout, to tell a
+    /// stall from a queue.
+    ///
     /// ```
     /// let builder = nebula::Node::builder("web").overload_protection(false);
     /// # drop(builder);

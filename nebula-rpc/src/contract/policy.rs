@@ -20,11 +20,22 @@ use super::sticky_key::StickyKey;
 /// concurrent calls that start within a millisecond go to the same remote node, so that they share
 /// packets.
 ///
-/// Load and health are tracked per service. A node whose rate of method errors is far above that
+/// Health is tracked per service. A node whose rate of method errors is far above that
 /// of its peers also comes last, and a node that has rejected a call comes after the others until
 /// its `retry_after`. `Sticky` ignores both. See [Overload](crate::guide::overload).
 ///
 /// In attributes and strings, a policy is written as the variant name in `snake_case`.
+///
+/// # Outlier detection
+///
+/// - A method's errors count against a node only in calls that could have gone to any node.
+/// - Timeouts and load count per method, so a long poll does not move the calls of other methods.
+/// - A stream counts by how it ends. A hung stream therefore counts only if its `idle` timeout
+///   fires, or if the handler that reads it times out.
+/// - Timeouts caused by the caller's own freeze do not count against servers.
+/// - If all nodes fail, only the worse half is ejected.
+///
+/// With `LocalFirst` and `LeastLoaded`, a new node gets its full share gradually (slow start).
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 #[non_exhaustive]
 pub enum Policy {

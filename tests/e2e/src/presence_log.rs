@@ -24,7 +24,7 @@ pub const USERS: usize = 1000;
 
 /// After this time, no process may still see the users of a killed process.
 ///
-/// Ten nodes nearly always detect a crash within 10 s (row 1 of `tests/results.md`). They detect
+/// Ten nodes nearly always detect a crash within 10 s (see `tests/results.md`). They detect
 /// it immediately when the node restarts, which the test does after at most 10 s. The remainder is
 /// margin for a busy machine.
 pub const GONE: Duration = Duration::from_secs(15);

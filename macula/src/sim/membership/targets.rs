@@ -151,7 +151,7 @@ fn print_leaves(verdicts: &mut Verdicts, count: usize, loss: u32, seeds: u64) {
     verdicts.check(&format!("N = {count}, {what}"), "max", found.everywhere.max(), 2.0, leaves);
 }
 
-/// Rows 1 and 2: all nodes detect a crash within 10 T with 10 nodes and within 16 T with 100 nodes,
+/// All nodes detect a crash within 10 T with 10 nodes and within 16 T with 100 nodes,
 /// and within 1.5 times as long at 10 % loss. The default run has too few crashes for a percentile,
 /// so every detection time is checked against 1.5 times the target.
 #[test]
@@ -167,7 +167,7 @@ fn crashes_are_detected_in_time_without_false_deaths() {
     }
 }
 
-/// Rows 3, 4 and 8: with 10 % loss, with loss bursts, and alongside paused nodes, no live node is
+/// With 10 % loss, with loss bursts, and alongside paused nodes, no live node is
 /// declared dead or changes its identity, and traffic stays low.
 #[test]
 #[ignore = "slow"]
@@ -202,7 +202,7 @@ fn crashes_are_detected_in_time_when_nodes_keep_few_connections() {
     assert!(dials * 20 < idle.node_periods, "{dials} dials in {} periods", idle.node_periods);
 }
 
-/// Row 5: all nodes detect a graceful leave within 2 T.
+/// All nodes detect a graceful leave within 2 T.
 #[test]
 fn all_nodes_know_of_a_goodbye_within_two_probe_periods() {
     for loss in [0, 100] {
@@ -211,7 +211,7 @@ fn all_nodes_know_of_a_goodbye_within_two_probe_periods() {
     }
 }
 
-/// Rows 6 and 7: all nodes detect a restart within 3 T. A partitioned cluster recovers within 30 T
+/// All nodes detect a restart within 3 T. A partitioned cluster recovers within 30 T
 /// after the partition heals.
 #[test]
 fn restart_is_known_in_3_periods_and_a_partition_heals_in_30() {

@@ -127,6 +127,14 @@ impl NodeBuilder {
     /// start without one, and keeps it if the file disappears. Defaults to `MACULA_REQUIRE_POLICY`,
     /// or `false`. A policy in the mode `audit` counts, although it denies nothing.
     ///
+    /// A `policy.toml` without any key or rule of a policy counts as missing at the start, with a
+    /// warning. In any case, a running node keeps its policy if it finds such a file, or
+    /// if its certificate directory is gone or empty.
+    ///
+    /// The variable does not apply to a bridge's outer realm. A device that starts from a token has
+    /// no policy, and cannot require one. Its token has the identity rules of the `policy.toml` in
+    /// the directory that it was made from.
+    ///
     /// ```
     /// let node = nebula::Node::builder("db-1").certs("/etc/shop/certs").require_policy(true);
     /// ```
