@@ -67,8 +67,30 @@ async fn devices_with_one_key_are_reported_on_one_hub_and_on_two() {
                 let replies = till.name().on(selector).all().await.unwrap();
                 assert_eq!(replies.missing(), ["till (a second device with its key)"]);
             }
+            let replies = till.name().among(["till", "absent"]).all().await.unwrap();
+            assert_eq!(replies.missing(), ["absent", "till (a second device with its key)"]);
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_among_names_misses_a_second_device_with_one_of_them() {
+    let mut fleet = Fleet::new(1);
+    let (_, till) = fleet.start(1, 1).await;
+    let mut devices = Vec::new();
+    for host in [1, 2] {
+        let device = Node::builder("twin").realm("testing").cookie("of a cluster in a test");
+        let device =
+            device.memory(fleet.cluster.network().clone(), ([10, 9, 0, host], 7000).into());
+        let device = device.seed(fleet.hubs[0].local_addr().to_string());
+        devices.push(device.serve(Device::default()).start().await.unwrap());
+    }
+    sleep(60 * SECOND).await;
+    let replies = till.name().among(["twin"]).all().await.unwrap();
+    assert_eq!(replies.missing(), ["twin (a second node with its name)"]);
+    assert!(replies.all_ok() && !replies.is_complete());
+    till.name().among(["twin"]).quorum(majority()).await.unwrap();
+    assert!(till.name().among(["till-0"]).all().await.unwrap().is_complete());
 }
 
 #[tokio::test(start_paused = true)]

@@ -224,7 +224,13 @@ impl Targets {
             plan.via.route = routes.pop();
         }
         match &plan.targets {
-            TargetFilter::Among(replicas) => Self { why, ..Self::members(replicas, &nodes) },
+            TargetFilter::Among(replicas) => {
+                let mut targets = Self { why, ..Self::members(replicas, &nodes) };
+                // The proxy may know of further nodes behind a member's name.
+                let missing = [&*targets.coverage.missing, &*coverage.missing].concat();
+                targets.coverage.set_missing(missing);
+                targets
+            }
             _ => Self { nodes, routes, coverage, why, ..Self::default() },
         }
     }
