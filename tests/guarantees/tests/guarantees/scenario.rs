@@ -116,6 +116,7 @@ impl Scenario {
         let before_faults = usage(&workloads);
 
         self.load_under_faults(&world, steps).await;
+        world.drop_removed_providers();
         until_quiescent(&workloads, before_faults, |it| &mut it.growth_when_idle).await;
         world.stop().await;
         drop(world);

@@ -83,6 +83,12 @@ impl World {
         }
     }
 
+    /// A handle keeps the memory of a stopped node, which a real process would have released.
+    pub(crate) fn drop_removed_providers(&self) {
+        let state = &mut *self.state.lock();
+        state.providers.retain(|id, _| state.inventory.contains(id) || state.running.contains(id));
+    }
+
     /// Gives each node that has a topology one with the providers that `declared` returns for its
     /// name.
     pub(crate) fn reload_topologies(&self, declared: impl Fn(&str) -> Vec<ProviderId>) {
