@@ -10,7 +10,7 @@ use nebula::testing::ms;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::history::{Request, TIMEOUT};
+use crate::history::{REATTACH_TIME, Request, TIMEOUT};
 use crate::workload::{Caller, Ticket};
 use crate::world::World;
 
@@ -19,7 +19,7 @@ pub(crate) const LOW_RATE: f64 = 8.0;
 /// Leaves each operation at its own rate.
 pub(crate) const FULL_RATE: f64 = f64::INFINITY;
 /// A request that has not returned by then is recorded as never returning.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = REATTACH_TIME.saturating_add(TIMEOUT.saturating_mul(2));
 /// When a request is neglected: before it is sent, in transit, in its handler, or near its reply.
 const NEGLECT_AFTER: [Duration; 5] = [ms(0), ms(1), ms(50), ms(101), ms(150)];
 

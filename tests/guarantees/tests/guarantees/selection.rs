@@ -25,7 +25,7 @@ const CI_CELLS: &[(&str, Density)] = &[
     // These last for minutes.
     ("unary,event/from_leaf/hop_crash", Every),
     ("unary/from_leaf/hop_isolated", Every),
-    ("all/to_leaf/hop_outage", Every),
+    ("all,rolling/to_leaf/hop_outage", Every),
     ("among/relayed/hop_outage", Every),
     ("feed/from_leaf/caller_away", Every),
 ];

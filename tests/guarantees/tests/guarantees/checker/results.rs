@@ -7,7 +7,8 @@ use super::multicast::entries;
 use super::timeline::{faults, healthy_providers, members};
 use super::{Verdict, forbid};
 use crate::history::{
-    Completion, Execution, Failure, History, ProviderId, Request, TIMEOUT, Targets,
+    Completion, Execution, Failure, FaultKind, History, ProviderId, REATTACH_TIME, Request,
+    TIMEOUT, Targets,
 };
 
 /// Allows for the hops of the longest path, and for the items of a stream, which restart its
@@ -78,11 +79,18 @@ pub(super) fn deadlines(history: &History) -> Verdict {
     forbid(history, "outlasted their deadline", |request| {
         // A stream's timeout restarts when it opens. From then on, only the caller enforces it.
         let is_stream = !history.contract.items.is_empty();
-        let sent = request.started + request.startup;
+        let mut sent = request.started + request.startup;
+        if history.setting.waits_for_leaves
+            && faults(history, request).any(|it| it.kind == FaultKind::Intermediary)
+        {
+            sent += REATTACH_TIME;
+        }
         let opened = request.executions.last().map(|it| it.started);
         let opened = opened.filter(|at| is_stream && !is_late(sent, Some(*at)));
-        let is_caller_late =
-            is_late(opened.unwrap_or(sent), request.returned.as_ref().map(|it| it.0));
+        let is_caller_late = is_late(
+            opened.map_or(sent, |at| at.max(sent)),
+            request.returned.as_ref().map(|it| it.0),
+        );
         let misses_cancellation = |handler: &Execution| {
             let mut partitions = history.faults.iter().filter(|it| it.kind.disconnects());
             is_stream

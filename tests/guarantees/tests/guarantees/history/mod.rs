@@ -24,6 +24,8 @@ pub(crate) const PROVIDERS: usize = 5;
 pub(crate) const DETECTION_TIME: Duration = Duration::from_secs(10);
 /// The time in which every node hears of a change in a healthy cluster, also across bridges.
 pub(crate) const PROPAGATION_TIME: Duration = Duration::from_secs(2);
+/// The time that the leaves of a lost hub have to attach again.
+pub(crate) const REATTACH_TIME: Duration = Duration::from_secs(45);
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
@@ -95,6 +97,8 @@ pub(crate) struct Setting {
     pub(crate) omits_offline_providers: bool,
     /// Whether the caller catches up on events at a third node, and not at their publisher.
     pub(crate) has_event_log: bool,
+    /// Whether a request waits for the leaves of a lost hub, before their timeout begins.
+    pub(crate) waits_for_leaves: bool,
 }
 
 /// The time in which a provider should exist, and so counts towards a total.

@@ -22,7 +22,7 @@ pub(super) const ALL: Operation = Operation {
 pub(super) const ROLLING: Operation = Operation {
     contract: Contract { latency: WORK_TIME.saturating_mul(2), ..ALL.contract },
     rate: 4,
-    prepare: ALL.prepare,
+    prepare: |caller| prepare_rolling(caller).boxed(),
     ..Operation::variant("rolling", |it, ticket| rolling(it, ticket).boxed())
 };
 
@@ -30,7 +30,7 @@ pub(super) const ROLLING: Operation = Operation {
 pub(super) const ROLLING_STREAM: Operation = Operation {
     contract: Contract { items: &ITEMS, ..ROLLING.contract },
     rate: 4,
-    prepare: ALL.prepare,
+    prepare: ROLLING.prepare,
     ..Operation::variant("rolling_stream", |it, ticket| rolling_stream(it, ticket).boxed())
 };
 
@@ -102,6 +102,11 @@ async fn among_quorum(caller: Caller, ticket: Ticket) -> Outcome {
 async fn note_missing_inventory(caller: Caller) {
     let omits = caller.world.path.has_leaf_providers;
     caller.workload.history.lock().setting.omits_offline_providers = omits;
+}
+
+async fn prepare_rolling(caller: Caller) {
+    caller.workload.history.lock().setting.waits_for_leaves = caller.world.path.has_leaf_providers;
+    note_missing_inventory(caller).await;
 }
 
 async fn all(caller: Caller, ticket: Ticket) -> Outcome {

@@ -58,6 +58,16 @@ fn late_caller_or_handler_is_rejected() {
 }
 
 #[test]
+fn only_a_lost_hub_lets_a_rolling_call_wait_for_its_leaves() {
+    let mut valid = calls().beside(FaultKind::Intermediary);
+    valid.setting.waits_for_leaves = true;
+    valid.delay(5, REATTACH_TIME);
+    assert_rejects(Rule::Deadlines, &valid, |it| it.delay(5, TIMEOUT + 2 * WORK));
+    assert_rejects(Rule::Deadlines, &valid, |it| it.setting.waits_for_leaves = false);
+    assert_rejects(Rule::Deadlines, &valid, |it| it.faults[0].kind = FaultKind::PacketLoss);
+}
+
+#[test]
 fn majority_of_two_in_five_is_rejected() {
     let valid = multicasts(Targets::Majority, &[1, 2, 3]);
     assert_rejects(Rule::MajoritiesIntersect, &valid, |it| it.outcome(5).receipts.truncate(2));
