@@ -137,7 +137,7 @@ async fn forget(world: Arc<World>, id: ProviderId) {
     let operator = connect(&world).await;
     world.record_departure(id);
     assert!(operator.cluster().forget(&name).await, "no node knew that {name} is lost");
-    operator.shutdown().await.unwrap();
+    world.exit(operator).await;
 }
 
 /// Each zone gets a topology that declares only itself, as blue and green deployments may have.

@@ -90,6 +90,12 @@ impl World {
         node
     }
 
+    /// Shuts a launched node down and releases its memory, as the end of its process would.
+    pub(crate) async fn exit(&self, node: Node) {
+        node.shutdown().await.unwrap();
+        self.state.lock().others.retain(|it| it.id() != node.id());
+    }
+
     /// Sets the access policy of all present and future nodes. The path must have certificates.
     pub(crate) fn set_policy(&self, policy: impl Fn(&str, &str) -> String + Send + 'static) {
         let mut state = self.state.lock();
