@@ -53,7 +53,7 @@ impl<'a, M: Method> All<'a, M> {
     /// The names are fixed when the call starts, so a node that joins later is not called. A node
     /// that restarts before its turn is called, even with a new key. If it is gone or drained at
     /// its turn, the call waits for it for one timeout (at most 10 s without `wait_for_provider`),
-    /// and then counts it as a failure. For a leaf whose hub is lost, it waits up to 45 s.
+    /// and then counts it as a failure. If a hub on the way is lost, it waits up to 45 s.
     ///
     /// A node that is already lost or drained is [missing](Replies::missing), and gets no entry.
     /// Names are sorted as strings, so `db-10` comes before `db-2`; [`among`](crate::Call::among)

@@ -105,7 +105,8 @@ async fn note_missing_inventory(caller: Caller) {
 }
 
 async fn prepare_rolling(caller: Caller) {
-    caller.workload.history.lock().setting.waits_for_leaves = caller.world.path.has_leaf_providers;
+    let has_hubs = caller.world.path.name.ends_with("_leaf");
+    caller.workload.history.lock().setting.waits_for_leaves = has_hubs;
     note_missing_inventory(caller).await;
 }
 
