@@ -9,8 +9,9 @@
 /// are the nodes that the selector names, and the matching nodes in the
 /// [`Topology`](crate::Topology) of this node or else of the providers; a live node is then not
 /// called unless it is one of them. Without a topology, they are the matching members of the
-/// service's [roster](crate::guide::multicast#the-roster). The total is at least the providers'
-/// [replica count](crate::NodeBuilder::replicas), less the reachable replicas that do not match.
+/// service's [roster](crate::guide::multicast#the-roster). The total is then at least their
+/// [replica count](crate::NodeBuilder::replicas). For a majority of only some of the counted
+/// replicas, such as one zone, use names or a topology.
 ///
 /// # When majorities overlap
 ///

@@ -5,7 +5,8 @@
 //!
 //! # Guarantee
 //! A member counts whether it is live, unavailable or lost, and so does a node that a topology
-//! declares or a selector names. The total is never below the replica count of a reachable member.
+//! declares or a selector names. The total is never below the replica count of a reachable member
+//! that matches, unless names or a topology define it.
 //!
 //! Two concurrent majorities therefore intersect if they count the same declared or named nodes,
 //! give or take one, or if no more replicas run than the smallest count. One more may run, provided
@@ -150,6 +151,9 @@ impl Roster {
         // A replica that is not reachable may be one that matches.
         let elsewhere = known.permitted().filter(|it| it.fills_a_slot() && !matches(it)).count();
         let replicas = if has_all_names { 0 } else { count.saturating_sub(elsewhere) };
+        // A majority cannot deduct them: they may be another shard, or have had other tags before.
+        let counts = known.permitted().filter(matches).map(|node| usize::from(node.replicas));
+        let min_total = counts.max().filter(|_| topology.is_none() && !has_all_names).unwrap_or(0);
 
         let members = matching.iter().filter(|node| known.is_member(node));
         let mut counted = BTreeSet::from_iter(declared.iter().chain(&named).copied());
@@ -180,9 +184,9 @@ impl Roster {
         Self {
             members: names.into_iter().map(member).collect(),
             voters: providers.iter().filter(|it| counted.contains(&*it.name)).cloned().collect(),
-            total: counted.len().max(replicas),
+            total: counted.len().max(replicas).max(min_total),
             replicas,
-            has_fixed_total: topology.is_some() || has_all_names || count > 0,
+            has_fixed_total: topology.is_some() || has_all_names || min_total > 0,
             missing: expected.difference(&live).map(|name| (*name).to_owned()).collect(),
         }
     }

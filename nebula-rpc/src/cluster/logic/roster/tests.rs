@@ -53,6 +53,18 @@ fn total_is_never_below_the_largest_count() {
 }
 
 #[test]
+fn replicas_with_other_tags_do_not_lower_the_total() {
+    // Two were rolled out with a wrong tag; three are another shard.
+    for others in [2, 3] {
+        let mut known = members(&vec![Live; 1 + others], 3);
+        known[1..].iter_mut().for_each(|node| node.tags = ["other".to_owned()].into());
+        assert_eq!(roster(&known, "&db", None).total, 3);
+        known[0].replicas = 0;
+        assert!(!roster(&known, "&db", None).has_fixed_total);
+    }
+}
+
+#[test]
 fn starting_replica_neither_raises_the_total_nor_fills_the_count() {
     assert_eq!(roster(&members(&[Live, Live, Live, Starting], 3), "", None).total, 3);
     assert!(!is_count_filled(&members(&[Live, Live, Starting, Lost], 3)));
