@@ -36,6 +36,28 @@ async fn hub_that_has_not_joined_sends_its_leaves_elsewhere() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn fleet_is_incomplete_at_a_hub_that_has_not_joined() {
+    let mut fleet = Fleet::new(1);
+    let (web, _) = fleet.start(2, 1).await;
+    fleet.cluster.partition(&[&fleet.hubs[1]], &[&fleet.hubs[0], &web]);
+    fleet.hubs[1] = fleet.cluster.restart_as_new(&fleet.hubs[1]).await;
+    fleet.hubs[0].mesh().redirect_leaves(SECOND);
+    within(60 * SECOND, || fleet.counts() == [0, 1]).await;
+    // The result is incomplete for another reason while the hub is new.
+    sleep(60 * SECOND).await;
+    let till = TillClient::new(&fleet.hubs[1]);
+    let replies = till.name().all().await.unwrap();
+    assert_eq!(replies.ok().count(), 1);
+    assert_eq!(replies.missing(), ["hub-1 (the rest of its cluster)"]);
+    let leaves = fleet.hubs[1].cluster().leaves(nebula::nodes::Selector::any()).await.unwrap();
+    assert_eq!(Vec::from_iter(leaves.missing_hubs.keys()), ["hub-1"]);
+
+    fleet.cluster.heal();
+    sleep(180 * SECOND).await;
+    assert!(till.name().all().await.unwrap().is_complete());
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_survivor_takes_new_leaves_and_says_that_it_is_isolated() {
     let mut fleet = Fleet::new(1);
     let (web, _) = fleet.start(2, 0).await;

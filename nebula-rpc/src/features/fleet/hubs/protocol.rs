@@ -19,6 +19,8 @@ pub(crate) const MAX_LISTED_FOR_LEAF: usize = 1024;
 const MAX_REASONS: usize = 8;
 /// Follows the name of a clone among the missing nodes.
 const CLONE_SUFFIX: &str = " (a second device with its key)";
+/// Follows the name of a hub that cannot know the other hubs.
+pub(super) const NOT_JOINED_SUFFIX: &str = " (the rest of its cluster)";
 /// A leaf that moves is heard by its former hub for less than this time.
 const MAX_MOVE_TIME: Duration = Duration::from_secs(15);
 
@@ -160,7 +162,10 @@ impl Listing {
     /// For a lookup without a method: the hubs whose leaves may be online unlisted, and why.
     pub(crate) fn missing_hubs(&self) -> BTreeMap<String, String> {
         let lost = self.missing.iter().filter(|it| !it.ends_with(CLONE_SUFFIX));
-        let lost = lost.map(|hub| (hub.clone(), "was lost, and may still have leaves".to_owned()));
+        let lost = lost.map(|hub| match hub.strip_suffix(NOT_JOINED_SUFFIX) {
+            Some(hub) => (hub.into(), "has not found its cluster, which may have leaves".into()),
+            None => (hub.clone(), "was lost, and may still have leaves".into()),
+        });
         lost.chain(self.gaps.values().map(|gap| (gap.hub.clone(), gap.reason.clone()))).collect()
     }
 

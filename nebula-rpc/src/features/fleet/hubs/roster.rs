@@ -11,7 +11,7 @@ use macula::identity::NodeId;
 use macula::sync::Mutex;
 use tokio::time::Instant;
 
-use super::protocol::{Gap, Listing};
+use super::protocol::{Gap, Listing, NOT_JOINED_SUFFIX};
 
 /// An idle leaf notices within 23 s that its hub is lost, and may then need several dials.
 pub(crate) const REATTACH_TIME: Duration = Duration::from_secs(45);
@@ -85,7 +85,11 @@ impl HubRoster {
     /// Returns a listing without nodes, with what this node knows about the hubs.
     pub(crate) fn report(&self, mesh: &Mesh) -> Listing {
         self.refresh(mesh);
-        let missing = self.missed.get().map(|missed| missed()).unwrap_or_default();
+        let mut missing = self.missed.get().map(|missed| missed()).unwrap_or_default();
+        // Not a gap, which would stop the rollouts of an only hub that has a retired seed.
+        if self.missed.get().is_some() && (!mesh.has_joined() || mesh.is_provisional()) {
+            missing.push(format!("{}{NOT_JOINED_SUFFIX}", mesh.name()));
+        }
         let state = self.state.lock();
         let recent = state.lost.iter().filter(|(_, (_, since))| since.elapsed() < REATTACH_TIME);
         let gaps = recent.map(|((id, _), (name, since))| {
