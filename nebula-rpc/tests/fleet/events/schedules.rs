@@ -255,7 +255,7 @@ impl World {
         let handled = Arc::clone(&self.handled);
         self.checks.spawn(async move {
             let publish = leaf.publish(Reading(String::new(), number)).timeout(3600 * SECOND);
-            if number % 3 > 0 {
+            if !number.is_multiple_of(3) {
                 publish.await.unwrap();
             } else if publish.acknowledged_by("database").await.is_ok()
                 && !handled.lock().unwrap().contains(&number)
