@@ -147,6 +147,10 @@ impl QueuedRequest {
     }
 
     /// Continues as an ordinary request, with the result from the queue if there was one.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the call, which may have run.
     pub fn into_response(self, result: Option<CompletedCall>) -> ResponseFuture {
         ResponseFuture::resume(self.0, result)
     }

@@ -23,7 +23,7 @@ const SETTING_STRUCTS: [&str; 4] = ["Limits", "Quota", "Config", "Filter"];
 /// Items that only generated code uses. The macros check the values.
 const GENERATED: &str = "deferred timeout_ms max_concurrent queue max_extensions \
     MethodInfo::idle_ms MethodInfo::version EventInfo::new";
-/// Items whose numbers are ids, versions, seeds, measurements or constants of nebula.
+/// Items whose numbers are ids, indices, versions, seeds, measurements or constants of nebula.
 const NOT_SETTINGS: &str = "ConcurrencyLimits::method ConcurrencyLimits::service \
     EventCursor::advance EventCursor::get EventCursor::is_past Gate::adaptive_limit Gate::backlog \
     Gate::flow \
@@ -31,7 +31,8 @@ const NOT_SETTINGS: &str = "ConcurrencyLimits::method ConcurrencyLimits::service
     ServiceInfo::find Service::started View::providers View::provider_list next_generation \
     MeshBuilder::identity_in_life NodeBuilder::random_seed MemoryNetwork::new Cluster::new run \
     Leaf::is_open Leaf::types_key NodeClock::new hub_request run_blocking_method \
-    Mesh::leaf_changes StoredCall::with_size_limit";
+    Mesh::leaf_changes StoredCall::with_size_limit Mesh::send_queued RequestTemplate::new \
+    CompletionQueue::new CompletionQueue::notify CompletionQueue::poll_next";
 
 /// A public function, future type or field.
 #[derive(Debug)]

@@ -4,7 +4,10 @@ use std::task::Waker;
 
 use futures_util::{StreamExt, stream};
 use macula::rpc::admission::{Entry, Gate};
-use macula::rpc::{CallControl, DeadlineBudget, run_blocking, run_blocking_method};
+use macula::rpc::{
+    CallControl, CompletionQueue, DeadlineBudget, RequestTemplate, run_blocking,
+    run_blocking_method,
+};
 use nebula::call::{StoredCall, scatter_each};
 use nebula::plugin::{Around, Plugin, Refusal};
 use nebula::prelude::*;
@@ -124,6 +127,15 @@ pub(super) fn rows() -> Vec<Case> {
             cancels(w, &cut, mesh.call_now(db, request.clone(), Instant::now(), Waker::noop()))
                 .await;
             cancels(w, &cut, mesh.open_to(db, request, None)).await;
+        }),
+        row("QueuedRequest::into_response", async |w, cut| {
+            w.shop.work(1).await.unwrap();
+            let mut request = w.serve_untyped(Gate::new(1, 0));
+            request.term = DeadlineBudget::fixed(Instant::now() + MINUTE);
+            let mut template = RequestTemplate::new(request, Instant::now(), usize::MAX).unwrap();
+            let queue = CompletionQueue::new(1);
+            let sent = w.web.mesh().send_queued(&w.db.id(), &mut template, &queue, 0).unwrap();
+            cancels(w, &cut, sent.into_response(None)).await;
         }),
         row("Mesh::call_vectored Mesh::open_vectored", async |w, cut| {
             let mut request = w.serve_untyped(Gate::new(1, 0));
