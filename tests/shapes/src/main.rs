@@ -19,7 +19,8 @@ async fn main() -> nebula::Result<()> {
     let node = Node::builder("shapes").realm("shapes").serve(Mirror).start().await?;
     let login = Login::oauth(&format!("{url}/issuer"), &format!("{url}/private"), ["shapes"])?;
     let private = gateway(&node).caller(check_token).login(login).router();
-    let app = gateway(&node).origins([&url]).router().nest("/private", private);
+    // Two scenarios of the conformance suite need a session.
+    let app = gateway(&node).mcp_sessions(true).origins([&url]).router().nest("/private", private);
     println!("the tools are at {url}/mcp");
     serve(listener, app, node.until_signal()).await?;
     node.shutdown().await
