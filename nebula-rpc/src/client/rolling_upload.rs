@@ -16,7 +16,7 @@ use crate::payload::values::{CallPayload, CallValues};
 
 /// Like [`All::rolling`](crate::call::All::rolling), for a method that takes a stream.
 ///
-/// A stream can be read only once, so `call` creates the call anew for each attempt. It also runs
+/// A stream can be read only once, so `call` recreates the call for each attempt. It also runs
 /// once immediately: that call selects the targets, and its stream is not read. Interceptors see
 /// all of these calls.
 ///

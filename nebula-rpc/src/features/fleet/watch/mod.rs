@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An item of [`ClusterHandle::watch_leaves`].
 ///
-/// Leaves are told apart by their ids. A device without an identity file has a new id after each
+/// Leaves are identified by their ids. A device without an identity file has a new id after each
 /// restart, which may be `Up` before the former id is `Down`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]

@@ -80,7 +80,7 @@ async fn send(node: &Node, hub: NodeId, request: Replicate) -> Result<ReplicaSta
     call(node.mesh(), hub, REPLICATE, &request).await
 }
 
-/// Brings a hub's replica of each run at least to the number beside it. Returns the hub's run.
+/// Brings a hub's replica of each run at least to the given number. Returns the hub's run.
 async fn transfer(
     node: &Node,
     hub: NodeId,

@@ -87,7 +87,7 @@ impl EventLog {
         self.replicas.values().filter(is_open).map(|it| it.log.run.id).take(MAX_OPEN_RUNS).collect()
     }
 
-    /// Changes a replica beside the others, unless the run belongs to another publisher.
+    /// Changes a replica alongside the others, unless the run belongs to another publisher.
     fn update<R>(
         &mut self,
         run: Run,
