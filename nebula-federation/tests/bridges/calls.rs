@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use nebula::Service;
+use nebula::call::StoredCall;
+use nebula::codec::{self, Format};
 use nebula::prelude::*;
+use nebula::{Options, Service};
 use tokio::time::Instant;
 
 use crate::fixture::{SECOND, Shelf, Shop, StockClient, World, offered, until};
@@ -172,4 +174,20 @@ async fn version_requirement_applies_to_the_remote_service() {
     let wanting = |text: &str| shop.stock.with(|options| options.version(text.parse().unwrap()));
     assert_eq!(wanting("^1.1").left(0).await.unwrap(), "far");
     assert!(matches!(wanting("^2").left(0).await, Err(CallError::NoProvider(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn stored_call_keeps_near_only() {
+    let shop = Shop::start(1).await;
+    let near = shop.stock.with(Options::near_only);
+    for (call, crosses) in
+        [(shop.stock.left(0), true), (shop.stock.left(0).near_only(), false), (near.left(0), false)]
+    {
+        let bytes = codec::encode(&StoredCall::try_from(call).unwrap(), Format::Cbor).unwrap();
+        let stored: StoredCall = codec::decode(&bytes, Format::Cbor).unwrap();
+        assert_eq!(stored.make(&shop.till, SECOND).await.is_ok(), crosses);
+        // The entry as the protocol specifies it.
+        assert_eq!(bytes.windows(11).any(|it| it == b"\x69near_only\xf5"), !crosses);
+    }
+    assert_eq!(shop.far.runs(), 1);
 }

@@ -53,10 +53,10 @@ use crate::payload::values::{CallPayload, CallValues, TypedPayload};
 /// keeps such calls in Postgres.
 ///
 /// It is created from a call of an `idempotent` method without streams, and keeps the call's
-/// arguments, headers, trace, selector, timeout and number of extensions. Other releases can make
-/// it, subject to the rules for changing a contract. Encode it in a format with field names, such
-/// as [`Format::Cbor`](crate::codec::Format::Cbor), because later releases may add fields. Interceptors run when the call is
-/// made, not when it is created.
+/// arguments, headers, trace, selector, `near_only`, timeout and number of extensions. Other
+/// releases can make it, subject to the rules for changing a contract. Encode it in a format with
+/// field names, such as [`Format::Cbor`](crate::codec::Format::Cbor), because later releases may
+/// add fields. Interceptors run when the call is made, not when it is created.
 ///
 /// ```
 /// use nebula::call::StoredCall;
@@ -99,6 +99,8 @@ pub struct StoredCall {
     has_default_timeout: bool,
     #[serde(default, skip_serializing_if = "ConcurrencyLimits::is_unlimited")]
     max_concurrent: ConcurrencyLimits,
+    #[serde(default, skip_serializing_if = "Not::not")]
+    near_only: bool,
     #[serde(skip)]
     outer: OuterHeaders,
 }
@@ -244,6 +246,8 @@ impl StoredCall {
             inherits_timeout,
             has_default_timeout: inherits_timeout && contract.and_then(declared_timeout).is_none(),
             max_concurrent: contract.map(ConcurrencyLimits::from_contract).unwrap_or_default(),
+            near_only: options.is_local_cluster_only()
+                || client_state.options.is_local_cluster_only(),
             outer: OuterHeaders(inherited_headers),
         })
     }
@@ -372,6 +376,9 @@ impl StoredCall {
         options.continue_trace();
         if self.headers().all(|(key, _)| key != PRIORITY_HEADER) {
             options = options.priority(Priority::Low);
+        }
+        if self.near_only {
+            options = options.near_only();
         }
         match self.on.as_deref().map(str::parse::<Selector>) {
             None => Ok(options),
