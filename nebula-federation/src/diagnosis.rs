@@ -12,12 +12,14 @@ use tokio::time::Instant;
 
 use crate::audience::is_offered_to;
 use crate::events::event_name;
-use crate::names::AllowList;
+use crate::names::{AllowList, cluster_of};
 use crate::offers::{self, Source};
 use crate::state::{BridgeState, bridge_marker};
 
 /// Startup grace period, during which missing imports and exports are not logged or reported.
 const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(10);
+/// For how many checks, one per second, the two realms may disagree about the cluster's bridges.
+const NAME_CONFLICT_CHECKS: u32 = 60;
 /// The maximum number of exports that a reason lists.
 const MAX_LISTED_EXPORTS: usize = 5;
 
@@ -35,6 +37,7 @@ pub(crate) struct Diagnosis {
     missing: MissingImports,
     /// The missing service imports in the marker of the inner node.
     announced_reasons: BTreeMap<String, String>,
+    consecutive_name_conflicts: u32,
 }
 
 impl Diagnosis {
@@ -46,6 +49,29 @@ impl Diagnosis {
             logged_unpublished: BTreeSet::new(),
             missing: BTreeMap::new(),
             announced_reasons: BTreeMap::new(),
+            consecutive_name_conflicts: 0,
+        }
+    }
+
+    /// Warns if more bridges claim the cluster's name than the cluster has. That is no reason to
+    /// stop forwarding, because a partition of the cluster looks the same.
+    pub(crate) fn check_cluster_name(&mut self, inner: &View, outer: &View) {
+        let name = Some(&*self.bridge.cluster);
+        let records = inner.nodes().iter().filter_map(|node| node.record.as_deref());
+        let members = records.filter(|it| cluster_of(it) == name).count();
+        let claimants =
+            offers::serving_records(outer).filter(|it| self.bridge.cluster_of(it) == name).count();
+        let conflicts = &mut self.consecutive_name_conflicts;
+        *conflicts = if claimants > members { conflicts.saturating_add(1) } else { 0 };
+        if *conflicts == NAME_CONFLICT_CHECKS {
+            tracing::warn!(
+                target: "nebula_federation::directory",
+                cluster = name,
+                members,
+                claimants,
+                "a bridge outside this cluster uses its name, and may get its calls; give each \
+                 cluster its own name, or check this one for a partition"
+            );
         }
     }
 

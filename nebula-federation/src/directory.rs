@@ -176,6 +176,7 @@ impl DirectoryWatcher {
         if is_tick {
             bridge.usages.evict_idle(Instant::now());
             self.event_exports.evict_idle(Instant::now());
+            self.diagnosis.check_cluster_name(&inner_view, outer_view.0);
             self.diagnosis.check_exports(
                 &self.services,
                 &exported,

@@ -3,10 +3,12 @@
 use macula::{IncidentCause, IncidentKind};
 use nebula::event;
 use nebula::prelude::*;
+use nebula_federation::Bridge;
 use serde::{Deserialize, Serialize};
+use test_support::CapturedLog;
 use tokio::time::sleep;
 
-use crate::fixture::{SECOND, Shop, StockClient, World};
+use crate::fixture::{OUTER, SECOND, Shop, StockClient, World};
 
 #[event]
 #[derive(Debug, Deserialize, Serialize)]
@@ -72,4 +74,20 @@ async fn call_error_names_a_misspelled_import() {
     sleep(3 * SECOND).await;
     let error = StockClient::new(&till).left(0).await.unwrap_err().to_string();
     assert!(error.contains("does not offer `Stock`, and cannot import `Stok@hq`"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn name_that_two_clusters_share_is_a_warning() {
+    test_support::isolate!();
+    let log = CapturedLog::default();
+    tracing_subscriber::fmt().with_writer(log.clone()).init();
+    let mut world = World::new();
+    world.bridge("hq", "hq-1").start().await.unwrap();
+    world.bridge("hq", "hq-2").start().await.unwrap();
+    sleep(70 * SECOND).await;
+    assert!(log.lines("uses its name").is_empty());
+    let copy = Bridge::builder("hq", world.node("staging", "copy"), world.node(OUTER, "copy"));
+    copy.start().await.unwrap();
+    sleep(70 * SECOND).await;
+    assert_eq!(log.lines("uses its name").len(), 3);
 }
