@@ -75,6 +75,7 @@ pub(crate) struct JobDraft {
     pub(crate) attempts: u32,
     pub(crate) at: Option<SystemTime>,
     fairness_key: Option<String>,
+    unique_key: Option<String>,
 }
 
 impl JobDraft {
@@ -89,6 +90,7 @@ impl JobDraft {
             attempts: DEFAULT_ATTEMPTS,
             at: None,
             fairness_key: None,
+            unique_key: None,
         }
     }
 
@@ -103,6 +105,8 @@ impl JobDraft {
             || Some(call.header(settings.fairness_header.as_ref()?).unwrap_or_default());
         let fairness_key = self.fairness_key.as_deref().or_else(from_header);
         let flow = Flow::new(call.service(), settings.actor_of(&call), fairness_key);
+        let tenant = settings.uniqueness_header.as_ref().and_then(|key| call.header(key));
+        let unique_key = self.unique_key.map(|key| scope_to_tenant(key, tenant)).transpose()?;
         let encoded = codec::encode_checked(&call, Format::Cbor);
         let encoded = encoded.map_err(|error| JobsError::Invalid(error.to_string()))?;
         if encoded.len() > MAX_CALL_BYTES {
@@ -121,7 +125,7 @@ impl JobDraft {
             priority: self.priority,
             max_attempts: self.attempts.min(MAX_ATTEMPTS),
             ordering_key: None,
-            unique_key: None,
+            unique_key,
             unique_for: Duration::ZERO,
             is_debounced: false,
             flow,
@@ -176,6 +180,12 @@ impl Uniqueness {
         // An actor key may contain NUL bytes, which Postgres rejects.
         format!("\x1f{kind} '{}' {key}", actor.as_bytes().escape_ascii())
     }
+}
+
+fn scope_to_tenant(key: String, tenant: Option<&str>) -> Result<String, JobsError> {
+    let Some(tenant) = tenant else { return Ok(key) };
+    check_name("the header of `unique_by_header`", tenant)?;
+    Ok(format!("\x1ftenant {} {tenant} {key}", tenant.len()))
 }
 
 /// Builder for a background job. Await it to enqueue the job: see [`Jobs::add`](crate::Jobs::add).
@@ -242,8 +252,11 @@ impl<'a> AddJob<'a> {
     /// [`JobsError::Unconfirmed`]. [`outcome`](Self::outcome) tells whether that job has failed.
     ///
     /// The key is taken while its job is stored, in any state, and for at least
-    /// [`unique_for`](Self::unique_for) after it was enqueued. If an open transaction has taken the
-    /// key, `add` waits up to 10 s for it, or as long as it takes with [`within`](Self::within).
+    /// [`unique_for`](Self::unique_for) after it was enqueued, unless the job is
+    /// [deleted](crate::admin::Change::Delete). If an open transaction has taken the key, `add`
+    /// waits up to 10 s for it, or as long as it takes with [`within`](Self::within).
+    ///
+    /// Tenants share the keys, except with [`unique_by_header`](crate::JobsBuilder::unique_by_header).
     pub fn unique(mut self, key: impl Into<String>) -> Self {
         self.unique_key = Some((Uniqueness::PerMethod, key.into()));
         self
@@ -368,7 +381,7 @@ impl<'a> AddJob<'a> {
     }
 
     fn encode(self) -> Result<(NewJob, Option<Transaction<'a>>), JobsError> {
-        let Self { queue, draft, after, key, unique_key, unique_for, transaction } = self;
+        let Self { queue, mut draft, after, key, unique_key, unique_for, transaction } = self;
         key.as_deref().map_or(Ok(()), |key| check_name("ordering key", key))?;
         unique_key.as_ref().map_or(Ok(()), |(_, key)| check_name("unique key", key))?;
         if unique_key.is_none() && unique_for.is_some() {
@@ -380,20 +393,13 @@ impl<'a> AddJob<'a> {
             return Err(JobsError::Invalid(message.into()));
         }
         let actor = draft.call.as_ref().ok().and_then(|call| call.header(KEY_HEADER));
-        let unique_key =
+        draft.unique_key =
             unique_key.map(|(kind, key)| kind.stored_key(key, actor.unwrap_or_default()));
         let default_window = if is_debounced { Duration::ZERO } else { DEFAULT_UNIQUE_FOR };
         let unique_for = clamp_to_millis(unique_for.unwrap_or(default_window));
         let after = clamp_to_millis(after);
         Ok((
-            NewJob {
-                ordering_key: key,
-                unique_key,
-                unique_for,
-                is_debounced,
-                after,
-                ..draft.encode(queue)?
-            },
+            NewJob { ordering_key: key, unique_for, is_debounced, after, ..draft.encode(queue)? },
             transaction,
         ))
     }

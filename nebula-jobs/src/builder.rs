@@ -171,6 +171,7 @@ impl JobsBuilder {
     /// let jobs = nebula_jobs::Jobs::connect(node, "postgres://shop@localhost/shop")
     ///     .inherit_header("tenant")
     ///     .fair_by_header("tenant")
+    ///     .unique_by_header("tenant")
     ///     .await?;
     /// # Ok(())
     /// # }
@@ -185,6 +186,18 @@ impl JobsBuilder {
     /// nodes that enqueue jobs.
     pub fn fair_by_header(mut self, key: impl Into<String>) -> Self {
         self.settings.fairness_header = Some(key.into());
+        self
+    }
+
+    /// Gives each value of this header, which may be [inherited](Self::inherit_header), its own
+    /// [unique](crate::AddJob::unique) and [debounce](crate::AddJob::debounce) keys. Otherwise one
+    /// tenant's job can suppress or replace another's. Ordering keys and the names of recurring jobs
+    /// stay shared, and so do the keys of jobs without the header.
+    ///
+    /// Set it on all nodes that enqueue jobs, because their keys do not match those that were stored
+    /// without it. Adding a job with such a key fails unless the value has 1 to 256 bytes.
+    pub fn unique_by_header(mut self, key: impl Into<String>) -> Self {
+        self.settings.uniqueness_header = Some(key.into());
         self
     }
 
@@ -270,7 +283,8 @@ impl JobsBuilder {
             check_method(method)?;
             check(*limit > 0, "the concurrency of a method must be at least 1; use `pause` for 0")?;
         }
-        for key in settings.inherited_headers.iter().chain(&settings.fairness_header) {
+        let tenant_headers = settings.fairness_header.iter().chain(&settings.uniqueness_header);
+        for key in settings.inherited_headers.iter().chain(tenant_headers) {
             let invalid = |error| JobsError::Invalid(format!("invalid header {key:?}: {error}"));
             Headers::new().insert(key, "").map_err(invalid)?;
         }

@@ -37,6 +37,9 @@ impl<'a> AddRecurring<'a> {
     ///
     /// For example, `UNIX_EPOCH` plus three hours with a period of one day runs nightly at 03:00
     /// UTC.
+    ///
+    /// A future time postpones a stored job, including a run that is overdue, unless the schedule's
+    /// next run stays in the same second. So each startup may pass the time of the next run.
     pub fn at(mut self, time: SystemTime) -> Self {
         self.draft.at = Some(time);
         self

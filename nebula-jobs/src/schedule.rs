@@ -58,7 +58,15 @@ impl Schedule {
         // A restart keeps the phase, but a start time that was dropped must not delay the job.
         let was_postponed = stored_origin.is_some_and(|origin| origin > now);
         let origin = at.or(stored_origin.filter(|_| !was_postponed)).unwrap_or(now);
-        let schedule = Self { rule, origin };
+        let mut schedule = Self { rule, origin };
+        // A start time that moves no run is not a postponement, which would drop an overdue run.
+        if let Some(stored) = stored_origin.filter(|_| origin > now && !was_postponed) {
+            let continued = Self { origin: stored, ..schedule.clone() };
+            if epoch_seconds(continued.next_after(now)?) == epoch_seconds(schedule.next_after(now)?)
+            {
+                schedule = continued;
+            }
+        }
         let next = schedule.next_after(now)?;
         Ok(ScheduleUpdate {
             schedule,
@@ -66,6 +74,10 @@ impl Schedule {
             due_if_changed: if starts_now && was_postponed { now } else { next },
         })
     }
+}
+
+fn epoch_seconds(time: SystemTime) -> u64 {
+    time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
 fn next_match(expression: &str, time_zone: &str, after: SystemTime) -> Result<SystemTime, String> {

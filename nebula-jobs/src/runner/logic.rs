@@ -40,6 +40,7 @@ pub(crate) struct Settings {
     pub(crate) schedules_actors: bool,
     pub(crate) inherited_headers: Vec<String>,
     pub(crate) fairness_header: Option<String>,
+    pub(crate) uniqueness_header: Option<String>,
 }
 
 impl Default for Settings {
@@ -56,6 +57,7 @@ impl Default for Settings {
             schedules_actors: true,
             inherited_headers: Vec::new(),
             fairness_header: None,
+            uniqueness_header: None,
         }
     }
 }

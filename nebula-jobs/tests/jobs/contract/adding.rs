@@ -115,7 +115,37 @@ async fn recurring_job_is_reported_while_it_keeps_failing(store: Backend) {
     eventually("the recovery", async || failing(0).await).await;
 }
 
+async fn deleting_a_job_frees_its_unique_key(store: Backend) {
+    let site = store.queue().await;
+    let add = |key: &str| site.add(key).unique(key);
+    site.jobs.run().await.unwrap();
+    let completed = add("completed").await.unwrap();
+    let run = site.runs.expect("completed").await;
+    let deleted = add("deleted").after(HOUR).await.unwrap();
+    assert_eq!(site.jobs.change(Change::Delete, &[completed, deleted]).await, Ok(vec![deleted]));
+    run.succeed();
+    site.until_empty().await;
+    assert_eq!(add("completed").outcome().await, Ok(Duplicate(completed)));
+    assert_ne!(add("deleted").await.unwrap(), deleted);
+    site.runs.expect("deleted").await.succeed();
+}
+
+async fn restart_that_names_the_next_run_keeps_an_overdue_run(store: Backend) {
+    let site = store.queue().await;
+    let nightly = || site.jobs.every("nightly", 24 * HOUR, site.work.step("a".into()));
+    let id = nightly().at(SystemTime::now() - HOUR).await.unwrap();
+    let due_ms = site.job_in(id, JobState::Scheduled).await.job.due_ms;
+    let next = SystemTime::UNIX_EPOCH + Duration::from_millis(due_ms.unsigned_abs());
+    site.jobs.change(Change::Repeat, &[id]).await.unwrap();
+    for (at, state) in [(next, JobState::Due), (next + 24 * HOUR, JobState::Scheduled)] {
+        nightly().at(at).await.unwrap();
+        assert_eq!(site.jobs.show(id).await.unwrap().unwrap().job.state, state);
+    }
+}
+
 on_both_stores! {
+    deleting_a_job_frees_its_unique_key,
+    restart_that_names_the_next_run_keeps_an_overdue_run,
     unique_job_is_stored_once_even_after_it_has_completed,
     outcome_reports_a_failed_job_that_holds_the_unique_key,
     bulk_insert_stores_all_jobs_in_order_or_none,

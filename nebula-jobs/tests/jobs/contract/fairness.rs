@@ -212,7 +212,22 @@ async fn job_inherits_only_the_chosen_headers(store: Backend) {
     assert!(matches!(invalid, Err(JobsError::Invalid(_))));
 }
 
+async fn each_tenant_has_its_own_unique_and_debounce_keys(store: Backend) {
+    let site = store.queue_with(|jobs| jobs.unique_by_header("tenant")).await;
+    let shared = store.connect(&site.node).await.unwrap();
+    for (jobs, expected) in [(&site.jobs, 4), (&shared, 2)] {
+        let before = site.ids().await.len();
+        for tenant in ["a", "b", "a"] {
+            let add = || jobs.add(site.work.step("step".into()).header("tenant", tenant));
+            add().unique("receipt-7").await.unwrap();
+            add().debounce("doc-7", HOUR).await.unwrap();
+        }
+        assert_eq!(site.ids().await.len() - before, expected);
+    }
+}
+
 on_both_stores! {
+    each_tenant_has_its_own_unique_and_debounce_keys,
     backlog_of_an_actor_blocks_neither_its_reads_nor_other_actors,
     actors_and_tenants_share_a_single_slot,
     free_slot_goes_to_the_tenant_with_the_fewest_jobs_in_flight,
