@@ -12,18 +12,19 @@ use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE, ORIGIN};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
-use futures_util::StreamExt as _;
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use nebula::call::KEY_HEADER;
 use nebula::nodes::{MethodDescription, ServiceDescription};
-use nebula::{Executed, Headers, Node, Status, Streaming, TraceContext};
+use nebula::{Executed, Headers, Node, Status, TraceContext};
 use serde_json::value::RawValue;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::access::AccessControl;
 use crate::descriptions::{DescriptionCache, SCHEMAS_TIMEOUT};
 use crate::keyed::copy_key;
 use crate::recording::RequestTrace;
-use crate::response::{CallFailure, json_response};
+use crate::redaction::Redactor;
+use crate::response::{CallFailure, ItemStream, json_response};
 use crate::scope::Scope;
 use crate::{gzip, response};
 
@@ -31,6 +32,8 @@ use crate::{gzip, response};
 const TIMEOUT_HEADER: &str = "nebula-timeout";
 /// Cap on the client's timeout while the method has no description.
 const MAX_UNDESCRIBED_TIMEOUT: Duration = Duration::from_secs(5);
+/// Cap on the client's timeout for the hooks, so that their deadline cannot overflow.
+const MAX_HOOK_TIMEOUT: Duration = Duration::from_secs(86_400);
 /// Timeout for receiving the next [`MIN_PROGRESS_BYTES`] bytes of a body, or the rest of the body
 /// if that is shorter.
 const BODY_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -51,13 +54,14 @@ pub(crate) struct ExposedMethod {
     pub(crate) service: String,
     pub(crate) method: String,
     pub(crate) descriptions: Arc<DescriptionCache>,
+    pub(crate) redactor: Arc<Redactor>,
 }
 
 /// The return value of a method.
 pub(crate) enum MethodOutput {
     Value(Box<RawValue>),
     /// A stream, and the timeout of its call.
-    Stream(Streaming<Box<RawValue>, Box<RawValue>>, Duration),
+    Stream(ItemStream, Duration),
 }
 
 pub(crate) async fn handle(
@@ -160,9 +164,12 @@ impl ExposedMethod {
         }
         match method.zip(timeout) {
             Some((method, timeout)) if method.returns_stream => {
-                Ok(MethodOutput::Stream(call.stream().await?, timeout))
+                let redactor = Arc::clone(&self.redactor);
+                let redact = move |error| redactor.apply(error);
+                let items = call.stream().await.map_err(&redact)?;
+                Ok(MethodOutput::Stream(items.map_err(redact).boxed(), timeout))
             }
-            _ => Ok(MethodOutput::Value(call.await?)),
+            _ => Ok(MethodOutput::Value(call.await.map_err(|error| self.redactor.apply(error))?)),
         }
     }
 }
@@ -177,7 +184,7 @@ pub(crate) struct RequestReader {
 /// A request from an authorized caller.
 pub(crate) struct AuthorizedRequest {
     pub(crate) parts: Parts,
-    /// The client's timeout.
+    /// What the hooks have left of the client's timeout.
     timeout: Option<Duration>,
     /// The headers to send with the call: the caller's, the actor key and the trace context.
     pub(crate) headers: Headers,
@@ -209,8 +216,17 @@ impl RequestReader {
         let (parts, body) = request.into_parts();
         check_content_type(&parts.headers, body.is_end_stream())?;
         let is_gzip_encoded = gzip::is_gzip_encoded(&parts.headers)?;
-        let timeout = requested_timeout(&parts.headers)?;
-        let (mut headers, scope) = self.access.authorize_request(&parts).await?;
+        let requested = requested_timeout(&parts.headers)?;
+        let started = Instant::now();
+        let hooks = self.access.authorize_request(&parts);
+        let timed_out = |_| Status::new("timeout", 504, "timed out authorizing the request");
+        let (mut headers, scope) = match requested {
+            Some(limit) => {
+                timeout(limit.min(MAX_HOOK_TIMEOUT), hooks).await.map_err(timed_out)??
+            }
+            None => hooks.await?,
+        };
+        let timeout = requested.map(|limit| limit.saturating_sub(started.elapsed()));
         // An actor key that the gateway chose for this caller takes precedence.
         if headers.get(KEY_HEADER).is_none() {
             copy_key(&parts.headers, &mut headers)?;

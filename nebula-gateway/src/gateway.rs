@@ -29,6 +29,7 @@ use crate::login::{self, Login};
 use crate::mcp::{self, McpServer, Tool};
 use crate::openapi::{self, OpenApiDocument, path};
 use crate::recording::recorded;
+use crate::redaction::Redactor;
 use crate::scope::Scope;
 
 /// Default limit for a request body: 1 MiB.
@@ -74,6 +75,7 @@ pub struct Gateway {
     origins: BTreeSet<String>,
     compression: bool,
     trace_ids: bool,
+    redacts_errors: Option<bool>,
 }
 
 impl Gateway {
@@ -98,6 +100,7 @@ impl Gateway {
             origins: BTreeSet::new(),
             compression: true,
             trace_ids: true,
+            redacts_errors: None,
         }
     }
 
@@ -300,6 +303,9 @@ impl Gateway {
     /// one actor. The OpenAPI document lists that header as a parameter of keyed methods, which is
     /// required only without a hook. Only a [`scope`](Self::scope) restricts events.
     ///
+    /// In a call, the client's `nebula-timeout` covers this hook and `scope`. Otherwise they have no
+    /// deadline, so set a timeout on their I/O.
+    ///
     /// Only the hook can set `nebula-priority`, so that a client cannot raise its own priority.
     ///
     /// ```
@@ -357,6 +363,25 @@ impl Gateway {
         R: Future<Output = Result<Scope, Status>> + Send + 'static,
     {
         self.access.scope = Some(Box::new(move |caller| Box::pin(authorize(caller))));
+        self
+    }
+
+    /// Sets whether clients are kept from seeing a method's error that is a `String`, or whose type
+    /// does not implement [`IntoStatus`](nebula::IntoStatus). This covers calls, streams and tools,
+    /// but not an error inside a successful result.
+    ///
+    /// With `true`, the client gets status 500 and a reference id, under which the gateway logs the
+    /// error. The OpenAPI document still describes the error's type. With `false`, the client gets
+    /// the whole error with status 422. That is also the default, but then the first such error of
+    /// each method or tool logs a warning.
+    ///
+    /// ```
+    /// # fn example(gateway: nebula_gateway::Gateway) -> axum::Router {
+    /// gateway.expose("Users", ["find"]).redact_errors(true).router()
+    /// # }
+    /// ```
+    pub fn redact_errors(mut self, enabled: bool) -> Self {
+        self.redacts_errors = Some(enabled);
         self
     }
 
@@ -445,6 +470,7 @@ impl Gateway {
             origins,
             compression,
             trace_ids,
+            redacts_errors,
         } = self;
         let access = Arc::new(access);
         access.report_unscoped(&node, &events);
@@ -455,6 +481,7 @@ impl Gateway {
             service: service.to_owned(),
             method: method.to_owned(),
             descriptions: Arc::clone(&descriptions),
+            redactor: Arc::new(Redactor::new(service, method, redacts_errors)),
         };
         let add = |router: Router, verb: &str, path: &str, route| {
             router.route(path, recorded(route, &node, &format!("{verb} {path}"), trace_ids))

@@ -46,6 +46,7 @@ mod mcp;
 mod openapi;
 mod probes;
 mod recording;
+mod redaction;
 mod response;
 mod scope;
 mod server;

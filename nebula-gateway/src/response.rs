@@ -8,9 +8,10 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, StatusCode, Version};
 use axum::response::{IntoResponse, Response};
+use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, stream};
 use nebula::call::{Executed, Outcome, RawCall};
-use nebula::{CallError, HeaderError, IntoStatus as _, Status, Streaming};
+use nebula::{CallError, HeaderError, IntoStatus as _, Status};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use tokio::task::yield_now;
@@ -38,6 +39,9 @@ pub(crate) enum CallFailure {
     /// The call failed. The status is for logs, and its [public](nebula::IntoStatus::public) part for the client.
     Failed(Status, Executed),
 }
+
+/// The items that a method returns, as JSON.
+pub(crate) type ItemStream = BoxStream<'static, Result<Box<RawValue>, CallFailure>>;
 
 /// A response with this JSON as its body.
 pub(crate) fn json_response(status: u16, json: String) -> Response {
@@ -112,7 +116,10 @@ impl From<CallError<Box<RawValue>>> for CallFailure {
                     .ok()
                     .and_then(|app_error| RawCall::status_of(&app_error))
                 {
-                    Some(status) => return Self::Failed(status, Executed::Yes),
+                    // This corrects `executed` in a status that comes from a nested call.
+                    Some(status) => {
+                        return Self::Failed(CallError::App(status).status(), Executed::Yes);
+                    }
                     None => return Self::Application(app_error),
                 }
             }
@@ -213,11 +220,11 @@ const HTTP_10_STALL_TIME: Duration = Duration::from_secs(300);
 /// A client that opted in gets a final line that reports how the stream ended. For other clients, a
 /// stream failure aborts the response.
 pub(crate) async fn stream_ndjson(
-    mut items: Streaming<Box<RawValue>, Box<RawValue>>,
+    mut items: ItemStream,
     request: &Parts,
 ) -> Result<Response, CallFailure> {
     let first = match timeout(FIRST_ITEM_TIMEOUT, items.next()).await {
-        Ok(Some(Err(error))) => return Err(error.into()),
+        Ok(Some(Err(error))) => return Err(error),
         first => first.ok(),
     };
     let sends_end_line = request.headers.contains_key(END_HEADER);
@@ -241,7 +248,7 @@ pub(crate) async fn stream_ndjson(
         };
         let failure = match next {
             Some(Ok(item)) => return Some((Ok(line(item.get())), Some((items, None)))),
-            Some(Err(error)) => CallFailure::from(error),
+            Some(Err(failure)) => failure,
             None if sends_end_line => return Some((Ok(line(r#"{"complete":true}"#)), None)),
             None => return None,
         };

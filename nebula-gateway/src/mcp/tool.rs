@@ -1,7 +1,8 @@
 //! Maps a method to an MCP tool: name, definition and result.
 
+use futures_util::StreamExt as _;
 use nebula::nodes::{MethodDescription, ServiceDescription};
-use nebula::{Executed, Status, Streaming};
+use nebula::{Executed, Status};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
@@ -12,7 +13,7 @@ use crate::dialect;
 use crate::gateway::ApiSettings;
 use crate::keyed::{add_key_argument, take_key_argument};
 use crate::openapi::{arguments_schema, result_schema};
-use crate::response::CallFailure;
+use crate::response::{CallFailure, ItemStream};
 
 /// Maximum length of a tool name. MCP allows longer names and dots, but many model APIs do not.
 const MAX_NAME_LEN: usize = 64;
@@ -117,10 +118,7 @@ pub(super) async fn call(
 }
 
 /// Collects the items into a JSON array.
-async fn collect(
-    mut items: Streaming<Box<RawValue>, Box<RawValue>>,
-    max_bytes: usize,
-) -> Result<String, CallFailure> {
+async fn collect(mut items: ItemStream, max_bytes: usize) -> Result<String, CallFailure> {
     let mut list = String::new();
     while let Some(item) = items.next().await {
         let separator = if list.is_empty() { "" } else { "," };

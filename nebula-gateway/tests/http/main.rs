@@ -8,6 +8,7 @@ mod mcp;
 mod openapi;
 #[cfg(unix)]
 mod proxy;
+mod redaction;
 mod requests;
 mod routes;
 mod scope;

@@ -23,7 +23,7 @@ use crate::status::{IntoStatus, Status};
 impl<E: IntoStatus> IntoStatus for CallError<E> {
     fn status(&self) -> Status {
         match self {
-            Self::App(error) => error.status(),
+            Self::App(error) => mark_executed(error.status()),
             // The status of the plugin that rejected the call is more precise.
             other if other.denial().is_some() => call_status(other),
             other => call_status(other).with_internal_message(other.failure_message()),
@@ -32,7 +32,7 @@ impl<E: IntoStatus> IntoStatus for CallError<E> {
 
     fn shown(&self) -> Option<Status> {
         match self {
-            Self::App(error) => error.shown(),
+            Self::App(error) => error.shown().map(mark_executed),
             other => Some(call_status(other)).filter(Status::is_public),
         }
     }
@@ -54,14 +54,14 @@ impl IntoStatus for NoTarget {
 impl<T, E: IntoStatus + Display> IntoStatus for FirstError<T, E> {
     fn status(&self) -> Status {
         match unanimous_first_error(self) {
-            Some(error) => error.status(),
+            Some(error) => mark_executed(error.status()),
             None => first_status(self).with_internal_message(self),
         }
     }
 
     fn shown(&self) -> Option<Status> {
         match unanimous_first_error(self) {
-            Some(error) => error.shown(),
+            Some(error) => error.shown().map(mark_executed),
             None => Some(first_status(self)),
         }
     }
@@ -73,14 +73,14 @@ impl<T, E: IntoStatus + Display> IntoStatus for FirstError<T, E> {
 impl<T, E: IntoStatus + Display> IntoStatus for QuorumError<T, E> {
     fn status(&self) -> Status {
         match unanimous_quorum_error(self) {
-            Some(error) => error.status(),
+            Some(error) => mark_executed(error.status()),
             None => quorum_status(self).with_internal_message(self),
         }
     }
 
     fn shown(&self) -> Option<Status> {
         match unanimous_quorum_error(self) {
-            Some(error) => error.shown(),
+            Some(error) => error.shown().map(mark_executed),
             None => Some(quorum_status(self)).filter(Status::is_public),
         }
     }
@@ -158,6 +158,14 @@ fn quorum_status<T, E>(error: &QuorumError<T, E>) -> Status {
 
 fn unavailable(executed: Executed) -> Status {
     with_executed(Status::service_not_available(""), executed)
+}
+
+/// A method that returns the status of its own failed call has run, even if that call has not.
+fn mark_executed(status: Status) -> Status {
+    match status.get("executed") {
+        Some("no" | "unknown") => with_executed(status, Executed::Yes),
+        _ => status,
+    }
 }
 
 fn with_executed(status: Status, executed: Executed) -> Status {

@@ -13,9 +13,11 @@ use std::collections::BTreeMap;
 use serde::de::{Deserialize, Deserializer, Error as _};
 use serde::ser::{Serialize, Serializer};
 
+use super::IntoStatus as _;
 use super::value::{
     MAX_CODE_BYTES, Reference, Status, StatusFields, is_valid_code, is_valid_http_status,
 };
+use super::withheld::is_public_reply;
 
 /// The maximum size of an encoded status, in bytes.
 pub const MAX_BYTES: usize = 4096;
@@ -157,10 +159,13 @@ struct UncheckedStatus {
 }
 
 /// Serializes the whole status, even an internal one. Call [`public`](super::IntoStatus::public)
-/// before sending it to clients outside the cluster.
+/// before sending it to clients outside the cluster. In a reply for a client of the gateway, only
+/// the public part is written, also inside another type.
 impl Serialize for Status {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let StatusFields { code, http, message, data, reference, internal } = &*self.0;
+        let public = is_public_reply().then(|| self.public());
+        let status = public.as_ref().unwrap_or(self);
+        let StatusFields { code, http, message, data, reference, internal } = &*status.0;
         let code = &**code;
         let message = &**message;
         let http = *http;
