@@ -4,8 +4,10 @@
 //! handler does.
 //!
 //! Guarantee: a call is polled after each wake, and moves to a [task of its own](TaskPool) within
-//! two ticks. The calls of a method move as soon as one of its polls is slow, and all calls move
-//! while the connection needs most of a core.
+//! two ticks, or three behind a handler that blocks. The calls of a method move as soon as one of
+//! its polls is slow, and all calls move while the connection needs most of a core.
+
+mod watchdog;
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -17,6 +19,7 @@ use futures_util::FutureExt;
 use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, sleep};
 
+use super::polls::threads::is_multi_threaded;
 use super::polls::{SLOW_POLL, TimedCall, run_queue_delay};
 use super::task_pool::TaskPool;
 use crate::io::CallSpawner;
@@ -216,6 +219,10 @@ impl Runner {
     async fn supervise(self) {
         // If the runtime shuts down, the calls are dropped.
         let _stop = OnDrop::new(|| drop(self.stop(None)));
+        let waker = poll_fn(|cx| Poll::Ready(Arc::new(cx.waker().clone()))).await;
+        if is_multi_threaded() && watchdog::watch(&waker).is_err() {
+            return self.evict(self.stop(Some(Instant::now() + BACKOFF)));
+        }
         loop {
             let began = Instant::now();
             sleep(TICK).await;

@@ -117,7 +117,7 @@ fn reserve_share(method: u64) -> Arc<Semaphore> {
 }
 
 /// Whether the runtime can move this thread's other tasks to another thread.
-pub(super) fn is_multi_threaded() -> bool {
+pub(in crate::rpc::server) fn is_multi_threaded() -> bool {
     let flavor = Handle::try_current().map(|runtime| runtime.runtime_flavor());
     matches!(flavor, Ok(RuntimeFlavor::MultiThread))
 }

@@ -101,3 +101,23 @@ async fn call_behind_a_blocked_handler_moves_to_another_task() {
     connection.call(Duration::ZERO, async move { release.send(()).unwrap() }).await.unwrap();
     blocked.await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn calls_move_even_if_a_handler_blocks_the_thread_that_runs_the_timers() {
+    for _ in 0..10 {
+        let connection = Connection::new();
+        let wake_at = Instant::now() + TICK / 2;
+        let [(to_a, at_a), (to_b, at_b)] = [channel(), channel()];
+        // Each call blocks until the other has run.
+        let calls = [(to_b, at_a), (to_a, at_b)].map(|(sender, receiver)| {
+            connection.call(Duration::ZERO, async move {
+                tokio::time::sleep_until(wake_at).await;
+                sender.send(()).unwrap();
+                receiver.recv_timeout(Duration::from_secs(30)).unwrap();
+            })
+        });
+        for call in calls {
+            call.await.unwrap();
+        }
+    }
+}
