@@ -76,7 +76,7 @@
 //! # Skipped fields
 //!
 //! For two kinds of field, serde gives no way to detect a lost value. They are silently reset to
-//! their default when another layer changes their section:
+//! their default when another layer changes their section, unless [`Schema::keep`] copies them:
 //!
 //! - fields with `#[serde(skip)]`;
 //! - fields with `skip_serializing` and a default that are inside a `flatten` field, in a struct

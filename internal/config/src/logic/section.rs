@@ -1,6 +1,6 @@
 //! The definition of a service's or plugin's configuration: type, defaults, validation and merge.
 
-use std::any::Any;
+use std::any::{Any, TypeId, type_name};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -81,6 +81,45 @@ impl Schema {
         Self { factory: Box::new(factory) }
     }
 
+    /// Keeps fields with `#[serde(skip)]`, which are otherwise reset when a layer changes their
+    /// section. `copy` receives the defaults and each merged configuration, before validation.
+    ///
+    /// The service fails to start with [`ConfigError::Unwritable`] if the defaults are not a `C`.
+    ///
+    /// ```
+    /// # mod nebula { pub use nebula_config as config; }
+    /// #[derive(serde::Deserialize, serde::Serialize)]
+    /// struct Store {
+    ///     pool: u32,
+    ///     #[serde(skip)]
+    ///     token: String,
+    /// }
+    ///
+    /// let schema = nebula::config::Schema::new(Store { pool: 4, token: "secret".into() })
+    ///     .keep(|defaults: &Store, merged| merged.token.clone_from(&defaults.token));
+    /// # drop(schema);
+    /// ```
+    pub fn keep<C: 'static>(self, copy: impl Fn(&C, &mut C) + Send + Sync + 'static) -> Self {
+        let factory = move |section_id: &SectionId| {
+            let mut section = self.section(section_id)?;
+            if section.value_type != TypeId::of::<C>() {
+                return Err(ConfigError::Unwritable {
+                    what: format!("the default configuration of {section_id}"),
+                    reason: format!("`keep` expects another type, `{}`", type_name::<C>()),
+                });
+            }
+            section.kept.push(Arc::new(move |defaults: &dyn Any, merged: &mut dyn Any| {
+                if let (Some(defaults), Some(merged)) =
+                    (defaults.downcast_ref::<C>(), merged.downcast_mut::<C>())
+                {
+                    copy(defaults, merged);
+                }
+            }));
+            Ok(section)
+        };
+        Self { factory: Box::new(factory) }
+    }
+
     #[doc(hidden)]
     pub fn section(self, section_id: &SectionId) -> Result<SectionDefinition, ConfigError> {
         (self.factory)(section_id)
@@ -104,8 +143,11 @@ pub(crate) type CustomMergeFn =
 /// Validates a deserialized configuration.
 pub(crate) type ValidateFn<C> = Box<dyn Fn(&C) -> Result<(), Invalid> + Send + Sync>;
 
+/// Copies skipped fields from the defaults to a merged configuration.
+type KeepFn = Arc<dyn Fn(&dyn Any, &mut dyn Any) + Send + Sync>;
+
 /// Deserializes and validates the merged values of a section.
-type CheckFn = dyn Fn(ConfigValue, &KeyPath<'_>, &SectionId) -> Result<CheckedSection, ConfigError>
+type CheckFn = dyn Fn(ConfigValue, &KeyPath<'_>, &SectionId, &[KeepFn]) -> Result<CheckedSection, ConfigError>
     + Send
     + Sync;
 
@@ -127,6 +169,8 @@ pub struct SectionDefinition {
     check: Arc<CheckFn>,
     round_trip: RoundTripFn,
     merge: Option<CustomMergeFn>,
+    value_type: TypeId,
+    kept: Vec<KeepFn>,
 }
 
 impl SectionDefinition {
@@ -161,7 +205,10 @@ impl SectionDefinition {
         let code_defaults = ConfigValue::from_value(table.into(), &origin)?;
         let defaults = code_defaults.clone();
         let value = Arc::new(value);
-        let check = move |config_value: ConfigValue, key: &KeyPath<'_>, section_id: &SectionId| {
+        let check = move |config_value: ConfigValue,
+                          key: &KeyPath<'_>,
+                          section_id: &SectionId,
+                          kept: &[KeepFn]| {
             // Serialization may be lossy, so use the original value as long as no layer changes it.
             let (value, unused) = if config_value.value_eq(&defaults) {
                 (Arc::clone(&value), Vec::new())
@@ -170,9 +217,12 @@ impl SectionDefinition {
                     LossCheck::new(&serialized, Layer::Code, &config_value, round_trip::<C>)
                         .check_defaults(&defaults)
                         .map_err(|path| lost_value_error(key, &path, Layer::Code))?;
-                let (value, unused) =
+                let (mut merged, unused) =
                     catch_config_panic(section_id, "reads", || read::<C>(&config_value, key))??;
-                (Arc::new(value), unused)
+                for copy in kept {
+                    catch_config_panic(section_id, "merges", || copy(&*value, &mut merged))?;
+                }
+                (Arc::new(merged), unused)
             };
             if let Some(validate) = &validate {
                 catch_config_panic(section_id, "validates", || validate(&value))?
@@ -180,7 +230,14 @@ impl SectionDefinition {
             }
             Ok(CheckedSection { config_value, value, unused })
         };
-        Ok(Self { code_defaults, check: Arc::new(check), round_trip: round_trip::<C>, merge: None })
+        Ok(Self {
+            code_defaults,
+            check: Arc::new(check),
+            round_trip: round_trip::<C>,
+            merge: None,
+            value_type: TypeId::of::<C>(),
+            kept: Vec::new(),
+        })
     }
 
     /// Sets a custom merge.
@@ -246,7 +303,7 @@ impl SectionDefinition {
         section_id: &SectionId,
         config_value: ConfigValue,
     ) -> Result<CheckedSection, ConfigError> {
-        with_section_path(section_id, |key| (self.check)(config_value, key, section_id))
+        with_section_path(section_id, |key| (self.check)(config_value, key, section_id, &self.kept))
     }
 
     /// Checks that no value of a patch in `layer` is lost in the merged table.

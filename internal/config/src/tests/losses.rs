@@ -330,3 +330,30 @@ fn patch_ignores_none_and_fields_that_a_separate_patch_type_omits() {
     assert_eq!(patch(&cell, &BTreeMap::from([("it", "new")])), Ok(()));
     assert_eq!(cell.get::<With<Masked<0>>>(&SectionId::Service).unwrap().it.0, "new");
 }
+
+#[test]
+fn skipped_field_is_kept_before_validation() {
+    #[derive(Deserialize, Serialize)]
+    struct Client {
+        port: u16,
+        #[serde(skip)]
+        token: u8,
+    }
+    let schema = || {
+        Schema::checked(Client { port: 1, token: 7 }, |client| match client.token {
+            0 => Err(Invalid::new("token", "must be set")),
+            _ => Ok(()),
+        })
+    };
+    let start = |schema: Schema| {
+        let sections = [(SectionId::Service, schema.section(&SectionId::Service)?)];
+        ConfigCell::new(vec![ConfigChange::Sections(sections.into()), file("port = 2")])
+    };
+    start(schema()).unwrap_err();
+    let cell = start(schema().keep(|code: &Client, merged| merged.token = code.token)).unwrap();
+    change(&cell, vec![runtime("port = 3")]).unwrap();
+    let client = cell.get::<Client>(&SectionId::Service).unwrap();
+    assert_eq!((client.port, client.token), (3, 7));
+    let mistyped = start(schema().keep(|_: &Store, _| ()));
+    assert!(matches!(mistyped, Err(ConfigError::Unwritable { .. })));
+}
