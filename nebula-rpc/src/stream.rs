@@ -35,6 +35,9 @@
 //! fails, the call fails with `CallError::Protocol`.
 //!
 //! In a local call, items are not serialized, and the handler runs only while its stream is polled.
+//! A bidirectional handler moves to a task once it has returned its stream, and may then be 64
+//! items ahead of its reader. Beyond such buffers, unread output blocks any handler, so a caller
+//! that expects much output must write and read concurrently.
 //!
 //! # Timeouts
 //!
@@ -47,12 +50,13 @@
 //! | before the reply, while the method is not reading its input | `idle`; if unset, none |
 //! | from the last input item until the method replies or opens its stream | the call's timeout, restarted |
 //!
-//! Until the method replies or opens its stream, `idle` applies to the input. With
+//! Until the method replies or opens its stream, `idle` applies to the input, and then to the
+//! output, or [to both](crate::NodeBuilder::input_resets_idle). With
 //! `#[api(idle = "..")]`, the server also cancels a method that stops reading its input before it
 //! has replied, after that time or one hour, whichever is longer.
 //!
 //! When a service stops, active streams have 90 % of the grace period to finish. A stream that
-//! sends nothing for one second is closed earlier, unless a handler is reading it.
+//! neither sends nor receives for one second is closed earlier, unless it is only an upload.
 //!
 //! # Limits
 //!

@@ -16,6 +16,7 @@ use macula::text::Safe;
 pub(crate) struct Behavior {
     pub(crate) pick_within_selector: bool,
     pub(crate) cast_backpressure: bool,
+    pub(crate) input_resets_idle: bool,
     pub(crate) strict_readiness: bool,
     pub(crate) require_defined_total: bool,
     pub(crate) detailed_quorum_errors: bool,
@@ -29,6 +30,7 @@ impl BehaviorVersion {
             Self::V0_1_2 => Behavior {
                 pick_within_selector: false,
                 cast_backpressure: false,
+                input_resets_idle: false,
                 strict_readiness: false,
                 require_defined_total: false,
                 detailed_quorum_errors: false,
@@ -37,6 +39,7 @@ impl BehaviorVersion {
             Self::V0_1_3 => Behavior {
                 pick_within_selector: true,
                 cast_backpressure: true,
+                input_resets_idle: true,
                 strict_readiness: true,
                 require_defined_total: true,
                 detailed_quorum_errors: true,
@@ -56,6 +59,7 @@ impl BehaviorVersion {
 /// |---|---|---|
 /// | [`pick_within_selector`](crate::NodeBuilder::pick_within_selector) | `false` | `true` |
 /// | [`cast_backpressure`](crate::NodeBuilder::cast_backpressure) | `false` | `true` |
+/// | [`input_resets_idle`](crate::NodeBuilder::input_resets_idle) | `false` | `true` |
 /// | [`strict_readiness`](crate::NodeBuilder::strict_readiness) | `false` | `true` |
 /// | [`require_defined_total`](crate::NodeBuilder::require_defined_total) | `false` | `true` |
 /// | [`detailed_quorum_errors`](crate::NodeBuilder::detailed_quorum_errors) | `false` | `true` |

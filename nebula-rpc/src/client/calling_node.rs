@@ -99,6 +99,7 @@ pub(crate) struct NodeCallDefaults {
     pub(crate) cast_backpressure: bool,
     pub(crate) require_defined_total: bool,
     pub(crate) detailed_quorum_errors: bool,
+    pub(crate) input_resets_idle: bool,
 }
 
 impl NodeRef {

@@ -87,22 +87,22 @@ impl StopWatcher {
                 self.unread_input_timer.reset();
             }
         }
-        self.poll_closing(output_progress, cx).map(|()| StopReason::Closing)
+        let input_items = input.map_or(0, |input| input.items());
+        let progress = output_progress.map(|output| output.wrapping_add(input_items));
+        self.poll_closing(progress, cx).map(|()| StopReason::Closing)
     }
 
     /// Resolves when the stream must be stopped so that its service can close. An active stream has
     /// 90 % of the grace period to finish. An idle stream, such as one waiting for updates, is
     /// stopped sooner.
-    fn poll_closing(&mut self, output_progress: Option<u64>, cx: &mut TaskContext<'_>) -> Poll<()> {
+    fn poll_closing(&mut self, progress: Option<u64>, cx: &mut TaskContext<'_>) -> Poll<()> {
         if self.grace_timer.is_none() {
             ready!(self.closed.poll_unpin(cx));
         }
         let grace_timer =
             self.grace_timer.get_or_insert_with(|| Box::pin(sleep(self.grace / 10 * 9)));
-        match (grace_timer.as_mut().poll(cx), output_progress) {
-            (Poll::Pending, Some(output_progress)) => {
-                self.closing_idle_timer.poll(output_progress, cx)
-            }
+        match (grace_timer.as_mut().poll(cx), progress) {
+            (Poll::Pending, Some(progress)) => self.closing_idle_timer.poll(progress, cx),
             (polled, _) => polled,
         }
     }

@@ -188,3 +188,26 @@ async fn file_with_too_many_values_is_named_in_a_warning() {
     let lines = take_lines("the limit is 10000");
     assert!(lines.len() == 1 && lines[0].contains("crowded.toml"), "{lines:?}");
 }
+
+#[service(global)]
+trait Spool {
+    #[api]
+    async fn submit(&self, pages: Incoming<u8>);
+}
+
+struct Detached;
+
+impl Spool for Detached {
+    async fn submit(&self, mut pages: Incoming<u8>) {
+        tokio::spawn(async move { pages.next().await });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn task_that_cannot_continue_after_an_aborted_input_is_logged() {
+    test_support::isolate!();
+    let node = cluster().node("a").serve(Detached).start().await;
+    SpoolClient::new(&node).submit(nebula::stream::pending::<u8>()).await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(take_lines("`try_next`").len(), 1);
+}

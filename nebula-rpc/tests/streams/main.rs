@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
+mod bidirectional;
 mod limits;
 mod lost_peer;
 mod many;

@@ -16,6 +16,7 @@ pub(crate) struct BehaviorSettings {
     version: BehaviorVersion,
     pub(super) pick_within_selector: Option<bool>,
     pub(super) cast_backpressure: Option<bool>,
+    pub(super) input_resets_idle: Option<bool>,
     pub(super) strict_readiness: Option<bool>,
     pub(super) require_defined_total: Option<bool>,
     pub(super) detailed_quorum_errors: Option<bool>,
@@ -47,6 +48,7 @@ impl BehaviorSettings {
                 .pick_within_selector
                 .unwrap_or(defaults.pick_within_selector),
             cast_backpressure: self.cast_backpressure.unwrap_or(defaults.cast_backpressure),
+            input_resets_idle: self.input_resets_idle.unwrap_or(defaults.input_resets_idle),
             strict_readiness: self.strict_readiness.unwrap_or(defaults.strict_readiness),
             require_defined_total: self
                 .require_defined_total
@@ -115,6 +117,21 @@ impl NodeBuilder {
     /// ```
     pub fn cast_backpressure(mut self, on: bool) -> Self {
         self.settings.behavior.cast_backpressure = Some(on);
+        self
+    }
+
+    /// Sets whether the input of a bidirectional stream that this node opens restarts its
+    /// [`idle`](crate::Options::idle) timeout. With `false`, and for a client without a node, only
+    /// the output does. The default depends on the [`BehaviorVersion`].
+    ///
+    /// Input to another node counts when it is sent, so it hides a stuck handler until the stream's
+    /// buffer is full.
+    ///
+    /// ```
+    /// let builder = nebula::Node::builder("importer").input_resets_idle(true);
+    /// ```
+    pub fn input_resets_idle(mut self, on: bool) -> Self {
+        self.settings.behavior.input_resets_idle = Some(on);
         self
     }
 

@@ -226,6 +226,7 @@ impl NodeBuilder {
                 cast_backpressure: behavior.cast_backpressure,
                 require_defined_total: behavior.require_defined_total,
                 detailed_quorum_errors: behavior.detailed_quorum_errors,
+                input_resets_idle: behavior.input_resets_idle,
             };
             let changes = watch::Sender::new(());
             let histories = MethodHistories::new(routers, Arc::clone(&work), mesh.id(), &name);

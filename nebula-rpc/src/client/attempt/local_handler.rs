@@ -17,6 +17,8 @@ use tokio::task::JoinHandle;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument as _;
 
 use crate::client::calling_node::CallingNode;
 use crate::client::candidates::cancelled;
@@ -197,7 +199,7 @@ impl LocalStreams {
         input: Option<Arc<dyn InputSlot>>,
         errors: ItemErrors,
     ) -> Self {
-        let (sent, opened) = HandlerOutput::for_local_caller(cx, errors);
+        let (sent, opened) = HandlerOutput::for_local_caller(cx, errors, input.is_some());
         let stop = StopWatcher::new(served, method_index, input.clone());
         let StreamOptions { idle_timeout, reply_timeout, .. } = options;
         if let Some(input) = input.as_ref().filter(|_| idle_timeout.is_some()) {
@@ -248,7 +250,15 @@ impl LocalStreams {
                 stop.poll(Some(sent.load(Relaxed)), cx).map(|reason| Err(reason.into()))
             }
         });
-        let items = OpenedItems::Local { items, call: call.boxed() };
+        let mut call = call.boxed();
+        let input = upload.map(|upload| upload.input);
+        if input.as_ref().is_some_and(|input| input.progress().finished_at().is_none()) {
+            // The caller may write before it reads, so the input must flow whatever it awaits.
+            let task = AbortOnDropHandle::new(tokio::spawn(call.in_current_span()));
+            call =
+                task.map(|joined| joined.unwrap_or_else(|_| Err(RpcError::Aborted.into()))).boxed();
+        }
+        let items = OpenedItems::Local { items, call, input };
         LocalOutcome::Opened(Box::new(items), control.reply_headers())
     }
 }

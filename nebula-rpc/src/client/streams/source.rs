@@ -29,6 +29,7 @@ use crate::context::OuterCall;
 use crate::payload::codec::CallCodec;
 use crate::payload::dropped_fields::DroppedFieldLog;
 use crate::payload::shape::ShapeOf;
+use crate::payload::streams::input::InputSlot;
 use crate::payload::streams::item::read_item;
 use crate::payload::streams::output::{EncodeItems, HandlerItems};
 use crate::routing::outcome::Outcome;
@@ -43,12 +44,16 @@ pub(crate) struct OpenedStream {
     pub(crate) idle_timeout: Option<Duration>,
 }
 
-/// Where the items of a stream come from.
+/// Where the items of a stream come from, and the input of a bidirectional stream.
 pub(crate) enum OpenedItems {
     /// From a local handler, which keeps running while the items are read.
-    Local { items: Box<dyn EncodeItems>, call: LocalHandlerFuture },
+    Local {
+        items: Box<dyn EncodeItems>,
+        call: LocalHandlerFuture,
+        input: Option<Arc<dyn InputSlot>>,
+    },
     /// From another node, in this encoding.
-    Remote { items: Box<ReplyItems>, codec: CallCodec },
+    Remote { items: Box<ReplyItems>, codec: CallCodec, input: Option<Arc<dyn InputSlot>> },
 }
 
 /// A handler in this process that sends items.
@@ -115,6 +120,8 @@ pub(super) struct ReplyStream<F: ItemFormat> {
     source: ItemSource<F>,
     origin: StreamOrigin,
     idle_timer: IdleTimer,
+    /// The input whose progress also resets the timer.
+    input: Option<Arc<dyn InputSlot>>,
 }
 
 enum ItemSource<F: ItemFormat> {
@@ -134,14 +141,21 @@ impl<F: ItemFormat> ReplyStream<F> {
     pub(super) fn new(opened: OpenedStream) -> Self {
         let OpenedStream { items, mut origin, idle_timeout } = opened;
         origin.set_outcome(Outcome::Inconclusive);
-        let source = match items {
-            OpenedItems::Remote { items, codec } => ItemSource::Remote { items, codec },
-            OpenedItems::Local { items, call } => match F::local(items) {
-                Some(items) => ItemSource::Local { items, handler: MaybeDone::Future(call) },
-                None => ItemSource::Finished,
+        let (source, input) = match items {
+            OpenedItems::Remote { items, codec, input } => {
+                (ItemSource::Remote { items, codec }, input)
+            }
+            OpenedItems::Local { items, call, input } => match F::local(items) {
+                Some(items) => {
+                    (ItemSource::Local { items, handler: MaybeDone::Future(call) }, input)
+                }
+                None => (ItemSource::Finished, None),
             },
         };
-        Self { source, origin, idle_timer: IdleTimer::new(idle_timeout) }
+        let counts_input = idle_timeout.is_some()
+            && origin.local_node.as_ref().is_some_and(|node| node.defaults.input_resets_idle);
+        let input = input.filter(|_| counts_input);
+        Self { source, origin, idle_timer: IdleTimer::new(idle_timeout), input }
     }
 
     fn poll_item(
@@ -172,12 +186,13 @@ impl<F: ItemFormat> ReplyStream<F> {
             tracked.reader_deadline = OuterCall::deadline();
         }
         let _entered = enter(self.origin.local_node.as_deref());
-        // Each item resets the timer.
-        self.idle_timer.poll(0, cx).map(|()| RpcError::Idle.into())
+        let input_progress = self.input.as_ref().map_or(0, |input| input.progress().watch(cx));
+        // Each output item resets the timer too.
+        self.idle_timer.poll(input_progress, cx).map(|()| RpcError::Idle.into())
     }
 }
 
-/// The next item of a local handler. The handler makes progress only while its items are read.
+/// The next item of a local handler. Unless the handler has a task, it makes progress only here.
 fn poll_handler<F: ItemFormat>(
     items: &mut F::Local,
     handler: &mut MaybeDone<LocalHandlerFuture>,
@@ -230,6 +245,7 @@ impl<F: ItemFormat> Stream for ReplyStream<F> {
         // The handler is dropped, if it still runs.
         self.source = ItemSource::Finished;
         self.origin.tracked = None;
+        self.input = None;
         Poll::Ready(error.map(|error| Err(error.widen())))
     }
 }

@@ -74,6 +74,7 @@ async fn send_input(
             // From now on, only the idle timeout limits the wait for the next item.
             call.begin();
         }
+        progress.record_upload(call.writer.progress());
         match sent {
             Poll::Pending => poll_idle(&mut idle_timer, call, cx).map(Err),
             sent => sent,
@@ -92,6 +93,7 @@ async fn send_input(
             Poll::Ready(_) => call.writer.poll_done(cx),
             Poll::Pending => Poll::Pending,
         };
+        progress.record_upload(call.writer.progress());
         match done {
             Poll::Pending => poll_idle(&mut idle_timer, call, cx).map(Err),
             done => done.map_err(|_| UploadError::Stopped),

@@ -39,9 +39,11 @@ impl ForwardedAttempt<'_> {
         let (sender, input) = oneshot::channel();
         let start = Box::new(move |input: CallInput| drop(sender.send(input)));
         let mut response_future = self.call.mesh().open_to(self.target.node, request, Some(start));
+        // Items in either direction keep the stream open during a shutdown.
+        let has_progressed = AtomicBool::new(false);
         let upload = async {
             if let Ok(input) = input.await {
-                self.forward_input(input).await;
+                self.forward_input(input, &has_progressed).await;
             }
             pending::<Infallible>().await
         };
@@ -49,7 +51,7 @@ impl ForwardedAttempt<'_> {
             let response = (&mut response_future).await;
             *has_replied = response.load.is_some();
             match response_future.take_items() {
-                Some(items) => self.forward_result(items, &response.headers).await,
+                Some(items) => self.forward_result(items, &response.headers, &has_progressed).await,
                 None => Ok(Answer { body: response.result?, headers: response.headers }),
             }
         };
@@ -62,7 +64,7 @@ impl ForwardedAttempt<'_> {
 
     /// Requests the caller's input stream only once the handler reads it, so that the call can fail
     /// over until then.
-    async fn forward_input(&self, mut input: CallInput) {
+    async fn forward_input(&self, mut input: CallInput, has_progressed: &AtomicBool) {
         if poll_fn(|cx| input.writer.poll_wanted(cx)).await.is_err() {
             return;
         }
@@ -75,7 +77,7 @@ impl ForwardedAttempt<'_> {
             Poll::Pending => writer.poll_done(cx).map(|_| Err(Interrupted::ReceiverClosed)),
             ready => ready.map_err(Interrupted::Source),
         };
-        let forwarded = self.forward_items(next, &mut input.writer, &AtomicBool::default()).await;
+        let forwarded = self.forward_items(next, &mut input.writer, has_progressed).await;
         drop(items);
         match forwarded {
             Ok(()) => {
@@ -95,6 +97,7 @@ impl ForwardedAttempt<'_> {
         &self,
         mut items: Box<ReplyItems>,
         headers: &Headers,
+        has_progressed: &AtomicBool,
     ) -> Result<Answer, RpcError> {
         self.call.has_items.store(true, Ordering::Relaxed);
         self.has_reply_stream.store(true, Ordering::Relaxed);
@@ -104,7 +107,6 @@ impl ForwardedAttempt<'_> {
             set.map_err(|error| RpcError::ReplyUnwritable(error.to_string()))?;
         }
         let mut writer = self.call.incoming.lease.reply_items().map_err(|_| RpcError::Aborted)?;
-        let has_progressed = AtomicBool::new(false);
         let idle_at_shutdown = async {
             self.call.hop.stopping().cancelled().await;
             sleep(SHUTDOWN_IDLE_TIMEOUT).await;
@@ -126,7 +128,7 @@ impl ForwardedAttempt<'_> {
             polled.map_err(Interrupted::Source)
         };
         let delivered = async {
-            self.forward_items(next, &mut writer, &has_progressed).await?;
+            self.forward_items(next, &mut writer, has_progressed).await?;
             let mut progress = writer.progress();
             let finished = poll_fn(|cx| {
                 if std::mem::replace(&mut progress, writer.progress()) != progress {

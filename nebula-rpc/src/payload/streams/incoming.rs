@@ -91,6 +91,7 @@ pub struct Incoming<T> {
     result: Option<Result<(), String>>,
     /// Whether one of `calls` has ended and its handler was dropped.
     is_call_finished: bool,
+    has_warned: bool,
 }
 
 /// A call whose handler reads a stream.
@@ -175,14 +176,15 @@ impl<T: Send + 'static> Incoming<T> {
             uncharged_reads: 0,
             result: None,
             is_call_finished: false,
+            has_warned: false,
         }
     }
 
     /// The next item; `None` once the caller has sent all of them.
     ///
-    /// If the stream is aborted, the handler is dropped. A separate task or thread panics instead,
-    /// which its `JoinHandle` reports. Use [`try_next`](Self::try_next) to get an error rather than
-    /// a panic.
+    /// If the stream is aborted, the handler is dropped. **In a separate task or thread, use
+    /// [`try_next`](Self::try_next) instead**, which returns an error. This method logs a warning
+    /// there and panics, or with `panic = "abort"` never returns.
     ///
     /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<T> {
@@ -346,6 +348,15 @@ impl<T: Send + 'static> Stream for Incoming<T> {
         assert!(!self.calls.is_empty(), "input stream failed: {reason}");
         // The call's task has been woken and will drop the handler.
         ready!(self.poll_call_finished(cx));
+        if !std::mem::replace(&mut self.has_warned, true) {
+            tracing::warn!(
+                target: "nebula::stream",
+                item = std::any::type_name::<T>(),
+                ?reason,
+                "an aborted `Incoming` was read outside its handler, so that task cannot continue; \
+                 read it with `try_next`"
+            );
+        }
         if cfg!(panic = "unwind") {
             // Bypasses the panic hook, because this is not a local fault.
             resume_unwind(Box::new(format!("input stream aborted: {reason}")));
@@ -385,6 +396,10 @@ pub struct InputProgress {
     lifts_on_wait: AtomicBool,
     reader: AtomicWaker,
     call: AtomicWaker,
+    /// The progress counter of the upload to a remote handler.
+    uploaded: AtomicU64,
+    /// Set on first use, so that other streams pay for no wake.
+    watcher: OnceLock<AtomicWaker>,
 }
 
 impl InputProgress {
@@ -438,6 +453,19 @@ impl InputProgress {
     pub(super) fn record_item(&self) {
         self.is_awaited.store(false, Relaxed);
         self.items.fetch_add(1, Relaxed);
+        self.watcher.get().inspect(|watcher| watcher.wake());
+    }
+
+    pub(crate) fn record_upload(&self, progress: u64) {
+        if self.uploaded.swap(progress, Relaxed) != progress {
+            self.watcher.get().inspect(|watcher| watcher.wake());
+        }
+    }
+
+    /// Returns a counter that changes while the input flows, and wakes the task when it does.
+    pub(crate) fn watch(&self, cx: &TaskContext<'_>) -> u64 {
+        self.watcher.get_or_init(AtomicWaker::new).register(cx.waker());
+        self.items().wrapping_add(self.uploaded.load(Relaxed))
     }
 
     /// Records the end of the input. Only the first call has an effect.

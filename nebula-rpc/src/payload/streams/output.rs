@@ -25,6 +25,8 @@ use crate::payload::shape::ShapeOf;
 
 /// The number of items by which a handler may run ahead of an in-process reader.
 const READ_AHEAD: usize = 1;
+/// The same for a method that also takes a stream, whose caller may pipeline its requests.
+const BIDIRECTIONAL_READ_AHEAD: usize = 64;
 
 /// A type-erased stream of items.
 pub trait EncodeItems: Any + Send {
@@ -68,7 +70,7 @@ pub(crate) struct HandlerOutput {
 
 enum OutputReader {
     /// The caller is in this process, and takes the items unencoded.
-    Local(Mutex<Option<oneshot::Sender<Box<dyn EncodeItems>>>>),
+    Local { reader: Mutex<Option<oneshot::Sender<Box<dyn EncodeItems>>>>, read_ahead: usize },
     /// The caller is on another node.
     Remote(Arc<Mutex<EncodedItems>>),
 }
@@ -90,9 +92,12 @@ impl HandlerOutput {
     pub(crate) fn for_local_caller(
         cx: &mut Context,
         errors: ItemErrors,
+        has_input: bool,
     ) -> (Arc<AtomicU64>, oneshot::Receiver<Box<dyn EncodeItems>>) {
         let (sender, receiver) = oneshot::channel();
-        (Self::add_to(cx, OutputReader::Local(Mutex::new(Some(sender))), errors), receiver)
+        let read_ahead = if has_input { BIDIRECTIONAL_READ_AHEAD } else { READ_AHEAD };
+        let reader = OutputReader::Local { reader: Mutex::new(Some(sender)), read_ahead };
+        (Self::add_to(cx, reader, errors), receiver)
     }
 
     /// Adds the sink to the context of a remote call. Returns the buffer of items, which are
@@ -141,9 +146,9 @@ pub(crate) async fn send_all<S: ShapeOf<R>, R: Send + 'static>(
     // From here on, the caller has no deadline for reading.
     cx.control().lift_deadline();
     match &output.reader {
-        OutputReader::Local(reader) => {
+        OutputReader::Local { reader, read_ahead } => {
             let reader = reader.lock().take();
-            let (sender, items) = mpsc::channel(READ_AHEAD);
+            let (sender, items) = mpsc::channel(*read_ahead);
             let items = HandlerItems::<S, R> { items, errors: output.errors, shape: PhantomData };
             if reader.and_then(|reader| reader.send(Box::new(items)).ok()).is_none() {
                 return;

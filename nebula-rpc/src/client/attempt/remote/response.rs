@@ -111,7 +111,8 @@ impl RemoteAttempt {
             path: self.path(),
             began: self.began,
         };
-        let items = OpenedItems::Remote { items, codec: self.request.encoding.codec() };
+        let codec = self.request.encoding.codec();
+        let items = OpenedItems::Remote { items, codec, input: payload.input() };
         let idle_timeout = plan.streams.and_then(|streams| streams.idle_timeout);
         payload.open(&mut Some(OpenedStream { items, origin, idle_timeout }));
     }
