@@ -1,7 +1,7 @@
 //! Liveness and readiness probes for Kubernetes, load balancers and similar systems.
 
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::{StatusCode, Uri};
 use axum::routing::get;
 use axum::{Extension, Router};
 use nebula::{Node, ServiceHandle, ServiceState};
@@ -14,6 +14,10 @@ use crate::server::ServerState;
 /// |---|---|---|
 /// | `/live` | no service of the node has failed permanently | 503: restart the process |
 /// | `/ready` | the node has joined, is not drained, [excluded](Node::is_excluded) or shutting down, and all its services accept calls | 503: wait |
+///
+/// `/ready?min_members=2` also fails while the node sees fewer live members, including itself, as
+/// after it has lost its cluster. An invalid number gives 400. Nodes that wait for each other in
+/// this way must be started in parallel, and find their seeds before they are ready.
 ///
 /// Under [`serve`](crate::serve), `/ready` also fails as soon as the server begins to shut down.
 ///
@@ -52,7 +56,13 @@ fn has_failed_permanently(service: &ServiceHandle) -> bool {
 async fn ready(
     State(node): State<Node>,
     server: Option<Extension<ServerState>>,
+    uri: Uri,
 ) -> (StatusCode, String) {
+    let mut parameters = uri.query().unwrap_or_default().split('&');
+    let min_members = parameters.find_map(|it| it.strip_prefix("min_members="));
+    let Ok(min_members) = min_members.map_or(Ok(0), str::parse::<usize>) else {
+        return (StatusCode::BAD_REQUEST, "`min_members` must be a whole number\n".to_owned());
+    };
     let mut reasons = Vec::new();
     if node.mesh().is_draining() {
         reasons.push("the node is shutting down".to_owned());
@@ -64,6 +74,8 @@ async fn ready(
         reasons.push("an operator has drained the node".to_owned());
     } else if !node.mesh().has_joined() {
         reasons.push("the node has not joined its cluster yet".to_owned());
+    } else if node.mesh().view().nodes().len() < min_members {
+        reasons.push(format!("the node sees fewer than {min_members} members"));
     }
     let services = node.local_services();
     let is_unready = |service: &&ServiceHandle| !service.accepts_calls() && !service.stands_by();
