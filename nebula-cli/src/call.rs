@@ -57,7 +57,10 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
         request = request.header("traceparent", trace.to_string());
     }
     if is_for_leaves {
+        // A stolen device must not choose the targets, so the selector that it describes is ignored.
         request = request.leaves();
+    } else if let Some(service) = &service {
+        request = request.selector_from(service);
     }
     let returns_stream = method.is_some_and(|method| method.returns_stream);
     if call.multicast.is_multicast() && returns_stream {

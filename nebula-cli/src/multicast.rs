@@ -55,7 +55,7 @@ pub(crate) async fn call(
             output::note(text);
         }
         let mut missing = targets.missing.clone();
-        missing.extend((1..=targets.roster.vacancies).map(|it| format!("(declared replica {it})")));
+        missing.extend((1..=targets.roster.unnamed).map(|it| format!("(declared replica {it})")));
         report_missing(&missing, targets.max_names(), options).map_err(|text| {
             CommandError::NotRun(format!(
                 "{text}; the method did not run, because of `--require-all`"

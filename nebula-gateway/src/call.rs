@@ -150,6 +150,9 @@ impl ExposedMethod {
         if let Some(timeout) = timeout {
             call = call.timeout(timeout);
         }
+        if let Some(service) = service {
+            call = call.selector_from(service);
+        }
         if let Some(idle) = method.and_then(|method| method.idle) {
             call = call.idle(idle);
         }

@@ -30,7 +30,7 @@ impl Targets {
         if command.multicast.is_multicast() {
             missing.extend(request.missing_nodes().await);
             if command.among().is_empty() {
-                let selector = command.on.clone().unwrap_or_else(Selector::any);
+                let selector = request.selector().cloned().unwrap_or_else(Selector::any);
                 roster = node.cluster().roster(&command.method.service, &selector).await;
             }
         }

@@ -65,3 +65,35 @@ async fn drain_only_warns_a_script_of_an_undeclared_quorum() {
     assert_output(&run(&cluster, &["drain", "--on", "&east"]).await, 0, WARNING);
     assert!(replicas[0].is_drained() && replicas[1].is_drained());
 }
+
+#[service(global, on = "&east")]
+trait Archive {
+    #[api]
+    async fn seal(&self);
+}
+
+struct Vault;
+
+impl Archive for Vault {
+    async fn seal(&self) {}
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn call_applies_the_selector_of_the_contract() {
+    let (cluster, replicas) = start("cli-selector", |node| node.replicas(3)).await;
+    let called = async |options: &[&str]| {
+        let args = [&["call", "Ledger.audit", "--all", "--require-all"], options].concat();
+        let output = run(&cluster, &args).await;
+        assert!(output.status.success(), "{output:?}");
+        ["l-1", "l-2", "l-3"].map(|name| text(&output.stdout).contains(name))
+    };
+    assert_eq!(called(&[]).await, [true, true, false]);
+    assert_eq!(called(&["--on", "&west"]).await, [false, false, true]);
+    assert_eq!(called(&["--among", "l-3"]).await, [false, false, true]);
+
+    for node in &replicas {
+        node.serve(Vault).await.unwrap();
+    }
+    let seal = ["call", "Archive.seal", "--all", "--require-all"];
+    expect_soon(&cluster, &seal, 4, "1 missing node: l-3;").await;
+}

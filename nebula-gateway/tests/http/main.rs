@@ -1,5 +1,6 @@
 //! The gateway as seen by clients and proxies: streams, events and server shutdown.
 
+mod cluster;
 mod events;
 mod gzip;
 mod keys;

@@ -7,6 +7,8 @@ use bytes::Bytes;
 use nebula_util::fnv::method_id;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::Selector;
+use crate::cluster::logic::roster::contract_scope;
 use crate::contract::{MethodInfo, ServiceInfo};
 use crate::payload::args::{complete_args, omit_trailing_args};
 use crate::payload::codec::CallCodec;
@@ -44,6 +46,8 @@ pub(crate) struct NamedMethod {
     is_declared_idempotent: bool,
     /// Whether the caller knows that leaves serve it, even without its contract.
     is_on_leaves: bool,
+    /// The [scope](CalledMethod::scope) that a provider has described.
+    scope: Option<Selector>,
 }
 
 /// A service and one of its methods, with their attributes.
@@ -70,6 +74,7 @@ impl CalledMethod {
             id,
             contract,
             signature: None,
+            scope: None,
             is_declared_idempotent: false,
             is_on_leaves: false,
         }))
@@ -88,6 +93,7 @@ impl CalledMethod {
             id,
             contract: None,
             signature,
+            scope: None,
             is_declared_idempotent: false,
             is_on_leaves: false,
         }))
@@ -113,6 +119,24 @@ impl CalledMethod {
     pub(crate) fn is_served_by_leaves(&self) -> bool {
         let is_declared = || matches!(self, Self::Named(method) if method.is_on_leaves);
         self.contract().map_or_else(is_declared, |(service, _)| service.is_served_by_leaves())
+    }
+
+    #[cfg(feature = "json")]
+    pub(crate) fn declare_scope(&mut self, scope: Selector) {
+        if let Self::Named(method) = self {
+            Arc::make_mut(method).scope = Some(scope);
+        }
+    }
+
+    /// The nodes that the contract lets serve any of its methods, as far as the caller knows.
+    pub(crate) fn scope(&self) -> Selector {
+        match (self.contract(), self) {
+            (Some((service, _)), _) => {
+                contract_scope(service.methods().iter().map(|it| service.default_selector(it)))
+            }
+            (None, Self::Named(method)) => method.scope.clone().unwrap_or_else(Selector::any),
+            (None, Self::Typed(..)) => Selector::any(),
+        }
     }
 
     pub(crate) fn is_declared_idempotent(&self) -> bool {

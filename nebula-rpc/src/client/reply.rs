@@ -209,8 +209,12 @@ impl<T, E> Replies<T, E> {
     /// - the other matching [members](crate::guide::multicast#the-roster) of the service: those that
     ///   are lost, drained, paused, starting, denied or without the method.
     ///
-    /// Declared [replicas](crate::NodeBuilder::replicas) that are not running have no name, and
-    /// count only in [`total`](Self::total).
+    /// If these do not fill the [replica count](crate::NodeBuilder::replicas), it adds the replicas
+    /// whose tags match no selector of the contract, and then the latest that shut down gracefully
+    /// within a day. Other vacancies have no name, and count only in [`total`](Self::total).
+    ///
+    /// A live replica that only this call's or this method's selector excludes is not missing,
+    /// because it may be in another zone. So select the replicas in `#[service(on = "..")]`.
     ///
     /// Empty for nodes that a closure picked. Unreachable clusters count only in
     /// [`total`](Self::total).

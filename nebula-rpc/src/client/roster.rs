@@ -87,8 +87,8 @@ impl CallRoster {
             return roster;
         }
         let ours = plan.topology.as_deref();
-        let roster =
-            Self::new(local_node, plan.method.names(), (selector, ours), providers, version.0);
+        let scope = (&plan.method.scope(), selector, ours);
+        let roster = Self::new(local_node, plan.method.names(), scope, providers, version.0);
         let roster = Arc::new(roster);
         if let Some(cache) = cache {
             let mut cache = cache.lock();
@@ -115,7 +115,7 @@ impl CallRoster {
     fn new(
         local_node: &CallingNode,
         method @ (service, _): (&str, &str),
-        (call_selector, ours): (Option<&Selector>, Option<&DeclaredTopology>),
+        (scope, call_selector, ours): (&Selector, Option<&Selector>, Option<&DeclaredTopology>),
         providers: &Arc<[NodeRef]>,
         revision: u64,
     ) -> Self {
@@ -127,7 +127,7 @@ impl CallRoster {
         let TopologyComparison { topology, mismatch, fetching_since } =
             compare_topologies(local_node, service, (&selector, ours), providers);
         let known = live.known_nodes(mesh, service);
-        let nodes = Roster::new(providers, &selector, topology.as_deref(), &known);
+        let nodes = Roster::within(scope, providers, &selector, topology.as_deref(), &known);
         Self {
             absences: Arc::new(Absences::new(method, &nodes, topology.is_some())),
             nodes,
@@ -143,6 +143,11 @@ impl CallRoster {
 
     pub(crate) fn declares(&self, name: &str) -> bool {
         self.topology.as_ref().is_some_and(|topology| topology.contains(name))
+    }
+
+    /// The number of declared replicas that are neither providers nor named as missing.
+    pub(crate) fn unnamed(&self) -> usize {
+        self.nodes.replicas.saturating_sub(self.providers.len() + self.nodes.missing.len())
     }
 
     /// Whether every member is a provider.
@@ -181,7 +186,7 @@ pub(crate) async fn settled_roster(
         let revision = local_node.live.revision();
         let providers = providers_of(local_node, service, selector).into();
         let ours = local_node.current_topology();
-        let scope = (Some(selector), ours.as_deref());
+        let scope = (&Selector::any(), Some(selector), ours.as_deref());
         let roster = CallRoster::new(local_node, (service, ""), scope, &providers, revision);
         if !roster.wait_to_settle(local_node, limit).await {
             return roster;

@@ -9,6 +9,7 @@ use std::fmt;
 use std::time::Duration;
 
 use macula::text::Safe;
+use macula_selector::Selector;
 #[cfg(feature = "json")]
 use nebula_schema::SchemaDefinitions;
 use serde::{Deserialize, Serialize};
@@ -64,6 +65,9 @@ pub struct MethodDescription {
     /// The idle timeout of the method's stream, if set. Nodes of 0.1.0-beta do not report it.
     #[serde(default)]
     pub idle: Option<Duration>,
+    /// The selector of the method, or else of its service. Nodes up to 0.1.2 do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub selector: Option<Selector>,
     /// Whether the method takes a stream.
     pub takes_stream: bool,
     /// Whether the method returns a stream.
@@ -115,6 +119,7 @@ fn describe(service: &ServiceInfo, method: &MethodInfo) -> MethodDescription {
         idempotent: method.is_idempotent(),
         timeout: timeout.unwrap_or(TIMEOUT_DEFAULT),
         idle: method.idle_timeout(),
+        selector: service.default_selector(method),
         takes_stream: method.takes_a_stream(),
         returns_stream: method.returns_a_stream(),
         #[cfg(feature = "json")]

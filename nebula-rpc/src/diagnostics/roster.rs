@@ -19,8 +19,10 @@ pub struct ServiceRoster {
     pub has_topology: bool,
     /// The live members that count towards the total.
     pub voters: Vec<String>,
-    /// The number of declared replicas of which no name is known.
+    /// The part of the total for which there is no member.
     pub vacancies: usize,
+    /// The number of declared replicas that a call to all nodes neither reaches nor names.
+    pub unnamed: usize,
     /// The members that count but are not live, with their states and the remedies, if there are any.
     pub absences: Option<String>,
 }
@@ -53,6 +55,7 @@ impl ClusterHandle<'_> {
             has_topology: roster.topology.is_some(),
             voters: roster.nodes.voters.iter().map(|node| node.name.to_string()).collect(),
             vacancies: roster.absences.vacancies,
+            unnamed: roster.unnamed(),
             absences: (!roster.absences.is_empty()).then(|| roster.absences.to_string()),
         }
     }

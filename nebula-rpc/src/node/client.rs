@@ -50,7 +50,8 @@ impl Node {
     ///
     /// The attributes of the method (selector, policy, timeout, idempotence) apply if this node
     /// serves the service or has a client for it. Otherwise any node that serves the method is
-    /// called, and there is no failover after an attempt that may have run it.
+    /// called, unless you use [`RawCall::selector_from`], and there is no failover after an attempt
+    /// that may have run it.
     ///
     /// ```
     /// # use nebula::prelude::*;

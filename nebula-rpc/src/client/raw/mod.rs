@@ -3,6 +3,7 @@
 //! These calls work like those of a generated client. The target node decodes the arguments into
 //! its own types for the method, regardless of the method's signature on that node.
 
+mod described;
 mod multicast;
 mod nearest;
 

@@ -9,7 +9,7 @@ use macula::directory::{NodeRecord, NodeStatus};
 use macula::trust::access::Permission;
 
 use super::LiveCluster;
-use super::seen::SeenNode;
+use super::seen::{SeenNode, started_services};
 use crate::cluster::logic::roster::{KnownNode, MemberState, Relation, is_count_filled};
 use crate::cluster::{NodeInfo, Nodes};
 
@@ -17,7 +17,7 @@ use crate::cluster::{NodeInfo, Nodes};
 const FIRST_WITH_STANDINGS: semver::Version = semver::Version::new(0, 1, 3);
 
 impl LiveCluster {
-    /// The live and the lost nodes, as far as this service is concerned.
+    /// The live and the departed nodes, as far as this service is concerned.
     pub(crate) fn known_nodes(&self, mesh: &Mesh, service: &str) -> Vec<KnownNode> {
         let view = mesh.view();
         self.record_providers(mesh, &view);
@@ -39,6 +39,22 @@ impl LiveCluster {
                     name,
                     node.record.tags.clone(),
                     node.services().contains(&hash),
+                ));
+            }
+        }
+        if known.iter().any(|node| node.replicas > 0) {
+            let leaving = records.iter().filter(|record| {
+                record.status != NodeStatus::Serving && started_services(record).contains(&hash)
+            });
+            known.extend(leaving.map(|it| KnownNode::left(&it.name, it.tags.clone())));
+            let mut left = Vec::from_iter(departures.with_times().filter(|(it, _)| {
+                it.has_left && !it.is_forgotten && it.all_services().any(|it| it == hash)
+            }));
+            left.sort_by_key(|(_, at)| *at);
+            for (departure, _) in left.into_iter().rev() {
+                known.push(KnownNode::left(
+                    &departure.name,
+                    departure.tags.iter().cloned().collect(),
                 ));
             }
         }

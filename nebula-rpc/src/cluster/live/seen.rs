@@ -93,7 +93,7 @@ impl SeenNode {
 }
 
 /// The application's services that the node advertises or has withdrawn.
-fn started_services(record: &NodeRecord) -> BTreeSet<u64> {
+pub(super) fn started_services(record: &NodeRecord) -> BTreeSet<u64> {
     let advertised = record.services.iter().filter(|service| !is_internal_service(&service.name));
     let standings = standing::extract(record).into_iter();
     let withdrawn = standings.filter(|it| it.state == Advertising::Withdrawn).map(|it| it.service);

@@ -225,7 +225,6 @@ impl DepartureTable {
     }
 
     /// Each departure with the time at which it happened.
-    #[cfg(feature = "fleets")]
     pub(crate) fn with_times(&self) -> impl Iterator<Item = (&Departure, Duration)> {
         self.by_name.values().map(|(departure, at)| (departure, *at))
     }

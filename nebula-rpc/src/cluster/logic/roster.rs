@@ -59,6 +59,8 @@ pub(crate) enum Relation {
     /// It is live without the service, but has no service at all or has just joined.
     MayBeStarting,
     Unrelated,
+    /// It had the service, and has shut down gracefully or is doing so. It only names a vacancy.
+    Left,
 }
 
 /// A live or lost node, as far as one service is concerned.
@@ -78,10 +80,14 @@ impl KnownNode {
         Self { name: name.to_owned(), tags, relation, replicas: 0 }
     }
 
+    pub(crate) fn left(name: &str, tags: BTreeSet<String>) -> Self {
+        Self { name: name.to_owned(), tags, relation: Relation::Left, replicas: 0 }
+    }
+
     /// A departed node, if it is still a member of the service with this hash, or had another role.
     pub(crate) fn departed(departure: &Departure, service: u64) -> Option<Self> {
         let is_member = departure.rosters().any(|it| it == service);
-        // The last record of a node that has left lists no services.
+        // The last record of a node that has left may list no services.
         let had_another_role =
             !departure.has_left && departure.all_services().all(|it| it != service);
         (is_member || had_another_role).then(|| {
@@ -123,7 +129,8 @@ pub(crate) struct Roster {
     pub(crate) replicas: usize,
     /// Whether the total is independent of which nodes this node has heard of.
     pub(crate) has_fixed_total: bool,
-    /// The expected nodes that are not providers now, sorted.
+    /// The expected nodes that are not providers now, sorted. The vacancies of a replica count have
+    /// the names of replicas that the contract excludes, and then of those that left last.
     pub(crate) missing: Arc<[String]>,
 }
 
@@ -135,6 +142,19 @@ impl Roster {
         topology: Option<&Topology>,
         known: &[KnownNode],
     ) -> Self {
+        Self::within(&Selector::any(), providers, selector, topology, known)
+    }
+
+    /// Like [`new`](Self::new), if the contract lets only the nodes in `scope` serve. `known` lists
+    /// the latest to leave first.
+    pub(crate) fn within(
+        scope: &Selector,
+        providers: &[NodeRef],
+        selector: &Selector,
+        topology: Option<&Topology>,
+        known: &[KnownNode],
+    ) -> Self {
+        let left = known.iter().filter(|node| node.relation == Relation::Left);
         let known = KnownNodes::new(known);
         let live = BTreeSet::from_iter(providers.iter().map(|node| &*node.name));
         let matches = |node: &&KnownNode| selector.matches(&node.name, &node.tags);
@@ -147,13 +167,20 @@ impl Roster {
         let has_all_names =
             matches_only_named(selector) && named.iter().all(|name| written.contains(name));
 
-        let count = known.permitted().map(|node| usize::from(node.replicas)).max().unwrap_or(0);
+        let (in_scope, excluded): (Vec<_>, Vec<_>) =
+            known.permitted().partition(|it| matches(it) || scope.matches(&it.name, &it.tags));
+        let count = in_scope.iter().map(|node| usize::from(node.replicas)).max().unwrap_or(0);
         // A replica that is not reachable may be one that matches.
-        let elsewhere = known.permitted().filter(|it| it.fills_a_slot() && !matches(it)).count();
-        let replicas = if has_all_names { 0 } else { count.saturating_sub(elsewhere) };
+        let elsewhere = in_scope.iter().filter(|it| it.fills_a_slot() && !matches(it)).count();
         // A majority cannot deduct them: they may be another shard, or have had other tags before.
         let counts = known.permitted().filter(matches).map(|node| usize::from(node.replicas));
         let min_total = counts.max().filter(|_| topology.is_none() && !has_all_names).unwrap_or(0);
+        let replicas = match count.saturating_sub(elsewhere) {
+            _ if has_all_names => 0,
+            // The others fill a count by themselves, so they are another shard.
+            0 => min_total,
+            remaining => remaining,
+        };
 
         let members = matching.iter().filter(|node| known.is_member(node));
         let mut counted = BTreeSet::from_iter(declared.iter().chain(&named).copied());
@@ -175,6 +202,13 @@ impl Roster {
         expected.extend(members.chain(possible).map(|node| &*node.name));
 
         let names = BTreeSet::from_iter(counted.iter().chain(&expected).chain(&live).copied());
+        let mut missing = &expected - &live;
+        let left = left.filter(|it| matches(it) && !known.by_name.contains_key(&*it.name));
+        for node in excluded.into_iter().filter(|it| it.replicas > 0).chain(left) {
+            if live.len() + missing.len() < replicas && !live.contains(&*node.name) {
+                missing.insert(&node.name);
+            }
+        }
         let member = |name: &str| Member {
             name: name.to_owned(),
             state: if live.contains(name) { MemberState::Live } else { known.absence(name) },
@@ -187,9 +221,16 @@ impl Roster {
             total: counted.len().max(replicas).max(min_total),
             replicas,
             has_fixed_total: topology.is_some() || has_all_names || min_total > 0,
-            missing: expected.difference(&live).map(|name| (*name).to_owned()).collect(),
+            missing: missing.into_iter().map(str::to_owned).collect(),
         }
     }
+}
+
+/// The nodes that a contract lets serve any of its methods, which have these selectors.
+pub(crate) fn contract_scope(selectors: impl Iterator<Item = Option<Selector>>) -> Selector {
+    let mut selectors: Vec<_> = selectors.collect::<Option<_>>().unwrap_or_default();
+    selectors.dedup();
+    selectors.into_iter().reduce(|one, other| one | other).unwrap_or_else(Selector::any)
 }
 
 /// Whether the reachable members alone fill the replica count, if there is one.
@@ -247,7 +288,7 @@ struct KnownNodes<'a> {
 impl<'a> KnownNodes<'a> {
     fn new(known: &'a [KnownNode]) -> Self {
         let mut by_name = BTreeMap::<_, &KnownNode>::new();
-        for node in known {
+        for node in known.iter().filter(|node| node.relation != Relation::Left) {
             let best = by_name.entry(&*node.name).or_insert(node);
             if node.relation < best.relation {
                 *best = node;
@@ -289,7 +330,7 @@ impl<'a> KnownNodes<'a> {
         self.by_name.get(name).is_none_or(|node| match node.relation {
             Relation::Member(_) | Relation::PossibleMember => self.is_member(node),
             Relation::MayBeStarting => self.tag_sets.contains(&node.tags),
-            Relation::Unrelated => false,
+            Relation::Unrelated | Relation::Left => false,
         })
     }
 
@@ -300,7 +341,7 @@ impl<'a> KnownNodes<'a> {
             Some(Relation::Member(state)) => state,
             Some(Relation::PossibleMember) => MemberState::Withdrawn,
             Some(Relation::MayBeStarting | Relation::Unrelated) => MemberState::WithoutService,
-            None => MemberState::Absent,
+            Some(Relation::Left) | None => MemberState::Absent,
         }
     }
 }

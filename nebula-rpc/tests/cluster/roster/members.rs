@@ -69,7 +69,8 @@ fn member_that_leaves_stops_counting_down_to_the_replica_count() {
                 cluster.shutdown(node).await.unwrap();
             }
             cluster.settle().await;
-            assert_all_callers_get(&mut cluster, &nodes[0], expected, &[]).await;
+            let missing = if count > 0 { &ABC[1..] } else { &[] };
+            assert_all_callers_get(&mut cluster, &nodes[0], expected, missing).await;
             let replies = StoreClient::new(&nodes[0]).put().all().await.unwrap();
             assert_eq!(replies.is_complete(), count == 0);
         });

@@ -3,6 +3,7 @@
 mod churn;
 mod members;
 mod topologies;
+mod vacancies;
 mod versions;
 
 use std::time::Duration;

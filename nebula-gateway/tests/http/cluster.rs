@@ -1,0 +1,59 @@
+//! A gateway on a node that has neither the service nor its contract.
+
+use axum::body::{Body, to_bytes};
+use axum::http::Request;
+use nebula::prelude::*;
+use nebula::testing::Cluster;
+use nebula_gateway::{Gateway, probes};
+use tower::ServiceExt as _;
+
+#[service(global, on = "&eu")]
+trait Records {
+    #[api]
+    async fn region(&self) -> String;
+}
+
+struct Region(&'static str);
+
+impl Records for Region {
+    async fn region(&self) -> String {
+        self.0.to_owned()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_go_only_to_nodes_that_the_contract_selects() {
+    let mut cluster = Cluster::new(1);
+    for region in ["eu", "us"] {
+        cluster.node(region).tag(region).serve(Region(region)).start().await;
+    }
+    let web = cluster.node("web").start().await;
+    cluster.settle().await;
+    let app = Gateway::new(&web).expose("Records", ["region"]).router();
+    for _ in 0..20 {
+        let request = Request::post("/Records/region").header("content-type", "application/json");
+        let response = app.clone().oneshot(request.body(Body::from("{}")).unwrap()).await.unwrap();
+        assert_eq!(to_bytes(response.into_body(), 1 << 10).await.unwrap(), r#""eu""#);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn isolated_node_is_not_ready_if_the_probe_requires_members() {
+    let mut cluster = Cluster::new(2);
+    let db = cluster.node("db").start().await;
+    let web = cluster.node("web").start().await;
+    cluster.settle().await;
+    let status = async |path: &str| {
+        let request = Request::get(path).body(Body::empty()).unwrap();
+        probes(&web).oneshot(request).await.unwrap().status().as_u16()
+    };
+    assert_eq!(status("/ready?min_members=2").await, 200);
+    cluster.kill(&db);
+    cluster.settle().await;
+    assert_eq!(status("/ready?from=lb&min_members=2").await, 503);
+    assert_eq!(status("/ready?from=lb").await, 200);
+    assert_eq!(status("/ready?min_members=two").await, 400);
+    cluster.restart(&db).await;
+    cluster.settle().await;
+    assert_eq!(status("/ready?min_members=2").await, 200);
+}
