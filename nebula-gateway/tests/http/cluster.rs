@@ -29,6 +29,8 @@ async fn calls_go_only_to_nodes_that_the_contract_selects() {
     }
     let web = cluster.node("web").start().await;
     cluster.settle().await;
+    let described = web.cluster().describe("Records").await.unwrap();
+    assert_eq!(serde_json::to_value(&described.methods[0]).unwrap()["selector"], "&eu");
     let app = Gateway::new(&web).expose("Records", ["region"]).router();
     for _ in 0..20 {
         let request = Request::post("/Records/region").header("content-type", "application/json");
