@@ -1,14 +1,15 @@
-//! An encrypted, self-assembling mesh over QUIC, with membership, service discovery and RPC. It
-//! needs no broker, database or control plane.
+//! A self-assembling mesh over QUIC, with membership, service discovery and RPC. It needs no
+//! broker, database or control plane.
 //!
 //! A [`Mesh`] is one node, identified by its Ed25519 key. It admits only peers that prove knowledge
 //! of the realm's cluster secret (`cookie` in the API), or present a [certificate](trust). It learns
 //! which nodes are alive by gossip (SWIM), and what each node serves from a replicated directory.
 //! Every call has a deadline, and its error says whether the method ran.
 //!
-//! **Goals**: a cluster that assembles itself from one seed address, or from none on a single
-//! machine; every byte that leaves the machine encrypted, every peer authenticated;
-//! bounded memory whatever a peer sends.
+//! **Goal**: a cluster that assembles itself from one seed address, or from none on a single
+//! machine. The page "Guarantees" of nebula's manual says what you can rely on, including which
+//! connections are encrypted.
+//!
 //! **Non-goals**: strongly consistent membership, exactly-once calls, a broker that stores
 //! messages.
 //!
