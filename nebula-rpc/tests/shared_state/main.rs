@@ -1,6 +1,7 @@
 //! Tests the shared state CRDTs against each guarantee in `docs/features/shared-state.md`.
 
 mod fetch;
+mod first_use;
 mod keys;
 mod limits;
 mod persist;

@@ -156,3 +156,17 @@ async fn everything_is_stored_as_soon_as_the_disk_is_not_full_any_more() {
         (Some("before"), Some("after"))
     );
 }
+
+#[cfg(unix)]
+#[tokio::test(start_paused = true)]
+async fn deleted_file_is_written_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("state");
+    let mut cluster = Cluster::new(1);
+    let old = start(&mut cluster, "old", &path).await;
+    old.shared(HITS).add(7).unwrap();
+    sleep(Duration::from_secs(1)).await;
+    std::fs::remove_dir_all(&path).unwrap();
+    cluster.shutdown(&old).await.unwrap();
+    assert_eq!(start(&mut cluster, "new", &path).await.shared(HITS).get(), 7);
+}

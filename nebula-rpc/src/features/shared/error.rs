@@ -59,7 +59,7 @@ pub enum SharedError {
         /// The number of acknowledgements requested.
         wanted: usize,
     },
-    /// Timed out waiting for the entries of some nodes.
+    /// Timed out waiting for the entries of some nodes. The list is empty on an isolated node.
     #[error("timed out waiting for shared state from these nodes: {}", names(.0))]
     NotSynced(Vec<NodeRef>),
     /// The initial state transfer is missing or incomplete, because the source node left.
@@ -88,6 +88,9 @@ pub enum SharedError {
 }
 
 fn names(nodes: &[NodeRef]) -> String {
+    if nodes.is_empty() {
+        return "unknown, because no other replica is reachable".into();
+    }
     let names: Vec<_> = nodes.iter().map(ToString::to_string).collect();
     names.join(", ")
 }

@@ -133,6 +133,10 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
         let wait = async move {
             let deadline = Instant::now() + ACK_TIMEOUT;
             self.wait_until(|| !self.with(|state| state.is_buffering())).await?;
+            let removed =
+                self.wait_until(|| nodes == 0 || !self.with(|state| state.has_pending_removals()));
+            let unconfirmed = SharedError::NotConfirmed { reached: 0, wanted: nodes };
+            timeout_at(deadline, removed).await.map_err(|_| unconfirmed)??;
             let last_change = self.with(|state| {
                 state.flush_buffered();
                 state.last_change()

@@ -28,6 +28,13 @@
 //! `synced()` has returned. To replace the only node of a cluster, stop it after `synced()` has
 //! returned on the new node, which otherwise gets [`SharedError::SourceLeft`].
 //!
+//! A removal before the initial sync also removes the values that this sync brings, if they are
+//! older by the writers' clocks.
+//!
+//! A node that has not joined its cluster, or has lost all other members, logs a warning and starts
+//! without their state. With [`strict_readiness`](crate::NodeBuilder::strict_readiness), `synced()`
+//! then fails until the node has rejoined, except for a [`Presence`].
+//!
 //! # Types
 //!
 //! Keys and set elements need a deterministic encoding, so a `HashSet` in them is rejected: use

@@ -51,6 +51,11 @@ pub(super) trait ExchangeProtocol: Send + 'static {
         false
     }
 
+    /// Whether a removal waits for the initial sync, and so is not among the changes yet.
+    fn has_pending_removals(&self) -> bool {
+        false
+    }
+
     /// The sequence number of this node's last change.
     fn last_change(&self) -> u64;
 

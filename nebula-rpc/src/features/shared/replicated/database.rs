@@ -75,6 +75,11 @@ impl DatabaseFile {
         Ok(Self { path, database, is_current: AtomicBool::new(false) })
     }
 
+    /// Whether `dir` is known to have no database file.
+    pub(super) fn is_missing(dir: &Path) -> bool {
+        matches!(dir.join(FILE_NAME).try_exists(), Ok(false))
+    }
+
     /// Reads the stored state.
     pub(super) fn read(&self) -> Result<Delta, SharedError> {
         read(&self.database).map_err(|reason| self.error(corruption_error(reason)))

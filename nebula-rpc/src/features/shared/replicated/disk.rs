@@ -107,6 +107,18 @@ impl DiskCopy {
     }
 
     async fn save_to(&self, saved: &mut SavedFile) -> Result<(), SharedError> {
+        // Writes to a deleted file succeed, but are gone when it is closed.
+        let dir = self.dir.clone();
+        if saved.file.is_some()
+            && spawn_blocking(move || DatabaseFile::is_missing(&dir)).await.unwrap_or(false)
+        {
+            tracing::warn!(
+                target: "nebula::shared::replicated::disk",
+                dir = %self.dir.display(),
+                "the file of shared state was deleted; writing it again"
+            );
+            *saved = SavedFile::default();
+        }
         // If this save does not complete, the next one writes everything.
         let before = saved.seen.take();
         let (values, seen) = self.take_unsaved(before.is_none()).await?;

@@ -15,6 +15,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::custody::borrow_id;
+use super::isolation::is_isolated;
 use super::logic::exchange::Answer;
 use super::logic::merge::MergeError;
 use super::logic::versions::{Delta, Seen};
@@ -63,7 +64,9 @@ pub(super) enum FetchError {
 /// Keeps a node in sync with its peers until it stops.
 pub(super) async fn run_anti_entropy(hub: Arc<ReplicatedHub>, node: Node) {
     let client = ReplicaContractClient::new(&node);
-    if timeout(START_TIMEOUT, fetch_at_start(&hub, &node, &client)).await.is_err() {
+    let fetched = timeout(START_TIMEOUT, fetch_at_start(&hub, &node, &client)).await;
+    let has_synced_alone = is_isolated(&node);
+    if fetched.is_err() || has_synced_alone {
         tracing::warn!(
             target: "nebula::shared::replicated::fetch",
             "starting without the shared state of peers: no peer sent it"
@@ -71,8 +74,10 @@ pub(super) async fn run_anti_entropy(hub: Arc<ReplicatedHub>, node: Node) {
     }
     // A merge keeps running after the timeout.
     let merge_lock = hub.merge_lock.lock().await;
+    hub.repeat_early_removals();
     hub.with(|state| {
         state.is_synced = true;
+        state.has_synced_alone = has_synced_alone;
         state.replica.remove_overwritten();
     });
     drop(merge_lock);
@@ -180,7 +185,9 @@ async fn compare_with(
 ) -> Result<(), FetchError> {
     let message = hub.with(|state| state.comparison());
     let answer = client.exchange(message).to(peer).no_wait().await?;
-    if answer == Answer::Different || hub.with(|state| state.sources.any_unfetched()) {
+    if answer == Answer::Different
+        || hub.with(|state| state.has_synced_alone || state.sources.any_unfetched())
+    {
         fetch(hub, client, peer).await?;
     }
     Ok(())
@@ -200,7 +207,7 @@ pub(super) async fn fetch(
         return Err(FetchError::TooLong(length));
     }
     if length == 0 {
-        hub.with(|state| state.sources.mark_fetched(from, is_synced));
+        hub.with(|state| state.mark_fetched(from, is_synced));
         hub.notify_progress();
         return Ok(is_synced);
     }
@@ -217,7 +224,7 @@ pub(super) async fn fetch(
     // Until its initial sync is done, a node makes no guarantee about what reads return.
     let is_starting = hub.with(|state| !state.is_synced);
     hub.merge(delta, is_starting).await.map_err(FetchError::Merge)?;
-    hub.with(|state| state.sources.mark_fetched(from, is_synced));
+    hub.with(|state| state.mark_fetched(from, is_synced));
     hub.notify_progress();
     Ok(is_synced)
 }

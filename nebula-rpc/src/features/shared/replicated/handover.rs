@@ -11,6 +11,7 @@ use macula::directory::NodeStatus;
 use tokio::time::{Instant, timeout};
 
 use super::custody::retire_ids;
+use super::isolation::is_isolated;
 use super::service::{ReplicatedHub, SERVICE};
 use crate::client::reply::NodeRef;
 use crate::features::shared::SharedError;
@@ -56,15 +57,41 @@ pub(super) async fn finish(
     };
     application_services_stopped(&node).await;
     let unresponsive = wait_for_peers(&hub, &node, true).await;
+    warn_if_last_replica(&hub, &node);
     hub.close(SharedError::NodeStopped);
     retire_ids(&hub, &node, &unresponsive).await;
     Ok(())
+}
+
+/// Warns if the cluster outlives state that only this node is known to have.
+fn warn_if_last_replica(hub: &ReplicatedHub, node: &Node) {
+    #[cfg(feature = "persist")]
+    if hub.is_persisted.try_lock().is_ok_and(|is_persisted| *is_persisted) {
+        return;
+    }
+    let view = node.mesh().view();
+    let records = view.nodes().iter().filter_map(|other| other.record.as_deref());
+    let survivors = Vec::from_iter(
+        records.filter(|it| it.node != node.id() && it.status == NodeStatus::Serving),
+    );
+    let is_last = hub.with(|state| {
+        state.replica.store.has_application_values()
+            && !survivors.iter().any(|it| state.has_handed_over(it.node))
+    });
+    if is_last && (!survivors.is_empty() || is_isolated(node)) {
+        tracing::warn!(
+            target: "nebula::shared::replicated::service",
+            "no node took over this node's shared state, so it may be lost; a node replicates \
+             only while it is reachable, and after its first `node.shared(..)` call"
+        );
+    }
 }
 
 /// Waits until all peers have the state that must outlive this node, as long as there is progress.
 /// Returns the peers that were unresponsive.
 async fn wait_for_peers(hub: &ReplicatedHub, node: &Node, is_push_only: bool) -> Vec<NodeRef> {
     hub.buffering_stopped().await;
+    let _ = hub.wait_until(|| !hub.with(|state| state.has_pending_removals())).await;
     if hub.check_open().is_err() {
         return Vec::new();
     }

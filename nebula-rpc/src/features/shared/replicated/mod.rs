@@ -18,8 +18,10 @@ mod custody;
 mod database;
 #[cfg(feature = "persist")]
 mod disk;
+mod early_removals;
 mod fetch;
 mod handover;
+mod isolation;
 mod logic;
 mod object;
 mod open_counters;

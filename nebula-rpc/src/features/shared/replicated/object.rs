@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, ready};
 use std::time::SystemTime;
 
+use super::isolation::is_isolated;
 use super::logic::exchange::ReplicatedState;
 use super::logic::versions::{Kind, ObjectId, ValueLocation};
 use super::service::{ReplicatedHub, SERVICE};
@@ -61,8 +62,10 @@ impl ReplicatedObject {
 
     /// Removes a key.
     pub(super) fn remove(&self, key: Encoded) -> Result<ReplicatedWrite<'_>, SharedError> {
+        let now = since_epoch(SystemTime::now()).as_millis() as u64;
         self.handle.with_key_lookup(|state, keys| {
             self.hub.check_open()?;
+            state.early_removals.record(self.location(&key), now, self.handle.decoder)?;
             for location in self.stored_locations(state, keys, &key) {
                 state.replica.remove(&location);
             }
@@ -124,8 +127,12 @@ impl ReplicatedObject {
             let view = node.mesh().view();
             let is_present = |node| view.node(&node).is_some();
             let remote_providers = others_serving(node, SERVICE);
+            let is_only_replica =
+                remote_providers.is_empty() && node.mesh().is_synced(&view) && !is_isolated(node);
             hub.with(|state| {
-                if state.is_synced {
+                state.has_synced_alone &= !is_only_replica;
+                let needs_peer = state.has_synced_alone && node.has_strict_readiness();
+                if state.is_synced && !needs_peer {
                     let mut missing = state.sources.live(is_present);
                     // Another node may have a copy of the lost state.
                     let lost =

@@ -24,6 +24,7 @@ use crate::features::shared::objects::ObjectTable;
 use crate::features::shared::protocol::{
     DirectoryPeers, ExchangePeer, ExchangePeers, ExchangeProtocol, SendDecision,
 };
+use crate::features::shared::replicated::early_removals::EarlyRemovals;
 use crate::features::shared::replicated::open_counters::{AtomicCounter, OpenCounters};
 
 /// A node's replica, and the state of each peer.
@@ -35,6 +36,9 @@ pub(crate) struct ReplicatedState {
     pub(super) peers: ExchangePeers<HandOverProgress>,
     /// Whether this node has completed its initial sync.
     pub(crate) is_synced: bool,
+    /// Whether the node was isolated during that sync, and has fetched from no peer since.
+    pub(crate) has_synced_alone: bool,
+    pub(crate) early_removals: EarlyRemovals,
     pub(crate) sources: SyncSources,
     /// A peer that has changes which this node lacks.
     pub(crate) peer_ahead: Option<NodeId>,
@@ -88,6 +92,8 @@ impl ReplicatedState {
             writer_ids: WriterIds::default(),
             peers: ExchangePeers::default(),
             is_synced: false,
+            has_synced_alone: false,
+            early_removals: EarlyRemovals::default(),
             sources: SyncSources::default(),
             peer_ahead: None,
             hand_over: None,
@@ -117,7 +123,7 @@ impl ReplicatedState {
                 Err(MergeError::Full) => Answer::Behind,
             },
             Content::Compare(fingerprint) if fingerprint == self.replica.seen().fingerprint() => {
-                self.sources.mark_fetched(from, false);
+                self.mark_fetched(from, false);
                 Answer::Same
             }
             Content::Compare(_) => {
@@ -179,6 +185,12 @@ impl ReplicatedState {
     /// had when it started.
     pub(crate) fn is_fully_synced(&self) -> bool {
         self.is_synced && !self.sources.any_unfetched()
+    }
+
+    /// Records a complete fetch: see [`SyncSources::mark_fetched`].
+    pub(crate) fn mark_fetched(&mut self, from: NodeId, is_fully_synced: bool) {
+        self.has_synced_alone = false;
+        self.sources.mark_fetched(from, is_fully_synced);
     }
 
     /// Opens a counter.
@@ -263,6 +275,10 @@ impl ExchangeProtocol for ReplicatedState {
 
     fn is_buffering(&self) -> bool {
         self.writer_ids.is_buffering
+    }
+
+    fn has_pending_removals(&self) -> bool {
+        !self.is_synced && self.early_removals.any_recorded()
     }
 
     fn last_change(&self) -> u64 {

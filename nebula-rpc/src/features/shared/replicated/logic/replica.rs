@@ -138,6 +138,19 @@ impl Replica {
         true
     }
 
+    /// Removes the values of a key that other nodes wrote before `time`.
+    pub(crate) fn remove_older(&mut self, location: &ValueLocation, time: u64) {
+        let is_local =
+            |it: ChangeId| it.writer == self.writer && it.number > self.last_inherited_seq;
+        let versions = self.store.objects.get(&*location.object, &location.key).iter();
+        let older = versions.filter(|it| it.time < time && !is_local(it.change));
+        let older = Vec::from_iter(older.map(|version| version.change));
+        if !older.is_empty() {
+            let change = self.begin_change();
+            self.replace(change, older);
+        }
+    }
+
     /// Removes the concurrent versions that lose against this node's writes. No read changes.
     ///
     /// A write before the initial sync replaces nothing, so without this, a node that writes a key

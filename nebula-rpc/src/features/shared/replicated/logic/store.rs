@@ -52,6 +52,11 @@ impl VersionStore {
         self.bytes
     }
 
+    /// Whether an object other than nebula's own has a value.
+    pub(crate) fn has_application_values(&self) -> bool {
+        self.by_change.values().any(|location| !location.object.name.starts_with("nebula."))
+    }
+
     /// The sum of a counter.
     pub(crate) fn sum(&self, object: &ObjectId) -> i64 {
         self.sums.get(object).copied().unwrap_or(0)
