@@ -68,8 +68,8 @@ pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::RelayCommand) -
 fn as_hub(builder: NodeBuilder, max_leaves: Option<u32>) -> NodeBuilder {
     let mut limits = Limits::default();
     limits.max_leaves = max_leaves.map_or(limits.max_leaves, |max| max as usize);
-    // Enough to hand over the leaves of a full hub. The shutdown ends as soon as all have moved.
-    let grace = Duration::from_secs(5) + Duration::from_millis(2 * limits.max_leaves as u64);
+    // A busy hub takes about 6 ms to accept a leaf. The shutdown ends as soon as all have moved.
+    let grace = Duration::from_secs(5) + Duration::from_millis(10 * limits.max_leaves as u64);
     builder.tag(HUB).limits(limits).grace(grace)
 }
 
