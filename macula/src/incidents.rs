@@ -159,6 +159,8 @@ named_enum! {
     PolicyFlawed = "policy_flawed",
     /// This hub has not joined its cluster or has lost most of it, and sends its leaves to other hubs.
     HubIsolated = "hub_isolated",
+    /// This node keeps failing to replicate the events for leaves to the named hub.
+    HistoryNotReplicated = "history_not_replicated",
 }
 
 impl IncidentKind {

@@ -150,6 +150,7 @@ finding_ids! {
         HubNearlyFull = "hub-nearly-full": "A hub is at 90 % of its capacity",
         SingleHub = "single-hub": "Only one hub is in service",
         NoSpareHub = "no-spare-hub": "The hubs lack the capacity to lose one",
+        HistoryNotReplicated = "history-not-replicated": "A hub lacks earlier events for leaves",
     }
     "leaves" {
         LeafRejected = "leaf-rejected": "A leaf has an invalid record, or finds no hub",
@@ -294,6 +295,7 @@ mod tests {
             runner-errors job-overdue recurring-job-failing jobs-paused jobs-failed \
             jobs-blocked unknown-incident \
             hub-missing hub-full hub-nearly-full single-hub no-spare-hub leaf-rejected \
+            history-not-replicated \
             duplicate-leaf-name work-stopped work-failing work-stuck work-behind work-slower \
             work-quiet work-surge error-surge lock-contended \
             jobs-without-runner jobs-migrating policy-differs policy-unsupported policy-audit-only \

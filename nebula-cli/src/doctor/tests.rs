@@ -77,6 +77,7 @@ fn warning_is_a_problem_while_ongoing_and_then_expires() {
             (60, 1),
             Some("✗ storage: …cannot replicate DHT records…`max_body`"),
         ),
+        ("history_not_replicated", (60, 30), Some("! hubs: a cannot replicate events…`max_body`")),
         ("abandoned_writer_ids", (60, 10), Some("! storage: crashed nodes…`nebula reclaim`")),
         ("abandoned_writer_ids", (60, 20), None),
         ("dropped_field", (80_000, 80_000), Some("! contracts: `X` may have lost data…alias")),

@@ -236,7 +236,13 @@ pub(super) fn rule(kind: IncidentKind) -> Option<WarningRule> {
         ),
         // The leaf tries the other hubs. `check_hubs` reports a problem if all are full.
         IncidentKind::HubFull => (FindingId::HubFull, None, RETENTION_SECONDS, CAPACITY_REMEDY),
-        // A rejected leaf retries within a minute.
+        IncidentKind::HistoryNotReplicated => (
+            FindingId::HistoryNotReplicated,
+            None,
+            RETENTION_SECONDS,
+            "check that the two nodes can reach each other, and that their `max_body` fits the \
+             events; until then, leaves that catch up at that hub may miss events",
+        ),
         IncidentKind::HubIsolated => (
             FindingId::HubMissing,
             Some(ONGOING_SECONDS),
@@ -244,6 +250,7 @@ pub(super) fn rule(kind: IncidentKind) -> Option<WarningRule> {
             "check the hub's seeds and its network, or run `nebula forget` for the members that \
              will not return",
         ),
+        // A rejected leaf retries within a minute.
         IncidentKind::LeafRejected => (
             FindingId::LeafRejected,
             Some(70),

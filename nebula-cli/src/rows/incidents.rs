@@ -286,6 +286,9 @@ impl IncidentRow {
             IncidentKind::UnscopedEvents => {
                 format!("every authenticated client of {nodes} can read all `{subject}` events")
             }
+            IncidentKind::HistoryNotReplicated => {
+                format!("{nodes} cannot replicate events to the hub {subject}: {detail}")
+            }
             IncidentKind::HubFull => format!("{nodes} rejected a leaf{times}: {detail}"),
             IncidentKind::HubIsolated => format!("the hub {nodes} {detail}"),
             IncidentKind::LeafRejected => {

@@ -120,3 +120,18 @@ async fn each_device_of_a_large_fleet_has_a_retained_value_also_at_a_new_hub() {
         fleet.hubs[0] = redeploy(&fleet, &fleet.hubs[0]).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn failure_to_replicate_history_is_an_incident() {
+    let mut fleet = Fleet::new(1);
+    let (web, _) = fleet.start(1, 0).await;
+    for number in 0..100 {
+        web.publish(Price("x".repeat(1000), number)).await.unwrap();
+    }
+    fleet.cluster.shutdown(&web).await.unwrap();
+    fleet.add_hub(|hub| hub.limits(limits(|it| it.max_body = 16 << 10))).await;
+    let is_reported = |it: &macula::Incident| {
+        it.kind == macula::IncidentKind::HistoryNotReplicated && it.subject == "hub-1"
+    };
+    within(60 * SECOND, || fleet.hubs[0].mesh().incidents().iter().any(is_reported)).await;
+}

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use macula::IncidentKind;
 use macula::fleet::HUB;
 use macula::identity::NodeId;
 use macula::rpc::{HandlerError, RpcError};
@@ -129,11 +130,17 @@ pub(super) async fn backfill(
     let segments = |_, from| Some(topic.outbox.lock().leaf_log.as_ref()?.segments(from));
     match transfer(node, hub, topic.versioned_name(), (vec![(run, end)], None), segments).await {
         Err(error) if permanent_error(&error).is_some() => {
+            note_failure(node, hub, &error);
             tracing::warn!(target: "nebula::pubsub::transfer", event = topic.info.name, %error, "cannot send earlier events to hub; its leaves will miss them");
             Ok(())
         }
         result => result.map(drop),
     }
+}
+
+fn note_failure(node: &Node, hub: NodeId, error: &RpcError) {
+    let name = node.mesh().record(&hub).map_or_else(|| hub.to_string(), |it| it.name.clone());
+    node.mesh().note_incident(IncidentKind::HistoryNotReplicated, &name, &error.to_string());
 }
 
 pub(super) fn other_hubs(node: &Node) -> Vec<ListedFeed> {
@@ -169,6 +176,7 @@ pub(super) async fn keep_in_sync(node: Node, hub: NodeId) {
             if failures < FAILURES_BEFORE_WARNING {
                 tracing::debug!(target: "nebula::pubsub::transfer", %hub, %error, "cannot replicate events to hub; retrying");
             } else {
+                note_failure(&node, hub, &error);
                 tracing::warn!(target: "nebula::pubsub::transfer", %hub, %error, "cannot replicate events to hub; retrying");
             }
             sleep(backoff.next_delay()).await;
