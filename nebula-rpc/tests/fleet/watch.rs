@@ -75,3 +75,14 @@ async fn lost_hub_is_reported_and_each_of_its_leaves_is_accounted_for() {
         assert_eq!(read(&mut events, 30).await, ["Complete"]);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn last_event_of_a_device_that_has_rebooted_with_a_new_key_is_not_down() {
+    let mut fleet = Fleet::new(1);
+    let (web, _) = fleet.start(2, 1).await;
+    let mut events = web.cluster().watch_leaves(Selector::any()).unwrap();
+    read(&mut events, 2).await;
+    fleet.cluster.restart_as_new(&fleet.leaves[0]).await;
+    sleep(SECOND).await;
+    assert_eq!(read(&mut events, 40).await, ["up till-0", "down till-0", "reconnected till-0"]);
+}

@@ -84,6 +84,21 @@ impl Tracker {
             Vec::from_iter(news.into_iter().filter_map(|(id, news)| self.update(id, news)));
         // A device that has restarted with a new key goes down before it comes up.
         events.sort_by_key(|event| !matches!(event, LeafEvent::Down(_)));
+        let mut down = BTreeSet::new();
+        for event in &events {
+            match event {
+                LeafEvent::Down(leaf) => down.insert(leaf.name.clone()),
+                LeafEvent::Up(leaf) | LeafEvent::Reconnected(leaf) => down.remove(&leaf.name),
+                _ => continue,
+            };
+        }
+        // Its dead connection may also outlast the round in which it came up.
+        if !down.is_empty() {
+            let up = self.leaves.values().filter_map(|it| Some(&it.last()?.1));
+            events.extend(
+                up.filter(|it| down.contains(&it.name)).cloned().map(LeafEvent::Reconnected),
+            );
+        }
         events
     }
 
