@@ -177,7 +177,7 @@ impl HiddenPeerHandler {
             FleetMessage::Offer(offer) => hub.update(channel, &offer),
             FleetMessage::Heartbeat { clock } => hub.heartbeat(channel, clock),
             FleetMessage::Detach => {
-                hub.detach(channel);
+                hub.on_moved(channel);
                 match Arc::clone(leaf_permits).try_acquire_owned() {
                     Ok(permit) => *self.permit.lock() = Some(permit),
                     Err(_) => self.on_goodbye(channel),

@@ -332,6 +332,11 @@ impl CallControl {
         Some(items)
     }
 
+    /// The connection on which the call has arrived.
+    pub(crate) fn link(&self) -> Option<Arc<PeerLink>> {
+        self.0.caller.as_ref()?.0.upgrade()
+    }
+
     /// Removes the deadline and starts a streaming response with the reply headers set so far.
     ///
     /// If the handler then returns successfully, nothing else is sent, so it must

@@ -49,15 +49,7 @@ async fn devices_with_one_key_are_reported_on_one_hub_and_on_two() {
         let dir = tempfile::tempdir().unwrap();
         let mut devices = Vec::new();
         for number in 0..2 {
-            let key = dir.path().join(number.to_string());
-            if number > 0 {
-                std::fs::copy(dir.path().join("0"), &key).unwrap();
-            }
-            let device = Node::builder("till").realm("testing").cookie("of a cluster in a test");
-            let addr = ([10, 9, 0, 1 + number as u8], 7000).into();
-            let device = device.memory(fleet.cluster.network().clone(), addr).identity(key);
-            let device = device.seed(fleet.hubs[number % hubs].local_addr().to_string());
-            devices.push(device.serve(Device::default()).start().await.unwrap());
+            devices.push(fleet.start_clone(&dir, number, usize::from(number) % hubs).await);
         }
         for _ in 0..3 {
             sleep(40 * SECOND).await;

@@ -1,5 +1,7 @@
 //! Events from and to leaves.
 
+mod backlog;
+mod clones;
 mod history;
 mod receivers;
 mod schedules;

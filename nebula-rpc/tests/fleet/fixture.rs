@@ -157,6 +157,19 @@ impl Fleet {
         self.leaves.push(leaf.start().await);
     }
 
+    /// Starts a device named `till`, with the key of all others that were started with `dir`.
+    pub(crate) async fn start_clone(&self, dir: &TempDir, number: u8, hub: usize) -> Node {
+        let key = dir.path().join(number.to_string());
+        if number > 0 {
+            std::fs::copy(dir.path().join("0"), &key).unwrap();
+        }
+        let device = Node::builder("till").realm("testing").cookie("of a cluster in a test");
+        let addr = ([10, 9, 0, 1 + number], 7000).into();
+        let device = device.memory(self.cluster.network().clone(), addr).identity(key);
+        let device = device.seed(self.hubs[hub].local_addr().to_string());
+        device.serve(Device::default()).start().await.unwrap()
+    }
+
     pub(crate) fn hub_of(&self, leaf: &Node) -> TestNode {
         self.hubs.iter().find(|hub| Some(hub.id()) == leaf.mesh().hub()).unwrap().clone()
     }

@@ -23,6 +23,7 @@ use crate::mesh::components::Core;
 use crate::mesh::connections::Connections;
 use crate::mesh::local::LocalNode;
 use crate::mesh::reporter::Reporter;
+use crate::rpc::CallControl;
 use crate::rpc::channel::Channel;
 use crate::rpc::signed::NodeClock;
 use crate::sync::Mutex;
@@ -121,6 +122,24 @@ impl Mesh {
         self.0.hub.lost_by_leaves.get().copied()
     }
 
+    /// Whether a leaf has moved to another hub while this node knew none.
+    pub fn has_unknown_hub(&self) -> bool {
+        self.0.hub.has_unknown_hub.load(SeqCst)
+    }
+
+    /// The leaf that has made this call, if it is attached by the call's connection. Otherwise a
+    /// clone may have replaced the caller, which is asked to attach again.
+    pub fn calling_leaf(&self, call: &CallControl) -> Option<Leaf> {
+        let link = call.link()?;
+        let leaf = self.leaf(&link.peer.id)?;
+        if Arc::ptr_eq(&leaf.channel.link, &link) {
+            return Some(leaf);
+        }
+        // A closed connection has the same effect.
+        let _ = link.send(Message::Fleet(Box::new(immediate_redirect())));
+        None
+    }
+
     /// An attached leaf.
     pub fn leaf(&self, id: &NodeId) -> Option<Leaf> {
         self.0.hub.table.lock().get(id).cloned()
@@ -139,6 +158,7 @@ pub(in crate::mesh) struct Hub {
     /// Locked after the table.
     shedding: Mutex<Option<Shedding>>,
     lost_by_leaves: OnceLock<NodeId>,
+    has_unknown_hub: AtomicBool,
     replaced: Arc<Semaphore>,
     /// The other hubs in a view. The list is replaced only when it changes.
     other_hubs: Mutex<(Weak<View>, Arc<[HubAddr]>)>,
@@ -155,6 +175,7 @@ impl Hub {
             is_accepting: AtomicBool::new(false),
             shedding: Mutex::default(),
             lost_by_leaves: OnceLock::new(),
+            has_unknown_hub: AtomicBool::new(false),
             replaced: Arc::new(Semaphore::new(MAX_REPLACED)),
             other_hubs: Mutex::default(),
         })
@@ -245,10 +266,7 @@ impl Hub {
         self.connections.attach(&leaf.channel);
         self.confirm(&leaf.channel, count(&table) + 1, hubs);
         if verdict == Some(Verdict::AttachAndRedirect) {
-            notify(
-                &leaf.channel,
-                FleetMessage::Redirect { within_ms: 0, hubs: HubList::default() },
-            );
+            notify(&leaf.channel, immediate_redirect());
         }
         table.insert(leaf);
         Ok(())
@@ -316,11 +334,21 @@ impl Hub {
         let hubs = self.other_hubs();
         let mut table = self.table.lock();
         let Some(leaf) = table.on_channel(channel) else {
+            // A leaf that gets replies to its own calls would not notice that it was replaced.
+            notify(channel, immediate_redirect());
             return table.check_for_clone(&channel.link.peer.id, clock, Instant::now());
         };
         leaf.clock = NodeClock::new(clock);
         let is_known = Arc::ptr_eq(&std::mem::replace(&mut leaf.known_hubs, hubs.clone()), &hubs);
         self.confirm(channel, count(&table), sample(if is_known { &[] } else { &hubs }));
+    }
+
+    /// Detaches a leaf that has attached by another connection.
+    pub(in crate::mesh) fn on_moved(&self, channel: &Arc<Channel>) {
+        if self.other_hubs().is_empty() && self.table.lock().on_channel(channel).is_some() {
+            self.has_unknown_hub.store(true, SeqCst);
+        }
+        self.detach(channel);
     }
 
     /// Stops listing and calling the leaf. Its calls in flight continue.
@@ -416,6 +444,10 @@ fn certify(channel: &Channel, name: &str, offer: &EncodedOffer) -> Result<Arc<Of
 /// The constant keeps the leaves of small fleets where they are.
 fn is_far_busier(leaves: u32, than: u32) -> bool {
     leaves > than + than / 4 + 8
+}
+
+fn immediate_redirect() -> FleetMessage {
+    FleetMessage::Redirect { within_ms: 0, hubs: HubList::default() }
 }
 
 fn count(table: &LeafTable) -> u32 {

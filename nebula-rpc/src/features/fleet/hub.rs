@@ -32,12 +32,13 @@ use crate::features::fleet::isolation::{is_isolated, shed_leaves_while_cut_off};
 use crate::features::fleet::watch::changes::{CHANGES, list_changes};
 use crate::features::forward::{Forwarder, Hop, Target};
 use crate::features::pubsub::leaves::{
-    self as events, APPEND, CONFIRM, REPLICATE, SUBSCRIBE, SUBSCRIBERS, UNSUBSCRIBE, UPLOAD,
+    self as events, APPEND, CONFIRM, ENQUEUE, REPLICATE, SUBSCRIBE, SUBSCRIBERS, UNSUBSCRIBE,
+    UPLOAD,
 };
 use crate::node::Node;
 
 /// The methods, with their limits of calls in flight.
-const METHODS: [(&str, u64, usize); 11] = [
+const METHODS: [(&str, u64, usize); 12] = [
     ("forward", FORWARD, 1 << 17),
     ("multicast", MULTICAST, 1024),
     ("lookup", LOOKUP, 1 << 14),
@@ -49,6 +50,7 @@ const METHODS: [(&str, u64, usize); 11] = [
     ("replicate", REPLICATE, 1024),
     ("unsubscribe", UNSUBSCRIBE, 1024),
     ("subscribers", SUBSCRIBERS, 64),
+    ("enqueue", ENQUEUE, 1 << 16),
 ];
 const MAX_LEAF_LOOKUP_BYTES: usize = 64 << 10;
 /// The interval at which open streams are authorized again.
@@ -115,8 +117,9 @@ impl Handler for HubService {
                 hub.mesh.clone().serve_multicast(call).boxed()
             }
             (Some(hub), Some(method)) if !matches!(method, FORWARD | MULTICAST) => {
-                let node = (hub.node)()
-                    .filter(|_| !matches!(method, SUBSCRIBE | UPLOAD) || !hub.mesh.is_draining());
+                let node = (hub.node)().filter(|_| {
+                    !matches!(method, SUBSCRIBE | UPLOAD | ENQUEUE) || !hub.mesh.is_draining()
+                });
                 async move {
                     let node = node.ok_or(HandlerError::Draining)?;
                     events::serve(&node, method, call, is_isolated).await

@@ -11,7 +11,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::hub;
 use super::tap::{EventCopy, EventTap, published_events};
 use crate::node::Node;
-use crate::node::feature::{Feature, Stage, Stopping};
+use crate::node::feature::{Feature, FinalCheck, Stage, Stopping};
 use crate::node::report::{NodeReport, PublishedEvents, TappedEvent, TimedEvent, WantedEvents};
 
 /// How often an event stream polls for new types and for node shutdown.
@@ -23,7 +23,9 @@ impl Feature for Events {
     fn stop<'a>(&'a self, node: &'a Node, stage: Stage) -> Option<Stopping<'a>> {
         match stage {
             Stage::FinishWork => Some(hub::wait_for_local_backlog(node).map(|()| None).boxed()),
-            Stage::Close => Some(hub::close(node).map(|()| None).boxed()),
+            Stage::Close => {
+                Some(hub::close(node).map(|error| Some(Box::new(|| error) as FinalCheck)).boxed())
+            }
             Stage::HandOver { .. } | Stage::Replicate => None,
         }
     }

@@ -10,8 +10,9 @@ use super::logic::interest::Interest;
 use super::logic::leaf_log::{EventLog, MAX_AGE, Triggers};
 use super::logic::leaf_positions::LeafPositions;
 use super::logic::leaf_protocol::{
-    Absence, Append, Confirm, Continuity, LeafOrigin, Loss, Millis, Page, PagePart, ReplicaState,
-    Replicate, Run, Segment, Source, Subscribe, Tail, Upload, UploadTimes, owner,
+    Absence, Append, Backlog, Confirm, Continuity, Groups, LeafOrigin, Loss, Millis, Page,
+    PagePart, ReplicaState, Replicate, Run, Segment, Source, Subscribe, Tail, Upload, UploadTimes,
+    owner,
 };
 use super::logic::leaf_reader::Reader;
 use super::logic::peer_queue::BatchHeader;
@@ -37,6 +38,8 @@ enum Step {
     Replicate(Millis, Replicate),
     ReplicaState(ReplicaState),
     Trailers(Absence, Continuity, UploadTimes),
+    Groups(Groups),
+    Backlog(Backlog),
 }
 
 pub(crate) fn run(mut bytes: &[u8]) {
@@ -69,7 +72,12 @@ pub(crate) fn run(mut bytes: &[u8]) {
             Step::Trailers(.., times) => {
                 positions.expects_previous(1, times, now);
             }
-            Step::Confirm(..) | Step::Replicate(..) | Step::ReplicaState(_) => {}
+            Step::Backlog(backlog) => {
+                for event in backlog.relayed(LEAF, LEAF_NAME).unwrap_or_default() {
+                    assert_eq!(LeafOrigin::read(&event.key()).map(|it| it.id), Some(LEAF));
+                }
+            }
+            Step::Confirm(..) | Step::Groups(_) | Step::Replicate(..) | Step::ReplicaState(_) => {}
             Step::RelayedKey(key) => {
                 LeafOrigin::read(&key).and_then(|origin| positions.accept(&origin, true));
             }
@@ -195,11 +203,19 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
             TIMES,
         ),
     ];
+    let groups = vec![
+        Step::Groups(Groups { queued: vec!["audit".into()], absent: vec!["billing".into()] }),
+        Step::Backlog(Backlog {
+            event: "Sold:2".into(),
+            group: "billing".into(),
+            events: vec![event("till-7/tea", 0)],
+        }),
+    ];
     let round_trip = |step: &Step| {
         let bytes = encode(step);
         assert!(postcard::from_bytes::<Step>(&bytes).is_ok_and(|it| encode(&it) == bytes));
         bytes
     };
-    let sequences = [to_leaves, vec![Step::Page(page)], from_leaves, replication];
+    let sequences = [to_leaves, vec![Step::Page(page)], from_leaves, replication, groups];
     sequences.map(|steps| steps.iter().flat_map(round_trip).collect()).into()
 }

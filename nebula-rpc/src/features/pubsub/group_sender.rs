@@ -185,7 +185,7 @@ pub(super) async fn dispatch_to_workers(
             Ok(()) = view_changes.changed() => refresh_workers(&mut workers, &mut health),
             () = wake.notified() => {}
             () = close_timer => {
-                if topic.is_relay() && topic.awaits_lost_workers(&node, &group) {
+                if topic.is_relay() && topic.awaits_workers(&node, &group) {
                     close_at = None;
                     continue;
                 }

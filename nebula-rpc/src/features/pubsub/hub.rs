@@ -19,6 +19,7 @@ use super::contract::{EventSource, KeptEvents};
 use super::event::{Event, EventInfo};
 use super::group_sender::{dispatch_to_workers, draining_workers};
 use super::invalidation::{RETAINER_PREFIX, receive_claims, retaining_nodes, send_claims};
+use super::leaves::{backlog, held};
 use super::logic::feeds::{FEED_PREFIX, ListedFeed, read_feeds, read_hubs};
 use super::logic::frames;
 use super::logic::interest::{FilterUpdate, Interest, KeyFilter};
@@ -32,6 +33,7 @@ use super::sender::{Recipient, send_events};
 use super::topic::Topic;
 use crate::client::reply::NodeRef;
 use crate::context::Context;
+use crate::error::Error;
 use crate::features::support::{DIRECTORY_TIMEOUT, others_serving, spawn};
 use crate::node::Node;
 use crate::service::instance::{Service, ServiceError};
@@ -135,6 +137,9 @@ pub(super) async fn start_publishing(
         return Err(ServiceError::NodeStopped);
     }
     if topic.is_via_hub {
+        if !std::mem::replace(&mut *is_publishing, true) {
+            held::serve(&node);
+        }
         super::leaves::upload::start(&node, &topic, &hub.closed);
         topic.is_published.store(true, Ordering::Release);
         return Ok(());
@@ -465,13 +470,17 @@ pub(crate) async fn wait_for_local_backlog(node: &Node) {
 }
 
 /// Flushes queued events for the rest of the grace period, and counts those that remain. Called at
-/// shutdown, when nothing publishes any more.
-pub(crate) async fn close(node: &Node) {
+/// shutdown, when nothing publishes any more. Returns an error if a hub has lost events of leaves.
+pub(crate) async fn close(node: &Node) -> Option<Error> {
     let hub = EventHub::for_node(node);
     // The directory's watcher may not have seen yet that this node drains.
     hub.published().iter().for_each(|topic| load_subscribing_nodes(topic, node));
+    let unconfirmed = backlog::pass_to_hubs(node).await;
     let flushed = wait_for_outboxes(node, |_, outbox| outbox.is_idle());
-    if timeout(node.remaining_grace().max(MIN_FLUSH_TIME), flushed).await.is_err() {
+    let is_flushed = timeout(node.remaining_grace().max(MIN_FLUSH_TIME), flushed).await.is_ok();
+    let lost = unconfirmed + backlog::pass_on_rest(node).await;
+    held::flush(node, MIN_FLUSH_TIME).await;
+    if !is_flushed || lost > 0 {
         for topic in hub.published() {
             let dropped @ 1.. = topic.outbox.lock().backlog() as u64 else { continue };
             topic.metrics.dropped(dropped);
@@ -485,4 +494,11 @@ pub(crate) async fn close(node: &Node) {
     }
     super::leaves::replicate::hand_over(node).await;
     hub.close();
+    (lost > 0).then(|| {
+        Error::msg(format!(
+            "cannot hand over {lost} events of leaves that `{}` had queued for groups; keep another \
+             hub running, or increase `.grace(..)`",
+            node.name()
+        ))
+    })
 }

@@ -330,10 +330,20 @@ impl PendingPublish {
             Err(error) => return Err(drop_invalid(self.event, error)),
         };
         self.wait_for_subscribers(&outgoing.key, deadline).await?;
+        let uploaded = outgoing.cbor.as_ref().filter(|_| self.topic.is_via_hub).cloned();
         let (queued, local_deliveries) = self.wait_for_capacity(outgoing, trace, deadline).await?;
         let published = Published::new(&queued, local_deliveries);
-        wait_for_receipts(queued, &self.options.required_groups, self.topic.is_via_hub, deadline)
-            .await?;
+        let absent_groups = wait_for_receipts(
+            queued,
+            &self.options.required_groups,
+            self.topic.is_via_hub,
+            deadline,
+        )
+        .await?;
+        // After an error, it is up to the publisher to repeat the event.
+        for group in absent_groups {
+            super::leaves::held::hold(node, &self.topic, &group, uploaded.as_slice());
+        }
         Ok(published)
     }
 
@@ -389,18 +399,20 @@ impl PendingPublish {
     }
 }
 
-/// Waits until all receivers have the event.
+/// Waits until all receivers have the event. On a leaf, returns the groups that its hub has skipped.
 async fn wait_for_receipts(
     queued: PublishSummary,
     required_groups: &[String],
     is_via_hub: bool,
     deadline: Instant,
-) -> Result<(), PublishError> {
+) -> Result<Vec<String>, PublishError> {
+    let mut absent_groups = Vec::new();
     let mut missing = Vec::new();
     let mut groups = Vec::new();
     for (receiver, receipt) in queued.receipts {
         let (delivery, relayed_to) = receipt.wait_relayed(deadline).await;
-        groups.extend(relayed_to);
+        groups.extend(relayed_to.queued);
+        absent_groups.extend(relayed_to.absent);
         if let EventDestination::Group(group) = &receiver {
             groups.push(group.clone());
         }
@@ -414,7 +426,7 @@ async fn wait_for_receipts(
             if is_via_hub { DeliveryOutcome::Unknown } else { DeliveryOutcome::NotDelivered };
         missing.push(NotReceived::new(EventDestination::Group(group.clone()), delivery));
     }
-    if missing.is_empty() { Ok(()) } else { Err(PublishError::NotReceived(missing)) }
+    if missing.is_empty() { Ok(absent_groups) } else { Err(PublishError::NotReceived(missing)) }
 }
 
 impl Published {

@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::event::{self, Event, EventInfo};
+use super::leaves::held::HeldEvents;
 use super::leaves::receive::RelaySessions;
 use super::logic::buffer::MissedReason;
 use super::logic::cursor::EventCursor;
@@ -66,6 +67,7 @@ pub(super) struct Topic {
     pub(super) has_logged_key_mismatch: AtomicBool,
     pub(super) publishers: Mutex<BTreeMap<NodeId, Arc<PublisherState>>>,
     pub(super) relays: RelaySessions,
+    pub(super) held: HeldEvents,
     /// On a hub, held while the events of an upload are queued.
     pub(super) upload_admission: tokio::sync::Mutex<()>,
     /// Whether this node is a leaf.
@@ -132,6 +134,7 @@ impl Topic {
             has_logged_key_mismatch: AtomicBool::new(false),
             publishers: Mutex::default(),
             relays: RelaySessions::default(),
+            held: HeldEvents::default(),
             upload_admission: tokio::sync::Mutex::default(),
             is_via_hub: node.mesh().is_via_hub(),
             node_started_at: node.shared.history.started_at,

@@ -1,12 +1,14 @@
-//! Random schedules of hub restarts, partitions, redeployments and offline devices, on real nodes.
+//! Random schedules of hub restarts, partitions, redeployments, offline devices and clones.
 //!
 //! `SIM_SEEDS` sets their number and `SEED` the first. A seed fixes the schedule, but not every race.
 
+mod faults;
 mod oracle;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use nebula::Node;
 use nebula::testing::TestNode;
 use rand::prelude::*;
 use test_support::env_number;
@@ -23,9 +25,13 @@ const RECOVERY_TIME: Duration = Duration::from_secs(70);
 /// All hubs know of a member's subscription after this time.
 const ANNOUNCE_TIME: Duration = Duration::from_secs(6);
 
+/// A burst takes the worker longer than a hub takes to shut down.
+const BURST: usize = 16;
+const WORK_TIME: Duration = Duration::from_secs(1);
+
 type Inbox = Arc<Mutex<Vec<Entry>>>;
 
-async fn record<E: Numbered>(node: &TestNode) -> Inbox {
+async fn record<E: Numbered>(node: &Node) -> Inbox {
     let mut events = node.subscribe::<E>().await.unwrap();
     let inbox = Inbox::default();
     let entries = Arc::clone(&inbox);
@@ -45,6 +51,7 @@ struct Backend {
 }
 
 struct Terminal {
+    node: Node,
     commands: Inbox,
     configs: Inbox,
     /// Each was published as a command and as a configuration.
@@ -52,6 +59,19 @@ struct Terminal {
     is_offline: bool,
     /// Since when a complete result must include it.
     expected_at: Arc<Mutex<Option<Instant>>>,
+}
+
+impl Terminal {
+    async fn new(node: Node, expected_at: Option<Instant>) -> Self {
+        Self {
+            commands: record::<Command>(&node).await,
+            configs: record::<Config>(&node).await,
+            node,
+            published: Vec::new(),
+            is_offline: false,
+            expected_at: Arc::new(Mutex::new(expected_at)),
+        }
+    }
 }
 
 /// The time from a partition until all members have met again.
@@ -72,6 +92,8 @@ struct World {
     terminals: Vec<Terminal>,
     readings: Vec<Publication>,
     handled: Arc<Mutex<BTreeSet<u64>>>,
+    /// The readings that the group must get. A hub that crashes or fails to shut down may lose some.
+    owed: BTreeSet<u64>,
     split: Option<Split>,
     may_lack_history: bool,
     next_number: u64,
@@ -89,6 +111,7 @@ impl World {
             terminals: Vec::new(),
             readings: Vec::new(),
             handled: Arc::default(),
+            owed: BTreeSet::new(),
             split: None,
             may_lack_history: false,
             next_number: 0,
@@ -108,14 +131,17 @@ impl World {
         sleep(ANNOUNCE_TIME).await;
         for index in 0..LEAVES {
             world.fleet.add_leaf().await;
-            world.terminals.push(Terminal {
-                commands: record::<Command>(&world.fleet.leaves[index]).await,
-                configs: record::<Config>(&world.fleet.leaves[index]).await,
-                published: Vec::new(),
-                is_offline: false,
-                expected_at: Arc::new(Mutex::new(Some(Instant::now()))),
-            });
+            let leaf = Node::clone(&world.fleet.leaves[index]);
+            world.terminals.push(Terminal::new(leaf, Some(Instant::now())).await);
         }
+        if world.rng.random_ratio(1, 5) {
+            world.add_clones().await;
+        }
+        // A device learns of the group with its first event.
+        for index in 0..world.terminals.len() {
+            world.upload(index).await;
+        }
+        sleep(SECOND).await;
         world
     }
 
@@ -126,7 +152,7 @@ impl World {
             let handled = Arc::clone(&self.handled);
             let worker = node.subscribe::<Reading>().group("database").each(move |reading| {
                 handled.lock().unwrap().insert(reading.1);
-                async {}
+                sleep(WORK_TIME)
             });
             worker.await.unwrap();
         }
@@ -150,91 +176,7 @@ impl World {
         members.iter().all(sees_all)
     }
 
-    fn rewire(&self) {
-        let cluster = &self.fleet.cluster;
-        let members = self.members();
-        let bits = self.split.as_ref().map_or(0, |it| it.side);
-        let side = |bit| {
-            Vec::from_iter(
-                (0..members.len()).filter(|it| (bits >> it) & 1 == bit).map(|it| members[it]),
-            )
-        };
-        cluster.heal();
-        cluster.partition(&side(0), &side(1));
-        for (leaf, _) in self.fleet.leaves.iter().zip(&self.terminals).filter(|it| it.1.is_offline)
-        {
-            cluster.partition(&[leaf], &members);
-        }
-    }
-
-    async fn restart(&mut self, node: TestNode) -> TestNode {
-        let [is_graceful, keeps_key]: [bool; 2] = self.rng.random();
-        self.note(format!("stop {}: graceful {is_graceful}, keeps key {keeps_key}", node.name()));
-        if is_graceful {
-            // A partition may make the shutdown miss its deadline.
-            let _ = self.fleet.cluster.shutdown(&node).await;
-        } else {
-            self.fleet.cluster.kill(&node);
-        }
-        if node.name().starts_with("hub") && self.rng.random() {
-            self.work().await;
-        }
-        self.note(format!("start {}", node.name()));
-        if keeps_key {
-            self.fleet.cluster.restart(&node).await
-        } else {
-            self.fleet.cluster.restart_as_new(&node).await
-        }
-    }
-
-    async fn inject_fault(&mut self) {
-        let hubs = self.fleet.hubs.len();
-        match self.rng.random_range(0..9) {
-            0..3 => {
-                self.may_lack_history |= hubs == 1 || self.split.is_some();
-                self.split.iter_mut().for_each(|split| split.has_lacked_hub = true);
-                let index = self.rng.random_range(0..hubs);
-                self.fleet.hubs[index] = self.restart(self.fleet.hubs[index].clone()).await;
-            }
-            3..5 => {
-                let index = self.rng.random_range(0..self.backends.len());
-                self.split.iter_mut().for_each(|it| it.stopped_runs.push(self.backends[index].run));
-                let node = self.restart(self.backends[index].node.clone()).await;
-                self.backends[index] = self.start_backend(node).await;
-            }
-            5..7 => {
-                let side = self.rng.random_range(1..(1 << self.members().len()) - 1);
-                let split = self
-                    .split
-                    .get_or_insert(Split { first_number: self.next_number, ..Split::default() });
-                split.side = if split.side == 0 { side } else { 0 };
-                let side = split.side;
-                let all_hubs = (1 << hubs) - 1;
-                split.has_lacked_hub |= side != 0 && [0, all_hubs].contains(&(side & all_hubs));
-                self.note(format!(
-                    "partition {side:04b} of {hubs} hubs and {} backends",
-                    self.backends.len()
-                ));
-            }
-            _ => {
-                let index = self.rng.random_range(0..LEAVES);
-                let terminal = &mut self.terminals[index];
-                terminal.is_offline ^= true;
-                *terminal.expected_at.lock().unwrap() =
-                    (!terminal.is_offline).then(|| Instant::now() + RECOVERY_TIME);
-                self.note(format!("toggle the link of till-{index}"));
-            }
-        }
-        self.rewire();
-        if let Some(split) = self.split.as_ref().filter(|it| it.has_lacked_hub) {
-            for event in self.terminals.iter_mut().flat_map(|it| &mut it.published) {
-                event.may_be_stranded |=
-                    event.number >= split.first_number && split.stopped_runs.contains(&event.run);
-            }
-        }
-    }
-
-    fn publication(&mut self, node: &TestNode, run: u64) -> Publication {
+    fn publication(&mut self, node: &Node, run: u64) -> Publication {
         let number = self.next_number;
         self.next_number += 1;
         self.note(format!("  {} publishes {number}", node.name()));
@@ -248,10 +190,11 @@ impl World {
     }
 
     async fn upload(&mut self, index: usize) {
-        let leaf = self.fleet.leaves[index].clone();
+        let leaf = self.terminals[index].node.clone();
         let event = self.publication(&leaf, index as u64);
         let number = event.number;
         self.readings.push(event);
+        self.owed.extend(Some(number).filter(|it| !it.is_multiple_of(3)));
         let handled = Arc::clone(&self.handled);
         self.checks.spawn(async move {
             let publish = leaf.publish(Reading(String::new(), number)).timeout(3600 * SECOND);
@@ -272,10 +215,13 @@ impl World {
         let backend = self.backends.choose(&mut self.rng).unwrap();
         let web = backend.node.clone();
         let event = self.publication(&web, backend.run);
-        let index = self.rng.random_range(0..LEAVES);
-        web.publish(Command(format!("till-{index}"), event.number)).await.unwrap();
-        web.publish(Config(format!("till-{index}"), event.number)).await.unwrap();
-        self.terminals[index].published.push(event);
+        let index = self.rng.random_range(0..self.terminals.len());
+        let name = self.terminals[index].node.name().to_owned();
+        web.publish(Command(name.clone(), event.number)).await.unwrap();
+        web.publish(Config(name.clone(), event.number)).await.unwrap();
+        for terminal in self.terminals.iter_mut().filter(|it| it.node.name() == name) {
+            terminal.published.push(event.clone());
+        }
         self.upload(index).await;
 
         let have_met = self.have_members_met();
@@ -336,7 +282,8 @@ impl World {
             )
             .map_err(|it| show(format!("on {}, {it}", node.name()), &readings))?;
         }
-        Ok(())
+        let lost = &self.owed - &self.handled.lock().unwrap();
+        if lost.is_empty() { Ok(()) } else { Err(format!("the group has lost {lost:?} silently")) }
     }
 
     async fn wait_until(&self, condition: impl Fn() -> bool) {
@@ -355,7 +302,7 @@ impl World {
         self.fleet.cluster.heal();
         self.wait_until(|| self.have_members_met()).await;
         // A member may learn of a gap only from the device's next event.
-        for index in 0..LEAVES {
+        for index in 0..self.terminals.len() {
             self.upload(index).await;
         }
         while let Some(check) = self.checks.join_next().await {
@@ -382,6 +329,7 @@ fn every_event_is_delivered_or_reported_and_no_result_is_falsely_complete() {
                 .into_iter()
                 .chain(&world.fleet.leaves)
                 .for_each(|it| world.fleet.cluster.kill(it));
+            world.terminals[LEAVES..].iter().for_each(|it| it.node.mesh().abort());
             result
                 .inspect_err(|it| println!("SEED={seed}: {it}\n{}", world.trace.join("\n")))
                 .is_err()

@@ -8,7 +8,12 @@
 //! **From leaves.** A leaf uploads its queue (`upload.rs`). The hub publishes the events in a topic
 //! of its own (`relay.rs`), and replies once the subscribers have them, so that the leaf repeats
 //! what a crashed hub had. Subscribers drop duplicates and count gaps (`receive.rs`).
+//!
+//! **Queue groups.** Until a worker has a leaf's event, one node holds it for that group: the hub that
+//! has queued it, or else the leaf (`held.rs`). A hub that stops passes its queues on (`backlog.rs`).
 
+pub(super) mod backlog;
+pub(super) mod held;
 #[cfg(feature = "fleets")]
 mod listing;
 pub(super) mod logs;
@@ -45,15 +50,21 @@ pub(crate) const APPEND: u64 = method_id(HUB, "append");
 pub(crate) const SUBSCRIBE: u64 = method_id(HUB, "subscribe");
 pub(crate) const UPLOAD: u64 = method_id(HUB, "upload");
 pub(crate) const CONFIRM: u64 = method_id(HUB, "confirm");
+pub(crate) const ENQUEUE: u64 = method_id(HUB, "enqueue");
 pub(crate) const REPLICATE: u64 = method_id(HUB, "replicate");
 pub(crate) const UNSUBSCRIBE: u64 = method_id(HUB, "unsubscribe");
 pub(crate) const SUBSCRIBERS: u64 = method_id(HUB, "subscribers");
 /// The unadvertised service of a leaf with subscriptions.
 const LEAF_SERVICE: &str = "nebula.leaf";
 const PUSH: u64 = method_id(LEAF_SERVICE, "push");
+/// The unadvertised service of a leaf that publishes.
+const PUBLISHER_SERVICE: &str = "nebula.leaf.publisher";
+const HOLD: u64 = method_id(PUBLISHER_SERVICE, "hold");
 
+const MAX_NAME_BYTES: usize = 255;
 const MAX_SUBSCRIBE_BYTES: usize = 32 << 10;
 const MAX_UPLOAD_BYTES: usize = MAX_EVENT_BYTES + 1024;
+const MAX_BACKLOG_BYTES: usize = MAX_UPLOAD_BYTES + 1024;
 const CALL_TIMEOUT: Duration = Duration::from_secs(40);
 /// Each of these bytes adds a second to the timeout, because the links of devices can be slow.
 const MIN_BYTES_PER_SECOND: usize = 4 << 10;
@@ -71,13 +82,16 @@ pub(crate) async fn serve(
     match method {
         SUBSCRIBE => reply(&push::subscribe(
             node,
-            leaf()?,
+            node.mesh().calling_leaf(&call.lease).ok_or(HandlerError::Draining)?,
             decode(&call.body, MAX_SUBSCRIBE_BYTES)?,
             is_isolated,
         )?),
         UPLOAD => {
             let upload = decode(&call.body, MAX_UPLOAD_BYTES)?;
             reply(&relay::publish(node, leaf()?, upload, is_isolated(node)).await?)
+        }
+        ENQUEUE => {
+            reply(&backlog::enqueue(node, caller, decode(&call.body, MAX_BACKLOG_BYTES)?).await?)
         }
         CONFIRM => reply(&relay::confirm(node, caller, decode(&call.body, 32)?).await),
         UNSUBSCRIBE => reply(&push::unsubscribe(node, caller, decode(&call.body, 32)?)),

@@ -16,7 +16,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::logs::{HubLogs, SharedLog};
-use super::{BACKOFF, PUSH, call, clock, permanent_error};
+use super::{BACKOFF, MAX_NAME_BYTES, PUSH, call, clock, permanent_error};
 use crate::features::pubsub::logic::frames::EncodedEvent;
 use crate::features::pubsub::logic::leaf_log::MAX_AGE;
 use crate::features::pubsub::logic::leaf_protocol::{
@@ -31,7 +31,6 @@ const POSITION_INTERVAL: Duration = MAX_AGE.saturating_sub(Duration::from_secs(6
 /// Pages are copied for each leaf. Smaller ones need no permit, and so never wait for slow leaves.
 const BYTES_PER_PERMIT: usize = 8 << 10;
 const MAX_BYTES_IN_FLIGHT: usize = 256 << 20;
-const MAX_EVENT_NAME_BYTES: usize = 255;
 /// How long a returning leaf waits for a hub's history to arrive, and for a hub to find its cluster.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(10);
 const ISOLATION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -75,7 +74,7 @@ pub(super) fn subscribe(
     (request, Trailer(absence)): (Subscribe, Trailer<Absence>),
     is_isolated: fn(&Node) -> bool,
 ) -> Result<(), HandlerError> {
-    if request.slot >= MAX_SUBSCRIPTIONS_PER_LEAF || request.event.len() > MAX_EVENT_NAME_BYTES {
+    if request.slot >= MAX_SUBSCRIPTIONS_PER_LEAF || request.event.len() > MAX_NAME_BYTES {
         return Err(HandlerError::Malformed("invalid slot or event name".into()));
     }
     let pushers = node.extensions().get_or_insert_with(|| Pushers {

@@ -15,15 +15,15 @@ use tokio::sync::MutexGuard;
 use tokio::time::{Instant, timeout};
 
 use super::clock;
-use super::upkeep::Receivers;
+use super::upkeep::{KnownGroups, Receivers};
 use crate::features::pubsub::event::EventInfo;
 use crate::features::pubsub::hub::{EventHub, load_subscribing_nodes};
 use crate::features::pubsub::logic::frames::EncodedEvent;
 use crate::features::pubsub::logic::group_queue::JobQueue;
 use crate::features::pubsub::logic::leaf_protocol::{
-    Confirm, Trailer, Upload, UploadTimes, before,
+    Confirm, Groups, Trailer, Upload, UploadTimes, before,
 };
-use crate::features::pubsub::logic::outbox::{EventDestination, OutgoingEvent};
+use crate::features::pubsub::logic::outbox::{EventDestination, Outbox, OutgoingEvent};
 use crate::features::pubsub::logic::receipt::{DeliveryOutcome, Receipt};
 use crate::features::pubsub::logic::subscribing_nodes::{
     EVENT_SERVICE_PREFIX, EventTypeKeys, SubscribingNodes, group_service,
@@ -40,7 +40,7 @@ const RECEIPT_TIMEOUT: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 const SMALL_BATCH_BYTES: usize = 4 << 10;
 /// What each event costs of a leaf's quota, in bytes.
-const EVENT_COST: usize = 1 << 10;
+pub(super) const EVENT_COST: usize = 1 << 10;
 /// No event type has this version, so a relay and this node's own topic can have the same name.
 const RELAY_VERSION: u32 = u32::MAX;
 
@@ -75,7 +75,7 @@ pub(super) async fn publish(
     leaf: Leaf,
     (upload, Trailer(previous)): (Upload, Trailer<Duration>),
     is_isolated: bool,
-) -> Result<(), HandlerError> {
+) -> Result<Trailer<Groups>, HandlerError> {
     let record = leaf.record();
     for publisher in [record.node, node.id()] {
         node.mesh().require(publisher, Some(Permission::Publish(&upload.event)))?;
@@ -85,39 +85,20 @@ pub(super) async fn publish(
     let events = upload.relayed(record.node, &record.name, times);
     let events = events.ok_or_else(|| HandlerError::Malformed("invalid event batch".into()))?;
     leaf.charge(events.len() * EVENT_COST);
-    let deadline = Instant::now() + RECEIPT_TIMEOUT;
-    let topic = open(node, &upload.event, deadline).await?;
+    let topic = open(node, &upload.event, false).await?;
+    let service = format!("{EVENT_SERVICE_PREFIX}{}", upload.event);
     // The subscribers that this hub does not see may exist.
     if topic.as_ref().is_none_or(|it| it.outbox.lock().count_receivers(&[]) == 0)
-        && (is_isolated
-            || Receivers::may_exist(node, &format!("{EVENT_SERVICE_PREFIX}{}", upload.event)))
+        && (is_isolated || Receivers::may_exist(node, &service))
     {
         return Err(HandlerError::Draining);
     }
     let bytes = events.iter().map(|(_, event)| event.len()).sum();
     let admission = match topic.as_ref().filter(|_| !upload.skips_groups) {
-        Some(topic) => Some(topic.wait_for_groups(bytes).await?),
+        Some(topic) => Some(topic.wait_for_groups(node, None, bytes).await?),
         None => None,
     };
-    let last = events
-        .iter()
-        .map(|(seq, _)| *seq)
-        .rfind(|seq| upload.acknowledged.binary_search(seq).is_err());
-    let skips_a_group =
-        upload.skips_groups && topic.as_ref().is_some_and(|it| !it.outbox.lock().groups.is_empty());
-    let mut of_last = Receipts::new();
-    for (seq, event) in events {
-        let is_awaited = !skips_a_group && upload.acknowledged.binary_search(&seq).is_ok();
-        let needs_receipts = is_awaited || Some(seq) == last;
-        let receipts =
-            topic.as_ref().map(|it| it.relay(event, upload.skips_groups, needs_receipts));
-        let receipts = receipts.transpose()?.unwrap_or_default();
-        if is_awaited {
-            Unconfirmed::of(node).lock().insert((record.node, (upload.run, seq)), receipts);
-        } else if needs_receipts {
-            of_last = receipts;
-        }
-    }
+    let (mut of_last, queued) = queue(node, topic.as_deref(), record.node, &upload, events)?;
     drop(admission);
     of_last.retain(|(receiver, _)| matches!(receiver, EventDestination::Node(_)));
     // The events stay queued for a slower subscriber, unless this hub is partitioned from all.
@@ -127,7 +108,46 @@ pub(super) async fn publish(
     {
         return Err(HandlerError::Overran);
     }
-    Ok(())
+    let mut absent = KnownGroups::for_node(node).names(node, &service);
+    absent.retain(|group| !queued.contains(group));
+    Ok(Trailer(Some(Groups { queued, absent })))
+}
+
+/// Returns the receipts of the last event that the leaf does not await, and the groups with queues.
+fn queue(
+    node: &Node,
+    topic: Option<&Topic>,
+    leaf: NodeId,
+    upload: &Upload,
+    events: Vec<(u64, EncodedEvent)>,
+) -> Result<(Receipts, Vec<String>), HandlerError> {
+    let unconfirmed = Unconfirmed::of(node);
+    // Locked throughout, so that each group gets all events or none.
+    let mut outbox = topic.map(|it| it.outbox.lock());
+    if outbox.as_ref().is_some_and(|it| it.is_closed()) {
+        return Err(HandlerError::Draining);
+    }
+    let groups = outbox.iter().flat_map(|it| &it.groups).filter(|(_, it)| !it.is_suspended);
+    let groups = Vec::from_iter(groups.map(|(name, _)| name.clone()));
+    let last = events
+        .iter()
+        .map(|(seq, _)| *seq)
+        .rfind(|seq| upload.acknowledged.binary_search(seq).is_err());
+    let skips_a_group = upload.skips_groups && !groups.is_empty();
+    let mut of_last = Receipts::new();
+    for (seq, event) in events {
+        let is_awaited = !skips_a_group && upload.acknowledged.binary_search(&seq).is_ok();
+        let needs_receipts = is_awaited || Some(seq) == last;
+        let receipts = topic.zip(outbox.as_mut()).map_or_else(Receipts::new, |(topic, outbox)| {
+            topic.relay(outbox, event, upload.skips_groups, needs_receipts)
+        });
+        if is_awaited {
+            unconfirmed.lock().insert((leaf, (upload.run, seq)), receipts);
+        } else if needs_receipts {
+            of_last = receipts;
+        }
+    }
+    Ok((of_last, groups))
 }
 
 async fn reaches_a_receiver(node: &Node, topic: &Topic) -> bool {
@@ -178,12 +198,12 @@ async fn outcome(receipts: Receipts) -> DeliveryOutcome {
     DeliveryOutcome::Done
 }
 
-/// Returns the relay of an event type. Only a subscriber causes one to exist, so that leaves cannot
-/// allocate them.
-async fn open(
+/// Returns the relay of an event type. Only a subscriber or another hub causes one to exist, so that
+/// leaves cannot allocate them.
+pub(super) async fn open(
     node: &Node,
     event: &str,
-    deadline: Instant,
+    is_for_hub: bool,
 ) -> Result<Option<Arc<Topic>>, HandlerError> {
     let hub = EventHub::for_node(node);
     let topic = match hub.topics_where(|it| it.is_relay() && it.info.name == event).pop() {
@@ -191,8 +211,9 @@ async fn open(
         None => {
             let service = format!("{EVENT_SERVICE_PREFIX}{event}");
             if event.contains('@')
-                || read_subscribers_of_leaves(&node.mesh().view(), &service)
-                    == SubscribingNodes::default()
+                || !is_for_hub
+                    && read_subscribers_of_leaves(&node.mesh().view(), &service)
+                        == SubscribingNodes::default()
             {
                 return Ok(None);
             }
@@ -203,6 +224,7 @@ async fn open(
             created.map_err(|error| HandlerError::Malformed(error.to_string()))?
         }
     };
+    let deadline = Instant::now() + RECEIPT_TIMEOUT;
     ensure_publishing(node, &topic, deadline).await.map_err(|_| HandlerError::Draining)?;
     // A new subscriber knows that this node has its record, and so expects the next event.
     let previous_version = node.mesh().watch_view().borrow().saturating_sub(1);
@@ -218,24 +240,31 @@ impl Topic {
         self.type_keys == EventTypeKeys::RELAYED
     }
 
-    /// Whether to keep the events of a group without workers, which the leaves no longer have. They
-    /// are not worth blocking the other receivers.
-    pub(in crate::features::pubsub) fn awaits_lost_workers(
-        &self,
-        node: &Node,
-        group: &str,
-    ) -> bool {
-        let may_return = Receivers::may_exist(node, &group_service(&self.service, group));
-        let outbox = self.outbox.lock();
-        may_return
-            && (outbox.count_receivers(&[]) == 0
-                || outbox.groups.get(group).is_some_and(|it| it.queue.is_half_empty()))
+    /// Whether to keep the events of a group without workers, which the leaves no longer have. The
+    /// queue is suspended, unless its workers may be running and it blocks no other receiver.
+    pub(in crate::features::pubsub) fn awaits_workers(&self, node: &Node, name: &str) -> bool {
+        let may_run = Receivers::may_exist(node, &group_service(&self.service, name));
+        let is_known =
+            KnownGroups::for_node(node).names(node, &self.service).iter().any(|it| it == name);
+        let mut outbox = self.outbox.lock();
+        let is_only_receiver = outbox.count_receivers(&[]) == 0;
+        let Some(group) = outbox.groups.get_mut(name) else { return false };
+        let stays_open =
+            group.has_workers || may_run && (is_only_receiver || group.queue.is_half_empty());
+        // An empty queue is closed one period later, when no upload can race with that.
+        let was_suspended = std::mem::replace(&mut group.is_suspended, !stays_open);
+        stays_open || is_known && !(was_suspended && group.queue.is_idle())
     }
 
-    /// Waits until every group has capacity for a batch of these bytes. A leaf with a backlog sends full
-    /// batches, and gets only half of a queue, so it costs the other leaves nothing. The guard keeps
-    /// the uploads on other threads from taking that capacity.
-    async fn wait_for_groups(&self, bytes: usize) -> Result<MutexGuard<'_, ()>, HandlerError> {
+    /// Waits until every group, or `only` one, has capacity for a batch of these bytes. A leaf with a
+    /// backlog sends full batches, and gets only half of a queue, so it costs the other leaves
+    /// nothing. The guard keeps the uploads on other threads from taking that capacity.
+    pub(super) async fn wait_for_groups(
+        &self,
+        node: &Node,
+        only: Option<&str>,
+        bytes: usize,
+    ) -> Result<MutexGuard<'_, ()>, HandlerError> {
         let has_capacity = |queue: &JobQueue| {
             queue.has_capacity_for_batch(bytes)
                 && (bytes <= SMALL_BATCH_BYTES || queue.is_half_empty())
@@ -244,35 +273,40 @@ impl Topic {
             loop {
                 let changed = self.changed.notified();
                 let admission = self.upload_admission.lock().await;
-                if self.outbox.lock().groups.values().all(|group| has_capacity(&group.queue)) {
-                    return admission;
+                // The queues may have been emptied for a handover.
+                if node.mesh().is_draining() {
+                    return Err(HandlerError::Draining);
+                }
+                if self.outbox.lock().groups.iter().all(|(name, group)| {
+                    group.is_suspended
+                        || only.is_some_and(|it| it != name)
+                        || has_capacity(&group.queue)
+                }) {
+                    return Ok(admission);
                 }
                 drop(admission);
                 changed.await;
             }
         };
         let overloaded = |_| HandlerError::Overloaded { retry_after: DELIVERY_TIMEOUT };
-        timeout(DELIVERY_TIMEOUT, until_capacity).await.map_err(overloaded)
+        timeout(DELIVERY_TIMEOUT, until_capacity).await.map_err(overloaded)?
     }
 
     fn relay(
         &self,
+        outbox: &mut Outbox,
         event: EncodedEvent,
         skips_groups: bool,
         needs_receipts: bool,
-    ) -> Result<Receipts, HandlerError> {
+    ) -> Receipts {
         // The nodes of a relay take the first encoding, and groups the second.
         let event = OutgoingEvent {
             key: event.key(),
             compact: Some(event.clone()),
             cbor: (!skips_groups).then_some(event),
         };
-        let mut outbox = self.outbox.lock();
-        if outbox.is_closed() {
-            return Err(HandlerError::Overran);
-        }
         let queued = outbox.publish(&event, needs_receipts);
         self.metrics.published(false, queued.dropped);
-        Ok(queued.receipts)
+        queued.receipts
     }
 }

@@ -17,6 +17,7 @@ use super::{BACKOFF, clock};
 use crate::cluster::logic::departures::{Departure, RETENTION};
 use crate::features::pubsub::hub::EventHub;
 use crate::features::pubsub::logic::leaf_protocol::{FROM_LEAVES_METADATA, before};
+use crate::features::pubsub::logic::subscribing_nodes::{group_service, split_group_service};
 use crate::features::support::spawn;
 use crate::node::Node;
 
@@ -53,6 +54,7 @@ async fn run(node: Node) {
                 inquiry = Some(AbortOnDropHandle::new(spawn(&node, inquire(node.clone()))));
             }
             receivers.update(&node);
+            KnownGroups::for_node(&node).update(&node);
             let hubs = other_hubs(&node);
             peers.retain(|id, _| hubs.iter().any(|hub| hub.id == *id));
             for hub in hubs {
@@ -148,5 +150,65 @@ impl Receivers {
                 && departures.get(&record.name).is_none_or(Departure::may_still_run)
         };
         !view.is_complete() || known.values().any(may_run)
+    }
+}
+
+/// The queue groups for the events of leaves, by service. A hub cannot tell a redeployment from a
+/// retirement, so a group outlives its last worker by a day, unless that node is forgotten.
+#[derive(Default)]
+pub(super) struct KnownGroups(Mutex<BTreeMap<String, LastWorker>>);
+
+struct LastWorker {
+    name: String,
+    left_at: Option<Instant>,
+}
+
+impl KnownGroups {
+    pub(super) fn for_node(node: &Node) -> Arc<Self> {
+        node.extensions().get_or_insert_with(Self::default)
+    }
+
+    fn update(&self, node: &Node) {
+        let mut known = self.0.lock();
+        known.retain(|_, it| it.left_at.get_or_insert_with(Instant::now).elapsed() < RETENTION);
+        for record in node.mesh().view().nodes().iter().filter_map(|it| it.record.as_ref()) {
+            for service in receiving_services(record).filter(|it| split_group_service(it).is_some())
+            {
+                if known.len() < MAX_RECEIVERS || known.contains_key(service) {
+                    known.insert(
+                        service.to_owned(),
+                        LastWorker { name: record.name.clone(), left_at: None },
+                    );
+                }
+            }
+        }
+    }
+
+    /// Adds a group that another hub knows. Returns `false` if there are too many.
+    pub(super) fn inherit(&self, service: String) -> bool {
+        let mut known = self.0.lock();
+        let has_capacity = known.len() < MAX_RECEIVERS;
+        if has_capacity {
+            known
+                .entry(service)
+                .or_insert(LastWorker { name: String::new(), left_at: Some(Instant::now()) });
+        }
+        has_capacity
+    }
+
+    /// The names of the groups of one event type.
+    pub(super) fn names(&self, node: &Node, event_service: &str) -> Vec<String> {
+        let is_expected = |LastWorker { name, left_at }: &LastWorker| {
+            left_at.is_none_or(|at| {
+                let departures = node.shared.history.departure_table.lock();
+                at.elapsed() < RETENTION && departures.get(name).is_none_or(|it| !it.is_forgotten)
+            })
+        };
+        let prefix = group_service(event_service, "");
+        let known = self.0.lock();
+        let groups = known
+            .range(prefix.clone()..)
+            .map_while(|(service, worker)| Some((service.strip_prefix(&prefix)?, worker)));
+        groups.filter(|(_, worker)| is_expected(worker)).map(|(name, _)| name.to_owned()).collect()
     }
 }

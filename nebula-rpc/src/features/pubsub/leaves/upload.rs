@@ -6,15 +6,16 @@ use std::time::Duration;
 use macula::Mesh;
 use macula::identity::NodeId;
 use macula::rpc::{Executed, RpcError};
+use nebula_util::backoff::Backoff;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::{BACKOFF, CONFIRM, UPLOAD, call, permanent_error};
+use super::{BACKOFF, CONFIRM, UPLOAD, call, held, permanent_error};
 use crate::client::reply::NodeRef;
 use crate::features::pubsub::logic::frames;
-use crate::features::pubsub::logic::leaf_protocol::{Confirm, Trailer, Upload};
+use crate::features::pubsub::logic::leaf_protocol::{Confirm, Groups, Trailer, Upload};
 use crate::features::pubsub::logic::peer_queue::PeerQueue;
 use crate::features::pubsub::logic::receipt::{DeliveryOutcome, ReceiptSender, report_outcome};
 use crate::features::pubsub::logic::subscribing_nodes::{
@@ -25,8 +26,8 @@ use crate::features::support::spawn;
 use crate::node::Node;
 
 /// These delays leave half of a leaf's default quota for its calls.
-const TIME_PER_CALL: Duration = Duration::from_millis(10);
-const TIME_PER_EVENT: Duration = Duration::from_micros(625);
+pub(super) const TIME_PER_CALL: Duration = Duration::from_millis(10);
+pub(super) const TIME_PER_EVENT: Duration = Duration::from_micros(625);
 const BURST: Duration = Duration::from_secs(2);
 const MAX_CONFIRMATIONS: usize = 64;
 
@@ -42,7 +43,7 @@ pub(in crate::features::pubsub) fn start(
     let opened = topic.outbox.lock().set_subscribing_nodes(0, &receivers, topic.type_keys);
     topic.refresh_cached_flags();
     for (_, wake) in opened {
-        let task = upload_queue(node.mesh().clone(), Arc::clone(topic), wake);
+        let task = upload_queue(node.clone(), Arc::clone(topic), wake);
         spawn(node, closed.clone().run_until_cancelled_owned(task));
     }
 }
@@ -51,7 +52,8 @@ fn with_queue<R>(topic: &Topic, work: impl FnOnce(&mut PeerQueue) -> R) -> Optio
     topic.outbox.lock().peers.values_mut().next().map(|peer| work(&mut peer.queue))
 }
 
-async fn upload_queue(mesh: Mesh, topic: Arc<Topic>, wake: Arc<Notify>) {
+async fn upload_queue(node: Node, topic: Arc<Topic>, wake: Arc<Notify>) {
+    let mesh = node.mesh();
     let mut lost = 0;
     let mut previous = None;
     let mut used_until = Instant::now();
@@ -81,18 +83,25 @@ async fn upload_queue(mesh: Mesh, topic: Arc<Topic>, wake: Arc<Notify>) {
             events: batch.events.clone(),
         };
         match if count > 0 {
-            Some(send(&mesh, &topic, &mut upload, &mut previous).await)
+            Some(send(mesh, &topic, &mut upload, &mut previous).await)
         } else {
             None
         } {
             None => {}
-            Some(Ok(hub)) => {
+            Some(Ok((hub, groups))) => {
+                let absent = held::on_upload(&node, &topic, &upload, groups);
                 lost = 0;
                 for (seq, receipt) in receipts {
                     if confirmations.len() >= MAX_CONFIRMATIONS {
                         confirmations.join_next().await;
                     }
-                    confirmations.spawn(confirm(mesh.clone(), hub, (upload.run, seq), receipt));
+                    confirmations.spawn(confirm(
+                        mesh.clone(),
+                        hub,
+                        (upload.run, seq),
+                        receipt,
+                        absent.clone(),
+                    ));
                     pace(TIME_PER_CALL).await;
                 }
             }
@@ -112,7 +121,13 @@ async fn upload_queue(mesh: Mesh, topic: Arc<Topic>, wake: Arc<Notify>) {
     }
 }
 
-async fn confirm(mesh: Mesh, hub: NodeId, event: Confirm, receipt: ReceiptSender) {
+async fn confirm(
+    mesh: Mesh,
+    hub: NodeId,
+    event: Confirm,
+    receipt: ReceiptSender,
+    absent: Vec<String>,
+) {
     let (outcome, Trailer(groups)) = loop {
         match call(&mesh, hub, CONFIRM, &event).await {
             Err(RpcError::Overloaded { retry_after }) => {
@@ -121,7 +136,7 @@ async fn confirm(mesh: Mesh, hub: NodeId, event: Confirm, receipt: ReceiptSender
             result => break result.unwrap_or((DeliveryOutcome::Unknown, Trailer(None))),
         }
     };
-    receipt.report_relayed(outcome, groups.unwrap_or_default());
+    receipt.report_relayed(outcome, Groups { queued: groups.unwrap_or_default(), absent });
 }
 
 /// Retries until a hub has accepted or rejected the events, and returns that hub. `previous` is when
@@ -131,7 +146,7 @@ async fn send(
     topic: &Topic,
     upload: &mut Upload,
     previous: &mut Option<Instant>,
-) -> Result<NodeId, String> {
+) -> Result<(NodeId, Option<Groups>), String> {
     let mut backoff = BACKOFF;
     loop {
         let (hub, moved) = mesh.attachment().await;
@@ -147,9 +162,9 @@ async fn send(
             () = abandoned => Err(RpcError::Disconnected),
         };
         let error = match result {
-            Ok(()) => {
+            Ok(Trailer(groups)) => {
                 *previous = Some(sent_at);
-                return Ok(hub);
+                return Ok((hub, groups));
             }
             Err(error) => error,
         };
@@ -158,11 +173,14 @@ async fn send(
         }
         upload.skips_groups |= error.executed() != Executed::No && !topic.info.idempotent;
         tracing::debug!(target: "nebula::pubsub::transfer", %error, "cannot send event batch; retrying");
-        let delay = match error {
-            // Backpressure from a queue group, which a growing backoff would leave idle.
-            RpcError::Overloaded { retry_after } => retry_after.clamp(TIME_PER_CALL, BURST),
-            _ => backoff.next_delay(),
-        };
-        sleep(delay).await;
+        sleep(retry_delay(&error, &mut backoff)).await;
+    }
+}
+
+pub(super) fn retry_delay(error: &RpcError, backoff: &mut Backoff) -> Duration {
+    match *error {
+        // Backpressure from a queue group, which a growing backoff would leave idle.
+        RpcError::Overloaded { retry_after } => retry_after.clamp(TIME_PER_CALL, BURST),
+        _ => backoff.next_delay(),
     }
 }

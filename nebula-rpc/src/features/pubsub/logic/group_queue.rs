@@ -190,9 +190,36 @@ impl JobQueue {
             dropped += 1;
         }
         self.dropped += dropped;
+        self.append(job);
+        dropped
+    }
+
+    /// Whether a batch of a hub that stops fits. In a rolling restart, one hub may get the full
+    /// queues of several others.
+    pub(crate) fn has_capacity_for_handover(&self) -> bool {
+        self.jobs.len() < 4 * MAX_EVENTS && self.bytes < 4 * MAX_BYTES
+    }
+
+    /// Appends a job for which the caller has checked the capacity.
+    pub(crate) fn append(&mut self, job: GroupJob) {
         self.bytes += job.event.len();
         self.jobs.push_back(job);
-        dropped
+    }
+
+    /// Removes the events that no worker has. Those whose receipts are awaited stay unless `all`
+    /// is set, which makes their outcome unknown.
+    pub(crate) fn take_backlog(&mut self, all: bool) -> VecDeque<EncodedEvent> {
+        let stays =
+            |job: &GroupJob| !all && job.receipt.as_ref().is_some_and(ReceiptSender::is_awaited);
+        let mut taken: VecDeque<_>;
+        (self.jobs, taken) = std::mem::take(&mut self.jobs).into_iter().partition(stays);
+        self.bytes = self.jobs.iter().map(|job| job.event.len()).sum();
+        while all && let Some((_, job)) = self.undecodable.pop_last() {
+            self.finish(job.event.len());
+            taken.push_front(job);
+        }
+        taken.retain(|job| job.receipt.as_ref().is_none_or(ReceiptSender::try_mark_sent));
+        taken.into_iter().map(|job| job.event).collect()
     }
 
     /// Whether a job can be taken. Drops jobs at the front of the queue that their publishers have

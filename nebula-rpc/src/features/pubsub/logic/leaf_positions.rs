@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use macula::identity::NodeId;
+use nebula_util::event_store::CompactedLog;
 
 use super::leaf_protocol::{LeafOrigin, Millis, UploadTimes};
 
 /// At least this many of the most recently active leaves are remembered.
 const GENERATION_SIZE: usize = 1 << 17;
+const MAX_OTHER_RUNS: usize = 4096;
 const MAX_HUB_RUNS: usize = 1024;
 
 #[derive(Debug, Default)]
@@ -15,6 +17,8 @@ pub(crate) struct LeafPositions {
     /// The run and the last sequence number of each leaf, and the value of `hub_losses` then.
     recent: BTreeMap<NodeId, (u64, u64, u64)>,
     older: BTreeMap<NodeId, (u64, u64, u64)>,
+    /// The runs that another with the same key has interrupted. Those of clones continue.
+    other_runs: CompactedLog<(NodeId, u64), (u64, u64, u64)>,
     /// Losses that were reported for hubs, and so are not counted again as gaps of leaves.
     reported: u64,
     hub_losses: u64,
@@ -51,15 +55,22 @@ impl LeafPositions {
         origin: &LeafOrigin<'_>,
         expects_previous: bool,
     ) -> Option<u64> {
-        let known = self.recent.get(&origin.id).or_else(|| self.older.get(&origin.id));
+        let latest = self.recent.get(&origin.id).or_else(|| self.older.get(&origin.id)).copied();
+        let interrupted = latest.filter(|(run, ..)| *run != origin.run);
+        let resumed = interrupted.and_then(|_| self.other_runs.get(&(origin.id, origin.run)));
+        let known = resumed.map(|(_, position)| *position).or(latest);
         let gap = match known.filter(|(run, ..)| *run == origin.run) {
-            Some((_, last, _)) => origin.seq.checked_sub(*last)?.checked_sub(1)?,
+            Some((_, last, _)) => origin.seq.checked_sub(last)?.checked_sub(1)?,
             None if expects_previous => origin.seq.saturating_sub(1),
             None => origin.lost,
         };
         // A report from before the leaf's last event says nothing about this gap.
         let credit =
             if known.is_some_and(|it| it.2 == self.hub_losses) { 0 } else { self.reported };
+        if let Some(position) = interrupted {
+            self.other_runs.push((origin.id, position.0), position, 0);
+            self.other_runs.pop_excess(MAX_OTHER_RUNS, usize::MAX);
+        }
         if self.recent.len() >= GENERATION_SIZE {
             self.has_forgotten |= !self.older.is_empty();
             self.older = std::mem::take(&mut self.recent);

@@ -1,5 +1,6 @@
 //! The requests that carry events from and to leaves, encoded with postcard.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::cursor::EventCursor;
 use super::frames::{self, EncodedEvent};
 use super::interest::{Interest, decode_string_key};
-use super::peer_queue::BatchHeader;
+use super::peer_queue::{BATCH_BYTES, BatchHeader};
 
 /// The metadata key by which a subscriber or a worker accepts the events of leaves.
 pub(crate) const FROM_LEAVES_METADATA: &str = "leaves";
@@ -19,7 +20,7 @@ pub(crate) const IDEMPOTENT: &str = "idempotent";
 pub(crate) const RELAYED: u64 = u64::from_be_bytes(*b"fromleaf");
 pub(crate) const MAX_SUBSCRIPTIONS_PER_LEAF: u8 = 32;
 /// More than a batch of the smallest events has.
-const MAX_UPLOADED_EVENTS: usize = 2048;
+pub(crate) const MAX_UPLOADED_EVENTS: usize = 2048;
 pub(crate) const MAX_OPEN_RUNS: usize = 256;
 
 /// A reading of one node's monotonic clock. Times before that node's start are negative.
@@ -191,6 +192,45 @@ pub(crate) struct Upload {
     pub(crate) events: Bytes,
 }
 
+/// The trailer of the reply to an [`Upload`].
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Groups {
+    /// The groups for which the hub has queued the events.
+    pub(crate) queued: Vec<String>,
+    /// The groups that lack the events, but whose workers may return.
+    pub(crate) absent: Vec<String>,
+}
+
+/// Events of leaves that one group has yet to handle: from a hub that stops to another hub or to
+/// their leaf, and from a leaf to its hub. Without events, it asks whether some would be accepted.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Backlog {
+    pub(crate) event: String,
+    pub(crate) group: String,
+    pub(crate) events: Vec<EncodedEvent>,
+}
+
+impl Backlog {
+    /// Replaces the events by the next batch of a queue.
+    pub(crate) fn refill(&mut self, queue: &mut VecDeque<EncodedEvent>) {
+        let mut bytes = 0;
+        let fitting = queue.iter().take(MAX_UPLOADED_EVENTS).take_while(|event| {
+            let is_first = bytes == 0;
+            bytes += event.len();
+            is_first || bytes <= BATCH_BYTES
+        });
+        let count = fitting.count();
+        self.events = queue.drain(..count).collect();
+    }
+
+    /// Gives the events a leaf's proved identity. Returns `None` if they are invalid.
+    pub(crate) fn relayed(&self, id: NodeId, name: &str) -> Option<Vec<EncodedEvent>> {
+        // Workers read no positions.
+        let origin = LeafOrigin { id, name, run: 0, seq: 0, lost: 0 };
+        self.events.iter().map(|event| with_origin(&event.frame()?, &origin, None)).collect()
+    }
+}
+
 /// From a leaf to its hub: the run and the sequence number of an uploaded event that needs a
 /// receipt. The reply is its `DeliveryOutcome`, with the names of its groups as a trailer.
 pub(crate) type Confirm = (u64, u64);
@@ -231,20 +271,23 @@ impl Upload {
                 seq: frame.seq,
                 lost: std::mem::take(&mut lost),
             };
-            let key = |out: &mut Vec<u8>| {
-                postcard::to_io(&(origin, Trailer(times.take())), out).map(drop)
-            };
-            let body = |out: &mut Vec<u8>| {
-                out.extend_from_slice(frame.body);
-                Ok(())
-            };
-            Some((
-                frame.seq,
-                EncodedEvent::encode(nebula_codec::Format::Cbor, frame.trace, 0, key, body).ok()?,
-            ))
+            Some((frame.seq, with_origin(&frame, &origin, times.take())?))
         };
         frames.into_iter().map(relay).collect()
     }
+}
+
+fn with_origin(
+    frame: &frames::EventFrame<'_>,
+    origin: &LeafOrigin<'_>,
+    times: Option<UploadTimes>,
+) -> Option<EncodedEvent> {
+    let key = |out: &mut Vec<u8>| postcard::to_io(&(origin, Trailer(times)), out).map(drop);
+    let body = |out: &mut Vec<u8>| {
+        out.extend_from_slice(frame.body);
+        Ok(())
+    };
+    EncodedEvent::encode(nebula_codec::Format::Cbor, frame.trace, 0, key, body).ok()
 }
 
 /// The name of the leaf that owns a string key: the part before the first `/`.

@@ -25,7 +25,7 @@ use crate::client::reply::NodeRef;
 use crate::features::pubsub::tap::TapSender;
 
 /// The maximum number of groups that events of one type go to.
-const MAX_GROUPS: usize = 256;
+pub(crate) const MAX_GROUPS: usize = 256;
 
 /// The outgoing queues of one event type.
 #[derive(Debug)]
@@ -34,6 +34,8 @@ pub(crate) struct Outbox {
     run: u64,
     /// The sequence number of the next event.
     next_seq: u64,
+    /// Counts down to number the events for one group, which must leave no gap for subscribers.
+    last_appended: u64,
     pub(crate) peers: BTreeMap<NodeId, RemoteSubscriber>,
     pub(crate) groups: BTreeMap<String, WorkerGroup>,
     /// By their ids. They neither count as receivers nor give receipts, because a browser must not
@@ -72,6 +74,8 @@ pub(crate) struct WorkerGroup {
     receiver_state: ReceiverState,
     /// Whether the directory lists a worker. If not, the queue is kept for a grace period.
     pub(crate) has_workers: bool,
+    /// On a hub: the queue only keeps its events until a worker joins, and takes no new ones.
+    pub(crate) is_suspended: bool,
     /// Wakes the task that calls the workers.
     pub(crate) wake: Arc<Notify>,
 }
@@ -140,6 +144,7 @@ impl Outbox {
         Self {
             run,
             next_seq: 1,
+            last_appended: u64::MAX,
             peers: BTreeMap::new(),
             groups: BTreeMap::new(),
             feeds: BTreeMap::new(),
@@ -233,7 +238,7 @@ impl Outbox {
                 peer.wake.notify_one();
             }
         }
-        for (name, group) in &mut self.groups {
+        for (name, group) in self.groups.iter_mut().filter(|(_, group)| !group.is_suspended) {
             let Some(cbor) = cbor else { continue };
             let receiver = || EventDestination::Group(name.clone());
             let receipt = needs_receipts.then(|| add_receipt(&mut queued.receipts, receiver()));
@@ -411,6 +416,7 @@ impl Outbox {
         }
         for (name, group) in &mut self.groups {
             let has_workers = current.groups.contains(name);
+            group.is_suspended &= !has_workers;
             if std::mem::replace(&mut group.has_workers, has_workers) != has_workers {
                 group.wake.notify_one();
             }
@@ -494,6 +500,30 @@ impl Outbox {
         self.send_queues().map(PeerQueue::backlog).chain(groups).sum()
     }
 
+    /// Opens a suspended queue, unless the group has a queue or there are too many.
+    pub(crate) fn open_suspended_group(&mut self, name: &str) -> Option<Arc<Notify>> {
+        if self.is_closed || self.groups.len() >= MAX_GROUPS || self.groups.contains_key(name) {
+            return None;
+        }
+        let group = self.groups.entry(name.to_owned()).or_default();
+        group.is_suspended = true;
+        Some(Arc::clone(&group.wake))
+    }
+
+    /// Queues events for one group only, if it has a queue.
+    pub(crate) fn append_to_group(
+        &mut self,
+        name: &str,
+        events: impl IntoIterator<Item = EncodedEvent>,
+    ) {
+        let Some(group) = self.groups.get_mut(name) else { return };
+        for event in events {
+            self.last_appended -= 1;
+            group.queue.append(GroupJob::new(self.last_appended, event, None));
+        }
+        group.wake.notify_one();
+    }
+
     /// Closes the queue of a group that has no workers. Returns how many events were left, or
     /// `None` if the group has workers again.
     pub(crate) fn close_unused_group(&mut self, name: &str) -> Option<usize> {
@@ -512,7 +542,7 @@ impl Outbox {
     pub(crate) fn is_idle(&self) -> bool {
         self.send_queues().all(PeerQueue::is_idle)
             && self.claims.is_idle()
-            && self.groups.values().all(|group| group.queue.is_idle())
+            && self.groups.values().all(|group| group.queue.is_idle() || group.is_suspended)
     }
 
     /// Closes all queues on node shutdown.

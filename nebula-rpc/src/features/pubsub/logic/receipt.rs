@@ -6,6 +6,8 @@ use macula::sync::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
+use super::leaf_protocol::Groups;
+
 /// The outcome of an event that was published with `acknowledged()`.
 #[derive(Clone, Debug, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
 pub(crate) enum DeliveryOutcome {
@@ -22,7 +24,7 @@ pub(crate) enum DeliveryOutcome {
 /// The sending half of a receipt.
 #[derive(Debug)]
 pub(crate) struct ReceiptSender {
-    sender: oneshot::Sender<(DeliveryOutcome, Vec<String>)>,
+    sender: oneshot::Sender<(DeliveryOutcome, Groups)>,
     /// Whether a worker may be handling the event, or the publisher has withdrawn it.
     state: Arc<Mutex<ReceiptState>>,
 }
@@ -30,7 +32,7 @@ pub(crate) struct ReceiptSender {
 /// The receiving half of a receipt, held by the publisher.
 #[derive(Debug)]
 pub(crate) struct Receipt {
-    receiver: oneshot::Receiver<(DeliveryOutcome, Vec<String>)>,
+    receiver: oneshot::Receiver<(DeliveryOutcome, Groups)>,
     state: Arc<Mutex<ReceiptState>>,
 }
 
@@ -55,7 +57,7 @@ pub(crate) fn receipt() -> (ReceiptSender, Receipt) {
 
 impl ReceiptSender {
     /// Reports the outcome at a hub, which has relayed the event to these groups.
-    pub(crate) fn report_relayed(self, delivery: DeliveryOutcome, groups: Vec<String>) {
+    pub(crate) fn report_relayed(self, delivery: DeliveryOutcome, groups: Groups) {
         let _ = self.sender.send((delivery, groups));
     }
 
@@ -66,6 +68,10 @@ impl ReceiptSender {
             *state = ReceiptState::Sent;
         }
         *state == ReceiptState::Sent
+    }
+
+    pub(crate) fn is_awaited(&self) -> bool {
+        !self.sender.is_closed()
     }
 
     /// Marks the event as queued again, because it definitely was not handled.
@@ -86,22 +92,22 @@ impl Receipt {
     }
 
     /// Like [`wait`](Self::wait), and also returns the groups to which a hub has relayed the event.
-    pub(crate) async fn wait_relayed(self, deadline: Instant) -> (DeliveryOutcome, Vec<String>) {
+    pub(crate) async fn wait_relayed(self, deadline: Instant) -> (DeliveryOutcome, Groups) {
         if let Ok(delivery) = timeout_at(deadline, self.receiver).await {
-            return delivery.unwrap_or((DeliveryOutcome::Unknown, Vec::new()));
+            return delivery.unwrap_or((DeliveryOutcome::Unknown, Groups::default()));
         }
         let mut state = self.state.lock();
         if *state == ReceiptState::Sent {
-            return (DeliveryOutcome::Unknown, Vec::new());
+            return (DeliveryOutcome::Unknown, Groups::default());
         }
         *state = ReceiptState::Withdrawn;
-        (DeliveryOutcome::NotDelivered, Vec::new())
+        (DeliveryOutcome::NotDelivered, Groups::default())
     }
 }
 
 /// Reports the outcome to the publisher, which may have dropped its receipt.
 pub(crate) fn report_outcome(receipt: Option<ReceiptSender>, delivery: DeliveryOutcome) {
     if let Some(receipt) = receipt {
-        receipt.report_relayed(delivery, Vec::new());
+        receipt.report_relayed(delivery, Groups::default());
     }
 }

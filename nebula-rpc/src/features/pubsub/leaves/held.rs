@@ -1,0 +1,286 @@
+//! The events that a leaf holds for a queue group, because no hub has them queued for it.
+//!
+//! The reply to each upload names the groups. The leaf remembers them, because a new hub may never have
+//! seen their workers, and offers what a group lacks until a hub accepts it.
+//!
+//! Limits: [`MAX_BYTES`] for each group, and [`RETENTION`] without a worker. Dropped events are
+//! logged and counted.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use macula::rpc::admission::Gate;
+use macula::rpc::{
+    Answer, Executed, Handler, HandlerError, HandlerFuture, Incoming, Method, RpcError, Service,
+};
+use macula::sync::Mutex;
+use macula::text::Safe;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::upload::{TIME_PER_CALL, TIME_PER_EVENT, retry_delay};
+use super::{
+    BACKOFF, ENQUEUE, HOLD, MAX_BACKLOG_BYTES, MAX_NAME_BYTES, PUBLISHER_SERVICE, call, decode,
+    permanent_error, reply,
+};
+use crate::cluster::logic::departures::RETENTION;
+use crate::features::pubsub::hub::EventHub;
+use crate::features::pubsub::logic::frames::{self, EncodedEvent};
+use crate::features::pubsub::logic::leaf_protocol::{Backlog, Groups, Upload};
+use crate::features::pubsub::logic::outbox::MAX_GROUPS;
+use crate::features::pubsub::logic::peer_queue::MAX_BYTES;
+use crate::features::pubsub::topic::Topic;
+use crate::features::support::spawn;
+use crate::node::Node;
+
+/// By group.
+#[derive(Default)]
+pub(in crate::features::pubsub) struct HeldEvents(Mutex<BTreeMap<String, HeldQueue>>);
+
+#[derive(Default)]
+struct HeldQueue {
+    events: VecDeque<EncodedEvent>,
+    bytes: usize,
+    in_flight: usize,
+    /// Dropped on overflow, and not yet reported.
+    dropped: usize,
+    absent_since: Option<Instant>,
+    /// Wakes the task that offers the events, while there is one.
+    sender: Option<Arc<Notify>>,
+}
+
+impl HeldQueue {
+    fn has_expired(&self) -> bool {
+        self.absent_since.is_some_and(|it| it.elapsed() >= RETENTION)
+    }
+
+    fn wake(&self) {
+        self.sender.iter().for_each(|it| it.notify_one());
+    }
+
+    /// Returns the number of events that are lost and not yet reported.
+    fn clear(&mut self) -> usize {
+        self.bytes = 0;
+        std::mem::take(&mut self.events).len() + std::mem::take(&mut self.dropped)
+    }
+}
+
+impl HeldEvents {
+    /// Returns `None` if the group is new and exceeds a limit.
+    fn with<R>(&self, group: &str, work: impl FnOnce(&mut HeldQueue) -> R) -> Option<R> {
+        let mut groups = self.0.lock();
+        if !groups.contains_key(group) && groups.len() < MAX_GROUPS && group.len() <= MAX_NAME_BYTES
+        {
+            groups.insert(group.to_owned(), HeldQueue::default());
+        }
+        groups.get_mut(group).map(work)
+    }
+
+    /// Returns the known groups that a hub has skipped.
+    fn learn(&self, Groups { queued, absent }: &Groups) -> Vec<String> {
+        for group in queued.iter().chain(absent) {
+            self.with(group, |_| ());
+        }
+        let mut skipped = Vec::new();
+        self.0.lock().retain(|group, queue| {
+            if queued.contains(group) {
+                queue.absent_since.take().inspect(|_| queue.wake());
+            } else if !queue.has_expired() || absent.contains(group) {
+                queue.absent_since = queue.absent_since.filter(|_| !queue.has_expired());
+                queue.absent_since.get_or_insert_with(Instant::now);
+                skipped.push(group.clone());
+            }
+            !queue.has_expired() || queue.sender.is_some()
+        });
+        skipped
+    }
+}
+
+fn memory(events: &[EncodedEvent]) -> usize {
+    events.iter().map(EncodedEvent::len).sum::<usize>() + size_of_val(events)
+}
+
+fn report_loss(topic: &Topic, group: &str, count: usize, reason: &str) {
+    if count > 0 {
+        topic.metrics.dropped(count as u64);
+        tracing::warn!(target: "nebula::pubsub::transfer", event = topic.info.name, group = %Safe(group), count, reason, "dropped events of a queue group");
+    }
+}
+
+/// Holds the events of an accepted upload for the groups that lack them, and returns these groups.
+/// An event with a receipt is left to its publisher.
+pub(super) fn on_upload(
+    node: &Node,
+    topic: &Arc<Topic>,
+    upload: &Upload,
+    groups: Option<Groups>,
+) -> Vec<String> {
+    // A hub of 0.1.2 names no groups.
+    let Some(groups) = groups else { return Vec::new() };
+    let absent = topic.held.learn(&groups);
+    if upload.skips_groups {
+        if !absent.is_empty() || !groups.queued.is_empty() {
+            tracing::warn!(target: "nebula::pubsub::transfer", event = topic.info.name, "queue groups may have missed events: an upload was interrupted, and the type is not `idempotent`");
+        }
+        return Vec::new();
+    }
+    if !absent.is_empty() {
+        let events = frames::split(&upload.events)
+            .filter(|(seq, _)| upload.acknowledged.binary_search(seq).is_err());
+        let events = Vec::from_iter(events.map(|(_, event)| event));
+        absent.iter().for_each(|group| hold(node, topic, group, &events));
+    }
+    absent
+}
+
+/// Keeps events until a hub accepts them for this group. On overflow, the oldest are dropped.
+pub(in crate::features::pubsub) fn hold(
+    node: &Node,
+    topic: &Arc<Topic>,
+    group: &str,
+    events: &[EncodedEvent],
+) {
+    let new_sender = topic.held.with(group, |queue| {
+        queue.events.extend(events.iter().cloned());
+        queue.bytes += memory(events);
+        while queue.bytes > MAX_BYTES
+            && let Some(oldest) = queue.events.pop_front()
+        {
+            queue.bytes -= memory(&[oldest]);
+            queue.dropped += 1;
+        }
+        let is_needed = queue.sender.is_none() && !events.is_empty();
+        is_needed.then(|| Arc::clone(queue.sender.insert(Arc::default())))
+    });
+    match new_sender {
+        Some(Some(wake)) => {
+            let task = offer(node.clone(), Arc::clone(topic), group.to_owned(), wake);
+            spawn(node, EventHub::for_node(node).closed.clone().run_until_cancelled_owned(task));
+        }
+        Some(None) => {}
+        None => report_loss(topic, group, events.len(), "there are too many groups"),
+    }
+}
+
+/// Runs until the queue is empty. After a failure, it probes with empty batches, which saves traffic.
+async fn offer(node: Node, topic: Arc<Topic>, group: String, wake: Arc<Notify>) {
+    let mut batch = Backlog {
+        event: topic.versioned_name().to_owned(),
+        group: group.clone(),
+        events: Vec::new(),
+    };
+    let mut backoff = BACKOFF;
+    let mut is_accepted = false;
+    loop {
+        let (hub, _) = node.mesh().attachment().await;
+        if is_accepted {
+            topic.held.with(&group, |queue| {
+                batch.refill(&mut queue.events);
+                queue.bytes -= memory(&batch.events);
+                queue.in_flight = batch.events.len();
+            });
+        }
+        let result = call::<()>(node.mesh(), hub, ENQUEUE, &batch).await;
+        is_accepted = result.is_ok();
+        let mut events = std::mem::take(&mut batch.events);
+        let delay = match &result {
+            Ok(()) => {
+                backoff.reset();
+                TIME_PER_CALL + TIME_PER_EVENT * std::mem::take(&mut events).len() as u32
+            }
+            Err(error) => {
+                let may_repeat = topic.info.idempotent || error.executed() == Executed::No;
+                let unknown = (!may_repeat).then(|| format!("they may have arrived: {error}"));
+                if let Some(reason) = permanent_error(error).or(unknown) {
+                    report_loss(&topic, &group, std::mem::take(&mut events).len(), &reason);
+                }
+                retry_delay(error, &mut backoff)
+            }
+        };
+        let state = topic.held.with(&group, |queue| {
+            queue.in_flight = 0;
+            queue.bytes += memory(&events);
+            events.into_iter().rev().for_each(|event| queue.events.push_front(event));
+            queue.absent_since = match result {
+                Ok(()) | Err(RpcError::Overloaded { .. }) => None,
+                Err(_) => queue.absent_since.or_else(|| Some(Instant::now())),
+            };
+            let dropped = if queue.has_expired() {
+                queue.clear()
+            } else {
+                std::mem::take(&mut queue.dropped)
+            };
+            (dropped, queue.sender.take_if(|_| queue.events.is_empty()).is_some())
+        });
+        let (dropped, is_done) = state.unwrap_or((0, true));
+        report_loss(&topic, &group, dropped, "the group has had no worker for too long");
+        if is_done {
+            return topic.notify_changed();
+        }
+        tokio::select! {
+            () = sleep(delay) => {}
+            () = wake.notified() => {}
+        }
+    }
+}
+
+/// Offers the held events of a leaf that stops for the last time, and reports those that remain.
+pub(in crate::features::pubsub) async fn flush(node: &Node, within: Duration) {
+    let deadline = Instant::now() + within;
+    let topics = EventHub::for_node(node).published();
+    topics.iter().for_each(|topic| topic.held.0.lock().values().for_each(HeldQueue::wake));
+    for topic in topics {
+        loop {
+            let changed = topic.changed.notified();
+            let is_empty = topic.held.0.lock().values().all(|it| it.sender.is_none());
+            if is_empty || timeout_at(deadline, changed).await.is_err() {
+                break;
+            }
+        }
+        for (group, queue) in &mut *topic.held.0.lock() {
+            report_loss(&topic, group, queue.clear() + queue.in_flight, "the node has stopped");
+        }
+    }
+}
+
+/// Lets a hub that stops give this leaf its events back.
+pub(in crate::features::pubsub) fn serve(node: &Node) {
+    let method = Method::new("hold", HOLD, [0; 8], Gate::new(MAX_GROUPS, 0));
+    let mut service =
+        Service::new(PUBLISHER_SERVICE, [method], Arc::new(HoldService(node.downgrade())));
+    service.advertised = false;
+    if let Err(error) = node.mesh().serve(service) {
+        // The hub reports the events that it cannot return.
+        tracing::debug!(target: "nebula::pubsub::transfer", %error, "cannot take events back from hubs");
+    }
+}
+
+struct HoldService(Box<dyn Fn() -> Option<Node> + Send + Sync>);
+
+impl HoldService {
+    fn take_back(&self, call: &Incoming) -> Result<Answer, HandlerError> {
+        let node = (self.0)().filter(|it| it.mesh().hub() == Some(call.caller.node));
+        let node = node.filter(|it| !it.mesh().is_draining()).ok_or(HandlerError::Draining)?;
+        let Backlog { event, group, events } = decode(&call.body, MAX_BACKLOG_BYTES)?;
+        let fits = |queue: &mut HeldQueue| queue.bytes + memory(&events) <= MAX_BYTES;
+        let topic = EventHub::for_node(&node)
+            .published()
+            .into_iter()
+            .find(|it| it.versioned_name() == event);
+        let topic = topic.filter(|it| it.held.with(&group, fits) == Some(true));
+        hold(&node, &topic.ok_or(HandlerError::Draining)?, &group, &events);
+        reply(&())
+    }
+}
+
+impl Handler for HoldService {
+    fn handle(&self, call: Incoming) -> HandlerFuture {
+        std::future::ready(self.take_back(&call)).boxed()
+    }
+
+    fn is_internal(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,120 @@
+//! A queue group gets each event of a leaf once, while hubs and workers are redeployed.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use nebula::Node;
+
+use super::*;
+
+#[derive(Clone, Default)]
+struct Handled(Arc<Mutex<Vec<u64>>>);
+
+impl Handled {
+    async fn join(&self, node: &Node, group: &str, work_time: Duration) {
+        let handled = self.clone();
+        let worker = node.subscribe::<Sold>().group(group).each(move |sold| {
+            handled.0.lock().unwrap().push(sold.1);
+            sleep(work_time)
+        });
+        worker.await.unwrap();
+    }
+
+    async fn expect(&self, count: u64) {
+        within(120 * SECOND, || self.0.lock().unwrap().len() as u64 >= count).await;
+        sleep(3 * SECOND).await;
+        let mut numbers = self.0.lock().unwrap().clone();
+        numbers.sort_unstable();
+        assert_eq!(numbers, Vec::from_iter(0..count));
+    }
+}
+
+async fn sell(fleet: &Fleet, numbers: Range<u64>) {
+    for number in numbers {
+        let leaf = &fleet.leaves[number as usize % fleet.leaves.len()];
+        leaf.publish(Sold(leaf.name().into(), number)).await.unwrap();
+    }
+    sleep(SECOND).await;
+}
+
+async fn restart_hubs(fleet: &mut Fleet) {
+    for hub in &mut fleet.hubs {
+        fleet.cluster.shutdown(hub).await.unwrap();
+        *hub = fleet.cluster.restart_as_new(hub).await;
+        sleep(5 * SECOND).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn backlog_of_a_group_outlives_its_hub() {
+    for hubs in [2, 1] {
+        let mut fleet = Fleet::certified(1);
+        let (web, _) = fleet.start(hubs, 2).await;
+        let [slow, fast] = [(); 2].map(|()| Handled::default());
+        slow.join(&web, "billing", ms(200)).await;
+        fast.join(&web, "audit", ms(0)).await;
+        let mut sales = web.subscribe::<Sold>().await.unwrap();
+        sell(&fleet, 0..150).await;
+        restart_hubs(&mut fleet).await;
+        slow.expect(150).await;
+        fast.expect(150).await;
+        assert_eq!(drain(&mut sales).await.len(), 150);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_fails_if_no_node_takes_the_backlog() {
+    let mut fleet = Fleet::new(1);
+    let (web, _) = fleet.start(1, 1).await;
+    Handled::default().join(&web, "billing", 60 * SECOND).await;
+    sell(&fleet, 0..10).await;
+    fleet.cluster.kill(&fleet.leaves[0]);
+    assert_error(fleet.cluster.shutdown(&fleet.hubs[0]).await, "9 events");
+}
+
+#[tokio::test(start_paused = true)]
+async fn group_without_a_worker_loses_nothing_and_delays_no_subscriber() {
+    for has_subscriber in [false, true] {
+        let mut fleet = Fleet::new(1);
+        let (web, _) = fleet.start(1, 1).await;
+        let handled = Handled::default();
+        handled.join(&web, "billing", ms(0)).await;
+        sleep(SECOND).await;
+        fleet.cluster.shutdown(&web).await.unwrap();
+        let publish = |number| fleet.leaves[0].publish(Sold("till-0".into(), number));
+        if has_subscriber {
+            let mut sales = fleet.hubs[0].subscribe::<Sold>().await.unwrap();
+            sell(&fleet, 0..2).await;
+            publish(2).acknowledged().await.unwrap();
+            assert_eq!(drain(&mut sales).await, [Ok(0), Ok(1), Ok(2)]);
+            // The publisher repeats such an event, so the leaf must not.
+            assert_error(publish(9).acknowledged_by("billing").await, "billing");
+        } else {
+            sell(&fleet, 0..3).await;
+            assert_error(publish(9).acknowledged().await, "no node subscribes");
+        }
+        handled.join(&*fleet.cluster.restart(&web).await, "billing", ms(0)).await;
+        handled.expect(3).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn group_loses_nothing_in_a_long_absence_during_which_all_hubs_restart() {
+    for hubs in [2, 1] {
+        let mut fleet = Fleet::new(1);
+        let (web, _) = fleet.start(hubs, 1).await;
+        fleet.node("member", "seed", "ops").start().await;
+        let handled = Handled::default();
+        handled.join(&web, "billing", ms(0)).await;
+        sell(&fleet, 0..1).await;
+        fleet.cluster.shutdown(&web).await.unwrap();
+        sell(&fleet, 1..3).await;
+        sleep(65 * SECOND).await;
+        sell(&fleet, 3..5).await;
+        restart_hubs(&mut fleet).await;
+        sell(&fleet, 5..7).await;
+        sleep(65 * SECOND).await;
+        handled.join(&*fleet.cluster.restart(&web).await, "billing", ms(0)).await;
+        handled.expect(7).await;
+    }
+}
