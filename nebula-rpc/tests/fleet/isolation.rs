@@ -33,12 +33,39 @@ async fn hub_that_has_not_joined_sends_its_leaves_elsewhere() {
     fleet.hubs[0].mesh().accept_leaves();
     within(40 * SECOND, || fleet.counts() == [1, 0]).await;
     till.name().await.unwrap();
+    // The move proves that the fleet has another hub.
+    sleep(45 * SECOND).await;
+    let leaves = fleet.hubs[1].cluster().leaves(nebula::nodes::Selector::any()).await.unwrap();
+    assert!(leaves.missing_hubs["hub-1"].contains("has not found its cluster"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_hub_with_a_retired_seed_is_incomplete_only_for_a_caller_that_opts_in() {
+    let mut fleet = Fleet::new(1);
+    let retired = fleet.cluster.node("retired").start().await;
+    fleet.cluster.shutdown(&retired).await.unwrap();
+    fleet.add_hub(|hub| hub.seed(retired.local_addr().to_string())).await;
+    fleet.add_leaf().await;
+    for _ in 0..2 {
+        sleep(70 * SECOND).await;
+        let mesh = fleet.hubs[0].mesh();
+        assert!(!mesh.has_joined() || mesh.is_provisional());
+        assert!(TillClient::new(&fleet.hubs[0]).name().all().await.unwrap().is_complete());
+        let tool = fleet.cluster.node(format!("tool-{}", mesh.id()));
+        let tool = tool.with(|it| it.hidden(true).require_defined_total(true)).start().await;
+        let replies = TillClient::new(&tool).name().all().await.unwrap();
+        assert_eq!(replies.missing(), ["hub-0 (the rest of its cluster)"]);
+        fleet.cluster.kill(&tool);
+        fleet.hubs[0] = fleet.cluster.restart_as_new(&fleet.hubs[0]).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn fleet_is_incomplete_at_a_hub_that_has_not_joined() {
     let mut fleet = Fleet::new(1);
-    let (web, _) = fleet.start(2, 1).await;
+    fleet.add_hub(|hub| hub).await;
+    fleet.add_hub(|hub| hub.require_defined_total(true)).await;
+    let (web, _) = fleet.start(0, 1).await;
     fleet.cluster.partition(&[&fleet.hubs[1]], &[&fleet.hubs[0], &web]);
     fleet.hubs[1] = fleet.cluster.restart_as_new(&fleet.hubs[1]).await;
     fleet.hubs[0].mesh().redirect_leaves(SECOND);

@@ -24,6 +24,10 @@ pub struct Leaves {
     /// The hubs that did not answer or are lost, by name and with the reason. Unless this is empty,
     /// more leaves may be online. A lost hub stays here until it returns, is replaced or is
     /// [forgotten](ClusterHandle::forget), and for at least 45 s.
+    ///
+    /// A hub that has not found the cluster of its seeds is here if one of its leaves has moved to a
+    /// hub that it does not know, or if this node has
+    /// [`require_defined_total`](crate::NodeBuilder::require_defined_total).
     pub missing_hubs: BTreeMap<String, String>,
     /// The names of the attached leaves whose identity key a second device uses, as after cloning a
     /// disk image. Calls reach only one of the two. A clone is noticed within 40 s, and listed for

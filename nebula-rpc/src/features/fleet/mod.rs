@@ -53,6 +53,8 @@ impl Fleets {
 
 impl Feature for Fleets {
     fn start(&self, node: &Node) {
+        let defaults = &node.calling_node().defaults;
+        self.locations.roster.requires_defined_total.get_or_init(|| defaults.require_defined_total);
         self.hub.as_ref().inspect(|hub| hub.start(node, &self.locations));
     }
 

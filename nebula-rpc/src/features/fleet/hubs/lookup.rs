@@ -77,6 +77,7 @@ pub(crate) async fn look_up(
         listing
     };
     listing.remove_duplicates();
+    roster.add_unproven_clusters(&mut listing);
     Ok(listing)
 }
 

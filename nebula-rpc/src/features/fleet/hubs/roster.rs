@@ -25,6 +25,7 @@ pub(crate) struct HubRoster {
     state: Mutex<RosterState>,
     /// On a hub, returns the lost hubs that were neither replaced nor forgotten.
     pub(crate) missed: OnceLock<MissedHubs>,
+    pub(crate) requires_defined_total: OnceLock<bool>,
 }
 
 #[derive(Default)]
@@ -86,9 +87,15 @@ impl HubRoster {
     pub(crate) fn report(&self, mesh: &Mesh) -> Listing {
         self.refresh(mesh);
         let mut missing = self.missed.get().map(|missed| missed()).unwrap_or_default();
+        let mut reasons = BTreeMap::new();
         // Not a gap, which would stop the rollouts of an only hub that has a retired seed.
         if self.missed.get().is_some() && (!mesh.has_joined() || mesh.is_provisional()) {
-            missing.push(format!("{}{NOT_JOINED_SUFFIX}", mesh.name()));
+            let rest = format!("{}{NOT_JOINED_SUFFIX}", mesh.name());
+            if mesh.has_unknown_hub() {
+                missing.push(rest);
+            } else {
+                reasons.insert(rest, "has not been found".to_owned());
+            }
         }
         let state = self.state.lock();
         let recent = state.lost.iter().filter(|(_, (_, since))| since.elapsed() < REATTACH_TIME);
@@ -103,7 +110,17 @@ impl HubRoster {
             hubs: state.live.iter().map(|((id, _), name)| (*id, name.clone())).collect(),
             gaps: state.gap_after_cold_start(mesh).into_iter().chain(gaps).collect(),
             missing: missing.into_iter().collect(),
+            reasons,
             ..Listing::default()
+        }
+    }
+
+    /// A hub that has not found its cluster may be the only one, so the caller decides whether that
+    /// makes a listing incomplete.
+    pub(crate) fn add_unproven_clusters(&self, listing: &mut Listing) {
+        if self.requires_defined_total.get() == Some(&true) {
+            let unproven = listing.reasons.extract_if(.., |it, _| it.ends_with(NOT_JOINED_SUFFIX));
+            listing.missing.extend(unproven.map(|(name, _)| name));
         }
     }
 }

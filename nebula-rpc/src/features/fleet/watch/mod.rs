@@ -30,7 +30,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An item of [`ClusterHandle::watch_leaves`].
 ///
 /// Leaves are identified by their ids. A device without an identity file has a new id after each
-/// restart, which may be `Up` before the former id is `Down`.
+/// restart, which may be `Up` before the former id is `Down`. `Reconnected` then follows immediately
+/// for the new id, so the last event with a name always tells whether that device is up.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum LeafEvent {
@@ -140,6 +141,7 @@ impl Watcher {
             Ok(summary)
         };
         ask_hubs(&mut summary, &ask, true, deadline).await;
+        self.locations.roster.add_unproven_clusters(&mut summary);
         let events = self.tracker.apply(summary, std::mem::take(&mut answers.lock()));
         self.next_poll = Some(Instant::now() + POLL_INTERVAL);
         (!self.node.has_stopped()).then_some((events, self))
