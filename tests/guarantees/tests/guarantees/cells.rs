@@ -34,6 +34,8 @@ const INAPPLICABLE: &[(&str, &str)] = &[
     ("private/*/dead_flow,address_change,packet_loss", "the call uses no connection"),
     ("private/*/second_topology,caller_away", "the call uses no connection"),
     ("*/!relayed,bridged,*_leaf/hop_*", "the path has no intermediary"),
+    ("*/!from_leaf/hop_replacement", "only hubs keep history, for a leaf that subscribes"),
+    ("!feed/*/hop_replacement", "only a subscription catches up"),
     ("*/undeclared,to_leaf/second_topology", "the nodes have no topology"),
     ("*/to_leaf/drain", "only members can be drained"),
     ("event,feed,*group/*/pause,rollout", "they have no service of their own"),

@@ -27,7 +27,7 @@ const CI_CELLS: &[(&str, Density)] = &[
     ("unary/from_leaf/hop_isolated", Every),
     ("all,rolling/to_leaf/hop_outage", Every),
     ("among/relayed/hop_outage", Every),
-    ("feed/from_leaf/caller_away", Every),
+    ("feed/from_leaf/caller_away,hop_replacement", Every),
 ];
 
 /// How many cells of a pattern CI runs.

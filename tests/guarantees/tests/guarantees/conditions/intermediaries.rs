@@ -78,6 +78,17 @@ pub(super) async fn outage(world: Arc<World>) {
     world.restart_intermediaries().await;
 }
 
+/// While the caller is offline, the providers and then the hubs are replaced in turn, so the caller
+/// can catch up only from history that the hubs have replicated.
+pub(super) async fn replace(world: Arc<World>) {
+    super::nodes::disconnect_caller(world.clone()).await;
+    for hub in world.intermediaries() {
+        world.shut_down_intermediary(hub).await;
+        world.restart_intermediaries().await;
+        sleep(ms(3000)).await;
+    }
+}
+
 async fn start_spares(world: &Arc<World>) {
     if world.start_spares().await {
         sleep(PROPAGATION_TIME).await;

@@ -73,6 +73,8 @@ pub(crate) const CONDITIONS: &[Condition] = &[
     condition("hung_method", Neighbour, 2, |it, _| neighbours::hung_method(it).boxed()),
     condition("stalled_reader", Neighbour, 3, |it, _| neighbours::stalled_reader(it).boxed()),
     condition("searches", Neighbour, 10, |it, _| neighbours::search(it).boxed()).at(FULL_RATE),
+    // Everything is replaced while the caller is offline.
+    condition("hop_replacement", Nodes, 75, |it, _| hop::replace(it).boxed()).at(0.5),
 ];
 
 pub(crate) struct Condition {
