@@ -10,7 +10,7 @@
 //! what a crashed hub had. Subscribers drop duplicates and count gaps (`receive.rs`).
 //!
 //! **Queue groups.** Until a worker has a leaf's event, one node holds it for that group: the hub that
-//! has queued it, or else the leaf (`held.rs`). A hub that stops passes its queues on (`backlog.rs`).
+//! has queued it, or else the leaf (`held.rs`). A hub that stops forwards its queues (`backlog.rs`).
 
 pub(super) mod backlog;
 pub(super) mod held;
