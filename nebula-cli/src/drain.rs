@@ -1,5 +1,9 @@
 //! Commands that change the expected state of a node: `drain`, `resume`, `forget` and `reclaim`.
 
+mod quorums;
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
@@ -10,22 +14,34 @@ use nebula::{CallError, Node, NodeInfo};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
+use self::quorums::Quorum;
 use crate::cli;
-use crate::confirm::confirm;
 use crate::error::{CommandError, CommandResult, request_error};
 use crate::output::{self, Output, join_limited};
-use crate::rows::{NodeRow, quorums, remote_nodes};
-use crate::survey::{query_all, reports, rosters};
+use crate::rows::{NodeRow, remote_nodes};
+use crate::survey::{query_all, reports};
 
 /// How long `forget` waits for an unresponsive node to leave the membership.
 const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long `drain` waits for calls in flight before it checks the quorums again.
+const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
 pub(crate) async fn drain(
     node: &Node,
     options: &cli::DrainCommand,
     output: Output,
 ) -> CommandResult {
+    drain_with(node, options, io::stdin().is_terminal() && io::stderr().is_terminal(), output).await
+}
+
+async fn drain_with(
+    node: &Node,
+    options: &cli::DrainCommand,
+    is_interactive: bool,
+    output: Output,
+) -> CommandResult {
     let selected = select(node, &options.nodes)?;
+    let mut guarded = Vec::new();
     if !options.force {
         let without_other_provider = services_without_other_provider(node, &selected).await;
         if !without_other_provider.is_empty() {
@@ -37,44 +53,33 @@ pub(crate) async fn drain(
                 format!("only {names} {serves} {services}; add `--force` to drain {it} anyway");
             return Err(CommandError::NotRun(text));
         }
-        check_quorums(node, &selected).await?;
+        guarded = quorums::check(node, &selected, is_interactive).await?;
     }
     change_each(node, &selected, true, async |peer| {
+        if !guarded.is_empty() {
+            withdraw(node, peer, &guarded, options.timeout.min(RECHECK_DELAY)).await?;
+        }
         drain_one(node, peer, options.timeout, output).await
     })
     .await
 }
 
-/// A drained member still counts, so a drain can cost a service its quorum. Without a terminal that is
-/// an error only if the service declares a replica count, because older scripts drain regardless.
-async fn check_quorums(node: &Node, selected: &[NodeInfo]) -> CommandResult {
-    let services = BTreeSet::from_iter(selected.iter().flat_map(NodeInfo::services));
-    let (rosters, responses) = tokio::join!(rosters(node, services), query_all(node));
-    let cost = |service: &str,
-                live: &[String],
-                (live_count, members, required): (usize, usize, usize)| {
-        let drained = live.iter().filter(|name| selected.iter().any(|it| it.name() == *name));
-        let left = live_count.saturating_sub(drained.count());
-        (left < required.min(live_count)).then(|| {
-            format!("this leaves {left} of the {members} members of {service} live, and a quorum needs {required}")
-        })
-    };
-    let mut declared = rosters.iter().filter(|it| it.has_count());
-    let declared = declared
-        .find_map(|it| cost(&it.service, &it.voters, (it.voters.len(), it.total, it.required())));
-    let reports = reports(&responses);
-    let called = quorums(&reports)
-        .find_map(|(_, it)| cost(&it.service, &it.live_names, (it.live, it.members, it.required)));
-    let Some(text) = declared.as_ref().or(called.as_ref()) else { return Ok(()) };
-    if io::stdin().is_terminal() && io::stderr().is_terminal() {
-        output::note(text);
-        confirm("drain anyway?", "no node was drained").await
-    } else if declared.is_some() {
-        Err(CommandError::NotRun(format!("{text}; add `--force` to drain anyway")))
+/// Withdraws the node, and resumes it if another member of a quorum has dropped out meanwhile.
+async fn withdraw(
+    node: &Node,
+    peer: &NodeInfo,
+    guarded: &[Quorum],
+    max_wait: Duration,
+) -> CommandResult {
+    node.cluster().drain(peer.id(), max_wait).await.map_err(admin_error)?;
+    let Some(loss) = quorums::recheck(node, guarded, peer).await else { return Ok(()) };
+    let name = peer.name();
+    let failures = node.cluster().resume(peer.id()).await.unwrap_or_else(|it| vec![it.to_string()]);
+    Err(if failures.is_empty() {
+        CommandError::Failed(format!("{loss}, so {name} was resumed; drain one replica at a time"))
     } else {
-        output::note(text);
-        Ok(())
-    }
+        CommandError::MayHaveRun(format!("{loss}; cannot resume {name}: {}", failures.join("; ")))
+    })
 }
 
 /// Changes the nodes one by one, and stops at the first failure.

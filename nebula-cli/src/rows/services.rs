@@ -200,8 +200,9 @@ pub(crate) fn service_rows(
     let quorums = quorum_rows(reports);
     for row in &mut rows {
         row.quorum = quorums.get(&*row.service).cloned();
-        if row.state == ServiceHealth::Ok && row.quorum.as_ref().is_some_and(QuorumRow::fails_calls)
-        {
+        let has_no_quorum = row.quorum.as_ref().is_some_and(QuorumRow::fails_calls);
+        row.is_retired &= !has_no_quorum;
+        if row.state == ServiceHealth::Ok && has_no_quorum {
             row.state = ServiceHealth::Failing;
             row.causes.insert(ServiceCause::NoQuorum);
             row.problem = Some("too few members are live for a quorum".to_owned());

@@ -1,11 +1,15 @@
 //! How many more members each quorum of a node can lose.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+use macula::identity::NodeId;
+use tokio::time::Instant;
 
 use crate::client::call_spec::CallSpec;
 use crate::client::method::CalledMethod;
 use crate::client::options::Options;
+use crate::client::reply::NodeRef;
 use crate::client::roster::CallRoster;
 use crate::client::state::ClientState;
 use crate::client::strategy::threshold::majority;
@@ -14,18 +18,28 @@ use crate::cluster::Selector;
 use crate::contract::is_internal_service;
 use crate::node::Node;
 use crate::node::report::QuorumReport;
+use crate::work::calls::report::{FailureCause, OutgoingCalls, Symptom};
 
 /// How long a quorum is reported after its last call.
 const RETENTION: Duration = Duration::from_secs(24 * 3600);
 const MAX_QUORUMS: usize = 64;
 const MAX_LISTED_MEMBERS: usize = 256;
+const MAX_LISTED_FAILING: usize = 8;
+/// A member keeps failing after this many consecutive failures, if they are at least a quarter of its
+/// recent calls, and no burst.
+const MIN_FAILURES: u64 = 5;
+const BURST_WINDOW: Duration = Duration::from_secs(3);
+/// How long after its last failure a member that gets no calls still counts as failing.
+const FAILURE_RETENTION: Duration = Duration::from_secs(30);
 
 /// The quorums that this node has called, and the majorities of its services that declare a replica
 /// count. Each service and selector has one report, that with the least tolerance.
 pub(crate) fn quorums(node: &Node) -> Vec<QuorumReport> {
-    let called = node.calling_node().histories.quorums().into_iter();
-    let called = called.filter(|it| it.at.elapsed() < RETENTION).filter_map(|it| {
-        let report = report(node, &it.method, it.roster.selector.clone(), &*it.threshold)?;
+    let called = node.calling_node().histories.quorums();
+    let calls =
+        if called.is_empty() { Vec::new() } else { node.work().calls.report(Instant::now()).1 };
+    let called = called.into_iter().filter(|it| it.at.elapsed() < RETENTION).filter_map(|it| {
+        let report = report(node, &it.method, it.roster.selector.clone(), &*it.threshold, &calls)?;
         Some(QuorumReport { since_call: Some(it.at.elapsed()), ..report })
     });
     let declared = node.served_services().into_iter().filter_map(|served| {
@@ -33,7 +47,7 @@ pub(crate) fn quorums(node: &Node) -> Vec<QuorumReport> {
         let method = info.methods().first()?;
         let called =
             CalledMethod::named(info.service_name(), method.method_name(), Some((info, method)));
-        report(node, &called, info.default_selector(method), &majority())
+        report(node, &called, info.default_selector(method), &majority(), &[])
     });
     let mut least = BTreeMap::<_, QuorumReport>::new();
     for report in called.chain(declared) {
@@ -62,6 +76,7 @@ fn report(
     method: &CalledMethod,
     selector: Option<Selector>,
     threshold: &dyn Required,
+    calls: &[OutgoingCalls],
 ) -> Option<QuorumReport> {
     let (service, name) = method.names();
     // A threshold that shrinks with the live nodes tolerates any loss.
@@ -78,20 +93,61 @@ fn report(
         let roster = CallRoster::get(query.local_node, &plan, selector.as_ref(), &providers);
         let counts_voters = threshold.counts_configured() || plan.topology.is_some();
         let live = if counts_voters { &roster.nodes.voters } else { &providers };
+        let failing = failing_members(live, (service, name), calls);
         let mut names = Vec::from_iter(live.iter().map(|node| node.name.to_string()));
         names.dedup();
+        let members = roster.nodes.total.max(names.len());
+        names.retain(|name| !failing.contains(name.as_str()));
+        let failures = failing.iter().take(MAX_LISTED_FAILING);
+        let mut absences =
+            Vec::from_iter(failures.map(|it| format!("`{name}` keeps failing on {it}")));
+        absences.extend((!roster.absences.is_empty()).then(|| roster.absences.to_string()));
         let live = names.len();
         names.truncate(MAX_LISTED_MEMBERS);
         QuorumReport {
             service: service.to_owned(),
             method: name.to_owned(),
             selector: selector.as_ref().map(Selector::to_string),
-            members: roster.nodes.total.max(live),
+            members,
             live,
             required: threshold.required(roster.nodes.total, live),
             live_names: names,
-            absences: (!roster.absences.is_empty()).then(|| roster.absences.to_string()),
+            absences: (!absences.is_empty()).then(|| absences.join("; ")),
             since_call: None,
         }
     })
+}
+
+/// The names of the members on which the method keeps failing, so that they add no vote. An error or
+/// a rejection counts only while another member succeeds, because the request may be at fault.
+fn failing_members<'m>(
+    members: &'m [NodeRef],
+    (service, method): (&str, &str),
+    calls: &[OutgoingCalls],
+) -> BTreeSet<&'m str> {
+    let calls =
+        Vec::from_iter(calls.iter().filter(|it| it.service == service && it.method == method));
+    let calls_to = |id: NodeId| calls.iter().copied().filter(move |it| it.node_id == Some(id));
+    let succeeds =
+        |calls: &OutgoingCalls| calls.calls > 0 && symptoms(calls).all(|it| it.consecutive == 0);
+    let any_succeeds = members.iter().any(|member| calls_to(member.id).any(succeeds));
+    let keeps_failing = |calls: &OutgoingCalls| {
+        symptoms(calls).any(|it| {
+            let is_at_fault = match it.cause {
+                FailureCause::Timeout | FailureCause::Unreachable | FailureCause::Panicked => true,
+                FailureCause::Cancelled => false,
+                _ => any_succeeds,
+            };
+            is_at_fault
+                && it.consecutive >= MIN_FAILURES.max((calls.calls + calls.unanswered) / 4)
+                && it.span >= BURST_WINDOW
+                && it.age <= FAILURE_RETENTION
+        })
+    };
+    let is_failing = |id| calls_to(id).any(keeps_failing) && !calls_to(id).any(succeeds);
+    members.iter().filter(|member| is_failing(member.id)).map(|member| &*member.name).collect()
+}
+
+fn symptoms(calls: &OutgoingCalls) -> impl Iterator<Item = &Symptom> {
+    calls.last_failure.iter().chain(&calls.last_error)
 }

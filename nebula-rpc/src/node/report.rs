@@ -105,7 +105,9 @@ pub struct QuorumReport {
     pub selector: Option<String>,
     /// The members of the [roster](crate::guide::multicast#the-roster), whether live or not.
     pub members: usize,
-    /// The members that accept the call.
+    /// The members that accept the call, except those on which this node's calls keep failing: at
+    /// least the last five, and a quarter of the recent ones. A method's errors and rejections count
+    /// only while another member succeeds.
     pub live: usize,
     /// The successes that a call needs.
     pub required: usize,

@@ -1,0 +1,126 @@
+//! Keeps a drain from costing a service its quorum, in which a drained member still counts.
+//!
+//! Gossip lags, so a member is live only if its own report says so. Each drain checks again after
+//! it has withdrawn its node, so of two concurrent drains at least one sees the other.
+
+use std::collections::BTreeSet;
+use std::slice;
+
+use nebula::diagnostics::NodeReport;
+use nebula::{Node, NodeInfo};
+
+use crate::confirm::confirm;
+use crate::error::CommandError;
+use crate::output::{self, join_limited};
+use crate::rows::{NamedReport, quorums, remote_nodes};
+use crate::survey::{query, query_all, reports, rosters};
+
+/// A quorum, as the CLI or one of its callers counts it.
+#[derive(Clone)]
+pub(super) struct Quorum {
+    service: String,
+    members: usize,
+    required: usize,
+    live: usize,
+    live_names: Vec<String>,
+    absences: Vec<String>,
+}
+
+impl Quorum {
+    /// Discounts the members that have not responded or accept no calls, apart from `exempt`.
+    fn verify(&mut self, reports: &[NamedReport<'_>], exempt: Option<&str>) {
+        let accepts_calls = |report: &NodeReport| {
+            report.services.iter().all(|it| it.name != self.service || it.takes_calls)
+        };
+        let is_live = |name: &str| {
+            exempt == Some(name)
+                || reports.iter().any(|(node, it)| *node == name && accepts_calls(it))
+        };
+        let absent = Vec::from_iter(self.live_names.extract_if(.., |name| !is_live(name)));
+        self.live = self.live.saturating_sub(absent.len());
+        if !absent.is_empty() {
+            self.absences.push(format!("unresponsive or drained: {}", join_limited(&absent, 8)));
+        }
+    }
+
+    /// Describes the loss of the quorum, if it needs the `drained` nodes.
+    fn loss(&self, drained: &[NodeInfo]) -> Option<String> {
+        let Self { service, members, required, live, live_names, absences } = self;
+        let drained = live_names.iter().filter(|name| drained.iter().any(|it| it.name() == *name));
+        let left = live.saturating_sub(drained.count());
+        (left < *required.min(live)).then(|| {
+            let text = format!(
+                "this leaves {left} of the {members} members of {service} live, and a quorum needs {required}"
+            );
+            if absences.is_empty() { text } else { format!("{text} ({})", absences.join("; ")) }
+        })
+    }
+}
+
+/// Returns the quorums to [`recheck`]. Without a terminal, a loss is an error only for the majority
+/// of a declared replica count, because older scripts drain regardless.
+pub(super) async fn check(
+    node: &Node,
+    selected: &[NodeInfo],
+    is_interactive: bool,
+) -> Result<Vec<Quorum>, CommandError> {
+    let services = BTreeSet::from_iter(selected.iter().flat_map(NodeInfo::services));
+    let (rosters, responses) = tokio::join!(rosters(node, services), query_all(node));
+    let reports = reports(&responses);
+    let counted = rosters.into_iter().filter(|it| it.has_count());
+    let mut declared = Vec::from_iter(counted.map(|it| Quorum {
+        members: it.total,
+        required: it.required(),
+        live: it.voters.len(),
+        service: it.service,
+        live_names: it.voters,
+        absences: Vec::from_iter(it.absences),
+    }));
+    let mut called = Vec::from_iter(quorums(&reports).map(|(_, it)| Quorum {
+        service: it.service.clone(),
+        members: it.members,
+        required: it.required,
+        live: it.live,
+        live_names: it.live_names.clone(),
+        absences: Vec::from_iter(it.absences.clone()),
+    }));
+    // Only the callers of a majority know which of its members keep failing.
+    let is_declared = |quorum: &mut Quorum| {
+        let key = (&quorum.service, quorum.members, quorum.required);
+        declared.iter().any(|it| (&it.service, it.members, it.required) == key)
+    };
+    let majorities = Vec::from_iter(called.extract_if(.., is_declared));
+    declared.extend(majorities);
+    declared.iter_mut().chain(&mut called).for_each(|it| it.verify(&reports, None));
+
+    let [refusal, warning] =
+        [&declared, &called].map(|quorums| quorums.iter().find_map(|it| it.loss(selected)));
+    let Some(text) = refusal.as_ref().or(warning.as_ref()) else { return Ok(declared) };
+    if refusal.is_some() && !is_interactive {
+        return Err(CommandError::NotRun(format!("{text}; add `--force` to drain anyway")));
+    }
+    output::note(text);
+    if is_interactive {
+        confirm("drain anyway?", "no node was drained").await?;
+        declared.clear();
+    }
+    Ok(declared)
+}
+
+/// Describes a quorum that has come to need the `withdrawn` node since the [`check`].
+pub(super) async fn recheck(
+    node: &Node,
+    quorums: &[Quorum],
+    withdrawn: &NodeInfo,
+) -> Option<String> {
+    let names =
+        BTreeSet::from_iter(quorums.iter().flat_map(|it| &it.live_names).map(String::as_str));
+    let mut members = remote_nodes(node);
+    members.retain(|member| names.contains(member.name()));
+    let responses = query(node, members).await;
+    let reports = reports(&responses);
+    quorums.iter().cloned().find_map(|mut quorum| {
+        quorum.verify(&reports, Some(withdrawn.name()));
+        quorum.loss(slice::from_ref(withdrawn))
+    })
+}
