@@ -5,6 +5,7 @@
 mod authorities;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
 
 use nebula::NodeId;
 use nebula::trust::{Certificate, Role, TrustStatus, Utc};
@@ -16,11 +17,25 @@ use crate::output::{join_limited, pluralize};
 use crate::survey::{ClusterSnapshot, reports};
 
 /// The members by name. Older releases and unresponsive nodes have no status.
-struct Members<'s>(Vec<(&'s str, Option<&'s TrustStatus>)>);
+#[derive(Clone)]
+struct Members<'s> {
+    live: Vec<(&'s str, Option<&'s TrustStatus>)>,
+    /// The lost members that are expected back.
+    lost: Vec<&'s str>,
+}
 
 impl Members<'_> {
+    /// Withholds the `advice` to proceed while the next phase could lock a lost member out.
+    fn unless_lost(&self, advice: &str) -> String {
+        if self.lost.is_empty() {
+            return advice.to_owned();
+        }
+        let names = join_limited(&self.lost, 8);
+        format!("do not start the next phase until the lost nodes are back or forgotten: {names}")
+    }
+
     fn statuses(&self) -> impl Iterator<Item = &TrustStatus> {
-        self.0.iter().filter_map(|(_, status)| *status)
+        self.live.iter().filter_map(|(_, status)| *status)
     }
 
     /// The hidden nodes that are connected to any member.
@@ -52,7 +67,7 @@ impl Members<'_> {
         &self,
         matches: impl Fn(Option<&TrustStatus>) -> bool,
     ) -> Option<String> {
-        let names = self.0.iter().filter(|(_, status)| matches(*status)).map(|(name, _)| name);
+        let names = self.live.iter().filter(|(_, status)| matches(*status)).map(|(name, _)| name);
         let names = Vec::from_iter(names);
         (!names.is_empty()).then(|| join_limited(&names, 8))
     }
@@ -62,11 +77,13 @@ pub(super) fn check_trust(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let members = snapshot.responses.iter().map(|response| {
         (&*response.name, response.report.as_ref().ok().and_then(|report| report.trust.as_ref()))
     });
-    let members = Members(members.collect());
+    let lost = snapshot.departures.iter().filter(|it| it.is_missed()).map(|it| &*it.name);
+    let members = Members { live: members.collect(), lost: lost.collect() };
     let mut findings = Vec::from_iter(check_rotation(&members));
     if members.statuses().any(|status| status.certificate.is_some()) {
         findings.push(check_migration(&members));
         findings.extend(check_leaf_expiry(snapshot, &members));
+        findings.extend(check_cli_expiry(snapshot));
         findings.extend(check_authorities(&members, snapshot.cli.as_ref()));
         findings.extend(check_revocations(&members));
     }
@@ -116,9 +133,9 @@ fn check_rotation(members: &Members<'_>) -> Option<Finding> {
         None => notice(
             FindingId::SecretRotating,
             format!("all nodes use the secret {first} and accept {accepted}"),
-            format!(
-                "the next phase is safe: swap the two if {accepted} is new, or drop it if it is old"
-            ),
+            members.unless_lost(&format!(
+                "the next phase is safe: swap the two if {accepted} is new, or drop it if it is old, unless a stopped node has missed a step"
+            )),
         ),
     })
 }
@@ -140,7 +157,7 @@ fn check_migration(members: &Members<'_>) -> Finding {
             format!(
                 "all nodes have certificates, but the cluster secret is still accepted by {with_cookie}"
             ),
-            "it is safe to restart these nodes without the secret and MACULA_ALLOW_COOKIE; only then are names proved",
+            members.unless_lost("it is safe to restart these nodes without the secret and MACULA_ALLOW_COOKIE; only then are names proved"),
         ),
     }
 }
@@ -162,6 +179,16 @@ fn check_leaf_expiry(snapshot: &ClusterSnapshot, members: &Members<'_>) -> Optio
             format!("certificates of connected leaves expire soon: {}", members.join_hidden(&due)),
             "run `nebula cert renew`, or check the issuer that should have renewed them",
         )
+    })
+}
+
+/// An admin's certificate expires by default, and no alert covers it.
+fn check_cli_expiry(snapshot: &ClusterSnapshot) -> Option<Finding> {
+    let certificate = snapshot.cli.as_ref()?.status.certificate.as_ref()?;
+    certificate.is_due_for_renewal(SystemTime::now()).then(|| {
+        let Certificate { id, expires, .. } = certificate;
+        let text = format!("the CLI's certificate `{}` expires at {}", id.name, Utc(*expires));
+        notice(FindingId::CertificateExpiring, text, "run `nebula cert renew`")
     })
 }
 
@@ -203,16 +230,21 @@ fn check_revocations(members: &Members<'_>) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::{Duration, SystemTime};
+    use std::time::Duration;
 
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::survey::samples::response;
+    use crate::survey::samples::{departure, response};
 
     /// Checks the findings for nodes `a`, `b`, … whose statuses have these fields.
     #[track_caller]
     fn assert_found(nodes: &[Value], expected: &[&str]) {
+        assert_found_with_lost(nodes, &[], expected);
+    }
+
+    #[track_caller]
+    fn assert_found_with_lost(nodes: &[Value], lost: &[&str], expected: &[&str]) {
         let responses = nodes.iter().zip(["a", "b"]).map(|(fields, name)| {
             let mut trust = json!(TrustStatus::default());
             match fields.as_object() {
@@ -221,13 +253,15 @@ mod tests {
             }
             response(name, json!({ "trust": trust }))
         });
-        let snapshot = ClusterSnapshot::new(
+        let mut snapshot = ClusterSnapshot::new(
             Vec::new(),
             Vec::new(),
             responses.collect(),
             Default::default(),
             Vec::new(),
         );
+        let lost = lost.iter().map(|name| departure(name, json!({ "services": ["Ledger"] })));
+        snapshot.departures.extend(lost);
         let show = |it: Finding| {
             Some(format!("{} {} → {}", if it.is_problem { '✗' } else { '!' }, it.text, it.remedy?))
         };
@@ -280,6 +314,14 @@ mod tests {
             &["! new is used by a, and old by b…finish the swap"],
         );
         assert_found(&[second, old], &["✗ …new is in use, but not accepted by b"]);
+    }
+
+    #[test]
+    fn no_step_is_safe_while_a_member_is_lost() {
+        let migrating = with(certified("x", &["x"]), &cookies("old", None));
+        for status in [cookies("old", Some("new")), migrating, certified("x", &["x", "y"])] {
+            assert_found_with_lost(&[status], &["c"], &["! …do not start the next phase…: c"]);
+        }
     }
 
     #[test]

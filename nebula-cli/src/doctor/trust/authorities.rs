@@ -24,8 +24,8 @@ pub(super) fn check_authorities(members: &Members<'_>, cli: Option<&CliTrust>) -
     let mut hidden = members.hidden_peers();
     hidden.retain(|node, _| cli.is_none_or(|cli| cli.id != *node));
     let hidden = Vec::from_iter(hidden.into_values());
-    let mut nodes = Members(members.0.clone());
-    nodes.0.extend(cli.map(|cli| ("this CLI", Some(&cli.status))));
+    let mut nodes = members.clone();
+    nodes.live.extend(cli.map(|cli| ("this CLI", Some(&cli.status))));
     let check = |authority: &String| {
         let short_id: String = authority.chars().take(8).collect();
         let is_holder = |it: &Certificate| it.authority == *authority;
@@ -96,7 +96,7 @@ fn check_unused(
         "the next phase is safe: issue certificates from it if it is new, or remove it if it is old, unless an offline leaf or admin has missed a step".to_owned()
     };
     let text = format!("all nodes trust CA {short_id}, which has certified none of them");
-    notice(FindingId::CaUnused, text, remedy)
+    notice(FindingId::CaUnused, text, members.unless_lost(&remedy))
 }
 
 /// The names in the certificates of hidden nodes, if there are any.
