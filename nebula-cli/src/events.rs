@@ -1,16 +1,20 @@
 //! The `events` command, which lists event types or follows one.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use nebula::Node;
 use nebula::pubsub::Pattern;
 use serde::Serialize;
 use serde_json::json;
+use tokio::time::sleep;
 
 use crate::error::{CommandError, CommandResult, request_error};
 use crate::output::{self, Output, join_limited, truncate};
-use crate::rows::NamedReport;
+use crate::rows::{NamedReport, remote_nodes};
 use crate::survey::{query_all, reports};
+
+const CONNECTION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An event type with its publishing and subscribing nodes.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -86,6 +90,33 @@ pub(crate) async fn follow(
         return Err(CommandError::Usage(format!("invalid `--key`: {error}")));
     }
     crate::policy::require_admin(node, "events")?;
+    tokio::select! {
+        result = print_events(node, name, key, output) => result,
+        error = watch_connection(node) => Err(error),
+    }
+}
+
+/// Reports outages, which would look like a pause in the events. Returns when the CLI is excluded.
+async fn watch_connection(node: &Node) -> CommandError {
+    let mut was_connected = true;
+    loop {
+        sleep(CONNECTION_POLL_INTERVAL).await;
+        if let Err(error) = node.mesh().check_certificate() {
+            return CommandError::NoNodeFound(format!("cannot follow events: {error}"));
+        }
+        let is_connected = !remote_nodes(node).is_empty();
+        match (was_connected, is_connected) {
+            (true, false) => {
+                output::note("no node is reachable, so events may be missed; retrying")
+            }
+            (false, true) => output::note("reconnected"),
+            _ => {}
+        }
+        was_connected = is_connected;
+    }
+}
+
+async fn print_events(node: &Node, name: &str, key: Option<&str>, output: Output) -> CommandResult {
     let mut events = node.cluster().watch_events(name, key);
     if !is_published(node, name).await {
         eprintln!("nebula: no node has published `{}` yet; waiting", output::escaped(name));

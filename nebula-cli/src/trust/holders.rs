@@ -16,6 +16,8 @@ use crate::survey::MAX_CONCURRENT_QUERIES;
 
 /// How long a member has to report its leaves. A lost machine must not delay its own revocation.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The length of a node id in the log.
+const SHORT_ID_DIGITS: usize = 10;
 
 /// What a revocation covers.
 #[derive(Clone, Copy)]
@@ -98,8 +100,31 @@ impl Certificates {
         Some(&self.iter().find(|it| it.id.name != name && it.id.covers(name))?.id.name)
     }
 
-    /// Fails if a member has this name, but its certificate does not.
+    /// The certificate name that is meant by a directory, or by the id or a pattern of a connected node.
+    fn resolve_alias<'a>(&'a self, alias: &'a str) -> Option<&'a str> {
+        if self.iter().any(|it| it.id.name == alias) {
+            return None;
+        }
+        let bare = alias.trim_start_matches(['@', '#']);
+        let members =
+            self.members.iter().filter_map(|(node, it)| Some((node.id(), it.as_deref()?)));
+        let mut all = members.chain(self.hidden.iter().map(|(node, it)| (*node, it)));
+        let meant = all.find(|(node, Certificate { id, .. })| {
+            id.name == bare
+                || id.to_string() == alias
+                || bare.strip_suffix('*').is_some_and(|prefix| id.name.starts_with(prefix))
+                || (bare.len() >= SHORT_ID_DIGITS && node.to_string().starts_with(bare))
+        });
+        meant.map(|(_, it)| &*it.id.name).or_else(|| alias.strip_suffix('/')?.rsplit('/').next())
+    }
+
+    /// Fails if the name designates a node, but not its certificate.
     pub(super) fn check_name(&self, name: &str) -> Result<(), CommandError> {
+        if let Some(meant) = self.resolve_alias(name) {
+            return Err(CommandError::NotRun(format!(
+                "cannot revoke `{name}`: expected the exact name in a certificate, such as `{meant}`"
+            )));
+        }
         for (_, certificate) in self.members.iter().filter(|(member, _)| member.name() == name) {
             let reason = match certificate {
                 Some(certificate) if certificate.id.name == name => continue,

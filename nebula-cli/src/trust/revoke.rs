@@ -53,6 +53,9 @@ pub(crate) async fn revoke(node: &Node, command: &RevokeCommand, output: Output)
              members that should stay, and then revoke the old key, or use `--before`"
         )));
     }
+    if command.before.is_some_and(|time| time > SystemTime::now()) {
+        output::note("`--before` is in the future, so no renewal readmits this name until then");
+    }
     if !command.yes {
         confirm_revocation(scope, &holders).await?;
     }
@@ -207,7 +210,8 @@ fn print_outcome(
 async fn print_all(node: &Node, command: &RevokeCommand, output: Output) -> CommandResult {
     let responses = wait_for_members(node, remote_nodes(node)).await;
     if responses.iter().all(|response| synced_status(node, response).is_none()) {
-        let text = "cannot fetch the revocations from any member; see `nebula doctor`";
+        let text = "cannot fetch the revocations from any member; check that the CLI's `ca.crt` \
+            has all their CAs, and see `nebula doctor`";
         return Err(CommandError::NotRun(text.to_owned()));
     }
     if command.export {

@@ -71,6 +71,10 @@ async fn operator_issues_certificates_and_revokes_a_node() {
     ops.expect("nebula --certs ops revoke ops --yes", 4, "the CLI's own certificate").await;
     ops.expect("nebula context add shop --certs ops; nebula context use shop", 0, "").await;
     ops.expect("nebula revoke web-1", 2, "disconnects web-1").await;
+    for alias in [&*web.id().to_string(), "@web-1", "web-*", "web-1/"] {
+        ops.expect(&format!("nebula revoke '{alias}' --yes"), 4, "such as `web-1`").await;
+    }
+    ops.expect("nebula revoke till --before 2999-01-01T00:00:00Z", 2, "in the future").await;
     assert!(db.mesh().revocations().is_empty());
     ops.expect("nebula revoke web-1 --yes --table", 0, "is revoked on 1 node: db-1").await;
     assert!(db.nodes().get(web.id()).is_none());
@@ -99,6 +103,17 @@ async fn following_events_without_admin_rights_fails_although_the_cli_lacks_the_
     let db = ops.start("db-1", "db").await;
     db.publish(Message { room: "kitchen".into(), text: "hello".into() }).await.unwrap();
     ops.expect("nebula --certs web-1 events Message", 4, "`web-1` may not administer").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn following_events_fails_when_the_certificate_is_revoked() {
+    let ops = Workstation::new();
+    ops.run_guide("Issue certificates", str::to_owned).await;
+    let _db = ops.start("db-1", "db").await;
+    // The first line says that the command is waiting for events.
+    let script = "set -o pipefail; timeout 50 nebula --certs web-1 events Message 2>&1 |
+        { read -r; nebula --certs ops revoke web-1 --yes; cat >&2; }";
+    ops.expect(script, 3, "cannot follow events: certificate `web-1` is revoked").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
