@@ -76,7 +76,7 @@ async fn withdraw(
     let name = peer.name();
     let failures = node.cluster().resume(peer.id()).await.unwrap_or_else(|it| vec![it.to_string()]);
     Err(if failures.is_empty() {
-        CommandError::Failed(format!("{loss}, so {name} was resumed; drain one replica at a time"))
+        CommandError::NotRun(format!("{loss}, so {name} was resumed; drain one replica at a time"))
     } else {
         CommandError::MayHaveRun(format!("{loss}; cannot resume {name}: {}", failures.join("; ")))
     })
