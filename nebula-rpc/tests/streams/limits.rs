@@ -135,6 +135,9 @@ trait SlowMethods {
     /// Like `count`, with an idle timeout.
     #[api(idle = "2h")]
     async fn count_or_time_out(&self, minutes: Incoming<u32>) -> usize;
+    /// Sleeps after each item for the number of seconds that the item gives.
+    #[api(idle = "3s")]
+    async fn import(&self, seconds: Incoming<u32>) -> usize;
     #[api(max_concurrent = 1)]
     async fn sleep(&self, seconds: u32);
     /// Stops waiting for the second item, and never returns.
@@ -154,6 +157,11 @@ impl SlowMethods for Sleeper {
 
     async fn count_or_time_out(&self, minutes: Incoming<u32>) -> usize {
         self.count(minutes).await
+    }
+
+    async fn import(&self, seconds: Incoming<u32>) -> usize {
+        let pauses = seconds.map(|seconds| (seconds > 0).then(|| sleep(seconds * SECOND)));
+        pauses.then(futures_util::future::OptionFuture::from).count().await
     }
 
     async fn sleep(&self, seconds: u32) {
@@ -207,6 +215,24 @@ async fn idle_times_out_a_handler_that_leaves_its_input_unread() {
     let hangs = slow.hang(stream::iter([0]).chain(stream::pending())).idle(60 * SECOND);
     let error = timeout(180 * SECOND, hangs).await.unwrap().unwrap_err();
     assert!(matches!(error, CallError::Deadline(_)), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_item_that_a_handler_reads_restarts_the_idle_timeout() {
+    let mut cluster = Cluster::new(10);
+    let server = cluster.node("server").serve(Sleeper).start().await;
+    let caller = cluster.node("caller").start().await;
+    cluster.settle().await;
+    for node in [&server, &caller] {
+        let slow = SlowMethodsClient::new(node);
+        // The sender has either sent everything, or waits for credit.
+        for count in [6, 10_000] {
+            let seconds = (0..count).map(|at| if at < 6 { 2 } else { 0 });
+            assert_eq!(slow.import(stream::iter(seconds)).await, Ok(count), "{}", node.name());
+        }
+        let error = slow.import(stream::iter([2, 7, 0])).await.unwrap_err();
+        assert!(error.to_string().contains("read no further item"), "{error}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -154,6 +154,18 @@ impl ReceiveWindow {
         Some(self.size - remaining)
     }
 
+    /// Returns the credit that tells the sender that a buffered item was taken, at most once per
+    /// grant interval. It is a single byte, so that some is left for each item that was read.
+    pub(super) fn grant_for_item(&mut self, now: Instant) -> Option<u64> {
+        let is_due = now.saturating_duration_since(self.granted_at) >= GRANT_INTERVAL
+            && self.granted.saturating_sub(self.read) < self.size;
+        is_due.then(|| {
+            self.granted_at = now;
+            self.granted += 1;
+            1
+        })
+    }
+
     /// Whether any credit has been granted.
     pub(super) fn has_started(&self) -> bool {
         self.granted > 0

@@ -74,7 +74,10 @@ impl ItemReader {
                     self.end();
                     continue;
                 }
-                Ok(Some(item)) => return Poll::Ready(Ok(Some(item))),
+                Ok(Some(item)) => {
+                    self.report_input_progress();
+                    return Poll::Ready(Ok(Some(item)));
+                }
                 Ok(None) => {}
                 Err(WireError::FrameTooLong { length, .. })
                     if length == ITEMS_MOVED as usize
@@ -148,6 +151,16 @@ impl ItemReader {
         if self.id.is_input && self.window.has_started() && !had_ended {
             // On a closed link, no caller is waiting for the notification.
             let _ = self.link.lane.push(&Message::Credit { id: self.id, bytes: 0 });
+        }
+    }
+
+    /// The caller's idle timeout sees only credit, and one read can buffer thousands of items.
+    fn report_input_progress(&mut self) {
+        if self.id.is_input
+            && let Some(bytes) = self.window.grant_for_item(Instant::now())
+        {
+            // On a closed link, no caller is waiting for progress.
+            let _ = self.link.lane.push(&Message::Credit { id: self.id, bytes });
         }
     }
 
