@@ -23,6 +23,8 @@ pub(crate) struct RepeatedPick {
     pub(crate) tried: Vec<NodeId>,
     /// Whether untried candidates remain after the last pick.
     pub(crate) has_untried: bool,
+    /// Whether a member was no candidate at the last pick. Set only for `failover_if`.
+    pub(crate) has_missing: bool,
 }
 
 impl RepeatedPick {
@@ -32,6 +34,7 @@ impl RepeatedPick {
             selector: None,
             tried: Vec::new(),
             has_untried: false,
+            has_missing: false,
         })
     }
 }

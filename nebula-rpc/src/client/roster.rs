@@ -99,15 +99,17 @@ impl CallRoster {
         roster
     }
 
-    /// Returns the roster of a unicast call with these candidates, unless the call chooses its
+    /// Returns the roster of a unicast call with these candidates, unless the call has chosen its
     /// nodes itself or leaves the cluster.
     pub(crate) fn for_unicast(
         local_node: &CallingNode,
         plan: &CallPlan,
         candidates: &Arc<[NodeRef]>,
     ) -> Option<Arc<Self>> {
-        let applies = matches!(plan.targets, TargetFilter::AnyNode | TargetFilter::Selector(_))
-            && !plan.via.is_exclusive()
+        let applies = matches!(
+            plan.targets,
+            TargetFilter::AnyNode | TargetFilter::Selector(_) | TargetFilter::PickPending(_)
+        ) && !plan.via.is_exclusive()
             && plan.method.is_global();
         applies.then(|| Self::get(local_node, plan, plan.targets.selector(), candidates))
     }

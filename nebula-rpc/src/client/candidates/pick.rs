@@ -13,6 +13,7 @@ use crate::client::error::candidate_report::CandidateReport;
 use crate::client::picker::{NodePicker, RepeatedPick};
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::reply::NodeRef;
+use crate::client::roster::CallRoster;
 use crate::cluster::live::{node_facts, remote_load};
 use crate::cluster::{NodeInfo, Nodes};
 use crate::routing::candidate::{Candidate, Health};
@@ -90,11 +91,16 @@ impl Candidates {
         repick: &mut Option<Box<RepeatedPick>>,
     ) -> Result<Self, NoCandidates> {
         let selector = plan.targets.selector().cloned();
+        let has_missing = plan.failover_if.is_some()
+            && self.route.is_none()
+            && CallRoster::for_unicast(local_node, plan, &self.nodes)
+                .is_some_and(|roster| !roster.is_complete());
         self.pick_with(local_node, plan, |choices| match pick {
             NodePicker::Once(choose) => choose(one_shot_snapshot(choices)),
             NodePicker::Repeated(mut pick) => {
                 let chosen = pick.pick(choices);
                 pick.selector = selector;
+                pick.has_missing = has_missing;
                 *repick = Some(pick);
                 chosen
             }

@@ -213,7 +213,9 @@ pub(super) fn have_others_declined(
     };
     let has_untried = match &plan.targets {
         TargetFilter::Among(set) => (1..set.names.len()).contains(&candidates.nodes.len()),
-        _ => repick.is_some_and(|it| it.has_untried || !it.tried.iter().copied().all(has_declined)),
+        _ => repick.is_some_and(|it| {
+            it.has_untried || it.has_missing || !it.tried.iter().copied().all(has_declined)
+        }),
     };
     let roster = || {
         let local_node = local_node.filter(|_| candidates.route.is_none())?;

@@ -160,3 +160,21 @@ fn each_straggler_has_one_late_result() {
         assert_eq!(orphaned.collect::<Vec<_>>().await.iter().filter(|it| it.is_err()).count(), 3);
     });
 }
+
+#[test]
+fn declined_reply_of_picked_nodes_is_not_returned_while_a_member_is_missing() {
+    for fault in [Fault::Killed, Fault::Drained] {
+        run(1, async |mut cluster| {
+            let fleet = Fleet::start(&mut cluster, &[1, 1, 1]).await;
+            let call = || {
+                let call = fleet.admin.value().pick_with_failover(|nodes| nodes.iter().next());
+                call.failover_if(|reply| *reply == Ok(1))
+            };
+            assert_eq!(call().await, Ok(1));
+            fleet.apply(&cluster, 2, fault).await;
+            cluster.settle().await;
+            let error = call().await.unwrap_err();
+            assert!(error.to_string().contains("not all other nodes have replied"), "{error}");
+        });
+    }
+}
