@@ -47,6 +47,9 @@ pub(crate) struct CallSpec<'a> {
     pub(crate) wants_stream: bool,
     /// Whether the call is fire-and-forget.
     pub(crate) is_cast: bool,
+    /// Whether a local handler that awaits moves to a task, because the caller reads a stream of
+    /// results and does not poll this call between them.
+    pub(crate) spawns_local: bool,
 }
 
 impl<'a> CallSpec<'a> {
@@ -87,6 +90,7 @@ impl<'a> CallSpec<'a> {
             hedge: false,
             wants_stream: false,
             is_cast: false,
+            spawns_local: false,
         }
     }
 

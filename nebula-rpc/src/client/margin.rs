@@ -1,9 +1,10 @@
 //! Ends a multicast call before the handler that makes it, which can then return partial results.
 
+use std::future::pending;
 use std::time::Duration;
 
 use macula::rpc::DeadlineBudget;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use crate::client::call_spec::CallSpec;
 use crate::context::{Context, OuterCall};
@@ -29,12 +30,24 @@ impl DeadlineMargin {
         Some(Box::new(Self { handler_context, margin: margin.min(remaining) }))
     }
 
+    /// Resolves when the handler has only the margin left, and never if there is no handler.
+    pub(crate) async fn reached(margin: Option<&Self>) {
+        while let Some(limit) = margin.and_then(Self::limit) {
+            if limit <= Instant::now() {
+                return;
+            }
+            sleep_until(limit).await;
+        }
+        pending().await
+    }
+
+    fn limit(&self) -> Option<Instant> {
+        inherited_deadline(self.handler_context.as_ref())?.checked_sub(self.margin)
+    }
+
     /// Caps a deadline and its extensions. The handler may have extended its own deadline by now.
     pub(crate) fn apply(&self, time_budget: DeadlineBudget) -> DeadlineBudget {
-        let inherited = inherited_deadline(self.handler_context.as_ref());
-        let Some(limit) = inherited.and_then(|it| it.checked_sub(self.margin)) else {
-            return time_budget;
-        };
+        let Some(limit) = self.limit() else { return time_budget };
         let deadline = time_budget.deadline().min(limit);
         DeadlineBudget::new(
             deadline,

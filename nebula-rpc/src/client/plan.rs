@@ -66,6 +66,8 @@ pub(crate) struct CallPlan {
     /// Whether a second node may be tried while the first is slow.
     pub(crate) hedge: bool,
     pub(crate) is_multicast: bool,
+    /// See [`CallSpec::spawns_local`].
+    pub(crate) spawns_local: bool,
     /// The local service, if it serves the method.
     pub(crate) local: Option<Arc<ServedService>>,
     /// The topology used to check the selector and to compute a majority. Fixed for the duration of
@@ -189,6 +191,7 @@ impl CallPlan {
                 || client_state.options.waits_for_capacity(),
             hedge: spec.hedge,
             is_multicast: false,
+            spawns_local: spec.spawns_local,
             local: None,
             topology,
             history: spec.defaults().history.clone(),

@@ -55,7 +55,8 @@ where
 {
     let first: Call<'a, M, Targets> = call();
     first.into_unsent().multicast().rolling(batch).with_unicast(Box::new(move |node| {
-        let Call { spec, args, input, .. } = call();
+        let Call { mut spec, args, input, .. } = call();
+        spec.spawns_local = batch > 1;
         send(spec, Box::new(CallValues::<M>::new(args, input)), node)
     }))
 }

@@ -30,6 +30,9 @@ type ItemResult<I, M> = (I, Result<Value<M>, CallError<Error<M>>>);
 /// starts with its turn. In a handler, all calls [end early](crate::Options::deadline_margin), and
 /// the items whose turn has not come by then fail without running.
 ///
+/// Handlers and timeouts keep running while you process a result, but calls start and fail over
+/// only while the stream is polled.
+///
 /// ```
 /// use futures_util::StreamExt;
 /// use nebula::call::scatter_each;
@@ -64,10 +67,11 @@ where
     let mut margin = None;
     let calls = stream::iter(items).map(move |item| {
         let mut call = call(&item).into_future();
-        if let Some(spec) = call.spec()
-            && let Some(margin) = margin.get_or_insert_with(|| DeadlineMargin::new(spec))
-        {
-            apply_deadline_margin(spec, margin);
+        if let Some(spec) = call.spec() {
+            spec.spawns_local = max_in_flight > 1;
+            if let Some(margin) = margin.get_or_insert_with(|| DeadlineMargin::new(spec)) {
+                apply_deadline_margin(spec, margin);
+            }
         }
         call.map(|result| (item, result))
     });

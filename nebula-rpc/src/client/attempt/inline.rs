@@ -93,13 +93,14 @@ pub(crate) struct InlineCall<'a> {
 }
 
 impl<'a> InlineCall<'a> {
-    /// Whether a call needs neither a cancellation token nor reports to its router.
+    /// Whether a call needs no cancellation token, no task and no reports to its router.
     pub(crate) fn is_eligible(
         spec: &CallSpec<'_>,
         served: &ServedService,
         method_index: u16,
     ) -> bool {
         spec.client_state.handler_context.is_none()
+            && !spec.spawns_local
             && !is_local_suspect(spec)
             && !served.is_congested(method_index)
     }

@@ -1,5 +1,6 @@
 //! An attempt on an in-process service. It passes the same admission gates as remote calls, and
-//! spawns no task unless the method requires one. Most attempts complete [inline](super::inline).
+//! spawns no task unless the method or the call requires one. Most attempts complete
+//! [inline](super::inline).
 //!
 //! Any other attempt takes ownership of the call's values, and returns them with the reply or with
 //! a rejection that allows failover. At the deadline the handler is dropped immediately, unless it
@@ -18,7 +19,7 @@ use tokio::time::Instant;
 
 use super::AttemptResult;
 use super::local_admission::{UnadmittedCall, executed_while_pending};
-use super::local_handler::{AdmittedHandler, DeadlineWatch, LocalOutcome};
+use super::local_handler::{AdmittedHandler, DeadlineWatch, LocalOutcome, spawn_if_pending};
 use super::round_trip::{needs_round_trip, round_trip_reply};
 use crate::client::calling_node::{CallingNode, enter};
 use crate::client::failed::{FailedAttempt, FailureContext};
@@ -60,7 +61,7 @@ pub(crate) struct LocalAttempt {
 
 impl LocalAttempt {
     /// Creates an attempt on this service, which takes the values of the payload. Nothing runs
-    /// before the first poll.
+    /// before the first poll, unless the plan [spawns](CallPlan::spawns_local) the attempt.
     pub(crate) fn new(
         local_node: Option<Arc<CallingNode>>,
         served: Arc<ServedService>,
@@ -119,6 +120,10 @@ impl LocalAttempt {
                 }
             }
             _ => {}
+        }
+        if plan.spawns_local {
+            let _entered = enter(attempt.local_node.as_deref());
+            attempt.future = spawn_if_pending(attempt.future, attempt.control.clone());
         }
         attempt
     }

@@ -136,17 +136,37 @@ impl AdmittedHandler {
             self.run().await
         };
         let task = tokio::spawn(run_blocking_method(method, run).boxed());
-        let mut spawned = HandlerTaskGuard { task, control };
-        let result = (&mut spawned.task).await;
-        // Joining fails only if the runtime shuts down.
-        result.unwrap_or_else(|_| LocalOutcome::Failed(None, RpcError::Aborted.into()))
+        HandlerTaskGuard { task, control }.join().await
     }
+}
+
+/// Runs an attempt whether or not its caller polls it, as a remote node does. The first poll happens
+/// here, which keeps the calls to an actor in order.
+#[cold]
+pub(super) fn spawn_if_pending(
+    mut attempt: BoxFuture<'static, LocalOutcome>,
+    control: CallControl,
+) -> BoxFuture<'static, LocalOutcome> {
+    if let Some(outcome) = attempt.as_mut().now_or_never() {
+        return future::ready(outcome).boxed();
+    }
+    let task = tokio::spawn(attempt.in_current_span().boxed());
+    // A caller that returns after the deadline must see the result, whatever its coop budget.
+    unconstrained(HandlerTaskGuard { task, control }.join()).boxed()
 }
 
 /// Aborts a handler's task on drop.
 struct HandlerTaskGuard {
     task: JoinHandle<LocalOutcome>,
     control: CallControl,
+}
+
+impl HandlerTaskGuard {
+    async fn join(mut self) -> LocalOutcome {
+        let result = (&mut self.task).await;
+        // Joining fails only if the runtime shuts down.
+        result.unwrap_or_else(|_| LocalOutcome::Failed(None, RpcError::Aborted.into()))
+    }
 }
 
 impl Drop for HandlerTaskGuard {

@@ -79,6 +79,7 @@ pub(super) fn stream_all<'a, T: Send + 'a, E: Send + 'a>(
     let started = async move {
         let (mut prepared, classifier) = call.prepare(FanoutKind::All).await;
         let mut spans = ObserverSet(std::mem::take(&mut prepared.spans));
+        prepared.spawn_local_handler();
         let call = prepared.call;
         let machine = FanoutMachine::all(call.targets.nodes.clone(), || call.reject());
         let machine = machine.inspect_err(|_| spans.end("failed")).ok()?;

@@ -137,6 +137,21 @@ impl PreparedCall {
         merged
     }
 
+    /// Sets [`CallSpec::spawns_local`] if the result of another target can come first.
+    pub(super) fn spawn_local_handler(&mut self) {
+        if self.call.targets.nodes.len() > 1 {
+            for request in self.call.requests.iter_mut().flatten() {
+                Arc::make_mut(&mut request.plan).spawns_local = true;
+            }
+        }
+    }
+
+    /// The margin of the request to the target with this index.
+    pub(super) fn margin(&self, index: usize) -> Option<&DeadlineMargin> {
+        let request = self.call.requests.get(index).or(self.call.requests.last())?;
+        request.as_ref().ok()?.margin.as_deref()
+    }
+
     /// The plan, if all targets share one.
     pub(super) fn plan(&self) -> Option<&Arc<CallPlan>> {
         match &self.call.requests[..] {

@@ -24,6 +24,7 @@ use crate::client::error::CallError;
 use crate::client::error::attempt::Executed;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
+use crate::client::margin::DeadlineMargin;
 use crate::client::not_a_future::not_a_future;
 use crate::client::observe::in_span;
 use crate::client::proxy::{ProxyRoute, Relocated};
@@ -116,7 +117,11 @@ impl<'a, T: Send + 'a, E: Send + 'a> Rolling<'a, T, E> {
             let (_, entry, _) = call.next().await?;
             Some((entry, call))
         };
-        Ok(stream::unfold(self.begin().await?, next).fuse().boxed())
+        let mut call = self.begin().await?;
+        if call.scheduler.batch > 1 {
+            call.scheduler.prepared.spawn_local_handler();
+        }
+        Ok(stream::unfold(call, next).fuse().boxed())
     }
 
     async fn begin(self) -> Result<RollingCall<'a, T, E>, RollingError<T, E>> {
@@ -294,7 +299,8 @@ impl<'a> RollingScheduler<'a> {
             return Some(result);
         }
         loop {
-            let Self { nodes, successors, batch, pause, stop, in_flight, next, .. } = self;
+            let Self { prepared, nodes, successors, batch, pause, stop, in_flight, next, .. } =
+                self;
             let Some((signal, node)) = stop.as_mut().zip(nodes.get_mut(*next)) else { break };
             let index = *next;
             let pause = pause.filter(|_| index > 0 && index.is_multiple_of(*batch));
@@ -317,6 +323,11 @@ impl<'a> RollingScheduler<'a> {
                 }
                 () = wait_until_due => {}
                 Some(result) = in_flight.next() => return Some(result),
+                () = DeadlineMargin::reached(prepared.margin(index)) => {
+                    *next += 1;
+                    let error = CallError::Deadline(AttemptLog::default());
+                    return Some(Progress::Finished((index, Err(error))));
+                }
             }
             let attempt = self.start(index, None);
             self.in_flight.push(attempt);

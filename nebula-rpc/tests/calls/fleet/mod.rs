@@ -8,4 +8,5 @@ mod replica_sets;
 mod rolling;
 mod routing;
 mod scatter;
+mod slow_reader;
 mod totals;

@@ -165,3 +165,17 @@ fn pause_separates_batches_and_a_signal_lets_the_calls_in_flight_finish() {
         }
     });
 }
+
+#[test]
+fn pause_in_a_handler_ends_in_time_for_partial_results() {
+    run(1, async |mut cluster| {
+        let fleet = Fleet::start(&mut cluster, &[1, 2, 3]).await;
+        let cx = Context::detached(ms(1000));
+        let result = fleet.admin.within(&cx).value().all().rolling(1).pause(ms(600)).await;
+        assert_eq!(cx.remaining(), ms(100));
+        let Err(RollingError::Stopped(replies)) = result else { panic!("{result:?}") };
+        let (_, error) = replies.failures().next().unwrap();
+        assert!(matches!(error, CallError::Deadline(_)), "{error}");
+        assert_eq!((error.executed(), fleet.take_calls()), (Executed::No, vec![1, 1, 0]));
+    });
+}
