@@ -314,18 +314,20 @@ async fn methods_for_feeds_and_claims_keep_their_wire_format() {
     node.publish(Reading { sensor: 1, value: 1 }).await.unwrap();
     cluster.settle().await;
     let record = node.mesh().record(&node.id()).unwrap();
-    let ids_and_keys = ["deliver", "open_feed", "claim", "claim_values"].map(|name| {
-        let mut methods = record.services.iter().flat_map(|service| &service.methods);
-        let method = methods.find(|method| method.name == name).unwrap();
-        format!("{:016x} {:016x}", method.id, u64::from_be_bytes(method.key))
-    });
+    let ids_and_keys =
+        ["deliver", "open_feed", "claim", "claim_values", "subscribed_for"].map(|name| {
+            let mut methods = record.services.iter().flat_map(|service| &service.methods);
+            let method = methods.find(|method| method.name == name).unwrap();
+            format!("{:016x} {:016x}", method.id, u64::from_be_bytes(method.key))
+        });
     assert_eq!(
         ids_and_keys,
         [
             "c7d85b37b3567653 5de6c74465086a7c",
             "f95158cf68d25ca2 9a2099f130c86181",
             "31ecfaeaabfb32e6 7acec8f791ce0b4e",
-            "e0d222a9cbdf4771 ba31a8cc0ad61817"
+            "e0d222a9cbdf4771 ba31a8cc0ad61817",
+            "cf601f51ca6a9382 e77a36e477899e8b"
         ]
     );
 }

@@ -5,6 +5,7 @@ mod busy_workers;
 mod delivery;
 mod faults;
 mod first_events;
+mod gaps;
 mod groups;
 mod keep_last;
 mod key_types;

@@ -30,6 +30,11 @@ pub(super) trait EventReceiver {
         events: Bytes,
         confirmed: u64,
     ) -> (BatchReply, Vec<u64>);
+
+    /// For how many milliseconds the node has been subscribed without a session of the caller's
+    /// `run`. Nodes up to 0.1.2 lack it.
+    #[api(idempotent, timeout = "10s")]
+    async fn subscribed_for(&self, cx: &Context, run: u64) -> Option<u64>;
 }
 
 /// The reply to a batch.

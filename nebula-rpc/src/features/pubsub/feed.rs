@@ -100,6 +100,10 @@ struct Sessions {
 }
 
 impl EventReceiver for FeedService {
+    async fn subscribed_for(&self, _cx: &Context, _run: u64) -> Option<u64> {
+        None
+    }
+
     async fn receive(&self, cx: &Context, head: BatchHeader, events: Bytes) -> BatchReply {
         let Some(caller) = cx.caller() else { return BatchReply::Reopen };
         let next = self.accept(caller.id, EventBatch { head, events }).await;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use macula::directory::View;
 use macula::fleet::HUB;
 use macula::identity::NodeId;
@@ -17,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::announce::watch_publishers;
 use super::contract::{EventSource, KeptEvents};
 use super::event::{Event, EventInfo};
+use super::gaps;
 use super::group_sender::{dispatch_to_workers, draining_workers};
 use super::invalidation::{RETAINER_PREFIX, receive_claims, retaining_nodes, send_claims};
 use super::leaves::{backlog, held};
@@ -170,6 +172,7 @@ pub(super) async fn start_publishing(
             || name == HUB
     };
     node.mesh().sync_directory(Instant::now() + DIRECTORY_TIMEOUT, is_receiver).await;
+    gaps::start_checkpoints(&topic, &node);
     // Loaded twice, because changes are not tracked until the topic is marked as published.
     load_subscribing_nodes(&topic, &node);
     topic.is_published.store(true, Ordering::Release);
@@ -493,6 +496,7 @@ pub(crate) async fn close(node: &Node) -> Option<Error> {
         }
     }
     super::leaves::replicate::hand_over(node).await;
+    join_all(hub.published().into_iter().map(|topic| gaps::report_backlog(topic, node))).await;
     hub.close();
     (lost > 0).then(|| {
         Error::msg(format!(

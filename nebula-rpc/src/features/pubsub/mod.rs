@@ -74,6 +74,7 @@ pub(super) mod feature;
 pub(crate) mod feed;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzz;
+mod gaps;
 #[cfg(feature = "json")]
 pub(crate) mod gateway_feed;
 mod group_sender;

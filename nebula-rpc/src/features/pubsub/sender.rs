@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::contract::{BatchReply, EventReceiverClient};
+use super::gaps::report_before_session;
 use super::leaves::logs::send_to_hub;
 use super::leaves::permanent_error;
 use super::logic::feeds::ListedFeed;
@@ -56,6 +57,14 @@ pub(super) async fn send_events(
             );
         }
     };
+    while matches!(recipient, Recipient::Node(_))
+        && let Some(session) = with_queue(&topic, &recipient, &wake, |queue| queue.session())
+        && report_before_session(&topic, &node, &client, peer, session)
+            .await
+            .is_err_and(|error| !is_permanent_error(&error))
+    {
+        tokio::time::sleep(RETRANSMIT_DELAY).await;
+    }
     let deliver = method_id(service, "deliver");
     let reports_undecodable =
         node.mesh().view().providers(deliver).iter().any(|it| it.node == peer);

@@ -249,6 +249,7 @@ pub(super) fn register(
             let _ = timeout(ANNOUNCE_TIMEOUT, announce(&topic, node)).await;
             registration.subscriber.skip_past_losses();
         }
+        topic.timeline.subscribed_at.lock().get_or_insert_with(Instant::now);
         topic.notify_changed();
         Ok(registration)
     })

@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::event::{self, Event, EventInfo};
+use super::gaps::Timeline;
 use super::leaves::held::HeldEvents;
 use super::leaves::receive::RelaySessions;
 use super::logic::buffer::MissedReason;
@@ -83,6 +84,7 @@ pub(super) struct Topic {
     pub(super) receiving_since: AtomicU64,
     /// How many times the subscription count has dropped to zero.
     pub(super) idle_epoch: AtomicU64,
+    pub(super) timeline: Timeline,
 }
 
 /// A fingerprint of an event's key type, hashed from its type key and the name of the key field.
@@ -143,6 +145,7 @@ impl Topic {
             receiver: tokio::sync::Mutex::default(),
             receiving_since: AtomicU64::new(0),
             idle_epoch: AtomicU64::new(0),
+            timeline: Timeline::default(),
         }
     }
 

@@ -31,6 +31,9 @@ use crate::service::instance::{Service, ServiceError, ServiceHandle};
 /// How much later than this node a publisher may adopt the policy that restores a grant.
 const GRANT_ROLLOUT_TIME: std::time::Duration = std::time::Duration::from_secs(120);
 
+/// How many empty sessions a publisher may open despite backpressure, to report [gaps](super::gaps).
+const MAX_EXEMPT_SESSIONS: u64 = 8;
+
 /// A subscribing node's state for one publisher.
 #[derive(Debug, Default)]
 pub(super) struct PublisherState {
@@ -46,6 +49,8 @@ pub(super) struct PublisherState {
     pub(super) has_same_key_type: AtomicBool,
     /// Whether this node lacked its grant just before that session.
     was_denied: AtomicBool,
+    /// The empty sessions since the publisher was last free of backpressure.
+    exempt_sessions: AtomicU64,
     /// The run and the sequence number of each undecodable event. Every reply repeats them until
     /// the publisher confirms them, because replies can be lost.
     pub(super) undecodable: Mutex<Vec<(u64, u64)>>,
@@ -68,6 +73,13 @@ pub(super) struct EventReceiverService {
 }
 
 impl EventReceiver for EventReceiverService {
+    async fn subscribed_for(&self, cx: &Context, run: u64) -> Option<u64> {
+        let since = (*self.topic.timeline.subscribed_at.lock())?;
+        let state = self.topic.publisher_state(cx.caller()?.id);
+        let is_new = !self.topic.is_opaque() && !state.sequencer.lock().await.knows(run);
+        is_new.then(|| since.elapsed().as_millis() as u64)
+    }
+
     async fn receive(&self, cx: &Context, head: BatchHeader, events: Bytes) -> BatchReply {
         self.deliver(cx, head, events, u64::MAX).await.0
     }
@@ -135,8 +147,15 @@ impl Topic {
         batch: &EventBatch,
     ) -> Option<BatchReply> {
         let mut sequencer = state.sequencer.lock().await;
-        if sequencer.is_next(batch) && self.subscribers.read().is_blocked(publisher.id) {
-            return None;
+        if !self.subscribers.read().is_blocked(publisher.id) {
+            state.exempt_sessions.store(0, Ordering::Relaxed);
+        } else if sequencer.is_next(batch) {
+            let is_exempt = batch.head.opened.is_some()
+                && batch.events.is_empty()
+                && state.exempt_sessions.fetch_add(1, Ordering::Relaxed) < MAX_EXEMPT_SESSIONS;
+            if !is_exempt {
+                return None;
+            }
         }
         let mut batch = batch.clone();
         let seqs = frames::read(&batch.events)
@@ -350,6 +369,7 @@ impl Topic {
         }
         // Events published before the next subscription do not count as missed.
         self.publishers.lock().clear();
+        *self.timeline.subscribed_at.lock() = None;
         self.relays.clear();
     }
 }

@@ -212,7 +212,9 @@ pub enum MissedReason {
     SlowSubscriber,
     /// The publisher's send queue for this node overflowed.
     SlowConnection,
-    /// The two nodes could not reach each other for some time.
+    /// The two nodes could not reach each other for some time, or the publisher has shut down with
+    /// a backlog. If they had no contact when the subscription began, the count is a lower bound,
+    /// and events of its first second may go unreported.
     Disconnected,
     /// The event cannot be deserialized on this node, because of an incompatible schema change.
     ///

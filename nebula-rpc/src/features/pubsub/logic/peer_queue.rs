@@ -175,6 +175,10 @@ impl PeerQueue {
         }
     }
 
+    pub(crate) fn session(&self) -> SendSession {
+        self.session
+    }
+
     /// Whether an event of this length fits without dropping others.
     pub(crate) fn has_capacity(&self, length: usize) -> bool {
         self.events.is_empty()

@@ -46,6 +46,11 @@ impl BatchSequencer {
         self.0.as_ref().map_or(0, |session| session.next)
     }
 
+    /// Whether a session of this run has been opened.
+    pub(crate) fn knows(&self, run: u64) -> bool {
+        self.0.as_ref().is_some_and(|session| session.run == run)
+    }
+
     /// Whether the batch would be delivered now.
     pub(crate) fn is_next(&self, batch: &EventBatch) -> bool {
         match &self.0 {

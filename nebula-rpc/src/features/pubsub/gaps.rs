@@ -1,0 +1,131 @@
+//! Reports the events that a node misses before a publisher's first batch, or after its last one.
+//!
+//! A receiver counts the gap between two sessions as missed. So a publisher opens an empty session
+//! at the position where the subscription began, and another where it drops its backlog.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use macula::identity::NodeId;
+use macula::sync::Mutex;
+use nebula_util::fnv::method_id;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::contract::EventReceiverClient;
+use super::logic::peer_queue::{BatchHeader, SendSession};
+use super::topic::Topic;
+use crate::client::error::CallError;
+use crate::features::support::spawn;
+use crate::node::Node;
+
+/// Checkpoints spare each event a reading of the clock.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_CHECKPOINTS: usize = 256;
+/// How long a stopping node tries to report its backlog.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// When this node published and subscribed to a type.
+#[derive(Default)]
+pub(super) struct Timeline {
+    /// The sequence number of the next event at various times, oldest first.
+    checkpoints: Mutex<Vec<(Instant, u64)>>,
+    /// When the first subscription of the receiving service was ready.
+    pub(super) subscribed_at: Mutex<Option<Instant>>,
+}
+
+impl Timeline {
+    /// Returns whether this is the first checkpoint.
+    fn record(&self, next_seq: u64) -> bool {
+        let mut checkpoints = self.checkpoints.lock();
+        let is_first = checkpoints.is_empty();
+        checkpoints.pop_if(|(_, seq)| *seq == next_seq);
+        if checkpoints.len() == MAX_CHECKPOINTS {
+            let recent = checkpoints.split_off(MAX_CHECKPOINTS / 2);
+            *checkpoints = checkpoints.iter().copied().step_by(2).chain(recent).collect();
+        }
+        checkpoints.push((Instant::now(), next_seq));
+        is_first
+    }
+
+    /// The first event that is known to be younger than `age`.
+    fn first_within(&self, age: Duration) -> Option<u64> {
+        self.checkpoints.lock().iter().find(|(at, _)| at.elapsed() < age).map(|(_, seq)| *seq)
+    }
+}
+
+/// Hubs and bridges replay events from their logs, so a gap in their sessions need not be a loss.
+fn reports_gaps(topic: &Topic) -> bool {
+    !topic.is_relay() && !topic.is_opaque()
+}
+
+/// Records checkpoints from now until the node stops.
+pub(super) fn start_checkpoints(topic: &Arc<Topic>, node: &Node) {
+    if reports_gaps(topic) && topic.timeline.record(topic.outbox.lock().next_seq()) {
+        let topic = Arc::clone(topic);
+        spawn(node, async move {
+            while !topic.outbox.lock().is_closed() {
+                sleep(CHECKPOINT_INTERVAL).await;
+                topic.timeline.record(topic.outbox.lock().next_seq());
+            }
+        });
+    }
+}
+
+/// Makes `peer` count the events between its subscription and `session` as missed. This has no
+/// effect if it knows an earlier session.
+pub(super) async fn report_before_session(
+    topic: &Topic,
+    node: &Node,
+    client: &EventReceiverClient,
+    peer: NodeId,
+    session: SendSession,
+) -> Result<(), CallError> {
+    let method = method_id(&topic.service, "subscribed_for");
+    let is_supported = node.mesh().view().providers(method).iter().any(|it| it.node == peer);
+    if is_supported
+        && reports_gaps(topic)
+        && session.start > 1
+        && let Some(millis) = client.subscribed_for(session.run).to(peer).await?
+        && let Some(first) = topic.timeline.first_within(Duration::from_millis(millis))
+        && first < session.start
+    {
+        open_empty(client, peer, SendSession { start: first, ..session }).await?;
+    }
+    Ok(())
+}
+
+/// Closes the queues of a stopping node, and makes their receivers count the backlog as missed.
+pub(super) async fn report_backlog(topic: Arc<Topic>, node: &Node) {
+    if !reports_gaps(&topic) {
+        return;
+    }
+    let Ok(client) = EventReceiverClient::named(node, &topic.service) else { return };
+    let (sessions, end) = {
+        let mut outbox = topic.outbox.lock();
+        let behind = outbox.peers.iter().filter(|(_, peer)| !peer.queue.is_idle());
+        let sessions = Vec::from_iter(behind.map(|(id, peer)| (*id, peer.queue.session())));
+        // Closed first, because the receivers will acknowledge the batches that they skip.
+        outbox.close();
+        (sessions, outbox.next_seq())
+    };
+    let client = &client;
+    let reports = sessions.into_iter().map(|(peer, session)| async move {
+        // The first batch may not have been accepted either.
+        open_empty(client, peer, session).await?;
+        open_empty(client, peer, SendSession { start: end, ..session }).await
+    });
+    // The loss has been logged on this node, which can do no more for an unreachable receiver.
+    let _ = timeout(REPORT_TIMEOUT, join_all(reports)).await;
+}
+
+async fn open_empty(
+    client: &EventReceiverClient,
+    peer: NodeId,
+    SendSession { run, start, type_key, .. }: SendSession,
+) -> Result<(), CallError> {
+    let head =
+        BatchHeader { run, type_key, first: start, end: start, lost: 0, opened: Some(start) };
+    client.receive(head, Bytes::new()).to(peer).await.map(drop)
+}

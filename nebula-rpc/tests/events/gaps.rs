@@ -1,0 +1,52 @@
+//! Losses before a publisher's first batch, and after its last one.
+
+use nebula::testing::{Cluster, ms};
+use tokio::time::sleep;
+
+use super::{Tick, is_quiet, next};
+
+#[tokio::test(start_paused = true)]
+async fn events_before_the_first_contact_are_missed_only_since_the_subscription() {
+    for (earlier, lost) in [(0, 3), (5, 3), (5, 0)] {
+        let mut cluster = Cluster::new(1);
+        let publisher = cluster.node("publisher").start().await;
+        let subscriber = cluster.node("subscriber").start().await;
+        cluster.partition(&[&publisher], &[&subscriber]);
+        cluster.settle().await;
+        for number in 0..earlier {
+            publisher.publish(Tick { number }).await.unwrap();
+        }
+        let mut ticks = subscriber.subscribe::<Tick>().await.unwrap();
+        sleep(ms(2000)).await;
+        for number in 0..lost {
+            publisher.publish(Tick { number }).await.unwrap();
+        }
+        cluster.heal();
+        cluster.settle().await;
+        publisher.publish(Tick { number: 9 }).at_least(1).await.unwrap();
+        if lost > 0 {
+            assert_eq!(next(&mut ticks).await.unwrap_err().count, lost);
+        }
+        assert_eq!(next(&mut ticks).await.unwrap().number, 9);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_lossless_subscription_reports_what_stopping_publishers_drop() {
+    let mut cluster = Cluster::new(2);
+    let subscriber = cluster.node("subscriber").start().await;
+    let mut ticks = subscriber.subscribe::<Tick>().buffer(2).lossless().await.unwrap();
+    // The second publisher is blocked from its first batch on.
+    for name in ["first", "second"] {
+        let publisher = cluster.node(name).start().await;
+        for number in 0..10 {
+            publisher.publish(Tick { number }).await.unwrap();
+            sleep(ms(100)).await;
+        }
+        cluster.shutdown(&publisher).await.unwrap();
+    }
+    for expected in [Ok(0), Ok(1), Err(8), Err(10)] {
+        assert_eq!(next(&mut ticks).await.map(|it| it.number).map_err(|it| it.count), expected);
+    }
+    assert!(is_quiet(&mut ticks).await);
+}
