@@ -50,3 +50,27 @@ async fn full_lossless_subscription_reports_what_stopping_publishers_drop() {
     }
     assert!(is_quiet(&mut ticks).await);
 }
+
+#[nebula::event(key = 0, keep_last)]
+#[derive(Debug, serde::Deserialize, serde::Serialize)]
+struct Level(u32, u32);
+
+#[tokio::test(start_paused = true)]
+async fn late_first_contact_delivers_the_events_retained_before_the_subscription() {
+    let mut cluster = Cluster::new(1);
+    let publisher = cluster.node("publisher").start().await;
+    let subscriber = cluster.node("subscriber").start().await;
+    cluster.partition(&[&publisher], &[&subscriber]);
+    cluster.settle().await;
+    publisher.publish(Level(1, 10)).await.unwrap();
+    let mut levels = subscriber.subscribe::<Level>().await.unwrap();
+    sleep(ms(2000)).await;
+    for value in [20, 21] {
+        publisher.publish(Level(2, value)).await.unwrap();
+    }
+    cluster.heal();
+    cluster.settle().await;
+    for expected in [Ok(10), Err(1), Ok(21)] {
+        assert_eq!(next(&mut levels).await.map(|it| it.1).map_err(|it| it.count), expected);
+    }
+}

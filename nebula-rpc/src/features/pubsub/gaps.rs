@@ -14,6 +14,7 @@ use nebula_util::fnv::method_id;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::contract::EventReceiverClient;
+use super::logic::frames::{self, EncodedEvent};
 use super::logic::peer_queue::{BatchHeader, SendSession};
 use super::topic::Topic;
 use crate::client::error::CallError;
@@ -57,7 +58,7 @@ impl Timeline {
 
 /// Hubs and bridges replay events from their logs, so a gap in their sessions need not be a loss.
 fn reports_gaps(topic: &Topic) -> bool {
-    !topic.is_relay() && !topic.is_opaque()
+    !topic.is_relay() && !topic.is_opaque() && !topic.is_via_hub
 }
 
 /// Records checkpoints from now until the node stops.
@@ -91,7 +92,10 @@ pub(super) async fn report_before_session(
         && let Some(first) = topic.timeline.first_within(Duration::from_millis(millis))
         && first < session.start
     {
-        open_empty(client, peer, SendSession { start: first, ..session }).await?;
+        // The receiver will skip the events before `first` in any later session.
+        let (mut retained, _) = topic.outbox.lock().retained_events(|_| true);
+        retained.retain(|(seq, _)| *seq < first);
+        open(client, peer, SendSession { start: first, ..session }, &retained).await?;
     }
     Ok(())
 }
@@ -113,19 +117,24 @@ pub(super) async fn report_backlog(topic: Arc<Topic>, node: &Node) {
     let client = &client;
     let reports = sessions.into_iter().map(|(peer, session)| async move {
         // The first batch may not have been accepted either.
-        open_empty(client, peer, session).await?;
-        open_empty(client, peer, SendSession { start: end, ..session }).await
+        open(client, peer, session, &[]).await?;
+        open(client, peer, SendSession { start: end, ..session }, &[]).await
     });
     // The loss has been logged on this node, which can do no more for an unreachable receiver.
     let _ = timeout(REPORT_TIMEOUT, join_all(reports)).await;
 }
 
-async fn open_empty(
+async fn open(
     client: &EventReceiverClient,
     peer: NodeId,
-    SendSession { run, start, type_key, .. }: SendSession,
+    SendSession { run, start, type_key, supports_timestamps }: SendSession,
+    retained: &[(u64, EncodedEvent)],
 ) -> Result<(), CallError> {
-    let head =
-        BatchHeader { run, type_key, first: start, end: start, lost: 0, opened: Some(start) };
-    client.receive(head, Bytes::new()).to(peer).await.map(drop)
+    let first = retained.first().map_or(start, |(seq, _)| *seq);
+    let head = BatchHeader { run, type_key, first, end: start, lost: 0, opened: Some(start) };
+    client
+        .receive(head, Bytes::from(frames::write_all(retained, supports_timestamps)))
+        .to(peer)
+        .await
+        .map(drop)
 }
