@@ -104,3 +104,45 @@ async fn rollout_follows_its_leaves_and_repeats_only_an_idempotent_upload() {
         assert!(replies.failures().all(|(_, error)| error.executed() != Executed::No));
     }
 }
+
+#[service(leaves)]
+trait Disk {
+    /// Hangs after `limit` bytes.
+    #[api(idle = "15s")]
+    async fn write(&self, limit: usize, image: Incoming<bytes::Bytes>) -> usize;
+}
+
+#[derive(Clone)]
+struct Card;
+
+impl Disk for Card {
+    async fn write(&self, limit: usize, mut image: Incoming<bytes::Bytes>) -> usize {
+        let mut written = 0;
+        while let Some(chunk) = image.next().await {
+            written += chunk.len();
+            if written > limit {
+                std::future::pending::<()>().await;
+            }
+        }
+        written
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn upload_over_a_slow_link_times_out_only_if_the_leaf_stops_reading() {
+    const SIZE: usize = 200_000;
+    for (bandwidth, limit) in [(8000, SIZE), (2000, SIZE), (8000, 0), (8000, SIZE - 1)] {
+        let mut fleet = Fleet::new(1);
+        let (web, _) = fleet.start(1, 0).await;
+        let leaf = fleet.cluster.node("a").serve(Card).start().await;
+        fleet.cluster.settle().await;
+        fleet.cluster.link(&fleet.hubs[0], &leaf).bandwidth(bandwidth).delay(SECOND / 4);
+        let image = nebula::stream::from_reader(std::io::Cursor::new(vec![1; SIZE]));
+        let written = DiskClient::new(&web).write(limit, image).await;
+        if limit == SIZE {
+            assert_eq!(written.unwrap(), SIZE);
+        } else {
+            assert_error(written, "`idle` timeout");
+        }
+    }
+}

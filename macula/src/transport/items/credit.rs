@@ -139,7 +139,7 @@ impl ReceiveWindow {
     pub(super) fn grant(&mut self, budget: &WindowBudget, now: Instant) -> Option<u64> {
         // A sender that violates the protocol may have exceeded its credit.
         let remaining = self.granted.saturating_sub(self.read);
-        if remaining == self.size {
+        if remaining >= self.size {
             return None;
         }
         if remaining <= self.size / 2 {
@@ -157,9 +157,13 @@ impl ReceiveWindow {
     /// Returns the credit that tells the sender that a buffered item was taken, at most once per
     /// grant interval. It is a single byte, so that some is left for each item that was read.
     pub(super) fn grant_for_item(&mut self, now: Instant) -> Option<u64> {
-        let is_due = now.saturating_duration_since(self.granted_at) >= GRANT_INTERVAL
-            && self.granted.saturating_sub(self.read) < self.size;
-        is_due.then(|| {
+        let is_within_window = self.granted.saturating_sub(self.read) < self.size;
+        if is_within_window { self.grant_for_progress(now) } else { None }
+    }
+
+    /// Returns one byte of credit, even beyond the window, at most once per grant interval.
+    pub(super) fn grant_for_progress(&mut self, now: Instant) -> Option<u64> {
+        (now.saturating_duration_since(self.granted_at) >= GRANT_INTERVAL).then(|| {
             self.granted_at = now;
             self.granted += 1;
             1

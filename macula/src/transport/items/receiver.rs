@@ -32,6 +32,7 @@ pub struct ItemReader {
     /// The remaining items arrive as fragments on the lane.
     is_on_lane: bool,
     has_ended: bool,
+    defers_end: bool,
 }
 
 impl ItemReader {
@@ -59,7 +60,32 @@ impl ItemReader {
         let window = ReceiveWindow::new(credit, Instant::now());
         let chunks = VecDeque::new();
         let frames = FrameDecoder::new(link.items.max_item_bytes.load(Ordering::Relaxed));
-        Self { link, id, window, frames, chunks, stream: None, is_on_lane: false, has_ended: false }
+        Self {
+            link,
+            id,
+            window,
+            frames,
+            chunks,
+            stream: None,
+            is_on_lane: false,
+            has_ended: false,
+            defers_end: false,
+        }
+    }
+
+    /// For a proxy: tells the sender that its input was read only when this reader is dropped.
+    #[doc(hidden)]
+    pub fn defer_end(&mut self) {
+        self.defers_end = true;
+    }
+
+    /// For a proxy: restarts the sender's idle timeout, because the final reader has made progress.
+    #[doc(hidden)]
+    pub fn report_progress(&mut self) {
+        if let Some(bytes) = self.window.grant_for_progress(Instant::now()) {
+            // On a closed link, no sender is waiting.
+            let _ = self.link.lane.push(&Message::Credit { id: self.id, bytes });
+        }
     }
 
     /// Polls for the next item, or `None` at the end of the stream. Once the stream is lost, no
@@ -71,7 +97,10 @@ impl ItemReader {
             }
             match self.frames.next_frame() {
                 Ok(Some(item)) if item.is_empty() => {
-                    self.end();
+                    self.has_ended = true;
+                    if !self.defers_end {
+                        self.report_end();
+                    }
                     continue;
                 }
                 Ok(Some(item)) => {
@@ -144,11 +173,9 @@ impl ItemReader {
         self.window.read(bytes as u64).inspect_err(|_| self.link.close_for_violation())
     }
 
-    /// Stops reading. For an input stream, notifies the caller, which then starts its reply
-    /// timeout.
-    fn end(&mut self) {
-        let had_ended = std::mem::replace(&mut self.has_ended, true);
-        if self.id.is_input && self.window.has_started() && !had_ended {
+    /// For an input stream, notifies the caller, which then starts its reply timeout.
+    fn report_end(&self) {
+        if self.id.is_input && self.window.has_started() {
             // On a closed link, no caller is waiting for the notification.
             let _ = self.link.lane.push(&Message::Credit { id: self.id, bytes: 0 });
         }
@@ -174,7 +201,9 @@ impl ItemReader {
 
 impl Drop for ItemReader {
     fn drop(&mut self) {
-        self.end();
+        if self.defers_end || !self.has_ended {
+            self.report_end();
+        }
         self.link.items.budget.release(self.window.borrowed_bytes());
         self.link.items.forget(self.id);
     }

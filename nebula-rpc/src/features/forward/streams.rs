@@ -10,6 +10,7 @@ use bytes::Bytes;
 use macula::rpc::{
     Answer, CallInput, Headers, ItemBuffer, ItemWriter, ReplyItems, Request, RpcError,
 };
+use macula::sync::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -73,16 +74,22 @@ impl ForwardedAttempt<'_> {
         // From here on the caller enforces the deadline, and cancels the call when it expires.
         self.call.incoming.lease.lift_deadline();
         input.begin();
-        let next = |writer: &mut ItemWriter, cx: &mut Context<'_>| match items.poll_next(cx) {
-            Poll::Pending => writer.poll_done(cx).map(|_| Err(Interrupted::ReceiverClosed)),
-            ready => ready.map_err(Interrupted::Source),
+        // The caller's timeouts must follow the handler, which may be a window behind this node.
+        items.defer_end();
+        let items = Mutex::new(items);
+        let mut progress = input.writer.progress();
+        let mut poll_handler = |writer: &mut ItemWriter, cx: &Context<'_>| {
+            let done = writer.poll_done(cx);
+            if std::mem::replace(&mut progress, writer.progress()) != progress {
+                items.lock().report_progress();
+            }
+            done.map(drop)
         };
-        let forwarded = self.forward_items(next, &mut input.writer, has_progressed).await;
-        drop(items);
-        match forwarded {
+        let next = |cx: &mut Context<'_>| items.lock().poll_next(cx);
+        match self.forward_items(next, &mut poll_handler, &mut input.writer, has_progressed).await {
             Ok(()) => {
                 // The reply reports a failure.
-                let _ = poll_fn(|cx| input.writer.poll_done(cx)).await;
+                poll_fn(|cx| poll_handler(&mut input.writer, cx)).await;
                 if !self.has_reply_stream.load(Ordering::Relaxed) {
                     self.set_caller_timeout(Some(self.timeout));
                 }
@@ -116,7 +123,7 @@ impl ForwardedAttempt<'_> {
         };
         let idle_timeout = self.return_type().and_then(|return_type| return_type.idle_timeout);
         let mut is_source_pending = false;
-        let next = |_: &mut ItemWriter, cx: &mut Context<'_>| {
+        let next = |cx: &mut Context<'_>| {
             let polled = items.poll_next(cx);
             if let Poll::Ready(Ok(Some(item))) = &polled {
                 self.record_item(item);
@@ -125,10 +132,10 @@ impl ForwardedAttempt<'_> {
                 is_source_pending = !is_source_pending;
                 self.set_caller_timeout(idle_timeout.filter(|_| is_source_pending));
             }
-            polled.map_err(Interrupted::Source)
+            polled
         };
         let delivered = async {
-            self.forward_items(next, &mut writer, has_progressed).await?;
+            self.forward_items(next, |_, _| Poll::Pending, &mut writer, has_progressed).await?;
             let mut progress = writer.progress();
             let finished = poll_fn(|cx| {
                 if std::mem::replace(&mut progress, writer.progress()) != progress {
@@ -150,13 +157,12 @@ impl ForwardedAttempt<'_> {
         }
     }
 
-    /// Writes the items that `next` returns, followed by the end-of-stream marker.
+    /// Writes the items that `next` returns, followed by the end-of-stream marker. While it waits,
+    /// it polls `receiver_done`.
     async fn forward_items<E>(
         &self,
-        mut next: impl FnMut(
-            &mut ItemWriter,
-            &mut Context<'_>,
-        ) -> Poll<Result<Option<Bytes>, Interrupted<E>>>,
+        mut next: impl FnMut(&mut Context<'_>) -> Poll<Result<Option<Bytes>, E>>,
+        mut receiver_done: impl FnMut(&mut ItemWriter, &Context<'_>) -> Poll<()>,
         writer: &mut ItemWriter,
         has_progressed: &AtomicBool,
     ) -> Result<(), Interrupted<E>> {
@@ -167,12 +173,15 @@ impl ForwardedAttempt<'_> {
             let mut bytes = 0;
             let gather = poll_fn(|cx| {
                 while !buffer.is_full() {
-                    match next(writer, cx) {
+                    match next(cx).map_err(Interrupted::Source) {
                         Poll::Ready(Ok(Some(item))) => {
                             bytes += item.len();
                             push(&mut buffer, item);
                         }
                         Poll::Ready(end) => return Poll::Ready(Some(end.map(drop))),
+                        Poll::Pending if receiver_done(writer, cx).is_ready() => {
+                            return Poll::Ready(Some(Err(Interrupted::ReceiverClosed)));
+                        }
                         Poll::Pending if buffer.is_empty() && !is_first => return Poll::Pending,
                         Poll::Pending => break,
                     }
@@ -186,8 +195,13 @@ impl ForwardedAttempt<'_> {
             if let Some(Ok(())) = end {
                 buffer.push_end();
             }
-            let flushed = poll_fn(|cx| writer.poll_flush(&mut buffer, cx)).await;
-            flushed.map_err(|_| Interrupted::ReceiverClosed)?;
+            let flushed = poll_fn(|cx| match writer.poll_flush(&mut buffer, cx) {
+                Poll::Pending => {
+                    receiver_done(writer, cx).map(|()| Err(Interrupted::ReceiverClosed))
+                }
+                flushed => flushed.map_err(|_| Interrupted::ReceiverClosed),
+            });
+            flushed.await?;
             has_progressed.store(true, Ordering::Relaxed);
             let delay = self.call.hop.pace(bytes);
             if !delay.is_zero() {
