@@ -18,7 +18,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: [format clippy docs book, test quickstart, clients examples ui, released]
+        steps: [format clippy docs book, test quickstart, clients examples ui, released mixed]
     uses: ./.github/workflows/steps.yml
     with:
       steps: ${{ matrix.steps }}
