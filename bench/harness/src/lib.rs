@@ -6,7 +6,6 @@ pub mod machine;
 pub mod meter;
 pub mod orders;
 pub mod process;
-pub mod targets;
 #[cfg(feature = "tls")]
 pub mod tls;
 pub mod versions;

@@ -12,7 +12,6 @@ mod probe;
 
 use harness::Failure;
 use harness::args::Args;
-use harness::targets::TargetRow;
 use test_support::postgres::Postgres;
 
 use self::of_apalis::Setting;
@@ -27,22 +26,12 @@ fn median(mut values: Vec<f64>) -> f64 {
     values[values.len() / 2]
 }
 
-fn ratio_row(what: &str, own: f64, (name, other): (&str, f64), target: f64) -> TargetRow {
-    TargetRow {
-        what: what.to_owned(),
-        limit: format!("≥ {target} ×"),
-        measured: format!("{:.1} ×: {own:.0} /s; {name}: {other:.0} /s", own / other),
-        met: Some(own >= target * other),
-    }
+fn ratio_row(what: &str, own: f64, (name, other): (&str, f64)) -> String {
+    format!("| {what} | {:.1} ×: {own:.0} /s; {name}: {other:.0} /s |\n", own / other)
 }
 
-fn delay_row(what: &str, [p50, p99]: [f64; 2], target: Option<f64>) -> TargetRow {
-    TargetRow {
-        what: format!("{what}: p50, p99"),
-        limit: target.map_or(String::new(), |target| format!("p99 ≤ {target} ms")),
-        measured: format!("{p50:.2} ms, {p99:.2} ms"),
-        met: target.map(|target| p99 <= target),
-    }
+fn delay_row(what: &str, [p50, p99]: [f64; 2]) -> String {
+    format!("| {what}: p50, p99 | {p50:.2} ms, {p99:.2} ms |\n")
 }
 
 #[tokio::main]
@@ -90,43 +79,33 @@ async fn main() -> Result<(), Failure> {
             "throughput of one runner, both at a concurrency of 1024",
             median(wide),
             best_with(1024),
-            3.0,
         ),
-        ratio_row("the same at a concurrency of 256, nebula's default", own, best_with(256), 3.0),
-        ratio_row("the same, compared with River", own, ("River 0.5", median(river)), 1.0),
+        ratio_row("the same at a concurrency of 256, nebula's default", own, best_with(256)),
+        ratio_row("the same, compared with River", own, ("River 0.5", median(river))),
         ratio_row(
             "the same, compared with one transaction per job",
             own,
             ("16 connections", median(one_by_one)),
-            5.0,
         ),
-        ratio_row("enqueue rate of 16 callers", median(adding), ("`insert`", median(inserts)), 0.9),
+        ratio_row("enqueue rate of 16 callers", median(adding), ("`insert`", median(inserts))),
     ];
     let samples = (jobs / 25).max(20);
-    for (way, what, target) in [
-        (EnqueueMode::SameNode, "from `add` to the start of the handler", Some(5.0)),
-        (EnqueueMode::OtherNode, "the same, when another node enqueues", Some(5.0)),
-        (
-            EnqueueMode::Transaction,
-            "from `commit` to the start of the handler, with `within`",
-            None,
-        ),
+    for (way, what) in [
+        (EnqueueMode::SameNode, "from `add` to the start of the handler"),
+        (EnqueueMode::OtherNode, "the same, when another node enqueues"),
+        (EnqueueMode::Transaction, "from `commit` to the start of the handler, with `within`"),
     ] {
-        rows.push(delay_row(what, of_nebula::delays(&fresh(), samples, way).await?, target));
+        rows.push(delay_row(what, of_nebula::delays(&fresh(), samples, way).await?));
     }
     for (absent, what) in [
         (100_000, "from `add`, beside 1000 slow jobs and 100,000 jobs that no node serves"),
         (10_000, "the same beside 10,000 such jobs"),
     ] {
         let delays = of_nebula::delays_beside(&fresh(), samples, absent).await?;
-        rows.push(delay_row(what, delays, Some(1000.0)));
+        rows.push(delay_row(what, delays));
     }
     let delays = of_apalis::delays(&fresh(), samples).await?;
-    rows.push(delay_row(
-        "apalis with `LISTEN`, from `push` to the start of the handler",
-        delays,
-        None,
-    ));
+    rows.push(delay_row("apalis with `LISTEN`, from `push` to the start of the handler", delays));
 
     println!(
         "Postgres {}. Handlers do nothing. A run lasts from the start of the runner until the \
@@ -134,7 +113,8 @@ async fn main() -> Result<(), Failure> {
          median of {turns} rounds. River has a fetch cooldown of 1 ms.\n",
         server.sql("postgres", "show server_version"),
     );
-    println!("{}\n| apalis 1.0 setting | jobs/s |\n|---|---|", harness::targets::table(&rows));
+    println!("| what | measured |\n|---|---|\n{}", rows.concat());
+    println!("| apalis 1.0 setting | jobs/s |\n|---|---|");
     for (setting, rate) in Setting::ALL.iter().zip(apalis) {
         println!("| {setting} | {rate:.0} |");
     }

@@ -25,16 +25,9 @@ impl Figures {
     }
 }
 
-/// Prints a row of the measurement table: row number, property, target, measured value and sample
-/// size.
-pub fn row(
-    number: u8,
-    property: &str,
-    target: &str,
-    figure: impl fmt::Display,
-    sample: impl fmt::Display,
-) {
-    println!("| {number} | {property} | {target} | {figure} | {sample} |");
+/// Prints a row of the measurement table: property, expected value, measured value and sample size.
+pub fn row(property: &str, expected: &str, figure: impl fmt::Display, sample: impl fmt::Display) {
+    println!("| {property} | {expected} | {figure} | {sample} |");
 }
 
 impl fmt::Display for Figures {

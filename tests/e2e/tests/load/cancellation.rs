@@ -152,7 +152,6 @@ async fn calls_cancelled_at_any_moment_leak_no_tasks_and_no_concurrency_slots() 
     assert_all_slots_are_free(&site).await;
     assert_idle(&site).await;
     row(
-        19,
         "cancelled calls leak nothing",
         "0 slots leaked",
         "0 running, 0 queued, 0 awaited, no more tasks than before; all concurrency and queue slots free",
@@ -184,7 +183,6 @@ async fn handler_stops_soon_after_its_call_was_cancelled() {
     }
     let stops = Figures::of(stops);
     row(
-        19,
         "a handler stops after its call is cancelled",
         "≤ 2 RTT + 100 ms = 300 ms",
         &stops,

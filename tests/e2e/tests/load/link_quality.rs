@@ -98,7 +98,6 @@ async fn every_call_ends_by_its_deadline_on_links_from_good_to_very_bad() {
         let failed = outcomes.iter().filter(|(call, answer, _)| *answer != Ok(call * 2));
         let (twice, once): (Vec<_>, Vec<_>) = failed.partition(|(call, ..)| is_idempotent(*call));
         row(
-            21,
             step.name,
             "100 % finish within a 30 s deadline, 0 idempotent calls fail",
             format!(

@@ -104,7 +104,7 @@ async fn all_nodes_know_within_two_periods_that_a_node_has_left() {
     }
     let times = Figures::of(times);
     let sample = format!("{rounds} departures from a cluster of {NODES} (seed {SEED})");
-    row(5, "all nodes learn of a graceful shutdown", "≤ 2 T = 2 s", &times, sample);
+    row("all nodes learn of a graceful shutdown", "≤ 2 T = 2 s", &times, sample);
     assert!(times.longest() <= 2 * T, "{times}");
 }
 
@@ -143,6 +143,6 @@ async fn all_nodes_can_call_a_restarted_node_within_three_periods() {
     }
     let times = Figures::of(times);
     let sample = format!("{rounds} crashes in a cluster of {NODES} (seed {})", SEED + 1);
-    row(6, "a node restarted with its key is usable by all", "≤ 3 T = 3 s", &times, sample);
+    row("a node restarted with its key is usable by all", "≤ 3 T = 3 s", &times, sample);
     assert!(times.longest() <= 3 * T, "{times}");
 }

@@ -87,7 +87,6 @@ async fn service_under_double_load_keeps_its_throughput_and_sheds_the_rest_immed
     let accepted = Figures::of(done.iter().copied());
     let times = accepted.permille(990).div_duration_f64(idle.permille(990));
     row(
-        20,
         "overload at twice the capacity, on a paused clock",
         "goodput ≥ 90 %, rejected in < 5 ms, queue ≤ 16, p99 of accepted calls ≤ 3 × idle",
         format!(

@@ -45,7 +45,6 @@ async fn network_that_loses_one_packet_in_ten_fails_no_call() {
         |(call, answer, _): &&(u64, Result<u64, CallError>, Duration)| *answer != Ok(call * 2);
     let failed: Vec<_> = outcomes.iter().filter(right).collect();
     row(
-        21,
         "10 % packet loss, 50 ms latency",
         "0 failed of 10 000",
         format!("{} failed; {figures}", failed.len()),

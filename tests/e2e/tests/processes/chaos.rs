@@ -107,7 +107,6 @@ async fn idempotent_calls_succeed(transport: Transport) {
     let figures = Figures::of(outcomes.iter().map(|outcome| outcome.elapsed));
     let failed: Vec<_> = outcomes.iter().filter(|outcome| outcome.result.is_err()).collect();
     row(
-        16,
         "idempotent calls survive kills",
         "0 lost, 0 wrong, p99.9 ≤ 7.5 s",
         format!("{} failed, 0 wrong ({twice} ran twice); {figures}", failed.len()),
@@ -142,7 +141,6 @@ async fn failed_calls_report_execution(transport: Transport) {
     let unknown = failed().count();
     let ran = failed().filter(|outcome| ran.contains_key(&outcome.call)).count();
     row(
-        17,
         "non-idempotent calls, with kills",
         "0 ran twice, 0 misreported",
         format!(
@@ -214,7 +212,6 @@ async fn failed_calls_report_execution_correctly_under_kills_loss_and_overload()
     let of_these = told(Executed::Unknown).filter(|o| ran.contains_key(&o.call)).count();
     let sent = relay.passed() + relay.lost();
     row(
-        17,
         "the same, with kills and loss",
         "0 ran twice, 0 misreported",
         format!(
@@ -267,7 +264,6 @@ async fn server_under_double_load_rejects_calls_as_overloaded_without_running_th
         Figures::of(those.map(|outcome| outcome.elapsed))
     };
     row(
-        20,
         "overload at twice the capacity, in a real process",
         "goodput ≥ 90 %, rejected in < 5 ms",
         format!(

@@ -42,7 +42,6 @@ async fn subscribers_get_events_once_in_order_or_are_notified_when_nodes_are_kil
     }
     let counts = event_log::check_event_logs(dir.path());
     row(
-        25,
         "events while publishers and subscribers are killed",
         "no duplicate, reordering or unreported loss; no order handled twice",
         format!("0 violations; {} events were reported as missed", counts.missed),
@@ -71,7 +70,6 @@ async fn memory_stays_flat_with_an_unread_subscription() {
         most = most.max(heap());
     }
     row(
-        26,
         "heap of a node with an unread subscription",
         "≤ 10 % more than at the beginning",
         format!("{before:.0} KiB at the beginning, at most {most:.0} KiB"),

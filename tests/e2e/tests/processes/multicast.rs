@@ -339,7 +339,6 @@ async fn fan_out_results_are_correct_when_any_two_of_five_servers_are_frozen() {
     let nodes = five.client().nodes();
     let late = nodes.iter().map(|node| five.client().mesh().peer(&node.id()).late_replies);
     row(
-        15,
         "the same, while two of five processes are suspended",
         "each vote comes from a distinct node that executed the call",
         format!(
@@ -385,7 +384,6 @@ async fn fan_out_results_are_correct_when_any_two_of_five_servers_are_partitione
     }
     assert_recovered(&five).await;
     row(
-        15,
         "the same, while two of five processes are partitioned, in one or both directions",
         "each vote comes from a distinct node that executed the call",
         "0 violations",

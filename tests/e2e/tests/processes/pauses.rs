@@ -103,7 +103,6 @@ async fn running_nodes_are_not_declared_dead_when_another_one_stops_repeatedly()
     let healthy = dead.iter().filter(|seen| seen.id != slow).count();
     let failed = outcomes.iter().filter(|outcome| outcome.result.is_err()).count();
     row(
-        4,
         "1 in 10 processes is suspended (SIGSTOP) for less than the failure detection time",
         "0 healthy processes declared dead",
         format!(
@@ -130,7 +129,6 @@ async fn running_nodes_are_not_declared_dead_when_another_one_stops_repeatedly()
     until("all nodes know that the server left", async || gone(&site, &before, &id) == NAMES.len())
         .await;
     row(
-        5,
         "all nodes learn of the graceful shutdown of a process",
         "≤ 2 T = 2 s",
         Figures::of([begun.elapsed()]),
@@ -146,7 +144,6 @@ async fn running_nodes_are_not_declared_dead_when_another_one_stops_repeatedly()
     let started = begun.elapsed();
     site.reaches(&node, &back).await;
     row(
-        6,
         "a process restarted with its key is usable by the client",
         "≤ 3 T = 3 s",
         Figures::of([begun.elapsed()]),

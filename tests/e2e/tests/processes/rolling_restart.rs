@@ -150,7 +150,6 @@ async fn nothing_fails_or_is_lost_when_five_processes_are_restarted_one_after_th
     let period = period.as_micros() as u64;
     let too_early = runs.array_windows().filter(|[a, _, c]| c - a < period).count();
     row(
-        32,
         "a rolling restart of five nodes with voters, a singleton, jobs, events and shared state",
         "0 failed idempotent calls, 0 lost locks, events and values, one run of a yearly job",
         format!(

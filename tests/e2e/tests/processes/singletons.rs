@@ -51,7 +51,6 @@ async fn singleton_runs_in_one_process_when_its_host_is_killed_repeatedly() {
     let runs = check_logs(dir.path());
     let slowest = takeovers.iter().max().unwrap();
     row(
-        30,
         "a singleton on five processes, whose active process is killed",
         "one instance runs at a time",
         format!("0 overlaps in {runs} runs; failover within {:.1} s", slowest.as_secs_f64()),
@@ -79,7 +78,6 @@ async fn tokens_increase_when_all_processes_are_killed_and_restarted_repeatedly(
     }
     let grants = check_logs(dir.path());
     row(
-        31,
         "all voters and the client killed at the same time, and restarted",
         "fencing tokens are unique and increasing",
         format!("0 violations in {grants} grants"),

@@ -78,7 +78,6 @@ async fn locks_have_one_holder_when_processes_are_killed_suspended_and_partition
     let refused = history.grants.iter().filter(|grant| grant.refused.is_some()).count();
     let slowest = recoveries.iter().max().unwrap();
     row(
-        29,
         "locks of four clients, while clients and three voters are killed, suspended and partitioned",
         "one holder at a time; fencing tokens increase; each lock is granted again",
         format!(

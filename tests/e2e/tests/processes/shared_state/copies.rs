@@ -99,7 +99,6 @@ async fn shared_state_survives_when_all_processes_are_killed_simultaneously() {
         crashed_at = now.as_millis() as u64;
     }
     row(
-        28,
         "persisted shared state, when all processes are killed simultaneously",
         "no write older than a second is lost",
         format!("the oldest lost entry was written {} ms before the crash", logs.lost_age),

@@ -75,7 +75,6 @@ async fn users_of_killed_nodes_vanish_and_those_of_living_nodes_stay() {
         gone.max().copied().unwrap_or_default().as_secs_f64()
     };
     row(
-        27,
         "users who are online on five nodes, one of which is killed every 10 s",
         "users of a killed node are gone within 15 s; no user of a live node is missing",
         format!(
