@@ -49,7 +49,7 @@ impl View {
     /// Returns a new view with these changes. It copies the node list, and the provider list of
     /// each method that a changed node serves or used to serve. All other lists are shared.
     pub fn after(&self, changes: Changes) -> Self {
-        let mut changed_methods: BTreeMap<u64, Vec<Provider>> = BTreeMap::new();
+        let mut changed_methods: BTreeMap<u64, Vec<(NodeId, Option<Provider>)>> = BTreeMap::new();
         for (id, after) in &changes {
             let before = self.node(id);
             let record = |node: &NodeView| node.record.clone();
@@ -63,44 +63,23 @@ impl View {
                 continue;
             }
             for (method, _) in before.iter().flat_map(|record| served_methods(record)) {
-                changed_methods.entry(method).or_default();
+                changed_methods.entry(method).or_default().push((*id, None));
             }
             for (method, key) in after.iter().flat_map(|record| served_methods(record)) {
-                changed_methods.entry(method).or_default().push(Provider { node: *id, key });
+                let provider = Provider { node: *id, key };
+                changed_methods.entry(method).or_default().push((*id, Some(provider)));
             }
         }
         let mut providers = self.providers.clone();
-        for (method, new) in changed_methods {
-            // An unchanged record triggers no rebuild of a provider list, but its node may appear
-            // in a list that another node's change rebuilds.
-            let is_outdated = |provider: &Provider| {
-                new.binary_search_by_key(&provider.node, |new| new.node).is_ok()
-                    || changes.get(&provider.node).is_some_and(|after| !serves(after, method))
-            };
-            let old = self.providers(method);
-            let mut merged = Vec::with_capacity(old.len() + new.len());
-            merged.extend_from_slice(old);
-            merged.retain(|provider| !is_outdated(provider));
-            merged.extend_from_slice(&new);
-            // The sort is stable and the input consists of two sorted runs, so this is only a
-            // merge.
-            merged.sort_by_key(|provider| provider.node);
+        for (method, changes) in changed_methods {
+            let merged = merge(self.providers(method), changes.into_iter(), |it| it.node);
             if merged.is_empty() {
                 providers.remove(&method);
             } else {
                 providers.insert(method, merged.into());
             }
         }
-        let mut nodes = Vec::with_capacity(self.nodes.len() + changes.len());
-        let mut old = self.nodes.iter().peekable();
-        for (id, after) in changes {
-            while let Some(node) = old.next_if(|node| node.id < id) {
-                nodes.push(node.clone());
-            }
-            old.next_if(|node| node.id == id);
-            nodes.extend(after);
-        }
-        nodes.extend(old.cloned());
+        let nodes = merge(&self.nodes, changes.into_iter(), |node| node.id);
         let missing_records = nodes.iter().filter(|node| node.record.is_none()).count();
         Self { nodes, providers, missing_records, version: self.version + 1, ..*self }
     }
@@ -151,17 +130,30 @@ impl View {
     }
 }
 
+/// Copies `old`, replacing or removing the entries of each changed node. Both inputs are sorted by
+/// node id.
+fn merge<T: Clone>(
+    mut old: &[T],
+    changes: impl ExactSizeIterator<Item = (NodeId, Option<T>)>,
+    node_id: impl Fn(&T) -> NodeId,
+) -> Vec<T> {
+    let mut merged = Vec::with_capacity(old.len() + changes.len());
+    for (id, new) in changes {
+        let (unchanged, rest) = old.split_at(old.partition_point(|entry| node_id(entry) < id));
+        merged.extend_from_slice(unchanged);
+        merged.extend(new);
+        old = &rest[rest.iter().take_while(|entry| node_id(entry) == id).count()..];
+    }
+    merged.extend_from_slice(old);
+    merged
+}
+
 /// Returns the wire id and type hash of each method in `record`, or nothing if the node does not
 /// accept calls.
 fn served_methods(record: &NodeRecord) -> impl Iterator<Item = (u64, [u8; 8])> {
     let serving = record.status == NodeStatus::Serving;
     let services = record.services.iter().filter(move |_| serving);
     services.flat_map(|service| &service.methods).map(|method| (method.id, method.key))
-}
-
-fn serves(node: &Option<NodeView>, method: u64) -> bool {
-    let record = node.as_ref().and_then(|node| node.record.as_ref());
-    record.is_some_and(|record| served_methods(record).any(|(id, _)| id == method))
 }
 
 #[cfg(test)]
