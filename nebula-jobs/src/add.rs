@@ -252,7 +252,7 @@ impl<'a> AddJob<'a> {
     /// [`JobsError::Unconfirmed`]. [`outcome`](Self::outcome) tells whether that job has failed.
     ///
     /// The key is taken while its job is stored, in any state, and for at least
-    /// [`unique_for`](Self::unique_for) after it was enqueued, unless the job is
+    /// [`unique_for`](Self::unique_for) after it was enqueued, even if the job is
     /// [deleted](crate::admin::Change::Delete). If an open transaction has taken the key, `add`
     /// waits up to 10 s for it, or as long as it takes with [`within`](Self::within).
     ///

@@ -187,7 +187,8 @@ pub enum Change {
     Repeat,
     /// Prevents further attempts until `Repeat` is applied. An attempt in flight continues.
     Hold,
-    /// Deletes a job, unless it is running, and frees its unique key.
+    /// Deletes a job, unless it is running. Its unique key stays taken for the rest of
+    /// [`unique_for`](crate::AddJob::unique_for), so give a replacement another key.
     Delete,
     /// Cancels the job's call if it is running, and fails the job permanently, so that it can be
     /// retried or deleted. For a recurring job, this cancels only the run in flight.

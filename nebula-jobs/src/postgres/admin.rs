@@ -1,7 +1,6 @@
 //! The statements that inspect and change jobs for operators.
 
 use tokio_postgres::Row;
-use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
 use super::connection::Params;
@@ -21,12 +20,6 @@ const STATE_SQL: &str = "case
     when due <= now() then 'due'
     when attempts > 0 or refused_since is not null then 'retrying'
     else 'scheduled' end";
-
-/// Expires the keys instead of deleting their rows, which a concurrent `add` may have just read.
-/// `job` has no index, so a join could scan the keys once for each job.
-const FREE_UNIQUE_KEYS_SQL: &str = ", freed as (
-    update @.nebula_jobs_unique set until = 'epoch'
-    where until > now() and (job in (select id from changed)) is true)";
 
 /// The columns that [`job_from_row`] reads.
 fn job_columns(has_cron_columns: bool) -> String {
@@ -178,24 +171,11 @@ impl PostgresStore {
                 millis(MAX_LEASE_AFTER_CANCEL)
             ),
         };
-        let sql = |also: &str| {
-            format!(
-                "with locked as materialized (select @.nebula_jobs_lock_turns()),
-                changed as ({statement} id = any($1) returning id) {also}
-                select id from changed"
-            )
-        };
-        let frees_keys =
-            change == Change::Delete && self.migrator.stage().await? >= Stage::HasFunctions;
-        let also = if frees_keys { FREE_UNIQUE_KEYS_SQL } else { "" };
-        let params: &Params<'_> = &[(&ids, Type::INT8_ARRAY)];
-        let rows = match self.admin_query(&sql(also), params).await {
-            // A role with only the grants of format 1 can still delete jobs.
-            Err(error) if frees_keys && error.has_code(SqlState::INSUFFICIENT_PRIVILEGE.code()) => {
-                self.admin_query(&sql(""), params).await?
-            }
-            rows => rows?,
-        };
+        let sql = format!(
+            "with locked as materialized (select @.nebula_jobs_lock_turns())
+            {statement} id = any($1) returning id"
+        );
+        let rows = self.admin_query(&sql, &[(&ids, Type::INT8_ARRAY)]).await?;
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }
 

@@ -79,7 +79,6 @@ impl Table {
         ids.retain(|id| self.update(*id, |row| row.change(change, now)) == Some(true));
         if change == Change::Delete {
             ids.iter().for_each(|id| self.delete(*id));
-            self.free_unique_keys(&ids);
         }
         Ok(ids.into_iter().collect())
     }

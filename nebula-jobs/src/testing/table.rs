@@ -294,10 +294,6 @@ impl Table {
         Ok(transactions.iter().copied().filter(|id| !self.uncommitted.contains_key(id)).collect())
     }
 
-    pub(super) fn free_unique_keys(&mut self, jobs: &BTreeSet<JobId>) {
-        self.unique_keys.retain(|_, key| !jobs.contains(&key.job));
-    }
-
     pub(crate) fn purge_unique_keys(&mut self) -> Result<bool, JobsError> {
         let now = self.now();
         self.unique_keys.retain(|_, key| {

@@ -115,19 +115,12 @@ async fn recurring_job_is_reported_while_it_keeps_failing(store: Backend) {
     eventually("the recovery", async || failing(0).await).await;
 }
 
-async fn deleting_a_job_frees_its_unique_key(store: Backend) {
+async fn deleted_job_keeps_its_unique_key(store: Backend) {
     let site = store.queue().await;
-    let add = |key: &str| site.add(key).unique(key);
-    site.jobs.run().await.unwrap();
-    let completed = add("completed").await.unwrap();
-    let run = site.runs.expect("completed").await;
-    let deleted = add("deleted").after(HOUR).await.unwrap();
-    assert_eq!(site.jobs.change(Change::Delete, &[completed, deleted]).await, Ok(vec![deleted]));
-    run.succeed();
-    site.until_empty().await;
-    assert_eq!(add("completed").outcome().await, Ok(Duplicate(completed)));
-    assert_ne!(add("deleted").await.unwrap(), deleted);
-    site.runs.expect("deleted").await.succeed();
+    let add = || site.add("a").unique("a");
+    let id = add().await.unwrap();
+    assert_eq!(site.jobs.change(Change::Delete, &[id]).await, Ok(vec![id]));
+    assert_eq!(add().outcome().await, Ok(Duplicate(id)));
 }
 
 async fn restart_that_names_the_next_run_keeps_an_overdue_run(store: Backend) {
@@ -144,7 +137,7 @@ async fn restart_that_names_the_next_run_keeps_an_overdue_run(store: Backend) {
 }
 
 on_both_stores! {
-    deleting_a_job_frees_its_unique_key,
+    deleted_job_keeps_its_unique_key,
     restart_that_names_the_next_run_keeps_an_overdue_run,
     unique_job_is_stored_once_even_after_it_has_completed,
     outcome_reports_a_failed_job_that_holds_the_unique_key,
