@@ -3,7 +3,6 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::client::target::{FixedTarget, Target};
 use macula::identity::NodeId;
 use tokio::time::Instant;
 
@@ -15,6 +14,7 @@ use crate::client::picker::NodePicker;
 use crate::client::replicas::ReplicaSet;
 use crate::client::state::{ClientState, MethodDefaults};
 use crate::client::statistics::CallRecorder;
+use crate::client::target::{FixedTarget, Target};
 use crate::cluster::Selector;
 use crate::context::current_service;
 use crate::contract::policy::Policy;
@@ -79,12 +79,16 @@ impl<'a> CallSpec<'a> {
         })
     }
 
+    #[inline(always)]
     pub(crate) fn new(client_state: &'a ClientState, method: CalledMethod) -> Self {
         let is_keyed = || method.contract().is_some_and(|(service, _)| service.is_keyed());
-        let target = client_state.options.target().filter(|_| !is_keyed());
+        let target = match client_state.options.target() {
+            Some(target) if !is_keyed() => target.to_call_target(),
+            _ => CallTarget::Unset,
+        };
         Self {
             client_state,
-            target: target.map_or(CallTarget::Unset, FixedTarget::to_call_target),
+            target,
             method,
             options: Options::default(),
             hedge: false,

@@ -177,6 +177,7 @@ impl CalledMethod {
     }
 
     /// The contract of the method, if the caller knows it.
+    #[inline]
     pub(crate) fn contract(&self) -> Option<MethodContract> {
         match self {
             Self::Typed(descriptor, info) => Some((descriptor.service, info)),

@@ -27,6 +27,7 @@ use super::logic::conflict::{ConflictLog, conflicts};
 use super::logic::contract_conflict::ContractConflicts;
 use super::logic::departures::{Departure, DepartureTable};
 use super::logic::gauges::GaugeValues;
+use super::logic::snapshot::NodeIndex;
 use super::peer_topologies::PeerTopologies;
 use super::sample::Sampler;
 use super::{NodeFacts, NodeInfo, Nodes, Runtime};
@@ -45,7 +46,7 @@ const REFRESH_DELAY_PER_NODE: Duration = Duration::from_micros(20);
 /// The known state of the cluster.
 #[derive(Debug)]
 pub(crate) struct LiveCluster {
-    nodes: ArcSwap<Nodes>,
+    nodes: ArcSwap<NodeIndex>,
     gauges: GaugeRegistry,
     /// The view at the last refresh. Locked during a refresh.
     last_refresh: Mutex<LastRefresh>,
@@ -91,7 +92,7 @@ impl LiveCluster {
             revision,
             joined_at: OnceLock::new(),
             has_synced: AtomicBool::new(false),
-            nodes: ArcSwap::from_pointee(Nodes::new(Vec::new())),
+            nodes: ArcSwap::new(Nodes::new(Vec::new()).0),
             gauges: GaugeRegistry::default(),
             last_refresh: Mutex::default(),
             #[cfg(feature = "testing")]
@@ -110,7 +111,7 @@ impl LiveCluster {
     /// The newest snapshot.
     #[inline]
     pub(crate) fn nodes(&self) -> Nodes {
-        Nodes::clone(&self.nodes.load())
+        Nodes(self.nodes.load_full())
     }
 
     pub(crate) fn gauges(&self) -> &GaugeRegistry {
@@ -195,7 +196,7 @@ impl LiveCluster {
                 Some(NodeInfo::new(NodeFacts { gauges: gauges.unwrap_or_default(), ..facts }))
             },
         );
-        self.nodes.store(Arc::new(Nodes::new(nodes.collect())));
+        self.nodes.store(Nodes::new(nodes.collect()).0);
         self.revision.send_modify(|revision| *revision += 1);
         #[cfg(feature = "testing")]
         self.refreshed.send_replace(());
@@ -424,7 +425,7 @@ mod tests {
         let node = builder.memory(network, "10.0.0.1:1".parse().unwrap()).start().await.unwrap();
         for _ in 0..2 {
             assert_eq!(node.nodes().len(), 1);
-            node.live().nodes.store(Arc::new(Nodes::new(Vec::new())));
+            node.live().nodes.store(Nodes::new(Vec::new()).0);
             assert!(node.nodes().is_empty(), "reading must not refresh the snapshot");
             tokio::time::sleep(REFRESH_INTERVAL + Duration::from_millis(1)).await;
         }

@@ -94,6 +94,7 @@ pub(crate) struct InlineCall<'a> {
 
 impl<'a> InlineCall<'a> {
     /// Whether a call needs no cancellation token, no task and no reports to its router.
+    #[inline(always)]
     pub(crate) fn is_eligible(
         spec: &CallSpec<'_>,
         served: &ServedService,
@@ -105,6 +106,7 @@ impl<'a> InlineCall<'a> {
             && !served.is_congested(method_index)
     }
 
+    #[inline(always)]
     pub(crate) fn new(
         spec: CallSpec<'a>,
         start: CallStart,
@@ -117,6 +119,7 @@ impl<'a> InlineCall<'a> {
     }
 
     /// Continues [`run_inline`], with the same results.
+    #[inline(always)]
     pub(crate) fn poll(
         &mut self,
         payload: &mut dyn CallPayload,
@@ -124,22 +127,22 @@ impl<'a> InlineCall<'a> {
     ) -> Poll<Result<Headers, LocalStart>> {
         let local_node = self.spec.client_state.backend.node().map(Arc::as_ref);
         let _entered = enter(local_node);
-        let Some(((mut call, mut permit), values)) = self.running.take().zip(payload.values())
-        else {
+        let (Some((call, permit)), Some(values)) = (&mut self.running, payload.values()) else {
             return Poll::Ready(Err(LocalStart::Failed(RpcError::UnknownMethod.into())));
         };
         let Poll::Ready(result) = call.poll(values, task) else {
             // The handler may have exhausted the task's coop budget.
-            if unconstrained(&mut self.timer).poll_unpin(task).is_ready() {
+            if unconstrained(&mut self.timer).poll_unpin(task).is_ready()
+                && let Some((call, permit)) = self.running.take()
+            {
                 return Poll::Ready(Err(LocalStart::Running(call, permit)));
             }
-            self.running = Some((call, permit));
             return Poll::Pending;
         };
         if result.is_ok() {
             permit.complete();
         }
-        drop((call, permit));
+        self.running = None;
         if result.is_ok() && needs_round_trip(local_node, &self.served) {
             round_trip_reply(values).map_err(LocalStart::Failed)?;
         }

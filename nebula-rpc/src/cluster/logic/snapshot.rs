@@ -32,9 +32,10 @@ use crate::cluster::{Selector, short_name};
 /// # assert!(emptiest(Nodes::new(Vec::new())).is_none());
 /// ```
 #[derive(Clone)]
-pub struct Nodes(Arc<NodeIndex>);
+pub struct Nodes(pub(in crate::cluster) Arc<NodeIndex>);
 
-struct NodeIndex {
+#[derive(Debug)]
+pub(in crate::cluster) struct NodeIndex {
     by_name: Box<[NodeInfo]>,
     /// Indexes into `by_name`, sorted by id.
     by_id: Box<[usize]>,
