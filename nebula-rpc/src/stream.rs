@@ -35,7 +35,8 @@
 //! fails, the call fails with `CallError::Protocol`.
 //!
 //! In a local call, items are not serialized, and the handler runs only while its stream is polled.
-//! A bidirectional handler moves to a task once it has returned its stream, and may then be 64
+//! With [`spawn_local_handlers`](crate::NodeBuilder::spawn_local_handlers),
+//! a bidirectional handler moves to a task once it has returned its stream, and may then be 64
 //! items ahead of its reader. Beyond such buffers, unread output blocks any handler, so a caller
 //! that expects much output must write and read concurrently.
 //!

@@ -17,6 +17,7 @@ pub(crate) struct Behavior {
     pub(crate) pick_within_selector: bool,
     pub(crate) cast_backpressure: bool,
     pub(crate) input_resets_idle: bool,
+    pub(crate) spawn_local_handlers: bool,
     pub(crate) strict_readiness: bool,
     pub(crate) require_defined_total: bool,
     pub(crate) detailed_quorum_errors: bool,
@@ -31,6 +32,7 @@ impl BehaviorVersion {
                 pick_within_selector: false,
                 cast_backpressure: false,
                 input_resets_idle: false,
+                spawn_local_handlers: false,
                 strict_readiness: false,
                 require_defined_total: false,
                 detailed_quorum_errors: false,
@@ -40,6 +42,7 @@ impl BehaviorVersion {
                 pick_within_selector: true,
                 cast_backpressure: true,
                 input_resets_idle: true,
+                spawn_local_handlers: true,
                 strict_readiness: true,
                 require_defined_total: true,
                 detailed_quorum_errors: true,
@@ -60,6 +63,7 @@ impl BehaviorVersion {
 /// | [`pick_within_selector`](crate::NodeBuilder::pick_within_selector) | `false` | `true` |
 /// | [`cast_backpressure`](crate::NodeBuilder::cast_backpressure) | `false` | `true` |
 /// | [`input_resets_idle`](crate::NodeBuilder::input_resets_idle) | `false` | `true` |
+/// | [`spawn_local_handlers`](crate::NodeBuilder::spawn_local_handlers) | `false` | `true` |
 /// | [`strict_readiness`](crate::NodeBuilder::strict_readiness) | `false` | `true` |
 /// | [`require_defined_total`](crate::NodeBuilder::require_defined_total) | `false` | `true` |
 /// | [`detailed_quorum_errors`](crate::NodeBuilder::detailed_quorum_errors) | `false` | `true` |

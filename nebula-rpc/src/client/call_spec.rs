@@ -47,7 +47,7 @@ pub(crate) struct CallSpec<'a> {
     pub(crate) wants_stream: bool,
     /// Whether the call is fire-and-forget.
     pub(crate) is_cast: bool,
-    /// Whether a local handler that awaits moves to a task, because the caller reads a stream of
+    /// Whether a local handler that awaits should move to a task, because the caller reads a stream of
     /// results and does not poll this call between them.
     pub(crate) spawns_local: bool,
 }

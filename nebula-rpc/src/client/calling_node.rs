@@ -100,6 +100,7 @@ pub(crate) struct NodeCallDefaults {
     pub(crate) require_defined_total: bool,
     pub(crate) detailed_quorum_errors: bool,
     pub(crate) input_resets_idle: bool,
+    pub(crate) spawn_local_handlers: bool,
 }
 
 impl NodeRef {

@@ -45,9 +45,8 @@ fn slow_input() -> impl Stream<Item = u64> {
 
 #[tokio::test(start_paused = true)]
 async fn input_can_be_written_before_the_output_is_read() {
-    let (_cluster, [server, caller]) = start(V0_1_2).await;
-    for tally in [TallyClient::new(&caller), TallyClient::new(&server), TallyClient::local(Counter)]
-    {
+    let (_cluster, [server, caller]) = start(V0_1_3).await;
+    for tally in [TallyClient::new(&caller), TallyClient::new(&server)] {
         let (sender, items) = channel::<u64>();
         let output = tally.count(items).await.unwrap();
         for item in 0..200 {
@@ -60,8 +59,8 @@ async fn input_can_be_written_before_the_output_is_read() {
 
 #[tokio::test(start_paused = true)]
 async fn requests_can_be_pipelined_and_dropping_the_output_cancels_the_handler() {
-    let world = world().await;
-    for (place, files) in &world.clients {
+    let world = world_with(V0_1_3).await;
+    for (place, files) in world.clients.iter().filter(|(place, _)| *place != "no node") {
         let (sender, items) = channel::<Even>();
         let output = files.echo(items).await.unwrap();
         for item in 0..60 {
@@ -71,6 +70,18 @@ async fn requests_can_be_pipelined_and_dropping_the_output_cancels_the_handler()
         assert!(echoed.into_iter().eq((0..120).step_by(2)), "{place}");
         world.idle().await;
         timeout(SECOND, sender.closed()).await.expect(place);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn local_handler_keeps_the_task_locals_unless_it_is_spawned() {
+    tokio::task_local!(static CALLER: ());
+    for (version, expected) in [(V0_1_2, 8), (V0_1_3, 0)] {
+        let (_cluster, [server, _]) = start(version).await;
+        let items = slow_input().filter(|_| std::future::ready(CALLER.try_with(|()| ()).is_ok()));
+        let call =
+            async { all(TallyClient::new(&server).count(items).idle(60 * SECOND).await?).await };
+        assert_eq!(CALLER.scope((), call).await.unwrap(), [expected]);
     }
 }
 

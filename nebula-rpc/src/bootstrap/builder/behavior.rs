@@ -17,6 +17,7 @@ pub(crate) struct BehaviorSettings {
     pub(super) pick_within_selector: Option<bool>,
     pub(super) cast_backpressure: Option<bool>,
     pub(super) input_resets_idle: Option<bool>,
+    pub(super) spawn_local_handlers: Option<bool>,
     pub(super) strict_readiness: Option<bool>,
     pub(super) require_defined_total: Option<bool>,
     pub(super) detailed_quorum_errors: Option<bool>,
@@ -49,6 +50,9 @@ impl BehaviorSettings {
                 .unwrap_or(defaults.pick_within_selector),
             cast_backpressure: self.cast_backpressure.unwrap_or(defaults.cast_backpressure),
             input_resets_idle: self.input_resets_idle.unwrap_or(defaults.input_resets_idle),
+            spawn_local_handlers: self
+                .spawn_local_handlers
+                .unwrap_or(defaults.spawn_local_handlers),
             strict_readiness: self.strict_readiness.unwrap_or(defaults.strict_readiness),
             require_defined_total: self
                 .require_defined_total
@@ -135,6 +139,22 @@ impl NodeBuilder {
         self
     }
 
+    /// Sets whether a local handler moves to a task if its caller may be busy with something else:
+    /// in a bidirectional stream, a multicast's `stream()` and `scatter_each`. It then keeps running
+    /// as a remote handler does, but without the caller's task-locals. The default depends on the
+    /// [`BehaviorVersion`].
+    ///
+    /// With `false`, and for a client without a node, the handler runs only while its stream is
+    /// polled, so a caller that waits for it in another way deadlocks.
+    ///
+    /// ```
+    /// let builder = nebula::Node::builder("importer").spawn_local_handlers(true);
+    /// ```
+    pub fn spawn_local_handlers(mut self, on: bool) -> Self {
+        self.settings.behavior.spawn_local_handlers = Some(on);
+        self
+    }
+
     /// Sets whether a node with a [Raft voter](crate::guide::voters) is ready only while that voter
     /// works, so that a rollout stops at a broken voter instead of taking down the majority. The
     /// default depends on the [`BehaviorVersion`].
@@ -143,6 +163,8 @@ impl NodeBuilder {
     /// and voters that were all down, in parallel. It is not ready either while the voter has
     /// stopped, has a hung disk, has lost its data or was expelled. It stays ready if the leader is
     /// lost later, and while its voter waits to be added under a new name.
+    ///
+    /// It also makes `synced()` of replicated shared state fail while the node is isolated.
     ///
     /// ```
     /// let builder = nebula::Node::builder("db-1").strict_readiness(true);

@@ -62,6 +62,7 @@ struct SettingOverrides {
     pick_within_selector: Option<bool>,
     cast_backpressure: Option<bool>,
     input_resets_idle: Option<bool>,
+    spawn_local_handlers: Option<bool>,
     strict_readiness: Option<bool>,
     require_defined_total: Option<bool>,
     detailed_quorum_errors: Option<bool>,
@@ -192,7 +193,7 @@ impl NodeBuilder {
     /// `runtime_dir`, `topology` (a file), `default_timeout`, `join_timeout`, `bootstrap_timeout`,
     /// `grace`, `replicas`, `overload_protection`, `pick_within_selector`, `cast_backpressure`,
     /// `strict_readiness`, `require_defined_total`, `detailed_quorum_errors`,
-    /// `input_resets_idle`, `routing` and `limits`.
+    /// `input_resets_idle`, `spawn_local_handlers`, `routing` and `limits`.
     /// The keys of the `limits` table are the fields of
     /// [`Limits`](crate::Limits). Durations are written as `500ms`, `2s`, `5m` or `1h`.
     ///
@@ -332,6 +333,7 @@ impl NodeSettings {
         set(&mut behavior.pick_within_selector, config.pick_within_selector);
         set(&mut behavior.cast_backpressure, config.cast_backpressure);
         set(&mut behavior.input_resets_idle, config.input_resets_idle);
+        set(&mut behavior.spawn_local_handlers, config.spawn_local_handlers);
         set(&mut behavior.strict_readiness, config.strict_readiness);
         set(&mut behavior.require_defined_total, config.require_defined_total);
         set(&mut behavior.detailed_quorum_errors, config.detailed_quorum_errors);

@@ -227,6 +227,7 @@ impl NodeBuilder {
                 require_defined_total: behavior.require_defined_total,
                 detailed_quorum_errors: behavior.detailed_quorum_errors,
                 input_resets_idle: behavior.input_resets_idle,
+                spawn_local_handlers: behavior.spawn_local_handlers,
             };
             let changes = watch::Sender::new(());
             let histories = MethodHistories::new(routers, Arc::clone(&work), mesh.id(), &name);

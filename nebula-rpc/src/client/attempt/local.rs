@@ -19,7 +19,9 @@ use tokio::time::Instant;
 
 use super::AttemptResult;
 use super::local_admission::{UnadmittedCall, executed_while_pending};
-use super::local_handler::{AdmittedHandler, DeadlineWatch, LocalOutcome, spawn_if_pending};
+use super::local_handler::{
+    AdmittedHandler, DeadlineWatch, LocalOutcome, may_spawn, spawn_if_pending,
+};
 use super::round_trip::{needs_round_trip, round_trip_reply};
 use crate::client::calling_node::{CallingNode, enter};
 use crate::client::failed::{FailedAttempt, FailureContext};
@@ -121,7 +123,7 @@ impl LocalAttempt {
             }
             _ => {}
         }
-        if plan.spawns_local {
+        if plan.spawns_local && may_spawn(attempt.local_node.as_deref()) {
             let _entered = enter(attempt.local_node.as_deref());
             attempt.future = spawn_if_pending(attempt.future, attempt.control.clone());
         }

@@ -129,13 +129,22 @@ impl UnadmittedCall {
         let Self { local_node, served, method_index, time_budget, headers, codec, streams, .. } =
             self;
         record_attempt(local_node.as_ref().map_or(IN_PROCESS, |node| &node.name));
-        let caller = local_node.map(|node| Arc::clone(&node.caller));
+        let caller = local_node.as_ref().map(|node| Arc::clone(&node.caller));
         let control = deadline.control.clone();
         let mut cx = Context::new(caller, time_budget, Some(control.clone()), headers);
         let streams = streams.map(|options| {
             let errors = ItemErrors::new(codec, &*values);
-            LocalStreams::new(options, (&served, method_index), &mut cx, values.input(), errors)
+            let method = (&served, method_index);
+            LocalStreams::new(
+                options,
+                method,
+                &mut cx,
+                values.input(),
+                errors,
+                local_node.as_deref(),
+            )
         });
+        drop(local_node);
         let is_spawned = served.info().at(method_index).is_some_and(|method| method.is_spawned());
         // A spawned handler may be waiting for a thread, and may start at any moment.
         let is_queued = Arc::new(AtomicBool::new(is_spawned));

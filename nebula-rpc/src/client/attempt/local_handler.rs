@@ -140,6 +140,11 @@ impl AdmittedHandler {
     }
 }
 
+/// Whether a handler may leave its caller's task, and so lose its task-locals.
+pub(super) fn may_spawn(local_node: Option<&CallingNode>) -> bool {
+    local_node.is_some_and(|node| node.defaults.spawn_local_handlers)
+}
+
 /// Runs an attempt whether or not its caller polls it, as a remote node does. The first poll happens
 /// here, which keeps the calls to an actor in order.
 #[cold]
@@ -187,6 +192,8 @@ pub(super) struct LocalStreams {
     sent: Arc<AtomicU64>,
     stop: StopWatcher,
     upload: Option<UploadTimeouts>,
+    /// Whether the handler moves to a task once it has opened its stream.
+    spawns: bool,
 }
 
 /// Timeouts for a client-streaming call, until the method replies or opens its reply stream.
@@ -218,8 +225,10 @@ impl LocalStreams {
         cx: &mut CallContext,
         input: Option<Arc<dyn InputSlot>>,
         errors: ItemErrors,
+        local_node: Option<&CallingNode>,
     ) -> Self {
-        let (sent, opened) = HandlerOutput::for_local_caller(cx, errors, input.is_some());
+        let spawns = input.is_some() && may_spawn(local_node);
+        let (sent, opened) = HandlerOutput::for_local_caller(cx, errors, spawns);
         let stop = StopWatcher::new(served, method_index, input.clone());
         let StreamOptions { idle_timeout, reply_timeout, .. } = options;
         if let Some(input) = input.as_ref().filter(|_| idle_timeout.is_some()) {
@@ -231,7 +240,7 @@ impl LocalStreams {
             reply_timeout,
             reply_timer: None,
         };
-        Self { opened, sent, stop, upload: input.map(upload_timeouts) }
+        Self { opened, sent, stop, upload: input.map(upload_timeouts), spawns }
     }
 
     /// Runs the handler until it returns or starts streaming.
@@ -240,7 +249,7 @@ impl LocalStreams {
         mut handler: BoxFuture<'static, LocalOutcome>,
         control: CallControl,
     ) -> LocalOutcome {
-        let Self { opened, sent, mut stop, mut upload } = self;
+        let Self { opened, sent, mut stop, mut upload, spawns } = self;
         // The handler may send its items and return with the last of the task's coop budget.
         let mut opened = unconstrained(opened).fuse();
         let opening = poll_fn(|cx| {
@@ -272,7 +281,7 @@ impl LocalStreams {
         });
         let mut call = call.boxed();
         let input = upload.map(|upload| upload.input);
-        if input.as_ref().is_some_and(|input| input.progress().finished_at().is_none()) {
+        if spawns && input.as_ref().is_some_and(|input| input.progress().finished_at().is_none()) {
             // The caller may write before it reads, so the input must flow whatever it awaits.
             let task = AbortOnDropHandle::new(tokio::spawn(call.in_current_span()));
             call =

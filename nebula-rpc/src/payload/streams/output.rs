@@ -92,10 +92,10 @@ impl HandlerOutput {
     pub(crate) fn for_local_caller(
         cx: &mut Context,
         errors: ItemErrors,
-        has_input: bool,
+        is_pipelined: bool,
     ) -> (Arc<AtomicU64>, oneshot::Receiver<Box<dyn EncodeItems>>) {
         let (sender, receiver) = oneshot::channel();
-        let read_ahead = if has_input { BIDIRECTIONAL_READ_AHEAD } else { READ_AHEAD };
+        let read_ahead = if is_pipelined { BIDIRECTIONAL_READ_AHEAD } else { READ_AHEAD };
         let reader = OutputReader::Local { reader: Mutex::new(Some(sender)), read_ahead };
         (Self::add_to(cx, reader, errors), receiver)
     }

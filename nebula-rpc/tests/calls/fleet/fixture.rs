@@ -81,6 +81,7 @@ impl Fleet {
         let apps = Vec::from_iter(values.iter().map(|value| App::new(*value, &in_flight)));
         for (at, app) in apps.iter().enumerate() {
             let node = cluster.node(format!("app-{at:03}")).tags((at < 2).then_some("eu"));
+            let node = node.with(|it| it.spawn_local_handlers(true));
             nodes.push(node.serve(app.clone()).start().await);
         }
         let web = cluster.node("web").start().await;
