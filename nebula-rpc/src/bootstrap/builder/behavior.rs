@@ -179,6 +179,8 @@ impl NodeBuilder {
     /// unless a [replica count](Self::replicas), a topology or the call's own names define its
     /// total. With `false`, it logs a warning. The default depends on the [`BehaviorVersion`].
     ///
+    /// With `true`, a fleet is also incomplete while a hub has not found the cluster of its seeds.
+    ///
     /// ```
     /// let builder = nebula::Node::builder("web").require_defined_total(true);
     /// ```

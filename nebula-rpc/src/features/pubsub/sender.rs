@@ -59,10 +59,10 @@ pub(super) async fn send_events(
     };
     while matches!(recipient, Recipient::Node(_))
         && let Some(session) = with_queue(&topic, &recipient, &wake, |queue| queue.session())
-        && report_before_session(&topic, &node, &client, peer, session)
-            .await
-            .is_err_and(|error| !is_permanent_error(&error))
+        && let Err(error) = report_before_session(&topic, &node, &client, peer, session).await
+        && !is_permanent_error(&error)
     {
+        tracing::debug!(target: "nebula::pubsub::transfer", %peer, %error, "cannot report earlier events as missed; retrying");
         tokio::time::sleep(RETRANSMIT_DELAY).await;
     }
     let deliver = method_id(service, "deliver");
