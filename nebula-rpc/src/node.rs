@@ -48,6 +48,8 @@ pub struct Node {
 pub(crate) struct SharedNodeState {
     /// Client-side state, shared by this node's outgoing calls.
     pub(crate) calling_node: Arc<CallingNode>,
+    /// The calling node's view of the cluster, one pointer closer for [`Node::nodes`].
+    pub(crate) live: Arc<LiveCluster>,
     /// Server-side state, shared by this node's services.
     pub(crate) server: Arc<ServingNode>,
     pub(crate) is_client_only: bool,
@@ -174,7 +176,7 @@ impl Node {
     /// is not listed.
     #[inline]
     pub fn nodes(&self) -> Nodes {
-        self.shared.calling_node.live.nodes()
+        self.shared.live.nodes()
     }
 
     /// Returns a handle for service discovery and cluster diagnostics.
@@ -187,7 +189,7 @@ impl Node {
     }
 
     pub(crate) fn live(&self) -> &LiveCluster {
-        &self.shared.calling_node.live
+        &self.shared.live
     }
 
     /// The services on this node.

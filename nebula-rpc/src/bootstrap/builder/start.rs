@@ -282,6 +282,7 @@ impl NodeBuilder {
             let weak = Arc::downgrade(&server);
             server.callers.set_lookup(move |id| find_caller(&weak.upgrade()?.mesh, id));
             let node = Node::from_shared(SharedNodeState {
+                live: Arc::clone(&calling_node.live),
                 calling_node,
                 server,
                 is_client_only,
