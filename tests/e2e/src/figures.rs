@@ -26,8 +26,8 @@ impl Figures {
 }
 
 /// Prints a row of the measurement table: property, expected value, measured value and sample size.
-pub fn row(property: &str, expected: &str, figure: impl fmt::Display, sample: impl fmt::Display) {
-    println!("| {property} | {expected} | {figure} | {sample} |");
+pub fn row(property: &str, expected: &str, measured: impl fmt::Display, sample: impl fmt::Display) {
+    println!("| {property} | {expected} | {measured} | {sample} |");
 }
 
 impl fmt::Display for Figures {
