@@ -81,6 +81,11 @@ async fn remote_service_is_described_and_called_by_name() {
     for name in ["Stock", "Stock@hq", "Stock@*"] {
         assert_eq!(tool.cluster().describe(name).await.unwrap().methods.len(), 6);
         assert_eq!(tool.call_raw(name, "left", json!([0])).await.unwrap(), "far");
+        // The tags of the other cluster mean nothing in this one.
+        let mut service = tool.cluster().describe(name).await.unwrap();
+        service.methods.iter_mut().for_each(|it| it.selector = Some("&db".parse().unwrap()));
+        let call = tool.call_raw(name, "left", json!([0])).selector_from(&service);
+        assert_eq!(call.await.unwrap(), "far");
         let pieces = tool.call_raw(name, "pieces", json!([1, 0, true]));
         assert_eq!(pieces.stream().await.unwrap().next().await.unwrap().unwrap(), "0");
     }

@@ -79,6 +79,12 @@ pub(crate) trait Proxy: Send + Sync {
         plan.empty_report()
     }
 
+    /// Whether a call to this service would leave the cluster, whose selectors then do not apply.
+    #[cfg(feature = "json")]
+    fn is_foreign(&self, _: &View, _service: &str) -> bool {
+        false
+    }
+
     /// Whether a provider in the view only forwards the method, and so is no member of its service.
     fn forwards(&self, _: &View, _: &Provider, _method: u64) -> bool {
         false

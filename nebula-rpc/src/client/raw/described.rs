@@ -5,7 +5,6 @@ use nebula_codec::wire::Wire;
 use super::RawCall;
 use crate::cluster::Selector;
 use crate::cluster::logic::roster::contract_scope;
-use crate::contract::bridges::any_cluster;
 use crate::contract::description::ServiceDescription;
 
 impl<V: Wire> RawCall<'_, V> {
@@ -42,11 +41,7 @@ impl<V: Wire> RawCall<'_, V> {
 
     fn goes_to_another_cluster(&self) -> bool {
         let view = self.local_node.mesh.view();
-        let is_advertised = |name: &str| {
-            let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
-            records.flat_map(|record| &record.services).any(|service| service.name == name)
-        };
         let (service, _) = self.method.names();
-        service.contains('@') || (!is_advertised(service) && is_advertised(&any_cluster(service)))
+        self.local_node.proxies.iter().any(|proxy| proxy.is_foreign(&view, service))
     }
 }

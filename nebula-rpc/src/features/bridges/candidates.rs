@@ -68,6 +68,16 @@ impl Proxy for BridgeProxy {
         view.provider_list(BRIDGE_METHOD_ID).is_some()
     }
 
+    #[cfg(feature = "json")]
+    fn is_foreign(&self, view: &View, service: &str) -> bool {
+        let is_advertised = |name: &str| {
+            let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
+            records.flat_map(|record| &record.services).any(|service| service.name == name)
+        };
+        let imported = || crate::contract::bridges::any_cluster(service);
+        service.contains('@') || (!is_advertised(service) && is_advertised(&imported()))
+    }
+
     fn known(&self, call: ProxyCall<'_>, view: &View) -> Option<Result<Proxied, NoCandidates>> {
         let ProxyCall { local_node, plan } = call;
         let (service, method) = plan.method.names();
