@@ -36,11 +36,13 @@ async fn main() -> nebula::Result<()> {
     assert_needs("fleets", builder("leaf").via_hub(true).start().await.unwrap_err());
     assert_needs("fleets", builder("hub").tag("nebula.hub").start().await.unwrap_err());
 
-    let node = builder("lean").start().await?;
+    // In another realm, because `nebula doctor` reports these failed calls.
+    let node = Node::builder("probe").realm("probe").start().await?;
     assert_needs("fleets", SensorClient::new(&node).read().await.unwrap_err());
     assert_needs("fleets", SensorClient::new(&node).read().all().await.unwrap_err());
     assert_needs("bridges", EchoClient::named(&node, "Echo@hq")?.echo(1).await.unwrap_err());
     assert_needs("locks", node.serve(Service::new(Mirror).singleton()).await.unwrap_err());
-    node.serve(Mirror).await?;
-    node.run_until_signal().await
+    node.shutdown().await?;
+
+    builder("lean").serve(Mirror).start().await?.run_until_signal().await
 }
