@@ -146,7 +146,7 @@ pub(super) fn may_spawn(local_node: Option<&CallingNode>) -> bool {
 }
 
 /// Runs an attempt whether or not its caller polls it, as a remote node does. The first poll happens
-/// here, which keeps the calls to an actor in order.
+/// here, which preserves the ordering of calls to an actor.
 #[cold]
 pub(super) fn spawn_if_pending(
     mut attempt: BoxFuture<'static, LocalOutcome>,

@@ -99,28 +99,31 @@ pub(in crate::features::pubsub) async fn pass_to_hubs(node: &Node) -> usize {
     if other_hubs(node).is_empty() {
         return 0;
     }
-    let pass = async |queue: Queue<'_>| {
+    let pass = async |queue: HandoverQueue<'_>| {
         let mut events = queue.take(false);
         let unconfirmed = queue.send_to_hubs(&mut events).await;
         queue.put_back(events);
         unconfirmed
     };
-    join_all(Queue::all(node).into_iter().map(pass)).await.into_iter().sum()
+    join_all(HandoverQueue::all(node).into_iter().map(pass)).await.into_iter().sum()
 }
 
 /// Runs after the flush. Returns the number of events that are lost, or may be.
 pub(in crate::features::pubsub) async fn pass_on_rest(node: &Node) -> usize {
-    join_all(Queue::all(node).into_iter().map(Queue::pass_on)).await.into_iter().sum()
+    join_all(HandoverQueue::all(node).into_iter().map(HandoverQueue::pass_on))
+        .await
+        .into_iter()
+        .sum()
 }
 
 /// The queue of one group on a hub that stops.
-struct Queue<'a> {
+struct HandoverQueue<'a> {
     node: &'a Node,
     topic: Arc<Topic>,
     group: String,
 }
 
-impl<'a> Queue<'a> {
+impl<'a> HandoverQueue<'a> {
     fn all(node: &'a Node) -> Vec<Self> {
         let mut queues = Vec::new();
         for topic in EventHub::for_node(node).topics_where(Topic::is_relay) {
