@@ -183,6 +183,19 @@ impl Fleet {
     }
 }
 
+/// For a race that only some seeds have.
+pub(crate) fn replay_seeds(seeds: std::ops::Range<u64>, test: impl AsyncFn(u64) + Sync) {
+    test_support::isolate!();
+    for seed in seeds {
+        replay::run(seed, || run_paused(test(seed)));
+    }
+}
+
+pub(crate) fn run_paused<T>(test: impl Future<Output = T>) -> T {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_all().start_paused(true).build().unwrap().block_on(test)
+}
+
 pub(crate) fn limits(change: impl FnOnce(&mut macula::Limits)) -> macula::Limits {
     let mut limits = macula::Limits::default();
     change(&mut limits);

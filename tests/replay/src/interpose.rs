@@ -19,7 +19,7 @@ use std::{fs, mem, ptr, thread};
 use libc::{clockid_t, pthread_attr_t, pthread_t, timespec};
 
 /// 2030-01-01, when the clusters of `nebula::testing` start.
-const WALL_CLOCK: timespec = timespec { tv_sec: 1_893_456_000, tv_nsec: 0 };
+const WALL_CLOCK_START: i64 = 1_893_456_000;
 const THREAD_POLL_INTERVAL: Duration = Duration::from_micros(20);
 
 /// Applies to all threads, because one may verify a certificate that another has issued.
@@ -40,6 +40,11 @@ pub(crate) fn seed_this_thread(seed: u64) {
     MONOTONIC_CLOCK.set(Some(now));
     IS_WALL_CLOCK_STOPPED.store(true, Relaxed);
     GENERATOR.set(Some(seed));
+}
+
+fn wall_clock() -> timespec {
+    let millis = crate::WALL_CLOCK_TICKS.load(Relaxed);
+    timespec { tv_sec: WALL_CLOCK_START + millis / 1000, tv_nsec: millis % 1000 * 1_000_000 }
 }
 
 fn is_seeded() -> bool {
@@ -160,7 +165,7 @@ unsafe extern "C" fn pthread_create(
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_int {
     let stopped_at = match clock {
-        libc::CLOCK_REALTIME => IS_WALL_CLOCK_STOPPED.load(Relaxed).then_some(WALL_CLOCK),
+        libc::CLOCK_REALTIME => IS_WALL_CLOCK_STOPPED.load(Relaxed).then(wall_clock),
         libc::CLOCK_MONOTONIC => MONOTONIC_CLOCK.get(),
         _ => None,
     };

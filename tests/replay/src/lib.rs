@@ -5,7 +5,7 @@
 //! | input | in a run |
 //! |---|---|
 //! | entropy: `RandomState`, `rand`, `ring`, and through them quinn and `select!` | a sequence that depends only on the seed |
-//! | the wall clock | stopped at 2030-01-01 |
+//! | the wall clock | stopped at 2030-01-01, except for [`tick_wall_clock`] |
 //! | `std::time::Instant` | stopped, so only tokio's paused clock advances |
 //! | `spawn_blocking` | the closure runs until it returns or blocks, and then the caller continues |
 //! | statics, such as caches and the counter from which tokio seeds each runtime | as before the first run, because each run has its own process |
@@ -18,6 +18,7 @@
 //! - Other threads keep real entropy and a real `Instant`.
 //! - A seed reproduces a run only with the same code and dependencies.
 
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::thread;
 
 use serde::Serialize;
@@ -53,6 +54,14 @@ pub const IS_EXACT: bool = IS_SUPPORTED;
 
 /// Unoptimised futures of a whole cluster are large.
 const STACK_BYTES: usize = 16 << 20;
+
+static WALL_CLOCK_TICKS: AtomicI64 = AtomicI64::new(0);
+
+/// Advances the wall clock of a run by a millisecond. Nodes need that to notice the restart of a
+/// service under the same identity key, and to order the events of different publishers.
+pub fn tick_wall_clock() {
+    WALL_CLOCK_TICKS.fetch_add(1, Ordering::Relaxed);
+}
 
 /// Runs `simulation` on a new thread of a forked process, and returns its result.
 ///

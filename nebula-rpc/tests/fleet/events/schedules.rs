@@ -1,11 +1,13 @@
 //! Random schedules of hub restarts, partitions, redeployments, offline devices and clones.
 //!
-//! `SIM_SEEDS` sets their number and `SEED` the first. A seed fixes the schedule, but not every race.
+//! `SIM_SEEDS` sets their number and `SEED` the first. A seed replays exactly, and `RUST_LOG`
+//! shows the logs of the nodes.
 
 mod faults;
 mod oracle;
 
 use std::collections::BTreeSet;
+use std::panic::catch_unwind;
 use std::time::Duration;
 
 use nebula::Node;
@@ -14,6 +16,8 @@ use rand::prelude::*;
 use test_support::env_number;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
 
 use self::oracle::{Entry, Publication};
 use super::*;
@@ -160,6 +164,8 @@ impl World {
     }
 
     fn note(&mut self, what: String) {
+        replay::tick_wall_clock();
+        tracing::info!(target: "schedule", at = ?self.began.elapsed(), what);
         self.trace.push(format!("{:.1?} {what}", self.began.elapsed()));
     }
 
@@ -315,25 +321,33 @@ impl World {
     }
 }
 
+fn run_schedule(seed: u64) -> Result<(), String> {
+    if let Ok(filter) = std::env::var("RUST_LOG") {
+        let logs = tracing_subscriber::fmt::layer().without_time();
+        tracing_subscriber::registry().with(logs).with(filter.parse::<Targets>().unwrap()).init();
+    }
+    run_paused(async {
+        let mut world = World::new(seed).await;
+        let result = world.run().await;
+        let nodes = world.members().into_iter().chain(&world.fleet.leaves);
+        nodes.for_each(|it| world.fleet.cluster.kill(it));
+        world.terminals[LEAVES..].iter().for_each(|it| it.node.mesh().abort());
+        result.map_err(|it| format!("{it}\n{}", world.trace.join("\n")))
+    })
+}
+
 #[test]
 fn every_event_is_delivered_or_reported_and_no_result_is_falsely_complete() {
+    test_support::isolate!();
     let first = env_number("SEED");
     let count = env_number("SIM_SEEDS").or(first.map(|_| 1)).unwrap_or(by_profile(2, 6, 1000));
-    let fails = |seed: &u64| {
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        runtime.enable_all().start_paused(true).build().unwrap().block_on(async {
-            let mut world = World::new(*seed).await;
-            let result = world.run().await;
-            world
-                .members()
-                .into_iter()
-                .chain(&world.fleet.leaves)
-                .for_each(|it| world.fleet.cluster.kill(it));
-            world.terminals[LEAVES..].iter().for_each(|it| it.node.mesh().abort());
-            result
-                .inspect_err(|it| println!("SEED={seed}: {it}\n{}", world.trace.join("\n")))
-                .is_err()
-        })
+    // Other entropy gives the same schedule other races.
+    let salt = env_number("SALT").unwrap_or(0) << 32;
+    let fails = |&seed: &u64| {
+        catch_unwind(|| replay::run(seed ^ salt, || run_schedule(seed)))
+            .unwrap_or_else(|_| Err("the run has panicked".into()))
+            .inspect_err(|it| println!("SEED={seed}: {it}"))
+            .is_err()
     };
     let failed = Vec::from_iter((first.unwrap_or(0)..).take(count as usize).filter(fails));
     assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
