@@ -48,6 +48,8 @@ pub(super) const CAPACITY_PROBE: &[u8] = &[0xff];
 pub(super) const QUEUED_HEADER: &str = "nebula-queued";
 /// How often a worker checks the remaining time of a running handler.
 const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Paces the retries of a hub whose record has not arrived.
+const UNKNOWN_HUB_DELAY: Duration = Duration::from_millis(50);
 /// The extendable timeout that 0.1.0-beta publishers give a handler.
 const LEGACY_HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -275,6 +277,11 @@ impl WorkerService {
             } else {
                 HandleReply::Busy
             };
+        }
+        // The call has overtaken the record that proves its caller to be a hub.
+        if publisher.name.is_empty() && cx.header(LEAF_HEADER).is_some() {
+            sleep(UNKNOWN_HUB_DELAY).await;
+            return HandleReply::Busy;
         }
         let arrived = Instant::now();
         let is_legacy = cx.remaining() <= LEGACY_HANDLER_TIMEOUT;

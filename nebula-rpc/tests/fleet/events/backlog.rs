@@ -118,3 +118,36 @@ async fn group_loses_nothing_in_a_long_absence_during_which_all_hubs_restart() {
         handled.expect(7).await;
     }
 }
+
+/// After a long partition, a call of the hub can overtake its record.
+#[test]
+fn worker_that_has_forgotten_its_hub_loses_nothing() {
+    replay_seeds(21..23, async |seed| {
+        let mut fleet = Fleet::new(seed);
+        fleet.cluster.constant_samples();
+        let (web, _) = fleet.start(2, 1).await;
+        let handled = Handled::default();
+        handled.join(&web, "billing", 2 * SECOND).await;
+        sell(&fleet, 0..3).await;
+        fleet.cluster.partition(&Vec::from_iter(&fleet.hubs), &[&web]);
+        sleep(50 * SECOND).await;
+        fleet.cluster.heal();
+        handled.expect(3).await;
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_fails_if_an_event_is_in_flight_to_an_unreachable_worker() {
+    let mut fleet = Fleet::new(1);
+    fleet.add_hub(|hub| hub.grace(ms(100))).await;
+    let (web, _) = fleet.start(0, 1).await;
+    let worker = web.subscribe::<Reading>().group("database").each(async |_| ());
+    worker.await.unwrap();
+    let publish = |number| fleet.leaves[0].publish(Reading(String::new(), number));
+    publish(0).acknowledged().await.unwrap();
+    fleet.cluster.partition(&[&fleet.hubs[0]], &[&web]);
+    publish(1).await.unwrap();
+    sleep(ms(10)).await;
+    fleet.cluster.kill(&fleet.leaves[0]);
+    assert_error(fleet.cluster.shutdown(&fleet.hubs[0]).await, "1 events");
+}

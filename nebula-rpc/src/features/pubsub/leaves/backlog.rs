@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::relay::{self, DELIVERY_TIMEOUT, EVENT_COST};
 use super::replicate::other_hubs;
-use super::upkeep::KnownGroups;
+use super::upkeep::{KnownGroups, Receivers};
 use super::{ENQUEUE, HOLD, MAX_NAME_BYTES, call};
 use crate::features::pubsub::group_sender::dispatch_to_workers;
 use crate::features::pubsub::hub::EventHub;
@@ -149,6 +149,14 @@ impl<'a> HandoverQueue<'a> {
         self.topic.outbox.lock().groups.get(&self.group).is_none_or(|it| it.queue.is_idle())
     }
 
+    async fn reaches_all_workers(&self) -> bool {
+        let workers =
+            Receivers::listed(self.node, &group_service(&self.topic.service, &self.group));
+        let deadline = Instant::now() + PROBE_TIMEOUT;
+        let pings = workers.into_iter().map(|id| self.node.mesh().read_clock(id, deadline));
+        join_all(pings).await.iter().all(Result::is_ok)
+    }
+
     async fn pass_on(self) -> usize {
         let mut events = self.take(true);
         let deadline = Instant::now() + REJECTION_TIME;
@@ -156,6 +164,9 @@ impl<'a> HandoverQueue<'a> {
             sleep(REJECTION_TIME / 20).await;
             events.extend(self.take(true));
         }
+        // A handler outlives its call, but a call to a partitioned worker may never have arrived.
+        let have_calls_arrived = self.is_idle() || self.reaches_all_workers().await;
+        events.extend(self.take(true));
         let mut lost = self.send_to_hubs(&mut events).await;
         let mut by_leaf = BTreeMap::<_, VecDeque<_>>::new();
         for event in events {
@@ -168,6 +179,10 @@ impl<'a> HandoverQueue<'a> {
             sends.extend(leaf.map(|leaf| self.send(leaf, HOLD, events)));
         }
         lost += join_all(sends).await.into_iter().sum::<usize>();
+        if !have_calls_arrived {
+            let outbox = self.topic.outbox.lock();
+            lost += outbox.groups.get(&self.group).map_or(0, |it| it.queue.dispatched());
+        }
         let rest = VecDeque::from_iter(by_leaf.into_values().flatten().chain(self.take(true)));
         lost += rest.len();
         self.put_back(rest);

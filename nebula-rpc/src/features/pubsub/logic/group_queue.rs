@@ -169,6 +169,11 @@ impl JobQueue {
         self.jobs.len() + self.undecodable.len()
     }
 
+    /// The number of jobs that were sent to a worker, which has not replied.
+    pub(crate) fn dispatched(&self) -> usize {
+        self.in_flight - self.undecodable.len()
+    }
+
     /// Sets the time of the new jobs, so that publishing reads no clock.
     pub(crate) fn stamp(&mut self, now: Instant) {
         let new = self.jobs.iter_mut().rev().take_while(|job| job.queued_at.is_none());
