@@ -215,3 +215,26 @@ async fn leaf_that_sends_too_many_control_messages_is_disconnected() {
         assert_eq!(tokio::time::timeout(SECOND, detached).await.is_err(), is_tolerated);
     }
 }
+
+/// A denial is final, so a publisher would drop its events.
+#[tokio::test(start_paused = true)]
+async fn hub_defers_a_connected_member_until_it_has_its_record() {
+    let mut fleet = Fleet::certified(1);
+    let (web, _) = fleet.start(1, 0).await;
+    let policy = "mode = 'deny'\n[events.'*']\npublish = ['allow &ops']";
+    write_private(&fleet.certs.as_ref().unwrap().1.path().join("hub-0/policy.toml"), policy);
+    fleet.cluster.around(&web).delay(SECOND / 20);
+    fleet.cluster.partition(&[&fleet.hubs[0]], &[&web]);
+    sleep(50 * SECOND).await;
+    fleet.cluster.heal();
+    let mut last_error = None;
+    let needed = Some(macula::trust::access::Permission::Publish("Price"));
+    let until_granted = async {
+        while let Err(error) = fleet.hubs[0].mesh().require(web.id(), needed) {
+            last_error = Some(error);
+            sleep(SECOND / 100).await;
+        }
+    };
+    tokio::time::timeout(90 * SECOND, until_granted).await.unwrap();
+    assert_eq!(last_error, Some(macula::rpc::HandlerError::Draining));
+}

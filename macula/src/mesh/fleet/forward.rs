@@ -67,6 +67,7 @@ impl Mesh {
         claims: &Claims<'_>,
     ) -> Result<(), HandlerError> {
         if claims.caller != sender {
+            self.require_record(&sender)?;
             // That hub has checked its leaf.
             let is_from_hub =
                 self.0.core.cluster.record(&sender).is_some_and(|it| it.tags.contains(super::HUB));
@@ -79,6 +80,15 @@ impl Mesh {
             return Err(denied("a leaf cannot call as a member"));
         }
         self.require(sender, Permission::to_call(claims.service, claims.method, |_| None))
+    }
+
+    /// A member's call can overtake its record, which has its tags and its certificate. The member
+    /// must then retry, whereas a denial would be final.
+    fn require_record(&self, node: &NodeId) -> Result<(), HandlerError> {
+        let core = &self.0.core;
+        let is_pending = core.cluster.record(node).is_none()
+            && core.connections.any_channel(node).is_some_and(|it| !it.link.has_hidden_node);
+        if is_pending { Err(HandlerError::Draining) } else { Ok(()) }
     }
 
     pub(super) fn check_leaf(
@@ -108,13 +118,19 @@ impl Mesh {
     ///
     /// # Errors
     ///
-    /// The policy denies the permission.
+    /// The policy denies the permission, or cannot decide without a member's record.
     pub fn require(
         &self,
         node: NodeId,
         permission: Option<Permission<'_>>,
     ) -> Result<(), HandlerError> {
-        let authorized = permission.map_or(Ok(()), |it| self.authorize(node, it));
+        let Some(permission) = permission.filter(|it| !self.is_granted(node, *it)) else {
+            return Ok(());
+        };
+        if self.denial(node, permission).is_some() {
+            self.require_record(&node)?;
+        }
+        let authorized = self.authorize(node, permission);
         authorized.map_err(|denial| HandlerError::Denied(denial.to_reply()))
     }
 }
