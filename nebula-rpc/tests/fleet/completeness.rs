@@ -42,6 +42,23 @@ async fn list_of_leaves_misses_a_lost_hub_for_as_long_as_calls_do() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn lost_hub_stays_missing_through_a_fast_rolling_restart() {
+    let mut fleet = Fleet::new(1);
+    let (mut web, _) = fleet.start(2, 1).await;
+    fleet.cluster.kill(&fleet.hubs[1]);
+    sleep(20 * SECOND).await;
+    for _ in 0..2 {
+        for node in [&mut fleet.hubs[0], &mut web] {
+            fleet.cluster.shutdown(node).await.unwrap();
+            *node = fleet.cluster.restart_as_new(node).await;
+            sleep(SECOND / 10).await;
+        }
+    }
+    sleep(50 * SECOND).await;
+    assert_eq!(TillClient::new(&web).name().all().await.unwrap().missing(), ["hub-1"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn devices_with_one_key_are_reported_on_one_hub_and_on_two() {
     for hubs in [1, 2] {
         let mut fleet = Fleet::new(1);

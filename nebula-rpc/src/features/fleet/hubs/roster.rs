@@ -12,6 +12,7 @@ use macula::sync::Mutex;
 use tokio::time::Instant;
 
 use super::protocol::{Gap, Listing, NOT_JOINED_SUFFIX};
+use crate::cluster::live::LiveCluster;
 
 /// An idle leaf notices within 23 s that its hub is lost, and may then need several dials.
 pub(crate) const REATTACH_TIME: Duration = Duration::from_secs(45);
@@ -26,6 +27,7 @@ pub(crate) struct HubRoster {
     /// On a hub, returns the lost hubs that were neither replaced nor forgotten.
     pub(crate) missed: OnceLock<MissedHubs>,
     pub(crate) requires_defined_total: OnceLock<bool>,
+    pub(crate) cluster: OnceLock<Arc<LiveCluster>>,
 }
 
 #[derive(Default)]
@@ -75,6 +77,14 @@ impl HubRoster {
                     .lost
                     .extend(previous.into_iter().map(|(run, name)| (run, (name, Instant::now()))));
             }
+        }
+        // Only the departures tell of a hub that was lost before this node started, and in a rolling
+        // restart the members that have them stop before anti-entropy runs.
+        if let Some(cluster) = self.cluster.get()
+            && !state.live.is_empty()
+            && !mesh.is_hidden()
+        {
+            cluster.request_departures(mesh);
         }
         state.lost.retain(|run, (_, since)| {
             let has_handed_over = mesh.record(&run.0).is_some_and(|it| !is_hub(&it));
