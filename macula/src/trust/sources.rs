@@ -253,6 +253,14 @@ impl TrustSources {
 
     /// Reads the exported and the stored revocations, without verifying them.
     pub(crate) fn read_revocations(&self) -> Result<Vec<Bytes>, TrustError> {
+        let exported = self.certs.as_ref().map(|dir| dir.join(REVOCATIONS_FILE));
+        if let Some(path) = exported.filter(|path| path.is_symlink() && !path.exists()) {
+            let error = invalid(&path, "it links to a file that does not exist");
+            if self.is_policy_strict {
+                return Err(error);
+            }
+            tracing::warn!(target: "macula::trust", %error, "revocations may be missing");
+        }
         let mut entries = self.read_exported_revocations()?;
         // A directory that this user cannot read has no stored revocations.
         if let Some(path) = self.revocations.as_ref().filter(|path| path.exists()) {

@@ -216,3 +216,16 @@ async fn renewed_admin_carries_only_its_own_revocations_over_to_the_new_ca() {
     }
     rejection(&nodes[2], &nodes[..2]).await;
 }
+
+#[cfg(unix)]
+#[tokio::test(start_paused = true)]
+async fn dangling_link_to_revocations_fails_a_strict_start() {
+    let hosts = Hosts::new();
+    for host in [1, 2] {
+        hosts.ca.issue(&hosts.dir(host), &format!("shop/member/n{host}"));
+        std::os::unix::fs::symlink("unmounted", hosts.dir(host).join("revoked.pem")).unwrap();
+    }
+    hosts.server(1).start().await.unwrap();
+    let error = hosts.server(2).strict_policy(true).start().await.unwrap_err();
+    assert!(error.to_string().contains("links to a file"), "{error}");
+}
