@@ -29,7 +29,7 @@ pub(super) struct Scope<'a> {
 
 impl Scope<'_> {
     pub(super) fn is_key(&self) -> bool {
-        self.name.starts_with("sha256:")
+        self.name.to_ascii_lowercase().starts_with("sha256:")
     }
 
     pub(super) fn covers(&self, certificate: &Certificate) -> bool {
@@ -123,6 +123,11 @@ impl Certificates {
         if let Some(meant) = self.resolve_alias(name) {
             return Err(CommandError::NotRun(format!(
                 "cannot revoke `{name}`: expected the exact name in a certificate, such as `{meant}`"
+            )));
+        }
+        if name.starts_with("spiffe://") {
+            return Err(CommandError::NotRun(format!(
+                "cannot revoke `{name}`: expected the name in a certificate, not its SPIFFE id"
             )));
         }
         for (_, certificate) in self.members.iter().filter(|(member, _)| member.name() == name) {

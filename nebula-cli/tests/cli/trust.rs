@@ -212,6 +212,8 @@ async fn revoke_counts_leaves_and_doctor_guards_the_revocation() {
     let revoke = |name: &str| format!("nebula --certs ops revoke {name}");
     ops.expect(&revoke("printer"), 2, "disconnects no connected node").await;
     ops.expect(&revoke("sha256:12ab --yes"), 2, "invalid key").await;
+    ops.expect(&revoke("SHA256:12AB --yes"), 2, "invalid key").await;
+    ops.expect(&revoke("spiffe://example.org/offline --yes"), 4, "not its SPIFFE id").await;
     ops.expect(&revoke("till-7 --yes --before 2020-01-01T00:00:00Z"), 6, "revoke `till-`").await;
     let key = till.mesh().trust_status().certificate.unwrap().key;
     ops.expect("nebula cert show till-7", 0, &key).await;
