@@ -86,7 +86,9 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
         request = request.idle(idle);
     }
     let mut items = request.stream().await.map_err(command_error)?;
-    while let Some(item) = items.next().await {
+    while output::is_open()
+        && let Some(item) = items.next().await
+    {
         // One item per line.
         output::json_text(item.map_err(command_error)?.get(), Output::Json)?;
     }

@@ -91,7 +91,7 @@ async fn change_each(
 ) -> CommandResult {
     for (done, peer) in selected.iter().enumerate() {
         match change(peer).await {
-            Ok(()) | Err(CommandError::BrokenPipe) => {}
+            Ok(()) | Err(CommandError::OutputLost(_)) => {}
             Err(error) if done == 0 => return Err(error),
             Err(error) => {
                 error.print();

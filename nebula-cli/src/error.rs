@@ -27,8 +27,8 @@ pub(crate) enum CommandError {
     Partial(String),
     /// `lock` did not acquire its lock, or its child process exited with this status.
     Status(u8),
-    /// The reader of stdout is gone (broken pipe).
-    BrokenPipe,
+    /// Stdout cannot be written. The command may have had its effect.
+    OutputLost(String),
 }
 
 /// The result of a command.
@@ -48,14 +48,13 @@ impl CommandError {
 
     pub(crate) fn status(&self) -> u8 {
         match self {
-            Self::BrokenPipe => 0,
             Self::Failed(_) => 1,
             Self::Usage(_) => 2,
             Self::NoNodeFound(_) => 3,
             // `EX_NOPERM` of sysexits.h. The scripts of earlier releases expect 4.
             Self::Denied(_) if behavior_version() >= BehaviorVersion::V0_1_3 => 77,
             Self::NotRun(_) | Self::Denied(_) => 4,
-            Self::MayHaveRun(_) => 5,
+            Self::MayHaveRun(_) | Self::OutputLost(_) => 5,
             Self::Partial(_) => 6,
             Self::Status(status) => *status,
         }
@@ -69,14 +68,15 @@ impl CommandError {
             | Self::NotRun(text)
             | Self::Denied(text)
             | Self::Partial(text)
+            | Self::OutputLost(text)
             | Self::MayHaveRun(text) => Some(text),
-            Self::Status(_) | Self::BrokenPipe => None,
+            Self::Status(_) => None,
         }
     }
 }
 
 /// An invalid value has already kept the CLI's node from starting.
-fn behavior_version() -> BehaviorVersion {
+pub(crate) fn behavior_version() -> BehaviorVersion {
     env_var("NEBULA_DEFAULTS").and_then(|it| it.parse().ok()).unwrap_or_default()
 }
 

@@ -3,6 +3,15 @@
 //! Most commands connect as a hidden node, which is invisible to the cluster. `gateway`, `relay`
 //! and `bridge` join as members.
 
+/// Unlike the standard macro, does not panic if stderr is closed or full, which would abort the
+/// command and replace its exit status.
+macro_rules! eprintln {
+    ($($arg:tt)*) => {{
+        use std::io::Write as _;
+        let _ = writeln!(std::io::stderr(), $($arg)*);
+    }};
+}
+
 mod bridge;
 mod call;
 mod calls;
@@ -72,7 +81,7 @@ fn main() -> ExitCode {
     complete::complete_if_requested();
     let matches = cli::command().try_get_matches().unwrap_or_else(|it| suggest_doctor(it).exit());
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let error = match run(&cli) {
+    let error = match run(&cli).and_then(|()| output::check_written()) {
         Ok(()) => return ExitCode::SUCCESS,
         Err(error) => error,
     };

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::io::{self, IsTerminal, Write as _};
+use std::sync::OnceLock;
 
 use macula::text::{Safe, is_hidden};
 use ratatui::crossterm::terminal;
@@ -151,10 +152,32 @@ pub(crate) fn escaped(json: &str) -> String {
     out
 }
 
+/// The error that ended the output.
+static WRITE_ERROR: OnceLock<io::Error> = OnceLock::new();
+
 /// Prints text that is already safe for terminals.
 pub(crate) fn line(text: &str) -> CommandResult {
     let mut out = io::stdout().lock();
-    writeln!(out, "{text}").and_then(|()| out.flush()).map_err(|_| CommandError::BrokenPipe)
+    if is_open()
+        && let Err(error) = writeln!(out, "{text}").and_then(|()| out.flush())
+    {
+        WRITE_ERROR.get_or_init(|| error);
+    }
+    check_written()
+}
+
+/// Whether stdout still takes output. A command that prints a stream stops otherwise.
+pub(crate) fn is_open() -> bool {
+    WRITE_ERROR.get().is_none()
+}
+
+/// Fails if output was lost. A reader that has left, such as `head`, is no error, so that the
+/// command still reaches its own exit status.
+pub(crate) fn check_written() -> CommandResult {
+    match WRITE_ERROR.get().filter(|error| error.kind() != io::ErrorKind::BrokenPipe) {
+        Some(error) => Err(CommandError::OutputLost(format!("cannot write the output: {error}"))),
+        None => Ok(()),
+    }
 }
 
 /// Maximum cell length in characters: for the last column, and for the other columns.

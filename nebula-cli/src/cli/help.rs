@@ -39,7 +39,8 @@ const EXIT_STATUS: &str = "  \
   2   Usage error
   3   No node was found
   4   The command failed or was interrupted, and no method ran
-  5   The command failed or was interrupted, and the method ran or may have run
+  5   The command failed or was interrupted, and the method ran or may have run;
+      or stdout cannot be written
   6   A command for many nodes succeeded on some of them only
   75  `lock`: the lock is already held
   77  The access policy denied the command (4 without NEBULA_DEFAULTS=0.1.3)";

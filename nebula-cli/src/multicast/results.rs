@@ -135,8 +135,8 @@ impl Results {
         let line =
             serde_json::to_string(&line).map_err(|it| CommandError::MayHaveRun(it.to_string()))?;
         match output::json_text(&line, Output::Json) {
-            // Ignore a closed stdout, which would otherwise abort a rollout with status 0.
-            Err(CommandError::BrokenPipe) => Ok(()),
+            // A rollout continues, and `main` reports the error.
+            Err(CommandError::OutputLost(_)) => Ok(()),
             printed => printed,
         }
     }

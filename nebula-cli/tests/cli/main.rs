@@ -300,3 +300,21 @@ impl Queue for Waits {
         futures_util::stream::pending()
     }
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn full_disk_fails_a_command_and_closed_pipe_keeps_its_status() {
+    let cluster = TestCluster::start(&format!("cli-stdout-{}", std::process::id())).await;
+    for args in [&["cookie", "new"][..], &["call", "Users.find", "1", "--all"]] {
+        let mut command = cluster.nebula();
+        command.stdout(std::fs::File::create("/dev/full").unwrap());
+        assert_output(&output(command, args).await, 5, "cannot write the output");
+    }
+    let failing = ["call", "Users.find", "1", "--all", "--among", "absent", "--table"];
+    for (args, status) in [(&["cookie", "new"][..], 0), (&failing, 4)] {
+        let (_, closed) = std::io::pipe().unwrap();
+        let mut command = cluster.nebula();
+        command.stdout(closed.try_clone().unwrap()).stderr(closed);
+        assert_output(&output(command, args).await, status, "");
+    }
+}
