@@ -6,13 +6,13 @@ use std::time::Duration;
 use macula::identity::CookieError;
 use nebula::diagnostics::IncidentKind;
 use nebula::trust::TrustError;
-use nebula::{Node, NodeBuilder, StartError};
+use nebula::{BehaviorVersion, Node, NodeBuilder, StartError};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cli::NodeOptions;
-use crate::error::CommandError;
-use crate::locate::TargetCluster;
-use crate::output::join_limited;
+use crate::error::{CommandError, behavior_version};
+use crate::locate::{SEEDS_VARIABLE, TargetCluster};
+use crate::output::{join_limited, note};
 use crate::rows::remote_nodes;
 
 /// How long to wait for the service announcements of all nodes, after the first node has responded.
@@ -21,7 +21,29 @@ const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Connects as a hidden node, which is invisible to the cluster.
+///
+/// `--seed` is tried alone, because local nodes and `MACULA_SEEDS` may lead to another cluster with
+/// the same realm. Before behaviour version 0.1.3, they stand in for seeds that do not respond.
 pub(crate) async fn connect(target: &TargetCluster, name: &str) -> Result<Node, CommandError> {
+    let has_other_nodes =
+        || env_var(SEEDS_VARIABLE).is_some() || macula::local_realms(None).contains(&target.realm);
+    if target.has_seed_option && !target.only_seeds && has_other_nodes() {
+        match start_hidden(&TargetCluster { only_seeds: true, ..target.clone() }, name).await {
+            Err(error) if behavior_version() < BehaviorVersion::V0_1_3 && !is_rejection(&error) => {
+                note("cannot join via `--seed`; trying MACULA_SEEDS and the nodes on this machine");
+            }
+            result => return result,
+        }
+    }
+    start_hidden(target, name).await
+}
+
+/// Whether a seed has responded, but does not share the CLI's secret or CA.
+fn is_rejection(error: &CommandError) -> bool {
+    error.text().is_some_and(|it| it.contains("during admission") || it.contains("certificate"))
+}
+
+async fn start_hidden(target: &TargetCluster, name: &str) -> Result<Node, CommandError> {
     let deadline = Instant::now().checked_add(target.connect_timeout);
     let mut builder = builder(target, name).hidden(true);
     // The CLI must reach all nodes during a migration.
@@ -155,7 +177,7 @@ pub(crate) async fn default_listen_address(target: &TargetCluster) -> Option<Soc
     if !target.has_seeds() && !macula::local_realms(None).contains(&target.realm) {
         return Some(wildcard);
     }
-    let Ok(node) = connect(&target, "nebula-cli").await else { return Some(wildcard) };
+    let Ok(node) = start_hidden(&target, "nebula-cli").await else { return Some(wildcard) };
     let is_remote = |addr: Option<SocketAddr>| addr.is_none_or(|addr| !addr.ip().is_loopback());
     let other_nodes = remote_nodes(&node);
     let is_local =

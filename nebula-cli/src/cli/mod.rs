@@ -52,7 +52,7 @@ pub(crate) struct ClusterOptions {
     /// Realm of the cluster; optional if all nodes on this machine share one realm
     #[arg(long, global = true, env = "NEBULA_REALM", value_parser = realm)]
     pub(crate) realm: Option<String>,
-    /// Address of a node to connect to, if no node runs on this machine (repeatable)
+    /// Address of a node to connect to, instead of the nodes on this machine (repeatable)
     #[arg(long = "seed", global = true, value_name = "HOST:PORT", value_parser = seed)]
     pub(crate) seeds: Vec<String>,
     /// Saved context to use; see `nebula context`

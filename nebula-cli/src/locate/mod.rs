@@ -17,7 +17,7 @@ use crate::error::CommandError;
 use crate::output::join_limited;
 
 /// The environment variables for the seeds and the cluster secret, which all nodes read.
-const SEEDS_VARIABLE: &str = "MACULA_SEEDS";
+pub(crate) const SEEDS_VARIABLE: &str = "MACULA_SEEDS";
 pub(crate) const COOKIE_VARIABLE: &str = "MACULA_COOKIE";
 pub(crate) const DEFAULT_REALM: &str = "default";
 
@@ -31,6 +31,8 @@ pub(crate) struct TargetCluster {
     pub(crate) certs: Option<CliCertificate>,
     /// Whether only `seeds` may be dialled, because another cluster may have the same realm.
     pub(crate) only_seeds: bool,
+    /// Whether `seeds` come from `--seed`, and so override the other ways to find a node.
+    pub(crate) has_seed_option: bool,
     /// Whether the realm is known rather than guessed.
     pub(crate) is_realm_known: bool,
     /// The name of the context that supplied these settings.
@@ -49,6 +51,7 @@ impl TargetCluster {
             cookie: None,
             certs: CliCertificate::configured(options)?,
             only_seeds: false,
+            has_seed_option: !options.seeds.is_empty(),
             is_realm_known: options.realm.is_some(),
             connect_timeout: options.connect_timeout,
             context: None,
@@ -124,7 +127,7 @@ impl TargetCluster {
             cookie: context.cookie,
             context: Some(name),
             is_realm_known: true,
-            connect_timeout: self.connect_timeout,
+            ..self
         };
         target.with_fallback_certs(context.certs)
     }

@@ -86,3 +86,28 @@ async fn realm_in_the_environment_wins_over_a_neighbour_in_the_runtime_directory
     exec.env("NODE__LISTEN", node.local_addr().to_string());
     assert_output(&output(exec, &["nodes"]).await, 0, "shop-1");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn seed_option_overrides_a_local_cluster_of_the_same_realm() {
+    let home = tempfile::tempdir().unwrap();
+    let cookie = "the cookie of the laptop";
+    let local = Node::builder("laptop").realm("shop").cookie(cookie).seeds_from_env(false);
+    let _local = local.runtime_dir(home.path().join("run")).start().await.unwrap();
+    let nodes = async |seed: &Node, version, timeout| {
+        let mut command = nebula(home.path());
+        command.env("MACULA_COOKIE", cookie).env("NEBULA_DEFAULTS", version);
+        command.args(["--seed", &seed.local_addr().to_string()]);
+        output(command, &["nodes", "--realm", "shop", "--connect-timeout", timeout]).await
+    };
+    let production = start("production", "the cookie of production").await;
+    assert_output(&nodes(&production, "0.1.2", "3s").await, 3, "cluster secret");
+
+    let staging = start("staging", cookie).await;
+    let listed = nodes(&staging, "0.1.2", "30s").await;
+    assert_output(&listed, 0, r#""name":"staging""#);
+    assert!(!text(&listed.stdout).contains(r#""name":"laptop""#), "{listed:?}");
+
+    staging.shutdown().await.unwrap();
+    assert_output(&nodes(&staging, "0.1.3", "1s").await, 3, "cannot find a node");
+    assert_output(&nodes(&staging, "0.1.2", "3s").await, 0, "cannot join via `--seed`");
+}
