@@ -191,7 +191,8 @@ pub enum Change {
     /// [`unique_for`](crate::AddJob::unique_for), so give a replacement another key.
     Delete,
     /// Cancels the job's call if it is running, and fails the job permanently, so that it can be
-    /// retried or deleted. For a recurring job, this cancels only the run in flight.
+    /// retried or deleted. For a recurring job, this cancels only the run in flight. An actor
+    /// finishes a method that has started, which can overlap with the next job of its ordering key.
     Cancel,
 }
 
