@@ -66,8 +66,8 @@ impl Scope {
     /// resumed. A client's `?key` can only narrow the grant.
     ///
     /// Only [`Keys::all`] includes events whose key is neither a string nor an integer in JSON, and
-    /// imported events whose key is not a `String`. Event ids and the counts in `missed` reveal how
-    /// many events other keys have, but nothing else about them.
+    /// imported events without a `String` key whose publisher or bridge is older than 0.1.3. Event
+    /// ids and the counts in `missed` reveal how many events other keys have, but nothing else.
     pub fn events(self, name: impl Into<String>, keys: Keys) -> Self {
         self.grant(Resource::Events(name.into()), keys)
     }

@@ -13,6 +13,8 @@ use super::log::{LogOffset, Page};
 
 /// Name prefix of the [`EventFeed`] of an exported event.
 pub(super) const FEED_PREFIX: &str = "nebula.events.";
+/// The header by which a reader accepts keys that are annotated with their CBOR form.
+pub(super) const ANNOTATED_KEYS_HEADER: &str = "nebula-annotated-keys";
 
 /// The event name, if `service` is the feed of an exported event.
 pub(crate) fn event_name<'v>(service: &'v str, _cluster: &str) -> Option<&'v str> {

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::checkpoint::{Checkpoint, CheckpointUpdate};
-use super::contract::{EventFeed, FEED_PREFIX, FeedState};
+use super::contract::{ANNOTATED_KEYS_HEADER, EventFeed, FEED_PREFIX, FeedState};
 use super::log::{Item, Log, LogOffset, Page};
 use crate::audience::{self, AUDIENCE_METADATA, Audience};
 use crate::error::BridgeError;
@@ -191,6 +191,17 @@ impl FeedService {
     }
 }
 
+fn adapt_to_reader(mut page: Page, cx: &Context) -> Page {
+    if cx.header(ANNOTATED_KEYS_HEADER).is_none() {
+        for item in &mut page.items {
+            if let Item::Event(event, _) | Item::Retained(event, _) = item {
+                *event = event.without_annotation();
+            }
+        }
+    }
+    page
+}
+
 const QUOTA_EXCEEDED: &str = "cluster quota exceeded";
 
 impl EventFeed for FeedService {
@@ -221,7 +232,7 @@ impl EventFeed for FeedService {
                             checkpoint.delivered.advance(event.run, event.number.saturating_add(1))
                         };
                         feed.with_consumer(cluster, advance).ok()?;
-                        return Some((event, state));
+                        return Some((event.without_annotation(), state));
                     }
                     Some(Item::Retained(..) | Item::Position { .. }) => {}
                     None => match feed.next_page(*from, MAX_PAGE_BYTES).await {
@@ -271,7 +282,7 @@ impl EventFeed for FeedService {
             consumer.checkpoint.get_or_insert_default().merge(&checkpoint);
             consumer.sent = Some((checkpoint.reader.epoch, position));
         })?;
-        Ok(page)
+        Ok(adapt_to_reader(page, cx))
     }
 
     async fn fetch(
@@ -304,6 +315,6 @@ impl EventFeed for FeedService {
                 }
             }
         })?;
-        Ok(Some(page))
+        Ok(Some(adapt_to_reader(page, cx)))
     }
 }

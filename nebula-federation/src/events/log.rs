@@ -133,11 +133,12 @@ impl Log {
     }
 
     fn retain(&mut self, event: &OpaqueEvent) {
-        let previous = self.retained.get(event.key_bytes());
+        let key = event.without_annotation().key_bytes().clone();
+        let previous = self.retained.get(&key);
         if event.time > 0
             && previous.is_none_or(|(_, it)| it.time <= event.time || it.run == event.run)
         {
-            self.retained.push(event.key_bytes().clone(), event.clone(), event.size());
+            self.retained.push(key, event.clone(), event.size());
             while self.retained.pop_excess(MAX_RETAINED, MAX_RETAINED_BYTES).is_some() {}
         }
     }

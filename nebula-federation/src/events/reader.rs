@@ -15,7 +15,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::checkpoint::Checkpoint;
 use super::commit::StoredCopies;
-use super::contract::{EventFeedClient, FEED_PREFIX, FeedState, ImporterClient};
+use super::contract::{
+    ANNOTATED_KEYS_HEADER, EventFeedClient, FEED_PREFIX, FeedState, ImporterClient,
+};
 use super::import::{Exporter, Import};
 use super::log::Item;
 use crate::quota::Flow;
@@ -83,6 +85,7 @@ pub(super) struct Reader {
 impl Reader {
     fn new(bridge: Arc<BridgeState>, import: Arc<Import>, id: u64) -> Result<Self, String> {
         let feed = EventFeedClient::named(&bridge.outer, &format!("{FEED_PREFIX}{}", import.event));
+        let feed = feed.map(|feed| feed.with(|it| it.header(ANNOTATED_KEYS_HEADER, "1")));
         Ok(Self {
             events: OpaqueEvents::new(&bridge.inner, &import.event)
                 .map_err(|it| it.to_string())?

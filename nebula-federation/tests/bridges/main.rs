@@ -5,6 +5,7 @@ mod calls;
 mod diagnosis;
 mod event_checkpoints;
 mod event_faults;
+mod event_keys;
 mod events;
 mod failures;
 mod fixture;

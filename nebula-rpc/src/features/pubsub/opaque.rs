@@ -13,6 +13,7 @@ use super::error::{PublishError, SubscribeError};
 use super::event::{Event, EventInfo, NoKey};
 use super::hub::{EventHub, SameName};
 use super::logic::frames::{self, EncodedEvent, EventFrame, Origin};
+use super::logic::imported_keys;
 use super::logic::interest::KeySelection;
 use super::logic::key_bytes::MAX_KEY_BYTES;
 use super::logic::outbox::{Delivery, OutgoingEvent};
@@ -44,6 +45,7 @@ pub struct OpaqueEvent {
     #[serde(skip)]
     #[doc(hidden)]
     pub time: u64,
+    /// Between bridges, it may be [annotated](imported_keys).
     key: Bytes,
     body: Bytes,
     trace: Option<String>,
@@ -61,8 +63,16 @@ impl OpaqueEvent {
         &self.key
     }
 
+    /// Removes the key's CBOR form, which bridges up to 0.1.2 would take for a part of the key.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_annotation(&self) -> Self {
+        let key = imported_keys::split(&self.key).map_or_else(|| self.key.clone(), |(key, _)| key);
+        Self { key, ..self.clone() }
+    }
+
     pub(super) fn read(frame: &EventFrame<'_>, run: u64) -> Option<SharedEvent> {
-        Self::from_frame(frame, run).map(|event| Arc::new(event) as _)
+        Self::from_frame(frame, run).map(|event| Arc::new(event.without_annotation()) as _)
     }
 
     fn from_frame(frame: &EventFrame<'_>, run: u64) -> Option<Self> {
@@ -393,6 +403,8 @@ impl Topic {
         waits_for_capacity: bool,
         isolates_receivers: bool,
     ) -> Result<Option<u64>, PublishError> {
+        let annotated_key = &event.key;
+        let event = &event.without_annotation();
         let is_retained = delivery == Delivery::Retained;
         // A live event supersedes this cluster's earlier events, whatever the other cluster's
         // clock.
@@ -416,7 +428,8 @@ impl Topic {
         }
         let retains = time > 0 && self.newest_event_times.lock().add(&event.key, time);
         let origin = Origin { run: event.run, seq: event.number, is_retained };
-        let dropped = outbox.republish(&cbor, (origin, cluster, delivery), retains).dropped;
+        let dropped =
+            outbox.republish(&cbor, annotated_key, (origin, cluster, delivery), retains).dropped;
         drop(outbox);
         self.metrics.published(false, dropped);
         Ok(Some(dropped))

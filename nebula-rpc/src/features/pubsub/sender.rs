@@ -9,7 +9,6 @@ use futures_util::stream::FuturesUnordered;
 use macula::fleet::HUB;
 use macula::identity::NodeId;
 use macula::rpc::RpcError;
-use nebula_codec::Format;
 use nebula_util::fnv::method_id;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -20,10 +19,10 @@ use super::leaves::logs::send_to_hub;
 use super::leaves::permanent_error;
 use super::logic::feeds::ListedFeed;
 use super::logic::frames::EncodedEvent;
+use super::logic::imported_keys::{self, ANNOTATED_KEYS_METADATA, annotate};
 use super::logic::peer_queue::{EventBatch, PeerQueue};
 use super::topic::Topic;
 use crate::client::error::CallError;
-use crate::codec;
 use crate::node::Node;
 
 /// Delay before a failed batch is retransmitted.
@@ -68,6 +67,7 @@ pub(super) async fn send_events(
     let deliver = method_id(service, "deliver");
     let reports_undecodable =
         node.mesh().view().providers(deliver).iter().any(|it| it.node == peer);
+    let annotates_keys = topic.has_keys && wants_annotated_keys(&node, peer, service);
     let is_hub = service == HUB;
     // Not an async closure: with the probed reply types of this client, rustc reports a query cycle
     // (E0391), but only in optimised builds that are not incremental.
@@ -98,6 +98,8 @@ pub(super) async fn send_events(
             let Some(mut batch) = batch else { break };
             if matches!(recipient, Recipient::Feed(_)) && !is_hub {
                 batch.map_events(|it| it.with_key(&topic.cbor_key(it).unwrap_or_default()));
+            } else if annotates_keys {
+                batch.map_events(|it| annotate(it, &topic.cbor_key(it).unwrap_or_default()));
             }
             let batch = batch.encode();
             calls.push(send(batch.clone(), call(batch, acked_until)));
@@ -125,16 +127,19 @@ pub(super) async fn send_events(
 
 impl Topic {
     /// The key of an event in CBOR, if it can be read. This runs application code.
-    fn cbor_key(&self, event: &EncodedEvent) -> Option<Bytes> {
-        if !self.is_opaque() {
-            return (self.key_to_cbor)(&event.key()).ok();
+    pub(super) fn cbor_key(&self, event: &EncodedEvent) -> Option<Bytes> {
+        let key = event.key();
+        if self.is_opaque() && !key.is_empty() {
+            return imported_keys::to_cbor(event);
         }
-        // A bridge lacks the key's type. The key is a field of the event, so it is taken for a
-        // string only if the body contains that string.
-        let text: String = codec::decode(&event.key(), Format::Postcard).ok()?;
-        let key = codec::encode(&text, Format::Cbor).ok().filter(|_| !text.is_empty())?;
-        event.body().windows(key.len()).any(|part| *part == *key).then_some(key)
+        (self.key_to_cbor)(&key).ok()
     }
+}
+
+fn wants_annotated_keys(node: &Node, peer: NodeId, service: &str) -> bool {
+    let Some(record) = node.mesh().record(&peer) else { return false };
+    let service = record.services.iter().find(|it| it.name == service);
+    service.is_some_and(|it| it.metadata.get(ANNOTATED_KEYS_METADATA).is_some())
 }
 
 /// Calls `work` with the queue of this task, if it still exists.

@@ -89,7 +89,7 @@ impl EventTap {
                 let index = self.topics.len();
                 let mut outbox = topic.outbox.lock();
                 if let Some(retained) = &mut self.retained {
-                    let (events, _) = outbox.retained_events(|_| true);
+                    let events = outbox.retained_for_taps();
                     retained.extend(events.into_iter().map(|(_, event)| (index, event)));
                 }
                 outbox.add_tap(TapSender { topic: index, ..self.sender.clone() });
@@ -118,8 +118,8 @@ impl EventTap {
             let leaf = topic.is_relay().then(|| LeafOrigin::read(&key)).flatten();
             let key = leaf
                 .map_or_else(
-                    || (topic.key_to_cbor)(&key),
-                    |leaf| codec::encode(&leaf.name.to_owned(), Format::Cbor),
+                    || topic.cbor_key(&event),
+                    |leaf| codec::encode(&leaf.name.to_owned(), Format::Cbor).ok(),
                 )
                 .unwrap_or_default();
             if self.wanted.key.as_deref().is_none_or(|wanted| key_matches(&key, wanted)) {

@@ -12,6 +12,7 @@ use super::announce::announce_to;
 use super::contract::{BatchReply, EventReceiver};
 use super::logic::buffer::{Missed, MissedReason};
 use super::logic::frames::{self, EventFrame};
+use super::logic::imported_keys::ANNOTATED_KEYS_METADATA;
 use super::logic::interest::InterestPosition;
 use super::logic::leaf_protocol::{FROM_LEAVES_METADATA, RELAYED};
 use super::logic::peer_queue::{BatchHeader, EventBatch, MAX_EVENTS};
@@ -330,6 +331,9 @@ pub(super) async fn start_receiver(topic: Arc<Topic>, node: Node) -> Result<bool
         let mut service = Service::new(service).name(&topic.service).plugin(stop);
         if let Some(key) = topic.type_keys.event {
             service = service.metadata(TYPE_KEY_METADATA, format!("{key:x}"));
+        }
+        if topic.is_opaque() && !topic.is_relay() {
+            service = service.metadata(ANNOTATED_KEYS_METADATA, "1");
         }
         if topic.info.from_leaves {
             service = service.metadata(FROM_LEAVES_METADATA, "1");

@@ -12,6 +12,7 @@ pub(super) mod event_times;
 pub(super) mod feeds;
 pub(super) mod frames;
 pub(super) mod group_queue;
+pub(super) mod imported_keys;
 pub(super) mod interest;
 pub(super) mod key_bytes;
 pub(super) mod keys;

@@ -44,6 +44,8 @@ pub(crate) struct Outbox {
     claims: Claims,
     /// The retained events, if the type has `keep_last`.
     retained: Option<RetainedEvents>,
+    /// On a bridge: the same events with [annotated keys](super::imported_keys).
+    annotated_retained: Option<RetainedEvents>,
     /// What new hubs get, if the type has `to_leaves`.
     pub(crate) leaf_log: Option<Box<RunLog>>,
     /// Taps that receive a copy of every event, for operators.
@@ -150,6 +152,7 @@ impl Outbox {
             feeds: BTreeMap::new(),
             claims: Claims::default(),
             retained: retains_events.then(RetainedEvents::default),
+            annotated_retained: None,
             leaf_log: None,
             taps: Vec::new(),
             needed_encodings: NeededEncodings { compact: false, cbor: retains_events },
@@ -274,10 +277,11 @@ impl Outbox {
     }
 
     /// Like [`publish`](Self::publish), for an event with an origin. With `retains`, it replaces
-    /// the retained event of its key.
+    /// the retained event of its key. Only feeds and taps get `annotated_key`.
     pub(crate) fn republish(
         &mut self,
         event: &EncodedEvent,
+        annotated_key: &[u8],
         (origin, cluster, delivery): (Origin, Option<&str>, Delivery),
         retains: bool,
     ) -> PublishSummary {
@@ -298,15 +302,21 @@ impl Outbox {
                 peer.wake.notify_one();
             }
         }
-        self.feeds.values_mut().for_each(|feed| queued.dropped += feed.push(seq, &with_origin));
+        let annotate = |it: &EncodedEvent| {
+            if key == annotated_key { it.clone() } else { it.with_key(annotated_key) }
+        };
+        for feed in self.feeds.values_mut() {
+            queued.dropped += feed.push(seq, &annotate(&with_origin));
+        }
         if delivery == Delivery::New {
             for group in self.groups.values_mut() {
                 queued.dropped += group.queue.push(GroupJob::new(seq, imported.clone(), None));
                 group.wake.notify_one();
             }
-            self.taps.iter().for_each(|tap| tap.send(event));
+            self.taps.iter().for_each(|tap| tap.send(&annotate(event)));
         }
         if retains {
+            self.annotated_retained.get_or_insert_default().insert(seq, annotate(&imported));
             self.retained.get_or_insert_default().insert(seq, imported);
         }
         queued
@@ -363,6 +373,12 @@ impl Outbox {
     ) -> (Vec<(u64, EncodedEvent)>, u64) {
         let Some(retained) = &self.retained else { return Default::default() };
         (retained.matching(&matches), retained.count_evicted(&matches))
+    }
+
+    /// The retained events with which a tap starts.
+    pub(crate) fn retained_for_taps(&self) -> Vec<(u64, EncodedEvent)> {
+        let retained = self.annotated_retained.as_ref().or(self.retained.as_ref());
+        retained.map(|it| it.matching(|_| true)).unwrap_or_default()
     }
 
     /// Reconciles the queues with the directory: opens a queue for each new receiver, and closes
@@ -450,7 +466,8 @@ impl Outbox {
                     type_key: Some(feed.id),
                     supports_timestamps: true,
                 };
-                let retained = self.retained.as_ref().map(|retained| retained.matching(|_| true));
+                let retained = self.annotated_retained.as_ref().or(self.retained.as_ref());
+                let retained = retained.map(|retained| retained.matching(|_| true));
                 let wake = Arc::new(Notify::new());
                 new.push((feed.clone(), Arc::clone(&wake)));
                 FeedQueue { queue: PeerQueue::new(session, retained.unwrap_or_default()), wake }
