@@ -196,3 +196,20 @@ fn actor_can_cast_to_itself_as_often_as_without_backpressure() {
         assert!(appended(&host, "ada").await.into_iter().eq(1..=1024));
     });
 }
+
+#[test]
+fn local_casts_that_waited_beyond_their_timeout_follow_their_actor() {
+    run(1, async |mut cluster, _| {
+        let sender = start_sender(&mut cluster, "sender", V0_1_3).await;
+        let local = sender.serve(service()).await.unwrap();
+        for number in 1..=10 {
+            LogClient::new(&sender).key("a").append(number, 1000).cast().await.unwrap();
+        }
+        sleep(6 * SECOND).await;
+        cluster.node("host").serve_fresh(service).start().await;
+        cluster.settle().await;
+        local.drain(5 * SECOND).await.unwrap();
+        assert!(appended(&sender, "a").await.contains(&10));
+        assert_eq!(sender.cast_counts().failed, 0);
+    });
+}

@@ -246,7 +246,7 @@ impl LocalAttempt {
             node: self.node(),
             path: Path::Local,
             elapsed: self.began.elapsed(),
-            time_budget: plan.time_budget,
+            time_budget: self.control.budget(),
             key: plan.method.key().unwrap_or_default(),
             waits_until_accepted: plan.waits_until_accepted(),
             executed: None,
