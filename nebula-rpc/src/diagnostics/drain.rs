@@ -49,8 +49,14 @@ async fn drain_services(node: &Node, drain_timeout: Duration) -> Vec<String> {
     let withdraw = async |DrainedService { name, is_singleton }| {
         let service = node.service(&name)?;
         let has_drained = if is_singleton {
-            // A singleton releases its lock only when deactivated.
-            matches!(timeout(drain_timeout, service.deactivate(DRAIN_REASON)).await, Ok(Ok(())))
+            // A singleton releases its lock only when deactivated, which waits for calls only during
+            // the grace period.
+            let hand_over = async {
+                let is_inactive = service.deactivate(DRAIN_REASON).await.is_ok();
+                service.idle().await;
+                is_inactive
+            };
+            timeout(drain_timeout, hand_over).await == Ok(true)
         } else {
             service.drain(drain_timeout).await.is_ok()
         };

@@ -257,3 +257,20 @@ fn leader_is_watched_from_any_node() {
         assert_eq!(leaders.changed().await, None);
     });
 }
+
+#[test]
+fn node_drain_waits_for_a_call_that_outlasts_the_grace_period() {
+    run(1, async |mut cluster| {
+        let node = cluster.node("a").start().await;
+        nebula_voter::Voter::in_memory().start_on(&node).await.unwrap();
+        let (_service, mut is_closing) = serve(&node).await;
+        let billing = BillingClient::new(&node);
+        billing.close_the_books().timeout(200 * SECOND).cast().await.unwrap();
+        is_closing.wait_for(|is_closing| *is_closing).await.unwrap();
+        assert_eq!(node.cluster().drain(node.id(), 20 * SECOND).await.unwrap(), ["Billing"]);
+        assert!(node.cluster().drain(node.id(), 200 * SECOND).await.unwrap().is_empty());
+        assert!(!*is_closing.borrow());
+        node.cluster().resume(node.id()).await.unwrap();
+        billing.runner().await.unwrap();
+    });
+}

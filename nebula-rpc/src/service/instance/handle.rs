@@ -177,6 +177,11 @@ impl ServiceHandle {
         Ok(self.instance.lifecycle().drain(within).await?)
     }
 
+    /// Waits until no call is running or queued.
+    pub(crate) async fn idle(&self) {
+        self.instance.core().idle().await;
+    }
+
     /// Drains the service for its grace period, stops its plugins and tasks, and removes it from
     /// the node permanently.
     ///
