@@ -18,7 +18,7 @@ use crate::contract::sticky_key::StickyKey;
 const SAMPLING_THRESHOLD: usize = 16;
 const SAMPLE_SIZE: usize = 8;
 /// The number of reachable nodes that a keyed call tries in one round.
-const KEY_CANDIDATES: usize = 3;
+pub(crate) const KEY_CANDIDATES: usize = 3;
 
 /// Yields each candidate of a round once. All calls within a round must pass the same providers.
 pub(crate) struct Route {

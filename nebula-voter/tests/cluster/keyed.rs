@@ -18,6 +18,8 @@ trait Account {
     async fn token(&self) -> u64;
     #[api(timeout = "60s")]
     async fn work(&mut self);
+    #[api]
+    async fn audit(&mut self);
 }
 
 struct Ledger {
@@ -33,6 +35,10 @@ impl Account for Ledger {
 
     async fn work(&mut self) {
         sleep(50 * SECOND).await;
+    }
+
+    async fn audit(&mut self) {
+        sleep(4 * SECOND).await;
     }
 }
 
@@ -145,4 +151,28 @@ fn busy_actors_do_not_block_the_other_keys_of_their_shards_when_a_node_joins() {
         };
         assert!((40..140).filter(has_moved).count() > 25);
     });
+}
+
+#[test]
+fn calls_to_busy_actors_survive_a_scale_out() {
+    // With five new nodes, callers no longer try the old node for many keys.
+    for added in [2, 5] {
+        run(1, async |mut cluster| {
+            let ada = Arc::new(Semaphore::new(1));
+            let first = start(&mut cluster, "a", &ada).await;
+            let voter = nebula_voter::Voter::in_memory().start_on(&first).await.unwrap();
+            voter.ready(30 * SECOND).await.unwrap();
+            let accounts = AccountClient::new(&first);
+            let audit_all =
+                || join_all((0..8).map(async |key| accounts.key(key).audit().await.unwrap()));
+            tokio::join!(audit_all(), audit_all(), async {
+                sleep(SECOND / 10).await;
+                for index in 0..added {
+                    start(&mut cluster, &format!("new-{index}"), &ada).await;
+                }
+                cluster.settle().await;
+                audit_all().await
+            });
+        });
+    }
 }

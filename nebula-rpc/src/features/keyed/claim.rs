@@ -19,11 +19,15 @@ use tokio::time::{sleep, timeout};
 use super::actors::{Actors, not_hosted_here};
 use super::exchange::Message;
 use super::logic::claims::{Answer, CLAIM_RESTART_TIMEOUT, Claim, Question, Verdict};
+use super::logic::handoff::CALLED_RANKS;
 use super::logic::peers::PeerLiveness;
 use super::upkeep::HostContext;
 use crate::contract::sticky_key::StickyKey;
 use crate::features::lock::{Lock, LockError};
+use crate::routing::route::KEY_CANDIDATES;
 use crate::service::plugin::Refusal;
+
+const _: () = assert!(CALLED_RANKS == KEY_CANDIDATES);
 
 /// How often a claim checks a peer that has not answered yet. It polls because the mesh has no
 /// event for a connection that becomes suspect.

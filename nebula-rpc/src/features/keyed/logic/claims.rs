@@ -143,9 +143,13 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         question: Question,
     ) -> Answer<N> {
         self.record_peer((from, question.life), Source::Direct);
-        let verdict = match self.find(key) {
+        let id = self.find(key);
+        // This node rejects the calls of such an actor, so they must wait on the requester.
+        let is_moving = (id.and_then(|id| self.entry(id)))
+            .is_some_and(|entry| entry.deactivation_reason == Some(LeaveReason::Moved));
+        let verdict = match id {
             _ if self.serves() && self.local_node.0.outranks(from, key_hash) => Verdict::Mine,
-            _ if self.pinned_shards().contains(&key_hash) => Verdict::Mine,
+            _ if !is_moving && self.pinned_shards().contains(&key_hash) => Verdict::Mine,
             None => Verdict::Free,
             Some(id) => {
                 self.deactivate_urgently(id);

@@ -23,6 +23,8 @@ const OUTAGE_WINDOW: Duration = Duration::from_secs(30);
 /// after a better node has appeared, while any of its calls runs.
 const LONG_CALL_THRESHOLD: Duration = Duration::from_millis(500);
 const SHARD_MOVE_GRACE_PERIOD: Duration = Duration::from_secs(2);
+/// Callers try only this many of a key's top-ranked nodes.
+pub(crate) const CALLED_RANKS: usize = 3;
 
 impl<N: Member, O, W: Waiter> Table<N, O, W> {
     /// The serving peers that outrank this node for some of its keys, or for keys that it has had.
@@ -132,7 +134,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     }
 
     /// The shards of an exclusive service that should move, but cannot yet. A running call holds
-    /// its shard's lock, so this node keeps serving all keys of that shard.
+    /// its shard's lock, so this node keeps serving all keys of that shard, if callers still try it.
     pub(super) fn pinned_shards(&self) -> Vec<N::KeyHash> {
         let mut pinned = Vec::new();
         for (id, since) in self.busy.iter().filter(|_| self.serves()) {
@@ -141,6 +143,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             let mut new_owners =
                 self.peers.0.iter().filter(|it| it.id.outranks(self.local_node.0, entry.key_hash));
             if !pinned.contains(&entry.key_hash)
+                && new_owners.clone().filter(|it| it.serves).count() < CALLED_RANKS
                 && new_owners.any(|new_owner| {
                     is_long || self.now < new_owner.known_since + SHARD_MOVE_GRACE_PERIOD
                 })
