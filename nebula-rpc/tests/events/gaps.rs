@@ -74,3 +74,60 @@ async fn late_first_contact_delivers_the_events_retained_before_the_subscription
         assert_eq!(next(&mut levels).await.map(|it| it.1).map_err(|it| it.count), expected);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn burst_right_after_a_partitioned_subscription_is_missed() {
+    let mut cluster = Cluster::new(1);
+    let publisher = cluster.node("publisher").start().await;
+    let subscriber = cluster.node("subscriber").start().await;
+    cluster.partition(&[&publisher], &[&subscriber]);
+    cluster.settle().await;
+    publisher.publish(Tick { number: 0 }).await.unwrap();
+    sleep(ms(1200)).await;
+    let mut ticks = subscriber.subscribe::<Tick>().await.unwrap();
+    sleep(ms(50)).await;
+    for number in 1..=3 {
+        publisher.publish(Tick { number }).await.unwrap();
+    }
+    cluster.heal();
+    cluster.settle().await;
+    assert_eq!(next(&mut ticks).await.unwrap_err().count, 3);
+}
+
+#[nebula::event(key = 0)]
+#[derive(Debug, serde::Deserialize, serde::Serialize)]
+struct Alarm(u32);
+
+#[tokio::test(start_paused = true)]
+async fn key_added_during_a_short_partition_reports_its_filtered_events() {
+    for lost in [0, 3] {
+        let mut cluster = Cluster::new(1);
+        // This node keeps the other two from declaring each other dead.
+        cluster.node("witness").start().await;
+        let publisher = cluster.node("publisher").start().await;
+        let subscriber = cluster.node("subscriber").start().await;
+        let mut old = subscriber.subscribe::<Alarm>().key(1u32).await.unwrap();
+        let _old_level = subscriber.subscribe::<Level>().key(1u32).await.unwrap();
+        let publish = async || {
+            publisher.publish(Alarm(2)).await.unwrap();
+            publisher.publish(Level(2, 0)).await.unwrap();
+        };
+        for _ in 0..2 {
+            publish().await;
+            sleep(ms(300)).await;
+        }
+        cluster.partition(&[&publisher], &[&subscriber]);
+        let mut alarms = subscriber.subscribe::<Alarm>().key(2u32).await.unwrap();
+        let mut levels = subscriber.subscribe::<Level>().key(2u32).await.unwrap();
+        for _ in 0..lost {
+            publish().await;
+        }
+        cluster.heal();
+        sleep(ms(5000)).await;
+        if lost > 0 {
+            assert_eq!(next(&mut alarms).await.unwrap_err().count, lost);
+            assert_eq!(next(&mut levels).await.unwrap_err().count, lost);
+        }
+        assert!(is_quiet(&mut alarms).await && is_quiet(&mut old).await);
+    }
+}

@@ -315,11 +315,13 @@ async fn methods_for_feeds_and_claims_keep_their_wire_format() {
     cluster.settle().await;
     let record = node.mesh().record(&node.id()).unwrap();
     let ids_and_keys =
-        ["deliver", "open_feed", "claim", "claim_values", "subscribed_for"].map(|name| {
-            let mut methods = record.services.iter().flat_map(|service| &service.methods);
-            let method = methods.find(|method| method.name == name).unwrap();
-            format!("{:016x} {:016x}", method.id, u64::from_be_bytes(method.key))
-        });
+        ["deliver", "open_feed", "claim", "claim_values", "subscribed_for", "count_filtered"].map(
+            |name| {
+                let mut methods = record.services.iter().flat_map(|service| &service.methods);
+                let method = methods.find(|method| method.name == name).unwrap();
+                format!("{:016x} {:016x}", method.id, u64::from_be_bytes(method.key))
+            },
+        );
     assert_eq!(
         ids_and_keys,
         [
@@ -327,7 +329,8 @@ async fn methods_for_feeds_and_claims_keep_their_wire_format() {
             "f95158cf68d25ca2 9a2099f130c86181",
             "31ecfaeaabfb32e6 7acec8f791ce0b4e",
             "e0d222a9cbdf4771 ba31a8cc0ad61817",
-            "cf601f51ca6a9382 e77a36e477899e8b"
+            "cf601f51ca6a9382 e77a36e477899e8b",
+            "e18505d79a1db22a e7c4dd04884800ea"
         ]
     );
 }

@@ -68,6 +68,11 @@ pub(super) trait EventSource {
     /// events. Nodes up to 0.1.1 lack it, and send nothing to feeds.
     #[api(idempotent, timeout = "5s")]
     async fn open_feed(&self, id: u64);
+
+    /// How many events of the last `millis` the caller's key filter may have withheld. Nodes up to
+    /// 0.1.2 lack it. It is not `idempotent`, because a retry needs a new age.
+    #[api(timeout = "5s")]
+    async fn count_filtered(&self, cx: &Context, event: String, millis: u64) -> u64;
 }
 
 /// Served by each publisher of a type with `keep_last`, under a name derived from that type.

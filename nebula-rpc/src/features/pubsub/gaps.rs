@@ -2,8 +2,10 @@
 //!
 //! A receiver counts the gap between two sessions as missed. So a publisher opens an empty session
 //! at the position where the subscription began, and another where it drops its backlog.
+//! A key filter leaves no such gap, so a subscription whose announcement was late asks for a count.
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,11 +15,14 @@ use macula::sync::Mutex;
 use nebula_util::fnv::method_id;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::contract::EventReceiverClient;
+use super::contract::{EventReceiverClient, EventSourceClient};
+use super::logic::buffer::{Missed, MissedReason};
 use super::logic::frames::{self, EncodedEvent};
 use super::logic::peer_queue::{BatchHeader, SendSession};
+use super::subscribers::{DeferredWork, LocalSubscription};
 use super::topic::Topic;
 use crate::client::error::CallError;
+use crate::client::reply::NodeRef;
 use crate::features::support::spawn;
 use crate::node::Node;
 
@@ -26,12 +31,15 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_CHECKPOINTS: usize = 256;
 /// How long a stopping node tries to report its backlog.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// When this node published and subscribed to a type.
 #[derive(Default)]
 pub(super) struct Timeline {
     /// The sequence number of the next event at various times, oldest first.
     checkpoints: Mutex<Vec<(Instant, u64)>>,
+    /// The sequence number of the last checkpoint.
+    checkpoint_seq: AtomicU64,
     /// When the first subscription of the receiving service was ready.
     pub(super) subscribed_at: Mutex<Option<Instant>>,
 }
@@ -47,7 +55,16 @@ impl Timeline {
             *checkpoints = checkpoints.iter().copied().step_by(2).chain(recent).collect();
         }
         checkpoints.push((Instant::now(), next_seq));
+        self.checkpoint_seq.store(next_seq, Ordering::Relaxed);
         is_first
+    }
+
+    /// Gives the first event after a checkpoint its exact time. The outbox must be locked.
+    #[inline]
+    pub(super) fn on_publish(&self, seq: u64) {
+        if self.checkpoint_seq.load(Ordering::Relaxed) == seq {
+            self.record(seq);
+        }
     }
 
     /// The first event that is known to be younger than `age`.
@@ -98,6 +115,46 @@ pub(super) async fn report_before_session(
         open(client, peer, SendSession { start: first, ..session }, &retained).await?;
     }
     Ok(())
+}
+
+/// How many events younger than `age` the key filter of `peer` may have withheld.
+pub(super) fn count_filtered(topic: &Topic, peer: NodeId, age: Duration) -> Option<u64> {
+    let outbox = topic.outbox.lock();
+    let peer = outbox.peers.get(&peer)?;
+    let first = topic.timeline.first_within(age)?.max(peer.queue.session().start);
+    peer.filtered_until.checked_sub(first)
+}
+
+/// Reports the events that `publisher` may have withheld before it learned of a subscription.
+pub(super) async fn report_filtered(
+    topic: &Topic,
+    node: &Node,
+    publisher: NodeRef,
+    subscription: Weak<LocalSubscription>,
+    since: Instant,
+) {
+    let client = EventSourceClient::new(node);
+    let count = loop {
+        let millis = since.elapsed().as_millis() as u64;
+        match client.count_filtered(topic.service.clone(), millis).to(publisher.id).no_wait().await
+        {
+            Ok(count) => break count,
+            // The publisher is too old, or is lost, and then its next session reports the gap.
+            Err(CallError::NoProvider(_)) => return,
+            Err(_) if subscription.strong_count() == 0 || node.mesh().is_draining() => return,
+            Err(error) => {
+                tracing::debug!(target: "nebula::pubsub::announce", %error, "cannot count missed events; retrying");
+                sleep(RETRY_DELAY).await;
+            }
+        }
+    };
+    if let Some(subscription) = subscription.upgrade().filter(|_| count > 0) {
+        let missed = Missed::new(&publisher, count, MissedReason::Disconnected);
+        let mut deferred = DeferredWork::default();
+        topic.metrics.missed(missed.reason, count);
+        subscription.push_missed(missed, &mut deferred);
+        topic.metrics.missed(MissedReason::SlowSubscriber, deferred.run());
+    }
 }
 
 /// Closes the queues of a stopping node, and makes their receivers count the backlog as missed.

@@ -352,6 +352,12 @@ impl EventSource for PublisherService {
         ))
     }
 
+    async fn count_filtered(&self, cx: &Context, event: String, millis: u64) -> u64 {
+        let age = Duration::from_millis(millis);
+        let count = |topic: Arc<Topic>| gaps::count_filtered(&topic, cx.caller()?.id, age);
+        self.topic(&event).and_then(count).unwrap_or(0)
+    }
+
     async fn open_feed(&self, id: u64) {
         let mut versions = self.node.mesh().watch_view();
         while !read_feeds(&self.node.mesh().view()).iter().any(|feed| feed.id == id) {

@@ -8,10 +8,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use macula::trust::access::Permission;
 use nebula_codec::Format;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -19,6 +20,7 @@ use super::announce::{PUBLISHER, announce, announce_to, broadcast_record};
 use super::contract::{EventSourceClient, KeptEvents};
 use super::error::SubscribeError;
 use super::event::{Event, KeyedEvent, TextKey};
+use super::gaps::report_filtered;
 use super::group_worker::JoinGroup;
 use super::hub::EventHub;
 use super::leaves;
@@ -246,7 +248,9 @@ pub(super) fn register(
             let retained = registration.fetch_retained_events(excludes_local).await;
             registration.seed_retained(retained);
         } else {
-            let _ = timeout(ANNOUNCE_TIMEOUT, announce(&topic, node)).await;
+            let publishers = others_serving(node, PUBLISHER).into_iter();
+            let announcements = join_all(publishers.map(|it| registration.announce_to(it)));
+            let _ = timeout(ANNOUNCE_TIMEOUT, announcements).await;
             registration.subscriber.skip_past_losses();
         }
         topic.timeline.subscribed_at.lock().get_or_insert_with(Instant::now);
@@ -313,15 +317,30 @@ impl SubscriptionGuard {
         Ok(Self { topic: Arc::clone(topic), subscriber, node: node.clone(), id, leaf_task: None })
     }
 
+    /// Announces the subscription to a publisher. If the caller stops waiting for that, the
+    /// subscription later reports what it has missed meanwhile.
+    fn announce_to(&self, publisher: NodeRef) -> oneshot::Receiver<()> {
+        let (done, acknowledged) = oneshot::channel();
+        let topic = Arc::clone(&self.topic);
+        let node = self.node.clone();
+        let subscription = Arc::downgrade(&self.subscriber);
+        let since = Instant::now();
+        spawn(&self.node, async move {
+            announce_to(Arc::clone(&topic), node.clone(), publisher.id).await;
+            if done.send(()).is_err() && subscription.strong_count() > 0 {
+                report_filtered(&topic, &node, publisher, subscription, since).await;
+            }
+        });
+        acknowledged
+    }
+
     /// Announces the subscription to each publisher, and fetches its retained events. Publishers
     /// that do not reply in time are skipped.
     async fn fetch_retained_events(&self, excludes_local: bool) -> Vec<(NodeRef, KeptEvents)> {
         let deadline = Instant::now() + ANNOUNCE_TIMEOUT;
         let client = EventSourceClient::new(&self.node);
         let fetch = async |publisher: NodeRef| {
-            let announcement =
-                announce_to(Arc::clone(&self.topic), self.node.clone(), publisher.id);
-            let _ = spawn(&self.node, announcement).await;
+            let _ = self.announce_to(publisher.clone()).await;
             let has_same_key_type =
                 self.topic.publisher_state(publisher.id).has_same_key_type.load(Ordering::SeqCst);
             let key_selection =

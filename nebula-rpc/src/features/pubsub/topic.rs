@@ -196,6 +196,7 @@ impl Topic {
             return Err(NotPublished::QueueFull);
         }
         let queued = outbox.publish(outgoing, needs_receipts);
+        self.timeline.on_publish(queued.seq);
         if let (Some(log), Some(event)) = (&mut outbox.leaf_log, &outgoing.cbor) {
             log.push(event.clone(), self.node_started_at.elapsed().as_millis() as Millis);
         }

@@ -64,6 +64,8 @@ pub(crate) struct RemoteSubscriber {
     /// field names.
     needs_field_names: bool,
     pub(crate) queue: PeerQueue,
+    /// The sequence number after the last event that the key filter has withheld.
+    pub(crate) filtered_until: u64,
     receiver_state: ReceiverState,
     /// Wakes the task that sends the events.
     pub(crate) wake: Arc<Notify>,
@@ -229,7 +231,11 @@ impl Outbox {
         self.next_seq += 1;
         let mut queued = PublishSummary { seq, ..PublishSummary::default() };
         let OutgoingEvent { key, compact, cbor } = event;
-        for peer in self.peers.values_mut().filter(|peer| peer.queue.filter.matches(key)) {
+        for peer in self.peers.values_mut() {
+            if !peer.queue.filter.matches(key) {
+                peer.filtered_until = self.next_seq;
+                continue;
+            }
             let Some(event) = (if peer.needs_field_names { cbor } else { compact }) else {
                 continue;
             };
@@ -425,6 +431,7 @@ impl Outbox {
                     subscribing_node: subscriber.clone(),
                     needs_field_names,
                     queue,
+                    filtered_until: 0,
                     receiver_state,
                     wake,
                 }
