@@ -32,7 +32,8 @@
 //! A handler can forward its `Incoming` to another call, or return the [`Streaming`] of another
 //! call, whose items are then `Result`s. To return one of several stream types, call `.boxed()` on
 //! each. To stream from a channel, use `ReceiverStream` of `tokio-stream`. If an input stream
-//! fails, the call fails with `CallError::Protocol`.
+//! fails, the call fails with `CallError::Protocol`. A channel ends normally even if its sender has
+//! panicked, so prefer a [`pipe`] for bytes.
 //!
 //! In a local call, items are not serialized, and the handler runs only while its stream is polled.
 //! With [`spawn_local_handlers`](crate::NodeBuilder::spawn_local_handlers),

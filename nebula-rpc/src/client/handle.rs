@@ -13,6 +13,7 @@ use crate::cluster::BadVersion;
 use crate::context::Context;
 use crate::contract::{BadServiceName, ServiceInfo};
 use crate::payload::method::{Method, Service};
+use crate::payload::streams::input::MethodInput as _;
 use crate::service::serve::{Dispatch, IntoService};
 use crate::service::served::ServedService;
 
@@ -73,7 +74,7 @@ impl<S: Service> Handle<S> {
 
 impl<S> Handle<S> {
     /// Returns a handle for calls on behalf of the handler with the context `cx`: they inherit its
-    /// deadline, and are cancelled with it.
+    /// deadline, and are cancelled with it. An open stream then fails at its next read.
     pub fn within(&self, cx: &Context) -> Self {
         Self::from_state(self.state.within(cx.clone()))
     }
@@ -87,8 +88,11 @@ impl<S> Handle<S> {
     pub fn call_with_input<M: Method<Api = S>>(
         &self,
         args: M::Args,
-        input: M::Input,
+        mut input: M::Input,
     ) -> Call<'_, M> {
+        if let Some(parent) = &self.state.handler_context {
+            input = input.within(parent);
+        }
         Call::new(&self.state, args, input)
     }
 

@@ -30,7 +30,7 @@ async fn start(version: BehaviorVersion) -> (Cluster, [TestNode; 2]) {
     (cluster, [server, caller])
 }
 
-fn channel<T>() -> (mpsc::Sender<T>, impl Stream<Item = T>) {
+pub(super) fn channel<T>() -> (mpsc::Sender<T>, impl Stream<Item = T>) {
     let (sender, mut receiver) = mpsc::channel(1);
     (sender, futures_util::stream::poll_fn(move |cx| receiver.poll_recv(cx)))
 }

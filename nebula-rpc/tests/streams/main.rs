@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 mod bidirectional;
+mod cancellation;
 mod limits;
 mod lost_peer;
 mod many;

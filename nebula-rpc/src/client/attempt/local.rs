@@ -165,8 +165,7 @@ impl LocalAttempt {
                 let began = self.began;
                 let tracked = self.tracked.take().map(|it| *it).or_else(|| self.track(plan));
                 let origin = StreamOrigin { local_node, method, node, path, began, tracked };
-                let idle_timeout = plan.streams.and_then(|streams| streams.idle_timeout);
-                payload.open(&mut Some(OpenedStream { items: *items, origin, idle_timeout }));
+                payload.open(&mut Some(OpenedStream::new(*items, origin, plan)));
                 plan.recorder().inspect(|recorder| recorder.succeeded_locally());
                 return Poll::Ready(Ok(headers));
             }

@@ -253,6 +253,9 @@ impl Request {
         if began >= plan.time_budget.deadline() {
             return Err(CallError::Deadline(AttemptLog::default()));
         }
+        if plan.cancellation.as_ref().is_some_and(|token| token.is_cancelled()) {
+            return Err(CallError::Cancelled(AttemptLog::default()));
+        }
         let extension = DeadlineExtension::default();
         // An unresponsive node remains a target, so the call does not fail over.
         let options = AttemptOptions {

@@ -12,16 +12,18 @@ use futures_util::future::{BoxFuture, MaybeDone};
 use futures_util::{FutureExt, Stream};
 #[cfg(feature = "json")]
 use macula::rpc::ItemBuffer;
-use macula::rpc::{DeadlineBudget, Executed, ReplyItems, RpcError};
+use macula::rpc::{DeadlineBudget, Executed, Phase, ReplyItems, RpcError};
 #[cfg(feature = "json")]
 use nebula_codec::wire::Wire;
 use tokio::time::Instant;
+use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use crate::client::calling_node::{CallingNode, enter};
 use crate::client::error::CallError;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::failed::{FailedAttempt, FailureContext};
 use crate::client::method::CalledMethod;
+use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
 use crate::client::tracked::{TrackedAttempt, outcome_of};
 use crate::cluster::logic::snapshot::Path;
@@ -38,10 +40,22 @@ use crate::service::stream_stop::IdleTimer;
 
 /// A type-erased stream that a call has opened. Only the reader knows the item type.
 pub(crate) struct OpenedStream {
-    pub(crate) items: OpenedItems,
-    pub(crate) origin: StreamOrigin,
+    items: OpenedItems,
+    origin: StreamOrigin,
     /// The idle timeout between items.
-    pub(crate) idle_timeout: Option<Duration>,
+    idle_timeout: Option<Duration>,
+    cancellation: ParentCancellation,
+}
+
+/// Resolves when the parent of a call by a client `within` a context is cancelled.
+type ParentCancellation = Option<Pin<Box<WaitForCancellationFutureOwned>>>;
+
+impl OpenedStream {
+    pub(crate) fn new(items: OpenedItems, origin: StreamOrigin, plan: &CallPlan) -> Self {
+        let idle_timeout = plan.streams.and_then(|streams| streams.idle_timeout);
+        let cancellation = plan.cancellation.clone().map(|token| Box::pin(token.cancelled_owned()));
+        Self { items, origin, idle_timeout, cancellation }
+    }
 }
 
 /// Where the items of a stream come from, and the input of a bidirectional stream.
@@ -122,6 +136,7 @@ pub(super) struct ReplyStream<F: ItemFormat> {
     idle_timer: IdleTimer,
     /// The input whose progress also resets the timer.
     input: Option<Arc<dyn InputSlot>>,
+    cancellation: ParentCancellation,
 }
 
 enum ItemSource<F: ItemFormat> {
@@ -139,7 +154,7 @@ enum ItemSource<F: ItemFormat> {
 
 impl<F: ItemFormat> ReplyStream<F> {
     pub(super) fn new(opened: OpenedStream) -> Self {
-        let OpenedStream { items, mut origin, idle_timeout } = opened;
+        let OpenedStream { items, mut origin, idle_timeout, cancellation } = opened;
         origin.set_outcome(Outcome::Inconclusive);
         let (source, input) = match items {
             OpenedItems::Remote { items, codec, input } => {
@@ -155,13 +170,17 @@ impl<F: ItemFormat> ReplyStream<F> {
         let counts_input = idle_timeout.is_some()
             && origin.local_node.as_ref().is_some_and(|node| node.defaults.input_resets_idle);
         let input = input.filter(|_| counts_input);
-        Self { source, origin, idle_timer: IdleTimer::new(idle_timeout), input }
+        Self { source, origin, idle_timer: IdleTimer::new(idle_timeout), input, cancellation }
     }
 
     fn poll_item(
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Option<DecodedItem<F>>, Box<Failure>>> {
+        // Checked first, because a slow reader always finds an item.
+        if self.cancellation.as_mut().is_some_and(|it| it.poll_unpin(cx).is_ready()) {
+            return Poll::Ready(Err(Box::new(Failure::Cancelled(Phase::Run, Executed::Yes))));
+        }
         match &mut self.source {
             ItemSource::Finished => Poll::Ready(Ok(None)),
             ItemSource::Remote { items, codec } => {
@@ -246,6 +265,7 @@ impl<F: ItemFormat> Stream for ReplyStream<F> {
         self.source = ItemSource::Finished;
         self.origin.tracked = None;
         self.input = None;
+        self.cancellation = None;
         Poll::Ready(error.map(|error| Err(error.widen())))
     }
 }

@@ -83,7 +83,11 @@ pub struct Incoming<T> {
     items: Option<BoxStream<'static, Result<T, String>>>,
     /// The calls whose handlers read the stream: more than one if a handler has forwarded it.
     calls: Vec<ReadingCall>,
-    /// Whether the deadlines of these calls have been disabled.
+    /// The calls on whose behalf the stream is sent, by a client `within` their context.
+    parents: Vec<CallControl>,
+    /// Whether another node sends the items, and so marks their end explicitly.
+    is_remote: bool,
+    /// Whether the deadlines of `calls` have been disabled.
     are_deadlines_lifted: bool,
     /// The number of reads not yet charged to the task's cooperative budget.
     uncharged_reads: u8,
@@ -170,8 +174,10 @@ impl<T: Send + 'static> Incoming<T> {
 
     fn from_results(items: impl Stream<Item = Result<T, String>> + Send + 'static) -> Self {
         Self {
-            items: Some(Box::pin(items)),
+            items: Some(Box::pin(items.fuse())),
             calls: Vec::new(),
+            parents: Vec::new(),
+            is_remote: false,
             are_deadlines_lifted: false,
             uncharged_reads: 0,
             result: None,
@@ -242,6 +248,11 @@ impl<T: Send + 'static> Incoming<T> {
         self
     }
 
+    pub(super) fn with_parent(mut self, parent: CallControl) -> Self {
+        self.parents.push(parent);
+        self
+    }
+
     /// Like `poll_item`, but yields to other tasks even if the caller always has an item ready.
     fn poll_read(&mut self, cx: &mut TaskContext<'_>) -> Poll<Option<Result<T, String>>> {
         if self.uncharged_reads == READS_PER_BUDGET {
@@ -288,9 +299,20 @@ impl<T: Send + 'static> Incoming<T> {
     fn poll_source(&mut self, cx: &mut TaskContext<'_>) -> Poll<Option<Result<T, String>>> {
         let Some(items) = &mut self.items else { return Poll::Ready(None) };
         // The stream belongs to the caller, so its panic must not count as a handler panic.
-        catch_unwind(AssertUnwindSafe(|| items.as_mut().poll_next(cx))).unwrap_or_else(|panic| {
-            Poll::Ready(Some(Err(format!("the stream panicked: {}", panic_message(panic)))))
-        })
+        match catch_unwind(AssertUnwindSafe(|| items.as_mut().poll_next(cx))) {
+            // A cancellation also drops the sender of a channel, which looks like its end. The
+            // reader waits for its call to finish instead, as it does for a lost caller.
+            Ok(Poll::Ready(None)) if !self.is_remote && self.is_cancelled() => Poll::Pending,
+            Ok(item) => item,
+            Err(panic) => {
+                Poll::Ready(Some(Err(format!("the stream panicked: {}", panic_message(panic)))))
+            }
+        }
+    }
+
+    fn is_cancelled(&self) -> bool {
+        let calls = self.calls.iter().map(|call| &call.control);
+        calls.chain(&self.parents).any(CallControl::is_cancelled)
     }
 }
 
@@ -332,7 +354,9 @@ impl<T: Wire> Incoming<T> {
                 Err(error) => Some(Err(error.to_string())),
             })
         });
-        Self::from_results(items)
+        let mut incoming = Self::from_results(items);
+        incoming.is_remote = true;
+        incoming
     }
 }
 

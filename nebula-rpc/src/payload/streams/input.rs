@@ -23,6 +23,10 @@ pub trait MethodInput: Sized + Send + 'static {
     /// Holds the stream until it is taken.
     type Slot: Default + Send + 'static;
 
+    /// Aborts the stream if it ends after the call with this context was cancelled.
+    fn within(self, _parent: &Context) -> Self {
+        self
+    }
     /// Puts the stream into a slot.
     fn into_slot(self) -> Self::Slot;
     /// Takes the stream for the handler with this context.
@@ -67,6 +71,10 @@ impl MethodInput for () {
 
 impl<T: Wire> MethodInput for Incoming<T> {
     type Slot = Arc<IncomingSlot<T>>;
+
+    fn within(self, parent: &Context) -> Self {
+        self.with_parent(parent.control())
+    }
 
     fn into_slot(self) -> Self::Slot {
         Arc::new(IncomingSlot { input: Mutex::new(Some(self)), ..IncomingSlot::default() })

@@ -179,3 +179,30 @@ fn pause_in_a_handler_ends_in_time_for_partial_results() {
         assert_eq!((error.executed(), fleet.take_calls()), (Executed::No, vec![1, 1, 0]));
     });
 }
+
+#[service]
+trait Deploy {
+    #[api]
+    async fn deploy(&self, cx: &Context);
+}
+
+struct Deployer(AdminClient);
+
+impl Deploy for Deployer {
+    async fn deploy(&self, cx: &Context) {
+        let admin = self.0.within(cx);
+        let rolling = async move { admin.value().all().rolling(1).pause(ms(200)).await };
+        assert!(tokio::spawn(rolling).await.unwrap().is_ok());
+    }
+}
+
+#[test]
+fn no_further_node_is_called_after_the_parent_was_cancelled() {
+    run(1, async |mut cluster| {
+        let fleet = Fleet::start(&mut cluster, &[1, 2]).await;
+        let deployer = DeployClient::local(Deployer(fleet.admin.clone()));
+        assert!(tokio::time::timeout(ms(100), deployer.deploy()).await.is_err());
+        sleep(ms(500)).await;
+        assert_eq!(fleet.take_calls(), [1, 0]);
+    });
+}

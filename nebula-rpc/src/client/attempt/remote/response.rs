@@ -113,8 +113,7 @@ impl RemoteAttempt {
         };
         let codec = self.request.encoding.codec();
         let items = OpenedItems::Remote { items, codec, input: payload.input() };
-        let idle_timeout = plan.streams.and_then(|streams| streams.idle_timeout);
-        payload.open(&mut Some(OpenedStream { items, origin, idle_timeout }));
+        payload.open(&mut Some(OpenedStream::new(items, origin, plan)));
     }
 
     fn read_reply(
