@@ -154,10 +154,14 @@ async fn step<T, E>(
     all: Option<StreamedAll<'_, T, E>>,
 ) -> Option<(Vec<Entry<T, E>>, Option<StreamedAll<'_, T, E>>)> {
     let mut all = all?;
-    let next = in_runtime(
-        all.call.local_node.clone(),
-        all.call.step(&mut all.machine, &mut all.classifier, 1),
-    );
+    let next = in_runtime(all.call.local_node.clone(), async {
+        if !all.call.requests.is_empty() {
+            // The timeout keeps running while the reader is busy with an immediate result.
+            all.call.start();
+            all.call.in_flight.send_attempts();
+        }
+        all.call.step(&mut all.machine, &mut all.classifier, 1).await
+    });
     let has_more = in_span(all.spans.only(), next).await;
     let mut entries: Vec<_> = all.machine.drain().collect();
     if has_more {

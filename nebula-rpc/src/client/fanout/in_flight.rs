@@ -128,6 +128,13 @@ impl InFlight {
         }
     }
 
+    /// Polls every attempt once, whereas `poll_results` stops at the first result.
+    pub(super) fn send_attempts(&mut self) {
+        for index in 0..self.slots.len() {
+            self.advance(index, None);
+        }
+    }
+
     fn insert(&mut self, index: usize, slot: Slot, deadline: Instant) {
         self.earliest = Some(self.earliest.map_or(deadline, |it| it.min(deadline)));
         self.slots[index] = Some(slot);

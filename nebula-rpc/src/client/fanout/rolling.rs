@@ -329,7 +329,12 @@ impl<'a> RollingScheduler<'a> {
                     return Some(Progress::Finished((index, Err(error))));
                 }
             }
-            let attempt = self.start(index, None);
+            let mut attempt = self.start(index, None);
+            // Sends the request now, because its timeout keeps running while the reader is busy
+            // with another result.
+            if let Some(progress) = attempt.as_mut().now_or_never() {
+                attempt = ready(progress).boxed();
+            }
             self.in_flight.push(attempt);
             self.next += 1;
         }

@@ -60,3 +60,17 @@ fn dropping_the_stream_cancels_the_local_handler() {
         }
     });
 }
+
+#[test]
+fn immediate_local_reply_leaves_no_unsent_request_to_time_out() {
+    run(1, async |mut cluster| {
+        let fleet = Fleet::start(&mut cluster, &[1, 2]).await;
+        let admin = AdminClient::new(&fleet.nodes[0]).with(|options| options.timeout(ms(500)));
+        fleet.apps[0].delay_ms.store(0, SeqCst);
+        for (name, mut results) in streams(&fleet, &admin).await {
+            assert_eq!(results.next().await, Some(true), "{name}");
+            sleep(ms(600)).await;
+            assert_eq!(results.collect::<Vec<_>>().await, [true], "{name}");
+        }
+    });
+}
