@@ -32,13 +32,13 @@ use crate::features::fleet::isolation::{is_isolated, shed_leaves_while_cut_off};
 use crate::features::fleet::watch::changes::{CHANGES, list_changes};
 use crate::features::forward::{Forwarder, Hop, Target};
 use crate::features::pubsub::leaves::{
-    self as events, APPEND, CONFIRM, ENQUEUE, REPLICATE, SUBSCRIBE, SUBSCRIBERS, UNSUBSCRIBE,
-    UPLOAD,
+    self as events, APPEND, CLOSE, CONFIRM, ENQUEUE, OPEN, REPLICATE, SUBSCRIBE, SUBSCRIBERS,
+    UNSUBSCRIBE, UPLOAD,
 };
 use crate::node::Node;
 
 /// The methods, with their limits of calls in flight.
-const METHODS: [(&str, u64, usize); 12] = [
+const METHODS: [(&str, u64, usize); 14] = [
     ("forward", FORWARD, 1 << 17),
     ("multicast", MULTICAST, 1024),
     ("lookup", LOOKUP, 1 << 14),
@@ -51,6 +51,8 @@ const METHODS: [(&str, u64, usize); 12] = [
     ("unsubscribe", UNSUBSCRIBE, 1024),
     ("subscribers", SUBSCRIBERS, 64),
     ("enqueue", ENQUEUE, 1 << 16),
+    ("open", OPEN, 1024),
+    ("close", CLOSE, 1 << 16),
 ];
 const MAX_LEAF_LOOKUP_BYTES: usize = 64 << 10;
 /// The interval at which open streams are authorized again.

@@ -10,9 +10,9 @@ use super::logic::interest::Interest;
 use super::logic::leaf_log::{EventLog, MAX_AGE, Triggers};
 use super::logic::leaf_positions::LeafPositions;
 use super::logic::leaf_protocol::{
-    Absence, Append, Backlog, Confirm, Continuity, Groups, LeafOrigin, Loss, Millis, Page,
-    PagePart, ReplicaState, Replicate, Run, Segment, Source, Subscribe, Tail, Upload, UploadTimes,
-    owner,
+    Absence, Append, Backlog, Confirm, Continuity, Groups, LastUpload, LeafOrigin, Loss, Millis,
+    Page, PagePart, ReplicaState, Replicate, Run, Segment, Session, Source, Subscribe, Tail,
+    Upload, UploadTimes, owner,
 };
 use super::logic::leaf_reader::Reader;
 use super::logic::peer_queue::BatchHeader;
@@ -40,6 +40,7 @@ enum Step {
     Trailers(Absence, Continuity, UploadTimes),
     Groups(Groups),
     Backlog(Backlog),
+    Session(Session, Option<LastUpload>),
 }
 
 pub(crate) fn run(mut bytes: &[u8]) {
@@ -77,7 +78,11 @@ pub(crate) fn run(mut bytes: &[u8]) {
                     assert_eq!(LeafOrigin::read(&event.key()).map(|it| it.id), Some(LEAF));
                 }
             }
-            Step::Confirm(..) | Step::Groups(_) | Step::Replicate(..) | Step::ReplicaState(_) => {}
+            Step::Confirm(..)
+            | Step::Session(..)
+            | Step::Groups(_)
+            | Step::Replicate(..)
+            | Step::ReplicaState(_) => {}
             Step::RelayedKey(key) => {
                 LeafOrigin::read(&key).and_then(|origin| positions.accept(&origin, true));
             }

@@ -53,3 +53,41 @@ async fn members_list_the_leaves_that_subscribe() {
     sleep(SECOND).await;
     assert!(list(&web).await.is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn group_gets_an_interrupted_upload_exactly_once() {
+    for (hubs, has_arrived, restarts) in
+        [(1, false, false), (1, true, false), (1, true, true), (2, false, false), (2, true, false)]
+    {
+        let mut fleet = Fleet::new(1);
+        let (web, _) = fleet.start(hubs, 1).await;
+        let handled = Arc::new(Mutex::new(Vec::new()));
+        let log = Arc::clone(&handled);
+        let worker = web.subscribe::<Sold>().group("billing").each(move |sold| {
+            log.lock().unwrap().push(sold.1);
+            async {}
+        });
+        worker.await.unwrap();
+        let leaf = &fleet.leaves[0];
+        let hub = &fleet.hub_of(leaf);
+        let publish = |number| leaf.publish(Sold("till-0".into(), number));
+        publish(0).acknowledged().await.unwrap();
+        fleet.cluster.cut(hub, leaf);
+        if !has_arrived {
+            fleet.cluster.cut(leaf, hub);
+        }
+        publish(1).await.unwrap();
+        within(60 * SECOND, || leaf.mesh().hub() != Some(hub.id())).await;
+        assert_eq!(handled.lock().unwrap().contains(&1), has_arrived);
+        if restarts {
+            fleet.cluster.restart(hub).await;
+        }
+        if hubs == 1 {
+            fleet.cluster.heal();
+        }
+        publish(2).acknowledged().timeout(60 * SECOND).await.unwrap();
+        fleet.cluster.heal();
+        sleep(3 * SECOND).await;
+        assert_eq!(*handled.lock().unwrap(), [0, 1, 2], "{hubs} {has_arrived} {restarts}");
+    }
+}

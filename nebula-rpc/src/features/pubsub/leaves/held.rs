@@ -122,7 +122,8 @@ pub(super) fn on_upload(
     let absent = topic.held.learn(&groups);
     if upload.skips_groups {
         if !absent.is_empty() || !groups.queued.is_empty() {
-            tracing::warn!(target: "nebula::pubsub::transfer", event = topic.info.name, "queue groups may have missed events: an upload was interrupted, and the type is not `idempotent`");
+            let count = frames::split(&upload.events).count();
+            tracing::warn!(target: "nebula::pubsub::transfer", event = topic.info.name, count, "queue groups may have missed events: an upload was interrupted, and the type is not `idempotent`");
         }
         return Vec::new();
     }

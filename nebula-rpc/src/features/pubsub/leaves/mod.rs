@@ -11,6 +11,7 @@
 //!
 //! **Queue groups.** Until a worker has a leaf's event, one node holds it for that group: the hub that
 //! has queued it, or else the leaf (`held.rs`). A hub that stops forwards its queues (`backlog.rs`).
+//! After an interrupted upload, the leaf asks whether the hub has queued it (`session.rs`).
 
 pub(super) mod backlog;
 pub(super) mod held;
@@ -21,6 +22,7 @@ mod push;
 pub(super) mod receive;
 pub(super) mod relay;
 pub(super) mod replicate;
+mod session;
 pub(super) mod subscription;
 pub(crate) mod upkeep;
 pub(super) mod upload;
@@ -50,6 +52,8 @@ pub(crate) const APPEND: u64 = method_id(HUB, "append");
 pub(crate) const SUBSCRIBE: u64 = method_id(HUB, "subscribe");
 pub(crate) const UPLOAD: u64 = method_id(HUB, "upload");
 pub(crate) const CONFIRM: u64 = method_id(HUB, "confirm");
+pub(crate) const OPEN: u64 = method_id(HUB, "open");
+pub(crate) const CLOSE: u64 = method_id(HUB, "close");
 pub(crate) const ENQUEUE: u64 = method_id(HUB, "enqueue");
 pub(crate) const REPLICATE: u64 = method_id(HUB, "replicate");
 pub(crate) const UNSUBSCRIBE: u64 = method_id(HUB, "unsubscribe");
@@ -93,6 +97,8 @@ pub(crate) async fn serve(
         ENQUEUE => {
             reply(&backlog::enqueue(node, caller, decode(&call.body, MAX_BACKLOG_BYTES)?).await?)
         }
+        OPEN => reply(&session::open(node, leaf()?.record().node, decode(&call.body, 32)?)),
+        CLOSE => reply(&session::close(node, caller, decode(&call.body, 128)?).await),
         CONFIRM => reply(&relay::confirm(node, caller, decode(&call.body, 32)?).await),
         UNSUBSCRIBE => reply(&push::unsubscribe(node, caller, decode(&call.body, 32)?)),
         _ if node.mesh().is_leaf_peer(&caller) => Err(HandlerError::Malformed(

@@ -14,14 +14,14 @@ use macula::trust::access::Permission;
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, timeout};
 
-use super::clock;
 use super::upkeep::{KnownGroups, Receivers};
+use super::{clock, session};
 use crate::features::pubsub::event::EventInfo;
 use crate::features::pubsub::hub::{EventHub, load_subscribing_nodes};
 use crate::features::pubsub::logic::frames::EncodedEvent;
 use crate::features::pubsub::logic::group_queue::JobQueue;
 use crate::features::pubsub::logic::leaf_protocol::{
-    Confirm, Groups, Trailer, Upload, UploadTimes, before,
+    Confirm, Groups, Session, Trailer, Upload, UploadTimes, before,
 };
 use crate::features::pubsub::logic::outbox::{EventDestination, Outbox, OutgoingEvent};
 use crate::features::pubsub::logic::receipt::{DeliveryOutcome, Receipt};
@@ -73,7 +73,7 @@ impl Unconfirmed {
 pub(super) async fn publish(
     node: &Node,
     leaf: Leaf,
-    (upload, Trailer(previous)): (Upload, Trailer<Duration>),
+    (upload, Trailer(previous), Trailer(session_id)): (Upload, Trailer<Duration>, Trailer<u64>),
     is_isolated: bool,
 ) -> Result<Trailer<Groups>, HandlerError> {
     let record = leaf.record();
@@ -98,7 +98,8 @@ pub(super) async fn publish(
         Some(topic) => Some(topic.wait_for_groups(node, None, bytes).await?),
         None => None,
     };
-    let (mut of_last, queued) = queue(node, topic.as_deref(), record.node, &upload, events)?;
+    let (mut of_last, queued) =
+        queue(node, topic.as_deref(), record.node, &upload, session_id, events)?;
     drop(admission);
     of_last.retain(|(receiver, _)| matches!(receiver, EventDestination::Node(_)));
     // The events stay queued for a slower subscriber, unless this hub is partitioned from all.
@@ -119,6 +120,7 @@ fn queue(
     topic: Option<&Topic>,
     leaf: NodeId,
     upload: &Upload,
+    session_id: Option<u64>,
     events: Vec<(u64, EncodedEvent)>,
 ) -> Result<(Receipts, Vec<String>), HandlerError> {
     let unconfirmed = Unconfirmed::of(node);
@@ -129,6 +131,13 @@ fn queue(
     }
     let groups = outbox.iter().flat_map(|it| &it.groups).filter(|(_, it)| !it.is_suspended);
     let groups = Vec::from_iter(groups.map(|(name, _)| name.clone()));
+    if let Some(id) = session_id {
+        let session = Session { hub: node.id(), leaf, run: upload.run, id };
+        let queued = upload.first_seq().map(|seq| (seq, groups.clone()));
+        if !session::table(node).lock().record(session, queued) {
+            return Err(HandlerError::Draining);
+        }
+    }
     let last = events
         .iter()
         .map(|(seq, _)| *seq)

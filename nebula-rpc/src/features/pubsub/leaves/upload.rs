@@ -12,10 +12,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::{BACKOFF, CONFIRM, UPLOAD, call, held, permanent_error};
+use super::{BACKOFF, CLOSE, CONFIRM, OPEN, UPLOAD, call, held, permanent_error};
 use crate::client::reply::NodeRef;
 use crate::features::pubsub::logic::frames;
-use crate::features::pubsub::logic::leaf_protocol::{Confirm, Groups, Trailer, Upload};
+use crate::features::pubsub::logic::leaf_protocol::{
+    Confirm, Groups, LastUpload, Session, Trailer, Upload,
+};
 use crate::features::pubsub::logic::peer_queue::PeerQueue;
 use crate::features::pubsub::logic::receipt::{DeliveryOutcome, ReceiptSender, report_outcome};
 use crate::features::pubsub::logic::subscribing_nodes::{
@@ -55,7 +57,8 @@ fn with_queue<R>(topic: &Topic, work: impl FnOnce(&mut PeerQueue) -> R) -> Optio
 async fn upload_queue(node: Node, topic: Arc<Topic>, wake: Arc<Notify>) {
     let mesh = node.mesh();
     let mut lost = 0;
-    let mut previous = None;
+    let mut uploader =
+        Uploader { mesh, is_idempotent: topic.info.idempotent, previous: None, session: None };
     let mut used_until = Instant::now();
     let mut pace = |cost| {
         used_until = used_until.max(Instant::now()) + cost;
@@ -82,11 +85,7 @@ async fn upload_queue(node: Node, topic: Arc<Topic>, wake: Arc<Notify>) {
             acknowledged: receipts.keys().copied().collect(),
             events: batch.events.clone(),
         };
-        match if count > 0 {
-            Some(send(mesh, &topic, &mut upload, &mut previous).await)
-        } else {
-            None
-        } {
+        match if count > 0 { Some(uploader.send(&mut upload).await) } else { None } {
             None => {}
             Some(Ok((hub, groups))) => {
                 let absent = held::on_upload(&node, &topic, &upload, groups);
@@ -139,41 +138,102 @@ async fn confirm(
     receipt.report_relayed(outcome, Groups { queued: groups.unwrap_or_default(), absent });
 }
 
-/// Retries until a hub has accepted or rejected the events, and returns that hub. `previous` is when
-/// the last accepted upload was sent.
-async fn send(
-    mesh: &Mesh,
-    topic: &Topic,
-    upload: &mut Upload,
-    previous: &mut Option<Instant>,
-) -> Result<(NodeId, Option<Groups>), String> {
-    let mut backoff = BACKOFF;
-    loop {
-        let (hub, moved) = mesh.attachment().await;
-        // A hub that hands this leaf over still answers.
-        let abandoned = async {
-            moved.await;
-            sleep(2 * super::relay::DELIVERY_TIMEOUT).await;
-        };
-        let sent_at = Instant::now();
-        let request = (&*upload, Trailer(previous.map(|at| sent_at - at)));
-        let result = tokio::select! {
-            result = call(mesh, hub, UPLOAD, &request) => result,
-            () = abandoned => Err(RpcError::Disconnected),
-        };
-        let error = match result {
-            Ok(Trailer(groups)) => {
-                *previous = Some(sent_at);
-                return Ok((hub, groups));
+struct Uploader<'a> {
+    mesh: &'a Mesh,
+    is_idempotent: bool,
+    /// When the last accepted upload was sent.
+    previous: Option<Instant>,
+    /// A hub and its session. A hub of 0.1.2 has none.
+    session: Option<(NodeId, Option<Session>)>,
+}
+
+impl Uploader<'_> {
+    /// Retries until a hub has accepted or rejected the events, and returns that hub. Afterwards,
+    /// `skips_groups` means that it is unknown which groups have the events.
+    async fn send(&mut self, upload: &mut Upload) -> Result<(NodeId, Option<Groups>), String> {
+        let mut backoff = BACKOFF;
+        let mut queued_earlier = None;
+        loop {
+            let (hub, moved) = self.mesh.attachment().await;
+            let is_at_most_once = !self.is_idempotent && !upload.skips_groups;
+            let mut sent_at = None;
+            let attempt = async {
+                let id = if is_at_most_once { self.open(hub, upload.run).await? } else { None };
+                let now = *sent_at.insert(Instant::now());
+                let request = (&*upload, Trailer(self.previous.map(|at| now - at)), Trailer(id));
+                call::<Trailer<Groups>>(self.mesh, hub, UPLOAD, &request).await
+            };
+            let error = match unless_abandoned(attempt, moved).await {
+                Ok(Trailer(mut groups)) => {
+                    self.previous = sent_at;
+                    if let Some((groups, queued)) = groups.as_mut().zip(queued_earlier) {
+                        groups.absent.extend(std::mem::replace(&mut groups.queued, queued));
+                        upload.skips_groups = false;
+                    }
+                    return Ok((hub, groups));
+                }
+                Err(error) => error,
+            };
+            if let Some(reason) = permanent_error(&error) {
+                return Err(reason);
             }
-            Err(error) => error,
-        };
-        if let Some(reason) = permanent_error(&error) {
-            return Err(reason);
+            if is_at_most_once && sent_at.is_some() && error.executed() != Executed::No {
+                let outcome = self.close().await;
+                let outcome =
+                    outcome.map(|it| it.filter(|(seq, _)| Some(*seq) == upload.first_seq()));
+                upload.skips_groups = outcome != Some(None);
+                queued_earlier = outcome.flatten().map(|(_, groups)| groups);
+            } else if !matches!(error, RpcError::Overloaded { .. }) {
+                // The hub may have forgotten the session.
+                self.session = None;
+            }
+            tracing::debug!(target: "nebula::pubsub::transfer", %error, "cannot send event batch; retrying");
+            sleep(retry_delay(&error, &mut backoff)).await;
         }
-        upload.skips_groups |= error.executed() != Executed::No && !topic.info.idempotent;
-        tracing::debug!(target: "nebula::pubsub::transfer", %error, "cannot send event batch; retrying");
-        sleep(retry_delay(&error, &mut backoff)).await;
+    }
+
+    /// Returns the id of the session at this hub, which it opens if necessary.
+    async fn open(&mut self, hub: NodeId, run: u64) -> Result<Option<u64>, RpcError> {
+        if self.session.is_none_or(|(at, _)| at != hub) {
+            self.session = match call(self.mesh, hub, OPEN, &run).await {
+                Err(error) if is_unsupported(&error) => Some((hub, None)),
+                session => Some((hub, Some(session?))),
+            };
+        }
+        Ok(self.session.and_then(|(_, session)| Some(session?.id)))
+    }
+
+    /// Retries until a hub answers. Returns `None` if the outcome is unknown.
+    async fn close(&mut self) -> Option<LastUpload> {
+        let session = self.session.take()?.1?;
+        let mut backoff = BACKOFF;
+        loop {
+            let (hub, moved) = self.mesh.attachment().await;
+            match unless_abandoned(call(self.mesh, hub, CLOSE, &session), moved).await {
+                Ok(outcome) => return outcome,
+                Err(error) if is_unsupported(&error) => return None,
+                Err(error) => sleep(retry_delay(&error, &mut backoff)).await,
+            }
+        }
+    }
+}
+
+fn is_unsupported(error: &RpcError) -> bool {
+    matches!(error, RpcError::UnknownMethod) || permanent_error(error).is_some()
+}
+
+async fn unless_abandoned<T>(
+    call: impl Future<Output = Result<T, RpcError>>,
+    moved: impl Future<Output = ()>,
+) -> Result<T, RpcError> {
+    // A hub that hands this leaf over still answers.
+    let abandoned = async {
+        moved.await;
+        sleep(2 * super::relay::DELIVERY_TIMEOUT).await;
+    };
+    tokio::select! {
+        result = call => result,
+        () = abandoned => Err(RpcError::Disconnected),
     }
 }
 

@@ -178,7 +178,7 @@ pub(crate) struct PagePart {
     pub(crate) events: Vec<EncodedEvent>,
 }
 
-/// From a leaf to its hub. Its trailer is the age of the previous upload.
+/// From a leaf to its hub. Its trailers are the age of the previous upload, and a [`Session`] id.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Upload {
     pub(crate) event: String,
@@ -191,6 +191,19 @@ pub(crate) struct Upload {
     pub(crate) acknowledged: Vec<u64>,
     pub(crate) events: Bytes,
 }
+
+/// The reply to `open`, whose request is the run, and the request of `close`.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(crate) struct Session {
+    pub(crate) hub: NodeId,
+    pub(crate) leaf: NodeId,
+    pub(crate) run: u64,
+    /// Random, so that no other leaf can close the session, and a restarted hub does not know it.
+    pub(crate) id: u64,
+}
+
+/// The first sequence number and the groups of the last upload that was queued in a session.
+pub(crate) type LastUpload = Option<(u64, Vec<String>)>;
 
 /// The trailer of the reply to an [`Upload`].
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -253,6 +266,10 @@ impl<'a> LeafOrigin<'a> {
 }
 
 impl Upload {
+    pub(crate) fn first_seq(&self) -> Option<u64> {
+        self.events.first_chunk().copied().map(u64::from_be_bytes)
+    }
+
     /// Re-encodes the events with the leaf's proved identity. Returns `None` if they are invalid.
     pub(crate) fn relayed(
         &self,

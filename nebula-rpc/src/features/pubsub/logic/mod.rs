@@ -28,3 +28,4 @@ pub(super) mod retained;
 pub(super) mod run_log;
 pub(super) mod sequence;
 pub(super) mod subscribing_nodes;
+pub(super) mod upload_sessions;
