@@ -104,7 +104,9 @@ pub(crate) fn export(
         is_open_to_leaves: options.is_open_to_leaves,
         replicas: options
             .replicas
-            .filter(|_| !is_internal_service(info.service_name()) && !info.is_served_by_leaves()),
+            .filter(|_| !is_internal_service(info.service_name()))
+            // A fleet has no replica count.
+            .map(|count| if info.is_served_by_leaves() { 0 } else { count }),
     };
     let ExportOptions { version, class, metadata, started, advertised, .. } = options;
     let mut service = rpc::Service::new(info.service_name(), methods, Arc::new(handler));

@@ -51,6 +51,27 @@ async fn each_kind_of_multicast_call_reaches_its_leaves() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn leaf_with_a_paused_service_is_missing() {
+    let mut fleet = Fleet::new(1);
+    let (web, till) = fleet.start(1, 0).await;
+    fleet.cluster.node("sensor").with(|it| it.via_hub(true)).start().await;
+    fleet.cluster.node("till@a").serve(Device::default()).start().await;
+    let paused = fleet.cluster.node("till@b").serve(Device::default()).start().await;
+    paused.service("Till").unwrap().pause("maintenance").await.unwrap();
+    sleep(SECOND).await;
+    for replies in [
+        till.name().all().await.unwrap(),
+        till.name().all().rolling(1).await.unwrap(),
+        till.name().on(sel!(@till)).all().await.unwrap(),
+    ] {
+        assert_eq!(replies.missing(), ["till@b"]);
+        assert!(!replies.is_complete());
+    }
+    let leaves = web.cluster().leaves(node("till@b")).await.unwrap();
+    assert!(leaves.attached[0].services.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
 async fn dropped_call_is_cancelled_on_every_leaf() {
     let mut fleet = Fleet::new(1);
     let (_, till) = fleet.start(2, 4).await;

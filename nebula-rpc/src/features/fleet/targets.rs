@@ -120,6 +120,14 @@ fn listed(
             absent.remove(&*node.name);
             absent.remove(short_name(&node.name));
         }
+        // A name without `@` selects several nodes, of which only some may be eligible.
+        let named = BTreeSet::from_iter(named_nodes(selector));
+        for name in &summary.missing {
+            let short = short_name(name);
+            if short != name && named.contains(short) && !absent.contains(short) {
+                absent.insert(name);
+            }
+        }
     }
     let mut nodes = nodes.to_vec();
     if let FanoutKind::Quorum(_) = kind {

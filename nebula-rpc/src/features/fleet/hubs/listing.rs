@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use macula::Mesh;
-use macula::directory::{MethodRecord, NodeRecord, NodeStatus};
+use macula::directory::{MethodRecord, NodeRecord, NodeStatus, standing};
 use macula::fleet::{Leaf, NodeClock};
 use macula::identity::NodeId;
 use macula::rpc::RpcError;
@@ -70,6 +70,11 @@ fn matching_leaves(mesh: &Mesh, lookup: &Lookup) -> Listing {
             listing.missing.insert(name.clone());
             continue;
         }
+        if lookup.method.as_ref().is_some_and(|it| withholds(mesh, leaf.record(), &it.service)) {
+            listing.exclude(name, "has the service, but it is paused, drained or starting".into());
+            listing.missing.insert(name.clone());
+            continue;
+        }
         let method = match matcher.as_ref().map(|it| it.find(leaf.record(), &mut listing)) {
             Some(None) => continue,
             method => method.flatten(),
@@ -88,10 +93,20 @@ fn matching_leaves(mesh: &Mesh, lookup: &Lookup) -> Listing {
     listing
 }
 
+/// Whether a leaf has a service that it may serve, but does not advertise.
+fn withholds(mesh: &Mesh, record: &NodeRecord, service: &str) -> bool {
+    record.status == NodeStatus::Serving
+        && record.services.iter().all(|it| it.name != service)
+        && standing::extract(record).iter().any(|it| it.service == standing::service_hash(service))
+        && Permission::to_serve(service, |_| None)
+            .is_none_or(|it| mesh.denial(record.node, it).is_none())
+}
+
 pub(crate) fn describe(mesh: &Mesh, leaf: &Leaf, method: Option<&MethodRecord>) -> Listed {
     let record = leaf.record();
     let details = || {
-        let services = record.services.iter().map(|it| (it.name.clone(), it.version.clone()));
+        let services = record.services.iter().filter(|it| it.name != standing::RECORD_NAME);
+        let services = services.map(|it| (it.name.clone(), it.version.clone()));
         Box::new(Details { tags: record.tags.clone(), services: services.collect() })
     };
     Listed {
