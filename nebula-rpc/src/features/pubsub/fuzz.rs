@@ -203,7 +203,7 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
         })),
         Step::Replicate(70, Replicate::Complete { hub_run: 6, since: -100 }),
         Step::Trailers(
-            Absence { duration: MAX_AGE, open_runs: vec![9] },
+            Absence { duration: MAX_AGE, open_runs: vec![9], waited: MAX_AGE },
             Continuity { broken_at: Some("hub".into()), open_runs: vec![10] },
             TIMES,
         ),

@@ -1,7 +1,7 @@
 //! Random schedules of hub restarts, partitions, redeployments, offline devices and clones.
 //!
 //! `SIM_SEEDS` sets their number and `SEED` the first. A seed replays exactly, and `RUST_LOG`
-//! shows the logs of the nodes.
+//! shows the logs of the nodes. Name targets in it, because a plain `debug` changes the run.
 
 mod faults;
 mod oracle;

@@ -128,15 +128,21 @@ impl Pusher {
         let logs = HubLogs::for_node(&self.node);
         let since = before(clock(&self.node), absence.duration);
         let began = Instant::now();
-        let mut deadline = began + HISTORY_TIMEOUT;
-        while log.inspect(|log| log.forgotten_at < Some(since)) && Instant::now() < deadline {
+        // Earlier attachments count, because those of a clone or on a bad link may all be shorter
+        // than the timeout. A member that has just joined still gets the time to send its history.
+        let waited = absence.waited.min(self.node.mesh().view_changed_at().elapsed());
+        let mut deadline = began + HISTORY_TIMEOUT.saturating_sub(waited);
+        let isolation_timeout = ISOLATION_TIMEOUT.saturating_sub(absence.waited);
+        while log.inspect(|log| log.forgotten_at < Some(since)) {
             if logs.complete_since() <= since
                 && log.inspect(|log| absence.open_runs.iter().all(|run| log.get(*run).is_some()))
             {
                 return true;
             }
-            if began.elapsed() < ISOLATION_TIMEOUT && (self.is_isolated)(&self.node) {
+            if began.elapsed() < isolation_timeout && (self.is_isolated)(&self.node) {
                 deadline = Instant::now() + HISTORY_TIMEOUT;
+            } else if Instant::now() >= deadline {
+                break;
             }
             sleep(HISTORY_POLL_INTERVAL).await;
         }

@@ -119,6 +119,7 @@ pub(in crate::features::pubsub) async fn subscribe(
         open_runs: None,
         followed_until: (Instant::now(), SystemTime::now()),
         last_page: 0,
+        waiting_since: None,
         newest: CompactedLog::default(),
     };
     let task = AbortOnDropHandle::new(spawn(node, follower.run()));
@@ -170,6 +171,8 @@ struct Follower {
     followed_until: (Instant, SystemTime),
     /// The number of the last page of the current hub.
     last_page: u64,
+    /// The hub that has accepted this subscription but sent no page, and since when.
+    waiting_since: Option<(NodeId, Instant)>,
     /// The publish time, the publisher and the arrival of the newest event of each retained key.
     newest: CompactedLog<Bytes, (u64, NodeId, Instant)>,
 }
@@ -206,6 +209,7 @@ impl Follower {
 
     async fn follow(&mut self, hub: NodeId) {
         let mut backoff = BACKOFF;
+        self.waiting_since.take_if(|(awaited, _)| *awaited != hub);
         let (id, requested_at) = loop {
             let request = self.next_request();
             let requested_at = Instant::now();
@@ -222,6 +226,7 @@ impl Follower {
             tracing::warn!(target: "nebula::pubsub::subscribe", event = self.topic.info.name, error, "cannot subscribe at hub; retrying");
             sleep(backoff.next_delay()).await;
         };
+        self.waiting_since.get_or_insert((hub, Instant::now()));
         while let Some((page, Trailer(continuity))) = self.pages.recv().await {
             if page.subscription == id && page.number > self.last_page {
                 let reason = if self.last_page == 0 {
@@ -237,6 +242,7 @@ impl Follower {
                         continuity.map(|it| it.open_runs.into_iter().take(MAX_OPEN_RUNS).collect());
                 }
                 self.last_page = page.number;
+                self.waiting_since = None;
                 self.followed_until = (Instant::now(), SystemTime::now());
                 self.cursor.merge(&page.cursor);
                 if self.started_at.is_none() {
@@ -269,7 +275,9 @@ impl Follower {
             only: self.subscriber.key_selection.interests().filter(fits),
             resume: self.started_at.map(|at| (at.elapsed() + suspended, cursor)),
         };
-        (request, Trailer(self.open_runs.clone().map(|open_runs| Absence { duration, open_runs })))
+        let waited = self.waiting_since.map(|(_, since)| since.elapsed()).unwrap_or_default();
+        let absence = |open_runs| Absence { duration, open_runs, waited };
+        (request, Trailer(self.open_runs.clone().map(absence)))
     }
 
     fn report_lost_history(&self, hub: &NodeRef) {

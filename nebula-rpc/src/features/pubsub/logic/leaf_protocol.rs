@@ -127,6 +127,8 @@ pub(crate) struct Tail {
 pub(crate) struct Absence {
     pub(crate) duration: Duration,
     pub(crate) open_runs: Vec<u64>,
+    /// How long the leaf has waited for this hub's first page, over all its attachments.
+    pub(crate) waited: Duration,
 }
 
 /// The trailer of the first [`Page`], and of each that changes it.
