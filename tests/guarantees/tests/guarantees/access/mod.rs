@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nebula::testing::{self, Cluster, ms};
-use test_support::isolate;
+use test_support::{by_profile, isolate};
 use tokio::time::sleep;
 
 use self::file_faults::FileFault;
@@ -50,7 +50,10 @@ pub(crate) fn grant_all(_realm: &str, _node: &str) -> String {
 #[ignore = "slow"]
 fn node_without_grants_achieves_nothing_on_any_path() {
     isolate!();
-    for (shift, path) in PATHS.iter().enumerate() {
+    // These differ from `remote` only in how the caller chooses or reaches a provider.
+    let nightly_paths = ["cold", "preferred", "canary", "undeclared"];
+    let is_selected = |path: &Path| by_profile(true, !nightly_paths.contains(&path.name), true);
+    for (shift, path) in PATHS.iter().enumerate().filter(|(_, path)| is_selected(path)) {
         on_path(path, async |world| {
             // Each node has another fault, so that the faults need no phases of their own.
             let mixed = |node| FileFault::ALL[(node + shift) % FileFault::ALL.len()];
