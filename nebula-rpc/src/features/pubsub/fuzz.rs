@@ -216,11 +216,13 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
             events: vec![event("till-7/tea", 0)],
         }),
     ];
+    let session = Session { hub: NodeId::from_bytes([2; 32]), leaf: LEAF, run: 9, id: 7 };
+    let sessions = vec![Step::Session(session, Some(Some((4, vec!["billing".into()]))))];
     let round_trip = |step: &Step| {
         let bytes = encode(step);
         assert!(postcard::from_bytes::<Step>(&bytes).is_ok_and(|it| encode(&it) == bytes));
         bytes
     };
-    let sequences = [to_leaves, vec![Step::Page(page)], from_leaves, replication, groups];
+    let sequences = [to_leaves, vec![Step::Page(page)], from_leaves, replication, groups, sessions];
     sequences.map(|steps| steps.iter().flat_map(round_trip).collect()).into()
 }
