@@ -115,9 +115,12 @@ pub(super) fn handler_deadline(history: &History) -> Verdict {
             || faults(history, request).any(|fault| fault.kind.disconnects());
         !request.is_neglected
             && request.executions.iter().any(|handler| {
-                let began =
-                    if is_restarted { handler.started } else { request.started + request.startup };
-                handler.deadline.is_some_and(|at| at > began + TIMEOUT + DEADLINE_MARGIN)
+                let limit = match history.contract.timeout_per_provider {
+                    Some(timeout) => handler.started + timeout,
+                    None if is_restarted => handler.started + TIMEOUT,
+                    None => request.started + request.startup + TIMEOUT,
+                };
+                handler.deadline.is_some_and(|at| at > limit + DEADLINE_MARGIN)
             })
     })
 }

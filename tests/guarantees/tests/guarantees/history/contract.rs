@@ -15,6 +15,8 @@ pub(crate) struct Contract {
     pub(crate) items: &'static [u32],
     /// How long a request takes in a healthy cluster, without the network.
     pub(crate) latency: Duration,
+    /// The timeout of each provider, if it begins only when that provider is called.
+    pub(crate) timeout_per_provider: Option<Duration>,
     /// Whether a request runs a handler. An event only reaches subscriptions.
     pub(crate) has_handlers: bool,
     /// Whether handlers are cancelled at the deadline of the request.
@@ -36,6 +38,7 @@ impl Contract {
         is_idempotent: false,
         items: &[],
         latency: WORK_TIME,
+        timeout_per_provider: None,
         has_handlers: true,
         cancels_handlers: true,
         cancels_losers: false,

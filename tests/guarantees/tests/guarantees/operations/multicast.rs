@@ -20,7 +20,11 @@ pub(super) const ALL: Operation = Operation {
 
 /// Calls a few providers at a time. In every fourth request, the caller rejects one reply.
 pub(super) const ROLLING: Operation = Operation {
-    contract: Contract { latency: WORK_TIME.saturating_mul(2), ..ALL.contract },
+    contract: Contract {
+        latency: WORK_TIME.saturating_mul(2),
+        timeout_per_provider: TIMEOUT.checked_div(2),
+        ..ALL.contract
+    },
     rate: 4,
     prepare: |caller| prepare_rolling(caller).boxed(),
     ..Operation::variant("rolling", |it, ticket| rolling(it, ticket).boxed())

@@ -88,6 +88,9 @@ fn handler_with_a_later_deadline_than_its_caller_is_rejected() {
     assert_rejects(Rule::HandlerDeadline, &valid, |it| {
         it.requests[5].executions[0].deadline = Some(9 * WORK + TIMEOUT);
     });
+    assert_rejects(Rule::HandlerDeadline, &valid, |it| {
+        it.contract.timeout_per_provider = Some(TIMEOUT / 2);
+    });
 }
 
 #[test]
