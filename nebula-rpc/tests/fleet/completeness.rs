@@ -103,6 +103,23 @@ async fn call_among_names_misses_a_second_device_with_one_of_them() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn idle_device_is_called_right_after_a_namesake_attaches_to_another_hub() {
+    let mut fleet = Fleet::new(1);
+    let (_, till) = fleet.start(2, 0).await;
+    let mut devices = Vec::new();
+    for (host, hub) in (1..).zip(&fleet.hubs) {
+        let device = Node::builder("twin").realm("testing").cookie("of a cluster in a test");
+        let device =
+            device.memory(fleet.cluster.network().clone(), ([10, 9, 0, host], 7000).into());
+        let device = device.seed(hub.local_addr().to_string());
+        devices.push(device.serve(Device::default()).start().await.unwrap());
+        sleep(3 * SECOND).await;
+    }
+    assert_eq!(fleet.counts(), [1, 1]);
+    assert_eq!(till.name().all().await.unwrap().ok().count(), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn device_that_keeps_restarting_with_its_key_is_no_clone() {
     let mut fleet = Fleet::new(1);
     let (_, till) = fleet.start(2, 1).await;

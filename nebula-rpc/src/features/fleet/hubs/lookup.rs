@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use macula::Mesh;
@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
 use super::listing::list_leaves;
-use super::protocol::{Filter, Gap, LOOKUP, Listing, Lookup};
+use super::protocol::{Filter, Gap, LOOKUP, Listed, Listing, Lookup};
 use super::roster::HubRoster;
 
 /// Once a unicast call has a candidate, the other hubs have this long to answer.
@@ -30,6 +30,8 @@ const MAX_LOOKUP_TIME: Duration = Duration::from_secs(5);
 /// Asking this many hubs takes no more requests than asking the DHT and then one hub.
 const MAX_HUBS_WITHOUT_DHT: usize = 2;
 const DHT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Bounds the requests of a lookup after a whole fleet has restarted with new keys.
+const MAX_PINGED_NAMESAKES: usize = 256;
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum LookupError {
@@ -76,9 +78,34 @@ pub(crate) async fn look_up(
         ask_hubs(&mut listing, ask, needs_all, deadline).await;
         listing
     };
-    listing.remove_duplicates();
+    let superseded = listing.remove_duplicates();
+    if needs_all && !superseded.is_empty() {
+        listing.nodes.extend(Box::pin(ping_namesakes(mesh, lookup, &superseded, deadline)).await);
+        listing.remove_duplicates();
+    }
     roster.add_unproven_clusters(&mut listing);
     Ok(listing)
+}
+
+/// Returns the leaves that answer their hub's ping. An idle device is as silent as one that has
+/// restarted, and its hub knows nothing of a namesake on another hub.
+async fn ping_namesakes(
+    mesh: &Mesh,
+    lookup: &Lookup,
+    leaves: &[Listed],
+    deadline: Instant,
+) -> Vec<Listed> {
+    let deadline = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
+    let ping = |(hub, leaf)| async move {
+        let lookup = Lookup { filter: Filter::Node(leaf), pings: true, ..lookup.clone() };
+        let body = postcard::to_stdvec(&lookup).ok()?.into();
+        let answer = timeout_at(deadline, ask(mesh, hub, &lookup, &body, deadline)).await;
+        let leaf = answer.ok()?.ok()?.nodes.pop().filter(|it| it.round_trip.is_some())?;
+        Some(Listed { idle_time: Duration::ZERO, ..leaf })
+    };
+    let responsive = leaves.iter().filter(|it| it.round_trip.is_some());
+    let targets = Vec::from_iter(responsive.take(MAX_PINGED_NAMESAKES).map(|it| (it.hub, it.id)));
+    join_all(targets.into_iter().map(ping)).await.into_iter().flatten().collect()
 }
 
 /// Adds the answer of each hub in `listing`, or else a gap.

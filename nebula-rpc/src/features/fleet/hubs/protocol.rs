@@ -172,7 +172,9 @@ impl Listing {
     /// Sorts the nodes by name, and keeps only the newest attachment of each device. A leaf that
     /// has been silent since a namesake attached is that device before it restarted with a new key.
     /// A key that two hubs keep hearing from belongs to a clone, which counts as missing.
-    pub(crate) fn remove_duplicates(&mut self) {
+    ///
+    /// Returns the leaves that it has taken for restarted.
+    pub(crate) fn remove_duplicates(&mut self) -> Vec<Listed> {
         self.nodes.sort_unstable_by_key(|node| (node.id, node.age));
         self.nodes.dedup_by(|older, newer| {
             if older.id == newer.id && older.idle_time.saturating_add(MAX_MOVE_TIME) < newer.age {
@@ -181,7 +183,13 @@ impl Listing {
             older.id == newer.id
         });
         self.nodes.sort_unstable_by(|a, b| (&a.name, a.age, a.id).cmp(&(&b.name, b.age, b.id)));
-        self.nodes.dedup_by(|older, newer| older.name == newer.name && older.idle_time > newer.age);
+        let mut superseded = Vec::new();
+        self.nodes.dedup_by(|older, newer| {
+            let has_restarted = older.name == newer.name && older.idle_time > newer.age;
+            superseded.extend(has_restarted.then(|| older.clone()));
+            has_restarted
+        });
+        superseded
     }
 }
 
