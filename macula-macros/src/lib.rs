@@ -106,6 +106,9 @@ use proc_macro::TokenStream;
 /// together. The trait must have at least one `#[api]` method, no lifetime or const parameters, and
 /// no type parameters that `types` leaves unspecified. A `global` service with more than 256
 /// methods gets a warning, because no node can serve it.
+///
+/// An error that several methods share is reported only at the first, so fixing it can reveal
+/// another in those methods.
 #[proc_macro_attribute]
 pub fn service(args: TokenStream, item: TokenStream) -> TokenStream {
     expand::service(args.into(), item.into()).into()

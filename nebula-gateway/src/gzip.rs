@@ -2,6 +2,9 @@
 //!
 //! Only fully buffered responses are compressed, so the compressor never delays a stream item or an
 //! event.
+//!
+//! tower-http's layer is not used, because it compresses on the runtime's workers, which also carry
+//! the node's calls, and removes the `content-length` that released gateways send.
 
 use std::io::{self, Read as _, Write as _};
 

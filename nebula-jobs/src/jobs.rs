@@ -60,8 +60,16 @@ impl Jobs {
     /// Any number of nodes may do so concurrently. `url` is a connection string of libpq, as a URL
     /// or as `key=value` pairs. Connections that are lost later are reopened.
     ///
+    /// `service`, `require_auth`, `requirepeer`, `sslpassword`, `sslcrldir` and
+    /// `gssencmode=require` are rejected. If `url` names no host, the `PG*` environment variables
+    /// complete it, so `""` connects where `psql` would. Otherwise only `PGPASSWORD` and
+    /// `PGPASSFILE` apply. Without a password, the `passfile` or `~/.pgpass` is read.
+    ///
     /// A migration that must wait for a long transaction or index a large table continues in the
     /// background for as long as the queue exists. Meanwhile, jobs are added and run.
+    ///
+    /// Connecting adopts a schema-only copy of the tables, and repairs a schema that was renamed.
+    /// After a restore to an older format, running nodes migrate again.
     ///
     /// # Errors
     ///

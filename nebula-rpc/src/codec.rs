@@ -18,6 +18,19 @@
 //! | [`Format::Postcard`] | equal types: compare their [`type_key`] | short, without names |
 //! | [`Format::Cbor`] | types that differ as serde allows: new fields with defaults, other order | longer, with the names of fields and variants |
 //!
+//! # Probing
+//!
+//! nebula learns the structure of a type by deserializing invented values. Its panic hook silences
+//! the panics that they cause, and forwards all others to yours. With `panic = "abort"`, such a
+//! panic has these costs, which you avoid by returning an error, as with `#[serde(try_from)]`:
+//!
+//! - The methods that use the type send field names, and have no JSON schemas.
+//! - The probing thread is parked permanently, and keeps its locks. A later `std::panic::set_hook`
+//!   or `take_hook` blocks, and while it does, a real panic hangs too.
+//!
+//! With `NEBULA_PROBING=0`, all calls send field names, which is slower, and have no schemas. The
+//! check for renamed fields still decodes edited copies of a received value.
+//!
 //! # Supported types
 //!
 //! Any type that serde supports can be sent, including `untagged`, `tag`, `flatten`,
@@ -235,6 +248,9 @@ pub fn type_key<T: Wire>() -> Option<u64> {
 /// `description` that begins with `Not described`. It does not use `schemars`. See
 /// [Schemas](crate::guide::schemas).
 ///
+/// A wrong `format` breaks clients, so a string gets one only if its type reads and writes exactly
+/// that format. `url::Url` and chrono's `NaiveDateTime` and `NaiveTime` therefore have none.
+///
 /// ```
 /// #[derive(serde::Deserialize, serde::Serialize)]
 /// struct User {
@@ -247,7 +263,18 @@ pub fn type_key<T: Wire>() -> Option<u64> {
 /// assert_eq!(schema["$defs"]["User"]["required"], serde_json::json!(["name"]));
 /// ```
 ///
+/// # Attributes
+///
+/// - `alias` is listed in a field's `x-aliases`. In an enum, it counts as a variant.
+/// - `skip_deserializing` on a field, or `tag` on a struct, gives a `readOnly` field.
+/// - `other` admits any string, with the known variants as `examples`.
+/// - `flatten` of an enum with `tag` or `untagged` gives one object per variant.
+/// - `try_from`, `deserialize_with` and `NonZero` give the type that is deserialized, with
+///   `examples` if some samples are rejected. A service may still reject a value, with status 400.
+///
 /// # Names
+///
+/// `Page<Order>` is named `PageOrder`, and a second type called `Order` becomes `Order2`.
 ///
 /// Inside `flatten`, `tag` and `untagged`, serde does not expose the name of a plain enum, so the
 /// enum is named after its field, as in `OrderPayment`.

@@ -23,6 +23,8 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 ///
 /// An error from starting a node, a service, a voter, a queue or a bridge has the typed error as
 /// its [`source`](std::error::Error::source), and [`find`](Self::find) searches that chain.
+///
+/// `VoterError`, `JobsError` and `BridgeError` keep their own cause only as a message.
 pub struct Error(Box<ErrorInner>);
 
 struct ErrorInner {

@@ -8,6 +8,8 @@
 //! [header](format) records how much of the file is synced. It is updated after the fsync, so it is
 //! never ahead of the data, and before the acknowledgement. It has no fsync of its own, so after a
 //! power loss it may be one write behind.
+//!
+//! A second fsync would double a lock's latency, and a page-based database takes ten times as long.
 
 mod format;
 #[cfg(test)]

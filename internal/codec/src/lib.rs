@@ -10,6 +10,9 @@
 //! One `ValueWriter` writes both formats, and one
 //! `ValueReader` reads them, so that each type of an application is compiled
 //! once for both. The nesting depth is limited to `MAX_DEPTH`.
+//!
+//! The `postcard` crate would compile each type once more, and needs a wrapper around each visitor
+//! to limit the depth.
 
 pub mod cbor;
 pub mod dropped_fields;

@@ -1,6 +1,9 @@
 //! Infers the JSON schema of a type from its `Serialize` and `Deserialize` impls alone. Not a
 //! public API: use `nebula::codec::json_schema`.
 //!
+//! A derive macro would be needed on every type, including those of other crates, whereas
+//! `Deserialize` already defines what is accepted. The cost is one more monomorphization.
+//!
 //! The type deserializes many small samples from a JSON-like deserializer (`reader`), which traces
 //! its `deserialize_*` calls and errors (`notes`). The `explorer` offers samples at each `position`
 //! in turn, and so infers `scalars`, `strings`, `collections` and `objects`. Finally, the type

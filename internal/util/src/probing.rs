@@ -7,6 +7,9 @@
 //! `panic = "abort"`, the process aborts when the hook returns. A probe then runs on a thread of its
 //! own, which the hook parks permanently.
 //!
+//! Not probing would cost every such program its compact encoding and its schemas, whereas parking
+//! affects only the programs that would have aborted.
+//!
 //! Limits: a parked thread keeps its locks, among them the read lock on the panic hook, so a later
 //! `std::panic::set_hook` blocks. A subject that has panicked is not probed again, which bounds the
 //! number of parked threads.

@@ -7,6 +7,9 @@
 //! reordered messages, and after a partition heals. A lookup reads the local replica, so its result
 //! may be slightly stale, but is never forged by another node.
 //!
+//! Records are signed because they rarely change, and a forged one would misroute calls. Load
+//! reports are not, because they change every second and affect only load balancing.
+//!
 //! # Protocol
 //! - **On joining**, a node exchanges digests with its seed over one stream, then the records that
 //!   either side lacks: a full sync in one round trip.

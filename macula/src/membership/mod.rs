@@ -11,6 +11,10 @@
 //! - Buddy system: a suspect that answers a ping is told of the suspicion, so that it can refute it.
 //!
 //! After a mass failure, the survivors also ping many members concurrently (see `machine::sweep`).
+//!
+//! With datagram probes alone, 10 % packet loss causes false deaths and ten times the traffic.
+//! Unlike in Lifeguard, an unhealthy node does not slow its probes, because every receiver verifies
+//! a death, and the survivors of a mass failure must speed up.
 
 mod claims;
 mod driver;

@@ -1,5 +1,9 @@
 //! Authenticates two connected peers as members of the same realm.
 //!
+//! A new connection takes three round trips, because a call that is sent with the dialler's proof
+//! would reveal its arguments to an impostor. If the listener sent its proof first, anybody could
+//! try to brute-force the secret.
+//!
 //! The dialler opens its single permitted stream and sends `Hello` with its proof. The listener
 //! verifies the proof, answers `Welcome` with its own proof and sends its introduction; then the
 //! dialler sends its introduction. Proofs are keyed by the cluster secret and bound to the TLS

@@ -45,6 +45,8 @@ const REMOTE_MTU: u16 = 1452;
 /// A batch of ten packets must not exceed the OS limit of 65 507 bytes per send. This MTU applies
 /// from the start, because discovering it would cost both ends of a new connection as much as
 /// authenticating their keys.
+///
+/// Larger datagrams would help only bulk transfers.
 const LOOPBACK_MTU: u16 = 6500;
 
 /// The packet size that every QUIC path supports, in bytes.

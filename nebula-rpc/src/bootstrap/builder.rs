@@ -68,6 +68,8 @@ impl NodeBuilder {
     }
 
     /// Sets the realm. Nodes of different realms never connect to each other.
+    ///
+    /// A name has 1 to 64 letters, digits, `.`, `_` and `-`, and does not start with `.`.
     pub fn realm(mut self, realm: impl Into<String>) -> Self {
         self.settings.realm = Some(realm.into());
         self
@@ -77,6 +79,8 @@ impl NodeBuilder {
     ///
     /// The first start creates the file. If another node on this machine is using it, `start` waits
     /// up to five seconds for that node to exit, and then fails.
+    ///
+    /// On a read-only volume, the wall clock orders restarts, so it must not go backwards.
     pub fn identity(mut self, path: impl Into<PathBuf>) -> Self {
         self.settings.identity = Some(path.into());
         self

@@ -15,6 +15,9 @@ impl<M: Method, Targets> Call<'_, M, Targets> {
     /// A method falls behind if it has an adaptive limit, if its calls have become several times
     /// slower than usual, or if more calls are queued than its fixed limit lets run.
     ///
+    /// Calls also leave the preferred nodes after about 20 errors per node, and return when those
+    /// nodes recover.
+    ///
     /// ```
     /// # use nebula::prelude::*;
     /// # #[service(global)]

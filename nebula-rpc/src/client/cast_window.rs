@@ -1,4 +1,9 @@
 //! Backpressure for casts: limits the casts in flight to one service, or to one actor.
+//!
+//! A window alone loses casts to a small mailbox, to other senders and to a slow actor. Retrying
+//! them would reorder them, and sending one at a time would cost a round trip each. So with
+//! `cast_backpressure`, the window bounds the memory, and the mailbox admits every cast that has
+//! passed a window.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Bounds the memory that a node's stragglers hold, for each destination.
+//!
+//! A straggler over the budget is cancelled. Waiting for the budget would tie every writer to the
+//! slowest replica, and skipping that replica would fail the quorums that need it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,6 +1,9 @@
 //! Support for errors that do not implement serde's traits: [`RemoteError`], and adapters for
 //! serde's `with` attribute.
 //!
+//! Local calls convert such errors too, because a downcast would otherwise work in tests and fail
+//! between nodes.
+//!
 //! A method that returns `anyhow::Result`, `io::Result` or a boxed error needs nothing from this
 //! module. Use it for an error enum that derives serde's traits and has a variant that wraps a
 //! foreign error:

@@ -65,6 +65,13 @@
 //! All nodes of a cluster run in one thread: use tens of nodes, not thousands. At most 4096
 //! datagrams are queued for a node, including those in transit.
 //!
+//! Fifty nodes take about 60 times as long to start as five. For large tests, set `opt-level = 2`
+//! in `[profile.dev.package.NAME]` for `tokio`, `tokio-util`, `bytes`, `ring`, `blake3`, `quinn`,
+//! `quinn-proto` and `quinn-udp`.
+//!
+//! As in production, heavy packet loss between only two nodes can get one declared dead, because no
+//! third node can probe it.
+//!
 //! [`MemoryNetwork`]: macula::MemoryNetwork
 
 mod cluster;

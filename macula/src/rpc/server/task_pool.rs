@@ -5,6 +5,10 @@
 //! Reusing that task saves three costs per call: the spawn, a timer, and a poll that only replaces
 //! the waker, since the reader makes the first poll with the waker of an idle task.
 //!
+//! Polling handlers in the connection's task could deadlock one that blocks on a call to that peer.
+//! Spawning at the first wake could drop the handler inside `wake`, under a foreign lock, when the
+//! runtime shuts down.
+//!
 //! Guarantee: a call is polled after every wake of its task, at its cancellation and at its
 //! deadline. It is dropped if the runtime shuts down.
 

@@ -72,6 +72,8 @@ enum ItemSource {
 
 /// The minimum concurrent stream limit for a peer that is allowed to open streams. Each stream slot
 /// costs memory, so the limit grows only with peak concurrent use.
+///
+/// With a limit of 4,096 streams, quinn would reserve 425 KiB per connection.
 const MIN_STREAMS_ALLOWED: u32 = 16;
 
 /// The stream limit up to which [`ADMITTED_WINDOW`] covers every stream's initial credit.

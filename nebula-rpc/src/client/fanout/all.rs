@@ -59,6 +59,9 @@ impl<'a, M: Method> All<'a, M> {
     /// Names are sorted as strings, so `db-10` comes before `db-2`; [`among`](crate::Call::among)
     /// sets another order. Nothing is retried or rolled back.
     ///
+    /// A declared replica that never joined has no name, so it is not listed as missing. Before a
+    /// rollout, compare [`available_nodes`](crate::Call::available_nodes) with the replica count.
+    ///
     /// ```
     /// # use nebula::prelude::*;
     /// # #[service(global)]

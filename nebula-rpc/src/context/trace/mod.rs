@@ -1,6 +1,10 @@
 //! Distributed tracing of calls: the `traceparent` and `tracestate` headers, their propagation to
 //! nested calls, and whether spans are enabled.
 //!
+//! A recorded trace is marked in its id, because every tracing library sets the `sampled` flag, and
+//! a separate header would be lost in events and at older nodes. Recording therefore starts a new
+//! trace.
+//!
 //! Traces propagate in the W3C Trace Context headers `traceparent` and `tracestate`. A call made
 //! inside a handler automatically continues the trace of the call that the handler serves. Without
 //! these headers, nothing is parsed or generated.

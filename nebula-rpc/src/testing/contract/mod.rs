@@ -50,6 +50,8 @@ use crate::service::serve::Dispatch;
 /// - A field that `skip_serializing_if` omits must keep its default. `None`, booleans, empty
 ///   values, unit variants and the integers from -1 to 1000 are distinguished.
 ///
+/// `intended` affects only this check: running nodes still warn of the dropped field.
+///
 /// # Limits
 ///
 /// Value-dependent incompatibilities are not detected, such as a variant that old nodes do not
