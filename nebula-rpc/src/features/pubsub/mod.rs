@@ -88,6 +88,7 @@ mod logic;
 mod node;
 mod opaque;
 mod publish;
+mod publisher_service;
 #[cfg(feature = "json")]
 mod raw;
 #[cfg(feature = "json")]
