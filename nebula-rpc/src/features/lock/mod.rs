@@ -22,8 +22,8 @@
 //!   have not started run there. Background tasks still get their grace period, so they may overlap
 //!   with those of the next node.
 //! - On the service handle, `deactivate` hands the singleton over and withdraws this node as a
-//!   candidate, whereas `pause` only rejects calls. `activate` makes the node a candidate again,
-//!   and returns an error if another node runs the service.
+//!   candidate, whereas `pause` and `drain` keep the lock and reject calls. `activate` makes the
+//!   node a candidate again, and returns an error if another node runs the service.
 //! - A node that [stands by](crate::ServiceHandle::stands_by) counts as ready.
 //! - If the contract does not declare `singleton`, clients wait for a failover only if they set
 //!   `wait_for_provider`.

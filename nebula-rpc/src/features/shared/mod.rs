@@ -38,7 +38,10 @@
 //! # Types
 //!
 //! Keys and set elements need a deterministic encoding, so a `HashSet` in them is rejected: use
-//! `BTreeSet` and `BTreeMap`. Lookups keep working after a compatible change of their type.
+//! `BTreeSet` and `BTreeMap`. Lookups keep working after a compatible change of their type. Keys
+//! that differ only in a field that a node does not know are one key to that node, so **its
+//! `insert` overwrites them all, and its `remove` deletes them all**. Populate a new field of a key
+//! only after all nodes are upgraded.
 //!
 //! A node skips values that it cannot decode, and logs a warning. It drops unknown fields when it
 //! writes a value back, unless the type has a catch-all such as

@@ -7,7 +7,8 @@ use crate::node::Node;
 
 impl Node {
     /// Opens an object that all nodes share, such as a [`Presence`](crate::shared::Presence). The
-    /// first call starts replication with the other nodes that use shared objects.
+    /// first call starts replication with the other nodes that use shared objects. If the node
+    /// is already shutting down by then, writes fail, so open an object at startup.
     ///
     /// ```no_run
     /// use nebula::shared::{Key, Presence};

@@ -45,6 +45,9 @@ use crate::node::Node;
 /// During a partition, each side sees only its own entries. A [watched](Self::watch) change carries
 /// all values of its key, so in a large chat room, give each visitor a separate key.
 ///
+/// Entries are not forwarded. So if only the path between two nodes fails, and both stay members,
+/// each keeps the stale entries of the other until they reconnect.
+///
 /// ```
 /// use nebula::prelude::*;
 /// use nebula::shared::{Key, Presence};
