@@ -105,7 +105,8 @@ async fn key_added_during_a_short_partition_reports_its_filtered_events() {
         // This node keeps the other two from declaring each other dead.
         cluster.node("witness").start().await;
         let publisher = cluster.node("publisher").start().await;
-        let subscriber = cluster.node("subscriber").start().await;
+        let subscriber =
+            cluster.node("subscriber").with(|it| it.strict_readiness(true)).start().await;
         let mut old = subscriber.subscribe::<Alarm>().key(1u32).await.unwrap();
         let _old_level = subscriber.subscribe::<Level>().key(1u32).await.unwrap();
         let publish = async || {
@@ -129,5 +130,45 @@ async fn key_added_during_a_short_partition_reports_its_filtered_events() {
             assert_eq!(next(&mut levels).await.unwrap_err().count, lost);
         }
         assert!(is_quiet(&mut alarms).await && is_quiet(&mut old).await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_subscription_counts_other_keys_only_under_strict_readiness() {
+    for has_filter in [false, true] {
+        let mut cluster = Cluster::new(1);
+        let publisher = cluster.node("publisher").start().await;
+        let keyed = cluster.node("keyed").start().await;
+        let strict = cluster.node("strict").with(|it| it.strict_readiness(true)).start().await;
+        let unkeyed = cluster.node("unkeyed").start().await;
+        let subscribers = [&keyed, &strict, &unkeyed];
+        let mut earlier = Vec::new();
+        if has_filter {
+            cluster.node("witness").start().await;
+            for node in subscribers {
+                earlier.push(node.subscribe::<Alarm>().key(1u32).await.unwrap());
+            }
+        }
+        publisher.publish(Alarm(3)).await.unwrap();
+        cluster.settle().await;
+        sleep(ms(600)).await;
+        cluster.partition(&[&publisher], &subscribers);
+        if !has_filter {
+            cluster.settle().await;
+        }
+        let (mut keyed, mut strict, mut unkeyed) = tokio::try_join!(
+            keyed.subscribe::<Alarm>().key(2u32),
+            strict.subscribe::<Alarm>().key(2u32),
+            unkeyed.subscribe::<Alarm>(),
+        )
+        .unwrap();
+        sleep(ms(50)).await;
+        publisher.publish(Alarm(3)).await.unwrap();
+        cluster.heal();
+        cluster.settle().await;
+        sleep(ms(5000)).await;
+        assert_eq!(next(&mut strict).await.unwrap_err().count, 1);
+        assert_eq!(next(&mut unkeyed).await.unwrap_err().count, 1);
+        assert!(is_quiet(&mut keyed).await, "has_filter: {has_filter}");
     }
 }

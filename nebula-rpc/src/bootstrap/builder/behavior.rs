@@ -164,7 +164,9 @@ impl NodeBuilder {
     /// stopped, has a hung disk, has lost its data or was expelled. It stays ready if the leader is
     /// lost later, and while its voter waits to be added under a new name.
     ///
-    /// It also makes `synced()` of replicated shared state fail while the node is isolated.
+    /// It also makes `synced()` of replicated shared state fail while the node is isolated. And a
+    /// subscription with keys or patterns that starts while a publisher is unreachable yields a
+    /// `Missed` for that publisher's events in the meantime, whatever their keys.
     ///
     /// ```
     /// let builder = nebula::Node::builder("db-1").strict_readiness(true);

@@ -3,6 +3,9 @@
 //! A receiver counts the gap between two sessions as missed. So a publisher opens an empty session
 //! at the position where the subscription began, and another where it drops its backlog.
 //! A key filter leaves no such gap, so a subscription whose announcement was late asks for a count.
+//!
+//! The keys of events that were never queued are unknown, so a late subscription with keys may have
+//! lost none of them. Its reports are therefore opt-in, by `strict_readiness`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};

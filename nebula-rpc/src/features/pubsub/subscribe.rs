@@ -318,16 +318,18 @@ impl SubscriptionGuard {
     }
 
     /// Announces the subscription to a publisher. If the caller stops waiting for that, the
-    /// subscription later reports what it has missed meanwhile.
+    /// subscription later [reports](super::gaps) what it has missed meanwhile.
     fn announce_to(&self, publisher: NodeRef) -> oneshot::Receiver<()> {
         let (done, acknowledged) = oneshot::channel();
         let topic = Arc::clone(&self.topic);
         let node = self.node.clone();
         let subscription = Arc::downgrade(&self.subscriber);
         let since = Instant::now();
+        let reports_loss = node.has_strict_readiness()
+            || self.subscriber.key_selection == KeySelection::Everything;
         spawn(&self.node, async move {
             announce_to(Arc::clone(&topic), node.clone(), publisher.id).await;
-            if done.send(()).is_err() && subscription.strong_count() > 0 {
+            if done.send(()).is_err() && reports_loss && subscription.strong_count() > 0 {
                 report_filtered(&topic, &node, publisher, subscription, since).await;
             }
         });

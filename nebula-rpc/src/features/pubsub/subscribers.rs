@@ -317,9 +317,13 @@ impl LocalSubscriptions {
         self.with_patterns.len()
     }
 
+    pub(super) fn wants_all_keys(&self) -> bool {
+        !self.unfiltered.is_empty()
+    }
+
     /// Whether any subscription matches this key.
     pub(super) fn wants(&self, key: &[u8]) -> bool {
-        !self.unfiltered.is_empty()
+        self.wants_all_keys()
             || self.by_key.contains_key(key)
             || self.matching(key).next().is_some()
     }

@@ -75,6 +75,10 @@ pub(super) struct EventReceiverService {
 
 impl EventReceiver for EventReceiverService {
     async fn subscribed_for(&self, cx: &Context, run: u64) -> Option<u64> {
+        // The gap may consist of other keys only.
+        if !self.node.has_strict_readiness() && !self.topic.subscribers.read().wants_all_keys() {
+            return None;
+        }
         let since = (*self.topic.timeline.subscribed_at.lock())?;
         let state = self.topic.publisher_state(cx.caller()?.id);
         let is_new = !self.topic.is_opaque() && !state.sequencer.lock().await.knows(run);
