@@ -35,6 +35,7 @@ struct McpGuide;
 
 mod access;
 mod call;
+mod cors;
 mod descriptions;
 mod dialect;
 mod events;
