@@ -119,7 +119,7 @@ impl<'a> Insert<'a> {
         client: &Client,
     ) -> Result<(Vec<Inserted>, TransactionId), JobsError> {
         let rows = client.query_typed(&self.sql, &self.params()).await;
-        Ok(parse_rows(&rows.map_err(|error| JobsError::from_statement_error(&error))?))
+        parse_rows(&rows.map_err(|error| JobsError::from_statement_error(&error))?, self.call.len())
     }
 
     #[cfg(feature = "sqlx")]
@@ -127,6 +127,7 @@ impl<'a> Insert<'a> {
         self,
         connection: &mut sqlx::PgConnection,
     ) -> Result<(Vec<Inserted>, TransactionId), JobsError> {
+        let count = self.call.len();
         // A persistent statement has a name, which is session state. The schema name is quoted.
         let mut query = sqlx::query_as(sqlx::AssertSqlSafe(self.sql))
             .persistent(false)
@@ -144,17 +145,30 @@ impl<'a> Insert<'a> {
         if let Some(flows) = self.flows {
             query = query.bind(flows.keys).bind(flows.actors).bind(flows.is_debounced);
         }
-        Ok(to_inserted(query.fetch_all(connection).await.map_err(|error| sqlx_error(&error))?))
+        to_inserted(query.fetch_all(connection).await.map_err(|error| sqlx_error(&error))?, count)
     }
 }
 
-pub(super) fn parse_rows(rows: &[Row]) -> (Vec<Inserted>, TransactionId) {
-    to_inserted(rows.iter().map(|row| (row.get(0), row.get(1), row.get(2))).collect())
+pub(super) fn parse_rows(
+    rows: &[Row],
+    count: usize,
+) -> Result<(Vec<Inserted>, TransactionId), JobsError> {
+    to_inserted(rows.iter().map(|row| (row.get(0), row.get(1), row.get(2))).collect(), count)
 }
 
-fn to_inserted(rows: Vec<(JobId, TransactionId, bool)>) -> (Vec<Inserted>, TransactionId) {
+/// Ids are matched to jobs by position, so each of the `count` jobs must have one.
+fn to_inserted(
+    rows: Vec<(Option<JobId>, TransactionId, bool)>,
+    count: usize,
+) -> Result<(Vec<Inserted>, TransactionId), JobsError> {
     let transaction = rows.first().map_or(0, |row| row.1);
-    (rows.into_iter().map(|(id, _, is_new)| Inserted { id, is_new }).collect(), transaction)
+    let inserted: Vec<_> =
+        rows.into_iter().filter_map(|(id, _, is_new)| Some(Inserted { id: id?, is_new })).collect();
+    if inserted.len() != count {
+        let reason = "a job got no id; check that the triggers on `nebula_jobs` return their row";
+        return Err(JobsError::Unconfirmed(reason.into()));
+    }
+    Ok((inserted, transaction))
 }
 
 #[cfg(feature = "sqlx")]

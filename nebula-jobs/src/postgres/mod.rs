@@ -130,7 +130,7 @@ impl PostgresStore {
         let rows = connection
             .query_with_extra_timeout(&insert.sql, &insert.params(), extra_timeout)
             .await?;
-        Ok(insert::parse_rows(&rows).0)
+        Ok(insert::parse_rows(&rows, jobs.len())?.0)
     }
 
     pub(crate) async fn finished_transactions(

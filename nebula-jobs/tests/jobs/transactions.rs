@@ -101,3 +101,30 @@ async fn unique_key_of_an_open_transaction_delays_only_its_duplicates() {
         assert_eq!(second.unwrap() == first, commits);
     }
 }
+
+#[tokio::test]
+#[ignore = "needs Postgres"]
+async fn job_that_a_trigger_skips_is_not_confirmed() {
+    let site = TestQueue::new("skipping_trigger").await;
+    let trigger = "
+        create function skip() returns trigger language plpgsql as 'begin return null; end';
+        create trigger skip before insert on nebula_jobs
+        for each row when (new.key = 'skip') execute function skip()";
+    let mut db = client(&site.url).await;
+    db.batch_execute(trigger).await.unwrap();
+    let transaction = db.transaction().await.unwrap();
+    let mut sqlx = sqlx::PgConnection::connect(&site.url).await.unwrap();
+    let skipped = || site.add("skipped").key("skip");
+    let bulk = || site.jobs.add_all([skipped(), site.add("kept")]);
+    let (batched, _) = tokio::join!(biased; skipped(), site.add("kept"));
+    let errors = [
+        batched.err(),
+        bulk().await.err(),
+        bulk().within(&transaction).await.err(),
+        bulk().within(&mut sqlx).await.err(),
+        skipped().unique("key").await.err(),
+    ];
+    assert!(errors.iter().all(|it| matches!(it, Some(JobsError::Unconfirmed(_)))), "{errors:?}");
+    let id = site.add("retried").unique("key").await.unwrap();
+    assert!(site.ids().await.contains(&id));
+}
