@@ -20,7 +20,7 @@ use serde_json::value::RawValue;
 use tokio::time::{Instant, timeout};
 
 use crate::access::AccessControl;
-use crate::descriptions::{DescriptionCache, SCHEMAS_TIMEOUT};
+use crate::descriptions::{DESCRIBE_TIMEOUT, DescriptionCache, SCHEMAS_TIMEOUT};
 use crate::keyed::copy_key;
 use crate::recording::RequestTrace;
 use crate::redaction::Redactor;
@@ -83,7 +83,11 @@ impl ExposedMethod {
         request: &AuthorizedRequest,
     ) -> Result<MethodOutput, CallFailure> {
         self.authorize(request).await?;
-        let service = self.descriptions.get(&self.service).await;
+        let mut service = self.descriptions.get(&self.service).await;
+        // A deployment may have changed the selector since it was cached.
+        if self.find(service.as_deref()).is_some_and(|method| self.excludes_all_providers(method)) {
+            service = self.descriptions.refresh(&self.service, DESCRIBE_TIMEOUT).await;
+        }
         if let Some(method) = self.find(service.as_deref()) {
             return self.send(arguments, service.as_deref(), Some(method), request).await;
         }
@@ -123,6 +127,15 @@ impl ExposedMethod {
         service: Option<&'s ServiceDescription>,
     ) -> Option<&'s MethodDescription> {
         service?.methods.iter().find(|method| method.name == self.method)
+    }
+
+    fn excludes_all_providers(&self, method: &MethodDescription) -> bool {
+        // The tags of another cluster say nothing about its bridges.
+        let selector = method.selector.as_ref().filter(|_| !self.service.contains('@'));
+        let Some(selector) = selector else { return false };
+        let providers = self.node.cluster().instances(&self.service);
+        let mut records = providers.iter().filter_map(|it| self.node.mesh().record(&it.node));
+        !providers.is_empty() && !records.any(|it| selector.matches(&it.name, &it.tags))
     }
 
     async fn send(

@@ -39,6 +39,38 @@ async fn calls_go_only_to_nodes_that_the_contract_selects() {
     }
 }
 
+#[service(global, name = "Records", on = "&us")]
+trait MovedRecords {
+    #[api]
+    async fn region(&self) -> String;
+}
+
+struct Moved;
+
+impl MovedRecords for Moved {
+    async fn region(&self) -> String {
+        "us".to_owned()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_follow_a_deployment_that_changes_the_selector() {
+    let mut cluster = Cluster::new(3);
+    let web = cluster.node("web").start().await;
+    let old = cluster.node("eu").tag("eu").serve(Region("eu")).start().await;
+    cluster.settle().await;
+    let app = Gateway::new(&web).expose("Records", ["region"]).router();
+    let region = async || {
+        let request = Request::post("/Records/region").body(Body::empty()).unwrap();
+        to_bytes(app.clone().oneshot(request).await.unwrap().into_body(), 1 << 10).await.unwrap()
+    };
+    assert_eq!(region().await, r#""eu""#);
+    cluster.node("us").tag("us").serve(Moved).start().await;
+    cluster.shutdown(&old).await.unwrap();
+    cluster.settle().await;
+    assert_eq!(region().await, r#""us""#);
+}
+
 #[tokio::test(start_paused = true)]
 async fn isolated_node_is_not_ready_if_the_probe_requires_members() {
     let mut cluster = Cluster::new(2);
