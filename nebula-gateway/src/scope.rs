@@ -66,8 +66,11 @@ impl Scope {
     /// resumed. A client's `?key` can only narrow the grant.
     ///
     /// Only [`Keys::all`] includes events whose key is neither a string nor an integer in JSON, and
-    /// imported events without a `String` key whose publisher or bridge is older than 0.1.3. Event
-    /// ids and the counts in `missed` reveal how many events other keys have, but nothing else.
+    /// imported events without a `String` key, unless the importing bridge has
+    /// [`import_event_keys`](nebula::NodeBuilder::import_event_keys).
+    ///
+    /// Event ids and the counts in `missed` reveal how many events other keys have, but nothing
+    /// else.
     pub fn events(self, name: impl Into<String>, keys: Keys) -> Self {
         self.grant(Resource::Events(name.into()), keys)
     }

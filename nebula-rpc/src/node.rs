@@ -54,6 +54,7 @@ pub(crate) struct SharedNodeState {
     pub(crate) server: Arc<ServingNode>,
     pub(crate) is_client_only: bool,
     pub(crate) has_strict_readiness: bool,
+    pub(crate) imports_event_keys: bool,
     pub(crate) registry: Registry,
     pub(crate) extensions: Extensions,
     pub(crate) features: Vec<Box<dyn feature::Feature>>,
@@ -130,6 +131,12 @@ impl Node {
     #[doc(hidden)]
     pub fn has_strict_readiness(&self) -> bool {
         self.shared.has_strict_readiness
+    }
+
+    /// The option [`import_event_keys`](crate::NodeBuilder::import_event_keys), for bridges.
+    #[doc(hidden)]
+    pub fn imports_event_keys(&self) -> bool {
+        self.shared.imports_event_keys
     }
 
     /// The service with this wire name on this node.

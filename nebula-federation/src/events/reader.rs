@@ -84,8 +84,11 @@ pub(super) struct Reader {
 
 impl Reader {
     fn new(bridge: Arc<BridgeState>, import: Arc<Import>, id: u64) -> Result<Self, String> {
-        let feed = EventFeedClient::named(&bridge.outer, &format!("{FEED_PREFIX}{}", import.event));
-        let feed = feed.map(|feed| feed.with(|it| it.header(ANNOTATED_KEYS_HEADER, "1")));
+        let mut feed =
+            EventFeedClient::named(&bridge.outer, &format!("{FEED_PREFIX}{}", import.event));
+        if bridge.inner.imports_event_keys() {
+            feed = feed.map(|feed| feed.with(|it| it.header(ANNOTATED_KEYS_HEADER, "1")));
+        }
         Ok(Self {
             events: OpaqueEvents::new(&bridge.inner, &import.event)
                 .map_err(|it| it.to_string())?

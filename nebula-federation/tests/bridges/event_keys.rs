@@ -4,10 +4,11 @@ use nebula::bridging::{EventFeed, FeedItem, event_feed};
 use nebula::event;
 use nebula::prelude::*;
 use nebula::pubsub::{OpaqueEvent, OpaqueEvents};
+use nebula_federation::Bridge;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use crate::fixture::{SECOND, World};
+use crate::fixture::{OUTER, SECOND, World};
 
 /// In postcard, the signed 7 equals the unsigned 14.
 #[event(key = order, keep_last)]
@@ -44,7 +45,9 @@ async fn imported_event_keeps_a_key_that_is_not_a_string() {
     pay(-1).await;
     pay(0).await;
     world.bridge("hq", "hq-1").export_events(["Paid"]).start().await.unwrap();
-    let shop = world.bridge("shop", "shop-1").import_events(["Paid@hq"]).start().await.unwrap();
+    let inner = world.node("shop", "shop-1").behavior_version(nebula::BehaviorVersion::V0_1_3);
+    let shop = Bridge::builder("shop", inner, world.node(OUTER, "shop-1"));
+    let shop = shop.import_events(["Paid@hq"]).start().await.unwrap();
     sleep(5 * SECOND).await;
 
     let mut feed = event_feed(&till, "Paid");
@@ -64,4 +67,15 @@ async fn imported_event_keeps_a_key_that_is_not_a_string() {
     // A gateway retains one event per key, so the keys of older publishers must stay distinct.
     OpaqueEvents::new(shop.inner(), "Paid").unwrap().publish(plain).await.unwrap();
     assert_eq!(keys(&mut feed).await, ["[14]"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn imported_integer_key_is_opaque_by_default() {
+    let mut world = World::new();
+    let (office, till) = (world.start("hq", "office").await, world.start("shop", "till").await);
+    office.publish(Paid { cents: 14, order: 7 }).await.unwrap();
+    world.bridge("hq", "hq-1").export_events(["Paid"]).start().await.unwrap();
+    world.bridge("shop", "shop-1").import_events(["Paid@hq"]).start().await.unwrap();
+    sleep(5 * SECOND).await;
+    assert_eq!(keys(&mut event_feed(&till, "Paid")).await, ["[14]"]);
 }

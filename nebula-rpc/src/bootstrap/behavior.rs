@@ -19,6 +19,7 @@ pub(crate) struct Behavior {
     pub(crate) input_resets_idle: bool,
     pub(crate) spawn_local_handlers: bool,
     pub(crate) strict_readiness: bool,
+    pub(crate) import_event_keys: bool,
     pub(crate) require_defined_total: bool,
     pub(crate) detailed_quorum_errors: bool,
     pub(crate) strict_policy: bool,
@@ -34,6 +35,7 @@ impl BehaviorVersion {
                 input_resets_idle: false,
                 spawn_local_handlers: false,
                 strict_readiness: false,
+                import_event_keys: false,
                 require_defined_total: false,
                 detailed_quorum_errors: false,
                 strict_policy: false,
@@ -44,6 +46,7 @@ impl BehaviorVersion {
                 input_resets_idle: true,
                 spawn_local_handlers: true,
                 strict_readiness: true,
+                import_event_keys: true,
                 require_defined_total: true,
                 detailed_quorum_errors: true,
                 strict_policy: true,
@@ -65,6 +68,7 @@ impl BehaviorVersion {
 /// | [`input_resets_idle`](crate::NodeBuilder::input_resets_idle) | `false` | `true` |
 /// | [`spawn_local_handlers`](crate::NodeBuilder::spawn_local_handlers) | `false` | `true` |
 /// | [`strict_readiness`](crate::NodeBuilder::strict_readiness) | `false` | `true` |
+/// | [`import_event_keys`](crate::NodeBuilder::import_event_keys) | `false` | `true` |
 /// | [`require_defined_total`](crate::NodeBuilder::require_defined_total) | `false` | `true` |
 /// | [`detailed_quorum_errors`](crate::NodeBuilder::detailed_quorum_errors) | `false` | `true` |
 /// | [`strict_policy`](crate::NodeBuilder::strict_policy) | `false` | `true` |

@@ -19,6 +19,7 @@ pub(crate) struct BehaviorSettings {
     pub(super) input_resets_idle: Option<bool>,
     pub(super) spawn_local_handlers: Option<bool>,
     pub(super) strict_readiness: Option<bool>,
+    pub(super) import_event_keys: Option<bool>,
     pub(super) require_defined_total: Option<bool>,
     pub(super) detailed_quorum_errors: Option<bool>,
     pub(super) strict_policy: Option<bool>,
@@ -54,6 +55,7 @@ impl BehaviorSettings {
                 .spawn_local_handlers
                 .unwrap_or(defaults.spawn_local_handlers),
             strict_readiness: self.strict_readiness.unwrap_or(defaults.strict_readiness),
+            import_event_keys: self.import_event_keys.unwrap_or(defaults.import_event_keys),
             require_defined_total: self
                 .require_defined_total
                 .unwrap_or(defaults.require_defined_total),
@@ -173,6 +175,19 @@ impl NodeBuilder {
     /// ```
     pub fn strict_readiness(mut self, on: bool) -> Self {
         self.settings.behavior.strict_readiness = Some(on);
+        self
+    }
+
+    /// Sets whether a bridge with this inner node shows gateways the keys of imported events that
+    /// are not a `String`. Enabled from the behaviour version 0.1.3 on.
+    ///
+    /// Otherwise `?key=7` and a scope for the key 7 omit those events, without a `missed`.
+    ///
+    /// ```
+    /// let inner = nebula::Node::builder("bridge-1").import_event_keys(true);
+    /// ```
+    pub fn import_event_keys(mut self, on: bool) -> Self {
+        self.settings.behavior.import_event_keys = Some(on);
         self
     }
 

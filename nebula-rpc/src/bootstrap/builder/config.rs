@@ -64,6 +64,7 @@ struct SettingOverrides {
     input_resets_idle: Option<bool>,
     spawn_local_handlers: Option<bool>,
     strict_readiness: Option<bool>,
+    import_event_keys: Option<bool>,
     require_defined_total: Option<bool>,
     detailed_quorum_errors: Option<bool>,
     routing: BTreeMap<String, Routing>,
@@ -193,7 +194,7 @@ impl NodeBuilder {
     /// `runtime_dir`, `topology` (a file), `default_timeout`, `join_timeout`, `bootstrap_timeout`,
     /// `grace`, `replicas`, `overload_protection`, `pick_within_selector`, `cast_backpressure`,
     /// `strict_readiness`, `require_defined_total`, `detailed_quorum_errors`,
-    /// `input_resets_idle`, `spawn_local_handlers`, `routing` and `limits`.
+    /// `input_resets_idle`, `spawn_local_handlers`, `import_event_keys`, `routing` and `limits`.
     /// The keys of the `limits` table are the fields of
     /// [`Limits`](crate::Limits). Durations are written as `500ms`, `2s`, `5m` or `1h`.
     ///
@@ -335,6 +336,7 @@ impl NodeSettings {
         set(&mut behavior.input_resets_idle, config.input_resets_idle);
         set(&mut behavior.spawn_local_handlers, config.spawn_local_handlers);
         set(&mut behavior.strict_readiness, config.strict_readiness);
+        set(&mut behavior.import_event_keys, config.import_event_keys);
         set(&mut behavior.require_defined_total, config.require_defined_total);
         set(&mut behavior.detailed_quorum_errors, config.detailed_quorum_errors);
         set(&mut behavior.strict_policy, config.strict_policy);

@@ -287,6 +287,7 @@ impl NodeBuilder {
                 server,
                 is_client_only,
                 has_strict_readiness: behavior.strict_readiness,
+                imports_event_keys: behavior.import_event_keys,
                 registry: Registry::default(),
                 extensions: Extensions::default(),
                 features,
