@@ -73,7 +73,9 @@ impl<'a> CurrentJob<'a> {
     /// with the job. A recurring job waits for its next run.
     ///
     /// Of several calls of `discard` and [`snooze`](Self::snooze), the last one applies. Neither
-    /// has an effect if the method panics or times out.
+    /// has an effect if the method panics or times out. They need one
+    /// [reply header](Context::reply_header): if the handler has left no room for it, they only log
+    /// a warning, and `Ok` completes the job.
     pub fn discard(&self) {
         self.send_decision(DISCARD);
     }
