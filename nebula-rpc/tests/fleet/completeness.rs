@@ -2,7 +2,7 @@
 
 use nebula::nodes::{Selector, node};
 use nebula::prelude::*;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::fixture::*;
 
@@ -105,7 +105,10 @@ async fn call_among_names_misses_a_second_device_with_one_of_them() {
 #[tokio::test(start_paused = true)]
 async fn idle_device_is_called_right_after_a_namesake_attaches_to_another_hub() {
     let mut fleet = Fleet::new(1);
-    let (_, till) = fleet.start(2, 0).await;
+    let strict = fleet.cluster.node("strict").with(|it| it.require_defined_total(true));
+    let strict = strict.start().await;
+    let till = TillClient::new(&strict);
+    fleet.start(2, 0).await;
     let mut devices = Vec::new();
     for (host, hub) in (1..).zip(&fleet.hubs) {
         let device = Node::builder("twin").realm("testing").cookie("of a cluster in a test");
@@ -117,6 +120,26 @@ async fn idle_device_is_called_right_after_a_namesake_attaches_to_another_hub() 
     }
     assert_eq!(fleet.counts(), [1, 1]);
     assert_eq!(till.name().all().await.unwrap().ok().count(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn restart_with_a_new_key_does_not_delay_a_call_to_all() {
+    let mut fleet = Fleet::new(1);
+    let (_, till) = fleet.start(2, 1).await;
+    let leaf = &fleet.leaves[0];
+    fleet.cluster.partition(&[leaf], &[&fleet.hub_of(leaf)]);
+    sleep(SECOND).await;
+    let leaf = fleet.cluster.restart_as_new(leaf).await;
+    let is_announced = || {
+        let mut attached = fleet.hubs.iter().filter_map(|hub| hub.mesh().leaf(&leaf.id()));
+        attached.any(|it| it.record().services.iter().any(|it| it.name == "Till"))
+    };
+    within(10 * SECOND, is_announced).await;
+    assert_eq!(fleet.counts(), [1, 1]);
+    let began = Instant::now();
+    let replies = till.name().all().await.unwrap();
+    assert!(replies.is_complete(), "{replies:?}");
+    assert!(began.elapsed() < SECOND / 4, "{:?}", began.elapsed());
 }
 
 #[tokio::test(start_paused = true)]

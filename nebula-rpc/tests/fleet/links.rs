@@ -1,8 +1,9 @@
 //! Leaves on slow links, and behind a load balancer.
 
 use nebula::testing::{TestNode, ms};
+use serde::{Deserialize, Serialize};
 use test_support::by_profile;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::fixture::*;
 
@@ -32,6 +33,29 @@ async fn leaf_on_a_slow_link_attaches_and_stays_callable() {
         }
         assert_eq!(leaf.mesh().traffic().dials, dials);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_event_crosses_a_slow_link_in_both_directions() {
+    #[nebula::event(to_leaves)]
+    #[derive(Deserialize, Serialize)]
+    struct Catalog(String);
+
+    #[nebula::event(from_leaves)]
+    #[derive(Deserialize, Serialize)]
+    struct Journal(String);
+
+    let mut fleet = Fleet::new(1);
+    fleet.add_hub(|hub| hub).await;
+    fleet.add_leaf().await;
+    let (hub, leaf) = (&fleet.hubs[0], &fleet.leaves[0]);
+    let mut catalogs = leaf.subscribe::<Catalog>().await.unwrap();
+    let mut journals = hub.subscribe::<Journal>().await.unwrap();
+    fleet.cluster.around(leaf).delay(ms(200)).bandwidth(2000);
+    hub.publish(Catalog("x".repeat(200_000))).await.unwrap();
+    timeout(240 * SECOND, catalogs.next()).await.unwrap().unwrap().unwrap();
+    leaf.publish(Journal("x".repeat(200_000))).await.unwrap();
+    timeout(240 * SECOND, journals.next()).await.unwrap().unwrap().unwrap();
 }
 
 #[tokio::test(start_paused = true)]

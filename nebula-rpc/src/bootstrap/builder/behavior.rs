@@ -197,6 +197,8 @@ impl NodeBuilder {
     /// total. With `false`, it logs a warning. The default depends on the [`BehaviorVersion`].
     ///
     /// With `true`, a fleet is also incomplete while a hub has not found the cluster of its seeds.
+    /// And before a multicast call takes a leaf for restarted because a namesake has attached, it
+    /// pings that leaf for up to 0.5 s.
     ///
     /// ```
     /// let builder = nebula::Node::builder("web").require_defined_total(true);

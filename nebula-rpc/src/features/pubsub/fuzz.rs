@@ -11,8 +11,8 @@ use super::logic::leaf_log::{EventLog, MAX_AGE, Triggers};
 use super::logic::leaf_positions::LeafPositions;
 use super::logic::leaf_protocol::{
     Absence, Append, Backlog, Confirm, Continuity, Groups, LastUpload, LeafOrigin, Loss, Millis,
-    Page, PagePart, ReplicaState, Replicate, Run, Segment, Session, Source, Subscribe, Tail,
-    Upload, UploadTimes, owner,
+    Page, PagePart, ReplicaState, Replicate, Run, Segment, Source, Subscribe, Tail, Upload,
+    UploadSession, UploadTimes, owner,
 };
 use super::logic::leaf_reader::Reader;
 use super::logic::peer_queue::BatchHeader;
@@ -40,7 +40,7 @@ enum Step {
     Trailers(Absence, Continuity, UploadTimes),
     Groups(Groups),
     Backlog(Backlog),
-    Session(Session, Option<LastUpload>),
+    Session(UploadSession, Option<LastUpload>),
 }
 
 pub(crate) fn run(mut bytes: &[u8]) {
@@ -216,7 +216,7 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
             events: vec![event("till-7/tea", 0)],
         }),
     ];
-    let session = Session { hub: NodeId::from_bytes([2; 32]), leaf: LEAF, run: 9, id: 7 };
+    let session = UploadSession { hub: NodeId::from_bytes([2; 32]), leaf: LEAF, run: 9, id: 7 };
     let sessions = vec![Step::Session(session, Some(Some((4, vec!["billing".into()]))))];
     let round_trip = |step: &Step| {
         let bytes = encode(step);

@@ -79,7 +79,8 @@ pub(crate) async fn look_up(
         listing
     };
     let superseded = listing.remove_duplicates();
-    if needs_all && !superseded.is_empty() {
+    // Opt-in, because the ping of a device that has really restarted delays the call.
+    if needs_all && !superseded.is_empty() && roster.requires_defined_total.get() == Some(&true) {
         listing.nodes.extend(Box::pin(ping_namesakes(mesh, lookup, &superseded, deadline)).await);
         listing.remove_duplicates();
     }

@@ -70,8 +70,11 @@ const MAX_SUBSCRIBE_BYTES: usize = 32 << 10;
 const MAX_UPLOAD_BYTES: usize = MAX_EVENT_BYTES + 1024;
 const MAX_BACKLOG_BYTES: usize = MAX_UPLOAD_BYTES + 1024;
 const CALL_TIMEOUT: Duration = Duration::from_secs(40);
-/// Each of these bytes adds a second to the timeout, because the links of devices can be slow.
+/// Each of these bytes adds a second to the timeout. A retry starts from the first byte, so a
+/// slower transfer never completes.
 const MIN_BYTES_PER_SECOND: usize = 4 << 10;
+/// A device's link may have 2 kB/s, which its event types, calls and streams share.
+const MIN_LEAF_BYTES_PER_SECOND: usize = 256;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
 
 /// Runs one of a hub's methods for events.
@@ -141,7 +144,9 @@ async fn call<R: DeserializeOwned>(
     request: &impl Serialize,
 ) -> Result<R, RpcError> {
     let body = postcard::to_stdvec(request).map_err(|it| RpcError::Malformed(it.to_string()))?;
-    let timeout = CALL_TIMEOUT + Duration::from_secs((body.len() / MIN_BYTES_PER_SECOND) as u64);
+    let is_leaf_link = mesh.is_via_hub() || mesh.leaf(&to).is_some();
+    let min_rate = if is_leaf_link { MIN_LEAF_BYTES_PER_SECOND } else { MIN_BYTES_PER_SECOND };
+    let timeout = CALL_TIMEOUT + Duration::from_secs((body.len() / min_rate) as u64);
     let request = hub_request(method, body.into(), DeadlineBudget::fixed(deadline_after(timeout)));
     let reply = Box::pin(mesh.call_to(to, request)).await.result?;
     postcard::from_bytes(&reply).map_err(|error| RpcError::ReplyUnwritable(error.to_string()))

@@ -21,7 +21,7 @@ use crate::features::pubsub::hub::{EventHub, load_subscribing_nodes};
 use crate::features::pubsub::logic::frames::EncodedEvent;
 use crate::features::pubsub::logic::group_queue::JobQueue;
 use crate::features::pubsub::logic::leaf_protocol::{
-    Confirm, Groups, Session, Trailer, Upload, UploadTimes, before,
+    Confirm, Groups, Trailer, Upload, UploadSession, UploadTimes, before,
 };
 use crate::features::pubsub::logic::outbox::{EventDestination, Outbox, OutgoingEvent};
 use crate::features::pubsub::logic::receipt::{DeliveryOutcome, Receipt};
@@ -132,7 +132,7 @@ fn queue(
     let groups = outbox.iter().flat_map(|it| &it.groups).filter(|(_, it)| !it.is_suspended);
     let groups = Vec::from_iter(groups.map(|(name, _)| name.clone()));
     if let Some(id) = session_id {
-        let session = Session { hub: node.id(), leaf, run: upload.run, id };
+        let session = UploadSession { hub: node.id(), leaf, run: upload.run, id };
         let queued = upload.first_seq().map(|seq| (seq, groups.clone()));
         if !session::table(node).lock().record(session, queued) {
             return Err(HandlerError::Draining);

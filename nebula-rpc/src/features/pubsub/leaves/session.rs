@@ -14,7 +14,7 @@ use macula::sync::Mutex;
 use tokio::time::timeout;
 
 use super::{CLOSE, call};
-use crate::features::pubsub::logic::leaf_protocol::{LastUpload, Session};
+use crate::features::pubsub::logic::leaf_protocol::{LastUpload, UploadSession};
 use crate::features::pubsub::logic::upload_sessions::UploadSessions;
 use crate::node::Node;
 
@@ -25,14 +25,18 @@ pub(super) fn table(node: &Node) -> Arc<Mutex<UploadSessions>> {
     node.extensions().get_or_insert_with(Mutex::default)
 }
 
-pub(super) fn open(node: &Node, leaf: NodeId, run: u64) -> Session {
-    let session = Session { hub: node.id(), leaf, run, id: rand::random() };
+pub(super) fn open(node: &Node, leaf: NodeId, run: u64) -> UploadSession {
+    let session = UploadSession { hub: node.id(), leaf, run, id: rand::random() };
     table(node).lock().open(session);
     session
 }
 
 /// Returns `None` if the outcome is unknown.
-pub(super) async fn close(node: &Node, caller: NodeId, session: Session) -> Option<LastUpload> {
+pub(super) async fn close(
+    node: &Node,
+    caller: NodeId,
+    session: UploadSession,
+) -> Option<LastUpload> {
     if session.hub == node.id() {
         return table(node).lock().close(session);
     }

@@ -16,7 +16,7 @@ use super::{BACKOFF, CLOSE, CONFIRM, OPEN, UPLOAD, call, held, permanent_error};
 use crate::client::reply::NodeRef;
 use crate::features::pubsub::logic::frames;
 use crate::features::pubsub::logic::leaf_protocol::{
-    Confirm, Groups, LastUpload, Session, Trailer, Upload,
+    Confirm, Groups, LastUpload, Trailer, Upload, UploadSession,
 };
 use crate::features::pubsub::logic::peer_queue::PeerQueue;
 use crate::features::pubsub::logic::receipt::{DeliveryOutcome, ReceiptSender, report_outcome};
@@ -144,7 +144,7 @@ struct Uploader<'a> {
     /// When the last accepted upload was sent.
     previous: Option<Instant>,
     /// A hub and its session. A hub of 0.1.2 has none.
-    session: Option<(NodeId, Option<Session>)>,
+    session: Option<(NodeId, Option<UploadSession>)>,
 }
 
 impl Uploader<'_> {

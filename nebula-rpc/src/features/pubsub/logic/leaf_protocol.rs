@@ -180,7 +180,7 @@ pub(crate) struct PagePart {
     pub(crate) events: Vec<EncodedEvent>,
 }
 
-/// From a leaf to its hub. Its trailers are the age of the previous upload, and a [`Session`] id.
+/// From a leaf to its hub. Its trailers are the previous upload's age and an [`UploadSession`] id.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Upload {
     pub(crate) event: String,
@@ -196,7 +196,7 @@ pub(crate) struct Upload {
 
 /// The reply to `open`, whose request is the run, and the request of `close`.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(crate) struct Session {
+pub(crate) struct UploadSession {
     pub(crate) hub: NodeId,
     pub(crate) leaf: NodeId,
     pub(crate) run: u64,

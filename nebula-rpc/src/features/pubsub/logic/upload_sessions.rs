@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use macula::identity::NodeId;
 
-use super::leaf_protocol::{LastUpload, Session};
+use super::leaf_protocol::{LastUpload, UploadSession};
 
 const GENERATION_SIZE: usize = 1 << 16;
 
@@ -26,23 +26,23 @@ struct Entry {
 
 impl UploadSessions {
     /// Replaces the previous session of this run.
-    pub(crate) fn open(&mut self, Session { leaf, run, id, .. }: Session) {
+    pub(crate) fn open(&mut self, UploadSession { leaf, run, id, .. }: UploadSession) {
         self.older.remove(&(leaf, run));
         self.insert((leaf, run), Entry { id, is_open: true, last: None });
     }
 
     /// Returns whether the upload may be queued.
-    pub(crate) fn record(&mut self, session: Session, upload: LastUpload) -> bool {
+    pub(crate) fn record(&mut self, session: UploadSession, upload: LastUpload) -> bool {
         self.get(session).filter(|it| it.is_open).map(|it| it.last = upload).is_some()
     }
 
-    pub(crate) fn close(&mut self, session: Session) -> Option<LastUpload> {
+    pub(crate) fn close(&mut self, session: UploadSession) -> Option<LastUpload> {
         let entry = self.get(session)?;
         entry.is_open = false;
         Some(entry.last.clone())
     }
 
-    fn get(&mut self, Session { leaf, run, id, .. }: Session) -> Option<&mut Entry> {
+    fn get(&mut self, UploadSession { leaf, run, id, .. }: UploadSession) -> Option<&mut Entry> {
         if let Some(entry) = self.older.remove(&(leaf, run)) {
             self.insert((leaf, run), entry);
         }
@@ -64,7 +64,7 @@ mod tests {
     #[test]
     fn only_an_open_session_accepts_uploads() {
         let node = NodeId::from_bytes([1; 32]);
-        let session = Session { hub: node, leaf: node, run: 1, id: 1 };
+        let session = UploadSession { hub: node, leaf: node, run: 1, id: 1 };
         let upload = |seq| Some((seq, vec!["billing".to_owned()]));
         let mut sessions = UploadSessions::default();
         assert!(!sessions.record(session, upload(0)));
@@ -74,7 +74,7 @@ mod tests {
             assert_eq!(sessions.close(session), Some(upload(1)));
             assert!(!sessions.record(session, upload(2)));
         }
-        sessions.open(Session { id: 2, ..session });
+        sessions.open(UploadSession { id: 2, ..session });
         assert!(!sessions.record(session, upload(2)));
         assert_eq!(sessions.close(session), None);
     }
