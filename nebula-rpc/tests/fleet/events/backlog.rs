@@ -63,6 +63,28 @@ async fn backlog_of_a_group_outlives_its_hub() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn backlog_that_fits_the_queue_of_a_group_delays_no_subscriber() {
+    #[event(from_leaves)]
+    #[derive(Deserialize, Serialize)]
+    struct Photo(String);
+
+    let mut fleet = Fleet::new(1);
+    let (web, _) = fleet.start(1, 1).await;
+    web.subscribe::<Photo>().group("archive").each(|_| sleep(60 * SECOND)).await.unwrap();
+    let mut photos = web.subscribe::<Photo>().await.unwrap();
+    for _ in 0..40 {
+        fleet.leaves[0].publish(Photo("x".repeat(100_000))).await.unwrap();
+        timeout(3 * SECOND, photos.next()).await.unwrap().unwrap().unwrap();
+    }
+    // These use the reserve, and the leaf can still take the whole queue back.
+    for _ in 0..120 {
+        fleet.leaves[0].publish(Photo("x".repeat(3000))).await.unwrap();
+        timeout(3 * SECOND, photos.next()).await.unwrap().unwrap().unwrap();
+    }
+    fleet.cluster.shutdown(&fleet.hubs[0]).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn shutdown_fails_if_no_node_takes_the_backlog() {
     let mut fleet = Fleet::new(1);
     let (web, _) = fleet.start(1, 1).await;

@@ -35,6 +35,9 @@ use crate::features::pubsub::topic::Topic;
 use crate::features::support::spawn;
 use crate::node::Node;
 
+/// A hub that stops may return a full queue, and the events that it had in flight.
+const MAX_RETURNED_BYTES: usize = 2 * MAX_BYTES;
+
 /// By group.
 #[derive(Default)]
 pub(in crate::features::pubsub) struct HeldEvents(Mutex<BTreeMap<String, HeldQueue>>);
@@ -143,10 +146,14 @@ pub(in crate::features::pubsub) fn hold(
     group: &str,
     events: &[EncodedEvent],
 ) {
+    hold_up_to(node, topic, group, events, MAX_BYTES);
+}
+
+fn hold_up_to(node: &Node, topic: &Arc<Topic>, group: &str, events: &[EncodedEvent], limit: usize) {
     let new_sender = topic.held.with(group, |queue| {
         queue.events.extend(events.iter().cloned());
         queue.bytes += memory(events);
-        while queue.bytes > MAX_BYTES
+        while queue.bytes > limit
             && let Some(oldest) = queue.events.pop_front()
         {
             queue.bytes -= memory(&[oldest]);
@@ -265,13 +272,14 @@ impl HoldService {
         let node = (self.0)().filter(|it| it.mesh().hub() == Some(call.caller.node));
         let node = node.filter(|it| !it.mesh().is_draining()).ok_or(HandlerError::Draining)?;
         let Backlog { event, group, events } = decode(&call.body, MAX_BACKLOG_BYTES)?;
-        let fits = |queue: &mut HeldQueue| queue.bytes + memory(&events) <= MAX_BYTES;
+        let fits = |queue: &mut HeldQueue| queue.bytes + memory(&events) <= MAX_RETURNED_BYTES;
         let topic = EventHub::for_node(&node)
             .published()
             .into_iter()
             .find(|it| it.versioned_name() == event);
         let topic = topic.filter(|it| it.held.with(&group, fits) == Some(true));
-        hold(&node, &topic.ok_or(HandlerError::Draining)?, &group, &events);
+        let topic = topic.ok_or(HandlerError::Draining)?;
+        hold_up_to(&node, &topic, &group, &events, MAX_RETURNED_BYTES);
         reply(&())
     }
 }

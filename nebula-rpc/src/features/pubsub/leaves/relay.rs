@@ -266,7 +266,7 @@ impl Topic {
     }
 
     /// Waits until every group, or `only` one, has capacity for a batch of these bytes. A leaf with a
-    /// backlog sends full batches, and gets only half of a queue, so it costs the other leaves
+    /// backlog sends full batches, which cannot use the reserve, so it costs the other leaves
     /// nothing. The guard keeps the uploads on other threads from taking that capacity.
     pub(super) async fn wait_for_groups(
         &self,
@@ -275,8 +275,7 @@ impl Topic {
         bytes: usize,
     ) -> Result<MutexGuard<'_, ()>, HandlerError> {
         let has_capacity = |queue: &JobQueue| {
-            queue.has_capacity_for_batch(bytes)
-                && (bytes <= SMALL_BATCH_BYTES || queue.is_half_empty())
+            queue.has_capacity(bytes) || bytes <= SMALL_BATCH_BYTES && queue.has_reserve()
         };
         let until_capacity = async {
             loop {
@@ -314,7 +313,7 @@ impl Topic {
             compact: Some(event.clone()),
             cbor: (!skips_groups).then_some(event),
         };
-        let queued = outbox.publish(&event, needs_receipts);
+        let queued = outbox.enqueue(&event, needs_receipts, true);
         self.metrics.published(false, queued.dropped);
         queued.receipts
     }

@@ -148,10 +148,9 @@ impl JobQueue {
         self.jobs.is_empty() || (self.jobs.len() < MAX_EVENTS && self.bytes + length <= MAX_BYTES)
     }
 
-    /// Whether a leaf's batch of these bytes evicts nothing. Each of its events has a node id.
-    pub(crate) fn has_capacity_for_batch(&self, bytes: usize) -> bool {
-        let max_events = bytes / size_of::<macula::identity::NodeId>();
-        self.has_capacity(bytes) && self.jobs.len() + max_events <= MAX_EVENTS
+    /// Whether the queue exceeds its limits by less than half, which small batches of leaves may use.
+    pub(crate) fn has_reserve(&self) -> bool {
+        self.jobs.len() < MAX_EVENTS * 3 / 2 && self.bytes < MAX_BYTES * 3 / 2
     }
 
     /// Whether publishers that wait for capacity should resume.
@@ -202,7 +201,7 @@ impl JobQueue {
     /// Whether a batch of a hub that stops fits. In a rolling restart, one hub may get the full
     /// queues of several others.
     pub(crate) fn has_capacity_for_handover(&self) -> bool {
-        self.jobs.len() < 4 * MAX_EVENTS && self.bytes < 4 * MAX_BYTES
+        self.jobs.len() < 6 * MAX_EVENTS && self.bytes < 6 * MAX_BYTES
     }
 
     /// Appends a job for which the caller has checked the capacity.

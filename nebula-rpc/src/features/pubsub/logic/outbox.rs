@@ -227,6 +227,16 @@ impl Outbox {
         event: &OutgoingEvent,
         needs_receipts: bool,
     ) -> PublishSummary {
+        self.enqueue(event, needs_receipts, false)
+    }
+
+    /// With `is_admitted`, the caller has checked the capacity of the groups, which evict nothing.
+    pub(crate) fn enqueue(
+        &mut self,
+        event: &OutgoingEvent,
+        needs_receipts: bool,
+        is_admitted: bool,
+    ) -> PublishSummary {
         let seq = self.next_seq;
         self.next_seq += 1;
         let mut queued = PublishSummary { seq, ..PublishSummary::default() };
@@ -251,7 +261,12 @@ impl Outbox {
             let Some(cbor) = cbor else { continue };
             let receiver = || EventDestination::Group(name.clone());
             let receipt = needs_receipts.then(|| add_receipt(&mut queued.receipts, receiver()));
-            queued.dropped += group.queue.push(GroupJob::new(seq, cbor.clone(), receipt));
+            let job = GroupJob::new(seq, cbor.clone(), receipt);
+            if is_admitted {
+                group.queue.append(job);
+            } else {
+                queued.dropped += group.queue.push(job);
+            }
             queued.groups += 1;
             group.wake.notify_one();
         }
