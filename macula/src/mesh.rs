@@ -189,6 +189,12 @@ impl Mesh {
         self.0.core.join_status.watch_joining()
     }
 
+    /// Whether a seed or a local node has ever answered a join attempt, but authentication failed.
+    #[doc(hidden)]
+    pub fn was_join_rejected(&self) -> bool {
+        self.0.core.join_status.was_rejected()
+    }
+
     /// Whether this node has joined its cluster, or runs [standalone](Self::is_standalone).
     pub fn has_joined(&self) -> bool {
         self.0.core.join_status.has_joined()

@@ -19,39 +19,60 @@ use crate::rows::remote_nodes;
 const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long `gateway` and `bridge` probe whether their cluster spans other machines.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Bounds the head start of `--seed` over local nodes, which is a tenth of `--connect-timeout`.
+const MIN_HEAD_START: Duration = Duration::from_millis(500);
+const MAX_HEAD_START: Duration = Duration::from_secs(2);
 
 /// Connects as a hidden node, which is invisible to the cluster.
 ///
-/// `--seed` is tried alone, because local nodes and `MACULA_SEEDS` may lead to another cluster with
-/// the same realm. Before behaviour version 0.1.3, they stand in for seeds that do not respond.
+/// Seeds are tried alone, because local nodes may belong to another cluster with the same realm.
+/// Before behaviour version 0.1.3, `--seed` only has a head start, and `MACULA_SEEDS` has none.
 pub(crate) async fn connect(target: &TargetCluster, name: &str) -> Result<Node, CommandError> {
-    let has_other_nodes =
-        || env_var(SEEDS_VARIABLE).is_some() || macula::local_realms(None).contains(&target.realm);
-    if target.has_seed_option && !target.only_seeds && has_other_nodes() {
-        match start_hidden(&TargetCluster { only_seeds: true, ..target.clone() }, name).await {
-            Err(error) if behavior_version() < BehaviorVersion::V0_1_3 && !is_rejection(&error) => {
-                note("cannot join via `--seed`; trying MACULA_SEEDS and the nodes on this machine");
-            }
-            result => return result,
+    let started = Instant::now();
+    let has_env_seeds = env_var(SEEDS_VARIABLE).is_some();
+    let has_other_nodes = || has_env_seeds || macula::local_realms(None).contains(&target.realm);
+    let without_local_nodes =
+        || builder(target, name).local_discovery(false).seeds_from_env(!target.has_seed_option);
+    let mut builder = builder(target, name);
+    if behavior_version() >= BehaviorVersion::V0_1_3 {
+        if target.has_seed_option || (has_env_seeds && target.context.is_none()) {
+            builder = without_local_nodes();
         }
+    } else if target.has_seed_option && !target.only_seeds && has_other_nodes() {
+        let node = start_hidden(target, without_local_nodes().join_timeout(Duration::ZERO)).await?;
+        if has_responsive_seed(target, &node).await {
+            return wait_for_cluster(target, node, started).await;
+        }
+        note(
+            "cannot join via `--seed` yet; also trying MACULA_SEEDS and the nodes on this machine",
+        );
+        // Closing an unanswered dial must not delay the command.
+        tokio::spawn(async move { node.shutdown().await });
     }
-    start_hidden(target, name).await
+    connect_with(target, builder).await
 }
 
-/// Whether a seed has responded, but does not share the CLI's secret or CA.
-fn is_rejection(error: &CommandError) -> bool {
-    error.text().is_some_and(|it| it.contains("during admission") || it.contains("certificate"))
+/// Whether a seed admits or rejects the CLI during its head start.
+async fn has_responsive_seed(target: &TargetCluster, node: &Node) -> bool {
+    let head_start = (target.connect_timeout / 10).clamp(MIN_HEAD_START, MAX_HEAD_START);
+    let mut joining = node.mesh().joining();
+    let settled = joining.wait_for(|it| it.joined || it.tried.len() >= target.seeds.len());
+    let _ = timeout(head_start, settled).await;
+    node.mesh().has_joined() || node.mesh().was_join_rejected()
 }
 
-async fn start_hidden(target: &TargetCluster, name: &str) -> Result<Node, CommandError> {
-    let deadline = Instant::now().checked_add(target.connect_timeout);
-    let mut builder = builder(target, name).hidden(true);
+async fn connect_with(target: &TargetCluster, builder: NodeBuilder) -> Result<Node, CommandError> {
+    let started = Instant::now();
+    wait_for_cluster(target, start_hidden(target, builder).await?, started).await
+}
+
+async fn start_hidden(target: &TargetCluster, builder: NodeBuilder) -> Result<Node, CommandError> {
+    let mut builder = builder.hidden(true);
     // The CLI must reach all nodes during a migration.
     if std::env::var_os("MACULA_ALLOW_COOKIE").is_none() {
         builder = builder.allow_cookie(true);
     }
-    let node = builder.start().await;
-    let node = node.map_err(|error| match error.find() {
+    builder.start().await.map_err(|error| match error.find() {
         Some(StartError::Cookie(CookieError::Missing { .. })) => {
             let hint = "if the realm uses certificates, give the CLI one with `--certs`";
             no_node_error(target, &format!("{error}; {hint}"))
@@ -60,10 +81,15 @@ async fn start_hidden(target: &TargetCluster, name: &str) -> Result<Node, Comman
             CommandError::NoNodeFound(error.to_string())
         }
         _ => no_node_error(target, &error.to_string()),
-    })?;
-    let remaining = deadline.map_or(target.connect_timeout, |deadline| {
-        deadline.saturating_duration_since(Instant::now())
-    });
+    })
+}
+
+async fn wait_for_cluster(
+    target: &TargetCluster,
+    node: Node,
+    started: Instant,
+) -> Result<Node, CommandError> {
+    let remaining = target.connect_timeout.saturating_sub(started.elapsed());
     let has_found_node = || !node.mesh().view().nodes().is_empty();
     if node.wait_for_nodes(1, remaining).await.is_ok() || has_found_node() {
         let _ = timeout(ANNOUNCEMENT_TIMEOUT, wait_for_snapshot(&node)).await;
@@ -177,7 +203,9 @@ pub(crate) async fn default_listen_address(target: &TargetCluster) -> Option<Soc
     if !target.has_seeds() && !macula::local_realms(None).contains(&target.realm) {
         return Some(wildcard);
     }
-    let Ok(node) = start_hidden(&target, "nebula-cli").await else { return Some(wildcard) };
+    let Ok(node) = connect_with(&target, builder(&target, "nebula-cli")).await else {
+        return Some(wildcard);
+    };
     let is_remote = |addr: Option<SocketAddr>| addr.is_none_or(|addr| !addr.ip().is_loopback());
     let other_nodes = remote_nodes(&node);
     let is_local =

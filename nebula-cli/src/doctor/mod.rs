@@ -183,7 +183,7 @@ fn describe_cluster(target: &TargetCluster, snapshot: &ClusterSnapshot) -> Strin
 
 fn remedy_for_no_node(target: &TargetCluster) -> String {
     let local_realms = macula::local_realms(None);
-    if local_realms.contains(&target.realm) && !target.only_seeds && !target.has_seed_option {
+    if local_realms.contains(&target.realm) && !target.only_seeds && !target.has_seeds() {
         return format!(
             "nodes of realm `{}` run on this machine; check that the CLI uses their cluster \
              secret",

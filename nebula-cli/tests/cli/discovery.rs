@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use nebula::Node;
 
@@ -100,14 +101,25 @@ async fn seed_option_overrides_a_local_cluster_of_the_same_realm() {
         output(command, &["nodes", "--realm", "shop", "--connect-timeout", timeout]).await
     };
     let production = start("production", "the cookie of production").await;
-    assert_output(&nodes(&production, "0.1.2", "3s").await, 3, "cluster secret");
+    assert_output(&nodes(&production, "0.1.2", "10s").await, 3, "cluster secret");
 
     let staging = start("staging", cookie).await;
     let listed = nodes(&staging, "0.1.2", "30s").await;
     assert_output(&listed, 0, r#""name":"staging""#);
     assert!(!text(&listed.stdout).contains(r#""name":"laptop""#), "{listed:?}");
 
+    let mut command = nebula(home.path());
+    command.env("MACULA_COOKIE", cookie).env("NEBULA_DEFAULTS", "0.1.3");
+    command.env("MACULA_SEEDS", production.local_addr().to_string());
+    let args = ["nodes", "--realm", "shop", "--connect-timeout", "1s"];
+    assert_output(&output(command, &args).await, 3, "cannot find a node");
+
     staging.shutdown().await.unwrap();
     assert_output(&nodes(&staging, "0.1.3", "1s").await, 3, "cannot find a node");
-    assert_output(&nodes(&staging, "0.1.2", "3s").await, 0, "cannot join via `--seed`");
+    let fallback = tokio::time::timeout(Duration::from_secs(50), nodes(&staging, "0.1.2", "60s"));
+    assert_output(
+        &fallback.await.expect("the CLI waited for its timeout"),
+        0,
+        "cannot join via `--seed`",
+    );
 }
