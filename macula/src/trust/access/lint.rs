@@ -60,7 +60,9 @@ impl Rules {
                 flaws.extend(rules.iter().filter_map(|it| unknown_method(it, &table, &known)));
             }
         }
-        let is_offered = |name: &str| offered.iter().any(|it| is_named(&it.name, name));
+        let is_offered = |name: &str| {
+            offered.iter().any(|it| is_named(&it.name, name) || matches_pattern(&it.name, name))
+        };
         let services = local.iter().map(|it| &*it.name);
         let events = Vec::from_iter(services.clone().filter_map(event_of));
         let services = Vec::from_iter(services.filter(|it| !it.contains(':')));
@@ -71,9 +73,13 @@ impl Rules {
             (&self.subscribe, &events, "event:"),
         ];
         for (table, known, prefix) in tables {
-            for (name, rule) in table.first_rules().filter(|(name, _)| !known.contains(name)) {
-                let near =
-                    resembled(name, known).filter(|_| !is_offered(&format!("{prefix}{name}")));
+            for (name, rules) in table.tables() {
+                let Some(rule) = rules.first() else { continue };
+                if known.contains(&&*name) || is_offered(&format!("{prefix}{name}")) {
+                    continue;
+                }
+                let mut parts = name.trim_end_matches('*').split([',', '|']);
+                let near = parts.find_map(|part| resembled(part, known));
                 flaws.extend(near.map(|near| {
                     rule.flaw(format!(
                         "is under `{name}`, which no node has; did you mean `{near}`?"
@@ -192,6 +198,10 @@ mod tests {
             ("[services.Orders]\ncall = ['deny &web: list_*']", "no method of `Orders`"),
             ("[services.'Orders.purge']\ncall = ['deny &web']", "did you mean `Orders`?"),
             ("[services.'*']\ncall = ['deny &web: stop, pruge']", "did you mean `purge`?"),
+            ("[services.'Orders.*']\ncall = ['deny &web']", "did you mean `Orders`?"),
+            ("[services.'orders*']\ncall = ['deny &web']", "did you mean `Orders`?"),
+            ("[services.'Stock,Orders']\ncall = ['deny &web']", "did you mean `Orders`?"),
+            ("[events.'Sold.*']\npublish = ['deny &web']", "did you mean `Sold`?"),
             ("[services.ORDERS]\nserve = ['deny &web']", "did you mean `Orders`?"),
             ("[events.Slod]\npublish = ['deny &web']", "did you mean `Sold`?"),
         ] {
@@ -207,6 +217,7 @@ mod tests {
             call = ['deny &web: purge', 'allow &web: g*, gets', 'allow @a', 'deny @a*', 'allow &web']\n\
             [services.Order]\ncall = ['allow *']\n[services.Stopped]\ncall = ['allow *: any']\n\
             [services.'*']\ncall = ['deny *: stop']\n\
+            [services.'Order*']\ncall = ['deny *']\n[events.'Sol*']\npublish = ['deny *']\n\
             [events.Sold]\npublish = ['allow &db', 'allow &db']";
         assert_eq!(flaws(policy), [[""; 0]; 2]);
     }

@@ -151,11 +151,6 @@ impl RuleTable {
         exact.chain(self.prefixes.iter().map(|(prefix, rules)| (format!("{prefix}*"), rules)))
     }
 
-    /// The exact names, each with its first rule.
-    pub(super) fn first_rules(&self) -> impl Iterator<Item = (&str, &NumberedRule)> {
-        self.exact.iter().filter_map(|(name, rules)| Some((&**name, rules.first()?)))
-    }
-
     /// The rules that apply to a name, from the most specific table to the least.
     fn rules<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a NumberedRule> {
         let prefixes = (0..=name.len()).rev().filter_map(|end| self.prefixes.get(name.get(..end)?));
