@@ -49,7 +49,7 @@ pub(crate) struct TrustSources {
     pub(crate) certs: Option<PathBuf>,
     token: Option<Token>,
     requires_policy: bool,
-    is_policy_strict: bool,
+    pub(crate) is_policy_strict: bool,
     /// The file in which the node stores the revocations that it learns.
     pub(crate) revocations: Option<PathBuf>,
 }
@@ -254,6 +254,13 @@ impl TrustSources {
     /// Reads the exported and the stored revocations, without verifying them.
     pub(crate) fn read_revocations(&self) -> Result<Vec<Bytes>, TrustError> {
         let exported = self.certs.as_ref().map(|dir| dir.join(REVOCATIONS_FILE));
+        // This is no error, because a cluster without revocations exports an empty file too.
+        if exported.as_ref().is_some_and(|path| path.metadata().is_ok_and(|it| it.len() == 0)) {
+            tracing::warn!(
+                target: "macula::trust",
+                "`revoked.pem` is empty; if its export failed, revocations may be missing"
+            );
+        }
         if let Some(path) = exported.filter(|path| path.is_symlink() && !path.exists()) {
             let error = invalid(&path, "it links to a file that does not exist");
             if self.is_policy_strict {

@@ -222,7 +222,10 @@ pub(super) fn examples(path: &str) -> &'static [Example] {
         "nebula cert show" => &[("Check the files of a node", "nebula cert show /etc/shop/certs")],
         "nebula revoke" => &[
             ("Disconnect a stolen device", "nebula revoke till-7 --certs ops"),
-            ("Save the revocations", "nebula revoke --export --certs ops > revoked.pem"),
+            (
+                "Save the revocations",
+                "nebula revoke --export --certs ops > new.pem && mv new.pem revoked.pem",
+            ),
         ],
         "nebula completions" => &[(
             "Install completions for fish",

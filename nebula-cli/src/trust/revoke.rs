@@ -71,6 +71,13 @@ pub(crate) async fn revoke(node: &Node, command: &RevokeCommand, output: Output)
     let rest_of_second = (cutoff + Duration::from_secs(1)).duration_since(SystemTime::now());
     sleep(rest_of_second.unwrap_or_default().min(Duration::from_secs(1))).await;
     print_outcome(node, scope, &holders, &responses, output)?;
+    // This is not rejected up front, because an offline certificate can have such a name.
+    if holders.describe().is_none() && (name.starts_with(['@', '&', '#']) || name.contains('*')) {
+        return Err(CommandError::Partial(format!(
+            "`{name}` was revoked as a literal name, not as a pattern or selector; revoke the \
+             exact name in each certificate"
+        )));
+    }
     let covering = certificates.covering_prefix(name).filter(|_| holders.describe().is_none());
     covering.map_or(Ok(()), |prefix| {
         Err(CommandError::Partial(format!(

@@ -388,3 +388,21 @@ async fn token_that_is_redirected_to_a_file_is_valid() {
     ops.expect("nebula cert token till-7 --seed 127.0.0.1:9443 > token", 0, "").await;
     Node::from_token(&fs::read_to_string(ops.0.path().join("token")).unwrap()).map(drop).unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revoking_a_pattern_of_offline_nodes_is_no_success() {
+    let ops = Workstation::new();
+    ops.run_guide("Issue certificates", str::to_owned).await;
+    let _db = ops.start("db-1", "db").await;
+    for pattern in ["web-*", "@web-1", "&web"] {
+        ops.expect(&format!("nebula --certs ops revoke '{pattern}' --yes"), 6, "literal").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_export_keeps_the_previous_revocations() {
+    let ops = Workstation::new();
+    ops.expect("echo previous > revoked.pem", 0, "").await;
+    ops.shell(&format!("set +e\n{}", guide_block("Keep revocations", "sh"))).await;
+    ops.expect("cat revoked.pem", 0, "previous").await;
+}
