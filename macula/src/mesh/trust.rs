@@ -97,6 +97,13 @@ impl Mesh {
         member.or_else(|| self.hidden_peer_certificate(node))
     }
 
+    /// Returns the expiry of this node's certificate, or the earlier one of its root CA if the
+    /// policy enforces that.
+    #[doc(hidden)]
+    pub fn certificate_expiry(&self) -> Option<SystemTime> {
+        Some(self.0.core.local.trust.policy.load().certs.as_ref()?.expires())
+    }
+
     /// Returns the verified certificate of a hidden node that is connected to this node.
     #[doc(hidden)]
     pub fn hidden_peer_certificate(&self, node: &NodeId) -> Option<Arc<Certificate>> {
@@ -131,7 +138,7 @@ impl TrustEnforcer {
     }
 
     /// Sweeps after each change of the policy or the revocations, and periodically.
-    async fn enforce_trust(self: Arc<Self>) {
+    async fn enforce_trust(self: Arc<Self>, is_policy_strict: bool) {
         let mut changed = self.local.trust.changed.subscribe();
         let mut expiry_warnings = None;
         let mut is_excluded = false;
@@ -168,6 +175,15 @@ impl TrustEnforcer {
                     has_changed || round % 4 == 0,
                 );
                 self.warn_of_expiry(&certs.certificate, &mut expiry_warnings);
+                // Otherwise this is only a flaw, which neither fails `doctor` nor raises an alert.
+                if is_policy_strict && certs.is_authority_due_for_renewal(self.local.trust.now()) {
+                    let expires = Utc(certs.expires()).to_string();
+                    self.reporter.note_incident(
+                        IncidentKind::CertificateExpiring,
+                        "ca.crt",
+                        &expires,
+                    );
+                }
                 self.report_own_flaws(certs, &mut logged_flaws);
                 self.report_exclusion(&mut is_excluded);
             }

@@ -12,7 +12,7 @@ use rustls::sign::SigningKey;
 use zeroize::Zeroizing;
 
 use super::access::load;
-use super::authorities::CaBundle;
+use super::authorities::{Authority, CaBundle};
 use super::signed::{CertificateRules, Signer, Statement, Verifier, unverified_id};
 use super::time::system_time;
 use super::x509::{Fields, ec_key_defect};
@@ -123,6 +123,22 @@ impl CertFolder {
         let certificate = signed.and_then(|signed| verifier.verify(&signed, statement, now));
         let certificate = certificate.map_err(|it| rejected(dir, &verifier.bundle, it))?;
         Ok(Self { verifier, signer, certificate: Arc::new(certificate) })
+    }
+
+    /// The root CA, if its expiry will exclude the node before the certificate's own does.
+    fn limiting_authority(&self) -> Option<&Authority> {
+        let authority = self.verifier.bundle.get(&self.certificate.authority)?;
+        let is_earlier = authority.expires < unix_seconds(self.certificate.expires);
+        (self.verifier.rules.is_strict && is_earlier).then_some(authority)
+    }
+
+    /// The time from which the certificate is rejected.
+    pub(crate) fn expires(&self) -> SystemTime {
+        self.limiting_authority().map_or(self.certificate.expires, |it| system_time(it.expires))
+    }
+
+    pub(crate) fn is_authority_due_for_renewal(&self, now: u64) -> bool {
+        self.limiting_authority().is_some_and(|it| it.is_expiring(now.min(it.expires)))
     }
 
     pub(crate) fn warnings(&self, now: u64) -> Vec<String> {

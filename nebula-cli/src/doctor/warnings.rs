@@ -132,6 +132,9 @@ fn classify(incident: &IncidentRow, snapshot: &ClusterSnapshot) -> Option<Findin
     let remedy = match incident.kind {
         IncidentKind::NoRelay if relays().next().is_some() => UNREACHABLE_RELAY_REMEDY,
         IncidentKind::NotAdmitted if is_revoked(incident) => REVOKED_REMEDY,
+        IncidentKind::CertificateExpiring if incident.subject == "ca.crt" => {
+            "renew or change the CA; the policy rejects all its certificates once it has expired"
+        }
         _ => rule.remedy,
     };
     let remedy = overloaded_keyed_service(incident, snapshot)

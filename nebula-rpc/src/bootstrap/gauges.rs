@@ -79,8 +79,8 @@ impl PeriodicNodeMetrics {
 
     pub(crate) fn refresh(&mut self, mesh: &Mesh, slots: &ServiceSlots, lost_nodes: usize) {
         self.lost_nodes.set(lost_nodes as f64);
-        if let Some(certificate) = mesh.certificate(&mesh.id()) {
-            let seconds = match certificate.expires.duration_since(SystemTime::now()) {
+        if let Some(expires) = mesh.certificate_expiry() {
+            let seconds = match expires.duration_since(SystemTime::now()) {
                 Ok(left) => left.as_secs_f64(),
                 Err(expired) => -expired.duration().as_secs_f64(),
             };

@@ -190,7 +190,7 @@ impl TrustEnforcer {
             }
         }
         if has_files || has_certs {
-            self.local.tasks.spawn(Arc::clone(self).enforce_trust());
+            self.local.tasks.spawn(Arc::clone(self).enforce_trust(files.sources.is_policy_strict));
         }
         if has_files {
             self.local.tasks.spawn(Arc::clone(self).watch_files(files));
