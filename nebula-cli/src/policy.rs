@@ -22,6 +22,8 @@ pub(crate) enum PolicyCommand {
         #[arg(long)]
         strict: bool,
         /// Also find misspelled services, methods and events, by connecting to the cluster
+        ///
+        /// A name counts as misspelled if it resembles one in the cluster.
         #[arg(long)]
         live: bool,
     },

@@ -30,6 +30,9 @@
 //! overloaded or not accepting calls. The bridge first tries the cluster with the lowest round-trip
 //! time, and chooses among the nodes there as a local caller would.
 //!
+//! It also avoids nodes whose methods return errors. If the result type is an alias that is not
+//! named `Result`, that needs the feature `json` on the bridge and the providers.
+//!
 //! | feature | across a bridge |
 //! |---|---|
 //! | a selector (also in the contract), `to`, `pick` | The call stays local. For `Stock@hq`, a selector or `to` chooses the bridge. |
@@ -45,6 +48,9 @@
 //! another. `entry.node.id` is that bridge, so entries share it, and `Replies::headers` has the
 //! headers of only one cluster per bridge. A cluster that has been unreachable for 3 s has no
 //! entry, and does not count for `available_majority()`.
+//!
+//! `majority()` counts the clusters that an import names, and those that the bridge has seen since
+//! it started.
 //!
 //! # Failures of calls
 //!

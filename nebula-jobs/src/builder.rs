@@ -184,6 +184,8 @@ impl JobsBuilder {
     /// Uses this header of a job's call, which may be [inherited](Self::inherit_header), as its
     /// [fairness key](crate::AddJob::fair_by). Jobs without the header share one key. Set it on the
     /// nodes that enqueue jobs.
+    ///
+    /// A free slot goes to the key with the fewest jobs in flight.
     pub fn fair_by_header(mut self, key: impl Into<String>) -> Self {
         self.settings.fairness_header = Some(key.into());
         self

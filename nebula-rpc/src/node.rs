@@ -224,6 +224,10 @@ impl Node {
     /// their grace period. All of that resumes once the node has a usable certificate and has
     /// reached a member again, or has tried to for 40 s.
     ///
+    /// Writes to shared state that the node made while it was excluded then spread.
+    ///
+    /// Its other services keep serving local calls throughout.
+    ///
     /// ```
     /// # fn example(node: &nebula::Node) {
     /// let may_write = !node.is_excluded();

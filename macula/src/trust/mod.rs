@@ -15,11 +15,16 @@
 //! A [`Revocation`] is a statement signed by an admin. All nodes replicate the set of revocations.
 //! A member that rejects a revoked node sends it the statement, so that the node finds out.
 //!
+//! A node stores revocations next to its identity file, or else in its configuration directory.
+//!
 //! # Limits
 //! A credential is at most 6 KiB, with at most four intermediate certificates. `notBefore` is not
 //! enforced, so that a device without a clock can join. A node holds at most 4096 revocations.
 //!
 //! A node whose clock is far ahead isolates itself.
+//!
+//! A policy file has at most 256 KiB, and each of its lists at most 256 rules. Rules compare names
+//! byte for byte, without Unicode normalization.
 //!
 //! | subject | accepted |
 //! |---|---|
@@ -54,6 +59,17 @@
 //!
 //! A node's certificate never acts as an issuer. A self-signed one in `ca.crt` vouches only for its
 //! own id and key, and mode `deny` rejects it.
+//!
+//! # Identity rules
+//!
+//! An `[[identities]]` rule in `policy.toml` has a `uri` or `dns` pattern, such as Consul's
+//! `spiffe://ID.consul/ns/*/dc/*/svc/{service}`, and gives a `realm`, `role`, `name` and optional
+//! `tags`. The name and the tags can use the placeholders. Set `trust_domain` to the domain of the
+//! cluster's own ids, if that is not `cluster.local`.
+//!
+//! A certificate's wildcard name matches nothing, and a certificate with an id of nebula's own form
+//! is never mapped. When the rules change, a node disconnects the peers that no longer match.
+//! Changing a member's own tags takes a restart.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 

@@ -146,6 +146,10 @@ pub(crate) enum CliCommand {
     ///
     /// A call to many nodes exits with 0 if every node succeeded, or as many as `--first` or
     /// `--quorum` requires. It exits with 6 if some nodes succeeded, but too few.
+    ///
+    /// While a hub does not answer, and for 45 s after its loss, `--all`, `--batch` and `--dry-run`
+    /// for leaves exit with 6, unless all named leaves were found. Afterwards, only `--require-all`
+    /// fails because of that hub.
     Call(CallCommand),
     /// List event types, or follow the events of one type
     Events {
@@ -182,6 +186,10 @@ pub(crate) enum CliCommand {
     /// the table of `nebula work`.
     Top,
     /// Diagnose cluster problems and suggest remedies
+    ///
+    /// Failing calls are only a notice if they were retried elsewhere, multicast, denied or
+    /// cancelled, or came from a hidden node. A burst within 3 s does not count, and a finding
+    /// clears 10 to 30 s after the last failure.
     Doctor {
         /// Findings that do not affect the exit status, separated by commas
         ///
@@ -208,6 +216,8 @@ pub(crate) enum CliCommand {
     /// Nodes keep a sample of their slow and failed work, and all work of a recorded trace. Light
     /// bars are time in a queue. Each start is by the clock of its node. Exits with 1 if no node
     /// holds the trace.
+    ///
+    /// A call outside any trace has an id of its own, so its waterfall has one row.
     Trace {
         /// Trace id from `doctor`, `work NAME`, `call --trace` or the header `nebula-trace-id`
         #[arg(value_parser = crate::trace::parse_id)]
@@ -241,8 +251,19 @@ pub(crate) enum CliCommand {
     ///
     /// Exits with the status of the command, or with 75 if `--no-wait` or `--timeout` is given and
     /// the lock is already held.
+    ///
+    /// Status 75 comes with a message only on a terminal. If the cluster or its voters do not
+    /// respond, the status is 3 or 4. If the lock is lost, the command gets SIGTERM, then SIGKILL
+    /// half a second later, and the status is 5.
+    ///
+    /// On SIGINT, SIGTERM or SIGHUP, the command is signalled to terminate, and keeps the lock
+    /// until it exits. Without a terminal, the signals also reach its child processes.
     Lock(LockCommand),
     /// Move calls and singletons off a node
+    ///
+    /// If draining would break a quorum, the command asks for confirmation. In a script it only
+    /// warns, or needs `--force` if the service has a replica count. If work remains after
+    /// `--timeout`, run it again.
     Drain(DrainCommand),
     /// Return a drained node to service
     Resume(NodeSelection),
@@ -352,6 +373,9 @@ pub(crate) struct CallCommand {
     #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with_all = ["on", "key"])]
     among: Vec<String>,
     /// Like `--among`, with one name per line of this file, or of stdin for `-`
+    ///
+    /// The file is UTF-8 or UTF-16, and names may be quoted. Start a header row with `#` to skip
+    /// it.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     #[arg(value_parser = inventory::read, conflicts_with_all = ["among", "on", "key"])]
     among_file: Option<Inventory>,

@@ -106,6 +106,9 @@ impl NodeBuilder {
     }
 
     /// Sets the address that other nodes connect to, if it differs from the listen address.
+    ///
+    /// By default, the address follows the machine's. After a change, calls work again within 5 s
+    /// if some connected peer has kept its address.
     pub fn advertise(mut self, address: SocketAddr) -> Self {
         self.settings.advertise = Some(address);
         self
@@ -146,6 +149,9 @@ impl NodeBuilder {
     /// try port 443 of its host, the seed's port, and the port that the relay announces. Startup
     /// fails if the port is in use or not permitted.
     ///
+    /// Browsers and the `curl` of Windows and macOS reject the relay's Ed25519 key, which still
+    /// shows that the port is open.
+    ///
     /// ```no_run
     /// use nebula::Node;
     ///
@@ -170,6 +176,8 @@ impl NodeBuilder {
     ///
     /// The node then opens no [TCP links](Self::tcp_links), and fails to start if the port is taken.
     /// [`macula::MeshBuilder::tcp_fallback`] has the details.
+    ///
+    /// Loopback addresses are never tunnelled, and the CLI needs no setting.
     ///
     /// ```
     /// let replica = nebula::Node::builder("api").seed("nodes:9443").tcp_fallback(true);
@@ -214,6 +222,8 @@ impl NodeBuilder {
     /// [certificate](Self::certs), or else without any. It does not generate a cluster secret, so
     /// the realm must already have one. Nodes running 0.1.0-alpha reject it.
     ///
+    /// A hidden node's view of the cluster lags by up to a second.
+    ///
     /// ```no_run
     /// # use nebula::Node;
     /// # async fn example() -> nebula::Result<()> {
@@ -233,6 +243,21 @@ impl NodeBuilder {
     ///
     /// Such a node is [hidden](Self::hidden), and can call only services that are
     /// [open to leaves](Service::open_to_leaves).
+    ///
+    /// Every 10 to 20 minutes, a leaf asks another member whether its hub was revoked.
+    ///
+    /// A hub sends its leaves elsewhere if it has never joined, or has lost another hub and most
+    /// members.
+    ///
+    /// A hub disconnects a leaf that sends over 100 control messages per second, such as changes of
+    /// its services.
+    ///
+    /// Hubs limit concurrent handshakes, and leaves back off with jitter, up to 30 s. A leaf that
+    /// an isolated hub sends away stays if it finds no other hub in 30 s, and retries with a
+    /// backoff of up to an hour.
+    ///
+    /// Timeouts grow after failed dials, so a leaf attaches with a 3 s round trip and 2 kB/s. Large
+    /// events stall below 256 B/s per subscription or published type.
     ///
     /// ```
     /// let sensor = nebula::Node::builder("sensor-7").seed("hubs.example.org").via_hub(true);
@@ -255,6 +280,8 @@ impl NodeBuilder {
     /// Adds a seed, an address through which the node joins the cluster: `10.0.0.1:9443`,
     /// `[::1]:9443`, `host:port`, `host` or `name@host`. See
     /// [`MeshBuilder::seed`](macula::MeshBuilder::seed) for the meaning of each form.
+    ///
+    /// A connection through a load balancer moves to the seed's own address after 3 s.
     pub fn seed(mut self, address: impl Into<String>) -> Self {
         self.settings.seeds.push(address.into());
         self
@@ -299,6 +326,8 @@ impl NodeBuilder {
     /// Sets whether nodes of the realm on one LAN discover each other without seeds, by multicast
     /// DNS. Defaults to `false`. If enabled, the node listens on all addresses unless
     /// [`listen`](Self::listen) sets one.
+    ///
+    /// This needs the feature `lan`, and UDP port 5353.
     #[cfg(feature = "lan")]
     pub fn lan(mut self, on: bool) -> Self {
         self.settings.lan = on;

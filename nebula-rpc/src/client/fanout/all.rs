@@ -55,9 +55,12 @@ impl<'a, M: Method> All<'a, M> {
     /// its turn, the call waits for it for one timeout (at most 10 s without `wait_for_provider`),
     /// and then counts it as a failure. If a hub on the way is lost, it waits up to 45 s.
     ///
+    /// A leaf that has moved is called at its new hub. If its old hub was lost, an idempotent
+    /// method is retried at the new one.
+    ///
     /// A node that is already lost or drained is [missing](Replies::missing), and gets no entry.
     /// Names are sorted as strings, so `db-10` comes before `db-2`; [`among`](crate::Call::among)
-    /// sets another order. Nothing is retried or rolled back.
+    /// sets another order. Nothing else is retried, and nothing is rolled back.
     ///
     /// A declared replica that never joined has no name, so it is not listed as missing. Before a
     /// rollout, compare [`available_nodes`](crate::Call::available_nodes) with the replica count.

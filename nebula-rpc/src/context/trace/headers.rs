@@ -29,6 +29,8 @@ const RECORDED_PREFIX: [u8; 4] = [0x7e, 0xc0, 0x7d, 0xed];
 /// overrides the inherited one, and an invalid header stops the propagation. The trace headers are
 /// omitted if they do not fit with the call's own. Trace ids do not authenticate the caller.
 ///
+/// A call without the header starts a trace only if spans are enabled.
+///
 /// A queue group's worker continues the publisher's trace, and a subscriber reads it with
 /// `Received::trace`.
 ///
@@ -40,6 +42,16 @@ const RECORDED_PREFIX: [u8; 4] = [0x7e, 0xc0, 0x7d, 0xed];
 /// - For a returned stream, the caller's span closes when the stream starts, and the server's after
 ///   the last item.
 /// - Events are delivered as calls to services named `event:…`, which also have spans and metrics.
+///
+/// | `outcome` of | values |
+/// |---|---|
+/// | a call to one node | `ok`, `error` (the method's own `Err`), `no_provider`, `deadline`, `cancelled`, `disconnected`, `overloaded`, `incompatible`, `denied`, `too_large`, `panicked`, `protocol` |
+/// | `.first()`, `.quorum(..)` | `ok`, `failed` |
+/// | `.all()` | `ok` if all nodes succeeded, `failed` if none did, otherwise `partial` |
+/// | any call that the caller dropped | `dropped` |
+/// | `nebula.serve` | `replied`, `refused`, `panicked`, `cancelled` |
+/// | `nebula.publish` | `ok`, `not_received`, `no_room`, `no_subscribers`, `stopped`, `invalid` |
+/// | `nebula.work` | as in `nebula_work_total`, or `cancelled` |
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct TraceContext {
     trace: [u8; 16],

@@ -16,6 +16,15 @@ use crate::node::cluster::ClusterHandle;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of [`ClusterHandle::leaves`].
+///
+/// A call to `all` waits for an unresponsive hub for a third of its timeout, up to 10 s, and then
+/// gives it a failed entry. From 45 s after its loss, the hub is in `missing()` instead.
+///
+/// If two devices have one name, a call to `all` may skip the older one without reporting it, for
+/// 20 s after the newer one attaches. A member with `require_defined_total` pings it first.
+///
+/// After all hubs were down, results are incomplete for 45 s from when the first is back. A device
+/// on a slow link can take longer to return.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Leaves {
@@ -32,6 +41,9 @@ pub struct Leaves {
     /// The names of the attached leaves whose identity key a second device uses, as after cloning a
     /// disk image. Calls reach only one of the two. A clone is noticed within 40 s, and listed for
     /// up to 90 s after it has gone.
+    ///
+    /// A multicast call lists the other device in `missing()`. On a shared hub, the two take turns,
+    /// which delays their events.
     pub clones: BTreeSet<String>,
 }
 

@@ -32,6 +32,9 @@ use crate::service::plugin::{Around, Finished, Host, Plugin, Refusal};
 /// queues. Calls in flight are those that have reached this plugin. Calls rejected at admission are
 /// not counted.
 ///
+/// Add this plugin first, so that it sees all calls in flight. A call to a full or paused service
+/// is counted in `nebula_calls_refused_total` instead.
+///
 /// The series of all methods are registered when the service starts, so install the recorder first.
 /// Recording a call then needs no lookup and no allocation, except the allocation for the `around`
 /// hook.

@@ -53,6 +53,27 @@
 //! others, which drop their older event, so a new subscription gets the newest event or none. An
 //! older event survives only if its successor's node stops before it has reached another publisher,
 //! or if either event comes from a bridge or from a node that runs 0.1.1 or earlier.
+//!
+//! A value stays while any node that published an equal one runs. Values are compared in serialized
+//! form, so avoid `HashMap` and `HashSet` in them.
+//!
+//! # Leaves
+//!
+//! `nebula events` shows a leaf's event with its hub as the publisher, and the leaf's name as the
+//! key.
+//!
+//! A subscription that a leaf creates offline starts when it attaches. If all hubs and another
+//! member restart while a leaf is offline, the leaf gets a [`Missed`] with the reason
+//! `HistoryLost`, because no node knows what was published.
+//!
+//! Events can vanish unreported if their publisher and all hubs that have them stop during a
+//! partition, or if the only hub is their publisher. A member that was partitioned may learn of a
+//! gap only with the leaf's next event.
+//!
+//! A leaf holds events for a queue group without workers only if the leaf or its hub has seen that
+//! group. Newer events may overtake the held ones, and the leaf logs what it drops.
+//!
+//! Under an access policy, hubs trust each other for the events that they may subscribe to.
 
 // Control flow: `publish.rs` encodes an event, and `topic.rs` assigns its sequence number and
 // queues it for each node and group. One task per event type and node sends batches

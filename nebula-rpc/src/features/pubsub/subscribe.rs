@@ -92,6 +92,8 @@ impl<'n, E: Event> Subscribe<'n, E> {
 
     /// Joins a queue group: each event goes to one worker of the group, on any node.
     ///
+    /// Events avoid a worker that fails far more often than the others.
+    ///
     /// Call this first. Groups do not support the other options, and the worker fails to start if
     /// any is set.
     pub fn group(self, name: impl Into<String>) -> JoinGroup<'n, E> {
