@@ -151,6 +151,8 @@ pub(in crate::features::pubsub) fn hold(
 
 fn hold_up_to(node: &Node, topic: &Arc<Topic>, group: &str, events: &[EncodedEvent], limit: usize) {
     let new_sender = topic.held.with(group, |queue| {
+        // A new event must not evict everything that a hub has returned beyond the limit.
+        let limit = limit.max(queue.bytes);
         queue.events.extend(events.iter().cloned());
         queue.bytes += memory(events);
         while queue.bytes > limit

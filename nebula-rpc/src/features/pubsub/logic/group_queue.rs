@@ -187,7 +187,9 @@ impl JobQueue {
     /// Appends a job. Returns how many older ones were dropped to make room.
     pub(crate) fn push(&mut self, job: GroupJob) -> u64 {
         let mut dropped = 0;
-        while !self.has_capacity(job.event.len()) {
+        // Jobs that were admitted beyond the limits stay, unless this one needs their room.
+        let (max_jobs, max_bytes) = (MAX_EVENTS.max(self.jobs.len()), MAX_BYTES.max(self.bytes));
+        while self.jobs.len() >= max_jobs || self.bytes + job.event.len() > max_bytes {
             let Some(oldest) = self.jobs.pop_front() else { break };
             self.bytes -= oldest.event.len();
             oldest.abandon();
@@ -338,6 +340,13 @@ mod tests {
             queue.push(GroupJob::new(seq, event(), None));
         }
         queue
+    }
+
+    #[test]
+    fn job_evicts_only_one_from_a_queue_that_exceeds_its_limit() {
+        let mut queue = JobQueue::default();
+        (0..2 * MAX_EVENTS).for_each(|_| queue.append(GroupJob::new(0, event(), None)));
+        assert_eq!(queue.push(GroupJob::new(0, event(), None)), 1);
     }
 
     /// Dispatches the next job to a worker that cannot decode it.
