@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use nebula::Context;
+use nebula::{Context, ReplyHeaderError};
 
 use crate::JobId;
 
@@ -44,6 +44,8 @@ impl<'a> CurrentJob<'a> {
     /// The values come from a header, which any caller can set: do not base authorization on them.
     pub fn from_context(cx: &'a Context) -> Option<Self> {
         let mut words = cx.header(JOB_HEADER)?.split(' ');
+        // A context that has been cloned also works on other threads.
+        drop(cx.clone());
         Some(Self {
             cx,
             id: words.next()?.parse().ok()?,
@@ -73,9 +75,8 @@ impl<'a> CurrentJob<'a> {
     /// with the job. A recurring job waits for its next run.
     ///
     /// Of several calls of `discard` and [`snooze`](Self::snooze), the last one applies. Neither
-    /// has an effect if the method panics or times out. They need one
-    /// [reply header](Context::reply_header): if the handler has left no room for it, they only log
-    /// a warning, and `Ok` completes the job.
+    /// has an effect if the method panics or times out. If the
+    /// [reply headers](Context::reply_header) are full, they are dropped: a runner reads no others.
     pub fn discard(&self) {
         self.send_decision(DISCARD);
     }
@@ -90,7 +91,12 @@ impl<'a> CurrentJob<'a> {
     }
 
     fn send_decision(&self, decision: &str) {
-        if let Err(error) = self.cx.reply_header(JOB_HEADER, decision) {
+        let mut sent = self.cx.reply_header(JOB_HEADER, decision);
+        if let Err(ReplyHeaderError::Bounds(_)) = sent {
+            self.cx.clear_reply_headers();
+            sent = self.cx.reply_header(JOB_HEADER, decision);
+        }
+        if let Err(error) = sent {
             tracing::warn!(
                 target: "nebula_jobs::handler",
                 job = self.id,

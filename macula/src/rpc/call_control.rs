@@ -433,6 +433,11 @@ impl CallControl {
         self.0.state.lock().reply_headers.abandon_body();
     }
 
+    #[doc(hidden)]
+    pub fn clear_reply_headers(&self) {
+        self.0.state.lock().reply_headers.clear();
+    }
+
     fn set_reply_header(
         &self,
         set: impl FnOnce(&mut ReplyHeaderCollector) -> Result<bool, HeaderError>,

@@ -170,6 +170,10 @@ impl ReplyHeaderCollector {
         Ok(true)
     }
 
+    pub(crate) fn clear(&mut self) {
+        (self.all, self.without_body) = (Headers::new(), None);
+    }
+
     /// Abandons the body: its headers are removed, and further ones are ignored.
     pub(crate) fn abandon_body(&mut self) {
         self.is_body_abandoned = true;

@@ -37,6 +37,40 @@ async fn handler_sees_its_job_and_can_snooze_or_discard_it(store: Backend) {
     assert!(!tokio::join!(site.work.step("ordinary".into()), is_job).1);
 }
 
+#[service(global)]
+trait Discard {
+    #[api(idempotent)]
+    async fn with_full_headers(&self, cx: &Context);
+    #[api(idempotent)]
+    async fn on_another_thread(&self, cx: &Context);
+}
+
+struct Discarder;
+
+impl Discard for Discarder {
+    async fn with_full_headers(&self, cx: &Context) {
+        assert!((0..100).any(|key| cx.reply_header(format!("key-{key}"), "value").is_err()));
+        CurrentJob::from_context(cx).unwrap().discard();
+    }
+
+    async fn on_another_thread(&self, cx: &Context) {
+        let job = CurrentJob::from_context(cx).unwrap();
+        std::thread::scope(|scope| scope.spawn(|| job.discard()).join().unwrap());
+    }
+}
+
+async fn decision_arrives_despite_full_reply_headers_or_another_thread(store: Backend) {
+    let site = store.queue().await;
+    site.node.serve(Discarder).await.unwrap();
+    site.jobs.run().await.unwrap();
+    let client = DiscardClient::new(&site.node);
+    let first = site.jobs.add(client.with_full_headers()).await.unwrap();
+    let second = site.jobs.add(client.on_another_thread()).await.unwrap();
+    for id in [first, second] {
+        assert_eq!(outcomes(&site.job_in(id, JobState::Failed).await), ["discarded"]);
+    }
+}
+
 async fn job_gets_the_timeout_of_its_call_or_contract_or_else_the_queue(store: Backend) {
     let site = store.queue().await;
     site.jobs.run().await.unwrap();
@@ -119,6 +153,7 @@ async fn oversized_value_completes_a_job_and_an_oversized_error_fails_it(store: 
 
 on_both_stores! {
     handler_sees_its_job_and_can_snooze_or_discard_it,
+    decision_arrives_despite_full_reply_headers_or_another_thread,
     job_gets_the_timeout_of_its_call_or_contract_or_else_the_queue,
     shutdown_releases_an_unfinished_job_without_using_an_attempt,
     cancelled_job_stops_running_and_can_be_retried,
