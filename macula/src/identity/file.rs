@@ -72,7 +72,9 @@ impl<'a> PrivateFile<'a> {
         let meta = file.metadata().map_err(|error| failed("inspect", self.path, error))?;
         check_mode(self.path, &meta)?;
         // Preallocate, because reallocation would leave copies of the secret in memory.
-        let mut content = Zeroizing::new(Vec::with_capacity(limit + 1));
+        // Pipes and virtual files have no length.
+        let length = if meta.len() == 0 { limit } else { meta.len().min(limit as u64) as usize };
+        let mut content = Zeroizing::new(Vec::with_capacity(length + 1));
         file.take(limit as u64 + 1)
             .read_to_end(&mut content)
             .map_err(|error| failed("read", self.path, error))?;
