@@ -51,7 +51,7 @@ impl TargetFilter {
             Self::Node(id) => (*id != record.node).then(|| "is not the target node".to_owned()),
             Self::Among(set) if set.contains(&record.name) => None,
             Self::Among(set) if set.contains(short_name(&record.name)) => Some(
-                "is listed by its short name, but `to` and `among` need the full name".to_owned(),
+                "is listed by its short name, but `to` or `among` needs the full name".to_owned(),
             ),
             Self::Among(_) => Some("is not in the replica set".to_owned()),
             Self::Picked(ids) => (!ids.contains(&record.node)).then(|| "was not picked".to_owned()),

@@ -30,7 +30,7 @@ fn unicast_tries_the_members_in_order() {
         assert!(format!("{error:#}").contains("app-009: is not a live member"), "{error:#}");
         cluster.node("db@h1").serve(App::new(1, &fleet.in_flight)).start().await;
         let error = admin.value().among(["db"]).await.unwrap_err();
-        assert!(format!("{error:#}").contains("`among` need the full name"), "{error:#}");
+        assert!(format!("{error:#}").contains("`among` needs the full name"), "{error:#}");
         let error = admin.value().among(names([])).all().await.unwrap_err();
         assert!(error.to_string().contains("the replica set is empty"), "{error}");
     });
