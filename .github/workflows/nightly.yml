@@ -24,7 +24,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: [alerts abort, wine, arm, targets features fuzzers protocol-bugs, all-releases, own-tests, packages sizes, benchmarks, long-tests, simulations, many-requests generators]
+        steps: [alerts abort serde, wine, arm, targets features fuzzers protocol-bugs, all-releases, own-tests, packages sizes, benchmarks, long-tests, simulations, many-requests generators]
     uses: ./.github/workflows/steps.yml
     with:
       steps: ${{ matrix.steps }}
