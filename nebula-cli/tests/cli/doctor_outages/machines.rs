@@ -123,10 +123,8 @@ impl Machines {
     #[track_caller]
     pub(crate) fn expect_problem(&self, case: &str, machine: &str, expected: &[&str]) {
         self.wait_for_doctor(case, machine, MINUTE, |status, printed| {
-            let first = printed.lines().position(|line| line.starts_with('✗'));
-            let is_last =
-                |first| printed.lines().skip(first).all(|line| !line.starts_with(['✓', '!']));
-            status == 1 && first.is_some_and(is_last) && has(printed, expected)
+            let marks = printed.lines().filter_map(|line| "✓✗!".find(line.chars().next()?));
+            status == 1 && printed.contains('✗') && marks.is_sorted() && has(printed, expected)
         });
     }
 
