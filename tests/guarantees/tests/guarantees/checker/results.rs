@@ -73,11 +73,11 @@ pub(super) fn at_most_once(history: &History) -> Verdict {
 
 /// A request returns by its deadline, and no handler runs for longer than the timeout.
 pub(super) fn deadlines(history: &History) -> Verdict {
-    let is_late = |started, ended: Option<Duration>| {
-        ended.is_none_or(|ended| ended > started + TIMEOUT + DEADLINE_MARGIN)
-    };
     forbid(history, "outlasted their deadline", |request| {
-        // A stream's timeout restarts when it opens. From then on, only the caller enforces it.
+        let is_late = |started: Duration, ended: Option<Duration>| {
+            ended.is_none_or(|at| at > started.max(request.progressed) + TIMEOUT + DEADLINE_MARGIN)
+        };
+        // A stream's timeout restarts when it opens, and with each item. Only the caller enforces it.
         let is_stream = !history.contract.items.is_empty();
         let mut sent = request.started + request.startup;
         if history.setting.waits_for_leaves

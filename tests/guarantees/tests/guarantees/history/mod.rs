@@ -122,6 +122,8 @@ pub(crate) struct Request {
     pub(crate) is_neglected: bool,
     /// Whether the source of the request's input stream fails.
     pub(crate) has_broken_input: bool,
+    /// When the caller last saw its stream open, or sent or received an item.
+    pub(crate) progressed: Time,
     pub(crate) returned: Option<(Time, Outcome)>,
     pub(crate) executions: Vec<Execution>,
     /// The numbers of the calls that the request pipelined, in the order in which they ran.

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::Operation;
 use super::service::{ITEMS, with_client};
 use crate::history::{Contract, Outcome, TIMEOUT, WORK_TIME};
-use crate::workload::{Caller, Ticket};
+use crate::workload::{Caller, Ticket, Workload};
 
 const CONTRACT: Contract = Contract { items: &ITEMS, ..Contract::CALL };
 /// Longer than the timeout of the late upload, but shorter than its `idle`.
@@ -43,8 +43,9 @@ async fn download(caller: Caller, ticket: Ticket) -> Outcome {
         Err(error) => return error.into(),
     };
     let mut outcome = Outcome::ok();
+    note_progress(&caller.workload, ticket);
     while let Some(part) = parts.next().await {
-        match part {
+        match part.inspect(|_| note_progress(&caller.workload, ticket)) {
             Ok(part) => part.add_to(&mut outcome),
             Err(error) => outcome.error = Some(error.into()),
         }
@@ -73,10 +74,16 @@ async fn upload(
     source: impl Stream<Item = Result<u32, &'static str>> + Send + 'static,
     timeout: Duration,
 ) -> Outcome {
+    let workload = caller.workload.clone();
+    let source = source.inspect(move |_| note_progress(&workload, ticket));
     match with_client!(caller, |it| it.upload(ticket, source).timeout(timeout).await) {
         Ok((receipt, items)) => Outcome { items, ..Outcome::replied(receipt) },
         Err(error) => error.into(),
     }
+}
+
+fn note_progress(workload: &Workload, ticket: Ticket) {
+    workload.request(ticket, |request| request.progressed = workload.now());
 }
 
 fn whole() -> impl Stream<Item = Result<u32, &'static str>> {
