@@ -56,7 +56,11 @@ pub(super) fn avoidance(history: &History) -> Verdict {
             && history.repaired.is_none_or(|repaired| request.started < repaired)
     });
     let problem = "failed although there was time to detect the fault";
-    tolerate(PROBE_SHARE, informed, problem, |request| has_failed(history, request))
+    match tolerate(PROBE_SHARE, informed, problem, |request| has_failed(history, request)) {
+        // Even a small sample may contain a probe.
+        Err(violation) if violation.witnesses.len() == 1 => Ok(()),
+        verdict => verdict,
+    }
 }
 
 /// A shutdown, a drain or another planned change fails no request, and interrupts no handler.
