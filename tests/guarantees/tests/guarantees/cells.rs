@@ -41,6 +41,7 @@ const INAPPLICABLE: &[(&str, &str)] = &[
     ("event,feed,*group/*/pause,rollout", "they have no service of their own"),
     ("keyed,pipelined/*/rollout", "a method of actors must be deployed before it is called"),
     ("lock/*/rollout,hung_method,stalled_reader", "the service has only one method"),
+    ("nested_group/*/*hangs", "a worker gets events until all its 64 slots are taken, by design"),
     ("pipelined/*/*hangs,*slow", "the calls of a hot key wait behind a bad call by design"),
     (
         "!unary,idempotent,cast,hedged,pick,declined,stream,*upload,job/*/searches",
