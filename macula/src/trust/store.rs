@@ -95,6 +95,11 @@ impl TrustStore {
         Some(self.revocations.lock().find(certificate)?.0.bytes.clone())
     }
 
+    /// Whether any revocation is listed, which excludes the private ones of a hidden node.
+    pub(crate) fn has_revocations(&self) -> bool {
+        self.revocations.lock().iter().len() > 0
+    }
+
     /// Verifies and adds an encoded entry, unless it is known.
     pub(crate) fn add_revocation(&self, bytes: &[u8]) -> Result<(), RevokeError> {
         let policy = self.policy.load();

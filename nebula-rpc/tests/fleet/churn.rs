@@ -94,6 +94,19 @@ async fn leaf_that_has_just_attached_after_a_long_backoff_is_handed_over() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn handover_to_a_busy_hub_has_no_long_tail() {
+    let mut fleet = Fleet::new(1);
+    fleet.start(1, 30).await;
+    fleet.add_hub(|hub| hub.limits(limits(|it| it.max_admissions = 1))).await;
+    fleet.cluster.settle().await;
+    fleet.cluster.everywhere().delay(ms(100));
+    assert!(fleet.hubs[0].mesh().redirect_leaves(SECOND));
+    let t = tokio::time::Instant::now();
+    within(300 * SECOND, || fleet.counts()[1] == 30).await;
+    println!("TOOK {:?}", t.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn leaves_return_after_all_hubs_have_crashed() {
     let count = by_profile(30, 30, 3000);
     let mut fleet = Fleet::new(1);

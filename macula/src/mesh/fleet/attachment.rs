@@ -27,6 +27,8 @@ use crate::mesh::trust::TrustEnforcer;
 use crate::mesh::upkeep::ConnectionSupervisor;
 use crate::rpc::channel::{Channel, ControlMessageHandler};
 use crate::sync::Mutex;
+use crate::transport::DialError;
+use crate::transport::admission::AdmissionError;
 use crate::transport::link::{LaneStream, PeerLink};
 use crate::wire::fleet_message::{CurrentHub, HubAddr, HubList, MAX_KNOWN_HUBS, Offer, Rejection};
 use crate::wire::{FleetMessage, Message, TrustMessage};
@@ -107,7 +109,15 @@ pub(super) enum AttachError {
     #[error("the node did not answer the request to attach")]
     Unanswered,
     #[error("{0}")]
-    Dial(String),
+    Lookup(String),
+    #[error(transparent)]
+    Dial(#[from] DialError),
+}
+
+impl AttachError {
+    pub(super) fn is_busy(&self) -> bool {
+        matches!(self, Self::Dial(DialError::Refused(AdmissionError::PeerNotAccepting)))
+    }
 }
 
 type PendingAttach = (Arc<Channel>, oneshot::Sender<Result<(), Rejection>>);

@@ -195,8 +195,11 @@ impl Hub {
         if let Some(former) = current.as_ref().filter(|it| it.leaves == MUST_MOVE) {
             self.note_former_hub(&channel.link.peer.id, former.id);
         }
-        let must_compare =
-            current.filter(|hub| !self.send_revocation(channel, self.certificate_of(hub)));
+        // Verifying the other hub's certificate costs as much as verifying the leaf's.
+        let must_compare = current.filter(|hub| {
+            !self.local.trust.has_revocations()
+                || !self.send_revocation(channel, self.certificate_of(hub))
+        });
         let inserted = if !self.local.is_hub {
             Err(Rejection::NotHub)
         } else if must_compare.is_some_and(|hub| !self.is_better_than(&hub)) {

@@ -35,6 +35,10 @@ const MIN_BACKOFF: Duration = Duration::from_millis(500);
 const BACKOFF: Backoff = Backoff::new(MIN_BACKOFF, Duration::from_secs(30));
 /// The backoff after all hubs were tried and some were full.
 const FULL_BACKOFF: Duration = Duration::from_secs(60);
+/// The longest backoff of a redirected leaf whose new hub has too many handshakes, and for how many
+/// rounds it applies. Such a refusal costs little, and the old hub waits for its last leaf.
+const BUSY_BACKOFF: Duration = Duration::from_secs(2);
+const MAX_BUSY_ROUNDS: u32 = 16;
 /// Only an attachment that lasts this long resets the backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 /// Callers count on the leaves to return soon after their hub, so a long round shortens the backoff.
@@ -79,6 +83,8 @@ pub(in crate::mesh) struct HubSearch {
     link_factor: u32,
     /// The rounds that have failed in a row.
     failed_rounds: u32,
+    /// [`BUSY_BACKOFF`] applies to the last round.
+    is_new_hub_busy: bool,
 }
 
 impl HubSearch {
@@ -100,6 +106,7 @@ impl HubSearch {
             dial_timeout: core.local.limits.dial_timeout,
             link_factor: 1,
             failed_rounds: 0,
+            is_new_hub_busy: false,
         }
     }
 
@@ -112,7 +119,11 @@ impl HubSearch {
             self.failed_rounds =
                 if found.is_ok() { 0 } else { self.failed_rounds.saturating_add(1) };
             let since = Instant::now();
-            let max_delay = MAX_ROUND_INTERVAL.saturating_sub(since - began).max(MIN_BACKOFF);
+            let max_delay = if self.is_new_hub_busy {
+                BUSY_BACKOFF
+            } else {
+                MAX_ROUND_INTERVAL.saturating_sub(since - began).max(MIN_BACKOFF)
+            };
             let delay = backoff.next_delay().min(max_delay).max(found.err().unwrap_or_default());
             // A draining hub cannot wait for the backoff of failures that preceded the attachment.
             let redirect_delay = if found.is_ok() { MIN_BACKOFF } else { delay };
@@ -148,6 +159,7 @@ impl HubSearch {
     /// Makes one round of dials. Fails with the least backoff.
     async fn search(&mut self) -> Result<(), Duration> {
         self.plan_round().await;
+        self.is_new_hub_busy = false;
         let began = Instant::now();
         let mut tried = Vec::new();
         let mut dialled = BTreeSet::new();
@@ -171,6 +183,11 @@ impl HubSearch {
                 self.untried = VecDeque::new();
                 self.join_status.update_progress(JoinStage::Complete, true, Vec::new());
                 return Ok(());
+            }
+            if error.is_busy() && self.is_redirected() && self.failed_rounds < MAX_BUSY_ROUNDS {
+                self.is_new_hub_busy = true;
+                // The old hub would take a whole handshake only to name the busy one again.
+                dialled.extend(self.last_addr());
             }
             if let AttachError::Rejected(reason) = &error {
                 is_any_full |= matches!(reason, Rejection::Full(_));
@@ -269,7 +286,7 @@ impl HubSearch {
         self.dialler.set_timeout_factor(timeout_factor);
         let channel = match dial(&self.dialler, candidate).await {
             Ok(channel) => channel,
-            Err(reason) => return (None, Err(AttachError::Dial(reason))),
+            Err(error) => return (None, Err(error)),
         };
         let result = self.attachment.request(&channel, timeout_factor).await;
         if result.is_ok() {
@@ -288,8 +305,11 @@ impl HubSearch {
 
     /// Alternates hubs and seeds, because only a load balancer may be able to reach the hubs.
     async fn candidates(&mut self) -> Vec<Candidate> {
-        let seeds = self.seeds().await;
+        let mut seeds = self.seeds().await;
         let mut hubs = self.known_hubs();
+        let is_redirected = self.is_redirected();
+        // A redirect names the live hubs, while other seeds may be down.
+        seeds.sort_by_key(|seed| is_redirected && hubs.iter().all(|hub| hub.addr != seed.addr));
         // A seed has the host name that a proxy or an ingress may need.
         hubs.retain(|hub| seeds.iter().all(|seed| seed.addr != hub.addr));
         let mut all =
@@ -297,7 +317,6 @@ impl HubSearch {
         all.shuffle(&mut rand::rng());
         all.sort_by_key(|(position, _)| *position);
         // A hub that sends this leaf away may be partitioned, and name only the hubs on its side.
-        let is_redirected = self.is_redirected();
         let state = self.attachment.state.borrow();
         let former = state.former_hubs.iter().filter(|_| is_redirected);
         all.into_iter().map(|(_, candidate)| candidate).chain(former.map(Candidate::from)).collect()
@@ -347,11 +366,11 @@ impl HubSearch {
     }
 }
 
-async fn dial(dialler: &Arc<Dialler>, candidate: &Candidate) -> Result<Arc<Channel>, String> {
+async fn dial(dialler: &Arc<Dialler>, candidate: &Candidate) -> Result<Arc<Channel>, AttachError> {
     let Candidate { host, addr, tcp_port } = candidate;
     let targets = dialler.seed_targets(host.as_deref(), addr.clone().ok(), *tcp_port);
     let dialled = match addr {
-        Err(reason) if targets.is_empty() => return Err(reason.clone()),
+        Err(reason) if targets.is_empty() => return Err(AttachError::Lookup(reason.clone())),
         Err(_) => dialler.dial_tcp(&targets, None).await,
         &Ok(addr) => {
             let owned = Arc::clone(dialler);
@@ -359,7 +378,7 @@ async fn dial(dialler: &Arc<Dialler>, candidate: &Candidate) -> Result<Arc<Chann
             dialler.dial_udp_or_tcp((addr, udp), &targets, None).await
         }
     };
-    dialled.map_err(|error| error.to_string())
+    Ok(dialled?)
 }
 
 fn after_jittered(delay: Duration) -> Instant {
