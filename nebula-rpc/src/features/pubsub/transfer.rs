@@ -1,8 +1,8 @@
 //! The service that receives batches of events for the subscriptions of a node.
 
 use std::borrow::Cow;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use macula::sync::Mutex;
@@ -331,7 +331,9 @@ pub(super) async fn start_receiver(topic: Arc<Topic>, node: Node) -> Result<bool
     let is_missing = receiver.is_none();
     if is_missing {
         let service = EventReceiverService { topic: Arc::clone(&topic), node: node.clone() };
-        let stop = StopHook::new("CloseSubscriptionsOnStop", &topic, close_subscriptions);
+        // The topic holds the handle of this service, and thereby its plugins.
+        let weak = Arc::new(Arc::downgrade(&topic));
+        let stop = StopHook::new("CloseSubscriptionsOnStop", &weak, close_subscriptions);
         let mut service = Service::new(service).name(&topic.service).plugin(stop);
         if let Some(key) = topic.type_keys.event {
             service = service.metadata(TYPE_KEY_METADATA, format!("{key:x}"));
@@ -383,8 +385,13 @@ impl Topic {
 }
 
 /// Closes the subscriptions when the node stops.
-async fn close_subscriptions(topic: Arc<Topic>, node: Option<Node>) -> crate::error::Result<()> {
-    if node.is_none_or(|node| node.mesh().is_draining()) {
+async fn close_subscriptions(
+    topic: Arc<Weak<Topic>>,
+    node: Option<Node>,
+) -> crate::error::Result<()> {
+    if node.is_none_or(|node| node.mesh().is_draining())
+        && let Some(topic) = topic.upgrade()
+    {
         // The events that this node has published are still sent.
         topic.close_subscriptions();
     }
