@@ -89,6 +89,8 @@ async fn disconnect(world: &Arc<World>, victim: ProviderId, limit: Duration) {
     let is_caller = world.provider(victim).id() == world.origin().id();
     let unreachable = (0..PROVIDERS).filter(|id| (*id == victim) != is_caller);
     let fault = strike(world, FaultKind::Partition, unreachable).await;
+    // After a leaf has moved, callers may use its cached location for a second.
+    let limit = limit + ms(if world.path.has_leaf_providers { 1000 } else { 0 });
     world.amend(fault, |it, now| it.overcome = Some(now + limit));
     world.network.reset_tcp();
 }

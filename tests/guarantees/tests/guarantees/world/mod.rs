@@ -214,7 +214,10 @@ impl World {
         let is_connected = |node: &Node| node.nodes().connected().count() >= 2;
         if self.path.has_leaf_providers {
             let hubs = origin.nodes().connected().filter(|it| it.has_tag("nebula.hub"));
+            let leaves = members.iter().flat_map(|it| it.mesh().leaves());
+            let listed = leaves.filter_map(|it| provider_id(&it.record().name));
             return providers.iter().all(|it| hubs::is_attached(self, it))
+                && BTreeSet::from_iter(listed) == self.inventory().into_iter().collect()
                 && BTreeSet::from_iter(hubs.map(|it| it.id()))
                     == members.iter().map(Node::id).collect();
         } else if origin.mesh().is_via_hub() {
