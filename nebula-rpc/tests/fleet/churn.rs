@@ -101,9 +101,7 @@ async fn handover_to_a_busy_hub_has_no_long_tail() {
     fleet.cluster.settle().await;
     fleet.cluster.everywhere().delay(ms(100));
     assert!(fleet.hubs[0].mesh().redirect_leaves(SECOND));
-    let t = tokio::time::Instant::now();
-    within(300 * SECOND, || fleet.counts()[1] == 30).await;
-    println!("TOOK {:?}", t.elapsed());
+    within(30 * SECOND, || fleet.counts()[1] == 30).await;
 }
 
 #[tokio::test(start_paused = true)]

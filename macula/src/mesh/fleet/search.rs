@@ -35,9 +35,10 @@ const MIN_BACKOFF: Duration = Duration::from_millis(500);
 const BACKOFF: Backoff = Backoff::new(MIN_BACKOFF, Duration::from_secs(30));
 /// The backoff after all hubs were tried and some were full.
 const FULL_BACKOFF: Duration = Duration::from_secs(60);
-/// The longest backoff of a redirected leaf whose new hub has too many handshakes, and for how many
-/// rounds it applies. Such a refusal costs little, and the old hub waits for its last leaf.
+/// The backoff of a redirected leaf whose new hub has too many handshakes. Such a refusal costs
+/// little, and the old hub waits for its last leaf.
 const BUSY_BACKOFF: Duration = Duration::from_secs(2);
+/// After this many rounds, a busy hub counts like any other failure.
 const MAX_BUSY_ROUNDS: u32 = 16;
 /// Only an attachment that lasts this long resets the backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
@@ -81,10 +82,10 @@ pub(in crate::mesh) struct HubSearch {
     dial_timeout: Duration,
     /// The multiple of the dial timeout that the last hub's round-trip time calls for.
     link_factor: u32,
-    /// The rounds that have failed in a row.
+    /// The rounds that have failed in a row, without the busy ones.
     failed_rounds: u32,
-    /// [`BUSY_BACKOFF`] applies to the last round.
-    is_new_hub_busy: bool,
+    /// The rounds that have met a busy hub, which says nothing about the link.
+    busy_rounds: u32,
 }
 
 impl HubSearch {
@@ -106,7 +107,7 @@ impl HubSearch {
             dial_timeout: core.local.limits.dial_timeout,
             link_factor: 1,
             failed_rounds: 0,
-            is_new_hub_busy: false,
+            busy_rounds: 0,
         }
     }
 
@@ -114,17 +115,20 @@ impl HubSearch {
         let mut backoff = BACKOFF;
         loop {
             let began = Instant::now();
+            let busy_rounds = self.busy_rounds;
             // Boxed, so that an idle leaf does not keep the state of a dial.
             let found = self.search().boxed().await;
-            self.failed_rounds =
-                if found.is_ok() { 0 } else { self.failed_rounds.saturating_add(1) };
+            let was_busy = found.is_err() && self.busy_rounds > busy_rounds;
+            if found.is_ok() {
+                (self.failed_rounds, self.busy_rounds) = (0, 0);
+            } else if !was_busy {
+                self.failed_rounds = self.failed_rounds.saturating_add(1);
+            }
             let since = Instant::now();
-            let max_delay = if self.is_new_hub_busy {
-                BUSY_BACKOFF
-            } else {
-                MAX_ROUND_INTERVAL.saturating_sub(since - began).max(MIN_BACKOFF)
-            };
-            let delay = backoff.next_delay().min(max_delay).max(found.err().unwrap_or_default());
+            let max_delay = MAX_ROUND_INTERVAL.saturating_sub(since - began).max(MIN_BACKOFF);
+            let delay =
+                if was_busy && self.is_redirected() { BUSY_BACKOFF } else { backoff.next_delay() };
+            let delay = delay.min(max_delay).max(found.err().unwrap_or_default());
             // A draining hub cannot wait for the backoff of failures that preceded the attachment.
             let redirect_delay = if found.is_ok() { MIN_BACKOFF } else { delay };
             self.wait_until_due(after_jittered(delay), after_jittered(redirect_delay)).await;
@@ -159,11 +163,11 @@ impl HubSearch {
     /// Makes one round of dials. Fails with the least backoff.
     async fn search(&mut self) -> Result<(), Duration> {
         self.plan_round().await;
-        self.is_new_hub_busy = false;
         let began = Instant::now();
         let mut tried = Vec::new();
         let mut dialled = BTreeSet::new();
         let mut is_any_full = false;
+        let mut is_any_busy = false;
         while tried.len() < DIALS_PER_ROUND
             && (tried.len() < 2 || began.elapsed() < self.dial_timeout * MAX_ROUND_FACTOR)
             && let Some(candidate) = self.untried.pop_front()
@@ -184,10 +188,11 @@ impl HubSearch {
                 self.join_status.update_progress(JoinStage::Complete, true, Vec::new());
                 return Ok(());
             }
-            if error.is_busy() && self.is_redirected() && self.failed_rounds < MAX_BUSY_ROUNDS {
-                self.is_new_hub_busy = true;
-                // The old hub would take a whole handshake only to name the busy one again.
-                dialled.extend(self.last_addr());
+            is_any_busy |= error.is_busy() && self.busy_rounds < MAX_BUSY_ROUNDS;
+            if is_any_busy && self.is_redirected() {
+                // Other nodes would take a whole handshake only to name the same hubs again.
+                let hubs = self.known_hubs();
+                self.untried.retain(|it| hubs.iter().any(|hub| hub.addr == it.addr));
             }
             if let AttachError::Rejected(reason) = &error {
                 is_any_full |= matches!(reason, Rejection::Full(_));
@@ -205,6 +210,7 @@ impl HubSearch {
             tried.push(Tried { target, outcome: Safe(&error.to_string()).to_string() });
             self.join_status.update_progress(JoinStage::Searching, false, tried.clone());
         }
+        self.busy_rounds += u32::from(is_any_busy);
         self.report_failure(tried);
         Err(if is_any_full && self.untried.is_empty() { FULL_BACKOFF } else { Duration::ZERO })
     }
