@@ -254,12 +254,13 @@ impl TrustSources {
     /// Reads the exported and the stored revocations, without verifying them.
     pub(crate) fn read_revocations(&self) -> Result<Vec<Bytes>, TrustError> {
         let exported = self.certs.as_ref().map(|dir| dir.join(REVOCATIONS_FILE));
-        // This is no error, because a cluster without revocations exports an empty file too.
-        if exported.as_ref().is_some_and(|path| path.metadata().is_ok_and(|it| it.len() == 0)) {
-            tracing::warn!(
-                target: "macula::trust",
-                "`revoked.pem` is empty; if its export failed, revocations may be missing"
-            );
+        // Only if strict, because older releases export an empty file if nothing is revoked.
+        if let Some(path) = exported.as_ref().filter(|_| self.is_policy_strict)
+            && path.metadata().is_ok_and(|it| it.len() == 0)
+        {
+            let reason = "it is empty, as after a failed export; repeat `nebula revoke --export`, \
+                or delete the file if nothing is revoked";
+            return Err(invalid(path, reason));
         }
         if let Some(path) = exported.filter(|path| path.is_symlink() && !path.exists()) {
             let error = invalid(&path, "it links to a file that does not exist");

@@ -7,14 +7,14 @@ use std::io::{self, IsTerminal as _};
 use std::time::{Duration, SystemTime};
 
 use nebula::trust::{Role, TrustStatus, Utc};
-use nebula::{Node, NodeInfo};
+use nebula::{BehaviorVersion, Node, NodeInfo};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::holders::{Certificates, Holders, Scope};
 use crate::cli::RevokeCommand;
 use crate::confirm::confirm;
-use crate::error::{CommandError, CommandResult, usage};
+use crate::error::{CommandError, CommandResult, behavior_version, usage};
 use crate::output::{self, Output, escaped, join_limited, pluralize};
 use crate::rows::remote_nodes;
 use crate::survey::{ReportResponse, query};
@@ -222,7 +222,12 @@ async fn print_all(node: &Node, command: &RevokeCommand, output: Output) -> Comm
         return Err(CommandError::NotRun(text.to_owned()));
     }
     if command.export {
-        return node.mesh().export_revocations().lines().try_for_each(output::line);
+        let exported = node.mesh().export_revocations();
+        // A strict node takes an empty file for a failed export.
+        if exported.is_empty() && behavior_version() >= BehaviorVersion::V0_1_3 {
+            return output::line("# Nothing is revoked.");
+        }
+        return exported.lines().try_for_each(output::line);
     }
     let revocations = node.mesh().revocations().into_iter();
     let rows = revocations.map(|it| vec![it.name, Utc(it.issued_until).to_string(), it.signer]);

@@ -406,3 +406,13 @@ async fn failed_export_keeps_the_previous_revocations() {
     ops.shell(&format!("set +e\n{}", guide_block("Keep revocations", "sh"))).await;
     ops.expect("cat revoked.pem", 0, "previous").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn export_without_revocations_is_empty_only_with_old_defaults() {
+    let ops = Workstation::new();
+    ops.run_guide("Issue certificates", str::to_owned).await;
+    let _db = ops.start("db-1", "db").await;
+    let export = "nebula --certs ops revoke --export";
+    ops.expect(&format!("{export} > revoked.pem && test ! -s revoked.pem"), 0, "").await;
+    ops.expect(&format!("NEBULA_DEFAULTS=0.1.3 {export}"), 0, "# Nothing is revoked.").await;
+}

@@ -81,8 +81,8 @@ impl MeshBuilder {
     }
 
     /// Sets whether a running node keeps its policy if the file is deleted, and whether a file with
-    /// a rule that can never match, or a dangling link `revoked.pem`, is invalid. In mode `deny`, an
-    /// expiring root CA then also counts as an expiring certificate. The default is false.
+    /// a rule that can never match, or an empty or dangling `revoked.pem`, is invalid. In mode
+    /// `deny`, an expiring root CA then also counts as an expiring certificate. The default is false.
     pub fn strict_policy(mut self, on: bool) -> Self {
         self.trust.strict_policy = on;
         self

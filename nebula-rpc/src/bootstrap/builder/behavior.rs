@@ -226,8 +226,10 @@ impl NodeBuilder {
     /// Sets whether a running node keeps its [access policy](crate::guide::policy) when the file is
     /// deleted, and whether a file is invalid if a rule has impossible syntax, or follows a rule
     /// with the opposite verdict that covers it. With `false`, such a rule is only reported. The
-    /// same applies to a dangling link `revoked.pem`. With `true` and in mode `deny`, an expiring
-    /// root CA counts as an expiring certificate. The default depends on the [`BehaviorVersion`].
+    /// same applies to a dangling link `revoked.pem`. With `true`, that file must not be empty
+    /// either, and in mode `deny`, an expiring root CA counts as an expiring certificate.
+    ///
+    /// The default depends on the [`BehaviorVersion`].
     ///
     /// ```
     /// let builder = nebula::Node::builder("web").strict_policy(true);
