@@ -33,14 +33,13 @@ impl Outcome {
         match error {
             RpcError::Panicked(_) => Self::Panicked,
             RpcError::Overloaded { retry_after } if has_replied => Self::Rejected(*retry_after),
-            RpcError::Overran
-            | RpcError::Input(_)
-            | RpcError::Idle
-            | RpcError::ReplyTooLarge { .. }
-            | RpcError::ReplyUnwritable(_) => Self::Completed,
+            RpcError::Overran | RpcError::ReplyTooLarge { .. } | RpcError::ReplyUnwritable(_) => {
+                Self::Completed
+            }
             RpcError::Unreachable(_) | RpcError::Disconnected | RpcError::Silent => Self::Lost,
             // In the queue, the node is responsive, just busy.
             RpcError::Deadline { phase } if *phase != Phase::Queue => Self::TimedOut,
+            // A stream that its caller breaks or leaves idle also ends so on a node that hangs.
             _ => Self::Inconclusive,
         }
     }
@@ -58,6 +57,7 @@ mod tests {
             (RpcError::Overloaded { retry_after }, true, Outcome::Rejected(retry_after)),
             (RpcError::Overloaded { retry_after }, false, Outcome::Inconclusive),
             (RpcError::Overran, true, Outcome::Completed),
+            (RpcError::Idle, true, Outcome::Inconclusive),
             (RpcError::Silent, false, Outcome::Lost),
             (RpcError::Deadline { phase: Phase::Run }, false, Outcome::TimedOut),
             (RpcError::Deadline { phase: Phase::Queue }, true, Outcome::Inconclusive),

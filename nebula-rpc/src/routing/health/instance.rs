@@ -60,6 +60,8 @@ pub(in crate::routing) struct Instance {
     pub(super) breaker: Breaker,
     /// The start of the call that last ended an ejection.
     pub(super) recovered_at: Option<Instant>,
+    /// The same, but not for timeouts.
+    pub(super) repaired_at: Option<Instant>,
     /// The methods that were called here.
     pub(super) methods: Vec<MethodState>,
 }
@@ -87,6 +89,7 @@ impl Instance {
             errors: ErrorRate::default(),
             breaker: Breaker::default(),
             recovered_at: None,
+            repaired_at: None,
             methods: Vec::new(),
         }
     }

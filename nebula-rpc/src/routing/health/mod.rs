@@ -102,7 +102,9 @@ impl HealthTable {
                     instance.errors.add(began, false);
                 }
                 let had_timeouts = instance.method(method).timeout_breaker.record_success(began);
-                return (instance.breaker.record_success(began) || had_timeouts).then(|| {
+                let was_broken = instance.breaker.record_success(began);
+                return (was_broken || had_timeouts).then(|| {
+                    instance.repaired_at = was_broken.then_some(began).or(instance.repaired_at);
                     instance.recovered_at = Some(began);
                     HealthChange::Recovered
                 });
@@ -150,6 +152,7 @@ impl HealthTable {
     /// If no stable contender is left, the cause is probably overload or the caller's timeout, and
     /// the last node to recover would get all calls. As in Envoy's panic mode, the calls are then
     /// spread: only the worse half stays ejected, and the others merely lose their preference.
+    /// A broken instance fails fast and so attracts calls: it never replaces one that is only slow.
     pub(super) fn eject(
         &self,
         candidates: &mut [Candidate],
@@ -164,25 +167,30 @@ impl HealthTable {
             let active = active.filter(|it| includes_error_rate || it.cause != Cause::ErrorRate);
             if let Some(severity) = active.map(|it| (it.prior_ejections, it.until)).max() {
                 candidate.health = Health::Ejected;
-                ejected.extend(
-                    candidate.is_reachable_within_share().then_some((Reverse(severity), index)),
-                );
+                let is_broken = instance.breaker.ejection.is_some();
+                let entry = (Reverse((is_broken, severity)), index);
+                ejected.extend(candidate.is_reachable_within_share().then_some(entry));
             }
         }
-        let is_stable = |instance: &Instance| {
-            instance.ejections(method).next().is_none()
-                && instance.recovered_at.is_none_or(|at| now >= at + STABLE_AFTER)
-        };
+        let is_old = |at: Option<Instant>| at.is_none_or(|at| now >= at + STABLE_AFTER);
+        let is_stable =
+            |it: &Instance| it.ejections(method).next().is_none() && is_old(it.recovered_at);
+        let is_only_slow = |it: &Instance| it.breaker.ejection.is_none() && is_old(it.repaired_at);
         let mut eligible =
             candidates.iter().filter(|candidate| candidate.is_reachable_within_share());
         let half = eligible.clone().count() / 2;
         if ejected.len() > half
-            && !eligible.any(|it| self.instances.get(&it.node).is_none_or(is_stable))
+            && !eligible.clone().any(|it| self.instances.get(&it.node).is_none_or(is_stable))
         {
+            let has_slow =
+                eligible.any(|it| self.instances.get(&it.node).is_some_and(is_only_slow));
             let worst_preference =
                 candidates.iter().map(|it| it.preference).max().unwrap_or_default();
             ejected.sort_unstable();
-            for (_, index) in ejected.drain(half..) {
+            for (Reverse((is_broken, _)), index) in ejected.drain(half..) {
+                if is_broken && has_slow {
+                    continue;
+                }
                 candidates[index].health = Health::Good;
                 candidates[index].preference = worst_preference;
             }

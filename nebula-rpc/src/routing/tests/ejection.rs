@@ -155,3 +155,20 @@ fn state_of_a_service_without_instances_is_kept_only_while_it_is_used() {
     routers.tick(now, |_| true);
     assert!(routers.get("Users", "find").retries().withdraw());
 }
+
+#[test]
+fn panic_mode_prefers_a_slow_node_to_broken_ones() {
+    let mut caller = Caller::new(3);
+    caller.eject(0, Panicked);
+    caller.eject(1, Panicked);
+    caller.now += 500 * MS;
+    caller.eject(2, TimedOut);
+    assert_eq!(caller.with(Health::Ejected), [0, 1]);
+    assert_eq!(caller.call(2, Succeeded), Some(HealthChange::Recovered));
+    assert_eq!(caller.with(Health::Ejected), [0, 1]);
+
+    // A node that was just as broken does not get all calls.
+    caller.eject(2, Panicked);
+    caller.call(2, Succeeded);
+    assert_eq!(caller.with(Health::Ejected).len(), 1);
+}

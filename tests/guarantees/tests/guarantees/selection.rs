@@ -20,6 +20,8 @@ const CI_CELLS: &[(&str, Density)] = &[
     ("quorum/remote/second_topology", Every),
     // Records change their owners only if both are lost.
     ("record_dht/remote/majority_crash", Every),
+    // An upload that its caller breaks must not count as a successful probe.
+    ("broken_upload/preferred/zone_hangs", Every),
     // Only repeated crashes leak enough to be noticed.
     ("lock/remote/crash_loop", Every),
     // These last for minutes.
