@@ -261,7 +261,8 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// the method's recent p95 latency (50 ms until measured).
     ///
     /// The call returns the first reply and cancels the other request. The second request counts
-    /// against the service's retry budget.
+    /// against the service's retry budget. A method's `Err` is a reply, but a panic is not. If the
+    /// nodes of both requests are lost, the call fails, because it may have crashed them.
     ///
     /// The percentile tracks measured calls. If more than one in twenty calls of the method is
     /// slow, p95 becomes the latency of the slow calls, so the second request is sent later and

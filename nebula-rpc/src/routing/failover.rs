@@ -27,7 +27,8 @@ use macula::rpc::{Executed, RpcError};
 use nebula_util::backoff::{Backoff, jitter};
 use rand::{Rng, RngExt};
 
-/// The maximum number of attempts of one call, including the first.
+/// The maximum number of attempts of one call, including the first. Waits for capacity and the
+/// search for an actor's owner can add rejected attempts.
 pub(crate) const MAX_ATTEMPTS: u32 = 32;
 
 /// The number of nodes that may be lost while they run one call.
@@ -120,6 +121,9 @@ pub(crate) enum RetryDecision {
 pub(crate) struct FailoverMachine {
     pub(crate) idempotent: bool,
     pub(crate) waits_for_capacity: bool,
+    /// The call goes to an actor. All nodes but its owner reject it, so the rejections of one round
+    /// count as one attempt. That leaves the caller time to learn of a new owner.
+    pub(crate) is_keyed: bool,
     /// The sum of the backoffs while waiting for capacity, in milliseconds.
     waited_ms: u32,
     attempts: u32,
@@ -233,7 +237,8 @@ impl FailoverMachine {
             self.is_budget_exhausted = true;
             return RetryDecision::GiveUp;
         }
-        self.attempts += u32::from(!is_capacity_wait);
+        let seeks_owner = self.is_keyed && has_next && is_free && failed.executed == Executed::No;
+        self.attempts += u32::from(!is_capacity_wait && !seeks_owner);
         self.charged += u32::from(!is_free);
         if !has_next {
             self.round += 1;

@@ -1,5 +1,6 @@
 //! Finds a candidate that is alive: after a node was lost, or while a dial is slow.
 
+use std::collections::BTreeSet;
 use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
@@ -7,7 +8,7 @@ use futures_util::FutureExt;
 use super::{CallDriver, CandidateSearch};
 use crate::client::attempt::RunningAttempt;
 use crate::client::calling_node::{enter, in_runtime};
-use crate::client::candidates::cancelled;
+use crate::client::candidates::{Candidates, cancelled};
 use crate::client::error::CallError;
 use crate::client::peers;
 
@@ -42,6 +43,9 @@ impl CallDriver {
                 };
                 // Before the first attempt, silence only means that the connections were stale.
                 if !has_answer && !log.attempts().is_empty() {
+                    if self.adopt_new_candidates() {
+                        return self.ping_candidates().await;
+                    }
                     self.switch_to_fallback();
                 }
             }
@@ -49,6 +53,23 @@ impl CallDriver {
             Ok(self)
         };
         in_runtime(node, ping_candidates).boxed()
+    }
+
+    /// Begins a new round if this node has learned of further candidates since the last one.
+    fn adopt_new_candidates(&mut self) -> bool {
+        let Self { local_node: Some(local_node), plan, candidates, repick: None, .. } = &*self
+        else {
+            return false;
+        };
+        let Ok(current) = Candidates::find_now(local_node, plan) else { return false };
+        let known = BTreeSet::from_iter(candidates.nodes.iter().map(|node| node.id));
+        let has_new = candidates.route.is_none()
+            && current.route.is_none()
+            && current.nodes.iter().any(|node| !known.contains(&node.id));
+        if has_new {
+            self.begin_round(current);
+        }
+        has_new
     }
 
     /// Drops the attempt if it still waits for its dial while another candidate has answered.

@@ -76,8 +76,10 @@ impl CallDriver {
         let is_retryable = |retry: &RetryInfo| retry.may_retry_node || !self.plan.policy.is_keyed();
         let retry = error.retry.filter(is_retryable);
         let Some(retry_info) = retry.filter(|_| can_resend && !is_input_taken) else {
-            if has_other_attempt && error.attempt.outcome == Outcome::TimedOut {
-                // The other attempt has its own deadline, which its handler may have extended.
+            if has_other_attempt
+                && matches!(error.attempt.outcome, Outcome::TimedOut | Outcome::Panicked)
+            {
+                // The other attempt may still reply, and its handler may have extended its deadline.
                 self.plan.recorder().inspect(|recorder| recorder.unanswered(&error.attempt));
                 self.log.push(error.attempt);
                 return None;
@@ -98,6 +100,7 @@ impl CallDriver {
             return Some(self.fail_call(error));
         };
         route.failover.waits_for_capacity = plan.waits_for_capacity;
+        route.failover.is_keyed = plan.policy.is_keyed();
         let deadline = plan.time_budget.deadline();
         let decision = route.after_failure(
             &providers,
@@ -109,6 +112,10 @@ impl CallDriver {
         if let Some(RetryDecision::TryNext | RetryDecision::NewRound { .. }) = decision {
             counters::increment(counters::RETRIES, &local_node.name);
         }
+        // Failures are correlated, so after a loss, each further node must answer a ping. A proxy
+        // has already pinged all its nodes.
+        let must_ping =
+            retry_info.lost || (route.failover.is_next_loss_fatal() && !plan.via.is_exclusive());
         let next = match decision {
             Some(RetryDecision::GiveUp) => {
                 if route.failover.is_budget_exhausted() {
@@ -129,7 +136,7 @@ impl CallDriver {
                 return Some(self.fail_call(error));
             }
             None => None,
-            Some(RetryDecision::TryNext) if retry_info.lost && !has_other_attempt => {
+            Some(RetryDecision::TryNext) if must_ping && !has_other_attempt => {
                 Some(NextStep::PingCandidates)
             }
             Some(RetryDecision::TryNext) => {

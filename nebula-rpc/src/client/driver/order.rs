@@ -1,7 +1,8 @@
 //! Sends the calls of one actor key in the order in which they were made.
 //!
 //! Requests on a connection's lane arrive in order. A call that cannot use the lane immediately,
-//! because it needs a connection or a stream of its own, holds a ticket until it ends.
+//! because it needs a connection or a stream of its own, holds a ticket until it ends. So does a call
+//! of a node that is still joining, because the next call may know a better candidate.
 
 use std::future::poll_fn;
 
@@ -65,8 +66,12 @@ impl CallDriver {
 
     /// Call after the first poll of an attempt of a keyed call.
     pub(super) fn keep_order(&mut self) {
+        let is_joining =
+            || self.local_node.as_ref().is_some_and(|it| !it.live.has_synced(&it.mesh));
         match &self.running {
-            Some(RunningAttempt::Remote(attempt)) if !attempt.is_on_lane() => self.take_ticket(),
+            Some(RunningAttempt::Remote(attempt)) if !attempt.is_on_lane() || is_joining() => {
+                self.take_ticket()
+            }
             Some(_) => self.sequencer_ticket = None,
             None => {}
         }

@@ -206,3 +206,26 @@ fn hedge_does_not_exceed_a_share() {
     assert_eq!(route.next(&caller), Some(1));
     assert!(route.has_next() && !route.hedge(&caller));
 }
+
+#[test]
+fn rejections_of_a_keyed_call_count_once_per_round() {
+    let rejected = RetryInfo::from_error(&RpcError::Draining, Executed::No, true);
+    let aborted = RetryInfo::from_error(&RpcError::Aborted, Executed::Unknown, true);
+    let charged = RetryInfo { is_rejected: false, ..rejected };
+    for (is_keyed, failed, expected) in
+        [(false, rejected, 32), (true, rejected, 94), (true, aborted, 32), (true, charged, 32)]
+    {
+        let caller = Caller::new(3);
+        let mut route = caller.route();
+        route.failover.is_keyed = is_keyed;
+        let attempts = (1..200).find(|_| {
+            if !route.has_next() {
+                route.begin_round(&caller, caller.now);
+            }
+            route.next(&caller);
+            let decision = route.after_failure(&caller, failed, MS, caller.now + SECOND, false);
+            decision == Some(RetryDecision::GiveUp)
+        });
+        assert_eq!(attempts, Some(expected));
+    }
+}

@@ -19,6 +19,7 @@ mod overload;
 mod payload;
 mod reply_batches;
 mod selectors;
+mod several_nodes;
 mod stragglers;
 mod targets;
 mod termination;
