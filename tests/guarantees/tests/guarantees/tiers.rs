@@ -12,6 +12,9 @@ use crate::known_failures::KNOWN_FAILURES;
 use crate::report::Report;
 use crate::selection::ci_cells;
 
+/// Operations share a cluster, unless their neighbours would add up and exceed a node's limits.
+const ALL_CELLS: &str = "*+*/*/!burst,hung_method */*/burst,hung_method";
+
 #[test]
 fn one_cell_of_each_path() {
     isolate!();
@@ -60,7 +63,7 @@ fn same_seed_gives_the_same_histories() {
 #[ignore = "nightly: all cells, or those that CELLS and SHARD select"]
 fn nightly_cells() {
     isolate!();
-    let patterns = env::var("CELLS").unwrap_or_else(|_| "*/*/*".into());
+    let patterns = env::var("CELLS").unwrap_or_else(|_| ALL_CELLS.into());
     run(shard(patterns.split(' ').flat_map(runs).collect()));
 }
 
