@@ -33,6 +33,8 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The time for what must happen eventually. It exceeds the idle timeout of a connection, and the
 /// backoff of a job that has failed throughout a run.
 const EVENTUALLY: Duration = Duration::from_secs(70);
+/// The longest time between two attempts of a leaf to hand its events to a hub.
+const MAX_LEAF_BACKOFF: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]
 pub(crate) struct Scenario {
@@ -164,6 +166,14 @@ impl Scenario {
         {
             converge(world).await;
         }
+        // The first dial of a node tries the direct path before a relay, and the control has made
+        // its dials long ago.
+        if self.path.needs_relays && steps.iter().any(|it| it.condition.name == "caller_away") {
+            offer(world, SECOND, LOW_RATE).await.finish().await;
+        }
+        if self.path.has_leaf_providers && faults.iter().any(|it| it.providers.len() == PROVIDERS) {
+            until(MAX_LEAF_BACKOFF, || !has_held_events(world)).await;
+        }
         until(TIMEOUT, || !is_catching_up(world)).await;
         world.record(|history, now| history.recovered = Some(now));
         offer(world, SECOND, LOW_RATE).await.finish().await;
@@ -198,6 +208,18 @@ fn is_catching_up(world: &World) -> bool {
                     && workload.now() < first.started + SECOND / 4
             })
         })
+    })
+}
+
+/// Whether an event that was published after the repair has not arrived. Leaves hold their events
+/// while the only subscriber is away.
+fn has_held_events(world: &World) -> bool {
+    world.workloads.iter().any(|workload| {
+        let history = workload.history.lock();
+        let received = history.subscriptions.iter().flat_map(|it| &it.received);
+        (history.publications.iter())
+            .filter(|it| it.publisher.provider.is_some() && Some(it.at) >= history.repaired)
+            .any(|it| !received.clone().any(|(_, id)| *id == it.request))
     })
 }
 

@@ -7,8 +7,8 @@ use super::multicast::entries;
 use super::timeline::{faults, healthy_providers, members};
 use super::{Verdict, forbid};
 use crate::history::{
-    Completion, Execution, Failure, FaultKind, History, ProviderId, REATTACH_TIME, Request,
-    TIMEOUT, Targets,
+    Completion, Execution, Failure, Fault, FaultKind, History, PROVIDERS, ProviderId,
+    REATTACH_TIME, Request, TIMEOUT, Targets,
 };
 
 /// Allows for the hops of the longest path, and for the items of a stream, which restart its
@@ -80,9 +80,12 @@ pub(super) fn deadlines(history: &History) -> Verdict {
         // A stream's timeout restarts when it opens, and with each item. Only the caller enforces it.
         let is_stream = !history.contract.items.is_empty();
         let mut sent = request.started + request.startup;
-        if history.setting.waits_for_leaves
-            && faults(history, request).any(|it| it.kind == FaultKind::Intermediary)
-        {
+        // A caller that is cut off from all providers has lost its hubs too.
+        let loses_hubs = |it: &Fault| {
+            it.kind == FaultKind::Intermediary
+                || (it.kind == FaultKind::Partition && it.providers.len() == PROVIDERS)
+        };
+        if history.setting.waits_for_leaves && faults(history, request).any(loses_hubs) {
             sent += REATTACH_TIME;
         }
         let opened = request.executions.last().map(|it| it.started);

@@ -1,8 +1,8 @@
 //! Rules for where load balancing sends requests.
 
-use super::timeline::{faults, members};
+use super::timeline::{faults, members, served_at};
 use super::{Verdict, Violation, forbid};
-use crate::history::{FaultKind, History, Targets};
+use crate::history::{FaultKind, History, Request, Targets};
 
 /// With fewer requests, chance alone could keep them off a provider.
 const MIN_SAMPLE: usize = 100;
@@ -25,6 +25,11 @@ pub(super) fn fair_share(history: &History) -> Verdict {
     }));
     // The latest requests show what the caller has concluded from the fault.
     let Some(sample) = sample.last_chunk::<MIN_SAMPLE>() else { return Ok(()) };
+    // Timeouts may eject any provider, which is harmless while the others serve the user.
+    let is_served = |it: &&Request| !it.can_succeed() || served_at(history, it).is_some();
+    if history.setting.has_timeouts_everywhere && sample.iter().all(is_served) {
+        return Ok(());
+    }
     let members = members(history, sample[0]);
     for id in members.iter().filter(|id| !history.avoids(**id)) {
         let is_healthy = !history.faults.iter().any(|fault| fault.providers.contains(id));

@@ -13,7 +13,7 @@ const LATENCY_MARGIN: Duration = Duration::from_millis(400);
 
 /// A request that takes longer is slow.
 pub(super) fn latency_objective(history: &History) -> Duration {
-    history.contract.latency + LATENCY_MARGIN
+    history.contract.latency + history.setting.discovery_delay + LATENCY_MARGIN
 }
 
 /// When the request has returned, or its background work should be done.

@@ -7,7 +7,7 @@ use nebula::testing::ms;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::history::FaultKind;
+use crate::history::{FaultKind, Targets};
 use crate::load::UserMode;
 use crate::operations::events::{Notice, Update};
 use crate::operations::service::{LeafWorkClient, WorkClient, with_client};
@@ -26,6 +26,12 @@ pub(super) async fn neglect(world: Arc<World>, mode: UserMode) {
 /// Members that serve nothing join, and lose their machine after various times.
 pub(super) async fn visitors(world: Arc<World>) {
     world.record_fault(FaultKind::Neighbour, []);
+    // A new caller cannot fetch a dead visitor's record, so it waits before it counts the members.
+    world.record(|history, _| {
+        if history.setting.has_short_lived_callers && history.contract.targets != Targets::Any {
+            history.setting.discovery_delay = ms(1000);
+        }
+    });
     for lifetime in [0, 200, 1, 2, 0].map(ms) {
         let seed = world.provider(*world.running_providers().last().unwrap()).local_addr();
         let (node, addr) = world.host(REALM, "member", "visitor");
@@ -57,6 +63,7 @@ pub(super) async fn burst(world: Arc<World>) {
 /// Another user of the same operation and path overloads a lock that the user does not need.
 pub(super) async fn hot_row(world: Arc<World>) {
     world.record_fault(FaultKind::Neighbour, []);
+    world.record(|history, _| history.setting.has_timeouts_everywhere = true);
     let mut requests = JoinSet::new();
     loop {
         for caller in world.callers() {

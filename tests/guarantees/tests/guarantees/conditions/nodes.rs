@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::operator;
 use super::strike::strike;
-use crate::history::{FaultKind, PROVIDERS, ProviderId};
+use crate::history::{Contract, FaultKind, PROVIDERS, ProviderId};
 use crate::load::{UserMode, send_extra};
 use crate::world::{Build, FAR_ZONE, FaultId, NEAR_ZONE, World};
 
@@ -54,6 +54,7 @@ pub(super) async fn flap(world: Arc<World>) {
         partition(world.clone()).await;
         sleep(ms(duration)).await;
         world.heal();
+        world.restart_detection();
         sleep(ms(1500)).await;
     }
 }
@@ -89,9 +90,15 @@ async fn disconnect(world: &Arc<World>, victim: ProviderId, limit: Duration) {
     let is_caller = world.provider(victim).id() == world.origin().id();
     let unreachable = (0..PROVIDERS).filter(|id| (*id == victim) != is_caller);
     let fault = strike(world, FaultKind::Partition, unreachable).await;
-    // After a leaf has moved, callers may use its cached location for a second.
-    let limit = limit + ms(if world.path.has_leaf_providers { 1000 } else { 0 });
-    world.amend(fault, |it, now| it.overcome = Some(now + limit));
+    world.record(|history, now| {
+        // After a leaf has moved, callers may use its cached location for a second. A rolling upload
+        // cannot be sent again.
+        let Contract { items, timeout_per_provider, .. } = history.contract;
+        let may_be_stale =
+            world.path.has_leaf_providers && timeout_per_provider.is_some() && !items.is_empty();
+        history.faults[fault.0].overcome =
+            Some(now + limit + ms(if may_be_stale { 1000 } else { 0 }));
+    });
     world.network.reset_tcp();
 }
 

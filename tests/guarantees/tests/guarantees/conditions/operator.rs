@@ -45,6 +45,7 @@ pub(super) async fn roll_out(world: Arc<World>) {
     sleep(ms(4000)).await;
     for (id, fault) in FAR_ZONE.zip(faults) {
         world.shut_down(id).await;
+        world.restart_detection();
         finish_restart(&world, id, fault).await;
     }
 }
@@ -116,6 +117,11 @@ pub(super) async fn replace(world: Arc<World>) {
     for old in 0..PROVIDERS {
         crash(world.clone(), old..old + 1).await;
         sleep(ms(300)).await;
+        if world.path.has_topology {
+            // The crashed node advertises the old topology until it is evicted.
+            let conflict = world.record_fault(FaultKind::TopologyConflict, []);
+            world.amend(conflict, |it, _| it.overcome = Some(it.detected));
+        }
         world.change_inventory(Some(old), Some(old + PROVIDERS)).await;
         if !world.is_declared() {
             forgetting.spawn(forget(world.clone(), old));

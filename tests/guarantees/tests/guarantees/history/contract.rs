@@ -9,6 +9,8 @@ pub(crate) const WORK_TIME: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Contract {
     pub(crate) targets: Targets,
+    /// Whether the caller names the providers of the inventory.
+    pub(crate) has_replica_set: bool,
     pub(crate) completion: Completion,
     pub(crate) is_idempotent: bool,
     /// The items that a stream carries, in either direction.
@@ -34,6 +36,7 @@ pub(crate) struct Contract {
 impl Contract {
     pub(crate) const CALL: Self = Self {
         targets: Targets::Any,
+        has_replica_set: false,
         completion: Completion::Replied,
         is_idempotent: false,
         items: &[],

@@ -67,7 +67,9 @@ impl History {
 
     /// Whether routing sends no request of the operation to this provider in a healthy cluster.
     pub(crate) fn avoids(&self, provider: ProviderId) -> bool {
-        self.contract.targets == Targets::Any && self.setting.fallbacks.contains(&provider)
+        let Contract { targets, has_replica_set, .. } = self.contract;
+        let is_routed = targets == Targets::Any || (targets == Targets::Listed && has_replica_set);
+        is_routed && self.setting.fallbacks.contains(&provider)
     }
 
     /// Whether a handler that started in this period runs at its end on one of the providers, or
@@ -87,6 +89,10 @@ impl History {
 pub(crate) struct Setting {
     /// Whether callers exit too soon to learn which providers are bad.
     pub(crate) has_short_lived_callers: bool,
+    /// Whether a neighbour's calls of the same method time out on every provider.
+    pub(crate) has_timeouts_everywhere: bool,
+    /// How long a caller may wait to learn whether a member is a provider.
+    pub(crate) discovery_delay: Duration,
     /// The providers that routing uses only if the others are in trouble.
     pub(crate) fallbacks: Vec<ProviderId>,
     /// The provider whose share of the calls is limited to zero.

@@ -17,8 +17,12 @@ const KEYS: usize = 64;
 /// Few keys are on their way to another owner, and only briefly, so a request checks several.
 const KEYS_PER_REQUEST: usize = 6;
 
-const CONTRACT: Contract =
-    Contract { targets: Targets::Listed, is_idempotent: true, ..Contract::CALL };
+const CONTRACT: Contract = Contract {
+    targets: Targets::Listed,
+    has_replica_set: true,
+    is_idempotent: true,
+    ..Contract::CALL
+};
 
 /// Every provider publishes all keys.
 pub(super) const AMONG_DHT: Operation = Operation {
@@ -29,7 +33,7 @@ pub(super) const AMONG_DHT: Operation = Operation {
 
 /// Each key has one publisher, so that a single missing record shows.
 pub(super) const RECORD_DHT: Operation = Operation {
-    contract: Contract { ignores_lost_holders: true, ..CONTRACT },
+    contract: Contract { ignores_lost_holders: true, has_replica_set: false, ..CONTRACT },
     rate: 8,
     serve: |node, provider| serve_own(node, provider).boxed(),
     ..Operation::variant("record_dht", |it, ticket| call_holder(it, ticket).boxed())

@@ -46,7 +46,7 @@ pub(super) const SEARCH: Operation = Operation {
 };
 
 pub(super) const AMONG_ALL: Operation = Operation {
-    contract: ALL.contract,
+    contract: Contract { has_replica_set: true, ..ALL.contract },
     rate: 4,
     ..Operation::new("among_all", |it, ticket| among_all(it, ticket).boxed())
 };
@@ -65,13 +65,18 @@ pub(super) const QUORUM: Operation = Operation {
 
 /// A unicast call that fails over along a replica set, also after an error of the method.
 pub(super) const AMONG: Operation = Operation {
-    contract: Contract { targets: Targets::Listed, is_idempotent: true, ..Contract::CALL },
+    contract: Contract {
+        targets: Targets::Listed,
+        has_replica_set: true,
+        is_idempotent: true,
+        ..Contract::CALL
+    },
     ..Operation::new("among", |it, ticket| among(it, ticket).boxed())
 };
 
 /// A hedged majority of a replica set.
 pub(super) const AMONG_QUORUM: Operation = Operation {
-    contract: Contract { targets: Targets::Majority, ..Contract::CALL },
+    contract: Contract { has_replica_set: true, ..QUORUM.contract },
     rate: 4,
     ..Operation::new("among_quorum", |it, ticket| among_quorum(it, ticket).boxed())
 };

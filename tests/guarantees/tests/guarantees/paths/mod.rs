@@ -4,7 +4,7 @@ mod bridged;
 mod cold;
 mod gateway;
 pub(crate) mod hubs;
-mod nested;
+pub(crate) mod nested;
 
 use std::sync::Arc;
 

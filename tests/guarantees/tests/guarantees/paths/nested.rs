@@ -44,6 +44,12 @@ async fn open(world: Arc<World>) -> Node {
     node
 }
 
+/// Whether the outer caller, if there is one, knows that the node of the handlers is up.
+pub(crate) fn is_front_listed(world: &World) -> bool {
+    let front = world.origin().id();
+    world.get().is_none_or(|OuterCaller(node)| node.nodes().connected().any(|it| it.id() == front))
+}
+
 async fn send(caller: Caller, ticket: Ticket) -> Outcome {
     let OuterCaller(node) = caller.world.get().unwrap();
     let front = FrontClient::named(&node, &service_name(&caller)).unwrap();

@@ -26,8 +26,8 @@ pub(crate) use self::intermediaries::Running;
 use self::providers::topology;
 pub(crate) use self::providers::{Build, FAR_ZONE, NEAR_ZONE, provider_id};
 use crate::Task;
-use crate::history::{Fault, FaultKind, History, PROVIDERS, ProviderId, Time};
-use crate::paths::{Path, hubs};
+use crate::history::{DETECTION_TIME, Fault, FaultKind, History, PROVIDERS, ProviderId, Time};
+use crate::paths::{Path, hubs, nested};
 use crate::workload::{Behaviour, Caller, Workload};
 
 /// The realm of the providers.
@@ -170,6 +170,16 @@ impl World {
         self.record(|history, now| change(&mut history.faults[index], now));
     }
 
+    /// Callers know nothing about the handlers of a provider that returns, so they must find out
+    /// again which are bad.
+    pub(crate) fn restart_detection(&self) {
+        self.record(|history, now| {
+            for fault in history.faults.iter_mut().filter(|it| it.kind == FaultKind::BadHandlers) {
+                fault.detected = now + DETECTION_TIME;
+            }
+        });
+    }
+
     /// Partitions these nodes from all other nodes.
     pub(crate) fn isolate(&self, side: Vec<SocketAddr>) {
         let mut state = self.state.lock();
@@ -225,6 +235,9 @@ impl World {
                 return false;
             }
         } else if self.path.service_suffix.is_empty() {
+            if !nested::is_front_listed(self) {
+                return false;
+            }
             members.push(origin);
         } else if !intermediaries.iter().flat_map(|it| &it.nodes).chain([&origin]).all(is_connected)
         {
@@ -239,4 +252,4 @@ impl World {
 
 /// The position of a fault in each history.
 #[derive(Clone, Copy)]
-pub(crate) struct FaultId(usize);
+pub(crate) struct FaultId(pub(crate) usize);

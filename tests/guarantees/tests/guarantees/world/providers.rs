@@ -3,12 +3,13 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use nebula::NodeBuilder;
 use nebula::prelude::*;
 use nebula::testing::TestNode;
 
 use super::{REALM, World};
-use crate::history::{FaultKind, Member, PROPAGATION_TIME, PROVIDERS, ProviderId};
+use crate::history::{Contract, FaultKind, Member, PROPAGATION_TIME, PROVIDERS, ProviderId};
 use crate::paths::hubs;
 use crate::workload::{Provider, Workload};
 
@@ -67,8 +68,8 @@ impl World {
         removed: Option<ProviderId>,
         added: Option<ProviderId>,
     ) {
-        if let Some(id) = removed.filter(|_| self.is_declared()) {
-            self.record_departure(id);
+        if let Some(id) = removed {
+            self.record_departure_if(id, |it| self.is_declared() || it.has_replica_set);
         }
         self.state.lock().inventory.retain(|id| Some(*id) != removed);
         self.state.lock().inventory.extend(added);
@@ -106,8 +107,13 @@ impl World {
     }
 
     pub(crate) fn record_departure(&self, id: ProviderId) {
+        self.record_departure_if(id, |_| true);
+    }
+
+    fn record_departure_if(&self, id: ProviderId, applies: impl Fn(Contract) -> bool) {
         self.record(|history, now| {
-            for member in history.members.iter_mut().filter(|it| it.provider == id) {
+            let applies = applies(history.contract);
+            for member in history.members.iter_mut().filter(|it| applies && it.provider == id) {
                 member.left.get_or_insert(now);
             }
         });
@@ -151,10 +157,12 @@ impl World {
 
     async fn serve(self: &Arc<Self>, id: ProviderId, node: TestNode, build: Build) {
         self.state.lock().providers.insert(id, node.clone());
-        for workload in &self.workloads {
+        // Concurrently, because a subscription can wait for a crashed node.
+        let serve = |workload: &Arc<Workload>| {
             let provider = Provider { build, ..self.serving_end(id, workload) };
-            (workload.operation.serve)(node.clone().into(), provider).await;
-        }
+            (workload.operation.serve)(node.clone().into(), provider)
+        };
+        join_all(self.workloads.iter().map(serve)).await;
         self.state.lock().running.insert(id);
     }
 }
