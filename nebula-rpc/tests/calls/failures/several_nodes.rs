@@ -74,7 +74,9 @@ fn call_fails_over_to_a_provider_that_appeared_after_its_start() {
 #[test]
 fn panic_of_a_hedge_does_not_cancel_the_first_attempt() {
     run(1, async |mut cluster| {
-        let (store, _nodes) = start(&mut cluster, &[Replica::Full, Replica::Broken]).await;
-        assert_eq!(store.get().among(["r0", "r1"]).hedge().await, Ok(Some(7)));
+        let (remote, nodes) = start(&mut cluster, &[Replica::Full, Replica::Broken]).await;
+        for store in [remote, StoreClient::new(&nodes[1])] {
+            assert_eq!(store.get().among(["r0", "r1"]).hedge().await, Ok(Some(7)));
+        }
     });
 }
