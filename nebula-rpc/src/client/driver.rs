@@ -206,9 +206,12 @@ impl CallDriver {
             let log = self.end_attempts();
             no_candidates.into_call_error(&self.plan, log)
         })?;
-        self.should_start_next = self.route.has_begun()
-            || self.plan.policy.is_keyed()
-            || !self.plan.router().is_some_and(|it| Route::must_ping_first(it, self.plan.started));
+        let must_ping = if self.route.has_begun() {
+            self.must_ping_after_loss() && candidates.nodes.len() > 1
+        } else {
+            self.plan.router().is_some_and(|it| Route::must_ping_first(it, self.plan.started))
+        };
+        self.should_start_next = !must_ping || self.plan.policy.is_keyed();
         self.is_just_started &= self.should_start_next;
         self.begin_round(candidates);
         if self.plan.hedge && self.candidates.nodes.len() > 1 {

@@ -13,6 +13,12 @@ use crate::client::error::CallError;
 use crate::client::peers;
 
 impl CallDriver {
+    /// Failures are correlated, so after a loss, each further node must answer a ping. A proxy has
+    /// already pinged all its nodes.
+    pub(super) fn must_ping_after_loss(&self) -> bool {
+        self.route.failover.is_next_loss_fatal() && !self.plan.via.is_exclusive()
+    }
+
     /// Continues with the next candidate that answers a ping, or else with the fallback.
     pub(crate) fn ping_candidates<'a>(mut self: Box<Self>) -> CandidateSearch<'a> {
         if self.plan.via.is_exclusive() {

@@ -112,10 +112,6 @@ impl CallDriver {
         if let Some(RetryDecision::TryNext | RetryDecision::NewRound { .. }) = decision {
             counters::increment(counters::RETRIES, &local_node.name);
         }
-        // Failures are correlated, so after a loss, each further node must answer a ping. A proxy
-        // has already pinged all its nodes.
-        let must_ping =
-            retry_info.lost || (route.failover.is_next_loss_fatal() && !plan.via.is_exclusive());
         let next = match decision {
             Some(RetryDecision::GiveUp) => {
                 if route.failover.is_budget_exhausted() {
@@ -136,7 +132,9 @@ impl CallDriver {
                 return Some(self.fail_call(error));
             }
             None => None,
-            Some(RetryDecision::TryNext) if must_ping && !has_other_attempt => {
+            Some(RetryDecision::TryNext)
+                if !has_other_attempt && (retry_info.lost || self.must_ping_after_loss()) =>
+            {
                 Some(NextStep::PingCandidates)
             }
             Some(RetryDecision::TryNext) => {

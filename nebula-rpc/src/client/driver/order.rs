@@ -72,8 +72,9 @@ impl CallDriver {
             Some(RunningAttempt::Remote(attempt)) if !attempt.is_on_lane() || is_joining() => {
                 self.take_ticket()
             }
-            Some(_) => self.sequencer_ticket = None,
-            None => {}
+            // A retry may also go to a stale candidate.
+            Some(_) if self.log.attempts().is_empty() => self.sequencer_ticket = None,
+            _ => {}
         }
     }
 }
