@@ -13,7 +13,8 @@ use crate::report::Report;
 use crate::selection::ci_cells;
 
 /// Operations share a cluster, unless their neighbours would add up and exceed a node's limits.
-const ALL_CELLS: &str = "*+*/*/!burst,hung_method */*/burst,hung_method";
+const ALL_CELLS: &str = "*+*/*/!burst,hung_method,hot_row *+*/!to_leaf/hot_row \
+    */*/burst,hung_method */to_leaf/hot_row";
 
 #[test]
 fn one_cell_of_each_path() {

@@ -28,8 +28,12 @@ pub(super) async fn visitors(world: Arc<World>) {
     world.record_fault(FaultKind::Neighbour, []);
     // A new caller cannot fetch a dead visitor's record, so it waits before it counts the members.
     world.record(|history, _| {
-        if history.setting.has_short_lived_callers && history.contract.targets != Targets::Any {
-            history.setting.discovery_delay = ms(1000);
+        if history.setting.has_short_lived_callers
+            && (history.contract.is_multicast() || history.contract.targets == Targets::Listed)
+        {
+            // `failover_if` waits for the whole join timeout.
+            let delay = if history.contract.is_multicast() { 1000 } else { 2000 };
+            history.setting.discovery_delay = ms(delay);
         }
     });
     for lifetime in [0, 200, 1, 2, 0].map(ms) {
