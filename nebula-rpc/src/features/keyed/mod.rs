@@ -64,7 +64,8 @@
 //! | while nodes with different types negotiate an encoding | a resent call can be overtaken |
 //!
 //! To keep the order, a call that must open a connection or its own QUIC stream holds back its
-//! node's later calls to that actor until it has finished. A large or streaming call also takes one
+//! node's later calls to that actor until it has finished. So does a call of a node that is still
+//! joining, and a retry of a call that had to wait. A large or streaming call also takes one
 //! more round trip.
 //!
 //! # Cancellation
