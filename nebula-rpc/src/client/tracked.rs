@@ -124,10 +124,17 @@ pub(crate) fn log(router: &Router, NodeRef { id: node, name }: &NodeRef, change:
     }
 }
 
-/// Moves the load report that an attempt asked for from the reply's headers to the router.
-pub(crate) fn take_load_report(router: &Router, node: &NodeId, headers: &mut Headers) {
+/// Moves the load report that an attempt asked for from the reply's headers to the router. A
+/// [late](Router::is_reply_late) reply counts as congestion.
+pub(crate) fn take_load_report(
+    router: &Router,
+    node: &NodeId,
+    headers: &mut Headers,
+    is_late: bool,
+) {
     let report = headers.get(LOAD_HEADER).and_then(load_report::read);
-    let report = report.map(|(calls, is_congested)| LoadReport { calls, is_congested });
+    let report = report
+        .map(|(calls, is_congested)| LoadReport { calls, is_congested: is_congested || is_late });
     router.set_report(node, Instant::now(), report);
     headers.remove(LOAD_HEADER);
 }

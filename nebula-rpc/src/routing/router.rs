@@ -216,6 +216,22 @@ impl Router {
         self.service.health.lock().instance(node, now).method(self.method).set_report(now, report);
     }
 
+    /// Whether a reply that arrives `now` counts as congestion, whatever its node reports.
+    ///
+    /// `Closest` moves all calls of an ejected node to the next one. With a short timeout, they time
+    /// out there before that node reports congestion, so the overload would cascade.
+    pub(crate) fn is_reply_late(
+        &self,
+        policy: Policy,
+        began: Instant,
+        deadline: Instant,
+        now: Instant,
+    ) -> bool {
+        policy == Policy::Closest
+            && now - began > (deadline - began) / 3
+            && self.service.health.lock().has_recent_timeouts(now)
+    }
+
     pub(crate) fn status(&self, node: &NodeId, now: Instant) -> InstanceStatus {
         self.service.health.lock().status(node, self.method, now)
     }

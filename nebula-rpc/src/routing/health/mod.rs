@@ -38,6 +38,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(10);
 const MAX_PEERS: usize = 16;
 /// An instance is stable once it has not been ejected for this long.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
+/// How long an ejection for timeouts is remembered, even if the instance recovers.
+const TIMEOUTS_TTL: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum HealthChange {
@@ -62,6 +64,8 @@ pub(super) struct HealthTable {
     instances: BTreeMap<NodeId, Instance>,
     /// The start of the current exploration interval, and its calls so far.
     exploration_window: Option<(Instant, u32)>,
+    /// When an instance was last ejected for timeouts.
+    timeout_ejection_at: Option<Instant>,
 }
 
 impl HealthTable {
@@ -110,9 +114,17 @@ impl HealthTable {
                 });
             }
         };
+        let now = clock();
         let ejection_duration =
-            breaker.record_failure(cause, began, clock(), &mut random.ejection_rng())?;
+            breaker.record_failure(cause, began, now, &mut random.ejection_rng())?;
+        if cause == Cause::Timeouts {
+            self.timeout_ejection_at = Some(now);
+        }
         Some(HealthChange::Ejected(cause, ejection_duration))
+    }
+
+    pub(super) fn has_recent_timeouts(&self, now: Instant) -> bool {
+        self.timeout_ejection_at.is_some_and(|at| now < at + TIMEOUTS_TTL)
     }
 
     fn errors(&self, node: &NodeId, now: Instant) -> ErrorRate {

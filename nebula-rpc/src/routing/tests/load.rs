@@ -51,6 +51,24 @@ fn half_the_load_that_congested_a_node_is_its_capacity_for_a_minute() {
 }
 
 #[test]
+fn late_reply_counts_only_for_closest_and_for_ten_minutes_after_timeouts() {
+    for (policy, failure, seconds, millis, is_late) in [
+        (Policy::Closest, TimedOut, 599, 1001, true),
+        (Policy::Closest, TimedOut, 599, 1000, false),
+        (Policy::Closest, TimedOut, 600, 1001, false),
+        (Policy::Closest, Lost, 599, 1001, false),
+        (Policy::LocalFirst, TimedOut, 599, 1001, false),
+    ] {
+        let caller = Caller::new(2);
+        caller.eject(0, failure);
+        let now = caller.now + seconds * SECOND;
+        let began = now - millis * MS;
+        let verdict = caller.router.is_reply_late(policy, began, began + 3 * SECOND, now);
+        assert_eq!(verdict, is_late, "{policy}, {failure:?}, {seconds} s, {millis} ms");
+    }
+}
+
+#[test]
 fn slow_start_spares_round_robin_and_the_local_node() {
     for (policy, is_local, is_slow) in [
         (Policy::LocalFirst, false, true),

@@ -8,6 +8,7 @@ use nebula::testing::{Cluster, ms, run};
 use tokio::time::sleep;
 
 use super::fixture::*;
+use crate::open_loop::Calls;
 
 const FAULTS: [Fault; 4] = [Fault::Hung, Fault::FailsFast, Fault::Panics, Fault::TenTimesSlower];
 
@@ -21,9 +22,13 @@ struct Case {
     timeout: Duration,
 }
 
-/// Offers 70 % of the healthy nodes' capacity, and returns the success rate measured from 10 s
-/// after the fault.
-async fn success_rate(mut cluster: Cluster, case: Case) -> f64 {
+/// The success rate, measured from 10 s after the fault.
+async fn success_rate(cluster: Cluster, case: Case) -> f64 {
+    offer_with_fault(cluster, case).await.success_rate(12.0)
+}
+
+/// Offers 70 % of the healthy nodes' capacity. The fault begins after 2 s.
+async fn offer_with_fault(mut cluster: Cluster, case: Case) -> Calls {
     let (nodes, databases, web) = start(&mut cluster, case.nodes, Shape::USUAL).await;
     let caller = if case.is_local { &nodes[0] } else { &web };
     let store = StoreClient::new(caller).with(|it| it.policy(case.policy).timeout(case.timeout));
@@ -33,7 +38,7 @@ async fn success_rate(mut cluster: Cluster, case: Case) -> f64 {
         databases[0].set_fault(Some(case.fault));
     };
     let (calls, ()) = tokio::join!(offer(cluster.seed(), rate, 32.0, || query(&store)), fault);
-    calls.success_rate(12.0)
+    calls
 }
 
 #[test]
@@ -55,6 +60,17 @@ fn round_robin_avoids_a_slow_node_and_closest_does_not_overload_the_next_one() {
         let case = Case { fault, nodes, policy, is_local: false, timeout };
         let rate = run(1, async |cluster| success_rate(cluster, case).await);
         assert!(rate >= 0.98, "{case:?}: {rate}");
+    }
+}
+
+#[test]
+fn timeouts_do_not_cascade_to_the_next_closest_node() {
+    let (fault, policy) = (Fault::TenTimesSlower, Policy::Closest);
+    let case = Case { fault, nodes: 4, policy, is_local: true, timeout: ms(1000) };
+    for seed in 0..test_support::by_profile(2, 2, 20) {
+        let calls = run(seed, async |cluster| offer_with_fault(cluster, case).await);
+        // The calls of the first timeout after the fault are lost in any case.
+        assert!(calls.success_rate(3.0) >= 0.98, "seed {seed}: {}", calls.success_rate(3.0));
     }
 }
 

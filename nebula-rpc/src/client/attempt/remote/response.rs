@@ -128,7 +128,10 @@ impl RemoteAttempt {
             history.router.batcher.set_run_time(micros);
             headers.remove(RUN_TIME_HEADER);
             if self.request.requests_load {
-                take_load_report(&history.router, &self.request.target.id, headers);
+                let (router, deadline) = (&history.router, plan.time_budget.deadline());
+                let is_late =
+                    router.is_reply_late(plan.policy, self.began, deadline, Instant::now());
+                take_load_report(router, &self.request.target.id, headers, is_late);
             }
         }
         self.request.read_reply(body, headers, plan, payload)
