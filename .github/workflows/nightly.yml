@@ -9,14 +9,15 @@ permissions:
   contents: read
 
 jobs:
-  mutants:
+  sharded:
     strategy:
       fail-fast: false
       matrix:
+        steps: [mutants, long-tests simulations]
         shard: [0, 1, 2, 3, 4, 5, 6, 7]
     uses: ./.github/workflows/steps.yml
     with:
-      steps: mutants
+      steps: ${{ matrix.steps }}
       shard: ${{ matrix.shard }}/8
       minutes: 300
 
@@ -24,7 +25,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: [alerts abort serde, wine, arm, targets features fuzzers protocol-bugs, all-releases, own-tests, packages sizes, benchmarks, long-tests, simulations, many-requests generators]
+        steps: [alerts abort serde, wine, arm, targets features fuzzers protocol-bugs, all-releases, own-tests, packages sizes, benchmarks, many-requests generators]
     uses: ./.github/workflows/steps.yml
     with:
       steps: ${{ matrix.steps }}
