@@ -39,6 +39,10 @@ const ABSENT_METRICS: &[&str] = &[
     "nebula_certificate_expiry_seconds",
     "nebula_hub_leaves",
     "nebula_hub_capacity",
+    "nebula_quorum_members",
+    "nebula_quorum_live",
+    "nebula_quorum_required",
+    "nebula_quorum_tolerance",
 ];
 
 /// The counter of calls that failed because of an unknown article.
@@ -84,9 +88,11 @@ fn assert_metrics_match_the_guide(scraped: &Scraped) {
     // Parses the guide's rows of the form `| `name` | kind | …`. Skips the voter metrics, because
     // this program has no voter.
     let rows = GUIDE.lines().take_while(|row| *row != "### Voters");
-    let told = rows.filter_map(|row| row.strip_prefix("| `nebula_")?.split_once("` | "));
-    let known: BTreeMap<_, _> = told
-        .map(|(name, row)| (format!("nebula_{name}"), row.split(' ').next().unwrap().to_owned()))
+    let known: BTreeMap<_, _> = rows
+        .filter_map(|row| row.strip_prefix("| `")?.split_once("` | "))
+        .flat_map(|(names, row)| names.split("`, `").map(move |name| (name, row)))
+        .filter(|(name, _)| name.starts_with("nebula_"))
+        .map(|(name, row)| (name.to_owned(), row.split(' ').next().unwrap().to_owned()))
         .collect();
     let differs = |(name, kind): &(&String, &String)| match scraped.kinds.get(*name) {
         None => !ABSENT_METRICS.contains(&name.as_str()),
