@@ -10,11 +10,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use collector::{Collector, Exported, SpanKind};
-use exporters::market::Market;
+use exporters::market::{Market, StockClient};
 use exporters::metrics;
 use exporters::spans::Spans;
 use metrics_exporter_prometheus::BuildError;
 use nebula::Node;
+use nebula::prelude::majority;
 use scraped::Scraped;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
@@ -39,10 +40,6 @@ const ABSENT_METRICS: &[&str] = &[
     "nebula_certificate_expiry_seconds",
     "nebula_hub_leaves",
     "nebula_hub_capacity",
-    "nebula_quorum_members",
-    "nebula_quorum_live",
-    "nebula_quorum_required",
-    "nebula_quorum_tolerance",
 ];
 
 /// The counter of calls that failed because of an unknown article.
@@ -61,6 +58,7 @@ async fn metrics_and_spans_are_exported() {
     let market = Market::open(node("front"), node("back")).await.unwrap();
     until("the shop to discover the stock", async || market.visit(1).await.then_some(())).await;
     assert!(!market.visit(0).await && !market.visit(9).await);
+    StockClient::new(market.front()).left(1).quorum(majority()).await.unwrap();
 
     // Calls are counted after they finish, and nodes update their gauges every second.
     let scraped = until("all metrics to be reported", async || {
@@ -69,6 +67,7 @@ async fn metrics_and_spans_are_exported() {
             && scraped.kinds.contains_key("nebula_method_calls_total")
             && scraped.kinds.contains_key("nebula_work_condition")
             && scraped.kinds.contains_key("nebula_outgoing_calls_total")
+            && scraped.get("nebula_quorum_required{node=\"front\",service=\"Stock\"}") == Some(1.0)
             && scraped.get("nebula_members{node=\"front\"}") == Some(2.0)
             && scraped.get("nebula_calls_here{node=\"back\",service=\"Stock\"}") == Some(0.0);
         told.then_some(scraped)
@@ -114,6 +113,8 @@ fn assert_metrics_match_the_guide(scraped: &Scraped) {
     assert!(seconds > 0.0 && seconds < 60.0, "{seconds}");
     assert_eq!(of("nebula_calls_in_flight", stock), Some(0.0));
     // Client-side metrics.
+    let quorum = |name| of(&format!("nebula_quorum_{name}"), "node=\"front\",service=\"Stock\"");
+    assert_eq!(["members", "live", "tolerance"].map(quorum), [1.0, 1.0, 0.0].map(Some));
     let failed = format!("{stock},kind=\"one\",outcome=\"error\"");
     assert_eq!(of("nebula_client_call_duration_seconds_count", &failed), Some(1.0));
     let all = format!("{failed},le=\"+Inf\"");
