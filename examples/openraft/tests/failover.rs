@@ -28,7 +28,7 @@ async fn acknowledged_writes_survive_leader_crash() {
     let mut cluster = Cluster::new(7);
     let mut nodes = Vec::new();
     for id in 1..=3 {
-        nodes.push(cluster.node(&node_name(id)).start().await);
+        nodes.push(cluster.node(node_name(id)).start().await);
     }
     let client = cluster.node("client").start().await;
     let store = StoreClient::new(&client);
