@@ -36,7 +36,7 @@ mod components;
 mod connections;
 mod dht;
 mod dial;
-mod directory_sync;
+pub(crate) mod directory_sync;
 mod dispatch;
 pub(crate) mod fleet;
 mod hidden;

@@ -52,7 +52,8 @@ pub(crate) enum MembershipInput {
     Dead(Member),
     /// This member has stopped responding to heartbeats. Unlike `Dead`, this is gossiped.
     Lost(Member),
-    /// This member has signed a new record, which counts as a sign of life in a partial mesh.
+    /// This member has signed a new record, which proves its generation. In a partial mesh, it also
+    /// counts as a sign of life.
     RecordUpdated(Member),
     /// The member table of this peer, through which this node joined.
     Table(NodeId, Bytes),

@@ -2,6 +2,7 @@
 
 pub(super) mod fact_broadcast;
 mod missed_failures;
+mod missed_generations;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,12 +24,13 @@ use super::partial::PartialMesh;
 use super::reach::Reachability;
 use super::reporter::Reporter;
 use super::trust::TrustEnforcer;
-use crate::directory::NodeStatus;
 use crate::directory::facts::{decode_batch, encode_batch};
 use crate::directory::record::SignedRecord;
 use crate::directory::replica::{RecordInsertResult, decode_digest, encode_digest};
+use crate::directory::{NodeRecord, NodeStatus};
 use crate::identity::NodeId;
 use crate::limits;
+use crate::membership::{Member, MembershipInput};
 use crate::transport::link::PeerLink;
 use crate::util::log_throttle::{LogSubject, LogTopic};
 use crate::wire::Message;
@@ -41,12 +43,12 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 const FANOUT: usize = 2;
 /// A directory with up to this number of nodes is compared in each round, because its digest is
 /// short.
-const MAX_SMALL_DIRECTORY_NODES: usize = 32;
+pub(crate) const MAX_SMALL_DIRECTORY_NODES: usize = 32;
 /// A larger directory is compared once per this many rounds, until its last change has settled.
 const UNSETTLED_ROUNDS: u32 = 8;
-/// Delay before dialling a missed node: its record has arrived, but membership gossip has not
-/// reported it alive. Gossip misses a few nodes if many start concurrently.
-const MISSED_NODE_DIAL_DELAY: Duration = Duration::from_secs(1);
+/// Gossip about a node counts as missed this long after the node's record has arrived. It misses a
+/// few nodes if many start concurrently.
+pub(crate) const MISSED_GOSSIP_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of missed nodes dialled per round.
 const MAX_MISSED_NODE_DIALS: usize = 4;
 
@@ -154,7 +156,9 @@ impl DirectorySync {
                     self.reporter.log_up(node);
                 }
                 if self.local.is_partial {
-                    self.partial_mesh.admit_by_record(&record);
+                    self.admit_by_record(&record);
+                } else if !self.local.is_hidden {
+                    self.check_generation(record);
                 }
             }
             RecordInsertResult::Stale => {}
@@ -169,6 +173,14 @@ impl DirectorySync {
                     );
                 }
             }
+        }
+    }
+
+    /// Makes the owner of a new record a member.
+    fn admit_by_record(&self, record: &NodeRecord) {
+        if let (NodeStatus::Serving, Some(&addr)) = (record.status, record.addrs.first()) {
+            let member = Member { id: record.node, addr, generation: record.incarnation };
+            self.local.membership.send_detached(MembershipInput::RecordUpdated(member));
         }
     }
 
@@ -299,7 +311,7 @@ impl DirectorySync {
                     && (state.replica().len() <= MAX_SMALL_DIRECTORY_NODES
                         || state.has_settled()
                         || rand::rng().random_ratio(1, UNSETTLED_ROUNDS));
-                let missed = state.replica().missed_joins(MISSED_NODE_DIAL_DELAY, now);
+                let missed = state.replica().missed_joins(MISSED_GOSSIP_DELAY, now);
                 let missed = missed.filter(|_| !self.local.is_partial);
                 let missed = missed.filter_map(|it| Some((it.node, *it.addrs.first()?)));
                 let missed = missed.sample(&mut rand::rng(), MAX_MISSED_NODE_DIALS);

@@ -30,8 +30,8 @@ use super::components::Core;
 use super::connections::Connections;
 use super::dial::Dialler;
 use super::local::LocalNode;
+use crate::directory::NodeStatus;
 use crate::directory::replica::NodeRecordVersion;
-use crate::directory::{NodeRecord, NodeStatus};
 use crate::identity::NodeId;
 use crate::membership::{Member, MembershipInput};
 use crate::sync::Mutex;
@@ -172,14 +172,6 @@ impl PartialMesh {
         for channel in self.connections.channels().iter().filter(|channel| channel.link.dialled) {
             let member = self.cluster.member(&channel.link.peer.id);
             member.into_iter().for_each(|member| self.redial(member));
-        }
-    }
-
-    /// Makes the owner of a new record a member.
-    pub(super) fn admit_by_record(&self, record: &NodeRecord) {
-        if let (NodeStatus::Serving, Some(&addr)) = (record.status, record.addrs.first()) {
-            let member = Member { id: record.node, addr, generation: record.incarnation };
-            self.local.membership.send_detached(MembershipInput::RecordUpdated(member));
         }
     }
 

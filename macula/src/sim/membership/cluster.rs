@@ -89,6 +89,12 @@ pub(super) enum Event {
         subject: usize,
         generation: u64,
     },
+    /// Gossip should by now have announced the generation in a record.
+    GossipOverdue {
+        to: usize,
+        life: u32,
+        member: Member,
+    },
     /// A record request timed out.
     RecordTimeout {
         to: usize,
@@ -213,6 +219,7 @@ impl Cluster {
             | Event::PingResult { to, .. }
             | Event::Pulled { to, .. }
             | Event::Record { to, .. }
+            | Event::GossipOverdue { to, .. }
             | Event::RecordTimeout { to, .. }
             | Event::Table { to, .. }
             | Event::Goodbye { to, .. }
@@ -249,7 +256,10 @@ impl Cluster {
             Event::Dialled { from, to, life, works } if self.nodes[from].life == life => {
                 self.dialled(from, to, works);
             }
-            Event::Seeds { node, life } if self.nodes[node].life == life => self.seeds(node),
+            Event::Seeds { node, life } if self.nodes[node].life == life => {
+                self.seeds(node);
+                self.compare_directories(node);
+            }
             Event::PingDue { node, question } => self.send_ping(node, question),
             Event::PingReceived { from, to, lives, question } if self.nodes[to].life == lives.1 => {
                 self.on_ping(from, to, lives, question);
@@ -262,6 +272,9 @@ impl Cluster {
             }
             Event::Record { to, life, subject, generation } if self.nodes[to].life == life => {
                 self.on_record(to, subject, generation);
+            }
+            Event::GossipOverdue { to, life, member } if self.nodes[to].life == life => {
+                self.on_gossip_overdue(to, member);
             }
             Event::RecordTimeout { to, life, question } if self.nodes[to].life == life => {
                 self.on_record_timeout(to, question);

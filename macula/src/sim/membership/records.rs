@@ -1,7 +1,7 @@
 //! Simulates how a node verifies claims about other nodes, as in `mesh/verify.rs`. The directory is
 //! modelled only as the generation in each record. Records are sent on a new connection, when their
-//! owner changes its generation, and on request. There is no directory anti-entropy, so simulated
-//! nodes know less than real ones.
+//! owner changes its generation, and on request. Only small clusters have directory anti-entropy,
+//! and it only pulls, so simulated nodes know less than real ones.
 
 use rand::Rng;
 
@@ -9,8 +9,9 @@ use super::cluster::{Cluster, Event};
 use super::node::{id_of, index_of};
 use crate::identity::NodeId;
 use crate::membership::{Member, MembershipInput, PingTimeouts, RecordVersionHint};
+use crate::mesh::directory_sync::{MAX_SMALL_DIRECTORY_NODES, MISSED_GOSSIP_DELAY};
 use crate::mesh::verify::RECORD_TIMEOUT;
-use crate::sim::world::Time;
+use crate::sim::world::{SECOND, Time};
 
 /// A claim about a generation of a node. `from` is its sender, or `None` for a suspicion raised by
 /// this node's own probes.
@@ -92,6 +93,13 @@ impl Cluster {
     }
 
     pub(super) fn on_record(&mut self, index: usize, subject: usize, generation: u64) {
+        let member = Member { generation, ..self.nodes[subject].me };
+        // Corresponds to `DirectorySync::check_generation`.
+        if !self.has_record(index, &member) && self.is_member_outdated(index, &member) {
+            let due = self.world.now() + MISSED_GOSSIP_DELAY.as_micros() as Time;
+            let life = self.nodes[index].life;
+            self.world.plan(due, Event::GossipOverdue { to: index, life, member });
+        }
         let known = self.nodes[index].records.entry(subject).or_insert(0);
         *known = generation.max(*known);
         let pending_records = self.nodes[index].pending_records.clone();
@@ -100,6 +108,32 @@ impl Cluster {
                 self.nodes[index].pending_records.remove(&question);
                 self.has_begun(index, doubt);
             }
+        }
+    }
+
+    fn is_member_outdated(&self, index: usize, member: &Member) -> bool {
+        self.nodes[index].alive.get(&member.id).is_some_and(|it| it.generation < member.generation)
+    }
+
+    pub(super) fn on_gossip_overdue(&mut self, index: usize, member: Member) {
+        if self.is_member_outdated(index, &member) {
+            self.take(index, MembershipInput::RecordUpdated(member));
+        }
+    }
+
+    /// Pulls the later generations that this second's peer knows, as in
+    /// `DirectorySync::run_directory_sync`.
+    pub(super) fn compare_directories(&mut self, index: usize) {
+        let node = &self.nodes[index];
+        if self.nodes.len() > MAX_SMALL_DIRECTORY_NODES || node.links.is_empty() {
+            return;
+        }
+        let turn = (self.world.now() / SECOND) as usize + index;
+        let peer = *node.links.keys().nth(turn % node.links.len()).unwrap();
+        let is_later =
+            |subject: &usize| self.nodes[peer].records.get(subject) > node.records.get(subject);
+        for subject in Vec::from_iter(node.records.keys().copied().filter(is_later)) {
+            self.pull(index, peer, subject);
         }
     }
 
@@ -140,7 +174,7 @@ mod tests {
     use super::*;
     use crate::sim::link::Conditions;
     use crate::sim::trace::Trace;
-    use crate::sim::world::{MS, SECOND};
+    use crate::sim::world::MS;
 
     /// A later generation is accepted only after its record has arrived. If no node has the record,
     /// the claim is rejected.

@@ -233,6 +233,12 @@ fn restart_is_known_in_3_periods_and_a_partition_heals_in_30() {
     );
 }
 
+/// With this seed, no gossip about the restart reaches one of the nodes.
+#[test]
+fn restart_is_known_in_3_periods_despite_missed_gossip() {
+    assert!(restart(10, 18_202, &Conditions::good(), 2 * SECOND).unwrap() <= 3 * SECOND);
+}
+
 #[test]
 #[ignore = "nightly: takes minutes"]
 fn nightly_packets_per_node_and_period_by_purpose() {
