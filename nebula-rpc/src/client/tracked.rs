@@ -130,12 +130,13 @@ pub(crate) fn take_load_report(
     router: &Router,
     node: &NodeId,
     headers: &mut Headers,
+    now: Instant,
     is_late: bool,
 ) {
     let report = headers.get(LOAD_HEADER).and_then(load_report::read);
     let report = report
         .map(|(calls, is_congested)| LoadReport { calls, is_congested: is_congested || is_late });
-    router.set_report(node, Instant::now(), report);
+    router.set_report(node, now, report);
     headers.remove(LOAD_HEADER);
 }
 

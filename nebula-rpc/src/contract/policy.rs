@@ -59,8 +59,9 @@ pub enum Policy {
     /// The local node if it serves the method, then by smoothed round-trip time (RTT). Nodes within
     /// 10 % plus half a millisecond of the closest node are ordered as by `LeastLoaded`. Nodes with
     /// an unknown RTT come last, but one call in 16 tries one of them first, to measure it. Calls
-    /// spill over from an overloaded node. For ten minutes after a provider was ejected for
-    /// timeouts, a remote node counts as overloaded once its replies take a third of their timeout.
+    /// spill over from an overloaded node. For ten minutes after a method's timeouts ejected a
+    /// provider, a remote node counts as overloaded for that method once its replies take a third
+    /// of their timeout.
     Closest,
     /// The node that hosts the actor of a key. Set on a call together with its key.
     #[doc(hidden)]

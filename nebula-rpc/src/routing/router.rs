@@ -229,7 +229,7 @@ impl Router {
     ) -> bool {
         policy == Policy::Closest
             && now - began > (deadline - began) / 3
-            && self.service.health.lock().has_recent_timeouts(now)
+            && self.service.health.lock().has_recent_timeouts(self.method)
     }
 
     pub(crate) fn status(&self, node: &NodeId, now: Instant) -> InstanceStatus {

@@ -84,7 +84,7 @@ impl ForwardedCall<'_> {
         let mut answer = result
             .inspect_err(|it| *attempt.outcome.lock() = Outcome::from_error(it, has_replied))?;
         if requests_load {
-            take_load_report(self.router, &target.node, &mut answer.headers, false);
+            take_load_report(self.router, &target.node, &mut answer.headers, Instant::now(), false);
             answer.headers.remove(RUN_TIME_HEADER);
         }
         self.hop.charge(answer.body.len());

@@ -64,8 +64,8 @@ pub(super) struct HealthTable {
     instances: BTreeMap<NodeId, Instance>,
     /// The start of the current exploration interval, and its calls so far.
     exploration_window: Option<(Instant, u32)>,
-    /// When an instance was last ejected for timeouts.
-    timeout_ejection_at: Option<Instant>,
+    /// When the timeouts of each method last ejected an instance.
+    timeout_ejections: BTreeMap<u64, Instant>,
 }
 
 impl HealthTable {
@@ -118,13 +118,13 @@ impl HealthTable {
         let ejection_duration =
             breaker.record_failure(cause, began, now, &mut random.ejection_rng())?;
         if cause == Cause::Timeouts {
-            self.timeout_ejection_at = Some(now);
+            self.timeout_ejections.insert(method, now);
         }
         Some(HealthChange::Ejected(cause, ejection_duration))
     }
 
-    pub(super) fn has_recent_timeouts(&self, now: Instant) -> bool {
-        self.timeout_ejection_at.is_some_and(|at| now < at + TIMEOUTS_TTL)
+    pub(super) fn has_recent_timeouts(&self, method: u64) -> bool {
+        self.timeout_ejections.contains_key(&method)
     }
 
     fn errors(&self, node: &NodeId, now: Instant) -> ErrorRate {
@@ -212,6 +212,7 @@ impl HealthTable {
     /// Forgets old failures and departed nodes. Returns whether any failure remains.
     pub(super) fn expire(&mut self, now: Instant, is_member: impl Fn(&NodeId) -> bool) -> bool {
         self.instances.retain(|node, _| is_member(node));
+        self.timeout_ejections.retain(|_, at| now < *at + TIMEOUTS_TTL);
         let breakers = self.instances.values_mut().flat_map(|instance| {
             instance
                 .methods

@@ -62,9 +62,12 @@ fn late_reply_counts_only_for_closest_and_for_ten_minutes_after_timeouts() {
         let caller = Caller::new(2);
         caller.eject(0, failure);
         let now = caller.now + seconds * SECOND;
+        caller.routers.tick(now, |_| true);
         let began = now - millis * MS;
         let verdict = caller.router.is_reply_late(policy, began, began + 3 * SECOND, now);
         assert_eq!(verdict, is_late, "{policy}, {failure:?}, {seconds} s, {millis} ms");
+        let other_method = caller.routers.get("Users", "rename");
+        assert!(!other_method.is_reply_late(policy, began, began + 3 * SECOND, now));
     }
 }
 

@@ -129,9 +129,9 @@ impl RemoteAttempt {
             headers.remove(RUN_TIME_HEADER);
             if self.request.requests_load {
                 let (router, deadline) = (&history.router, plan.time_budget.deadline());
-                let is_late =
-                    router.is_reply_late(plan.policy, self.began, deadline, Instant::now());
-                take_load_report(router, &self.request.target.id, headers, is_late);
+                let now = Instant::now();
+                let is_late = router.is_reply_late(plan.policy, self.began, deadline, now);
+                take_load_report(router, &self.request.target.id, headers, now, is_late);
             }
         }
         self.request.read_reply(body, headers, plan, payload)
