@@ -5,11 +5,12 @@
 
 use std::time::Duration;
 
+use super::Outcome;
 use super::capacity::Capacity;
 use super::stats::CallStats;
 
 /// A limit must beat the baseline by this factor, so a useless limit exhausts its budget too.
-const MIN_GAIN: f64 = 1.05;
+pub(super) const MIN_GAIN: f64 = 1.05;
 /// The deficit at which a limit is removed: this share of a full queue, plus a few calls.
 const MAX_DEFICIT: f64 = 0.15;
 const MAX_DEFICIT_CALLS: f64 = 3.0;
@@ -33,6 +34,17 @@ pub(super) struct Round {
 }
 
 impl Round {
+    pub(super) fn add_arrival(&mut self, must_wait: bool) {
+        self.arrived = self.arrived.saturating_add(1);
+        self.queued = self.queued.saturating_add(must_wait.into());
+    }
+
+    pub(super) fn add_end(&mut self, outcome: Outcome, elapsed: Duration, timeout: Duration) {
+        self.calls.add(outcome, elapsed, timeout);
+        let has_timed_out = outcome != Outcome::Completed && elapsed > timeout * 7 / 8;
+        self.timed_out = self.timed_out.saturating_add(has_timed_out.into());
+    }
+
     /// Arrivals per second.
     pub(super) fn load(&self) -> f64 {
         self.calls.rate(self.arrived)

@@ -20,10 +20,11 @@ use super::budget::{Budget, Round};
 use super::capacity::Capacity;
 use super::detector::Collapse;
 use super::lease::Lease;
+use super::limit::Limit;
 use super::queue_check::QueueCheck;
 use super::stats::CallStats;
 use super::window::Window;
-use super::{Outcome, Ticket};
+use super::{Outcome, Ticket, is_exempt};
 
 /// The highest target latency, as a share of the timeout.
 pub(super) const MAX_TARGET: f64 = 0.6;
@@ -32,7 +33,7 @@ const SLOW_START_BELOW: f64 = 0.4;
 /// A call has not queued if it takes at most this multiple of the latency without a queue.
 const UNQUEUED_LATENCY: f64 = 1.2;
 /// The lowest target latency, as a multiple of the latency without a queue.
-const CRUISE_GAIN: f64 = 2.5;
+pub(super) const CRUISE_GAIN: f64 = 2.5;
 /// A headroom probe multiplies the limit by this gain for one round, after so many timeouts. It has
 /// found headroom if goodput rises by the given factor.
 const HEADROOM_GAIN: f64 = 2.0;
@@ -50,10 +51,6 @@ const ROUND_CALLS: f64 = 32.0;
 const PROBE_CALLS: u32 = 6;
 /// With fewer calls per timeout, a gain cannot be measured. Also the lowest capacity estimate.
 const MIN_ROUND_CALLS: f64 = 5.0;
-/// While load is shed, a call of the heaviest flow waits for at most this many times the latency,
-/// and the queue's capacity is the limit plus the headroom.
-const MAX_WAIT_FACTOR: u32 = 9;
-const QUEUE_HEADROOM: usize = 16;
 
 #[derive(Clone, Copy, Debug)]
 enum Phase {
@@ -136,49 +133,6 @@ impl Controller {
         }
     }
 
-    pub(super) fn limit(&self) -> usize {
-        let share = if self.queue_check.lowers_limit { MAX_TARGET / 2.0 } else { MAX_TARGET };
-        let max_target = self.timeout.mul_f64(share);
-        let (target, min_limit) = match self.phase {
-            Phase::Drain { .. } | Phase::ProbeCapacity => (max_target, 3),
-            Phase::ProbeLatency { .. } => (self.min_latency / 2, 1),
-            Phase::Cruise { .. } => (self.min_latency.mul_f64(CRUISE_GAIN).min(max_target), 3),
-            Phase::ProbeHeadroom { .. } => {
-                (self.min_latency.mul_f64(CRUISE_GAIN * HEADROOM_GAIN).min(max_target * 5 / 4), 6)
-            }
-        };
-        (self.capacity.calls_in(target).round() as usize).max(min_limit)
-    }
-
-    pub(super) fn effective_timeout(&self) -> Duration {
-        self.timeout
-    }
-
-    pub(super) fn latency(&self) -> Duration {
-        self.latency
-    }
-
-    pub(super) fn baseline(&self) -> &CallStats {
-        &self.budget.baseline
-    }
-
-    pub(super) fn is_trial(&self) -> bool {
-        self.mode == Mode::Trial
-    }
-
-    /// The capacity of the queue and how long its calls may wait, if load is shed.
-    pub(super) fn queue_bounds(&self) -> Option<(usize, Duration)> {
-        (self.mode == Mode::Shedding)
-            .then(|| (self.limit() + QUEUE_HEADROOM, self.latency * MAX_WAIT_FACTOR))
-    }
-
-    /// Whether the limit admits another call.
-    pub(super) fn may_start(&self, now: Duration) -> bool {
-        let backlog = if let Phase::Drain { backlog, .. } = self.phase { backlog } else { 0 };
-        let has_slot = !self.is_stalled(now) && backlog + self.window.len() < self.limit();
-        has_slot || now >= self.next_paced_start
-    }
-
     fn is_stalled(&self, now: Duration) -> bool {
         now > self.last_completion + self.timeout * 3 / 2
     }
@@ -193,58 +147,6 @@ impl Controller {
             self.unlimited_goodput.clamp(0.5 * capacity, 0.8 * capacity)
         };
         Duration::from_secs_f64(1.0 / rate)
-    }
-
-    pub(super) fn on_arrival(&mut self, must_wait: bool) {
-        self.round.arrived = self.round.arrived.saturating_add(1);
-        self.round.queued = self.round.queued.saturating_add(must_wait.into());
-    }
-
-    pub(super) fn on_drop(&mut self) {
-        self.round.dropped = self.round.dropped.saturating_add(1);
-    }
-
-    pub(super) fn on_start(&mut self, ticket: Ticket) {
-        let now = ticket.started;
-        self.round.calls.started = self.round.calls.started.saturating_add(1);
-        if self.may_start(now) {
-            self.window.insert(ticket);
-            // A small burst makes up for gaps between arrivals.
-            let due = self.next_paced_start.clamp(now.saturating_sub(self.timeout / 16), now);
-            self.next_paced_start = due + self.pacing_interval(now);
-        }
-    }
-
-    pub(super) fn on_end(&mut self, now: Duration, ticket: Ticket, outcome: Outcome) {
-        let elapsed = now.saturating_sub(ticket.started);
-        let has_bypassed = match &mut self.phase {
-            Phase::Drain { backlog, control_group } if ticket.started <= self.round.started_at => {
-                *backlog = backlog.saturating_sub(1);
-                control_group.add(outcome, elapsed, self.timeout);
-                return self.window.remove(ticket);
-            }
-            _ if elapsed > self.timeout * 6 / 5 => true,
-            Phase::Drain { .. } => elapsed < self.timeout / 2,
-            _ => self.window.oldest_age(now) > (elapsed * 4).max(self.timeout / 4),
-        };
-        self.window.remove(ticket);
-        self.round.calls.add(outcome, elapsed, self.timeout);
-        if outcome != Outcome::Completed {
-            let had_time = elapsed > self.timeout * 7 / 8;
-            self.round.timed_out = self.round.timed_out.saturating_add(had_time.into());
-            return;
-        }
-        self.window.release_overtaken(ticket);
-        self.last_completion = now;
-        self.latency = (self.latency * 7 + elapsed) / 8;
-        self.round.bypassed = self.round.bypassed.saturating_add(has_bypassed.into());
-        if matches!(self.phase, Phase::ProbeCapacity)
-            && self.round.is_saturated()
-            && !self.queue_check.has_shortened_queue(now)
-        {
-            self.slow_start(elapsed);
-        }
-        self.sample_latency(now, ticket);
     }
 
     /// Raises the limit after a call that met no long queue, because then the full window is itself
@@ -273,35 +175,6 @@ impl Controller {
             }
             Some(_) => {}
         }
-    }
-
-    /// Advances the time. Returns false if the limit must be removed.
-    pub(super) fn tick(&mut self, now: Duration) -> bool {
-        let parked_after = (self.latency * 4).clamp(self.timeout / 8, self.timeout);
-        self.window.release_older_than(now, parked_after);
-        self.round.calls.span = now.saturating_sub(self.round.started_at);
-        let full_queue = self.capacity.calls_in(self.timeout);
-        if self.lease.has_ended(now, &self.round, self.is_trial())
-            || self.budget.is_exhausted(&self.round, full_queue)
-        {
-            return false;
-        }
-        if self.is_trial() && self.budget.has_significant_gain(&self.round, self.capacity) {
-            self.mode = Mode::Queueing;
-        }
-        if !self.is_round_over() {
-            return true;
-        }
-        let round = std::mem::take(&mut self.round);
-        self.round.started_at = now;
-        self.budget.settle(&round, full_queue);
-        self.lease.update(now, &round, self.is_trial());
-        // Goodput under a lowered limit says nothing about the capacity.
-        let is_paused = self.queue_check.lowers_limit && matches!(self.phase, Phase::ProbeCapacity);
-        self.queue_check.update(now, &round, self.timeout, self.is_trial());
-        self.lease.controls_queue(&round)
-            && !self.queue_check.has_failed()
-            && (is_paused || self.advance_phase(now, &round))
     }
 
     fn is_round_over(&self) -> bool {
@@ -416,5 +289,128 @@ impl Controller {
         } else if may_shed {
             self.mode = Mode::Shedding;
         }
+    }
+}
+
+impl Limit for Controller {
+    fn limit(&self) -> usize {
+        let share = if self.queue_check.lowers_limit { MAX_TARGET / 2.0 } else { MAX_TARGET };
+        let max_target = self.timeout.mul_f64(share);
+        let (target, min_limit) = match self.phase {
+            Phase::Drain { .. } | Phase::ProbeCapacity => (max_target, 3),
+            Phase::ProbeLatency { .. } => (self.min_latency / 2, 1),
+            Phase::Cruise { .. } => (self.min_latency.mul_f64(CRUISE_GAIN).min(max_target), 3),
+            Phase::ProbeHeadroom { .. } => {
+                (self.min_latency.mul_f64(CRUISE_GAIN * HEADROOM_GAIN).min(max_target * 5 / 4), 6)
+            }
+        };
+        (self.capacity.calls_in(target).round() as usize).max(min_limit)
+    }
+
+    fn effective_timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    fn latency(&self) -> Duration {
+        self.latency
+    }
+
+    fn baseline(&self) -> &CallStats {
+        &self.budget.baseline
+    }
+
+    fn is_trial(&self) -> bool {
+        self.mode == Mode::Trial
+    }
+
+    fn is_shedding(&self) -> bool {
+        self.mode == Mode::Shedding
+    }
+
+    fn may_start(&self, now: Duration) -> bool {
+        let backlog = if let Phase::Drain { backlog, .. } = self.phase { backlog } else { 0 };
+        let has_slot = !self.is_stalled(now) && backlog + self.window.len() < self.limit();
+        has_slot || now >= self.next_paced_start
+    }
+
+    fn exempts(&self, timeout: Duration) -> bool {
+        self.is_trial() && is_exempt(timeout, self.timeout)
+    }
+
+    fn on_arrival(&mut self, must_wait: bool) {
+        self.round.add_arrival(must_wait);
+    }
+
+    fn on_drop(&mut self) {
+        self.round.dropped = self.round.dropped.saturating_add(1);
+    }
+
+    fn on_start(&mut self, ticket: Ticket) {
+        let now = ticket.started;
+        self.round.calls.started = self.round.calls.started.saturating_add(1);
+        if self.may_start(now) {
+            self.window.insert(ticket);
+            // A small burst makes up for gaps between arrivals.
+            let due = self.next_paced_start.clamp(now.saturating_sub(self.timeout / 16), now);
+            self.next_paced_start = due + self.pacing_interval(now);
+        }
+    }
+
+    fn on_end(&mut self, now: Duration, ticket: Ticket, outcome: Outcome) {
+        let elapsed = now.saturating_sub(ticket.started);
+        let has_bypassed = match &mut self.phase {
+            Phase::Drain { backlog, control_group } if ticket.started <= self.round.started_at => {
+                *backlog = backlog.saturating_sub(1);
+                control_group.add(outcome, elapsed, self.timeout);
+                return self.window.remove(ticket);
+            }
+            _ if elapsed > self.timeout * 6 / 5 => true,
+            Phase::Drain { .. } => elapsed < self.timeout / 2,
+            _ => self.window.oldest_age(now) > (elapsed * 4).max(self.timeout / 4),
+        };
+        self.window.remove(ticket);
+        self.round.add_end(outcome, elapsed, self.timeout);
+        if outcome != Outcome::Completed {
+            return;
+        }
+        self.window.release_overtaken(ticket);
+        self.last_completion = now;
+        self.latency = (self.latency * 7 + elapsed) / 8;
+        self.round.bypassed = self.round.bypassed.saturating_add(has_bypassed.into());
+        if matches!(self.phase, Phase::ProbeCapacity)
+            && self.round.is_saturated()
+            && !self.queue_check.has_shortened_queue(now)
+        {
+            self.slow_start(elapsed);
+        }
+        self.sample_latency(now, ticket);
+    }
+
+    fn tick(&mut self, now: Duration) -> bool {
+        let parked_after = (self.latency * 4).clamp(self.timeout / 8, self.timeout);
+        self.window.release_older_than(now, parked_after);
+        self.round.calls.span = now.saturating_sub(self.round.started_at);
+        let full_queue = self.capacity.calls_in(self.timeout);
+        if self.lease.has_ended(now, &self.round, self.is_trial())
+            || self.budget.is_exhausted(&self.round, full_queue)
+        {
+            return false;
+        }
+        if self.is_trial() && self.budget.has_significant_gain(&self.round, self.capacity) {
+            self.mode = Mode::Queueing;
+        }
+        if !self.is_round_over() {
+            return true;
+        }
+        let round = std::mem::take(&mut self.round);
+        self.round.started_at = now;
+        self.budget.settle(&round, full_queue);
+        self.lease.update(now, &round, self.is_trial());
+        // Goodput under a lowered limit says nothing about the capacity.
+        let is_paused = self.queue_check.lowers_limit && matches!(self.phase, Phase::ProbeCapacity);
+        self.queue_check.update(now, &round, self.timeout, self.is_trial());
+        self.lease.controls_queue(&round)
+            && !self.queue_check.has_failed()
+            && (is_paused || self.advance_phase(now, &round))
     }
 }

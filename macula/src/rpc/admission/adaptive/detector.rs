@@ -115,7 +115,9 @@ impl Detector {
         outcome: Outcome,
         in_flight: usize,
     ) -> Option<Collapse> {
-        let elapsed = now.saturating_sub(ticket.started);
+        // The caller of a starved call gave up long before this node noticed.
+        let ended = if outcome == Outcome::Starved { ticket.deadline } else { now };
+        let elapsed = ended.saturating_sub(ticket.started);
         if outcome != Outcome::Cancelled {
             let is_slow = self.exceeds_min_latency(elapsed, 4) && elapsed > ticket.timeout / 10;
             self.slow_calls = if is_slow { self.slow_calls.saturating_add(1) } else { 0 };
@@ -130,7 +132,9 @@ impl Detector {
                 let mean = std::mem::take(&mut self.batch).latency();
                 self.min_latency = Some(self.min_latency.map_or(mean, |min| mean.min(min)));
             }
-        } else if self.min_latency.is_some_and(|min| elapsed < min * 3 / 2) {
+        } else if outcome != Outcome::Starved
+            && self.min_latency.is_some_and(|min| elapsed < min * 3 / 2)
+        {
             // No limit could have saved this call.
             return None;
         } else if self.min_latency.is_some() {

@@ -13,8 +13,8 @@ use super::budget::Round;
 
 /// The length of the lease, and the longest wait for the work of lost calls to drain, as multiples
 /// of the timeout.
-const LEASE: u32 = 5;
-const MAX_DRAIN: f64 = 32.0;
+pub(super) const LEASE: u32 = 5;
+pub(super) const MAX_DRAIN: f64 = 32.0;
 /// A latency that stays above this share of the timeout is not caused by a queue, and would shrink
 /// the limit for ever. Replicas that share a queue need up to three timeouts to shorten it.
 const MAX_LATENCY: f64 = 0.7;

@@ -4,7 +4,7 @@
 //! time after which that happens. The method has no limit until the [`detector`] or a
 //! [`stall_probe`] shows that calls are lost behind a *hidden queue* inside the handlers, such as
 //! the wait list of a connection pool. The [`controller`] then sets a limit, which moves that queue
-//! here.
+//! here. If the bottleneck turns out to be the CPU, a [`cpu_limit`] takes over.
 //!
 //! Guarantee: a limit stays only while its [`budget`] lasts, and rejects no call before it has
 //! raised goodput, unless the queue overflows. Calls keep starting, however many are parked.
@@ -28,8 +28,10 @@
 mod budget;
 mod capacity;
 mod controller;
+mod cpu_limit;
 mod detector;
 mod lease;
+mod limit;
 mod queue_check;
 #[cfg(test)]
 mod sim;
@@ -43,7 +45,9 @@ mod window;
 use std::time::Duration;
 
 use self::controller::Controller;
+use self::cpu_limit::{CpuLimit, Starvation};
 use self::detector::{Collapse, Detector};
+use self::limit::Limit;
 use self::stall_probe::StallProbe;
 use self::stats::CallStats;
 pub(super) use self::ticket::{Outcome, Ticket};
@@ -80,7 +84,7 @@ struct WaitingCall<T> {
 enum State {
     Unlimited,
     Probing(Box<StallProbe>),
-    Limited(Box<Controller>),
+    Limited(Box<dyn Limit>),
 }
 
 /// The limit and the queue of a method. `T` wakes a queued call.
@@ -89,6 +93,9 @@ pub(super) struct Limiter<T> {
     started: u64,
     detector: Detector,
     state: State,
+    starvation: Starvation,
+    /// The last calls before the current limit, until a CPU limit takes over.
+    before_limit: Option<CallStats>,
     /// The number of probes since the method was last free of suspicion, and the earliest time for
     /// the next one.
     probes: u32,
@@ -109,6 +116,8 @@ impl<T> Limiter<T> {
             started: 0,
             detector: Detector::default(),
             state: State::Unlimited,
+            starvation: Starvation::default(),
+            before_limit: None,
             probes: 0,
             failed_trials: 0,
             limit_removed_at: Duration::ZERO,
@@ -119,13 +128,13 @@ impl<T> Limiter<T> {
         }
     }
 
-    fn controller(&self) -> Option<&Controller> {
-        if let State::Limited(controller) = &self.state { Some(controller) } else { None }
+    fn controller(&self) -> Option<&dyn Limit> {
+        if let State::Limited(controller) = &self.state { Some(&**controller) } else { None }
     }
 
     /// The current limit, if there is one.
     pub(super) fn limit(&self) -> Option<usize> {
-        self.controller().map(Controller::limit)
+        self.controller().map(Limit::limit)
     }
 
     /// Whether every call must go through [`arrive`](Self::arrive).
@@ -193,8 +202,7 @@ impl<T> Limiter<T> {
             }
             State::Limited(controller) => {
                 let must_wait = (!controller.may_start(now) || self.queue.len() > 0)
-                    && !(controller.is_trial()
-                        && is_exempt(timeout, controller.effective_timeout()));
+                    && !controller.exempts(timeout);
                 controller.on_arrival(must_wait);
                 must_wait
             }
@@ -235,6 +243,13 @@ impl<T> Limiter<T> {
     /// Records the end of a running call. Call [`next_decision`](Self::next_decision) afterwards.
     pub(super) fn end(&mut self, now: Duration, ticket: Ticket, outcome: Outcome) {
         self.in_flight -= 1;
+        if outcome == Outcome::Starved
+            && self.starvation.record(now, ticket.timeout)
+            && let State::Limited(limit) = &mut self.state
+            && let Some(baseline) = self.before_limit.take()
+        {
+            *limit = Box::new(CpuLimit::new(now, baseline));
+        }
         match &mut self.state {
             State::Unlimited => {}
             State::Probing(probe) => probe.on_end(now, ticket, outcome),
@@ -260,6 +275,7 @@ impl<T> Limiter<T> {
                     self.failed_trials > 0,
                 );
                 self.state = State::Limited(Box::new(controller));
+                self.before_limit = Some(collapse.recent);
             }
         } else if matches!(self.state, State::Unlimited) && now >= self.next_probe {
             self.start_probe(now, collapse);
@@ -344,7 +360,7 @@ impl<T> Limiter<T> {
 
     /// Estimates the time until the running calls have finished.
     fn retry_after(&self) -> Duration {
-        self.controller().map_or(Duration::ZERO, Controller::latency)
+        self.controller().map_or(Duration::ZERO, Limit::latency)
     }
 }
 

@@ -1,4 +1,4 @@
-//! What the simulation's pool does not model: CPU starvation, parked calls and wrong limits.
+//! What the simulation's pool does not model: late timers, parked calls and wrong limits.
 
 use std::collections::VecDeque;
 
@@ -116,6 +116,20 @@ fn only_timers_that_fire_late_repeatedly_start_a_trial() {
     assert!(starved().limit().is_some());
     assert_eq!(limiter_with_losses_at(1000..1050).limit(), None, "long polls time out punctually");
     assert_eq!(limiter_with_losses_at([9000; 50]).limit(), None, "the process was paused");
+}
+
+#[test]
+fn long_polls_lose_their_limit_soon_after_a_starvation() {
+    let mut limiter = starved();
+    // Only one poll in four gets an event.
+    for second in 3..14 {
+        let ticket = limiter.start(at(second * 1000), TIMEOUT);
+        let (millis, outcome) =
+            if second % 4 == 0 { (900, Outcome::Completed) } else { (1000, Outcome::Missed) };
+        limiter.end(at(second * 1000 + millis), ticket, outcome);
+        limiter.next_decision(at(second * 1000 + millis));
+    }
+    assert_eq!(limiter.limit(), None);
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Seeded simulation of the limiter in virtual time, with open-loop load on a hidden pool.
+//! Seeded simulation of the limiter in virtual time, with open-loop load on a pool or the CPU.
 
+mod cpu;
 mod model;
 mod scenarios;
