@@ -261,8 +261,9 @@ fn nightly_membership_metrics_of_10_and_100_nodes() {
     let scale = test_support::env_number("SIM_SEEDS").unwrap_or(10);
     println!("\n| N | loss | crashes | first suspicion, mean | declared | everywhere | false |");
     println!("|---|---|---|---|---|---|---|");
-    print_detection(verdicts, 10, 0, 10 * scale, 10);
-    print_detection(verdicts, 10, 100, 10 * scale, 10);
+    // The p99 of a thousand crashes varies by more than its distance from the target.
+    print_detection(verdicts, 10, 0, 200 * scale, 10);
+    print_detection(verdicts, 10, 100, 200 * scale, 10);
     print_detection(verdicts, 100, 0, 3 * scale, 10);
     print_detection(verdicts, 100, 100, 3 * scale, 10);
     println!("\n| N | network | node-periods | false deaths | renewals | packets | bytes |");
