@@ -12,7 +12,7 @@ use crate::directory::NodeRecord;
 
 impl DirectorySync {
     /// Adopts the generation in a member's new record, unless gossip delivers it soon. A node that
-    /// adopted it at once would not forward that gossip.
+    /// adopted it immediately would not forward that gossip.
     pub(super) fn check_generation(self: &Arc<Self>, record: Arc<NodeRecord>) {
         if self.is_member_outdated(&record) {
             let this = Arc::clone(self);

@@ -22,7 +22,7 @@ const MIN_LIMIT: usize = 2;
 const PROBE_INTERVAL: u32 = 3;
 /// A method is overloaded if more than one in this many calls never starts.
 const OVERLOAD_DIVISOR: u32 = 20;
-/// Calls that take this share of the timeout without contention leave the limit no room to grow.
+/// If calls take this share of the timeout without contention, the limit can hardly grow.
 const MAX_MIN_LATENCY: f64 = 0.4;
 
 /// Tells a saturated CPU from a paused process, which ends all its calls at one instant.
