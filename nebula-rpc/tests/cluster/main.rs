@@ -3,6 +3,7 @@
 mod behavior;
 mod connections;
 mod dht;
+mod idle;
 mod introspection;
 mod nat;
 mod roles;
