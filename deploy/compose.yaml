@@ -25,6 +25,8 @@ x-node: &node
   security_opt: ["no-new-privileges:true"]
   environment:
     MACULA_COOKIE: ${MACULA_COOKIE:?put the cluster secret into .env}
+    # Set it in .env only while you rotate the secret.
+    MACULA_ACCEPTED_COOKIE: ${MACULA_ACCEPTED_COOKIE:-}
     MACULA_SEEDS: shop-1:9443,shop-2:9443,shop-3:9443
     # The total of a majority.
     NODE__REPLICAS: "3"

@@ -103,6 +103,13 @@ spec:
                 secretKeyRef:
                   name: shop-cookie
                   key: cookie
+            # Add this key to the Secret only while you rotate the cluster secret.
+            - name: MACULA_ACCEPTED_COOKIE
+              valueFrom:
+                secretKeyRef:
+                  name: shop-cookie
+                  key: accepted-cookie
+                  optional: true
             - name: NEBULA_MACHINE
               valueFrom:
                 fieldRef:
