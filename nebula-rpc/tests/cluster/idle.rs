@@ -43,10 +43,13 @@ async fn bytes_per_second(size: u32) -> u64 {
         ages.extend(node.nodes().iter().filter(|it| !it.is_self()).map(|it| it.last_seen()));
     }
     assert_eq!(ages.len(), nodes.len() * (nodes.len() - 1));
-    assert!(ages.iter().all(Option::is_some), "a node lacks the metrics of a member");
-    ages.sort();
-    let age = ages[ages.len() / 2].unwrap();
-    println!("{size} nodes: {rate} B/s, {dials:.1} dials per minute, median age {age:.1?}");
+    // Gossip is random, so in a large cluster a node may never have heard a member's metrics.
+    ages.sort_by_key(|age| age.unwrap_or(Duration::MAX));
+    let [p50, p99] = [50, 99].map(|percent| ages[ages.len() * percent / 100]);
+    let missing = ages.iter().filter(|age| age.is_none()).count();
+    println!("{size} nodes: {rate} B/s and {dials:.1} dials per minute for each node");
+    println!("age of metrics: p50 {p50:.1?}, p99 {p99:.1?}; {missing} of {} missing", ages.len());
+    assert!(p50.is_some_and(|age| age < MINUTE));
 
     for node in nodes {
         node.shutdown().await.unwrap();
