@@ -62,9 +62,6 @@ spec:
           image: shop
           imagePullPolicy: IfNotPresent
           env:
-            # The behaviour version: the release whose defaults the node uses.
-            - name: NEBULA_DEFAULTS
-              value: "0.1.3"
             - name: NODE__REALM
               value: shop
             # `[::]` is IPv6 and IPv4.

@@ -80,9 +80,6 @@ spec:
           image: shop
           imagePullPolicy: IfNotPresent
           env:
-            # The behaviour version: the release whose defaults the node uses.
-            - name: NEBULA_DEFAULTS
-              value: "0.1.3"
             # The total of a majority. A new pod replaces a lost one, whatever its name.
             - name: NODE__REPLICAS
               value: "3"
