@@ -8,14 +8,14 @@ use macula::sync::Mutex;
 const MAX_KEYS: usize = 32;
 
 /// The headers on which replies depend.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct HeaderSet {
     keys: BTreeSet<String>,
     is_all: bool,
 }
 
 impl HeaderSet {
-    fn insert(&mut self, key: &str) {
+    pub(crate) fn insert(&mut self, key: &str) {
         if !self.keys.contains(key) {
             self.is_all |= self.keys.len() == MAX_KEYS;
             self.keys.extend((!self.is_all).then(|| key.to_owned()));

@@ -6,18 +6,20 @@ use std::collections::btree_map::Entry;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use crate::context::header_reads::{HeaderReads, HeaderSet};
 use bytes::Bytes;
 use macula::rpc::Headers;
 use macula::sync::Mutex;
 use nebula_codec::size_limit::count_discarded;
 use nebula_config::{Invalid, Schema};
 use nebula_supervisor::children::Children;
+use nebula_util::fnv::{FNV_OFFSET, fnv1a};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use super::common::{ElapsedClock, PluginSettings, config_integer, require_methods};
 use super::logic::lru::{ExpiringLruCache, LruSizeLimits};
+use super::logic::vary::Variants;
+use crate::context::header_reads::{HeaderReads, HeaderSet};
 use crate::context::trace::KEY_HEADER;
 use crate::error::{Error, Result};
 use crate::service::plugin::{Around, Host, Inbound, Plugin, Refusal, Updated};
@@ -38,11 +40,13 @@ const MAX_TTL_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 /// hit skips the write. Only replies of `idempotent` methods can be cached. An `Err` of a method is
 /// not cached. Arguments are equal if their encodings are.
 ///
-/// A reply goes only to callers with the same values in the headers that the method, or a plugin
-/// below the cache, has read, and in those that the node's calls
-/// [inherit](crate::NodeBuilder::inherit_header). A method that reads
+/// A reply goes only to callers with the same values in the headers that its call has read, in the
+/// method or in a plugin below the cache, and in those that the node's calls
+/// [inherit](crate::NodeBuilder::inherit_header). A call that reads
 /// [all headers](crate::Context::headers) varies by all, including the trace. **If a reply depends
-/// on a header through a plugin above the cache, name that header with [`vary`](Self::vary).**
+/// on a header through a plugin above the cache, name that header with [`vary`](Self::vary).** If it
+/// does not depend on a header that is read, such as a request id that is only logged, name that
+/// header with [`ignore`](Self::ignore). The cache logs a warning if a header's values never repeat.
 ///
 /// [Reply headers](crate::Context::reply_header) are not cached: a reply from the cache has none,
 /// unless a plugin above sets them again.
@@ -76,6 +80,8 @@ pub struct Cache(Arc<ReplyCacheInner>);
 #[derive(Debug)]
 struct ReplyCacheInner {
     settings: PluginSettings<CacheConfig>,
+    /// Not in [`CacheConfig`], whose fields are frozen.
+    ignored_headers: Vec<String>,
     clock: ElapsedClock,
     /// The headers that the node's calls inherit, on which a nested call's reply may depend.
     inherited_headers: OnceLock<Box<[String]>>,
@@ -110,9 +116,8 @@ struct ReplyCacheState {
     replies: ExpiringLruCache,
     /// Incremented by each `clear`: replies of calls that began before are not cached.
     epoch: u64,
-    /// The headers that any call of each method has read. A reply's key covers those that were
-    /// known when it was stored, which include the ones of its own call.
-    read_headers: BTreeMap<String, HeaderSet>,
+    /// The headers by which the replies of each method vary.
+    variants: BTreeMap<String, Variants>,
     /// With `single_flight`, the calls in flight, each with a token that is cancelled when the call
     /// ends.
     in_flight: BTreeMap<ReplyCacheKey, CancellationToken>,
@@ -166,14 +171,15 @@ impl Cache {
             vary: Vec::new(),
             single_flight: false,
         };
-        Self::with_config(config)
+        Self::from_parts(config, Vec::new())
     }
 
-    fn with_config(config: CacheConfig) -> Self {
+    fn from_parts(config: CacheConfig, ignored_headers: Vec<String>) -> Self {
         let settings = PluginSettings::new(config);
         let clock = ElapsedClock::default();
         Self(Arc::new(ReplyCacheInner {
             settings,
+            ignored_headers,
             clock,
             inherited_headers: OnceLock::new(),
             state: Mutex::default(),
@@ -220,6 +226,27 @@ impl Cache {
         self.with(|config| config.vary.push(header.into()))
     }
 
+    /// Keeps the header with this lowercase key out of the cache key, although calls read or inherit
+    /// it. Use it for a header that is only logged, such as a request id, which would otherwise give
+    /// each call its own entry. Can be called multiple times.
+    ///
+    /// **Callers that differ only in this header share replies**, so never ignore a header that
+    /// identifies a user or a tenant. [`vary`](Self::vary) takes precedence. The service does not
+    /// start if the key is invalid.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use nebula::plugins::Cache;
+    ///
+    /// let cache = Cache::ttl(Duration::from_secs(5)).method("find").ignore("request-id");
+    /// ```
+    #[must_use]
+    pub fn ignore(self, header: impl Into<String>) -> Self {
+        let mut ignored_headers = self.0.ignored_headers.clone();
+        ignored_headers.push(header.into());
+        Self::from_parts(CacheConfig::clone(&self.0.settings.current()), ignored_headers)
+    }
+
     /// Coalesces identical concurrent calls: one runs, and the others wait for its reply.
     ///
     /// If that reply cannot be cached, all calls that are waiting by then run concurrently instead
@@ -235,7 +262,7 @@ impl Cache {
     fn with(self, change: impl FnOnce(&mut CacheConfig)) -> Self {
         let mut config = CacheConfig::clone(&self.0.settings.current());
         change(&mut config);
-        Self::with_config(config)
+        Self::from_parts(config, self.0.ignored_headers.clone())
     }
 
     /// Removes all replies. Replies of calls in flight are not cached.
@@ -258,10 +285,49 @@ impl Cache {
 
 impl ReplyCacheInner {
     /// Answers the call from the cache. Returns whether it was a hit.
-    fn try_reply_from_cache(&self, call: &mut Inbound<'_>, key: &ReplyCacheKey) -> bool {
-        let ttl = self.settings.current().ttl_ms.saturating_mul(1_000_000);
-        let reply = self.state.lock().replies.get(key, self.clock.nanos(), ttl).cloned();
+    fn try_reply_from_cache(&self, call: &mut Inbound<'_>, parts: &KeyParts<'_>) -> bool {
+        let ttl = parts.config.ttl_ms.saturating_mul(1_000_000);
+        let sets = self.state.lock().variants.get(call.method()).map(|it| it.sets().to_vec());
+        let reply = sets.iter().flatten().find_map(|read| {
+            let key = parts.key(call, read)?;
+            let mut state = self.state.lock();
+            let reply = state.replies.get(&key, self.clock.nanos(), ttl)?.clone();
+            state.variants.get_mut(call.method())?.record_hit();
+            Some(reply)
+        });
         reply.is_some_and(|reply| call.answer_encoded(&reply).is_ok())
+    }
+
+    /// Returns the key of the reply of a finished call, and warns of a header that defeats the cache.
+    fn learn_key(&self, call: &Inbound<'_>, parts: &KeyParts<'_>) -> Option<ReplyCacheKey> {
+        let HeaderReads(read) = call.context().extension()?;
+        let read = read.lock().clone();
+        let mut state = self.state.lock();
+        let variants = state.variants.entry(call.method().to_owned()).or_default();
+        let read = variants.learn(&read).clone();
+        let defeating = parts.implicit_headers(&read).into_iter().find(|(header, value)| {
+            value.is_some_and(|it| variants.record_value(header, fnv1a(FNV_OFFSET, it.as_bytes())))
+        });
+        drop(state);
+        if let Some((header, _)) = defeating {
+            tracing::warn!(
+                target: "nebula::plugins::cache",
+                service = call.service(),
+                method = call.method(),
+                header,
+                "the cache has no hits, because each call has another value in this header; if \
+                 replies do not depend on the header, exclude it with `Cache::ignore`"
+            );
+        }
+        parts.key(call, &read)
+    }
+
+    /// The key by which calls are coalesced, before it is known which headers they will read.
+    fn flight_key(&self, call: &Inbound<'_>, parts: &KeyParts<'_>) -> Option<ReplyCacheKey> {
+        let state = self.state.lock();
+        let read = state.variants.get(call.method()).and_then(Variants::latest).cloned();
+        drop(state);
+        parts.key(call, &read.unwrap_or_default())
     }
 
     /// Registers this call as the in-flight call for the key. If another call is already in flight,
@@ -302,22 +368,30 @@ struct KeyParts<'c> {
     args: Bytes,
     headers: Headers,
     inherited: &'c [String],
+    ignored: &'c [String],
 }
 
 impl KeyParts<'_> {
-    /// Encodes everything that a reply is known to depend on.
-    fn key(&self, call: &Inbound<'_>, state: &Mutex<ReplyCacheState>) -> Option<ReplyCacheKey> {
-        let Self { config, args, headers, inherited } = self;
+    /// The headers that are in the key because they are read or inherited, with their values.
+    fn implicit_headers<'h>(&'h self, read: &'h HeaderSet) -> BTreeMap<&'h str, Option<&'h str>> {
+        let mut headers: BTreeMap<_, _> = match read.keys() {
+            Some(read) => {
+                let keys = self.inherited.iter().chain(read);
+                keys.map(|key| (key.as_str(), self.headers.get(key))).collect()
+            }
+            None => self.headers.iter().map(|(key, value)| (key, Some(value))).collect(),
+        };
+        headers.retain(|key, _| !self.ignored.iter().any(|ignored| ignored == key));
+        headers
+    }
+
+    /// Encodes everything on which the reply depends if its call reads these headers.
+    fn key(&self, call: &Inbound<'_>, read: &HeaderSet) -> Option<ReplyCacheKey> {
+        let Self { config, args, headers, .. } = self;
         let caller = if config.per_caller { call.caller().map(|caller| caller.id) } else { None };
         let caller = caller.as_ref().map_or(&[][..], |id| id.as_bytes());
-        let read = state.lock().read_headers.get(call.method()).cloned().unwrap_or_default();
-        let vary = match read.keys() {
-            Some(read) => {
-                let keys = config.vary.iter().chain(*inherited).chain(read);
-                BTreeMap::from_iter(keys.map(|key| (key.as_str(), headers.get(key))))
-            }
-            None => headers.iter().map(|(key, value)| (key, Some(value))).collect(),
-        };
+        let mut vary = self.implicit_headers(read);
+        vary.extend(config.vary.iter().map(|key| (key.as_str(), headers.get(key))));
         // Fields of variable length are encoded with their length, so that different calls have
         // different keys.
         let actor = headers.get(KEY_HEADER).filter(|_| call.is_keyed());
@@ -339,6 +413,11 @@ impl Plugin for Cache {
     }
 
     async fn start(&self, host: &Host) -> Result<Children> {
+        for key in &self.0.ignored_headers {
+            let invalid =
+                |error| Error::msg(format!("`Cache::ignore({key:?})` is invalid: {error}"));
+            Headers::new().insert(key, "").map_err(invalid)?;
+        }
         if let Some(node) = host.node() {
             self.0.inherited_headers.get_or_init(|| node.calling_node().inherited_headers.clone());
         }
@@ -367,34 +446,37 @@ impl Plugin for Cache {
         let Some(args) = call.encoded_args() else { return call.next().await };
         let headers = call.context().unrecorded_headers().clone();
         let inherited = inner.inherited_headers.get().map_or(&[][..], |keys| keys);
-        let parts = KeyParts { config: &config, args, headers, inherited };
-        let Some(key) = parts.key(&call, &inner.state) else { return call.next().await };
-        if inner.try_reply_from_cache(&mut call, &key) {
+        let ignored = &inner.ignored_headers;
+        let parts = KeyParts { config: &config, args, headers, inherited, ignored };
+        if inner.try_reply_from_cache(&mut call, &parts) {
             return Ok(());
         }
         let mut flight = None;
-        if config.single_flight {
+        let mut awaited_key = None;
+        // The first flight may reveal that the reply varies by headers in which its waiters differ.
+        // They then coalesce once more, each with the calls that have its values.
+        for _ in 0..if config.single_flight { 2 } else { 0 } {
+            let key = inner.flight_key(&call, &parts);
+            let Some(key) = key.filter(|key| awaited_key.as_ref() != Some(key)) else { break };
             match inner.begin_flight(&key) {
                 Ok(guard) => flight = Some(guard),
                 Err(finished) => finished.cancelled().await,
             }
-            // The other call may have read further headers.
-            let key = parts.key(&call, &inner.state);
-            if key.is_some_and(|key| inner.try_reply_from_cache(&mut call, &key)) {
+            if inner.try_reply_from_cache(&mut call, &parts) {
                 return Ok(());
             }
+            if flight.is_some() {
+                break;
+            }
+            awaited_key = Some(key);
         }
         let epoch = inner.state.lock().epoch;
         call.insert_extension(HeaderReads::default());
         call.next().await?;
-        if let Some(HeaderReads(read)) = call.context().extension() {
-            let mut state = inner.state.lock();
-            state.read_headers.entry(call.method().to_owned()).or_default().extend(&read.lock());
-        }
         let max_bytes = config.size_limits().bytes;
         if !call.is_error()
-            && let Some(key) = parts.key(&call, &inner.state)
             && let (Some(reply), 0) = count_discarded(max_bytes, || call.encoded_reply())
+            && let Some(key) = inner.learn_key(&call, &parts)
         {
             let now = inner.clock.nanos();
             let size_limits = inner.settings.current().size_limits();

@@ -133,6 +133,7 @@ async fn invalid_cache_configuration_is_rejected() {
         (ttl().method("add").capacity(0), "must be between 1 and"),
         (ttl().method("add").max_bytes(0), "4 KiB"),
         (ttl().method("add").vary("Tenant"), "`a`-`z`"),
+        (ttl().ignore("Request-Id").method("add"), "`Cache::ignore(\"Request-Id\")` is invalid"),
     ] {
         let refused = refused(|service| service.plugin(cache)).await;
         assert!(refused.contains(why), "{refused}");

@@ -4,3 +4,4 @@
 
 pub(super) mod buckets;
 pub(super) mod lru;
+pub(super) mod vary;
