@@ -4,9 +4,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Args, ValueHint};
-use nebula::{Node, NodeBuilder};
+use nebula::NodeBuilder;
 use nebula_federation::{Bridge, BridgeError, Quota};
 
+use crate::behavior::node_builder;
 use crate::cli::{self, ClusterOptions, NodeOptions};
 use crate::connect::{default_listen_address, env_var, member_builder};
 use crate::error::{CommandError, CommandResult, usage};
@@ -143,12 +144,12 @@ fn outer_node(
     let mut outer = match &command.outer_certs {
         Some(dir) => {
             let certs = CliCertificate::read(dir)?;
-            let outer = certs.apply(Node::builder(certs.node_name(&name)));
+            let outer = certs.apply(node_builder(certs.node_name(&name)));
             outer
                 .allow_cookie(command.outer_allow_cookie)
                 .require_policy(command.outer_require_policy)
         }
-        None => Node::builder(format!("{name}@{}", command.cluster)),
+        None => node_builder(format!("{name}@{}", command.cluster)),
     };
     outer = cookie.into_iter().fold(outer, NodeBuilder::cookie);
     outer = env_var(ACCEPTED_COOKIE_VARIABLE).into_iter().fold(outer, NodeBuilder::accept_cookie);

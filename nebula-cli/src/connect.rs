@@ -9,8 +9,9 @@ use nebula::trust::TrustError;
 use nebula::{BehaviorVersion, Node, NodeBuilder, StartError};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::behavior::{behavior_version, node_builder};
 use crate::cli::NodeOptions;
-use crate::error::{CommandError, behavior_version};
+use crate::error::CommandError;
 use crate::locate::{SEEDS_VARIABLE, TargetCluster};
 use crate::output::{join_limited, note};
 use crate::rows::remote_nodes;
@@ -215,7 +216,7 @@ pub(crate) async fn default_listen_address(target: &TargetCluster) -> Option<Soc
 }
 
 fn builder(target: &TargetCluster, name: &str) -> NodeBuilder {
-    let mut builder = Node::builder(name).realm(&target.realm).join_timeout(target.connect_timeout);
+    let mut builder = node_builder(name).realm(&target.realm).join_timeout(target.connect_timeout);
     if let Some(cookie) = &target.cookie {
         builder = builder.cookie(cookie);
         builder =

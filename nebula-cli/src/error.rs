@@ -4,7 +4,7 @@ use nebula::trust::TrustError;
 use nebula::{BehaviorVersion, CallError, Executed};
 use serde_json::value::RawValue;
 
-use crate::connect::env_var;
+use crate::behavior::behavior_version;
 
 /// The clause in the library's timeout errors that refers to the Rust API.
 const TIMEOUT_ADVICE: &str = "; allow more time with `.timeout(..)`";
@@ -73,11 +73,6 @@ impl CommandError {
             Self::Status(_) => None,
         }
     }
-}
-
-/// An invalid value has already kept the CLI's node from starting.
-pub(crate) fn behavior_version() -> BehaviorVersion {
-    env_var("NEBULA_DEFAULTS").and_then(|it| it.parse().ok()).unwrap_or_default()
 }
 
 impl From<TrustError> for CommandError {

@@ -12,6 +12,7 @@ macro_rules! eprintln {
     }};
 }
 
+mod behavior;
 mod bridge;
 mod call;
 mod calls;

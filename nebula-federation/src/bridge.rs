@@ -339,8 +339,10 @@ impl Bridge {
             // Events are handed over first, because a draining node rejects the calls for that.
             self.state.shutdown_requested.cancel();
             self.watcher_stopped.clone().await;
-            inner.drain();
-            outer.drain();
+            for mesh in [inner, outer] {
+                mesh.drain();
+                mesh.limit_wait_for_lost_peers(self.grace);
+            }
             // Every call needs both nodes, so neither may leave until all calls have finished.
             let idle = async {
                 while inner.serving() + outer.serving() > 0 {

@@ -292,6 +292,11 @@ impl Gateway {
     /// can read them. If the hook returns a status, that status is the response and no call is
     /// made. Without a hook, anyone may call the exposed methods.
     ///
+    /// Event routes are an exception, because a browser never reconnects after an error. If the
+    /// request has `Accept: text/event-stream`, they answer 408, 429 and 5xx with 200 and an empty
+    /// stream. Under the [behaviour version](nebula::BehaviorVersion) 0.1.2, only the
+    /// [multiplexed](Self::multiplex_events) route does.
+    ///
     /// A header is large enough for an OpenID Connect token. `nebula-key` confines the client to
     /// one actor. The OpenAPI document lists that header as a parameter of keyed methods, which is
     /// required only without a hook. Only a [`scope`](Self::scope) restricts events.

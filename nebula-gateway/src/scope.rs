@@ -65,9 +65,8 @@ impl Scope {
     /// Grants the events with this name and these event keys, whether they are live, retained or
     /// resumed. A client's `?key` can only narrow the grant.
     ///
-    /// Only [`Keys::all`] includes events whose key is neither a string nor an integer in JSON, and
-    /// imported events without a `String` key, unless the importing bridge has
-    /// [`import_event_keys`](nebula::NodeBuilder::import_event_keys).
+    /// Only [`Keys::all`] includes events whose key is neither a string nor an integer in JSON, or
+    /// is [hidden](nebula::NodeBuilder::import_event_keys) by an importing bridge.
     ///
     /// Event ids and the counts in `missed` reveal how many events other keys have, but nothing
     /// else.

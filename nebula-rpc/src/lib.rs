@@ -5,9 +5,12 @@
 //!
 //! ```toml
 //! [dependencies]
-//! nebula-rpc = { version = "0.1", features = ["json"] }
+//! nebula-rpc = { version = "0.1", features = ["behavior-version-0-1-4", "json"] }
 //! tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
 //! ```
+//!
+//! The first feature selects the newest defaults, and keeps them when you upgrade: see
+//! [`BehaviorVersion`]. Enable it in programs, and never in a library.
 //!
 //! This program starts two nodes, which find each other, and one calls the other:
 //!
@@ -95,6 +98,7 @@ extern crate self as nebula;
 #[doc(hidden)]
 #[path = "fuzz.rs"]
 pub mod __fuzz;
+mod behavior;
 mod bootstrap;
 #[doc(hidden)]
 pub mod bridging;
@@ -146,7 +150,7 @@ pub use macula_macros::event;
 pub use macula_macros::topology;
 pub use macula_macros::{IntoStatus, api, on_nodes, plugin, roles, sel, service};
 
-pub use bootstrap::behavior::BehaviorVersion;
+pub use behavior::BehaviorVersion;
 pub use bootstrap::builder::NodeBuilder;
 pub use call::{Call, CallError, Options};
 pub use client::intercept;

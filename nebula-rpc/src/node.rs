@@ -22,6 +22,7 @@ use nebula_util::opaque::Opaque;
 use tokio::sync::watch;
 
 use self::cluster::ClusterHandle;
+use crate::behavior::Behavior;
 use crate::client::background::CastCounts;
 use crate::client::calling_node::{CallingNode, in_runtime};
 use crate::cluster::Nodes;
@@ -53,8 +54,6 @@ pub(crate) struct SharedNodeState {
     /// Server-side state, shared by this node's services.
     pub(crate) server: Arc<ServingNode>,
     pub(crate) is_client_only: bool,
-    pub(crate) has_strict_readiness: bool,
-    pub(crate) imports_event_keys: bool,
     pub(crate) registry: Registry,
     pub(crate) extensions: Extensions,
     pub(crate) features: Vec<Box<dyn feature::Feature>>,
@@ -127,16 +126,10 @@ impl Node {
         self.shared.is_client_only
     }
 
-    /// The option [`strict_readiness`](crate::NodeBuilder::strict_readiness), for `nebula-voter`.
+    /// The flags of the node's behaviour version, for the other crates of this workspace.
     #[doc(hidden)]
-    pub fn has_strict_readiness(&self) -> bool {
-        self.shared.has_strict_readiness
-    }
-
-    /// The option [`import_event_keys`](crate::NodeBuilder::import_event_keys), for bridges.
-    #[doc(hidden)]
-    pub fn imports_event_keys(&self) -> bool {
-        self.shared.imports_event_keys
+    pub fn behavior(&self) -> Behavior {
+        self.shared.calling_node.behavior
     }
 
     /// The service with this wire name on this node.

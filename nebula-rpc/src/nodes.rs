@@ -19,7 +19,7 @@ pub use macula::{Io, Limits, Reach, RelayLimits, StartError};
 #[cfg(feature = "json")]
 pub use nebula_schema::SchemaDefinitions;
 
-pub use crate::bootstrap::behavior::ParseBehaviorVersionError;
+pub use crate::behavior::ParseBehaviorVersionError;
 pub use crate::bootstrap::roles::Roles;
 pub use crate::cluster::gauge::{Gauge, GaugeError};
 pub use crate::cluster::instances::{

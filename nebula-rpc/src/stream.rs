@@ -36,8 +36,8 @@
 //! panicked, so prefer a [`pipe`] for bytes.
 //!
 //! In a local call, items are not serialized, and the handler runs only while its stream is polled.
-//! With [`spawn_local_handlers`](crate::NodeBuilder::spawn_local_handlers),
-//! a bidirectional handler moves to a task once it has returned its stream, and may then be 64
+//! But a bidirectional handler [moves to a task](crate::NodeBuilder::spawn_local_handlers) once it has
+//! returned its stream, and may then be 64
 //! items ahead of its reader. Beyond such buffers, unread output blocks any handler, so a caller
 //! that expects much output must write and read concurrently.
 //!
@@ -46,14 +46,14 @@
 //! | phase | timeout |
 //! |---|---|
 //! | until the method reads its input, or has opened its stream | the call's timeout |
-//! | while the method waits for the first input item | `idle`; if unset, the call's timeout |
+//! | while the method waits for the first input item | the call's timeout, and `idle`. If only `idle` is set, it replaces the default timeout |
 //! | while items are flowing | none |
 //! | while waiting for any other item | `idle`; if unset, none as long as both nodes are alive |
 //! | before the reply, while the method is not reading its input | `idle`; if unset, none |
 //! | from the last input item until the method replies or opens its stream | the call's timeout, restarted |
 //!
-//! Until the method replies or opens its stream, `idle` applies to the input, and then to the
-//! output, or [to both](crate::NodeBuilder::input_resets_idle). With
+//! Until the method replies or opens its stream, `idle` applies to the input, and then to
+//! [both directions](crate::NodeBuilder::input_resets_idle) together. With
 //! `#[api(idle = "..")]`, the server also cancels a method that stops reading its input before it
 //! has replied, after that time or one hour, whichever is longer.
 //!
@@ -72,8 +72,8 @@
 //! also holds its items. Declaring a limit costs no memory. A connection keeps the tables that its
 //! peak needed: after 5,000 concurrent streams, 1.1 MiB on both nodes together.
 //!
-//! A node that shuts down aborts the uploads and unsent replies of a peer that has been
-//! unresponsive for five seconds.
+//! A node that shuts down waits 90 % of its grace period for an unresponsive peer, and then aborts
+//! that peer's uploads and unsent replies.
 
 mod adapters;
 

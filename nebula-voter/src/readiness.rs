@@ -55,7 +55,7 @@ impl Plugin for ReadinessGate {
     async fn ready(&self, _: &Host) -> Result<(), String> {
         let has_contact = self.engine.has_leader_contact();
         let has_voted = self.has_voted.fetch_or(has_contact, Ordering::Relaxed) || has_contact;
-        if self.engine.node.has_strict_readiness() {
+        if self.engine.node.behavior().readiness_requires_voter {
             self.check_strictly(has_voted)
         } else if has_voted {
             Ok(())

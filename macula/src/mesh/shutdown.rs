@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use nebula_util::cancel::SpawnOnDrop;
+use nebula_util::wait::deadline_after;
 use tokio::runtime::Handle;
 
 use super::Mesh;
@@ -41,6 +42,13 @@ impl Mesh {
         }
     }
 
+    /// Makes a draining node abort the streams and replies of lost peers once 90 % of `grace` have
+    /// passed, so that its shutdown finishes in time. The earliest deadline applies.
+    #[doc(hidden)]
+    pub fn limit_wait_for_lost_peers(&self, grace: Duration) {
+        self.0.core.local.server.limit_wait_for_lost_peers(deadline_after(grace / 10 * 9));
+    }
+
     /// Shuts the node down gracefully: drains it, waits up to `grace` for running calls from other
     /// nodes, sends a goodbye message to the peers and closes all connections. A second call to
     /// `shutdown` waits for the first to finish.
@@ -55,6 +63,7 @@ impl Mesh {
     fn shutdown_boxed(self, grace: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.drain();
+            self.limit_wait_for_lost_peers(grace);
             let idle = async {
                 self.0.core.local.server.idle().await;
                 // Reject calls that were sent before their caller learned of the drain, so that the

@@ -33,6 +33,7 @@ use crate::limits::{LANE_THRESHOLD, Limits, MAX_TIME_LEFT};
 use crate::rpc::admission::Admission;
 use crate::rpc::channel::Channel;
 use crate::rpc::{Answer, CallControl, Caller, DeadlineBudget, HandlerError, Incoming, Service};
+use crate::sync::Mutex;
 use crate::transport::link::ProtocolViolation;
 use crate::trust::store::TrustStore;
 use crate::util::log_throttle::PeerLogThrottle;
@@ -62,6 +63,8 @@ pub(crate) struct RpcServer {
     draining: AtomicBool,
     /// Cancelled when `draining` is set, to wake queued requests.
     drain_started: CancellationToken,
+    /// Until when a draining node waits for lost peers; `None` means indefinitely.
+    lost_peer_deadline: Mutex<Option<Instant>>,
 }
 
 impl RpcServer {
@@ -88,6 +91,7 @@ impl RpcServer {
             is_idle_awaited: AtomicBool::new(false),
             draining: AtomicBool::new(false),
             drain_started: CancellationToken::new(),
+            lost_peer_deadline: Mutex::default(),
         }
     }
 
@@ -118,6 +122,16 @@ impl RpcServer {
     /// Whether new requests are rejected.
     pub(crate) fn is_draining(&self) -> bool {
         self.draining.load(Ordering::SeqCst)
+    }
+
+    /// Sets until when a draining node waits for lost peers, unless an earlier deadline is set.
+    pub(crate) fn limit_wait_for_lost_peers(&self, deadline: Instant) {
+        let mut current = self.lost_peer_deadline.lock();
+        *current = Some(current.map_or(deadline, |current| current.min(deadline)));
+    }
+
+    pub(super) fn is_lost_peer_deadline_over(&self) -> bool {
+        self.is_draining() && self.lost_peer_deadline.lock().is_some_and(|it| it <= Instant::now())
     }
 
     /// Counts a request that is rejected before its handler runs.

@@ -12,9 +12,10 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::holders::{Certificates, Holders, Scope};
+use crate::behavior::behavior_version;
 use crate::cli::RevokeCommand;
 use crate::confirm::confirm;
-use crate::error::{CommandError, CommandResult, behavior_version, usage};
+use crate::error::{CommandError, CommandResult, usage};
 use crate::output::{self, Output, escaped, join_limited, pluralize};
 use crate::rows::remote_nodes;
 use crate::survey::{ReportResponse, query};

@@ -76,6 +76,20 @@ async fn node_in_the_same_container_is_found_via_environment() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn nodes_shows_the_behavior_version() {
+    let (home, cookie) = (tempfile::tempdir().unwrap(), "the cookie of the shop");
+    let node = Node::builder("shop-1").realm("shop").cookie(cookie).local_discovery(false);
+    let node = node.behavior_version(nebula::BehaviorVersion::V0_1_3).start().await.unwrap();
+    let seed = node.local_addr().to_string();
+    for (format, expected) in [("--json", r#""behavior_version":"0.1.3""#), ("--table", "0.1.3")] {
+        let mut command = nebula(home.path());
+        command.env("MACULA_COOKIE", cookie);
+        let args = ["nodes", "--realm", "shop", "--seed", &seed, format];
+        assert_output(&output(command, &args).await, 0, expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn realm_in_the_environment_wins_over_a_neighbour_in_the_runtime_directory() {
     let home = tempfile::tempdir().unwrap();
     let cookie = "the cookie of the container";

@@ -86,7 +86,7 @@ impl Reader {
     fn new(bridge: Arc<BridgeState>, import: Arc<Import>, id: u64) -> Result<Self, String> {
         let mut feed =
             EventFeedClient::named(&bridge.outer, &format!("{FEED_PREFIX}{}", import.event));
-        if bridge.inner.imports_event_keys() {
+        if bridge.inner.behavior().import_event_keys {
             feed = feed.map(|feed| feed.with(|it| it.header(ANNOTATED_KEYS_HEADER, "1")));
         }
         Ok(Self {

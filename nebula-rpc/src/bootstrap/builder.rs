@@ -472,9 +472,8 @@ impl NodeBuilder {
     /// dialling, and merges with the others when they respond. It keeps waiting while a seed rejects
     /// its credentials, so that a rollout with a wrong cluster secret stops at the first node.
     ///
-    /// A standalone node is ready. Without a topology, neither it nor the nodes that join it have a
-    /// `majority()` until they have found [more than half of their
-    /// seeds](macula::Mesh::is_provisional), or have waited together for two minutes. Raft voters
+    /// A standalone node is ready. Its cluster is [provisional](macula::Mesh::is_provisional) until
+    /// it has found more than half of its seeds, or has waited for two minutes. Raft voters
     /// still wait for each other. A sole voter waits for no other, so do not run one on each of
     /// several replicas.
     ///

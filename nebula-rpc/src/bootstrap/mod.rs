@@ -1,6 +1,5 @@
 //! Builds, starts and stops a node. This is the only module that depends on all the others.
 
-pub(crate) mod behavior;
 pub(crate) mod builder;
 mod deprecated;
 #[cfg(feature = "metrics")]

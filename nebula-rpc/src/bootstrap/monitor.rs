@@ -8,6 +8,7 @@ use macula::Mesh;
 use macula::rpc::CallCounts;
 use tokio::time::Instant;
 
+use crate::behavior::BehaviorVersion;
 #[cfg(feature = "metrics")]
 use crate::bootstrap::gauges::PeriodicNodeMetrics;
 #[cfg(feature = "metrics")]
@@ -30,6 +31,7 @@ const TICK_TOLERANCE: Duration = Duration::from_millis(500);
 
 /// Watches one node as long as it runs.
 pub(super) struct NodeMonitor {
+    behavior_version: BehaviorVersion,
     slots: Arc<ServiceSlots>,
     routers: Arc<Routers>,
     /// The time of the last sample, and the remote calls until then.
@@ -54,6 +56,7 @@ pub(super) struct NodeMonitor {
 impl NodeMonitor {
     pub(super) fn new(
         node: &str,
+        behavior_version: BehaviorVersion,
         slots: Arc<ServiceSlots>,
         routers: Arc<Routers>,
         proxies: Proxies,
@@ -62,6 +65,7 @@ impl NodeMonitor {
     ) -> Self {
         let _ = node;
         Self {
+            behavior_version,
             slots,
             routers,
             last_sample: (Instant::now(), CallCounts::default()),
@@ -190,6 +194,7 @@ impl NodeMonitor {
 
 impl ClusterObserver for NodeMonitor {
     fn on_sample(&mut self, mesh: &Mesh, sample: &mut Runtime) {
+        sample.set_behavior_version(self.behavior_version);
         self.sample_calls(mesh, sample);
         // Only the mesh counts calls of internal services, and only the services count local calls.
         let load: usize = self.application_services().map(|served| served.load()).sum();

@@ -85,6 +85,7 @@ impl Node {
             let deadline = deadline_after(grace_left);
             server.grace_deadline.get_or_init(|| deadline);
             mesh.drain();
+            mesh.limit_wait_for_lost_peers(grace_left);
             // The draining status covers all services, so their withdrawal is not announced one by
             // one.
             let _announcement_hold = mesh.hold_services();

@@ -101,9 +101,9 @@ impl<'a, M: Method> Call<'a, M> {
     /// The closure runs once, so the call cannot fail over: see
     /// [`pick_with_failover`](Self::pick_with_failover).
     ///
-    /// With [`pick_within_selector`](crate::NodeBuilder::pick_within_selector), the closure sees
-    /// only the nodes that the selector of the client, the method or the contract allows. Otherwise
-    /// it replaces that selector. The call fails if the closure picks no node or panics.
+    /// The closure sees [only](crate::NodeBuilder::pick_within_selector) the nodes that the selector
+    /// of the client, the method or the contract allows. The call fails if the closure picks no node
+    /// or panics.
     pub fn pick(
         self,
         choose: impl FnOnce(Nodes) -> Option<NodeInfo> + Send + 'a,
@@ -326,6 +326,8 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// deadline. [`Node::shutdown`](crate::Node::shutdown) waits for casts during the grace
     /// period. The result is dropped, and counted by
     /// [`Node::cast_counts`](crate::Node::cast_counts).
+    ///
+    /// A fast sender waits for the receiver: see [`Cast::max_in_flight`].
     ///
     /// `Ok(())` guarantees only dispatch: the call may still be lost, be rejected or time out, and
     /// no error is returned then. The method runs at most once, unless it is idempotent. The future

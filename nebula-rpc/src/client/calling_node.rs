@@ -19,6 +19,7 @@ use tokio::task::AbortHandle;
 use tokio::task::coop::poll_proceed;
 use tokio::time::Instant;
 
+use crate::behavior::Behavior;
 use crate::client::background::BackgroundCalls;
 use crate::client::cast_window::CastWindows;
 use crate::client::error::CallError;
@@ -81,6 +82,7 @@ pub(crate) struct CallingNode {
     /// Orders the calls to each actor.
     pub(crate) sequencer: Arc<Sequencer>,
     pub(crate) defaults: NodeCallDefaults,
+    pub(crate) behavior: Behavior,
     /// Whether local calls encode and decode their values, as remote calls do.
     pub(crate) encodes_local_calls: bool,
     /// The task that keeps `live` up to date, until the node has stopped.
@@ -95,12 +97,13 @@ pub(crate) struct NodeCallDefaults {
     pub(crate) timeout: Option<Duration>,
     pub(crate) max_extensions: Option<u32>,
     pub(crate) policy: Option<Policy>,
-    pub(crate) pick_within_selector: bool,
-    pub(crate) cast_backpressure: bool,
-    pub(crate) require_defined_total: bool,
-    pub(crate) detailed_quorum_errors: bool,
-    pub(crate) input_resets_idle: bool,
-    pub(crate) spawn_local_handlers: bool,
+}
+
+impl Behavior {
+    /// The flags of `local_node`, or those of the program for a client without a node.
+    pub(crate) fn for_caller(local_node: Option<&CallingNode>) -> Self {
+        local_node.map_or_else(Self::default, |node| node.behavior)
+    }
 }
 
 impl NodeRef {

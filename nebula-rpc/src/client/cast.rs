@@ -16,7 +16,7 @@ use tokio::task::coop::consume_budget;
 use super::background::CastCountGuard;
 use super::cast_window::WindowPermit;
 use crate::client::attempt::local::LocalStart;
-use crate::client::call_spec::{CallSpec, UnsentCall};
+use crate::client::call_spec::{CallSpec, CallTarget, UnsentCall};
 use crate::client::calling_node::{CallingNode, spawn};
 use crate::client::driver::CallDriver;
 use crate::client::error::CallError;
@@ -29,6 +29,7 @@ use crate::client::not_a_future::not_a_future;
 use crate::client::observe::{in_span, observe_call, outcome};
 use crate::client::plan::{CallPlan, CallStart};
 use crate::context::cast_terms::CastTerms;
+use crate::context::current_service;
 use crate::contract::limits::CallTimeLimits;
 use crate::contract::policy::Policy;
 use crate::contract::sticky_key::StickyKey;
@@ -39,9 +40,12 @@ use crate::payload::values::{CallPayload, CallValues};
 const ACTOR_WINDOW: usize = 32;
 /// The casts in flight to all actors of a service: well below the default `max_calls_per_peer`.
 const SERVICE_WINDOW: usize = 2048;
-/// An actor that waits for a window may be the one that must drain it, so it waits only where the
-/// default mailbox would overflow.
-const WINDOW_BETWEEN_ACTORS: usize = 1024;
+/// The casts in flight to a method of a plain service, unless its contract has `max_concurrent`. Few,
+/// so that they finish within their timeout even if they run one at a time.
+const METHOD_WINDOW: usize = 32;
+/// A handler that waits for a window may be the one that must drain it, so it waits only where the
+/// default mailbox or queue would overflow.
+const WINDOW_BETWEEN_HANDLERS: usize = 1024;
 
 /// A fire-and-forget call of the method `M`: see [`Call::cast`](crate::Call::cast).
 ///
@@ -62,11 +66,15 @@ impl<'a, M: Method> Cast<'a, M> {
     /// Applies backpressure: waits until fewer than `calls` (at least 1) such casts from this node
     /// to the same service and actor are in flight. The timeout starts after that wait.
     ///
-    /// With [`cast_backpressure`](crate::NodeBuilder::cast_backpressure), this replaces the default
-    /// window of an actor. Without either, a sender that is faster than its receiver gets `Ok` for
-    /// casts that are then rejected as overloaded; choose a number that the receiver can queue and
-    /// handle within the timeout. Only casts with the same number share a window, and a client
-    /// without a node has none. An actor that casts to itself must not use it.
+    /// This replaces the default window: that of an [actor](crate::NodeBuilder::cast_backpressure),
+    /// or for another service, the contract's `max_concurrent` or else 32. The latter window is per
+    /// method, and per node or selector if the cast names one. It is 1,024 for a cast that a handler
+    /// makes, because handlers that cast to each other could otherwise deadlock.
+    ///
+    /// Choose a number that the receiver can queue and handle within the timeout, from all senders
+    /// together. Further casts to a plain service are lost after `Ok`. Only casts with the same
+    /// number share a window, and a client without a node has none. An actor that casts to itself
+    /// must not use it.
     ///
     /// ```
     /// # use nebula::prelude::*;
@@ -109,8 +117,10 @@ fn cast(
 ) -> BoxFuture<'_, Result<(), CallError>> {
     async move {
         consume_budget().await;
-        let has_backpressure = spec.policy().is_keyed()
-            && spec.client_state.backend.node().is_some_and(|it| it.defaults.cast_backpressure);
+        let behavior = spec.client_state.backend.node().map(|node| node.behavior);
+        let has_backpressure = behavior.is_some_and(|it| {
+            it.cast_backpressure && (spec.policy().is_keyed() || it.backpressure_covers_all_casts)
+        });
         let mut permits = Vec::new();
         if let Some(local_node) = spec.node() {
             for (target, size) in windows(&spec, max_in_flight, has_backpressure) {
@@ -140,16 +150,40 @@ fn windows(
     max_in_flight: Option<usize>,
     has_backpressure: bool,
 ) -> impl Iterator<Item = (u64, usize)> + use<> {
-    let [actor_size, service_size] = match (has_backpressure, is_actor_waiting()) {
-        (false, _) => [None, None],
-        (true, false) => [Some(ACTOR_WINDOW), Some(SERVICE_WINDOW)],
-        (true, true) => [Some(WINDOW_BETWEEN_ACTORS), None],
-    };
     let service = spec.method.names().0;
     let actor = if let Policy::Keyed(key) = spec.policy() { key.as_u64() } else { 0 };
-    let actor_window =
-        max_in_flight.or(actor_size).map(|size| (StickyKey::of(&(service, actor)).as_u64(), size));
-    actor_window.into_iter().chain(service_size.map(|size| (StickyKey::of(service).as_u64(), size)))
+    let actor_window = |size| (StickyKey::of(&(service, actor)).as_u64(), size);
+    let defaults = if !has_backpressure {
+        [None, None]
+    } else if !spec.policy().is_keyed() {
+        [Some(method_window(spec)), None]
+    } else if is_actor_waiting() {
+        [Some(actor_window(WINDOW_BETWEEN_HANDLERS)), None]
+    } else {
+        [Some(actor_window(ACTOR_WINDOW)), Some((StickyKey::of(service).as_u64(), SERVICE_WINDOW))]
+    };
+    let [first, second] = defaults;
+    max_in_flight.map(actor_window).or(first).into_iter().chain(second)
+}
+
+/// The default window of a cast to a plain service. Each addressee has its own, so that a stalled
+/// node does not delay the casts to others.
+fn method_window(spec: &CallSpec<'_>) -> (u64, usize) {
+    let (node, names) = match &spec.target {
+        CallTarget::Node(id) => (Some(id), None),
+        CallTarget::Among(replicas) => (None, Some(&replicas.names)),
+        CallTarget::Unset | CallTarget::Pick(_) => (None, None),
+    };
+    let target = StickyKey::of(&(spec.method.wire_id(), node, names, spec.selector()));
+    let contract = spec.method.contract();
+    let declared =
+        contract.and_then(|(service, method)| method.concurrency().or(service.concurrency()));
+    let size = if current_service().is_some() {
+        WINDOW_BETWEEN_HANDLERS
+    } else {
+        declared.map_or(METHOD_WINDOW, |limit| (limit as usize).min(WINDOW_BETWEEN_HANDLERS))
+    };
+    (target.as_u64(), size)
 }
 
 /// Finds the call's candidates. The call is not cancelled when the calling handler exits, and its

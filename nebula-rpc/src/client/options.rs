@@ -69,7 +69,8 @@ impl Options {
     /// [`CallError::Deadline`](crate::CallError::Deadline) if no item arrives for this long.
     ///
     /// By default a stream may stay idle indefinitely, because the call timeout only limits the
-    /// time until the method starts sending.
+    /// time until the method starts sending. For the first item of an upload, `idle` replaces the
+    /// default timeout, but not one that the call, its client or an attribute sets.
     pub fn idle(mut self, time: Duration) -> Self {
         self.extra().idle_timeout = Some(time);
         self

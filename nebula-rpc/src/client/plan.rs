@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::behavior::Behavior;
 use crate::client::method::MethodContract;
 use macula::directory::View;
 use macula::identity::NodeId;
@@ -96,6 +97,8 @@ pub(crate) struct StreamOptions {
     /// The idle timeout between items. It applies to input items until the method replies or opens
     /// its stream.
     pub(crate) idle_timeout: Option<Duration>,
+    /// Whether the idle timeout, instead of the deadline, limits the wait for the first input item.
+    pub(crate) idle_replaces_timeout: bool,
     /// The reply timeout once the method has read its whole input.
     pub(crate) reply_timeout: Duration,
     /// The contract's `max_concurrent`, if that is more streams than two nodes share by default.
@@ -136,7 +139,7 @@ impl CallPlan {
             CallTarget::Among(replicas) => TargetFilter::Among(Arc::clone(replicas)),
             CallTarget::Pick(_) => {
                 let node = client_state.backend.node();
-                let applies = node.is_some_and(|node| node.defaults.pick_within_selector);
+                let applies = node.is_some_and(|node| node.behavior.pick_within_selector);
                 TargetFilter::PickPending(spec.selector().filter(|_| applies).cloned())
             }
             CallTarget::Unset => {
@@ -210,8 +213,13 @@ impl CallPlan {
                     method.concurrency().or(service.concurrency())
                 };
                 let declared_limit = spec.method.contract().and_then(declared);
+                let has_explicit_timeout =
+                    options.timeout.is_some() || spec.defaults().has_explicit_timeout;
+                let behavior = Behavior::for_caller(client_state.backend.node().map(Arc::as_ref));
                 StreamOptions {
                     idle_timeout,
+                    idle_replaces_timeout: idle_timeout.is_some()
+                        && (!has_explicit_timeout || behavior.idle_overrides_explicit_timeout),
                     declared_limit: declared_limit.filter(|limit| *limit > STREAMING_CALLS),
                     reply_timeout: start
                         .time_budget

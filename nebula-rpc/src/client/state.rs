@@ -123,6 +123,8 @@ fn method_defaults(
 #[derive(Clone, Debug)]
 pub(crate) struct MethodDefaults {
     pub(crate) limits: CallTimeLimits,
+    /// Whether the client or an attribute sets the timeout.
+    pub(crate) has_explicit_timeout: bool,
     /// The policy by which a node is chosen.
     pub(crate) policy: Policy,
     pub(crate) selector: Option<Selector>,
@@ -141,6 +143,7 @@ impl MethodDefaults {
     pub(crate) fn unset() -> &'static Self {
         static UNSET: MethodDefaults = MethodDefaults {
             limits: CallTimeLimits::DEFAULT,
+            has_explicit_timeout: false,
             policy: Policy::LocalFirst,
             selector: None,
             wait: ProviderWaitLimit::WhileLikely,
@@ -163,8 +166,7 @@ impl MethodDefaults {
         let timeout = options
             .timeout
             .or(method.and_then(MethodInfo::default_timeout))
-            .or(service.and_then(ServiceInfo::default_timeout))
-            .or(defaults.timeout);
+            .or(service.and_then(ServiceInfo::default_timeout));
         let extensions = options
             .max_extensions
             .or(method.and_then(MethodInfo::extensions))
@@ -189,9 +191,10 @@ impl MethodDefaults {
         let history = node.zip(method).map(|(node, method)| node.histories.get(method));
         Self {
             limits: CallTimeLimits::new(
-                timeout.unwrap_or(TIMEOUT_DEFAULT),
+                timeout.or(defaults.timeout).unwrap_or(TIMEOUT_DEFAULT),
                 extensions.unwrap_or(EXTENSIONS_DEFAULT),
             ),
+            has_explicit_timeout: timeout.is_some(),
             policy,
             selector,
             wait: wait.unwrap_or_default(),

@@ -10,7 +10,8 @@ use crate::client::replicas::ReplicaSet;
 #[diagnostic::on_unimplemented(
     message = "`{Self}` does not identify one node",
     label = "expected a `NodeId` or the name of a node",
-    note = "for a `NodeInfo`, pass `.id()`; for a selector, call `.on(..)` instead"
+    note = "for a `NodeInfo`, pass `.id()`; for a selector, call `.on(..)` instead",
+    note = "if the type was inferred, name it, as in `.to(text.parse::<NodeId>()?)`"
 )]
 pub trait ToNode {
     #[doc(hidden)]

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::admitted::AdmittedWork;
 use super::instance::{ServiceError, ServiceHandle};
 use super::slot::ServiceSlots;
+use crate::behavior::Behavior;
 use crate::cluster::callers::CallerDirectory;
 use crate::contract::by_name::ContractRegistry;
 use crate::payload::dropped_fields::DroppedFieldLog;
@@ -42,6 +43,7 @@ pub(crate) struct ServingNode {
     /// The end of the grace period, once the shutdown has closed the services.
     pub(crate) grace_deadline: OnceLock<Instant>,
     pub(crate) has_overload_protection: bool,
+    pub(crate) behavior: Behavior,
     /// The replica count of services that declare none, or 0.
     pub(crate) replicas: u16,
     /// The node itself, for plugins that need it.

@@ -113,8 +113,8 @@ impl StreamingCall {
         .await
     }
 
-    /// Waits until the caller has received the whole stream. The timeouts of a running stream
-    /// apply, because a lost caller never acknowledges it.
+    /// Waits until the caller has received the whole stream. The idle timeout and the grace
+    /// period apply, because a lost caller never acknowledges it.
     async fn finish(&mut self, writer: &mut ItemWriter) -> Result<(), HandlerError> {
         let mut idle_timer = IdleTimer::new(self.idle_timeout);
         poll_fn(|cx| {
@@ -124,7 +124,8 @@ impl StreamingCall {
             if idle_timer.poll(writer.progress(), cx).is_ready() {
                 return Poll::Ready(Err(self.record_stop(StopReason::Idle)));
             }
-            self.poll_stop(Some(writer.progress()), cx).map(Err)
+            let stopped = self.stop.poll_finished(writer.progress(), cx);
+            stopped.map(|reason| Err(self.record_stop(reason)))
         })
         .await
     }

@@ -31,6 +31,8 @@ pub(crate) struct StopWatcher {
     /// The grace timer, started once the service is closed.
     grace_timer: Option<Pin<Box<Sleep>>>,
     closing_idle_timer: IdleTimer,
+    /// Whether a finished stream counts as idle while its delivery stalls.
+    aborts_stalled_delivery: bool,
 }
 
 impl StopWatcher {
@@ -42,6 +44,7 @@ impl StopWatcher {
     ) -> Self {
         let idle_timeout = served.info().at(method_index).and_then(|method| method.idle_timeout());
         let grace = served.grace();
+        let aborts_stalled_delivery = served.behavior().shutdown_aborts_stalled_streams_early;
         let served = Arc::clone(served);
         Self {
             input,
@@ -52,6 +55,7 @@ impl StopWatcher {
             grace,
             grace_timer: None,
             closing_idle_timer: IdleTimer::new(Some(CLOSING_IDLE_TIMEOUT)),
+            aborts_stalled_delivery,
         }
     }
 
@@ -89,6 +93,16 @@ impl StopWatcher {
         }
         let input_items = input.map_or(0, |input| input.items());
         let progress = output_progress.map(|output| output.wrapping_add(input_items));
+        self.poll_closing(progress, cx).map(|()| StopReason::Closing)
+    }
+
+    /// Like [`poll`](Self::poll), for a stream that only waits for the delivery of its last items.
+    pub(crate) fn poll_finished(
+        &mut self,
+        output_progress: u64,
+        cx: &mut TaskContext<'_>,
+    ) -> Poll<StopReason> {
+        let progress = self.aborts_stalled_delivery.then_some(output_progress);
         self.poll_closing(progress, cx).map(|()| StopReason::Closing)
     }
 

@@ -1,6 +1,7 @@
 //! Calls between nodes: service discovery, target selection and failures.
 
 mod by_name;
+mod cast_backpressure;
 mod discovery;
 mod failures;
 mod fleet;

@@ -70,10 +70,12 @@ fn pick_sees_only_the_selected_nodes_under_the_new_version() {
     testing::run(1, async |mut cluster| {
         let providers = start_providers(&mut cluster).await;
         let unset = start_client(&mut cluster, "unset", |it| it).await;
+        let old = start_client(&mut cluster, "old", |it| it.behavior_version(V0_1_2)).await;
         let new = start_client(&mut cluster, "new", |it| it.behavior_version(V0_1_3)).await;
         let kept = |it: NodeBuilder| it.pick_within_selector(false).behavior_version(V0_1_3);
         let kept = start_client(&mut cluster, "kept", kept).await;
-        assert_eq!(offered(&unset).await, ALL);
+        assert_eq!(offered(&unset).await, EU, "the Cargo feature of the tests applies");
+        assert_eq!(offered(&old).await, ALL);
         assert_eq!(offered(&kept).await, ALL);
         assert_eq!(offered(&new).await, EU);
         assert_eq!(offered(&RecordsClient::new(&providers[2])).await, EU, "not the local node");
@@ -85,7 +87,7 @@ fn pick_sees_only_the_selected_nodes_under_the_new_version() {
 fn failover_of_a_picked_call_stays_within_the_selector() {
     testing::run(2, async |mut cluster| {
         let providers = start_providers(&mut cluster).await;
-        let old = start_client(&mut cluster, "old", |it| it).await;
+        let old = start_client(&mut cluster, "old", |it| it.behavior_version(V0_1_2)).await;
         let new = start_client(&mut cluster, "new", |it| it.behavior_version(V0_1_3)).await;
         providers[..2].iter().for_each(|node| cluster.kill(node));
         let seen = Arc::new(Mutex::new(Vec::new()));
@@ -118,13 +120,30 @@ fn variables_apply_to_a_program_that_reads_no_configuration() {
     }
     let thread = std::thread::current();
     let new = ("NEBULA_DEFAULTS", "0.1.3");
+    let old = ("NEBULA_DEFAULTS", "0.1.2");
     let unknown = ("NEBULA_COMPAT__KEY_OF_A_LATER_RELEASE", "true");
     let way_back = ("NEBULA_COMPAT__PICK_WITHIN_SELECTOR", "false");
-    for (variables, expected) in [([new, unknown], "2"), ([new, way_back], "3")] {
+    for (variables, expected) in
+        [([new, unknown], "2"), ([old, unknown], "3"), ([new, way_back], "3")]
+    {
         let mut child = Command::new(std::env::current_exe().unwrap());
         child.args(["--exact", thread.name().unwrap()]).envs(variables);
         let output = child.env("EXPECTED_NODES", expected).output().unwrap();
         let stdout = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success() && stdout.contains("1 passed"), "{stdout}");
     }
+}
+
+#[test]
+fn each_node_reports_its_version() {
+    testing::run(4, async |mut cluster| {
+        start_providers(&mut cluster).await;
+        let web = cluster.node("web").start().await;
+        tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+        let latest = nebula::BehaviorVersion::latest().to_string();
+        for (name, expected) in [("eu-1", "0.1.2"), ("us-1", "0.1.3"), ("web", &latest)] {
+            let node = web.nodes().by_name(name).unwrap();
+            assert_eq!(node.runtime().unwrap().behavior_version().as_deref(), Some(expected));
+        }
+    });
 }

@@ -1,6 +1,7 @@
 //! Checks that the tables in the folder `conformance` are complete and name only existing tests.
 //! The modules check the manual.
 
+mod behavior;
 mod contents;
 mod layers;
 mod links;

@@ -110,7 +110,15 @@ fn guide_has_the_fields_and_defaults_of_limits() {
 fn keys(structure: &str) -> Names {
     let source = read("nebula-rpc/src/bootstrap/builder/config.rs");
     let fields = between(&source, &format!("struct {structure} {{"), "}").lines();
+    let fields = fields.filter(|line| !line.contains('$'));
     fields.filter_map(|line| Some(line.split_once(": ")?.0.trim().to_owned())).collect()
+}
+
+/// Returns the behaviour options, whose keys are generated.
+fn behavior_options() -> Names {
+    let table = read("nebula-rpc/src/behavior/table.rs");
+    let rows = table.lines().filter(|line| line.contains(" => {"));
+    rows.filter_map(|line| Some(line.split_once(": V0_")?.0.trim().to_owned())).collect()
 }
 
 #[test]
@@ -122,7 +130,11 @@ fn configuration_has_a_key_for_each_field_of_limits() {
 fn guide_has_the_keys_of_the_configuration() {
     let tables = Page::read("docs/reference/configuration.md").tables();
     let documented = names(tables.iter().flat_map(|table| table.column("key")));
-    assert_same("configuration.md", &documented, &keys("SettingOverrides"));
+    assert_same(
+        "configuration.md",
+        &documented,
+        &(&keys("SettingOverrides") | &behavior_options()),
+    );
 }
 
 #[test]

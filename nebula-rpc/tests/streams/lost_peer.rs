@@ -1,5 +1,7 @@
-//! A peer that is lost, and that no failure detector removes, does not hold up a shutdown.
+//! A shutdown outlasts the outage of a peer that no failure detector removes, and succeeds if that
+//! peer is lost.
 
+use nebula::BehaviorVersion::{self, V0_1_2, V0_1_3, V0_1_4};
 use nebula::Service;
 use nebula::testing::{TestNodeBuilder, ms};
 use tempfile::TempDir;
@@ -7,12 +9,17 @@ use test_support::TestCa;
 
 use super::*;
 
-/// Much longer than any shutdown in these tests may take, and shorter than the idle timeout.
+/// Shorter than the idle timeout of a connection.
 const GRACE: Duration = Duration::from_secs(25);
-/// An idle result stream is closed after a second, and the goodbye takes another.
+/// Under 0.1.3, an idle result stream is closed after a second, and the goodbye takes another.
 const RESULT_STREAM_LIMIT: Duration = Duration::from_secs(4);
-/// A peer counts as lost after five seconds.
+/// Under 0.1.3, a peer counts as lost after five seconds.
 const LIMIT: Duration = Duration::from_secs(8);
+
+/// Each version, with and without a hub.
+fn cases() -> impl Iterator<Item = (BehaviorVersion, bool)> {
+    [V0_1_2, V0_1_3, V0_1_4].into_iter().flat_map(|version| [(version, false), (version, true)])
+}
 
 #[service(global)]
 trait Transfers {
@@ -80,6 +87,7 @@ impl Firmware for Device {
 
 /// A provider, and a caller that is not a member: a hidden node, or a leaf behind a hub.
 struct Setup {
+    version: BehaviorVersion,
     cluster: Cluster,
     storage: Storage,
     caller: TestNode,
@@ -91,14 +99,15 @@ struct Setup {
 }
 
 impl Setup {
-    async fn start(has_hub: bool) -> Self {
+    async fn start(version: BehaviorVersion, has_hub: bool) -> Self {
         let mut cluster = Cluster::new(1);
         cluster.everywhere().delay(ms(1));
         let (ca, dir) = (TestCa::new(), TempDir::new().unwrap());
         let mut node = |role: &str, name: &str, tag: &str| -> TestNodeBuilder {
             let certs = dir.path().join(name);
             ca.issue(&certs, &format!("testing/{role}/{name}/{tag}"));
-            cluster.node(name).tag(tag).with(|it| it.certs(certs).allow_cookie(false).grace(GRACE))
+            let node = cluster.node(name).tag(tag).with(|it| it.behavior_version(version));
+            node.with(|it| it.certs(certs).allow_cookie(false).grace(GRACE))
         };
         let storage = Storage::default();
         let served = storage.clone();
@@ -113,7 +122,7 @@ impl Setup {
         let caller = caller.start().await;
         sleep(3 * SECOND).await;
         let client = TransfersClient::new(&caller);
-        Self { cluster, storage, caller, client, provider, first_hop, _certs: dir }
+        Self { version, cluster, storage, caller, client, provider, first_hop, _certs: dir }
     }
 
     /// Starts an upload whose source never ends.
@@ -123,8 +132,25 @@ impl Setup {
         sleep(ms(50)).await;
     }
 
-    /// Kills the caller, and shuts the first hop down while a call still waits for it.
+    /// Shuts the first hop down during an outage that begins after `delay` and lasts 8 s.
+    async fn shut_down_during_outage(&self, delay: Duration) {
+        let outage = async {
+            sleep(delay).await;
+            self.cluster.partition(&[&self.caller], &[&self.first_hop]);
+            sleep(8 * SECOND).await;
+            self.cluster.heal();
+        };
+        let shutdown = async {
+            sleep(ms(500)).await;
+            self.cluster.shutdown(&self.first_hop).await.unwrap();
+        };
+        tokio::join!(outage, shutdown);
+    }
+
+    /// Kills the caller, and shuts the first hop down while a call still waits for it. Only
+    /// the version 0.1.3 has a `limit` below the grace period.
     async fn assert_shutdown_within(&self, limit: Duration) {
+        let limit = if self.version == V0_1_3 { limit } else { GRACE };
         self.cluster.kill(&self.caller);
         sleep(ms(500)).await;
         assert_eq!(self.first_hop.mesh().serving(), 1);
@@ -136,8 +162,8 @@ impl Setup {
 
 #[tokio::test(start_paused = true)]
 async fn finished_stream_of_a_lost_caller_is_closed() {
-    for has_hub in [false, true] {
-        let setup = Setup::start(has_hub).await;
+    for (version, has_hub) in cases() {
+        let setup = Setup::start(version, has_hub).await;
         let mut chunks = setup.client.download(2, 1).await.unwrap();
         chunks.next().await.unwrap().unwrap();
         setup.assert_shutdown_within(RESULT_STREAM_LIMIT).await;
@@ -146,7 +172,7 @@ async fn finished_stream_of_a_lost_caller_is_closed() {
 
 #[tokio::test(start_paused = true)]
 async fn idle_timeout_ends_the_finished_stream_of_a_lost_caller() {
-    let setup = Setup::start(false).await;
+    let setup = Setup::start(V0_1_4, false).await;
     let mut chunks = setup.client.download_with_idle_timeout().await.unwrap();
     chunks.next().await.unwrap().unwrap();
     setup.cluster.kill(&setup.caller);
@@ -158,8 +184,8 @@ async fn idle_timeout_ends_the_finished_stream_of_a_lost_caller() {
 
 #[tokio::test(start_paused = true)]
 async fn upload_of_a_lost_caller_is_aborted_and_never_looks_complete() {
-    for has_hub in [false, true] {
-        let setup = Setup::start(has_hub).await;
+    for (version, has_hub) in cases() {
+        let setup = Setup::start(version, has_hub).await;
         setup.start_upload().await;
         setup.assert_shutdown_within(LIMIT).await;
         assert_eq!(setup.storage.completed.load(SeqCst), 0);
@@ -168,19 +194,21 @@ async fn upload_of_a_lost_caller_is_aborted_and_never_looks_complete() {
 
 #[tokio::test(start_paused = true)]
 async fn upload_to_a_lost_leaf_is_aborted() {
-    let setup = Setup::start(true).await;
-    let firmware = FirmwareClient::new(&setup.provider);
-    let image = chunks(1, 1).chain(stream::pending());
-    let flashed = tokio::spawn(async move { firmware.flash(image).await });
-    sleep(ms(500)).await;
-    setup.assert_shutdown_within(LIMIT).await;
-    assert_ne!(flashed.await.unwrap().unwrap_err().executed(), Executed::No);
+    for version in [V0_1_2, V0_1_3, V0_1_4] {
+        let setup = Setup::start(version, true).await;
+        let firmware = FirmwareClient::new(&setup.provider);
+        let image = chunks(1, 1).chain(stream::pending());
+        let flashed = tokio::spawn(async move { firmware.flash(image).await });
+        sleep(ms(500)).await;
+        setup.assert_shutdown_within(LIMIT).await;
+        assert_ne!(flashed.await.unwrap().unwrap_err().executed(), Executed::No);
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn large_reply_to_a_lost_caller_is_abandoned() {
-    for has_hub in [false, true] {
-        let setup = Setup::start(has_hub).await;
+    for (version, has_hub) in cases() {
+        let setup = Setup::start(version, has_hub).await;
         let client = setup.client.clone();
         tokio::spawn(async move { client.fetch(ms(100), 1 << 20).await });
         sleep(ms(50)).await;
@@ -190,7 +218,7 @@ async fn large_reply_to_a_lost_caller_is_abandoned() {
 
 #[tokio::test(start_paused = true)]
 async fn handler_without_streams_finishes_although_its_caller_is_lost() {
-    let setup = Setup::start(false).await;
+    let setup = Setup::start(V0_1_4, false).await;
     let client = setup.client.clone();
     tokio::spawn(async move { client.fetch(15 * SECOND, 1).await });
     sleep(ms(50)).await;
@@ -200,8 +228,8 @@ async fn handler_without_streams_finishes_although_its_caller_is_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn stream_whose_end_was_not_delivered_fails_for_a_reader_that_returns() {
-    for has_hub in [false, true] {
-        let setup = Setup::start(has_hub).await;
+    for (version, has_hub) in cases() {
+        let setup = Setup::start(version, has_hub).await;
         let mut chunks = setup.client.download(2, 1).await.unwrap();
         chunks.next().await.unwrap().unwrap();
         setup.cluster.partition(&[&setup.caller], &[&setup.first_hop]);
@@ -214,8 +242,8 @@ async fn stream_whose_end_was_not_delivered_fails_for_a_reader_that_returns() {
 
 #[tokio::test(start_paused = true)]
 async fn finished_stream_is_delivered_over_a_slow_link_during_a_shutdown() {
-    for has_hub in [false, true] {
-        let setup = Setup::start(has_hub).await;
+    for (version, has_hub) in cases() {
+        let setup = Setup::start(version, has_hub).await;
         let mut chunks = setup.client.download(2, 60_000).await.unwrap();
         // The first chunk grows the window, so that the second is in flight as a whole.
         chunks.next().await.unwrap().unwrap();
@@ -223,5 +251,40 @@ async fn finished_stream_is_delivered_over_a_slow_link_during_a_shutdown() {
         let (chunks, stopped) = tokio::join!(all(chunks), setup.cluster.shutdown(&setup.first_hop));
         assert_eq!(chunks.unwrap().len(), 1);
         stopped.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn upload_outlasts_an_outage_during_a_shutdown_except_under_0_1_3() {
+    for (version, has_hub) in cases() {
+        let setup = Setup::start(version, has_hub).await;
+        let paced = stream::iter(0..12).then(async |_| {
+            sleep(SECOND).await;
+            Bytes::from_static(b"chunk")
+        });
+        let upload = setup.client.upload(chunks(1, 1).chain(paced)).into_future();
+        let (count, ()) = tokio::join!(upload, setup.shut_down_during_outage(SECOND));
+        assert_eq!(count.ok(), (version != V0_1_3).then_some(13), "{version}, hub: {has_hub}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn finished_stream_outlasts_an_outage_during_a_shutdown() {
+    for (version, has_hub) in cases().filter(|(version, _)| *version != V0_1_3) {
+        let setup = Setup::start(version, has_hub).await;
+        let mut chunks = setup.client.download(2, 1).await.unwrap();
+        chunks.next().await.unwrap().unwrap();
+        let (rest, ()) = tokio::join!(all(chunks), setup.shut_down_during_outage(Duration::ZERO));
+        assert_eq!(rest.map(|it| it.len()), Ok(1), "{version}, hub: {has_hub}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_reply_outlasts_an_outage_during_a_shutdown() {
+    for (version, has_hub) in cases().filter(|(version, _)| *version != V0_1_3) {
+        let setup = Setup::start(version, has_hub).await;
+        let fetch = setup.client.fetch(ms(100), 1 << 20).into_future();
+        let (reply, ()) = tokio::join!(fetch, setup.shut_down_during_outage(ms(50)));
+        assert_eq!(reply.map(|it| it.len()), Ok(1 << 20), "{version}, hub: {has_hub}");
     }
 }

@@ -1,6 +1,7 @@
 //! More streams between two nodes than the default limit, and uploads that begin late.
 
 use futures_util::FutureExt as _;
+use nebula::BehaviorVersion::{V0_1_2, V0_1_3, V0_1_4};
 
 use super::*;
 
@@ -13,6 +14,8 @@ trait Feeds {
     async fn flood(&self) -> impl Stream<Item = Bytes>;
     #[api]
     async fn count(&self, items: Incoming<u8>) -> usize;
+    #[api(timeout = "2s")]
+    async fn count_with_timeout(&self, items: Incoming<u8>) -> usize;
     /// Reads one item, and then hangs.
     #[api]
     async fn stall(&self, items: Incoming<Bytes>, drops_input: bool);
@@ -26,6 +29,10 @@ impl Feeds for Source {
     }
 
     async fn count(&self, items: Incoming<u8>) -> usize {
+        items.count().await
+    }
+
+    async fn count_with_timeout(&self, items: Incoming<u8>) -> usize {
         items.count().await
     }
 
@@ -72,6 +79,40 @@ async fn idle_timeout_governs_the_wait_for_the_first_item() {
             let error = call.await.unwrap_err();
             assert!(error.to_string().contains("the caller's stream made no progress"), "{error}");
             assert_eq!((began.elapsed().as_secs(), error.executed()), (seconds, Executed::Yes));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn explicit_timeout_bounds_the_first_item_unless_the_caller_has_version_0_1_3() {
+    for (version, explicit) in [(V0_1_2, 2), (V0_1_3, 30), (V0_1_4, 2)] {
+        let mut cluster = Cluster::new(1);
+        let configure =
+            |it: nebula::NodeBuilder| it.behavior_version(version).default_timeout(SECOND);
+        let server = cluster.node("server").with(configure).serve(Source).start().await;
+        let web = cluster.node("web").with(configure).start().await;
+        cluster.settle().await;
+        for node in [server, web] {
+            let feeds = FeedsClient::new(&node).with(|it| it.idle(30 * SECOND));
+            let limited = feeds.with(|it| it.timeout(2 * SECOND));
+            let none = stream::pending::<u8>;
+            for (source, call, seconds) in [
+                ("call", feeds.count(none()).timeout(2 * SECOND).into_future().boxed(), explicit),
+                ("client", limited.count(none()).into_future().boxed(), explicit),
+                ("attribute", feeds.count_with_timeout(none()).into_future().boxed(), explicit),
+                ("default of the node", feeds.count(none()).into_future().boxed(), 30),
+            ] {
+                let began = Instant::now();
+                assert!(matches!(call.await, Err(CallError::Deadline(_))));
+                assert_eq!(
+                    began.elapsed().as_secs(),
+                    seconds,
+                    "{version}, {}, {source}",
+                    node.name()
+                );
+            }
+            let second = stream::iter([1_u8]).then(|item| sleep(20 * SECOND).map(move |()| item));
+            assert_eq!(limited.count(stream::iter([1]).chain(second)).await, Ok(2));
         }
     }
 }

@@ -1,9 +1,9 @@
-//! Keeps a lost peer from delaying a shutdown.
+//! Keeps a lost peer from making a shutdown time out.
 //!
-//! Guarantee: once the node drains, no stream and no unsent reply waits for a peer that has been
-//! unresponsive for [`LOST_AFTER`]. Otherwise only the close of the connection would end these waits,
-//! which for a peer that is not a member takes the idle timeout. Handlers without streams continue,
-//! because they do not depend on their caller.
+//! Guarantee: near the end of the grace period, no stream and no unsent reply waits for a peer that
+//! has been unresponsive for [`LOST_AFTER`]. Otherwise only the close of the connection would end
+//! these waits, which for a peer that is not a member takes the idle timeout. Until then, the peer
+//! may only be slow. Handlers without streams continue, because they do not depend on their caller.
 
 use std::time::Duration;
 
@@ -17,10 +17,10 @@ use crate::wire::Message;
 const LOST_AFTER: Duration = Duration::from_secs(5);
 
 impl Channel {
-    /// Aborts the calls that wait for the peer, if it is lost and this node drains.
+    /// Aborts the calls that wait for the peer, if it is lost and this node's shutdown is due.
     pub(super) fn abort_waits_for_lost_peer(&self) {
         if !self.is_unresponsive()
-            || !self.server.is_draining()
+            || !self.server.is_lost_peer_deadline_over()
             || self.link.time_since_received() < LOST_AFTER
         {
             return;

@@ -17,6 +17,7 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 
 use super::NodeBuilder;
 use super::settings::NodeSettings;
+use crate::behavior::{BehaviorOptions, with_behavior_table};
 use crate::cluster::Topology;
 use crate::cluster::routing::Routing;
 use crate::error::Result;
@@ -24,52 +25,57 @@ use crate::error::Result;
 /// The prefix of the variables that every node reads, and that releases up to 0.1.2 ignore.
 const COMPAT_PREFIX: &str = "NEBULA_COMPAT";
 
-/// Settings from a file or the environment. An absent setting keeps the value set in code.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-struct SettingOverrides {
-    tags: Option<StringList>,
-    realm: Option<String>,
-    identity: Option<PathBuf>,
-    certs: Option<PathBuf>,
-    allow_cookie: Option<bool>,
-    require_policy: Option<bool>,
-    strict_policy: Option<bool>,
-    #[serde(deserialize_with = "listen_addr")]
-    listen: Option<SocketAddr>,
-    #[serde(deserialize_with = "advertised_addr")]
-    advertise: Option<SocketAddr>,
-    reach: Option<ReachName>,
-    relay: Option<bool>,
-    #[serde(deserialize_with = "listen_addr")]
-    relay_tcp: Option<SocketAddr>,
-    tcp_fallback: Option<bool>,
-    tcp_links: Option<bool>,
-    unix_links: Option<bool>,
-    seeds: Option<StringList>,
-    seed_files: Option<StringList>,
-    local_discovery: Option<bool>,
-    #[cfg(feature = "lan")]
-    lan: Option<bool>,
-    runtime_dir: Option<PathBuf>,
-    topology: Option<PathBuf>,
-    replicas: Option<u16>,
-    default_timeout: Option<HumanDuration>,
-    join_timeout: Option<HumanDuration>,
-    bootstrap_timeout: Option<HumanDuration>,
-    grace: Option<HumanDuration>,
-    overload_protection: Option<bool>,
-    pick_within_selector: Option<bool>,
-    cast_backpressure: Option<bool>,
-    input_resets_idle: Option<bool>,
-    spawn_local_handlers: Option<bool>,
-    strict_readiness: Option<bool>,
-    import_event_keys: Option<bool>,
-    require_defined_total: Option<bool>,
-    detailed_quorum_errors: Option<bool>,
-    routing: BTreeMap<String, Routing>,
-    limits: LimitOverrides,
+// A macro, because serde cannot flatten the behaviour options and still reject unknown keys.
+macro_rules! define_overrides {
+    (changes $changes:tt options { $($(#[$doc:meta])* $option:ident: $since:ident => $flags:tt)* }) => {
+        /// Settings from a file or the environment. An absent setting keeps the value set in code.
+        #[derive(Clone, Debug, Default, Deserialize, Serialize)]
+        #[serde(default, deny_unknown_fields)]
+        struct SettingOverrides {
+            tags: Option<StringList>,
+            realm: Option<String>,
+            identity: Option<PathBuf>,
+            certs: Option<PathBuf>,
+            allow_cookie: Option<bool>,
+            require_policy: Option<bool>,
+            #[serde(deserialize_with = "listen_addr")]
+            listen: Option<SocketAddr>,
+            #[serde(deserialize_with = "advertised_addr")]
+            advertise: Option<SocketAddr>,
+            reach: Option<ReachName>,
+            relay: Option<bool>,
+            #[serde(deserialize_with = "listen_addr")]
+            relay_tcp: Option<SocketAddr>,
+            tcp_fallback: Option<bool>,
+            tcp_links: Option<bool>,
+            unix_links: Option<bool>,
+            seeds: Option<StringList>,
+            seed_files: Option<StringList>,
+            local_discovery: Option<bool>,
+            #[cfg(feature = "lan")]
+            lan: Option<bool>,
+            runtime_dir: Option<PathBuf>,
+            topology: Option<PathBuf>,
+            replicas: Option<u16>,
+            default_timeout: Option<HumanDuration>,
+            join_timeout: Option<HumanDuration>,
+            bootstrap_timeout: Option<HumanDuration>,
+            grace: Option<HumanDuration>,
+            overload_protection: Option<bool>,
+            $($option: Option<bool>,)*
+            routing: BTreeMap<String, Routing>,
+            limits: LimitOverrides,
+        }
+
+        impl SettingOverrides {
+            fn apply_behavior(&self, options: &mut BehaviorOptions) {
+                $(options.$option = self.$option.or(options.$option);)*
+            }
+        }
+    };
 }
+
+with_behavior_table!(define_overrides);
 
 /// The fields of [`Limits`](crate::Limits).
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -188,13 +194,12 @@ impl NodeBuilder {
     /// Reads the configuration from this TOML file, which must exist when the node starts. Its
     /// values override those set in code, regardless of the order of the builder calls. The keys
     /// are named like the methods of this builder: `tags`, `realm`, `identity`, `certs`,
-    /// `allow_cookie`, `require_policy`, `strict_policy`, `listen`, `tcp_fallback`,
+    /// `allow_cookie`, `require_policy`, `listen`, `tcp_fallback`,
     /// `advertise`, `reach` (`"auto"` or `"direct"`), `relay` (`true` or `false`), `relay_tcp`,
     /// `tcp_links`, `unix_links`, `seeds`, `seed_files`, `local_discovery`, `lan` (with that feature),
     /// `runtime_dir`, `topology` (a file), `default_timeout`, `join_timeout`, `bootstrap_timeout`,
-    /// `grace`, `replicas`, `overload_protection`, `pick_within_selector`, `cast_backpressure`,
-    /// `strict_readiness`, `require_defined_total`, `detailed_quorum_errors`,
-    /// `input_resets_idle`, `spawn_local_handlers`, `import_event_keys`, `routing` and `limits`.
+    /// `grace`, `replicas`, `overload_protection`, `routing` and `limits`, and the
+    /// [behaviour options](Self#behaviour-options).
     /// The keys of the `limits` table are the fields of
     /// [`Limits`](crate::Limits). Durations are written as `500ms`, `2s`, `5m` or `1h`.
     ///
@@ -299,6 +304,7 @@ impl NodeSettings {
         }
         let duration = |duration: Option<HumanDuration>| duration.map(|duration| duration.0);
         let paths = |list: StringList| Vec::from_iter(list.0.into_iter().map(PathBuf::from));
+        config.apply_behavior(&mut self.behavior.options);
         set(&mut self.tags, config.tags.map(|list| list.0));
         set(&mut self.realm, config.realm);
         set(&mut self.identity, config.identity);
@@ -330,16 +336,6 @@ impl NodeSettings {
         self.bootstrap_timeout = duration(config.bootstrap_timeout).or(self.bootstrap_timeout);
         set(&mut self.grace, duration(config.grace));
         set(&mut self.overload_protection, config.overload_protection);
-        let behavior = &mut self.behavior;
-        set(&mut behavior.pick_within_selector, config.pick_within_selector);
-        set(&mut behavior.cast_backpressure, config.cast_backpressure);
-        set(&mut behavior.input_resets_idle, config.input_resets_idle);
-        set(&mut behavior.spawn_local_handlers, config.spawn_local_handlers);
-        set(&mut behavior.strict_readiness, config.strict_readiness);
-        set(&mut behavior.import_event_keys, config.import_event_keys);
-        set(&mut behavior.require_defined_total, config.require_defined_total);
-        set(&mut behavior.detailed_quorum_errors, config.detailed_quorum_errors);
-        set(&mut behavior.strict_policy, config.strict_policy);
         set(&mut self.replicas, config.replicas);
         for (service, routing) in config.routing {
             let earlier =
@@ -427,7 +423,7 @@ mod tests {
         ];
         let settings = with_overrides("grace = '2s'", &variables).unwrap();
         assert_eq!(settings.realm.as_deref(), Some("compat"));
-        assert_eq!(settings.behavior.cast_backpressure, Some(false));
+        assert_eq!(settings.behavior.options.cast_backpressure, Some(false));
         assert_eq!((settings.limits.unwrap().max_body, settings.grace.as_secs()), (5, 2));
         let error = with_overrides("", &[("NEBULA_COMPAT__GRACE", "soon")]).unwrap_err();
         assert!(error.contains("NEBULA_COMPAT__GRACE"), "{error}");

@@ -102,7 +102,7 @@ impl NodeBuilder {
             check(&settings)?;
             settings.inherited_headers.iter().try_for_each(|key| check_inherited_header(key))?;
             let version = std::env::var_os(VERSION_VARIABLE);
-            let behavior = settings.behavior.resolve(version.as_deref())?;
+            let behavior = settings.behavior.resolve(&settings.name, version.as_deref())?;
             let mut services = services_by_name(services, &settings.name)?;
             let is_client_only = must_be_client_only(&settings)?;
             let node_tags: BTreeSet<String> = settings.tags.iter().cloned().collect();
@@ -195,11 +195,15 @@ impl NodeBuilder {
                 &mesh,
                 key_file,
             );
+            if behavior.shutdown_aborts_stalled_streams_early {
+                mesh.limit_wait_for_lost_peers(Duration::ZERO);
+            }
             let seed = settings.random_seed.unwrap_or_else(rand::random);
             let routers = Routers::new(settings.overload_protection, seed, Instant::now());
 
             let monitor = NodeMonitor::new(
                 &settings.name,
+                behavior.version,
                 Arc::clone(&slots),
                 Arc::clone(&routers),
                 Arc::clone(&proxies),
@@ -222,12 +226,6 @@ impl NodeBuilder {
                 timeout: settings.default_timeout,
                 max_extensions: settings.max_extensions,
                 policy: settings.policy,
-                pick_within_selector: behavior.pick_within_selector,
-                cast_backpressure: behavior.cast_backpressure,
-                require_defined_total: behavior.require_defined_total,
-                detailed_quorum_errors: behavior.detailed_quorum_errors,
-                input_resets_idle: behavior.input_resets_idle,
-                spawn_local_handlers: behavior.spawn_local_handlers,
             };
             let changes = watch::Sender::new(());
             let histories = MethodHistories::new(routers, Arc::clone(&work), mesh.id(), &name);
@@ -258,6 +256,7 @@ impl NodeBuilder {
                 cast_windows: Arc::default(),
                 sequencer: Arc::default(),
                 defaults,
+                behavior,
                 encodes_local_calls: settings.encode_local_calls,
                 refresh_task: refresh_task.abort_handle(),
                 stopped: AtomicBool::new(false),
@@ -276,6 +275,7 @@ impl NodeBuilder {
                 grace_deadline: OnceLock::new(),
                 admitted: Default::default(),
                 has_overload_protection: settings.overload_protection,
+                behavior,
                 replicas: settings.replicas,
                 node: OnceLock::new(),
             });
@@ -286,8 +286,6 @@ impl NodeBuilder {
                 calling_node,
                 server,
                 is_client_only,
-                has_strict_readiness: behavior.strict_readiness,
-                imports_event_keys: behavior.import_event_keys,
                 registry: Registry::default(),
                 extensions: Extensions::default(),
                 features,

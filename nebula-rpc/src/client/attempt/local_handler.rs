@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 
+use crate::behavior::Behavior;
 use crate::client::calling_node::CallingNode;
 use crate::client::candidates::cancelled;
 use crate::client::plan::StreamOptions;
@@ -142,7 +143,7 @@ impl AdmittedHandler {
 
 /// Whether a handler may leave its caller's task, and so lose its task-locals.
 pub(super) fn may_spawn(local_node: Option<&CallingNode>) -> bool {
-    local_node.is_some_and(|node| node.defaults.spawn_local_handlers)
+    Behavior::for_caller(local_node).spawn_local_handlers
 }
 
 /// Runs an attempt whether or not its caller polls it, as a remote node does. The first poll happens
@@ -230,8 +231,8 @@ impl LocalStreams {
         let spawns = input.is_some() && may_spawn(local_node);
         let (sent, opened) = HandlerOutput::for_local_caller(cx, errors, spawns);
         let stop = StopWatcher::new(served, method_index, input.clone());
-        let StreamOptions { idle_timeout, reply_timeout, .. } = options;
-        if let Some(input) = input.as_ref().filter(|_| idle_timeout.is_some()) {
+        let StreamOptions { idle_timeout, idle_replaces_timeout, reply_timeout, .. } = options;
+        if let Some(input) = input.as_ref().filter(|_| idle_replaces_timeout) {
             input.progress().lift_deadline_on_wait();
         }
         let upload_timeouts = |input| UploadTimeouts {

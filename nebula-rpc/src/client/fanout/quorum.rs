@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 
 use super::targets::{NOT_JOINED, Targets};
 use super::{FanoutCall, SuccessPredicate};
+use crate::behavior::Behavior;
 use crate::client::call_spec::{CallTarget, UnsentCall};
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::not_a_future::not_a_future;
@@ -136,8 +137,8 @@ impl FanoutCall {
             self.record_rejection(&why);
             QuorumError::NoTarget(why)
         };
-        let options = self.local_node.as_ref().map(|node| node.defaults).unwrap_or_default();
-        let is_detailed = threshold.counts_configured() && options.detailed_quorum_errors;
+        let behavior = Behavior::for_caller(self.local_node.as_deref());
+        let is_detailed = threshold.counts_configured() && behavior.detailed_quorum_errors;
         if threshold.counts_configured() {
             self.check_topology_agreement().inspect_err(|why| self.record_rejection(why))?;
             self.check_total_is_defined().map_err(reject)?;
@@ -189,7 +190,7 @@ impl FanoutCall {
             return Ok(());
         }
         let (service, method) = self.method.names();
-        if local_node.defaults.require_defined_total {
+        if local_node.behavior.require_defined_total {
             return Err(self.why().with_rejected_quorum(&format!(
                 "majority of `{service}.{method}` rejected before any call was sent: nothing \
                  defines its total, so two majorities may not overlap; {REMEDY}"

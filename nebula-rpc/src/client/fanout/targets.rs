@@ -173,7 +173,7 @@ impl Targets {
         if kind.is_majority() {
             total = roster.nodes.total;
             let is_wanted =
-                local_node.defaults.detailed_quorum_errors || !roster.absences.is_empty();
+                local_node.behavior.detailed_quorum_errors || !roster.absences.is_empty();
             absences = is_wanted.then(|| Arc::clone(&roster.absences));
             let has_found_cluster = mesh.has_joined() && !mesh.is_provisional();
             let knows_members = has_found_cluster && local_node.live.has_synced(mesh);

@@ -25,9 +25,8 @@ const MAX_NAMES_IN_MESSAGE: usize = 3;
 #[derive(Clone)]
 pub enum QuorumError<T, E = Infallible> {
     /// Fewer nodes are live than the quorum needs, or the quorum is zero (`at_least(0)`). Rejected
-    /// before any call, so nothing ran. With
-    /// [`detailed_quorum_errors`](crate::NodeBuilder::detailed_quorum_errors), a majority fails with
-    /// [`NoTarget`](Self::NoTarget) instead.
+    /// before any call, so nothing ran. A majority fails with [`NoTarget`](Self::NoTarget)
+    /// [instead](crate::NodeBuilder::detailed_quorum_errors).
     Unreachable {
         /// The number of targeted nodes that are live.
         workers: usize,
@@ -37,8 +36,7 @@ pub enum QuorumError<T, E = Infallible> {
     /// No node can ever match, for example because the selector names a tag that the topology does
     /// not declare; or the total of a [`majority`](crate::call::majority) is not known yet, or
     /// [not defined](crate::NodeBuilder::require_defined_total); or a majority has too few live
-    /// members, and the node has [`detailed_quorum_errors`](crate::NodeBuilder::detailed_quorum_errors).
-    /// Rejected before any call, so nothing ran.
+    /// members. Rejected before any call, so nothing ran.
     NoTarget(CandidateReport),
     /// A [`majority`](crate::call::majority) was requested among nodes whose topologies declare
     /// different voters, or could not be fetched for a comparison.

@@ -19,11 +19,10 @@
 ///   replicas an [`identity`](crate::NodeBuilder::identity), and never start a replica twice.
 /// - With a replica count: while no more replicas run than the smallest count, including those that
 ///   are partitioned. One more may run, as in a rollout, if one of the two callers counts them all.
-/// - **If nothing defines the total, they need not overlap.** A short name such as `@db` for `db@h1`
-///   defines none. The call is [rejected](crate::NodeBuilder::require_defined_total), or logs a
-///   warning once per method. Until this node has joined, such a quorum is rejected as
-///   `Unreachable`, and while its cluster is [provisional](macula::Mesh::is_provisional), with
-///   [`QuorumError::NoTarget`](crate::call::QuorumError::NoTarget).
+/// - If nothing defines the total, they need not overlap, so the call is
+///   [rejected](crate::NodeBuilder::require_defined_total) with
+///   [`QuorumError::NoTarget`](crate::call::QuorumError::NoTarget). A short name such as `@db` for
+///   `db@h1` defines none.
 ///
 /// The quorum is rejected with
 /// [`QuorumError::TopologyMismatch`](crate::call::QuorumError::TopologyMismatch) if the topology of a

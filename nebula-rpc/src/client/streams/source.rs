@@ -18,6 +18,7 @@ use nebula_codec::wire::Wire;
 use tokio::time::Instant;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
+use crate::behavior::Behavior;
 use crate::client::calling_node::{CallingNode, enter};
 use crate::client::error::CallError;
 use crate::client::error::attempt_log::AttemptLog;
@@ -168,7 +169,7 @@ impl<F: ItemFormat> ReplyStream<F> {
             },
         };
         let counts_input = idle_timeout.is_some()
-            && origin.local_node.as_ref().is_some_and(|node| node.defaults.input_resets_idle);
+            && Behavior::for_caller(origin.local_node.as_deref()).input_resets_idle;
         let input = input.filter(|_| counts_input);
         Self { source, origin, idle_timer: IdleTimer::new(idle_timeout), input, cancellation }
     }

@@ -3,7 +3,6 @@
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use macula::rpc::{CallInput, ItemBuffer, ItemWriter, RpcError, StartInput};
@@ -44,7 +43,7 @@ async fn upload(
         let reason = "another attempt has consumed the input stream".to_owned();
         return call.fail(RpcError::Input(reason));
     };
-    match send_input(items, input.progress(), codec, options.idle_timeout, &mut call).await {
+    match send_input(items, input.progress(), codec, options, &mut call).await {
         Ok(()) => call.limit_reply(options.reply_timeout),
         Err(UploadError::Source(reason)) => call.fail(RpcError::Input(reason)),
         Err(UploadError::Idle) => call.fail(RpcError::Idle),
@@ -57,11 +56,11 @@ async fn send_input(
     mut items: Box<dyn EncodeItems>,
     progress: &InputProgress,
     codec: CallCodec,
-    idle_timeout: Option<Duration>,
+    options: StreamOptions,
     call: &mut CallInput,
 ) -> Result<(), UploadError> {
     let mut buffer = call.writer.new_buffer();
-    let mut idle_timer = IdleTimer::new(idle_timeout);
+    let mut idle_timer = IdleTimer::new(options.idle_timeout);
     let mut has_begun = false;
     let sent = poll_fn(|cx| {
         let sent = poll_send(&mut *items, codec, &mut buffer, &mut call.writer, cx);
@@ -70,7 +69,8 @@ async fn send_input(
         if sent.is_pending() || call.is_pending() {
             progress.set_awaited(sent.is_pending() && buffer.is_empty());
         }
-        if (has_items || idle_timeout.is_some()) && !std::mem::replace(&mut has_begun, true) {
+        if (has_items || options.idle_replaces_timeout) && !std::mem::replace(&mut has_begun, true)
+        {
             // From now on, only the idle timeout limits the wait for the next item.
             call.begin();
         }

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use macula::text::is_hidden;
 
+use crate::behavior::BehaviorVersion;
+
 /// The longest encoding of a sample, in bytes.
 pub(crate) const MAX_BYTES: usize = 128;
 /// The maximum length of a version string, in bytes.
@@ -78,6 +80,8 @@ pub struct Runtime {
     pub unix_links: u8,
     /// A digest of the known departures: equal on nodes that know the same departures, 0 if none.
     pub(crate) departures_digest: u16,
+    /// The behaviour version as major * 10,000 + minor * 100 + patch; 0 if it is unknown.
+    pub(crate) behavior_number: u32,
 }
 
 /// The fields in declaration order, with ratios in permille and the uptime in milliseconds. Each
@@ -95,6 +99,27 @@ impl Runtime {
         let permille =
             (u128::from(self.memory_used) * 1000).checked_div(self.memory_total.into())?;
         Some(permille.min(1000) as u32)
+    }
+
+    /// The node's [`BehaviorVersion`], such as `0.1.4`, or `None` if the node runs a release before
+    /// 0.1.4. It is a string, because a newer node can have a version that this release lacks.
+    ///
+    /// ```
+    /// # fn example(node: &nebula::Node) {
+    /// for other in node.nodes().iter() {
+    ///     let version = other.runtime().and_then(|runtime| runtime.behavior_version());
+    ///     println!("{}: {version:?}", other.name());
+    /// }
+    /// # }
+    /// ```
+    pub fn behavior_version(&self) -> Option<String> {
+        let number = Some(self.behavior_number).filter(|number| *number != 0)?;
+        Some(format!("{}.{}.{}", number / 10_000, number / 100 % 100, number % 100))
+    }
+
+    pub(crate) fn set_behavior_version(&mut self, version: BehaviorVersion) {
+        let [major, minor, patch] = version.release();
+        self.behavior_number = major * 10_000 + minor * 100 + patch;
     }
 
     /// Encodes the sample for gossip, in at most 128 bytes. A version that is too long is left out.
@@ -132,9 +157,15 @@ impl Runtime {
         let machine = self.machine.get(..self.machine.floor_char_boundary(available_bytes));
         let mut bytes =
             postcard::to_extend(&(machine.unwrap_or_default(), errors), bytes).unwrap_or_default();
+        // These fields are omitted from the end if they are 0, or if they do not fit.
         let links = [self.tcp_links, self.unix_links];
-        if links != [0, 0] && bytes.len() + links.len() <= MAX_BYTES {
+        let has_behavior = self.behavior_number != 0;
+        if (links != [0, 0] || has_behavior) && bytes.len() + links.len() <= MAX_BYTES {
             bytes.extend(links);
+            let behavior = postcard::to_allocvec(&self.behavior_number).unwrap_or_default();
+            if has_behavior && bytes.len() + behavior.len() <= MAX_BYTES {
+                bytes.extend(behavior);
+            }
         }
         bytes
     }
@@ -155,7 +186,9 @@ impl Runtime {
         let drain_and_machine = postcard::take_from_bytes::<((bool, u16), &str)>(rest);
         let (((is_drained, departures), machine), rest) = drain_and_machine.unwrap_or_default();
         let (errors_per_second, rest) = postcard::take_from_bytes::<u32>(rest).unwrap_or_default();
-        let [tcp_links, unix_links] = rest.first_chunk().copied().unwrap_or_default();
+        let links = postcard::take_from_bytes::<(u8, u8)>(rest);
+        let ((tcp_links, unix_links), rest) = links.unwrap_or_default();
+        let behavior_number = postcard::from_bytes(rest).unwrap_or_default();
         let is_valid_machine =
             machine.len() <= MAX_MACHINE_BYTES && !machine.chars().any(is_hidden);
         let micros = |micros: u32| Duration::from_micros(micros.into());
@@ -187,6 +220,7 @@ impl Runtime {
             tcp_links,
             unix_links,
             departures_digest: departures,
+            behavior_number,
         })
     }
 }
@@ -227,7 +261,21 @@ pub(crate) mod tests {
             tcp_links: 0,
             unix_links: 0,
             departures_digest: s.8,
+            behavior_number: 0,
         })
+    }
+
+    #[test]
+    fn behavior_version_follows_the_links_and_is_unknown_without_them() {
+        let mut runtime = Runtime { version: "0.1.4".into(), ..Runtime::default() };
+        let of_0_1_3 = runtime.encode();
+        assert_eq!(Runtime::decode(&of_0_1_3).unwrap().behavior_version(), None);
+        runtime.set_behavior_version(BehaviorVersion::V0_1_3);
+        assert_eq!(runtime.encode(), [&of_0_1_3[..], &[0, 0, 103]].concat());
+        assert_eq!(Runtime::decode(&runtime.encode()), Some(runtime));
+        let of_a_later_release = [&of_0_1_3[..], &[0, 0, 0xdb, 0x4f, 9]].concat();
+        let decoded = Runtime::decode(&of_a_later_release).unwrap();
+        assert_eq!(decoded.behavior_version().as_deref(), Some("1.2.3"));
     }
 
     proptest! {
@@ -304,6 +352,7 @@ pub(crate) mod tests {
             tcp_links: u8::MAX,
             unix_links: u8::MAX,
             departures_digest: u16::MAX,
+            behavior_number: u32::MAX,
         };
         assert_eq!(largest.encode().len(), 64 + 3 + 33 + 20 + 4 + 1 + 3);
         assert!(largest.encode().len() <= MAX_BYTES);

@@ -20,8 +20,8 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 /// A call to `all` waits for an unresponsive hub for a third of its timeout, up to 10 s, and then
 /// gives it a failed entry. From 45 s after its loss, the hub is in `missing()` instead.
 ///
-/// If two devices have one name, a call to `all` may skip the older one without reporting it, for
-/// 20 s after the newer one attaches. A member with `require_defined_total` pings it first.
+/// For 20 s after a device attaches under the name of another, a call to `all`
+/// [pings](crate::NodeBuilder::require_defined_total) the older one before it skips it.
 ///
 /// After all hubs were down, results are incomplete for 45 s from when the first is back. A device
 /// on a slow link can take longer to return.
@@ -34,9 +34,8 @@ pub struct Leaves {
     /// more leaves may be online. A lost hub stays here until it returns, is replaced or is
     /// [forgotten](ClusterHandle::forget), and for at least 45 s.
     ///
-    /// A hub that has not found the cluster of its seeds is here if one of its leaves has moved to a
-    /// hub that it does not know, or if this node has
-    /// [`require_defined_total`](crate::NodeBuilder::require_defined_total).
+    /// A hub that has not found the cluster of its seeds is
+    /// [here too](crate::NodeBuilder::require_defined_total).
     pub missing_hubs: BTreeMap<String, String>,
     /// The names of the attached leaves whose identity key a second device uses, as after cloning a
     /// disk image. Calls reach only one of the two. A clone is noticed within 40 s, and listed for

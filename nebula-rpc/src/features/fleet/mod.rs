@@ -53,8 +53,7 @@ impl Fleets {
 
 impl Feature for Fleets {
     fn start(&self, node: &Node) {
-        let defaults = &node.calling_node().defaults;
-        self.locations.roster.requires_defined_total.get_or_init(|| defaults.require_defined_total);
+        self.locations.roster.is_strict.get_or_init(|| node.behavior().strict_fleet_listings);
         self.locations.roster.cluster.get_or_init(|| Arc::clone(&node.calling_node().live));
         self.locations.roster.refresh(node.mesh());
         self.hub.as_ref().inspect(|hub| hub.start(node, &self.locations));

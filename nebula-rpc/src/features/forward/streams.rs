@@ -114,11 +114,17 @@ impl ForwardedAttempt<'_> {
             set.map_err(|error| RpcError::ReplyUnwritable(error.to_string()))?;
         }
         let mut writer = self.call.incoming.lease.reply_items().map_err(|_| RpcError::Aborted)?;
+        let is_finished = AtomicBool::new(false);
+        let aborts_stalled_delivery = self.call.behavior().shutdown_aborts_stalled_streams_early;
         let idle_at_shutdown = async {
             self.call.hop.stopping().cancelled().await;
             sleep(SHUTDOWN_IDLE_TIMEOUT).await;
             while has_progressed.swap(false, Ordering::Relaxed) {
                 sleep(SHUTDOWN_IDLE_TIMEOUT).await;
+            }
+            // A finished stream is not idle. The mesh aborts it if its caller stays unresponsive.
+            if is_finished.load(Ordering::Relaxed) && !aborts_stalled_delivery {
+                pending::<()>().await;
             }
         };
         let idle_timeout = self.return_type().and_then(|return_type| return_type.idle_timeout);
@@ -136,6 +142,7 @@ impl ForwardedAttempt<'_> {
         };
         let delivered = async {
             self.forward_items(next, |_, _| Poll::Pending, &mut writer, has_progressed).await?;
+            is_finished.store(true, Ordering::Relaxed);
             let mut progress = writer.progress();
             let finished = poll_fn(|cx| {
                 if std::mem::replace(&mut progress, writer.progress()) != progress {

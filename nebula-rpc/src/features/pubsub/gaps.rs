@@ -5,7 +5,7 @@
 //! A key filter leaves no such gap, so a subscription whose announcement was late asks for a count.
 //!
 //! The keys of events that were never queued are unknown, so a late subscription with keys may have
-//! lost none of them. Its reports are therefore opt-in, by `strict_readiness`.
+//! lost none of them. Its reports are therefore opt-in, by the flag `reports_missed_for_keys`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};

@@ -44,8 +44,8 @@ impl Node {
     /// first events may be missed. A [`Missed`](crate::pubsub::Missed) then reports them, unless
     /// they came through a bridge or from a node up to 0.1.2. It can omit the first second of a
     /// node's first subscription, or more after a partition of several minutes. With keys or
-    /// patterns, this report needs [`strict_readiness`](crate::NodeBuilder::strict_readiness),
-    /// because it also counts the events of other keys.
+    /// patterns, [this report](crate::NodeBuilder::strict_readiness) also
+    /// counts the events of other keys.
     ///
     /// ```no_run
     /// # use nebula::{Node, event};

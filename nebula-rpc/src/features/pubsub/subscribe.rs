@@ -327,7 +327,7 @@ impl SubscriptionGuard {
         let node = self.node.clone();
         let subscription = Arc::downgrade(&self.subscriber);
         let since = Instant::now();
-        let reports_loss = node.has_strict_readiness()
+        let reports_loss = node.behavior().reports_missed_for_keys
             || self.subscriber.key_selection == KeySelection::Everything;
         spawn(&self.node, async move {
             announce_to(Arc::clone(&topic), node.clone(), publisher.id).await;

@@ -76,7 +76,9 @@ pub(super) struct EventReceiverService {
 impl EventReceiver for EventReceiverService {
     async fn subscribed_for(&self, cx: &Context, run: u64) -> Option<u64> {
         // The gap may consist of other keys only.
-        if !self.node.has_strict_readiness() && !self.topic.subscribers.read().wants_all_keys() {
+        if !self.node.behavior().reports_missed_for_keys
+            && !self.topic.subscribers.read().wants_all_keys()
+        {
             return None;
         }
         let since = (*self.topic.timeline.subscribed_at.lock())?;

@@ -32,8 +32,8 @@
 //! older by the writers' clocks.
 //!
 //! A node that has not joined its cluster, or has lost all other members, logs a warning and starts
-//! without their state. With [`strict_readiness`](crate::NodeBuilder::strict_readiness), `synced()`
-//! then fails until the node has rejoined, except for a [`Presence`].
+//! without their state. `synced()` then [fails](crate::NodeBuilder::strict_readiness)
+//! until the node has rejoined, except for a [`Presence`].
 //!
 //! # Types
 //!

@@ -80,7 +80,7 @@ pub(crate) async fn look_up(
     };
     let superseded = listing.remove_duplicates();
     // Opt-in, because the ping of a device that has really restarted delays the call.
-    if needs_all && !superseded.is_empty() && roster.requires_defined_total.get() == Some(&true) {
+    if needs_all && !superseded.is_empty() && roster.is_strict.get() == Some(&true) {
         listing.nodes.extend(Box::pin(ping_namesakes(mesh, lookup, &superseded, deadline)).await);
         listing.remove_duplicates();
     }

@@ -26,7 +26,8 @@ pub(crate) struct HubRoster {
     state: Mutex<RosterState>,
     /// On a hub, returns the lost hubs that were neither replaced nor forgotten.
     pub(crate) missed: OnceLock<MissedHubs>,
-    pub(crate) requires_defined_total: OnceLock<bool>,
+    /// The flag `strict_fleet_listings`.
+    pub(crate) is_strict: OnceLock<bool>,
     pub(crate) cluster: OnceLock<Arc<LiveCluster>>,
 }
 
@@ -128,7 +129,7 @@ impl HubRoster {
     /// A hub that has not found its cluster may be the only one, so the caller decides whether that
     /// makes a listing incomplete.
     pub(crate) fn add_unproven_clusters(&self, listing: &mut Listing) {
-        if self.requires_defined_total.get() == Some(&true) {
+        if self.is_strict.get() == Some(&true) {
             let unproven = listing.reasons.extract_if(.., |it, _| it.ends_with(NOT_JOINED_SUFFIX));
             listing.missing.extend(unproven.map(|(name, _)| name));
         }

@@ -108,7 +108,7 @@ impl<K: Wire, V: Wire> Map<K, V> {
     }
 
     /// Waits up to 10 seconds for the initial sync: the state that the other nodes had when this
-    /// node started. Later calls return immediately.
+    /// node started. After a success, later calls return immediately.
     ///
     /// This method is cancel safe.
     ///
@@ -222,7 +222,7 @@ impl<T: Wire> Set<T> {
     }
 
     /// Waits up to 10 seconds for the initial sync: the state that the other nodes had when this
-    /// node started. Later calls return immediately.
+    /// node started. After a success, later calls return immediately.
     ///
     /// This method is cancel safe.
     ///
@@ -300,7 +300,7 @@ impl<T: Wire> Register<T> {
     }
 
     /// Waits up to 10 seconds for the initial sync: the state that the other nodes had when this
-    /// node started. Later calls return immediately.
+    /// node started. After a success, later calls return immediately.
     ///
     /// This method is cancel safe.
     ///

@@ -131,7 +131,7 @@ impl ReplicatedObject {
                 remote_providers.is_empty() && node.mesh().is_synced(&view) && !is_isolated(node);
             hub.with(|state| {
                 state.has_synced_alone &= !is_only_replica;
-                let needs_peer = state.has_synced_alone && node.has_strict_readiness();
+                let needs_peer = state.has_synced_alone && node.behavior().synced_requires_peer;
                 if state.is_synced && !needs_peer {
                     let mut missing = state.sources.live(is_present);
                     // Another node may have a copy of the lost state.

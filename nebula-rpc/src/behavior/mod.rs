@@ -1,0 +1,57 @@
+//! Behaviour versions, and the flags that they set.
+//!
+//! Guarantee: a version is only a set of flags. They are resolved once, when the node starts, and no
+//! other code compares versions. `table.rs` defines them all.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+mod table;
+mod version;
+
+pub(crate) use self::table::with_behavior_table;
+use self::version::BehaviorVersion::{V0_1_3, V0_1_4};
+pub use self::version::{BehaviorVersion, ParseBehaviorVersionError};
+
+macro_rules! define_flags {
+    (
+        changes { $($(#[$change_doc:meta])* $change:ident: $versions:expr,)* }
+        options { $(
+            $(#[$option_doc:meta])*
+            $option:ident: $since:ident => { $($(#[$flag_doc:meta])* $flag:ident),+ $(,)? }
+        )* }
+    ) => {
+        /// The flags in force. Only the crates of this workspace may read them.
+        #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+        #[non_exhaustive]
+        pub struct Behavior {
+            pub(crate) version: BehaviorVersion,
+            $($(#[$change_doc])* pub $change: bool,)*
+            $($($(#[$flag_doc])* pub $flag: bool,)+)*
+        }
+
+        /// The options that were set explicitly.
+        #[derive(Clone, Copy, Debug, Default)]
+        pub(crate) struct BehaviorOptions {
+            $(pub(crate) $option: Option<bool>,)*
+        }
+
+        impl Behavior {
+            pub(crate) fn new(version: BehaviorVersion, options: BehaviorOptions) -> Self {
+                Self {
+                    version,
+                    $($change: ($versions).contains(&version),)*
+                    $($($flag: options.$option.unwrap_or(version >= $since),)+)*
+                }
+            }
+        }
+    };
+}
+
+with_behavior_table!(define_flags);
+
+/// The flags of the program's version, which apply to a client without a node.
+impl Default for Behavior {
+    fn default() -> Self {
+        Self::new(BehaviorVersion::default(), BehaviorOptions::default())
+    }
+}

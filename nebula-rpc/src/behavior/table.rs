@@ -1,0 +1,138 @@
+//! The table of all behaviours that depend on the version. The release of a version freezes its rows.
+//!
+//! To change a result that works today, add a row to `changes` with the range `V0_1_x..` of the
+//! unreleased version, and read it with `node.behavior().NAME`. Add it to `options` instead only if
+//! someone must mix behaviours, because a setter and a configuration key can never be removed.
+
+/// Passes the table to a macro.
+///
+/// - A row of `options` is `SETTER: FIRST_VERSION => { FLAGS }`. The setter and the configuration
+///   key of the same name override all of its flags.
+/// - A row of `changes` is `FLAG: RANGE_OF_VERSIONS`.
+macro_rules! with_behavior_table {
+    ($generate:ident) => {
+        $generate! {
+            changes {
+                /// An event route of the gateway answers a transient error of a hook with an empty
+                /// stream, after which a browser reconnects.
+                event_routes_hide_transient_errors: V0_1_3..,
+                /// `idle` replaces even an explicit timeout while an upload waits for its first item.
+                idle_overrides_explicit_timeout: V0_1_3..V0_1_4,
+                /// A shutdown aborts the streams and replies of an unresponsive peer within seconds,
+                /// instead of at 90 % of the grace period.
+                shutdown_aborts_stalled_streams_early: V0_1_3..V0_1_4,
+                /// `cast_backpressure` also applies to services without actors.
+                backpressure_covers_all_casts: V0_1_4..,
+            }
+
+            options {
+                /// Sets whether the closures of [`pick`](crate::Call::pick), `pick_many` and
+                /// `pick_with_failover` see only the nodes that the call could reach without them:
+                /// those that match the selector of the client, or else that of the method or the
+                /// contract.
+                ///
+                /// With `false`, they see all providers.
+                pick_within_selector: V0_1_3 => { pick_within_selector }
+
+                /// Sets whether this node's [casts](crate::Call::cast) wait for capacity. With
+                /// `false`, a sender that is faster than its receiver gets `Ok` for casts that are then
+                /// rejected. Before [`BehaviorVersion::V0_1_4`], this applies only to actors.
+                /// [`Cast::max_in_flight`](crate::call::Cast::max_in_flight) describes other services.
+                ///
+                /// A cast to an actor waits before it is sent while this node has 32 in flight to it,
+                /// or 2,048 to its service. The mailbox then admits it even if it is full, and the
+                /// cast's timeout does not run while it waits there, for up to 500 timeouts.
+                ///
+                /// # Limits
+                ///
+                /// - Waiting could deadlock actors that cast to themselves or to each other. A cast for
+                ///   which an actor is waiting therefore waits only at 1,024 in flight to its target.
+                /// - A cast is still lost if a node fails, if the actor cannot be activated, or if [all
+                ///   mailboxes together](crate::Service::mailbox) are full. See
+                ///   [`Node::cast_counts`](crate::Node::cast_counts).
+                /// - A cast to a node of 0.1.2 or older, or through `client.within(&cx)`, waits before
+                ///   it is sent, but is then rejected if it does not fit into the mailbox or its
+                ///   timeout.
+                cast_backpressure: V0_1_3 => { cast_backpressure }
+
+                /// Sets whether the input of a bidirectional stream that this node opens restarts its
+                /// [`idle`](crate::Options::idle) timeout. With `false`, only the output does.
+                ///
+                /// Input to another node counts when it is sent, so it hides a stuck handler until the
+                /// stream's buffer is full.
+                input_resets_idle: V0_1_3 => { input_resets_idle }
+
+                /// Sets whether a local handler moves to a task if its caller may be busy with
+                /// something else: in a bidirectional stream, a multicast's `stream()` and
+                /// `scatter_each`. It then keeps running as a remote handler does, but without the
+                /// caller's task-locals.
+                ///
+                /// With `false`, the handler runs only while its stream is polled, so a caller that
+                /// waits for it in another way deadlocks.
+                spawn_local_handlers: V0_1_3 => { spawn_local_handlers }
+
+                /// Sets whether a node with a [Raft voter](crate::guide::voters) is ready only while
+                /// that voter works, so that a rollout stops at a broken voter instead of taking down
+                /// the majority.
+                ///
+                /// The node is then not ready until its voter has reached a leader, so start the first
+                /// voters, and voters that were all down, in parallel. It is not ready either while the
+                /// voter has stopped, has a hung disk, has lost its data or was expelled. It stays
+                /// ready if the leader is lost later, and while its voter waits to be added under a new
+                /// name.
+                ///
+                /// It also makes `synced()` of replicated shared state fail while the node is isolated.
+                /// And a subscription with keys or patterns that starts while a publisher is
+                /// unreachable yields a `Missed` for that publisher's events in the meantime, whatever
+                /// their keys.
+                strict_readiness: V0_1_3 => {
+                    /// A node is not ready while its Raft voter is broken.
+                    readiness_requires_voter,
+                    /// `synced()` of a replica fails while the node is isolated.
+                    synced_requires_peer,
+                    /// A subscription with keys reports the events that it may have missed at its start.
+                    reports_missed_for_keys,
+                }
+
+                /// Sets whether a bridge with this inner node shows gateways the keys of imported
+                /// events that are not a `String`.
+                ///
+                /// Otherwise `?key=7` and a scope for the key 7 omit those events, without a `missed`.
+                import_event_keys: V0_1_3 => { import_event_keys }
+
+                /// Sets whether a [`majority`](crate::call::majority) is rejected, with
+                /// [`QuorumError::NoTarget`](crate::call::QuorumError::NoTarget) and before anything is
+                /// sent, unless a [replica count](Self::replicas), a topology or the call's own names
+                /// define its total. With `false`, it logs a warning.
+                ///
+                /// With `true`, a fleet is also incomplete while a hub has not found the cluster of its
+                /// seeds. And before a multicast call takes a leaf for restarted because a namesake has
+                /// attached, it pings that leaf for up to 0.5 s.
+                require_defined_total: V0_1_3 => {
+                    /// A majority without a defined total is rejected.
+                    require_defined_total,
+                    /// A fleet is complete only if all hubs have joined, and namesakes were pinged.
+                    strict_fleet_listings,
+                }
+
+                /// Sets whether a [`majority`](crate::call::majority) with too few live members fails
+                /// with [`QuorumError::NoTarget`](crate::call::QuorumError::NoTarget), whose message
+                /// names the method, the threshold, each absent member with its state, and the remedy.
+                ///
+                /// With `false`, it fails with [`Unreachable`](crate::call::QuorumError::Unreachable),
+                /// which has only two numbers, and the rest is logged.
+                detailed_quorum_errors: V0_1_3 => { detailed_quorum_errors }
+
+                /// Sets whether a running node keeps its [access policy](crate::guide::policy) when the
+                /// file is deleted, and whether a file is invalid if a rule has impossible syntax, or
+                /// follows a rule with the opposite verdict that covers it. With `false`, such a rule
+                /// is only reported. The same applies to a dangling link `revoked.pem`. With `true`,
+                /// that file must not be empty either, and in mode `deny`, an expiring root CA counts
+                /// as an expiring certificate.
+                strict_policy: V0_1_3 => { strict_policy }
+            }
+        }
+    };
+}
+
+pub(crate) use with_behavior_table;

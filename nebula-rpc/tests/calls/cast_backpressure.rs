@@ -1,0 +1,118 @@
+//! Backpressure for casts to services without actors.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+use std::time::Duration;
+
+use nebula::BehaviorVersion::V0_1_3;
+use nebula::NodeBuilder;
+use nebula::prelude::*;
+use nebula::testing::{Cluster, TestNode, ms};
+use tokio::time::{Instant, sleep};
+
+const CASTS: u32 = 3000;
+
+#[service(global)]
+trait Audit {
+    #[api]
+    async fn record(&self, work: Duration);
+    #[api(max_concurrent = 1)]
+    async fn record_serially(&self, work: Duration);
+    /// Casts to itself until `depth` is 0, twice on each level.
+    #[api(max_concurrent = 1, queue = 1000)]
+    async fn spread(&self, depth: u32);
+}
+
+struct Log {
+    records: Arc<AtomicU32>,
+    own: AuditClient,
+}
+
+impl Audit for Log {
+    async fn record(&self, work: Duration) {
+        sleep(work).await;
+        self.records.fetch_add(1, SeqCst);
+    }
+
+    async fn record_serially(&self, work: Duration) {
+        self.record(work).await;
+    }
+
+    async fn spread(&self, depth: u32) {
+        let Some(depth) = depth.checked_sub(1) else { return self.record(ms(1)).await };
+        for _ in 0..2 {
+            self.own.spread(depth).cast().await.unwrap();
+        }
+    }
+}
+
+async fn start_server(cluster: &mut Cluster, name: &str) -> (TestNode, Arc<AtomicU32>) {
+    let node = cluster.node(name).start().await;
+    let records = Arc::<AtomicU32>::default();
+    node.serve(Log { records: records.clone(), own: AuditClient::new(&node) }).await.unwrap();
+    (node, records)
+}
+
+/// Returns how many casts of a burst from a node with these settings have run.
+async fn count_burst(configure: fn(NodeBuilder) -> NodeBuilder) -> u32 {
+    let mut cluster = Cluster::new(1);
+    let (_server, records) = start_server(&mut cluster, "server").await;
+    let web = cluster.node("web").with(configure).start().await;
+    cluster.settle().await;
+    let audit = AuditClient::new(&web);
+    for _ in 0..CASTS {
+        audit.record(ms(100)).cast().await.unwrap();
+    }
+    sleep(ms(10_000)).await;
+    records.load(SeqCst)
+}
+
+#[tokio::test(start_paused = true)]
+async fn burst_is_lossless_only_with_backpressure_under_the_newest_version() {
+    assert_eq!(count_burst(|it| it).await, CASTS);
+    assert!(count_burst(|it| it.cast_backpressure(false)).await < CASTS);
+    assert!(count_burst(|it| it.behavior_version(V0_1_3)).await < CASTS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn window_follows_the_declared_limit_of_a_slow_method() {
+    let mut cluster = Cluster::new(1);
+    let (server, records) = start_server(&mut cluster, "server").await;
+    let web = cluster.node("web").start().await;
+    cluster.settle().await;
+    for node in [&server, &web] {
+        for _ in 0..50 {
+            AuditClient::new(node).record_serially(ms(2000)).cast().await.unwrap();
+        }
+        sleep(ms(3000)).await;
+        assert_eq!(records.swap(0, SeqCst), 50, "{}", node.name());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn handler_that_casts_to_its_own_method_does_not_deadlock() {
+    let mut cluster = Cluster::new(1);
+    let (server, records) = start_server(&mut cluster, "server").await;
+    AuditClient::new(&server).spread(7).cast().await.unwrap();
+    sleep(ms(1000)).await;
+    assert_eq!(records.load(SeqCst), 128);
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_window_delays_no_cast_to_another_node_or_method() {
+    let mut cluster = Cluster::new(1);
+    let (slow, _) = start_server(&mut cluster, "slow").await;
+    let (fast, _) = start_server(&mut cluster, "fast").await;
+    let web = cluster.node("web").start().await;
+    cluster.settle().await;
+    let audit = AuditClient::new(&web);
+    for _ in 0..32 {
+        audit.record(ms(4000)).to(slow.id()).cast().await.unwrap();
+    }
+    let began = Instant::now();
+    audit.record(ms(1)).to(fast.id()).cast().await.unwrap();
+    audit.record_serially(ms(1)).to(slow.id()).cast().await.unwrap();
+    assert!(began.elapsed() < ms(1000));
+    audit.record(ms(1)).to(slow.id()).cast().await.unwrap();
+    assert!(began.elapsed() > ms(3000));
+}
