@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use nebula::BehaviorVersion::V0_1_4;
 use nebula::prelude::*;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -96,7 +97,12 @@ async fn copy(own: &Node, table: &Table) {
 
 async fn replica(name: &str) -> nebula::Result<(Node, Table)> {
     let table = Table::default();
-    let node = Node::builder(name).realm("replicas").serve(table.clone()).start().await?;
+    let node = Node::builder(name)
+        .behavior_version(V0_1_4)
+        .realm("replicas")
+        .serve(table.clone())
+        .start()
+        .await?;
     // This replica receives new writes from here on, and the copy contains all earlier ones.
     copy(&node, &table).await;
     node.serve(Shelf { node: node.clone(), table: table.clone() }).await?;
@@ -120,7 +126,7 @@ async fn main() -> nebula::Result<()> {
     for name in ["r1", "r2", "r3"] {
         replicas.push(replica(name).await?);
     }
-    let shop = Node::builder("shop").realm("replicas").start().await?;
+    let shop = Node::builder("shop").behavior_version(V0_1_4).realm("replicas").start().await?;
     shop.wait_for_nodes(4, Duration::from_secs(10)).await?;
     let stock = StockClient::new(&shop);
 

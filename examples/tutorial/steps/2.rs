@@ -26,10 +26,7 @@ impl Store for Memory {
 }
 
 fn builder(name: &str) -> nebula::NodeBuilder {
-    Node::builder(name)
-        .behavior_version(nebula::BehaviorVersion::V0_1_3)
-        .realm("tutorial")
-        .config_env("NODE")
+    Node::builder(name).realm("tutorial").config_env("NODE")
 }
 
 async fn serve(name: &str) -> nebula::Result<()> {

@@ -21,8 +21,8 @@ async fn main() -> nebula::Result<()> {
     tracing::info!("health checks at http://{}", listener.local_addr()?);
 
     let name = format!("server@{}", var("HOSTNAME", "localhost"));
-    let builder = Node::builder(name).behavior_version(nebula::BehaviorVersion::V0_1_3);
-    let node = builder.realm("shop").replicas(1).config_env("NODE").serve(store).start().await?;
+    let builder = Node::builder(name).realm("shop").replicas(1).config_env("NODE");
+    let node = builder.serve(store).start().await?;
     tokio::spawn(axum::serve(listener, nebula_gateway::probes(&node)).into_future());
     node.run_until_signal().await
 }

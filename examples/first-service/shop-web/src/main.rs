@@ -19,8 +19,7 @@ async fn main() -> nebula::Result<()> {
     tracing::info!("users at http://{}", listener.local_addr()?);
 
     let name = format!("web@{}", var("HOSTNAME", "localhost"));
-    let builder = Node::builder(name).behavior_version(nebula::BehaviorVersion::V0_1_3);
-    let node = builder.realm("shop").config_env("NODE").start().await?;
+    let node = Node::builder(name).realm("shop").config_env("NODE").start().await?;
     let app = Router::new()
         .route("/users", post(add))
         .route("/users/{id}", get(find))
