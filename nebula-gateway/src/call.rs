@@ -195,6 +195,8 @@ impl ExposedMethod {
 pub(crate) struct RequestReader {
     pub(crate) access: Arc<AccessControl>,
     pub(crate) max_body: usize,
+    /// Whether the client's timeout includes the time that the hooks take.
+    pub(crate) timeout_covers_hooks: bool,
 }
 
 /// A request from an authorized caller.
@@ -236,13 +238,15 @@ impl RequestReader {
         let started = Instant::now();
         let hooks = self.access.authorize_request(&parts);
         let timed_out = |_| Status::new("timeout", 504, "timed out authorizing the request");
-        let (mut headers, scope) = match requested {
+        let hook_timeout = requested.filter(|_| self.timeout_covers_hooks);
+        let (mut headers, scope) = match hook_timeout {
             Some(limit) => {
                 timeout(limit.min(MAX_HOOK_TIMEOUT), hooks).await.map_err(timed_out)??
             }
             None => hooks.await?,
         };
-        let timeout = requested.map(|limit| limit.saturating_sub(started.elapsed()));
+        let timeout =
+            hook_timeout.map(|limit| limit.saturating_sub(started.elapsed())).or(requested);
         // An actor key that the gateway chose for this caller takes precedence.
         if headers.get(KEY_HEADER).is_none() {
             copy_key(&parts.headers, &mut headers)?;

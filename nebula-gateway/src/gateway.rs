@@ -473,7 +473,8 @@ impl Gateway {
         let access = Arc::new(access);
         access.report_unscoped(&node, &events);
         let descriptions = Arc::new(DescriptionCache::new(node.clone()));
-        let reader = RequestReader { access: Arc::clone(&access), max_body };
+        let timeout_covers_hooks = node.behavior().timeout_covers_gateway_hooks;
+        let reader = RequestReader { access: Arc::clone(&access), max_body, timeout_covers_hooks };
         let exposed = |service: &str, method: &str| ExposedMethod {
             node: node.clone(),
             service: service.to_owned(),

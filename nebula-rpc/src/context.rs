@@ -125,7 +125,13 @@ impl Context {
     /// [inserted](crate::plugin::Inbound::insert_extension) for the handler, such as the
     /// authenticated user or the arrival time. These values never come from the caller.
     pub fn extension<T: Send + Sync + 'static>(&self) -> Option<&T> {
-        self.extras.as_ref()?.get()
+        self.record_extension_read();
+        self.unrecorded_extension()
+    }
+
+    /// Hides a header of the protocol from the handler. Returns whether it was present.
+    pub(crate) fn remove_header(&mut self, key: &str) -> bool {
+        self.headers.remove(key)
     }
 
     /// Stores a value, and replaces an earlier one of the same type.

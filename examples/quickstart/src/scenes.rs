@@ -219,18 +219,21 @@ impl Stage {
         let call = self.zones.correct(self.subject.name.clone(), comment.to_owned());
         let outcome = call.on(tag(TAG)).quorum(majority()).await;
         let took = from.elapsed();
-        let Err(QuorumError::Unreachable { workers, required }) = outcome else {
-            return Err(DemoError::new(format!("expected an unreachable quorum, got {outcome:?}")));
+        let Err(QuorumError::NoTarget(report)) = outcome else {
+            return Err(DemoError::new(format!("expected a rejected quorum, got {outcome:?}")));
         };
-        let kept = (workers, required) == (1, 2);
-        DemoError::unless(kept, format!("{workers} servers available, {required} required"))?;
+        let absent: Vec<_> = report.nodes().map(|(name, _)| name).collect();
+        DemoError::unless(absent == NAMES[..2], format!("unexpected rejection: {report}"))?;
         DemoError::unless(took < MAX_REJECTION_TIME, format!("the rejection took {took:.0?}"))?;
         let holders = self.holders(comment).await?;
         DemoError::unless(holders.is_empty(), format!("{holders:?} applied the rejected write"))?;
         let left: Vec<_> = live(&nodes).map(|node| node.name().to_owned()).collect();
         Ok(StepOutput::lines([
             format!("killed {name}; only {} is left", left.join(", ")),
-            format!("{workers} server up, {required} required: rejected in {took:.0?}, never sent"),
+            format!(
+                "no majority without {}: rejected in {took:.0?}, never sent",
+                absent.join(" and ")
+            ),
             format!("read back: {} did not apply the write", left.join(", ")),
         ]))
     }

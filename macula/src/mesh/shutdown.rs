@@ -49,6 +49,12 @@ impl Mesh {
         self.0.core.local.server.limit_wait_for_lost_peers(deadline_after(grace / 10 * 9));
     }
 
+    /// Whether that deadline is still ahead, or not set.
+    #[doc(hidden)]
+    pub fn waits_for_lost_peers(&self) -> bool {
+        self.0.core.local.server.waits_for_lost_peers()
+    }
+
     /// Shuts the node down gracefully: drains it, waits up to `grace` for running calls from other
     /// nodes, sends a goodbye message to the peers and closes all connections. A second call to
     /// `shutdown` waits for the first to finish.

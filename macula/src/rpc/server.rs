@@ -130,8 +130,8 @@ impl RpcServer {
         *current = Some(current.map_or(deadline, |current| current.min(deadline)));
     }
 
-    pub(super) fn is_lost_peer_deadline_over(&self) -> bool {
-        self.is_draining() && self.lost_peer_deadline.lock().is_some_and(|it| it <= Instant::now())
+    pub(crate) fn waits_for_lost_peers(&self) -> bool {
+        self.lost_peer_deadline.lock().is_none_or(|deadline| Instant::now() < deadline)
     }
 
     /// Counts a request that is rejected before its handler runs.

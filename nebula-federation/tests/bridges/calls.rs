@@ -118,7 +118,9 @@ async fn bridge_is_no_replica_for_a_fan_out_a_quorum_or_an_older_caller() {
     shop.add_local_provider("near").await;
     assert_eq!(shop.stock.left(0).all().await.unwrap().len(), 1);
     assert!(shop.stock.left(0).quorum(at_least(2)).await.is_err());
-    assert!(shop.stock.left(0).quorum(majority()).await.is_ok());
+    assert_eq!(shop.stock.left(0).quorum(available_majority()).await.unwrap().total(), 1);
+    let caller = shop.world.node("shop", "old").require_defined_total(false).start().await.unwrap();
+    assert!(StockClient::new(&caller).left(0).quorum(majority()).await.is_ok());
     assert_eq!(shop.far.runs(), 0);
     let named = StockClient::named(&shop.till, "Stock@hq").unwrap();
     assert_eq!(named.left(0).all().await.unwrap().len(), 1);

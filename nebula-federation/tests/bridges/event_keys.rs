@@ -70,12 +70,14 @@ async fn imported_event_keeps_a_key_that_is_not_a_string() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn imported_integer_key_is_opaque_by_default() {
+async fn imported_integer_key_is_opaque_under_0_1_2() {
     let mut world = World::new();
     let (office, till) = (world.start("hq", "office").await, world.start("shop", "till").await);
     office.publish(Paid { cents: 14, order: 7 }).await.unwrap();
     world.bridge("hq", "hq-1").export_events(["Paid"]).start().await.unwrap();
-    world.bridge("shop", "shop-1").import_events(["Paid@hq"]).start().await.unwrap();
+    let inner = world.node("shop", "shop-1").behavior_version(nebula::BehaviorVersion::V0_1_2);
+    let shop = Bridge::builder("shop", inner, world.node(OUTER, "shop-1"));
+    shop.import_events(["Paid@hq"]).start().await.unwrap();
     sleep(5 * SECOND).await;
     assert_eq!(keys(&mut event_feed(&till, "Paid")).await, ["[14]"]);
 }

@@ -16,7 +16,12 @@ macro_rules! with_behavior_table {
                 /// An event route of the gateway answers a transient error of a hook with an empty
                 /// stream, after which a browser reconnects.
                 event_routes_hide_transient_errors: V0_1_3..,
-                /// `idle` replaces even an explicit timeout while an upload waits for its first item.
+                /// An HTTP client's `nebula-timeout` includes the time that the gateway's hooks take.
+                timeout_covers_gateway_hooks: V0_1_3..,
+                /// The attribute `idle` also limits the delivery of a finished stream's last items.
+                idle_covers_finished_streams: V0_1_3..,
+                /// `idle` replaces even an explicit timeout while an upload waits for its first item,
+                /// and the handler has no deadline meanwhile.
                 idle_overrides_explicit_timeout: V0_1_3..V0_1_4,
                 /// A shutdown aborts the streams and replies of an unresponsive peer within seconds,
                 /// instead of at 90 % of the grace period.

@@ -40,12 +40,14 @@ use crate::payload::values::{CallPayload, CallValues};
 const ACTOR_WINDOW: usize = 32;
 /// The casts in flight to all actors of a service: well below the default `max_calls_per_peer`.
 const SERVICE_WINDOW: usize = 2048;
-/// The casts in flight to a method of a plain service, unless its contract has `max_concurrent`. Few,
-/// so that they finish within their timeout even if they run one at a time.
+/// The casts in flight to a plain method, per provider, unless its contract has `max_concurrent`.
+/// Few, so that they finish within their timeout even if they run one at a time.
 const METHOD_WINDOW: usize = 32;
-/// A handler that waits for a window may be the one that must drain it, so it waits only where the
-/// default mailbox or queue would overflow.
-const WINDOW_BETWEEN_HANDLERS: usize = 1024;
+/// The largest such window: well below the default `max_calls_per_peer`.
+const MAX_METHOD_WINDOW: usize = 1024;
+/// An actor that waits for a window may be the one that must drain it, so it waits only where the
+/// default mailbox would overflow.
+const WINDOW_BETWEEN_ACTORS: usize = 1024;
 
 /// A fire-and-forget call of the method `M`: see [`Call::cast`](crate::Call::cast).
 ///
@@ -67,9 +69,10 @@ impl<'a, M: Method> Cast<'a, M> {
     /// to the same service and actor are in flight. The timeout starts after that wait.
     ///
     /// This replaces the default window: that of an [actor](crate::NodeBuilder::cast_backpressure),
-    /// or for another service, the contract's `max_concurrent` or else 32. The latter window is per
-    /// method, and per node or selector if the cast names one. It is 1,024 for a cast that a handler
-    /// makes, because handlers that cast to each other could otherwise deadlock.
+    /// or for another service, the contract's `max_concurrent` or else 32, times the providers that
+    /// the cast may go to, up to 1,024. Each method has its own for each node or selector. It does
+    /// not apply in a handler, or to a client `within` a handler's context, because handlers that
+    /// cast to each other could deadlock. A task that a handler awaits therefore needs `within`.
     ///
     /// Choose a number that the receiver can queue and handle within the timeout, from all senders
     /// together. Further casts to a plain service are lost after `Ok`. Only casts with the same
@@ -156,9 +159,9 @@ fn windows(
     let defaults = if !has_backpressure {
         [None, None]
     } else if !spec.policy().is_keyed() {
-        [Some(method_window(spec)), None]
+        [method_window(spec), None]
     } else if is_actor_waiting() {
-        [Some(actor_window(WINDOW_BETWEEN_HANDLERS)), None]
+        [Some(actor_window(WINDOW_BETWEEN_ACTORS)), None]
     } else {
         [Some(actor_window(ACTOR_WINDOW)), Some((StickyKey::of(service).as_u64(), SERVICE_WINDOW))]
     };
@@ -168,7 +171,11 @@ fn windows(
 
 /// The default window of a cast to a plain service. Each addressee has its own, so that a stalled
 /// node does not delay the casts to others.
-fn method_window(spec: &CallSpec<'_>) -> (u64, usize) {
+fn method_window(spec: &CallSpec<'_>) -> Option<(u64, usize)> {
+    // A handler may hold the slot or the window for which it would wait.
+    if current_service().is_some() || spec.client_state.handler_context.is_some() {
+        return None;
+    }
     let (node, names) = match &spec.target {
         CallTarget::Node(id) => (Some(id), None),
         CallTarget::Among(replicas) => (None, Some(&replicas.names)),
@@ -178,12 +185,17 @@ fn method_window(spec: &CallSpec<'_>) -> (u64, usize) {
     let contract = spec.method.contract();
     let declared =
         contract.and_then(|(service, method)| method.concurrency().or(service.concurrency()));
-    let size = if current_service().is_some() {
-        WINDOW_BETWEEN_HANDLERS
-    } else {
-        declared.map_or(METHOD_WINDOW, |limit| (limit as usize).min(WINDOW_BETWEEN_HANDLERS))
-    };
-    (target.as_u64(), size)
+    let size = declared.map_or(METHOD_WINDOW, |limit| limit as usize);
+    Some((target.as_u64(), size.saturating_mul(count_providers(spec)).min(MAX_METHOD_WINDOW)))
+}
+
+/// The number of nodes among which the casts of one window are spread; at least 1.
+fn count_providers(spec: &CallSpec<'_>) -> usize {
+    let is_spread =
+        matches!(spec.target, CallTarget::Unset) && !matches!(spec.policy(), Policy::Sticky(_));
+    let Some(node) = spec.client_state.backend.node().filter(|_| is_spread) else { return 1 };
+    let providers = node.live.nodes().serving(spec.method.names().0);
+    providers.filter(|it| spec.selector().is_none_or(|on| it.matches(on))).count().max(1)
 }
 
 /// Finds the call's candidates. The call is not cancelled when the calling handler exits, and its

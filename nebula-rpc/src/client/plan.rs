@@ -99,6 +99,8 @@ pub(crate) struct StreamOptions {
     pub(crate) idle_timeout: Option<Duration>,
     /// Whether the idle timeout, instead of the deadline, limits the wait for the first input item.
     pub(crate) idle_replaces_timeout: bool,
+    /// Whether the server is told to keep the deadline until then, so that its handler can extend it.
+    pub(crate) keeps_deadline: bool,
     /// The reply timeout once the method has read its whole input.
     pub(crate) reply_timeout: Duration,
     /// The contract's `max_concurrent`, if that is more streams than two nodes share by default.
@@ -216,10 +218,14 @@ impl CallPlan {
                 let has_explicit_timeout =
                     options.timeout.is_some() || spec.defaults().has_explicit_timeout;
                 let behavior = Behavior::for_caller(client_state.backend.node().map(Arc::as_ref));
+                let overrides_timeout = behavior.idle_overrides_explicit_timeout;
+                let idle_replaces_timeout =
+                    idle_timeout.is_some() && (!has_explicit_timeout || overrides_timeout);
+                let takes_stream = info.is_some_and(MethodInfo::takes_a_stream);
                 StreamOptions {
                     idle_timeout,
-                    idle_replaces_timeout: idle_timeout.is_some()
-                        && (!has_explicit_timeout || behavior.idle_overrides_explicit_timeout),
+                    idle_replaces_timeout,
+                    keeps_deadline: takes_stream && !idle_replaces_timeout && !overrides_timeout,
                     declared_limit: declared_limit.filter(|limit| *limit > STREAMING_CALLS),
                     reply_timeout: start
                         .time_budget

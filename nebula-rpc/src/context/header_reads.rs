@@ -37,7 +37,39 @@ impl HeaderSet {
 
 /// An [extension](super::Context::extension) in which the context and its clones record reads.
 #[derive(Debug, Default)]
-pub(crate) struct HeaderReads(pub(crate) Mutex<HeaderSet>);
+pub(crate) struct HeaderReads(Mutex<Reads>);
+
+#[derive(Debug, Default)]
+struct Reads {
+    /// What hooks have read before the call reached the cache. They can pass it on only in an
+    /// extension, so it counts once the call looks one up.
+    earlier: HeaderSet,
+    later: HeaderSet,
+    has_reached_cache: bool,
+    has_read_extension: bool,
+}
+
+#[cfg(feature = "plugins")]
+impl HeaderReads {
+    pub(crate) fn reach_cache(&self) {
+        self.0.lock().has_reached_cache = true;
+    }
+
+    /// Records the headers of a cached reply, for another cache above.
+    pub(crate) fn extend(&self, headers: &HeaderSet) {
+        self.0.lock().later.extend(headers);
+    }
+
+    /// The headers on which the reply may depend.
+    pub(crate) fn headers(&self) -> HeaderSet {
+        let reads = self.0.lock();
+        let mut headers = reads.later.clone();
+        if reads.has_read_extension {
+            headers.extend(&reads.earlier);
+        }
+        headers
+    }
+}
 
 impl super::Context {
     #[cfg(feature = "plugins")]
@@ -45,14 +77,29 @@ impl super::Context {
         &self.headers
     }
 
+    /// Like [`extension`](Self::extension), for nebula's own values, which depend on no header.
+    pub(crate) fn unrecorded_extension<T: Send + Sync + 'static>(&self) -> Option<&T> {
+        self.extras.as_ref()?.get()
+    }
+
     /// Records that the header with this key was read, or all if it is `None`.
     #[inline]
     pub(super) fn record_header_read(&self, key: Option<&str>) {
-        if let Some(HeaderReads(read)) = self.extension() {
+        if let Some(HeaderReads(reads)) = self.unrecorded_extension() {
+            let reads = &mut *reads.lock();
+            let set = if reads.has_reached_cache { &mut reads.later } else { &mut reads.earlier };
             match key {
-                Some(key) => read.lock().insert(key),
-                None => read.lock().is_all = true,
+                Some(key) => set.insert(key),
+                None => set.is_all = true,
             }
+        }
+    }
+
+    /// Even an absent extension reveals what a hook has read.
+    pub(super) fn record_extension_read(&self) {
+        if let Some(HeaderReads(reads)) = self.unrecorded_extension() {
+            let reads = &mut *reads.lock();
+            reads.has_read_extension |= reads.has_reached_cache;
         }
     }
 }

@@ -21,6 +21,7 @@ use crate::context::trace::needs_server_span;
 use crate::contract::MethodInfo;
 use crate::payload::codec::{CBOR, CallCodec, HEADER};
 use crate::payload::stored;
+use crate::payload::streams::input::KEEP_DEADLINE_HEADER;
 use crate::payload::streams::item::ItemDecoder;
 use crate::payload::streams::item_errors::ItemErrors;
 use crate::payload::streams::output::HandlerOutput;
@@ -137,8 +138,10 @@ fn start_streaming(
     let method_index = method.position();
     let dropped_fields = served.dropped_fields().cloned();
     values.receive_input(&control, ItemDecoder { codec, method, dropped_fields });
-    // The caller enforces its own timeouts, and cancels the call.
-    values.input().inspect(|input| input.progress().lift_deadline_on_wait());
+    if !cx.remove_header(KEEP_DEADLINE_HEADER) {
+        // The caller enforces its own timeouts, and cancels the call.
+        values.input().inspect(|input| input.progress().lift_deadline_on_wait());
+    }
     let items = HandlerOutput::for_remote_caller(&mut cx, codec, ItemErrors::new(codec, &*values));
     let stop = StopWatcher::new(&served, method_index, values.input());
     let call = RunningCall::new(served, method_index, cx, false);

@@ -251,7 +251,7 @@ impl RunningCall {
             let details = unit.details.get_or_insert_default();
             details.span = cx.span().copied();
             details.item_error =
-                cx.extension::<HandlerOutput>().map(|it| Arc::clone(&it.first_error));
+                cx.unrecorded_extension::<HandlerOutput>().map(|it| Arc::clone(&it.first_error));
         }
         let mut scope = cx.scope();
         scope.set_service(served.info());

@@ -116,13 +116,9 @@ impl StreamingCall {
     /// Waits until the caller has received the whole stream. The idle timeout and the grace
     /// period apply, because a lost caller never acknowledges it.
     async fn finish(&mut self, writer: &mut ItemWriter) -> Result<(), HandlerError> {
-        let mut idle_timer = IdleTimer::new(self.idle_timeout);
         poll_fn(|cx| {
             if let Poll::Ready(result) = writer.poll_finish(cx) {
                 return Poll::Ready(result.map_err(unread_stream_error));
-            }
-            if idle_timer.poll(writer.progress(), cx).is_ready() {
-                return Poll::Ready(Err(self.record_stop(StopReason::Idle)));
             }
             let stopped = self.stop.poll_finished(writer.progress(), cx);
             stopped.map(|reason| Err(self.record_stop(reason)))

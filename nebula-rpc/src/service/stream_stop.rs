@@ -31,7 +31,9 @@ pub(crate) struct StopWatcher {
     /// The grace timer, started once the service is closed.
     grace_timer: Option<Pin<Box<Sleep>>>,
     closing_idle_timer: IdleTimer,
-    /// Whether a finished stream counts as idle while its delivery stalls.
+    /// The idle timeout of a finished stream.
+    delivery_timer: IdleTimer,
+    /// Whether a closing service takes a finished stream for idle while its delivery stalls.
     aborts_stalled_delivery: bool,
 }
 
@@ -44,7 +46,8 @@ impl StopWatcher {
     ) -> Self {
         let idle_timeout = served.info().at(method_index).and_then(|method| method.idle_timeout());
         let grace = served.grace();
-        let aborts_stalled_delivery = served.behavior().shutdown_aborts_stalled_streams_early;
+        let behavior = served.behavior();
+        let delivery_timeout = idle_timeout.filter(|_| behavior.idle_covers_finished_streams);
         let served = Arc::clone(served);
         Self {
             input,
@@ -55,7 +58,8 @@ impl StopWatcher {
             grace,
             grace_timer: None,
             closing_idle_timer: IdleTimer::new(Some(CLOSING_IDLE_TIMEOUT)),
-            aborts_stalled_delivery,
+            delivery_timer: IdleTimer::new(delivery_timeout),
+            aborts_stalled_delivery: behavior.shutdown_aborts_stalled_streams_early,
         }
     }
 
@@ -102,6 +106,9 @@ impl StopWatcher {
         output_progress: u64,
         cx: &mut TaskContext<'_>,
     ) -> Poll<StopReason> {
+        if self.delivery_timer.poll(output_progress, cx).is_ready() {
+            return Poll::Ready(StopReason::Idle);
+        }
         let progress = self.aborts_stalled_delivery.then_some(output_progress);
         self.poll_closing(progress, cx).map(|()| StopReason::Closing)
     }

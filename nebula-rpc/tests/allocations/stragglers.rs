@@ -48,7 +48,7 @@ async fn check(mut cluster: Cluster, blocks: u32, is_frozen: bool) {
         cluster.node(name).serve(Disk(Arc::default())).start().await;
     }
     let bad = cluster.node("c").serve(Disk(Arc::clone(&hangs))).start().await;
-    let writer = cluster.node("writer").start().await;
+    let writer = cluster.node("writer").with(|it| it.require_defined_total(false)).start().await;
     cluster.settle().await;
     let client = BlocksClient::new(&writer);
     write(&client, 3).await;

@@ -18,9 +18,9 @@ trait Audit {
     async fn record(&self, work: Duration);
     #[api(max_concurrent = 1)]
     async fn record_serially(&self, work: Duration);
-    /// Casts to itself until `depth` is 0, twice on each level.
+    /// Casts to itself until `depth` is 0, twice on each level: directly, and from a task.
     #[api(max_concurrent = 1, queue = 1000)]
-    async fn spread(&self, depth: u32);
+    async fn spread(&self, cx: &Context, depth: u32);
 }
 
 struct Log {
@@ -38,11 +38,11 @@ impl Audit for Log {
         self.record(work).await;
     }
 
-    async fn spread(&self, depth: u32) {
+    async fn spread(&self, cx: &Context, depth: u32) {
         let Some(depth) = depth.checked_sub(1) else { return self.record(ms(1)).await };
-        for _ in 0..2 {
-            self.own.spread(depth).cast().await.unwrap();
-        }
+        self.own.spread(depth).cast().await.unwrap();
+        let own = self.own.within(cx);
+        tokio::spawn(async move { own.spread(depth).cast().await }).await.unwrap().unwrap();
     }
 }
 

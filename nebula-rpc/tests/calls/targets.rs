@@ -273,6 +273,7 @@ async fn majority_without_a_topology_is_rejected_before_the_join() {
     cluster.1 = 1;
     // No node listens at the seed address.
     let builder = cluster.builder("lost").join_timeout(Duration::from_millis(1));
+    let builder = builder.behavior_version(nebula::BehaviorVersion::V0_1_2);
     let worker = Worker { name: "lost", ..Worker::default() };
     let lost = builder.serve(worker.clone()).start().await.unwrap();
     let work = WorkClient::new(&lost);
@@ -302,7 +303,7 @@ async fn majority_counts_the_tags_of_the_topology() {
     let (_b, b) = cluster.worker("b").await;
     let (_stranger, stranger) = cluster.worker("stranger").await;
     let builder = cluster.builder("web").tag("work").topology(three().unwrap());
-    let web = builder.start().await.unwrap();
+    let web = builder.detailed_quorum_errors(false).start().await.unwrap();
     let work = WorkClient::new(&web);
     let refused = work.name().on(tag("work")).quorum(majority()).await.unwrap_err();
     assert!(matches!(refused, QuorumError::Unreachable { workers: 1, required: 2 }), "{refused}");
@@ -330,7 +331,12 @@ async fn majority_counts_the_tags_of_the_topology() {
 #[tokio::test(start_paused = true)]
 async fn majority_counts_crashed_nodes_but_not_those_that_left() {
     let mut cluster = Cluster::new();
-    let web = cluster.client("web").await;
+    let web = cluster
+        .builder("web")
+        .behavior_version(nebula::BehaviorVersion::V0_1_2)
+        .start()
+        .await
+        .unwrap();
     let (a, _) = cluster.worker("a").await;
     let (b, _) = cluster.worker("b").await;
     let (c, _) = cluster.worker("c").await;

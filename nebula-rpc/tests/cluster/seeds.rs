@@ -28,6 +28,8 @@ async fn start(network: &MemoryNetwork, hosts: &[u8], seeds: &[u8]) -> Vec<Node>
     let mut nodes = Vec::new();
     for host in hosts {
         let node = Node::builder(format!("n{host}")).cookie("of this test");
+        // Only a majority without a defined total depends on the seeds.
+        let node = node.behavior_version(nebula::BehaviorVersion::V0_1_2);
         let node = node.memory(network.clone(), addr(*host)).join_timeout(Duration::from_secs(60));
         let node = seeds.iter().fold(node, |node, seed| node.seed(addr(*seed).to_string()));
         nodes.push(node.serve(Store).start().await.unwrap());

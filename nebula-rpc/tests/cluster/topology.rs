@@ -64,6 +64,8 @@ impl Cluster {
         self.1 += 1;
         let addr = |port| SocketAddr::from(([10, 0, 0, 1], port));
         let builder = Node::builder(name).cookie("of these tests");
+        // The tests compare majorities with and without a topology, by the numbers of a rejection.
+        let builder = builder.require_defined_total(false).detailed_quorum_errors(false);
         let builder = builder.memory(self.0.clone(), addr(self.1));
         if self.1 > 1 { builder.seed(addr(1).to_string()) } else { builder }
     }

@@ -138,7 +138,7 @@ async fn late_subscription_counts_other_keys_only_under_strict_readiness() {
     for has_filter in [false, true] {
         let mut cluster = Cluster::new(1);
         let publisher = cluster.node("publisher").start().await;
-        let keyed = cluster.node("keyed").start().await;
+        let keyed = cluster.node("keyed").with(|it| it.strict_readiness(false)).start().await;
         let strict = cluster.node("strict").with(|it| it.strict_readiness(true)).start().await;
         let unkeyed = cluster.node("unkeyed").start().await;
         let subscribers = [&keyed, &strict, &unkeyed];

@@ -125,6 +125,8 @@ async fn idle_device_is_called_right_after_a_namesake_attaches_to_another_hub() 
 #[tokio::test(start_paused = true)]
 async fn restart_with_a_new_key_does_not_delay_a_call_to_all() {
     let mut fleet = Fleet::new(1);
+    // Later versions ping the namesake.
+    fleet.cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
     let (_, till) = fleet.start(2, 1).await;
     let leaf = &fleet.leaves[0];
     fleet.cluster.partition(&[leaf], &[&fleet.hub_of(leaf)]);

@@ -42,6 +42,7 @@ async fn hub_that_has_not_joined_sends_its_leaves_elsewhere() {
 #[tokio::test(start_paused = true)]
 async fn only_hub_with_a_retired_seed_is_incomplete_only_for_a_caller_that_opts_in() {
     let mut fleet = Fleet::new(1);
+    fleet.cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
     let retired = fleet.cluster.node("retired").start().await;
     fleet.cluster.shutdown(&retired).await.unwrap();
     fleet.add_hub(|hub| hub.seed(retired.local_addr().to_string())).await;

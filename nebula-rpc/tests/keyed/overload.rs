@@ -143,7 +143,7 @@ fn burst_of_casts_fits_the_default_mailbox() {
 fn dropped_casts_are_counted_and_backpressure_avoids_them() {
     run(4, async |mut cluster, database| {
         database.start_with(&mut cluster, "a", |service| service.mailbox(8)).await;
-        let shop = cluster.node("shop").start().await;
+        let shop = cluster.node("shop").with(|it| it.cast_backpressure(false)).start().await;
         cluster.settle().await;
         let [ada, bob] = ["ada", "bob"].map(|key| CounterClient::new(&shop).key(key));
         ada.get().await.unwrap();

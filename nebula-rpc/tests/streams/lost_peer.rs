@@ -183,6 +183,18 @@ async fn idle_timeout_ends_the_finished_stream_of_a_lost_caller() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn finished_stream_outlasts_the_idle_timeout_of_its_method_under_0_1_2() {
+    let setup = Setup::start(V0_1_2, false).await;
+    let mut chunks = setup.client.download_with_idle_timeout().idle(60 * SECOND).await.unwrap();
+    chunks.next().await.unwrap().unwrap();
+    setup.cluster.partition(&[&setup.caller], &[&setup.provider]);
+    sleep(8 * SECOND).await;
+    assert_eq!(setup.provider.mesh().serving(), 1);
+    setup.cluster.heal();
+    assert_eq!(all(chunks).await.map(|it| it.len()), Ok(1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn upload_of_a_lost_caller_is_aborted_and_never_looks_complete() {
     for (version, has_hub) in cases() {
         let setup = Setup::start(version, has_hub).await;

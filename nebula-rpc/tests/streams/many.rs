@@ -16,6 +16,9 @@ trait Feeds {
     async fn count(&self, items: Incoming<u8>) -> usize;
     #[api(timeout = "2s")]
     async fn count_with_timeout(&self, items: Incoming<u8>) -> usize;
+    /// Extends its deadline while it waits for the first item, and returns its headers.
+    #[api]
+    async fn wait_patiently(&self, cx: &Context, items: Incoming<u8>) -> Vec<String>;
     /// Reads one item, and then hangs.
     #[api]
     async fn stall(&self, items: Incoming<Bytes>, drops_input: bool);
@@ -34,6 +37,14 @@ impl Feeds for Source {
 
     async fn count_with_timeout(&self, items: Incoming<u8>) -> usize {
         items.count().await
+    }
+
+    async fn wait_patiently(&self, cx: &Context, mut items: Incoming<u8>) -> Vec<String> {
+        while timeout(4 * SECOND, items.next()).await.is_err() {
+            assert!(cx.remaining() <= 5 * SECOND);
+            cx.extend(5 * SECOND).unwrap();
+        }
+        cx.headers().iter().map(|(key, _)| key.to_owned()).collect()
     }
 
     async fn stall(&self, mut items: Incoming<Bytes>, drops_input: bool) {
@@ -114,6 +125,15 @@ async fn explicit_timeout_bounds_the_first_item_unless_the_caller_has_version_0_
             let second = stream::iter([1_u8]).then(|item| sleep(20 * SECOND).map(move |()| item));
             assert_eq!(limited.count(stream::iter([1]).chain(second)).await, Ok(2));
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn handler_can_extend_the_deadline_while_it_waits_for_the_first_item() {
+    let mut cluster = Cluster::new(1);
+    for feeds in clients(&mut cluster).await {
+        let late = stream::iter([1_u8]).then(|item| sleep(11 * SECOND).map(move |()| item));
+        assert_eq!(feeds.wait_patiently(late).await, Ok(Vec::new()));
     }
 }
 

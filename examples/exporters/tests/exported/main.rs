@@ -55,7 +55,7 @@ async fn metrics_and_spans_are_exported() {
     let endpoint = serve_metrics();
     let home = Path::new(env!("CARGO_TARGET_TMPDIR")).join(std::process::id().to_string());
     let node = |name| Node::builder(name).cookie("test cluster secret").runtime_dir(&home);
-    let market = Market::open(node("front"), node("back")).await.unwrap();
+    let market = Market::open(node("front"), node("back").replicas(1)).await.unwrap();
     until("the shop to discover the stock", async || market.visit(1).await.then_some(())).await;
     assert!(!market.visit(0).await && !market.visit(9).await);
     StockClient::new(market.front()).left(1).quorum(majority()).await.unwrap();

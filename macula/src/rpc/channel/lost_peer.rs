@@ -20,7 +20,8 @@ impl Channel {
     /// Aborts the calls that wait for the peer, if it is lost and this node's shutdown is due.
     pub(super) fn abort_waits_for_lost_peer(&self) {
         if !self.is_unresponsive()
-            || !self.server.is_lost_peer_deadline_over()
+            || !self.server.is_draining()
+            || self.server.waits_for_lost_peers()
             || self.link.time_since_received() < LOST_AFTER
         {
             return;

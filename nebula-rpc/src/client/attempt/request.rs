@@ -20,6 +20,7 @@ use crate::client::streams::upload;
 use crate::contract::hints::CallHints;
 use crate::payload::codec::RUN_TIME_HEADER;
 use crate::payload::load_report::WITH_LOAD;
+use crate::payload::streams::input::KEEP_DEADLINE_HEADER;
 use crate::payload::values::CallPayload;
 
 /// The parts of a request other than the call's arguments and options.
@@ -109,6 +110,9 @@ impl RemoteRequest {
         };
         if let Some(limit) = plan.streams.and_then(|options| options.declared_limit) {
             request.headers.insert_optional(STREAM_LIMIT_HEADER, &limit.to_string());
+        }
+        if plan.streams.is_some_and(|options| options.keeps_deadline) {
+            request.headers.insert_optional(KEEP_DEADLINE_HEADER, "");
         }
         if let Some(route) = &plan.via.route {
             route.add_headers(plan, (encoding, self.hints(plan)), &mut request.headers)?;

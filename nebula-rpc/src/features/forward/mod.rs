@@ -25,7 +25,6 @@ use tokio_util::sync::CancellationToken;
 
 use self::node_types::{NodeTypes, parse_keys};
 use self::replies::ReturnTypeCache;
-use crate::behavior::Behavior;
 use crate::client::calling_node::CallingNode;
 use crate::client::peers;
 use crate::context::trace::KEY_HEADER;
@@ -166,10 +165,6 @@ struct ForwardedCall<'a> {
 impl ForwardedCall<'_> {
     fn mesh(&self) -> &macula::Mesh {
         &self.forwarder.local_node.mesh
-    }
-
-    fn behavior(&self) -> Behavior {
-        self.forwarder.local_node.behavior
     }
 
     async fn run(&self) -> Result<Answer, RpcError> {

@@ -20,6 +20,8 @@ use super::attempt::ForwardedAttempt;
 const COPY_THRESHOLD_BYTES: usize = 4 << 10;
 /// During shutdown, a result stream that is idle for this long is aborted.
 const SHUTDOWN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a stalled delivery checks whether the shutdown still waits for it.
+const LOST_PEER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The reason that stream forwarding stopped early.
 enum Interrupted<E> {
@@ -115,16 +117,15 @@ impl ForwardedAttempt<'_> {
         }
         let mut writer = self.call.incoming.lease.reply_items().map_err(|_| RpcError::Aborted)?;
         let is_finished = AtomicBool::new(false);
-        let aborts_stalled_delivery = self.call.behavior().shutdown_aborts_stalled_streams_early;
         let idle_at_shutdown = async {
             self.call.hop.stopping().cancelled().await;
             sleep(SHUTDOWN_IDLE_TIMEOUT).await;
             while has_progressed.swap(false, Ordering::Relaxed) {
                 sleep(SHUTDOWN_IDLE_TIMEOUT).await;
             }
-            // A finished stream is not idle. The mesh aborts it if its caller stays unresponsive.
-            if is_finished.load(Ordering::Relaxed) && !aborts_stalled_delivery {
-                pending::<()>().await;
+            // A finished stream is not idle, and its caller may only be slow.
+            while is_finished.load(Ordering::Relaxed) && self.call.mesh().waits_for_lost_peers() {
+                sleep(LOST_PEER_POLL_INTERVAL).await;
             }
         };
         let idle_timeout = self.return_type().and_then(|return_type| return_type.idle_timeout);

@@ -124,7 +124,8 @@ impl<T: Send + 'static> KeyedHandler<T> {
         if self.outlives_caller() {
             outlive_caller();
         }
-        let deadline = self.cx.extension::<MethodTimeLimit>().map(|limit| Instant::now() + limit.0);
+        let deadline =
+            self.cx.unrecorded_extension::<MethodTimeLimit>().map(|limit| Instant::now() + limit.0);
         let lock = turn.lock();
         let input = &mut Input::start(self.cx.local_clone(), values);
         Poll::Ready(match (self.start)(turn, self.method, input).0 {

@@ -1,8 +1,8 @@
 //! A cache for replies.
 
+mod store;
+
 use std::borrow::Cow;
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -12,15 +12,12 @@ use macula::sync::Mutex;
 use nebula_codec::size_limit::count_discarded;
 use nebula_config::{Invalid, Schema};
 use nebula_supervisor::children::Children;
-use nebula_util::fnv::{FNV_OFFSET, fnv1a};
 use serde::{Deserialize, Serialize};
-use tokio_util::sync::CancellationToken;
 
+use self::store::{KeyParts, ReplyCacheInner, header_reads};
 use super::common::{ElapsedClock, PluginSettings, config_integer, require_methods};
-use super::logic::lru::{ExpiringLruCache, LruSizeLimits};
-use super::logic::vary::Variants;
-use crate::context::header_reads::{HeaderReads, HeaderSet};
-use crate::context::trace::KEY_HEADER;
+use super::logic::lru::LruSizeLimits;
+use crate::context::header_reads::HeaderReads;
 use crate::error::{Error, Result};
 use crate::service::plugin::{Around, Host, Inbound, Plugin, Refusal, Updated};
 
@@ -43,7 +40,8 @@ const MAX_TTL_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 /// A reply goes only to callers with the same values in the headers that its call has read, in the
 /// method or in a plugin below the cache, and in those that the node's calls
 /// [inherit](crate::NodeBuilder::inherit_header). A call that reads
-/// [all headers](crate::Context::headers) varies by all, including the trace. **If a reply depends
+/// [all headers](crate::Context::headers) varies by all, including the trace. What a `before` hook
+/// has read counts only if the call then looks up an [extension](crate::Context::extension). **If a reply depends
 /// on a header through a plugin above the cache, name that header with [`vary`](Self::vary).** If it
 /// does not depend on a header that is read, such as a request id that is only logged, name that
 /// header with [`ignore`](Self::ignore). The cache logs a warning if a header's values never repeat.
@@ -77,17 +75,6 @@ const MAX_TTL_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 #[derive(Clone, Debug)]
 pub struct Cache(Arc<ReplyCacheInner>);
 
-#[derive(Debug)]
-struct ReplyCacheInner {
-    settings: PluginSettings<CacheConfig>,
-    /// Not in [`CacheConfig`], whose fields are frozen.
-    ignored_headers: Vec<String>,
-    clock: ElapsedClock,
-    /// The headers that the node's calls inherit, on which a nested call's reply may depend.
-    inherited_headers: OnceLock<Box<[String]>>,
-    state: Mutex<ReplyCacheState>,
-}
-
 /// The section `[plugins.cache]`.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct CacheConfig {
@@ -109,22 +96,6 @@ pub struct CacheConfig {
     /// Whether identical concurrent calls are coalesced, so that only one runs at a time.
     pub single_flight: bool,
 }
-
-/// The cached replies and the calls in flight.
-#[derive(Debug, Default)]
-struct ReplyCacheState {
-    replies: ExpiringLruCache,
-    /// Incremented by each `clear`: replies of calls that began before are not cached.
-    epoch: u64,
-    /// The headers by which the replies of each method vary.
-    variants: BTreeMap<String, Variants>,
-    /// With `single_flight`, the calls in flight, each with a token that is cancelled when the call
-    /// ends.
-    in_flight: BTreeMap<ReplyCacheKey, CancellationToken>,
-}
-
-/// The encoded method, caller, headers and arguments.
-type ReplyCacheKey = Bytes;
 
 impl CacheConfig {
     fn check(&self) -> Result<(), Invalid> {
@@ -251,7 +222,7 @@ impl Cache {
     ///
     /// If that reply cannot be cached, all calls that are waiting by then run concurrently instead
     /// of one after the other. A method that calls itself with the same arguments deadlocks until
-    /// the deadline.
+    /// the deadline. If a method's calls read different headers, equal calls occasionally run twice.
     #[must_use]
     pub fn single_flight(self) -> Self {
         self.with(|config| config.single_flight = true)
@@ -280,125 +251,6 @@ impl Cache {
     /// Whether no reply is cached.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
-    }
-}
-
-impl ReplyCacheInner {
-    /// Answers the call from the cache. Returns whether it was a hit.
-    fn try_reply_from_cache(&self, call: &mut Inbound<'_>, parts: &KeyParts<'_>) -> bool {
-        let ttl = parts.config.ttl_ms.saturating_mul(1_000_000);
-        let sets = self.state.lock().variants.get(call.method()).map(|it| it.sets().to_vec());
-        let reply = sets.iter().flatten().find_map(|read| {
-            let key = parts.key(call, read)?;
-            let mut state = self.state.lock();
-            let reply = state.replies.get(&key, self.clock.nanos(), ttl)?.clone();
-            state.variants.get_mut(call.method())?.record_hit();
-            Some(reply)
-        });
-        reply.is_some_and(|reply| call.answer_encoded(&reply).is_ok())
-    }
-
-    /// Returns the key of the reply of a finished call, and warns of a header that defeats the cache.
-    fn learn_key(&self, call: &Inbound<'_>, parts: &KeyParts<'_>) -> Option<ReplyCacheKey> {
-        let HeaderReads(read) = call.context().extension()?;
-        let read = read.lock().clone();
-        let mut state = self.state.lock();
-        let variants = state.variants.entry(call.method().to_owned()).or_default();
-        let read = variants.learn(&read).clone();
-        let defeating = parts.implicit_headers(&read).into_iter().find(|(header, value)| {
-            value.is_some_and(|it| variants.record_value(header, fnv1a(FNV_OFFSET, it.as_bytes())))
-        });
-        drop(state);
-        if let Some((header, _)) = defeating {
-            tracing::warn!(
-                target: "nebula::plugins::cache",
-                service = call.service(),
-                method = call.method(),
-                header,
-                "the cache has no hits, because each call has another value in this header; if \
-                 replies do not depend on the header, exclude it with `Cache::ignore`"
-            );
-        }
-        parts.key(call, &read)
-    }
-
-    /// The key by which calls are coalesced, before it is known which headers they will read.
-    fn flight_key(&self, call: &Inbound<'_>, parts: &KeyParts<'_>) -> Option<ReplyCacheKey> {
-        let state = self.state.lock();
-        let read = state.variants.get(call.method()).and_then(Variants::latest).cloned();
-        drop(state);
-        parts.key(call, &read.unwrap_or_default())
-    }
-
-    /// Registers this call as the in-flight call for the key. If another call is already in flight,
-    /// returns that call's token.
-    fn begin_flight(
-        &self,
-        key: &ReplyCacheKey,
-    ) -> Result<SingleFlightGuard<'_>, CancellationToken> {
-        match self.state.lock().in_flight.entry(key.clone()) {
-            Entry::Occupied(entry) => Err(entry.get().clone()),
-            Entry::Vacant(entry) => {
-                entry.insert(CancellationToken::new());
-                Ok(SingleFlightGuard { inner: self, key: key.clone() })
-            }
-        }
-    }
-}
-
-/// A guard that makes other calls with the same key wait.
-struct SingleFlightGuard<'c> {
-    inner: &'c ReplyCacheInner,
-    key: ReplyCacheKey,
-}
-
-impl Drop for SingleFlightGuard<'_> {
-    fn drop(&mut self) {
-        let finished = self.inner.state.lock().in_flight.remove(&self.key);
-        if let Some(finished) = finished {
-            finished.cancel();
-        }
-    }
-}
-
-/// What the key of a call's reply is made of.
-struct KeyParts<'c> {
-    config: &'c CacheConfig,
-    /// Kept, because the method consumes its arguments.
-    args: Bytes,
-    headers: Headers,
-    inherited: &'c [String],
-    ignored: &'c [String],
-}
-
-impl KeyParts<'_> {
-    /// The headers that are in the key because they are read or inherited, with their values.
-    fn implicit_headers<'h>(&'h self, read: &'h HeaderSet) -> BTreeMap<&'h str, Option<&'h str>> {
-        let mut headers: BTreeMap<_, _> = match read.keys() {
-            Some(read) => {
-                let keys = self.inherited.iter().chain(read);
-                keys.map(|key| (key.as_str(), self.headers.get(key))).collect()
-            }
-            None => self.headers.iter().map(|(key, value)| (key, Some(value))).collect(),
-        };
-        headers.retain(|key, _| !self.ignored.iter().any(|ignored| ignored == key));
-        headers
-    }
-
-    /// Encodes everything on which the reply depends if its call reads these headers.
-    fn key(&self, call: &Inbound<'_>, read: &HeaderSet) -> Option<ReplyCacheKey> {
-        let Self { config, args, headers, .. } = self;
-        let caller = if config.per_caller { call.caller().map(|caller| caller.id) } else { None };
-        let caller = caller.as_ref().map_or(&[][..], |id| id.as_bytes());
-        let mut vary = self.implicit_headers(read);
-        vary.extend(config.vary.iter().map(|key| (key.as_str(), headers.get(key))));
-        // Fields of variable length are encoded with their length, so that different calls have
-        // different keys.
-        let actor = headers.get(KEY_HEADER).filter(|_| call.is_keyed());
-        let fields = (call.service(), call.method(), actor, caller, read.keys().is_none(), vary);
-        let mut key = postcard::to_extend(&fields, Vec::with_capacity(128 + args.len())).ok()?;
-        key.extend_from_slice(args);
-        Some(key.into())
     }
 }
 
@@ -437,12 +289,22 @@ impl Plugin for Cache {
         Ok(Updated::Kept)
     }
 
+    fn before(&self, call: &mut Inbound<'_>) -> Result<(), Refusal> {
+        // The `before` hooks of the plugins below run ahead of `around`.
+        if self.0.settings.current().is_cacheable(call) && header_reads(call).is_none() {
+            call.insert_extension(HeaderReads::default());
+        }
+        Ok(())
+    }
+
     async fn around(&self, mut call: Around<'_>) -> Result<(), Refusal> {
         let Self(inner) = self;
         let config = Arc::clone(&inner.settings.current());
-        if !config.is_cacheable(&call) {
+        // The settings may have changed since `before`.
+        let Some(reads) = header_reads(&call).filter(|_| config.is_cacheable(&call)) else {
             return call.next().await;
-        }
+        };
+        reads.reach_cache();
         let Some(args) = call.encoded_args() else { return call.next().await };
         let headers = call.context().unrecorded_headers().clone();
         let inherited = inner.inherited_headers.get().map_or(&[][..], |keys| keys);
@@ -471,7 +333,6 @@ impl Plugin for Cache {
             awaited_key = Some(key);
         }
         let epoch = inner.state.lock().epoch;
-        call.insert_extension(HeaderReads::default());
         call.next().await?;
         let max_bytes = config.size_limits().bytes;
         if !call.is_error()
@@ -512,24 +373,5 @@ fn check_methods(host: &Host, config: &CacheConfig) -> Result<()> {
              mark it `#[api(idempotent)]`",
             method.method_name()
         ))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn single_flight_removes_its_entry_when_it_ends() {
-        let Cache(inner) = Cache::ttl(Duration::from_secs(1));
-        let keys = [ReplyCacheKey::from_static(b"one"), ReplyCacheKey::from_static(b"two")];
-        let [one, two] = keys.each_ref().map(|key| inner.begin_flight(key).ok().unwrap());
-        let ended = inner.begin_flight(&keys[0]).err().unwrap();
-        assert_eq!((inner.state.lock().in_flight.len(), ended.is_cancelled()), (2, false));
-        drop(one);
-        assert!(ended.is_cancelled());
-        assert!(inner.state.lock().in_flight.keys().eq([&two.key]));
-        drop((inner.begin_flight(&keys[0]), two));
-        assert!(inner.state.lock().in_flight.is_empty());
     }
 }

@@ -142,7 +142,7 @@ pub(crate) async fn send_all<S: ShapeOf<R>, R: Send + 'static>(
     cx: &Context,
     stream: impl Stream<Item = R>,
 ) {
-    let Some(output) = cx.extension::<HandlerOutput>() else { return };
+    let Some(output) = cx.unrecorded_extension::<HandlerOutput>() else { return };
     // From here on, the caller has no deadline for reading.
     cx.control().lift_deadline();
     match &output.reader {

@@ -265,7 +265,7 @@ impl<'c> Finished<'c> {
 
     /// The number of items that the method has sent, if it returns a stream.
     pub fn items(&self) -> Option<u64> {
-        let output = self.cx.extension::<HandlerOutput>();
+        let output = self.cx.unrecorded_extension::<HandlerOutput>();
         output.filter(|_| self.method.returns_a_stream()).map(HandlerOutput::sent)
     }
 

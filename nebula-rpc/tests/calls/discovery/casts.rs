@@ -78,6 +78,8 @@ async fn casts_are_counted_as_begun_and_as_answered_or_failed() {
 #[tokio::test(start_paused = true)]
 async fn cast_fails_when_the_method_cannot_begin() {
     let mut cluster = Cluster::new(1);
+    // Under later versions, a cast waits for a busy method.
+    cluster.behavior_version(nebula::BehaviorVersion::V0_1_3);
     let (db, web, _store) = pair(&mut cluster).await;
     let nobody = DiaryClient::new(&web).write("x".into()).timeout(SECOND).cast().await.unwrap_err();
     assert!(matches!(nobody, CallError::NoProvider(_)), "{nobody:?}");

@@ -51,7 +51,8 @@ impl Site {
     }
 
     pub(crate) async fn client(&self) -> Node {
-        self.node("client").start().await.unwrap()
+        // The tests count majorities of undeclared nodes.
+        self.node("client").require_defined_total(false).start().await.unwrap()
     }
 }
 

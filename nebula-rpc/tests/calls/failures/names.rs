@@ -57,7 +57,8 @@ async fn node_with_a_duplicate_name_counts_once_under_a_topology() {
     let first = site.serve("db-1", &handler).await;
     let twin = site.serve("db-1", &handler).await;
     let foreign = site.serve("db-9", &handler).await;
-    let client = site.node("client").topology(topology).start().await.unwrap();
+    let client =
+        site.node("client").topology(topology).detailed_quorum_errors(false).start().await.unwrap();
     met(&[&first, &twin, &foreign, &client]).await;
     let error = DeskClient::new(&client).write().quorum(majority()).await.unwrap_err();
     assert!(

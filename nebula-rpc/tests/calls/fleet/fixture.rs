@@ -84,7 +84,11 @@ impl Fleet {
             let node = node.with(|it| it.spawn_local_handlers(true));
             nodes.push(node.serve(app.clone()).start().await);
         }
-        let web = cluster.node("web").start().await;
+        // The tests count majorities of undeclared nodes, and match the numbers of a rejection.
+        let web = cluster
+            .node("web")
+            .with(|it| it.require_defined_total(false).detailed_quorum_errors(false));
+        let web = web.start().await;
         cluster.settle().await;
         Self { nodes, apps, in_flight, admin: AdminClient::new(&web), web }
     }

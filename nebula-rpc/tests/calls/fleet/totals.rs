@@ -36,6 +36,7 @@ fn rejection(result: Result<Votes<u64, String>, QuorumError<u64, String>>) -> (u
 #[test]
 fn new_caller_uses_the_topology_of_the_providers_and_can_wait_for_enough_of_them() {
     run(1, async |mut cluster| {
+        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         declared(&mut cluster, names([0])).await;
         let web = cluster.node("web").start().await;
         let admin = AdminClient::new(&web);
@@ -56,6 +57,7 @@ fn new_caller_uses_the_topology_of_the_providers_and_can_wait_for_enough_of_them
 #[test]
 fn majority_is_rejected_while_the_topology_cannot_be_fetched() {
     run(1, async |mut cluster| {
+        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         let nodes = declared(&mut cluster, names([0])).await;
         let web = cluster.node("web").start().await;
         cluster.settle().await;
@@ -71,6 +73,7 @@ fn majority_is_rejected_while_the_topology_cannot_be_fetched() {
 #[test]
 fn failed_fetch_is_retried_although_no_record_changes() {
     run(1, async |mut cluster| {
+        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         let nodes = declared(&mut cluster, names([0])).await;
         // Until the reload, the reply does not match the announced hash.
         let next = topology().node("app-005", ["db"]).unwrap();
@@ -113,6 +116,7 @@ fn named_nodes_count_when_absent_and_an_undefined_total_is_logged_once() {
     let log = CapturedLog::default();
     tracing_subscriber::fmt().with_writer(log.clone()).init();
     run(1, async |mut cluster| {
+        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         let fleet = Fleet::start(&mut cluster, &[1]).await;
         let call = || fleet.admin.value().on(node("app-000") | node("b") | node("web"));
         assert_eq!(rejection(call().quorum(majority()).await), (1, 2));
@@ -155,6 +159,7 @@ fn topology_edit_vetoes_a_majority_only_if_it_changes_the_voters() {
 #[test]
 fn results_list_the_declared_nodes_beyond_a_partition() {
     run(1, async |mut cluster| {
+        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         let nodes = declared(&mut cluster, names([0, 1, 2, 3, 4])).await;
         cluster.partition(&[&nodes[0], &nodes[1], &nodes[2]], &[&nodes[3], &nodes[4]]);
         cluster.settle().await;

@@ -11,6 +11,7 @@ const ABC: [&str; 3] = ["a", "b", "c"];
 #[test]
 fn drained_and_paused_members_count() {
     run(1, async |mut cluster| {
+        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         let nodes = start_replicas(&mut cluster, &ABC[..2], |it| it).await;
         let web = cluster.node("web").start().await;
         let c = cluster.node("c").start().await;
@@ -30,6 +31,7 @@ fn drained_and_paused_members_count() {
 #[test]
 fn lost_members_count_until_they_are_forgotten() {
     run(2, async |mut cluster| {
+        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         let nodes = start_replicas(&mut cluster, &["a", "b", "c", "d", "e"], |it| it).await;
         nodes[1..].iter().for_each(|node| cluster.kill(node));
         cluster.settle().await;
@@ -48,6 +50,7 @@ fn lost_members_count_until_they_are_forgotten() {
 #[test]
 fn caller_that_joins_through_a_new_member_counts_the_lost_ones() {
     run(10, async |mut cluster| {
+        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         let nodes = start_replicas(&mut cluster, &ABC, |it| it.replicas(3)).await;
         nodes[1..].iter().for_each(|node| cluster.kill(node));
         cluster.settle().await;
@@ -63,6 +66,7 @@ fn caller_that_joins_through_a_new_member_counts_the_lost_ones() {
 fn member_that_leaves_stops_counting_down_to_the_replica_count() {
     for (count, expected) in [(0, Ok((1, 1))), (3, Err((1, 2)))] {
         run(3, async |mut cluster| {
+            cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
             let configure = |it: NodeBuilder| if count > 0 { it.replicas(count) } else { it };
             let nodes = start_replicas(&mut cluster, &ABC, configure).await;
             for node in &nodes[1..] {
@@ -80,6 +84,7 @@ fn member_that_leaves_stops_counting_down_to_the_replica_count() {
 #[test]
 fn count_holds_for_a_side_that_has_never_seen_the_other() {
     run(4, async |mut cluster| {
+        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         let nodes = start_replicas(&mut cluster, &ABC[..1], |it| it.replicas(3)).await;
         assert_eq!(majority_of(&nodes[0]).await, Err((1, 2)));
         start_replicas(&mut cluster, &ABC[1..2], |it| it.replicas(3)).await;
@@ -90,6 +95,7 @@ fn count_holds_for_a_side_that_has_never_seen_the_other() {
 #[test]
 fn minority_does_not_replace_the_members_beyond_a_partition() {
     run(5, async |mut cluster| {
+        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         let nodes = start_replicas(&mut cluster, &ABC, |it| it.replicas(3)).await;
         cluster.partition(&[&nodes[0]], &[&nodes[1], &nodes[2]]);
         sleep(120 * SECOND).await;
@@ -101,6 +107,7 @@ fn minority_does_not_replace_the_members_beyond_a_partition() {
 #[test]
 fn pods_that_return_under_new_names_replace_the_lost_ones() {
     run(6, async |mut cluster| {
+        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         let web = cluster.node("web").start().await;
         let old = start_replicas(&mut cluster, &ABC, |it| it.replicas(3)).await;
         old.iter().for_each(|node| cluster.kill(node));
@@ -132,6 +139,7 @@ mod previous {
 #[test]
 fn members_without_the_method_count() {
     run(7, async |mut cluster| {
+        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         for name in &ABC[1..] {
             cluster.node(*name).serve(previous::Empty).start().await;
         }

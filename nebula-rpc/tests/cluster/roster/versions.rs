@@ -8,6 +8,7 @@ use super::*;
 #[test]
 fn majority_without_a_defined_total_is_rejected_under_the_new_version() {
     run(1, async |mut cluster| {
+        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         let new = cluster.node("new").with(|it| it.behavior_version(V0_1_3)).start().await;
         let old = start_replicas(&mut cluster, &["a@h1", "b@h1", "c@h1"], |it| it).await;
         assert_eq!(majority_of(&old[0]).await, Ok((2, 3)));
@@ -27,6 +28,7 @@ fn majority_without_a_defined_total_is_rejected_under_the_new_version() {
 #[test]
 fn failed_majority_explains_itself_under_the_new_version() {
     run(2, async |mut cluster| {
+        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         let new = cluster.node("new").with(|it| it.behavior_version(V0_1_3)).start().await;
         let old = start_replicas(&mut cluster, &["a", "b", "c"], |it| it.replicas(3)).await;
         new.cluster().drain(old[1].id(), SECOND).await.unwrap();

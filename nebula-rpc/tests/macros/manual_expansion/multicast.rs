@@ -73,7 +73,7 @@ async fn impossible_quorum_is_rejected_before_any_call() {
     assert!(matches!(quorum, Err(QuorumError::Unreachable { workers: 1, required: 2 })));
     let topology = Topology::new().node("db@h1", ["db"]).unwrap();
     let topology = topology.node("db@h2", ["db"]).unwrap().node("web@h3", ["web"]).unwrap();
-    let builder = alone("db@h1").tag("db").topology(topology);
+    let builder = alone("db@h1").tag("db").topology(topology).detailed_quorum_errors(false);
     let db = builder.serve(store.clone()).start().await.unwrap();
     let users = UsersClient::new(&db);
     // The topology gives two nodes the tag, but only one of them is running.

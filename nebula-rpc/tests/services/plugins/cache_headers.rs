@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use nebula::Service;
+use nebula::plugin::{Inbound, Plugin, Refusal};
 use nebula::plugins::Cache;
 use nebula::prelude::*;
 use nebula::testing::Cluster;
@@ -28,11 +29,26 @@ impl Prices for Database {
             match key.as_str() {
                 "fail" => return Err("failed".to_owned()),
                 "tenant" => tenant = cx.header("tenant").map(str::to_owned),
+                "login" => tenant = cx.extension::<Tenant>().map(|it| it.0.clone()),
                 "*" => tenant = cx.headers().get("tenant").map(str::to_owned),
                 key => drop(cx.header(key)),
             }
         }
         Ok(tenant)
+    }
+}
+
+struct Tenant(String);
+
+/// Passes the tenant to the method in an extension.
+struct Login;
+
+#[nebula::plugin]
+impl Plugin for Login {
+    fn before(&self, call: &mut Inbound<'_>) -> Result<(), Refusal> {
+        let tenant = Tenant(call.header("tenant").unwrap().to_owned());
+        call.insert_extension(tenant);
+        Ok(())
     }
 }
 
@@ -49,7 +65,10 @@ impl Shop {
         let server = cluster.node("server").start().await;
         let queries = Arc::<AtomicU32>::default();
         let cache = configure(Cache::ttl(Duration::from_secs(3600))).method("price");
-        server.serve(Service::new(Database(queries.clone())).plugin(cache)).await.unwrap();
+        server
+            .serve(Service::new(Database(queries.clone())).plugin(cache).plugin(Login))
+            .await
+            .unwrap();
         let client = PricesClient::new(&*cluster.node("web").start().await);
         cluster.settle().await;
         Self { client, queries, requests: AtomicU32::default(), _cluster: cluster }
@@ -61,7 +80,7 @@ impl Shop {
         let call = self.client.price(reads.iter().map(|key| key.to_string()).collect());
         match call.header("tenant", tenant).header("request-id", request).await {
             Ok(reply) => {
-                let is_read = reads.contains(&"tenant") || reads.contains(&"*");
+                let is_read = ["tenant", "login", "*"].iter().any(|it| reads.contains(it));
                 assert_eq!(reply.as_deref(), is_read.then_some(tenant), "{reads:?}");
             }
             Err(error) => assert!(reads.contains(&"fail"), "{error}"),
@@ -88,6 +107,13 @@ async fn header_that_one_call_reads_does_not_affect_the_replies_of_others() {
         assert_eq!(shop.count_queries(rare).await, 6, "{rare:?}");
         assert_eq!(shop.count_queries(&[]).await + shop.count_queries(&["tenant"]).await, 0);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn header_that_a_before_hook_reads_counts_only_if_the_method_reads_an_extension() {
+    let shop = Shop::start(|cache| cache).await;
+    assert_eq!(shop.count_queries(&[]).await, 1);
+    assert_eq!(shop.count_queries(&["login"]).await, 2);
 }
 
 #[tokio::test(start_paused = true)]

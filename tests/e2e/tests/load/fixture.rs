@@ -33,7 +33,7 @@ impl Site {
             let server = node(n, format!("s{n}")).serve(keeper.clone()).start().await.unwrap();
             started.push((server, keeper));
         }
-        let client = node(99, "client".into()).start().await.unwrap();
+        let client = node(99, "client".into()).require_defined_total(false).start().await.unwrap();
         let site = Self { network: network.clone(), servers: started, client };
         for node in site.nodes() {
             until("all nodes have discovered each other", || {

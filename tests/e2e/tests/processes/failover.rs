@@ -61,7 +61,7 @@ async fn three_processes_answer_every_kind_of_call() {
     site.sees(&node, &["s3"]).await;
     let call = site.call();
     match ledger.add(call).quorum(majority()).await {
-        Err(QuorumError::Unreachable { workers: 1, required: 2 }) => {}
+        Err(QuorumError::NoTarget(why)) if why.nodes().map(|it| it.0).eq(["s1", "s2"]) => {}
         other => panic!("{other:?}"),
     }
     s3.leave().await;

@@ -22,16 +22,16 @@ async fn invalid_file_leaves_the_previous_policy_in_force() {
     assert_has(shop.unconfined("member/db-1").start().await.unwrap_err(), "line 6: ");
     std::fs::remove_file(shop.file("db-1")).unwrap();
     sleep(RELOAD_TIME).await;
-    SalesClient::new(&web).erase().await.unwrap();
+    assert!(SalesClient::new(&web).erase().await.unwrap_err().is_denied_by_policy());
 }
 
 #[tokio::test(start_paused = true)]
 async fn unavailable_file_does_not_lift_the_policy() {
     type Setting = fn(NodeBuilder) -> NodeBuilder;
     let settings: [(Setting, bool); 3] = [
-        (|node| node, false),
-        (|node| node.strict_policy(true), true),
-        (|node| node.require_policy(true), true),
+        (|node| node.strict_policy(false), false),
+        (|node| node, true),
+        (|node| node.strict_policy(false).require_policy(true), true),
     ];
     for (setting, survives_deletion) in settings {
         let mut shop = Shop::new();

@@ -137,7 +137,7 @@ pub(super) fn rows() -> Vec<Case> {
         }),
         row(
             "MeshBuilder::join_timeout Mesh::answering Mesh::first_to_answer Mesh::refresh \
-             Mesh::shutdown Mesh::was_denied",
+             Mesh::limit_wait_for_lost_peers Mesh::shutdown Mesh::was_denied",
             [WORKS; 2],
             async |w, x| {
                 let mesh = w.mesh_builder(1).join_timeout(x.time()).start().await?;
@@ -146,6 +146,8 @@ pub(super) fn rows() -> Vec<Case> {
                 let winner = mesh.first_to_answer(&[w.db.id()], x.time()).await;
                 assert_eq!(winner, x.pick(None, Some(w.db.id())));
                 assert!(!mesh.was_denied(macula::trust::access::Permission::Vote, x.time()));
+                mesh.limit_wait_for_lost_peers(x.time());
+                assert_eq!(mesh.waits_for_lost_peers(), x == Extreme::Max);
                 mesh.shutdown(x.time()).await;
                 Ok(())
             },
