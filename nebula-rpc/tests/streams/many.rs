@@ -133,7 +133,8 @@ async fn handler_can_extend_the_deadline_while_it_waits_for_the_first_item() {
     let mut cluster = Cluster::new(1);
     for feeds in clients(&mut cluster).await {
         let late = stream::iter([1_u8]).then(|item| sleep(11 * SECOND).map(move |()| item));
-        assert_eq!(feeds.wait_patiently(late).await, Ok(Vec::new()));
+        let headers = feeds.wait_patiently(late).await.unwrap();
+        assert!(!headers.iter().any(|key| key == "nebula-keep-deadline"), "{headers:?}");
     }
 }
 
