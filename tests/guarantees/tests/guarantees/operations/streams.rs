@@ -12,7 +12,7 @@ use crate::history::{Contract, Outcome, TIMEOUT, WORK_TIME};
 use crate::workload::{Caller, Ticket, Workload};
 
 const CONTRACT: Contract = Contract { items: &ITEMS, ..Contract::CALL };
-/// Longer than the timeout of the late upload, but shorter than its `idle`.
+/// Shorter than the `idle` of an upload.
 const LATE_START: Duration = ms(2500);
 
 pub(super) const STREAM: Operation = Operation {
@@ -22,10 +22,10 @@ pub(super) const STREAM: Operation = Operation {
 
 pub(super) const UPLOAD: Operation = Operation {
     contract: CONTRACT,
-    ..Operation::new("upload", |it, ticket| upload(it, ticket, whole(), TIMEOUT).boxed())
+    ..Operation::new("upload", |it, ticket| upload(it, ticket, whole(), Some(TIMEOUT)).boxed())
 };
 
-/// The first item of every fourth upload comes after the call's timeout.
+/// The first item of every fourth upload comes late. No timeout is set, so `idle` governs that wait.
 pub(super) const LATE_UPLOAD: Operation = Operation {
     contract: Contract { latency: LATE_START.saturating_add(WORK_TIME), ..CONTRACT },
     ..Operation::variant("late_upload", |it, ticket| late_upload(it, ticket).boxed())
@@ -56,27 +56,31 @@ async fn download(caller: Caller, ticket: Ticket) -> Outcome {
 async fn late_upload(caller: Caller, ticket: Ticket) -> Outcome {
     let delay = if is_fourth(ticket) { LATE_START } else { Duration::ZERO };
     let source = stream::once(sleep(delay)).flat_map(|()| whole());
-    upload(caller, ticket, source, LATE_START - ms(200)).await
+    upload(caller, ticket, source, None).await
 }
 
 async fn broken_upload(caller: Caller, ticket: Ticket) -> Outcome {
     if !is_fourth(ticket) {
-        return upload(caller, ticket, whole(), TIMEOUT).await;
+        return upload(caller, ticket, whole(), Some(TIMEOUT)).await;
     }
     caller.workload.request(ticket, |request| request.has_broken_input = true);
     let failure = sleep(ms(50)).map(|()| Err("the disk has failed"));
-    upload(caller, ticket, whole().take(2).chain(stream::once(failure)), TIMEOUT).await
+    upload(caller, ticket, whole().take(2).chain(stream::once(failure)), Some(TIMEOUT)).await
 }
 
 async fn upload(
     caller: Caller,
     ticket: Ticket,
     source: impl Stream<Item = Result<u32, &'static str>> + Send + 'static,
-    timeout: Duration,
+    timeout: Option<Duration>,
 ) -> Outcome {
     let workload = caller.workload.clone();
     let source = source.inspect(move |_| note_progress(&workload, ticket));
-    match with_client!(caller, |it| it.upload(ticket, source).timeout(timeout).await) {
+    let uploaded = with_client!(caller, |it| match timeout {
+        Some(timeout) => it.upload(ticket, source).timeout(timeout).await,
+        None => it.upload(ticket, source).await,
+    });
+    match uploaded {
         Ok((receipt, items)) => Outcome { items, ..Outcome::replied(receipt) },
         Err(error) => error.into(),
     }
