@@ -12,6 +12,10 @@ pub(crate) use self::table::with_behavior_table;
 use self::version::BehaviorVersion::{V0_1_3, V0_1_4};
 pub use self::version::{BehaviorVersion, ParseBehaviorVersionError};
 
+/// The variable with the version. It has no `config_env` prefix, under which older releases reject
+/// unknown keys.
+pub(crate) const VERSION_VARIABLE: &str = "NEBULA_DEFAULTS";
+
 macro_rules! define_flags {
     (
         changes { $($(#[$change_doc:meta])* $change:ident: $versions:expr,)* }
@@ -49,7 +53,17 @@ macro_rules! define_flags {
 
 with_behavior_table!(define_flags);
 
-/// The flags of the program's version, which apply to a client without a node.
+impl Behavior {
+    /// The flags of a client without a node.
+    pub(crate) fn without_node(version: BehaviorVersion) -> Self {
+        let mut behavior = Self::new(version, BehaviorOptions::default());
+        behavior.input_resets_idle &= behavior.stream_options_apply_without_node;
+        behavior.spawn_local_handlers &= behavior.stream_options_apply_without_node;
+        behavior
+    }
+}
+
+/// The flags of the version that the Cargo features select.
 impl Default for Behavior {
     fn default() -> Self {
         Self::new(BehaviorVersion::default(), BehaviorOptions::default())

@@ -28,6 +28,8 @@ macro_rules! with_behavior_table {
                 shutdown_aborts_stalled_streams_early: V0_1_3..V0_1_4,
                 /// `cast_backpressure` also applies to services without actors.
                 backpressure_covers_all_casts: V0_1_4..,
+                /// `input_resets_idle` and `spawn_local_handlers` also apply to a client without a node.
+                stream_options_apply_without_node: V0_1_4..,
             }
 
             options {

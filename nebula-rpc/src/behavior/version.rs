@@ -23,7 +23,7 @@ use macula::text::Safe;
 /// | none: [`V0_1_2`](Self::V0_1_2), and the node logs how to choose | |
 /// | the Cargo feature | every node of the program, also in tests, and clients without a node |
 /// | [`NodeBuilder::behavior_version`](crate::NodeBuilder::behavior_version) | one node |
-/// | the environment variable `NEBULA_DEFAULTS`, such as `0.1.4` | every node of the process |
+/// | the environment variable `NEBULA_DEFAULTS`, such as `0.1.4` | every node of the process, and clients without a node |
 /// | a [behaviour option](crate::NodeBuilder#behaviour-options) | one behaviour of one node |
 ///
 /// Nodes with different versions work in one cluster. [Upgrading](crate::guide::upgrading#behaviour-versions)

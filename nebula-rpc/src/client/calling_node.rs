@@ -19,7 +19,7 @@ use tokio::task::AbortHandle;
 use tokio::task::coop::poll_proceed;
 use tokio::time::Instant;
 
-use crate::behavior::Behavior;
+use crate::behavior::{Behavior, VERSION_VARIABLE};
 use crate::client::background::BackgroundCalls;
 use crate::client::cast_window::CastWindows;
 use crate::client::error::CallError;
@@ -102,7 +102,12 @@ pub(crate) struct NodeCallDefaults {
 impl Behavior {
     /// The flags of `local_node`, or those of the program for a client without a node.
     pub(crate) fn for_caller(local_node: Option<&CallingNode>) -> Self {
-        local_node.map_or_else(Self::default, |node| node.behavior)
+        // Only a node's start can report an invalid variable.
+        static WITHOUT_NODE: LazyLock<Behavior> = LazyLock::new(|| {
+            let version = std::env::var(VERSION_VARIABLE).ok().and_then(|it| it.parse().ok());
+            Behavior::without_node(version.unwrap_or_default())
+        });
+        local_node.map_or_else(|| *WITHOUT_NODE, |node| node.behavior)
     }
 }
 

@@ -99,7 +99,7 @@ pub(crate) struct StreamOptions {
     pub(crate) idle_timeout: Option<Duration>,
     /// Whether the idle timeout, instead of the deadline, limits the wait for the first input item.
     pub(crate) idle_replaces_timeout: bool,
-    /// Whether the server is told to keep the deadline until then, so that its handler can extend it.
+    /// Whether the server must keep the deadline until then, so that its handler can extend it.
     pub(crate) keeps_deadline: bool,
     /// The reply timeout once the method has read its whole input.
     pub(crate) reply_timeout: Duration,

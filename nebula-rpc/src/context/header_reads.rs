@@ -41,7 +41,7 @@ pub(crate) struct HeaderReads(Mutex<Reads>);
 
 #[derive(Debug, Default)]
 struct Reads {
-    /// What hooks have read before the call reached the cache. They can pass it on only in an
+    /// What hooks have read before the call reached the cache. They can forward it only in an
     /// extension, so it counts once the call looks one up.
     earlier: HeaderSet,
     later: HeaderSet,

@@ -3,12 +3,10 @@
 use std::ffi::OsStr;
 
 use super::NodeBuilder;
-use crate::behavior::{Behavior, BehaviorOptions, BehaviorVersion, with_behavior_table};
+use crate::behavior::{
+    Behavior, BehaviorOptions, BehaviorVersion, VERSION_VARIABLE, with_behavior_table,
+};
 use crate::error::{Error, Result};
-
-/// The variable with the version. It has no `config_env` prefix, under which older releases reject
-/// unknown keys.
-pub(super) const VERSION_VARIABLE: &str = "NEBULA_DEFAULTS";
 
 /// The version, and the options that override it.
 #[derive(Clone, Copy, Debug)]

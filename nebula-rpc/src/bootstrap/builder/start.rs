@@ -16,8 +16,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::NodeBuilder;
-use super::behavior::VERSION_VARIABLE;
 use super::settings::{check, must_be_client_only};
+use crate::behavior::VERSION_VARIABLE;
 use crate::bootstrap::monitor::NodeMonitor;
 use crate::client::background::BackgroundCalls;
 use crate::client::calling_node::{CallingNode, NodeCallDefaults};
