@@ -60,7 +60,8 @@ async fn run_on_sockets(is_server: bool) -> nebula::Result<()> {
         let server = Node::builder("server").realm("new-project").serve(Memory::default());
         let server = server.start().await?;
         // The client closes the pipe when it exits.
-        tokio::task::spawn_blocking(|| std::io::read_to_string(std::io::stdin())).await??;
+        let input = tokio::task::spawn_blocking(|| std::io::read_to_string(std::io::stdin()));
+        input.await.unwrap()?;
         return server.shutdown().await;
     }
     let realm = TestRealm::new();
