@@ -50,8 +50,18 @@ async fn report(place: &str, node: &Node) {
         sleep(Duration::from_millis(100)).await;
     }
     let lost = CASTS - counter.total().await.unwrap();
-    let runtime = node.nodes().by_name("server").unwrap().runtime().unwrap().clone();
-    println!("{place}: {}, majority {majority}, {lost} lost", runtime.behavior_version().unwrap());
+    println!("{place}: {}, majority {majority}, {lost} lost", version_of_server(node).await);
+}
+
+/// Waits for the server's metrics.
+async fn version_of_server(node: &Node) -> String {
+    for _ in 0..600 {
+        if let Some(runtime) = node.nodes().by_name("server").unwrap().runtime() {
+            return runtime.behavior_version().unwrap();
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+    panic!("the server sends no metrics");
 }
 
 #[tokio::main]
