@@ -3,6 +3,7 @@
 //! `SIM_SEEDS` sets their number and `SEED` the first. A seed replays exactly, and `RUST_LOG`
 //! shows the logs of the nodes. Name targets in it, because a plain `debug` changes the run.
 
+mod backlogs;
 mod faults;
 mod oracle;
 
@@ -19,6 +20,7 @@ use tokio::time::Instant;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 
+use self::backlogs::{Attachments, Backlogs, watch_attachments};
 use self::oracle::{Entry, Publication};
 use super::*;
 
@@ -61,6 +63,7 @@ struct Terminal {
     /// Each was published as a command and as a configuration.
     published: Vec<Publication>,
     is_offline: bool,
+    attachments: Attachments,
     /// Since when a complete result must include it.
     expected_at: Arc<Mutex<Option<Instant>>>,
 }
@@ -70,6 +73,7 @@ impl Terminal {
         Self {
             commands: record::<Command>(&node).await,
             configs: record::<Config>(&node).await,
+            attachments: watch_attachments(node.clone()),
             node,
             published: Vec::new(),
             is_offline: false,
@@ -96,8 +100,9 @@ struct World {
     terminals: Vec<Terminal>,
     readings: Vec<Publication>,
     handled: Arc<Mutex<BTreeSet<u64>>>,
-    /// The readings that the group must get. A hub that crashes or fails to shut down may lose some.
+    /// The readings that the group must get, unless they were in a backlog that a hub dropped.
     owed: BTreeSet<u64>,
+    backlogs: Backlogs,
     split: Option<Split>,
     may_lack_history: bool,
     next_number: u64,
@@ -116,6 +121,7 @@ impl World {
             readings: Vec::new(),
             handled: Arc::default(),
             owed: BTreeSet::new(),
+            backlogs: Backlogs::default(),
             split: None,
             may_lack_history: false,
             next_number: 0,
@@ -126,6 +132,9 @@ impl World {
         world.fleet.cluster.constant_samples();
         for _ in 0..*[1, 2, 2, 2].choose(&mut world.rng).unwrap() {
             world.fleet.add_hub(|hub| hub).await;
+        }
+        for hub in &world.fleet.hubs {
+            world.backlogs.add_hub(hub.id());
         }
         for index in 0..world.rng.random_range(1..=2) {
             let node = world.fleet.node("member", &format!("web-{index}"), "ops").start().await;
@@ -159,6 +168,7 @@ impl World {
                 sleep(WORK_TIME)
             });
             worker.await.unwrap();
+            self.backlogs.workers.insert(node.id());
         }
         Backend { node, run: self.rng.random(), readings, subscribed_at: Instant::now() }
     }
@@ -254,6 +264,7 @@ impl World {
             Ok(())
         });
         sleep(ms(20)).await;
+        self.sample_backlogs().await;
     }
 
     fn verdict(&self) -> Result<(), String> {
@@ -289,7 +300,7 @@ impl World {
             .map_err(|it| show(format!("on {}, {it}", node.name()), &readings))?;
         }
         let lost = &self.owed - &self.handled.lock().unwrap();
-        if lost.is_empty() { Ok(()) } else { Err(format!("the group has lost {lost:?} silently")) }
+        oracle::lost_only_with_backlogs(&lost, &self.backlogs.dropped)
     }
 
     async fn wait_until(&self, condition: impl Fn() -> bool) {

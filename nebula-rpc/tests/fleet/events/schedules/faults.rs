@@ -44,12 +44,16 @@ impl World {
                 self.upload(index).await;
             }
         }
+        self.sample_backlogs().await;
         self.note(format!("stop {}: graceful {is_graceful}, keeps key {keeps_key}", node.name()));
         // A partition may make the shutdown miss its deadline, or strand a backlog.
         let is_clean = is_graceful && self.fleet.cluster.shutdown(&node).await.is_ok();
         self.fleet.cluster.kill(&node);
+        if is_hub {
+            self.backlogs.remove_hub(node.id(), is_graceful, is_clean);
+        }
         if is_hub && !is_clean {
-            self.owed.clear();
+            self.note(format!("  it drops {:?}", self.backlogs.dropped.last().unwrap()));
         }
         if is_hub && self.rng.random() {
             self.work().await;
@@ -76,6 +80,7 @@ impl World {
                 self.split.iter_mut().for_each(|split| split.has_lacked_hub = true);
                 let index = self.rng.random_range(0..hubs);
                 self.fleet.hubs[index] = self.restart(self.fleet.hubs[index].clone()).await;
+                self.backlogs.add_hub(self.fleet.hubs[index].id());
             }
             3..5 => {
                 let index = self.rng.random_range(0..self.backends.len());

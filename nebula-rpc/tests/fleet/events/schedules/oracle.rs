@@ -1,6 +1,6 @@
 //! Compares what subscriptions have received with what was published.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use macula::identity::NodeId;
 use nebula::pubsub::{Missed, MissedReason};
@@ -15,6 +15,14 @@ pub(super) struct Publication {
     pub(super) run: u64,
     /// Its publisher and all hubs that had it may have stopped behind a partition.
     pub(super) may_be_stranded: bool,
+}
+
+/// What a hub may have queued for the group.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    pub(super) candidates: BTreeSet<u64>,
+    /// At most this many of the candidates are in the queue.
+    pub(super) length: usize,
 }
 
 pub(super) type Entry = (Instant, Result<u64, Missed>);
@@ -87,4 +95,34 @@ pub(super) fn ends_on_newest(
         return Ok(());
     }
     Err(format!("the last value is {last:?} instead of {}", newest.number))
+}
+
+/// Each event that the group has lost has a slot of its own in a dropped backlog. By Hall's theorem,
+/// that holds if each subset of the backlogs is long enough for the events that fit no other.
+pub(super) fn lost_only_with_backlogs(
+    lost: &BTreeSet<u64>,
+    dropped: &[Backlog],
+) -> Result<(), String> {
+    for subset in 0..1_usize << dropped.len() {
+        let side = |bit| dropped.iter().enumerate().filter(move |it| (subset >> it.0) & 1 == bit);
+        let slots: usize = side(1).map(|(_, it)| it.length).sum();
+        let fits_no_other = |number: &&u64| side(0).all(|(_, it)| !it.candidates.contains(*number));
+        let events = Vec::from_iter(lost.iter().filter(fits_no_other));
+        if events.len() > slots {
+            return Err(format!("the group has lost {events:?}, and hubs have dropped {slots}"));
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn dropped_backlog_excuses_only_its_candidates_up_to_its_length() {
+    let dropped = [
+        Backlog { candidates: [2, 3, 4].into(), length: 1 },
+        Backlog { candidates: [2, 5].into(), length: 1 },
+    ];
+    let is_excused =
+        |lost: &[u64]| lost_only_with_backlogs(&lost.iter().copied().collect(), &dropped).is_ok();
+    assert!(is_excused(&[]) && is_excused(&[2, 3]) && is_excused(&[2, 5]));
+    assert!(!is_excused(&[1]) && !is_excused(&[3, 4]) && !is_excused(&[2, 3, 5]));
 }
