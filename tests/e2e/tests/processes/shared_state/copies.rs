@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
-use e2e::{Site, row};
+use e2e::{Site, Stalls, row};
 use test_support::by_profile;
 use tokio::time::sleep;
 
@@ -14,10 +14,35 @@ const NAMES: [&str; 3] = ["one", "two", "three"];
 /// How long the processes write before they are killed.
 const ROUND: Duration = Duration::from_secs(4);
 
-/// Writes made at least this many milliseconds before a crash must survive it. A replica is saved
-/// four times a second, but a save may take more than a second on a disk shared with other
-/// programs.
-const SAVED_AFTER: u64 = 3000;
+/// The guarantee of `persist_shared`: a crash loses only the writes of this many milliseconds.
+const MAX_LOST_AGE: u64 = 1000;
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Crash {
+    /// In milliseconds since the Unix epoch.
+    at: u64,
+    /// For how many milliseconds the machine or its disk stalled while the last writes were due to
+    /// be saved. A node cannot save during a stall, so this extends [`MAX_LOST_AGE`].
+    stalled: u64,
+}
+
+impl Crash {
+    fn now(stalls: &Stalls) -> Self {
+        let (at, instant) = (SystemTime::now(), Instant::now());
+        let covers_its_stalls = |stalled: &u64| {
+            let since = instant - Duration::from_millis(MAX_LOST_AGE + stalled);
+            stalls.total_during(since..instant).as_millis() as u64 <= *stalled
+        };
+        Self {
+            at: at.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_millis() as u64,
+            stalled: (0..u64::MAX).find(covers_its_stalls).unwrap(),
+        }
+    }
+
+    fn must_keep(self, written_at: u64) -> bool {
+        written_at + MAX_LOST_AGE + self.stalled < self.at
+    }
+}
 
 /// The contents of the logs.
 #[derive(Debug, Default)]
@@ -30,12 +55,14 @@ struct Logs {
     added: u64,
     /// The age of the oldest lost entry, in milliseconds.
     lost_age: u64,
+    /// The stalls before the crash that lost that entry, in milliseconds.
+    stalled: u64,
 }
 
 impl Logs {
     /// Reads the log lines added since the last call, and checks the state that the nodes loaded
-    /// after the crash at `crashed_at`.
-    fn read(&mut self, dir: &Path, crashed_at: u64) {
+    /// after the crash.
+    fn read(&mut self, dir: &Path, crash: Crash) {
         let (mut counted, mut written) = (Vec::new(), Vec::new());
         // For each node, how many entries of each writer it had loaded.
         let mut loaded = <[BTreeMap<String, u64>; 3]>::default();
@@ -59,12 +86,14 @@ impl Logs {
                 .iter()
                 .any(|loaded| loaded.get(writer).is_none_or(|entries| number >= entries))
             {
-                self.lost_age = self.lost_age.max(crashed_at.saturating_sub(*time));
+                let age = crash.at.saturating_sub(*time);
+                assert!(!crash.must_keep(*time), "lost a write made {age} ms before {crash:?}");
+                if age > self.lost_age {
+                    (self.lost_age, self.stalled) = (age, crash.stalled);
+                }
             }
         }
-        assert!(self.lost_age <= SAVED_AFTER, "lost {} ms before the crash", self.lost_age);
-        let is_old = |time: &&u64| **time + SAVED_AFTER <= crashed_at;
-        let least = self.written.values().filter(is_old).count() as u64;
+        let least = self.written.values().filter(|time| crash.must_keep(**time)).count() as u64;
         self.added += written.len() as u64;
         // An increment may have been applied but not logged.
         let most = self.added + 3;
@@ -85,23 +114,27 @@ impl Logs {
 async fn shared_state_survives_when_all_processes_are_killed_simultaneously() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_copies"));
-    let (rounds, mut logs, mut crashed_at) = (by_profile(2, 2, 30), Logs::default(), 0);
+    let stalls = Stalls::watch(dir.path());
+    let (rounds, mut logs, mut crash) = (by_profile(2, 2, 30), Logs::default(), Crash::default());
     for _ in 0..=rounds {
         let processes = site.serve_all(NAMES).await;
         // Writes of the last round are not checked.
         sleep(ROUND).await;
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
+        let next_crash = Crash::now(&stalls);
         let killed = processes.map(|process| tokio::spawn(process.kill()));
         for process in killed {
             process.await.unwrap();
         }
-        logs.read(dir.path(), crashed_at);
-        crashed_at = now.as_millis() as u64;
+        logs.read(dir.path(), crash);
+        crash = next_crash;
     }
     row(
         "persisted shared state, when all processes are killed simultaneously",
-        "no write older than a second is lost",
-        format!("the oldest lost entry was written {} ms before the crash", logs.lost_age),
+        &format!("no write older than {MAX_LOST_AGE} ms is lost, plus machine or disk stalls"),
+        format!(
+            "the oldest lost entry was written {} ms before a crash with {} ms of stalls",
+            logs.lost_age, logs.stalled
+        ),
         format!("{} entries, {rounds} × 3 kills -9", logs.written.len()),
     );
     assert!(logs.written.len() > 1000, "{logs:?}");
