@@ -1,7 +1,8 @@
 //! Events under seeded schedules of outages, crashes and restarts of the bridges on both sides.
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nebula::event;
@@ -33,11 +34,48 @@ enum Faults {
     CrashesOfAllExporters,
 }
 
+/// The crash of an importing bridge.
+#[derive(Debug)]
+struct Crash {
+    at: u32,
+    /// The sale after the newest one that the group had handled.
+    first_unhandled: u32,
+    /// When the link was cut, if it was down.
+    cut_at: Option<u32>,
+}
+
+/// What has happened in a schedule. A time is the number of sales that were published by then.
+#[derive(Default)]
+struct History {
+    published: u32,
+    is_over: bool,
+    /// The sales that the subscription has received, each with its time.
+    arrived: Vec<(u32, u32)>,
+    missed: u64,
+    handled: Vec<u32>,
+    crashes: Vec<Crash>,
+    exporter_stops: Vec<u32>,
+}
+
+impl History {
+    /// The sales that the crate's documentation counts as in flight, which a group may lose.
+    fn in_flight(&self, crash: &Crash) -> Range<u32> {
+        // The exporter answers the reader's last poll with the next sale.
+        let unsent = crash.cut_at.unwrap_or(crash.at) + 1;
+        let resumed = self.arrived.iter().find(|(sale, _)| *sale >= crash.at);
+        let takeover = resumed.map_or(self.published, |(_, at)| *at);
+        let is_exporter_gone =
+            self.exporter_stops.iter().any(|at| (crash.first_unhandled..=takeover).contains(at));
+        crash.first_unhandled..if is_exporter_gone { takeover } else { unsent }
+    }
+}
+
 struct Run {
     world: World,
+    history: Arc<Mutex<History>>,
     random: StdRng,
     bridges: [Vec<Bridge>; 2],
-    is_cut: bool,
+    cut_at: Option<u32>,
 }
 
 impl Run {
@@ -47,7 +85,7 @@ impl Run {
             _ => self.world.bridge("shop", "shop").import_events(["Sale@hq"]),
         };
         let addr = self.world.last_addr();
-        for other in self.bridges[1 - side].iter().filter(|_| self.is_cut) {
+        for other in self.bridges[1 - side].iter().filter(|_| self.cut_at.is_some()) {
             self.world.network.partition(addr, other.outer().local_addr());
         }
         self.bridges[side].push(bridge.start().await.unwrap());
@@ -58,7 +96,7 @@ impl Run {
     }
 
     async fn replace_bridges(&mut self, faults: Faults) {
-        if faults == Faults::CrashesOfAllExporters && self.is_cut {
+        if faults == Faults::CrashesOfAllExporters && self.cut_at.is_some() {
             self.replace_bridge(faults, HQ, 0).await;
             self.replace_bridge(faults, HQ, 0).await;
         }
@@ -71,10 +109,20 @@ impl Run {
         let bridge = self.bridges[side].remove(at);
         if faults != Faults::Restarts && self.random.random() {
             self.world.kill_bridge(&bridge);
+            if side == SHOP {
+                let history = &mut *self.history.lock().unwrap();
+                let first_unhandled = history.handled.iter().max().map_or(0, |sale| sale + 1);
+                let crash = Crash { at: history.published, first_unhandled, cut_at: self.cut_at };
+                history.crashes.push(crash);
+            }
         } else {
             // A call that the outage has stranded may exceed the grace period.
             let stopped = bridge.shutdown().await;
             assert!(stopped.is_ok() || faults != Faults::Restarts, "{stopped:?}");
+        }
+        if side == HQ {
+            let history = &mut *self.history.lock().unwrap();
+            history.exporter_stops.push(history.published);
         }
         self.pause(3).await;
         self.start_bridge(side).await;
@@ -85,13 +133,14 @@ impl Run {
     async fn inject(&mut self, faults: Faults) {
         for _ in 0..5 {
             self.pause(8).await;
-            self.is_cut = self.random.random();
-            if self.is_cut {
+            let is_cut: bool = self.random.random();
+            self.cut_at = is_cut.then(|| self.history.lock().unwrap().published);
+            if is_cut {
                 self.world.cut_link(&self.bridges[HQ], &self.bridges[SHOP]);
                 let most = [2, 8, 30][self.random.random_range(0..3)];
                 self.pause(most).await;
             }
-            if !self.is_cut || (faults != Faults::Restarts && self.random.random()) {
+            if !is_cut || (faults != Faults::Restarts && self.random.random()) {
                 self.replace_bridges(faults).await;
             }
             self.world.network.heal();
@@ -99,16 +148,19 @@ impl Run {
     }
 }
 
-/// Returns the sales and the number of missed ones, once none has arrived for a minute.
-async fn collect(mut sales: Subscription<Sale>) -> (Vec<u32>, u64) {
-    let (mut all, mut missed) = (Vec::new(), 0);
-    while let Ok(Some(next)) = timeout(60 * SECOND, sales.next()).await {
+/// Records the sales, until none has arrived for a minute after the last fault.
+async fn collect(mut sales: Subscription<Sale>, history: &Mutex<History>) {
+    loop {
+        let was_over = history.lock().unwrap().is_over;
+        let next = timeout(60 * SECOND, sales.next()).await;
+        let history = &mut *history.lock().unwrap();
         match next {
-            Ok(sale) => all.push(sale.0),
-            Err(gap) => missed += gap.count,
+            Ok(Some(Ok(sale))) => history.arrived.push((sale.0, history.published)),
+            Ok(Some(Err(gap))) => history.missed += gap.count,
+            Err(_) if !was_over => {}
+            Ok(None) | Err(_) => return,
         }
     }
-    (all, missed)
 }
 
 async fn simulate(seed: u64, faults: Faults) {
@@ -116,58 +168,70 @@ async fn simulate(seed: u64, faults: Faults) {
     let offices = [world.start("hq", "office-1").await, world.start("hq", "office-2").await];
     let till = world.start("shop", "till").await;
     let sales = till.subscribe::<Sale>().buffer(100_000).await.unwrap();
-    let (sender, handled) = std::sync::mpsc::channel();
+    let history = Arc::<Mutex<History>>::default();
+    let books = Arc::clone(&history);
     let work = move |sale: Received<Sale>| {
-        sender.send(sale.0).unwrap();
+        books.lock().unwrap().handled.push(sale.0);
         async {}
     };
     till.subscribe::<Sale>().group("books").each(work).await.unwrap();
     let mut run = Run {
         world,
+        history: Arc::clone(&history),
         random: StdRng::seed_from_u64(seed),
         bridges: Default::default(),
-        is_cut: false,
+        cut_at: None,
     };
     for side in [HQ, HQ, SHOP, SHOP] {
         run.start_bridge(side).await;
     }
     sleep(4 * SECOND).await;
 
-    let (published, is_over) = (Cell::new(0), Cell::new(false));
     let publish = async {
-        while !is_over.get() {
-            let number = published.replace(published.get() + 1);
+        for number in (0..).take_while(|_| !history.lock().unwrap().is_over) {
+            history.lock().unwrap().published = number + 1;
             offices[number as usize % 2].publish(Sale(number)).await.unwrap();
             sleep(SECOND / 7).await;
         }
     };
     let inject = async {
         run.inject(faults).await;
-        is_over.set(true);
+        history.lock().unwrap().is_over = true;
     };
-    tokio::join!(publish, inject);
-    let ((arrived, missed), handled) = (collect(sales).await, Vec::from_iter(handled.try_iter()));
-    let published = published.get() as usize;
-    let counts = format!(
-        "{published} published, {} arrived, {missed} missed, {} handled",
+    tokio::join!(publish, inject, collect(sales, &history));
+    check(seed, faults, &history.lock().unwrap());
+}
+
+fn check(seed: u64, faults: Faults, history: &History) {
+    let History { missed, handled, crashes, exporter_stops, .. } = history;
+    let published = history.published as usize;
+    let arrived = Vec::from_iter(history.arrived.iter().map(|(sale, _)| *sale));
+    let distinct = BTreeSet::from_iter(handled);
+    let lost = Vec::from_iter(arrived.iter().filter(|sale| !distinct.contains(sale)));
+    let in_flight = Vec::from_iter(crashes.iter().map(|crash| history.in_flight(crash)));
+    let may_lose = BTreeSet::from_iter(in_flight.iter().cloned().flatten());
+    let case = format!(
+        "SEED={seed}, {faults:?}: {published} published, {} arrived, {missed} missed; the group \
+         lost {} that arrived, and may lose the {} in flight at crashes of importers: {in_flight:?}",
         arrived.len(),
-        handled.len()
+        lost.len(),
+        may_lose.len(),
     );
-    let case = format!("SEED={seed}, {faults:?}: {counts}");
     println!("{case}");
 
     for office in 0..2 {
         let own = arrived.iter().filter(|number| *number % 2 == office);
         assert!(own.is_sorted_by(|a, b| a < b), "duplicated or reordered; {case}");
     }
-    assert_eq!(BTreeSet::from_iter(&handled).len(), handled.len(), "handled twice; {case}");
-    assert!(arrived.len() + missed as usize >= published, "lost silently; {case}");
+    assert_eq!(distinct.len(), handled.len(), "handled twice; {case}");
+    assert!(arrived.len() + *missed as usize >= published, "lost silently; {case}");
     if faults != Faults::CrashesOfAllExporters {
-        assert_eq!((arrived.len(), missed), (published, 0), "{case}");
+        assert_eq!((arrived.len(), *missed), (published, 0), "{case}");
     }
-    if faults == Faults::Restarts {
-        assert_eq!(handled.len(), published, "{case}");
-    }
+    assert!(
+        lost.iter().all(|sale| may_lose.contains(*sale)),
+        "the group lost {lost:?}; {case}; {crashes:?}; exporters stopped at {exporter_stops:?}"
+    );
 }
 
 /// `SEED` replays one schedule.
