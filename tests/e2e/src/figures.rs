@@ -26,6 +26,8 @@ impl Figures {
 }
 
 /// Prints a row of the measurement table: property, expected value, measured value and sample size.
+///
+/// `expected` names only what the test asserts. It says so if a measurement has no bound.
 pub fn row(property: &str, expected: &str, measured: impl fmt::Display, sample: impl fmt::Display) {
     println!("| {property} | {expected} | {measured} | {sample} |");
 }

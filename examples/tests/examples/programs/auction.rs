@@ -209,6 +209,7 @@ async fn auction_example_keeps_each_bid_when_its_nodes_are_killed() {
     let at = |percent: usize| outages[(outages.len() * percent).div_ceil(100) - 1];
     let (count, median, p99, longest) = (outages.len(), at(50), at(99), at(100));
     println!(
-        "{kills} kills, {count} lot outages: median {median:.0?}, p99 {p99:.0?}, longest {longest:.0?}"
+        "{kills} kills, {count} lot outages, measured without a bound: median {median:.0?}, p99 \
+         {p99:.0?}, longest {longest:.0?}"
     );
 }

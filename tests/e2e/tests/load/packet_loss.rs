@@ -46,7 +46,7 @@ async fn network_that_loses_one_packet_in_ten_fails_no_call() {
     let failed: Vec<_> = outcomes.iter().filter(right).collect();
     row(
         "10 % packet loss, 50 ms latency",
-        "0 failed of 10 000",
+        "0 failed",
         format!("{} failed; {figures}", failed.len()),
         format!("{calls} calls, {began} handlers started (seed 7)"),
     );

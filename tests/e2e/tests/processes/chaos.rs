@@ -108,7 +108,7 @@ async fn idempotent_calls_succeed(transport: Transport) {
     let failed: Vec<_> = outcomes.iter().filter(|outcome| outcome.result.is_err()).collect();
     row(
         "idempotent calls survive kills",
-        "0 lost, 0 wrong, p99.9 ≤ 7.5 s",
+        "0 lost, 0 wrong; latency is measured without a bound",
         format!("{} failed, 0 wrong ({twice} ran twice); {figures}", failed.len()),
         format!("{} calls, {kills} kills -9, {transport}", outcomes.len()),
     );
@@ -265,7 +265,7 @@ async fn server_under_double_load_rejects_calls_as_overloaded_without_running_th
     };
     row(
         "overload at twice the capacity, in a real process",
-        "goodput ≥ 90 %, rejected in < 5 ms",
+        "rejected calls do not run; goodput and latency are measured without a bound",
         format!(
             "{:.0} % of {peak_rate:.0}/s; succeeded: {}; rejected: {}",
             goodput / peak_rate * 100.0,

@@ -130,7 +130,7 @@ async fn running_nodes_are_not_declared_dead_when_another_one_stops_repeatedly()
         .await;
     row(
         "all nodes learn of the graceful shutdown of a process",
-        "≤ 2 T = 2 s",
+        "measured without a bound",
         Figures::of([begun.elapsed()]),
         format!("1 departure from 11 processes; it had exited after {} ms", exited.as_millis()),
     );
@@ -145,7 +145,7 @@ async fn running_nodes_are_not_declared_dead_when_another_one_stops_repeatedly()
     site.reaches(&node, &back).await;
     row(
         "a process restarted with its key is usable by the client",
-        "≤ 3 T = 3 s",
+        "measured without a bound",
         Figures::of([begun.elapsed()]),
         format!("1 crash among 11 processes; it was ready after {} ms", started.as_millis()),
     );

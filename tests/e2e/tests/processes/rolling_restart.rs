@@ -151,7 +151,8 @@ async fn nothing_fails_or_is_lost_when_five_processes_are_restarted_one_after_th
     let too_early = runs.array_windows().filter(|[a, _, c]| c - a < period).count();
     row(
         "a rolling restart of five nodes with voters, a singleton, jobs, events and shared state",
-        "0 failed idempotent calls, 0 lost locks, events and values, one run of a yearly job",
+        "0 failed idempotent calls and 0 lost values; unless the machine had a long stall, 0 lost \
+         locks and events, and one run of a yearly job",
         format!(
             "0 failed calls, {lost_locks} lost locks, {} lost events, 0 lost values, {yearly_runs} \
              runs of a yearly job, {too_early} early runs of another job; calls: {}; singleton \

@@ -52,7 +52,7 @@ async fn singleton_runs_in_one_process_when_its_host_is_killed_repeatedly() {
     let slowest = takeovers.iter().max().unwrap();
     row(
         "a singleton on five processes, whose active process is killed",
-        "one instance runs at a time",
+        "one instance runs at a time; the failover time is measured without a bound",
         format!("0 overlaps in {runs} runs; failover within {:.1} s", slowest.as_secs_f64()),
         format!("{kills} kills"),
     );

@@ -79,7 +79,8 @@ async fn locks_have_one_holder_when_processes_are_killed_suspended_and_partition
     let slowest = recoveries.iter().max().unwrap();
     row(
         "locks of four clients, while clients and three voters are killed, suspended and partitioned",
-        "one holder at a time; fencing tokens increase; each lock is granted again",
+        "one holder at a time; fencing tokens increase; each lock is granted again, in a time that \
+         is measured without a bound",
         format!(
             "0 violations in {} grants; {} locks were lost, {refused} of them with a stale write \
              that was rejected; each granted again within {:.1} s",

@@ -76,7 +76,10 @@ async fn users_of_killed_nodes_vanish_and_those_of_living_nodes_stay() {
     };
     row(
         "users who are online on five nodes, one of which is killed every 10 s",
-        "users of a killed node are gone within 15 s; no user of a live node is missing",
+        &format!(
+            "users of a killed node are gone within {GONE:?}, and no user of a live node is \
+             missing, except after a process stall"
+        ),
         format!(
             "gone within {:.1} s, and within {:.1} s if the node restarts immediately; 0 missing",
             longest(1),

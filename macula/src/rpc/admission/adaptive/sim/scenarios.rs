@@ -94,8 +94,10 @@ fn assert_share<C: Debug>(
     let failed = checked.iter().filter(|((is_ok, _), _)| !is_ok);
     let failed =
         Vec::from_iter(failed.map(|((_, summary), case)| format!("{case:?}: {summary:.3?}")));
-    println!("{} of {} cases miss the target\n{}", failed.len(), checked.len(), failed.join("\n"));
-    assert!(failed.len() * 100 <= checked.len() * (100 - percent));
+    let (misses, allowed) = (failed.len(), checked.len() * (100 - percent) / 100);
+    println!("{misses} of {} cases miss the target, and {allowed} may", checked.len());
+    println!("{}", failed.join("\n"));
+    assert!(misses <= allowed);
 }
 
 fn with_each<T: Copy, const N: usize>(values: [T; N]) -> impl Iterator<Item = (Service, T)> {
