@@ -4,14 +4,19 @@ use std::collections::HashSet;
 use std::fmt;
 use std::sync::LazyLock;
 
+use crate::conditions::scripted::SCRIPTED_CONDITIONS;
 use crate::conditions::{CONDITIONS, Condition};
-use crate::operations::{OPERATIONS, Operation};
-use crate::paths::{PATHS, Path};
+use crate::operations::{OPERATIONS, Operation, SCRIPTED_OPERATIONS};
+use crate::paths::{PATHS, Path, SCRIPTED_PATHS};
 
 /// The cells that do not apply, as [patterns](Cell::matches), each with its reason.
 const INAPPLICABLE: &[(&str, &str)] = &[
     ("!unary,idempotent,stream,keyed,feed/gateway/*", "the gateway has no such route"),
     ("lock/!remote,undeclared/*", "the providers take the locks, whatever the path"),
+    (
+        "shared/!remote,undeclared,coordinated/*",
+        "the providers have the replicas, whatever the path",
+    ),
     ("pick,lookup/bridged,*_leaf/*", "the caller sees an intermediary instead of the providers"),
     ("pick/cold/visitors", "a new caller waits for the record of each member before it picks"),
     ("job,event,feed,*group/cold,leaf/*", "hidden nodes cannot run jobs, publish or subscribe"),
@@ -25,7 +30,7 @@ const INAPPLICABLE: &[(&str, &str)] = &[
     ("among*,record_dht/bridged/*", "a replica set names nodes of the local cluster"),
     ("*_dht/*leaf/*", "leaves cannot use the DHT"),
     ("job/*_leaf/*", "leaves neither run jobs nor serve their methods"),
-    ("keyed,pipelined,*group/to_leaf/*", "leaves host no actors and no workers"),
+    ("keyed,pipelined,*_casts,*group/to_leaf/*", "leaves host no actors and no workers"),
     ("quorum/*_leaf/*", "a majority through hubs needs `among`"),
     ("acked_group/bridged/*", "the bridge acknowledges the event, not the worker"),
     ("private/!local,nested/*", "only the local node can call the service"),
@@ -33,14 +38,14 @@ const INAPPLICABLE: &[(&str, &str)] = &[
     ("private/*/redeploy,rollout,drain,pause,scale_*,replacement", "no other node is involved"),
     ("private/*/dead_flow,address_change,packet_loss", "the call uses no connection"),
     ("private/*/second_topology,caller_away", "the call uses no connection"),
-    ("*/!relayed,bridged,*_leaf/hop_*", "the path has no intermediary"),
+    ("*/!relayed,bridged*,*_leaf/hop_*", "the path has no intermediary"),
     ("*/!from_leaf/hop_replacement", "only hubs keep history, for a leaf that subscribes"),
     ("!feed/*/hop_replacement", "only a subscription catches up"),
     ("*/undeclared,to_leaf/second_topology", "the nodes have no topology"),
     ("*/to_leaf/drain", "only members can be drained"),
     ("event,feed,*group/*/pause,rollout", "they have no service of their own"),
     ("keyed,pipelined/*/rollout", "a method of actors must be deployed before it is called"),
-    ("lock/*/rollout,hung_method,stalled_reader", "the service has only one method"),
+    ("lock,shared/*/rollout,hung_method,stalled_reader", "the service has only one method"),
     ("nested_group/*/*hangs", "a worker gets events until all its 64 slots are taken, by design"),
     ("pipelined/*/*hangs,*slow", "the calls of a hot key wait behind a bad call by design"),
     (
@@ -87,13 +92,22 @@ pub(crate) struct Cell {
 }
 
 impl Cell {
-    /// Includes the cells that do not apply.
+    /// Includes the cells that do not apply, but not those of scripts.
     fn matching(pattern: &str) -> impl Iterator<Item = Self> {
+        Self::matching_among(pattern, OPERATIONS.iter(), PATHS.iter(), CONDITIONS.iter())
+    }
+
+    fn matching_among(
+        pattern: &str,
+        all_operations: impl Iterator<Item = &'static Operation> + Clone,
+        all_paths: impl Iterator<Item = &'static Path> + Clone,
+        all_conditions: impl Iterator<Item = &'static Condition>,
+    ) -> impl Iterator<Item = Self> {
         let parts = Vec::from_iter(pattern.split('/'));
         let [operations, paths, conditions] = parts[..] else { unreachable!("it was validated") };
-        let paths = PATHS.iter().filter(move |it| part_matches(paths, it.name));
-        let operations = OPERATIONS.iter().filter(move |it| part_matches(operations, it.name));
-        let conditions = CONDITIONS.iter().filter(move |it| part_matches(conditions, it.name));
+        let paths = all_paths.filter(move |it| part_matches(paths, it.name));
+        let operations = all_operations.filter(move |it| part_matches(operations, it.name));
+        let conditions = all_conditions.filter(move |it| part_matches(conditions, it.name));
         conditions.flat_map(move |condition| {
             let operations = operations.clone();
             paths.clone().flat_map(move |path| {
@@ -114,7 +128,8 @@ impl Cell {
 
     pub(crate) fn applies(self) -> bool {
         static EXCLUDED: LazyLock<HashSet<[&str; 3]>> = LazyLock::new(|| {
-            INAPPLICABLE.iter().flat_map(|(it, _)| Cell::matching(it)).map(Cell::names).collect()
+            let matching = |it| Cell::matching_among(it, operations(), paths(), conditions());
+            INAPPLICABLE.iter().flat_map(|(it, _)| matching(it)).map(Cell::names).collect()
         });
         !EXCLUDED.contains(&self.names())
     }
@@ -136,14 +151,32 @@ impl fmt::Display for Cell {
     }
 }
 
+pub(crate) fn operations() -> impl Iterator<Item = &'static Operation> + Clone {
+    OPERATIONS.iter().chain(SCRIPTED_OPERATIONS)
+}
+
+pub(crate) fn paths() -> impl Iterator<Item = &'static Path> + Clone {
+    PATHS.iter().chain(SCRIPTED_PATHS)
+}
+
+fn conditions() -> impl Iterator<Item = &'static Condition> {
+    CONDITIONS.iter().chain(SCRIPTED_CONDITIONS)
+}
+
+/// Splits `operations/paths/a+b` into one pattern for `a` and one for `b`.
+pub(crate) fn conjuncts(pattern: &str) -> impl Iterator<Item = String> {
+    let (route, conditions) = pattern.rsplit_once('/').unwrap_or_default();
+    conditions.split('+').map(move |it| format!("{route}/{it}"))
+}
+
 /// Panics if the pattern is malformed, or has a name that does not exist.
 pub(crate) fn validate(pattern: &str) {
     let parts = Vec::from_iter(pattern.split('/'));
     assert!(parts.len() == 3, "invalid pattern `{pattern}`: write operations/paths/conditions");
     let names = [
-        Vec::from_iter(OPERATIONS.iter().map(|it| it.name)),
-        Vec::from_iter(PATHS.iter().map(|it| it.name)),
-        Vec::from_iter(CONDITIONS.iter().map(|it| it.name)),
+        Vec::from_iter(operations().map(|it| it.name)),
+        Vec::from_iter(paths().map(|it| it.name)),
+        Vec::from_iter(conditions().map(|it| it.name)),
     ];
     for (dimension, part) in parts.into_iter().enumerate() {
         for glob in globs(part) {
@@ -158,7 +191,7 @@ pub(crate) fn select(pattern: &str) -> Vec<Cell> {
     validate(pattern);
     let cells = Vec::from_iter(Cell::matching(pattern).filter(|cell| cell.applies()));
     if cells.is_empty() {
-        let cell = Cell::matching(pattern).next().expect("the pattern excludes all");
+        let cell = Cell::matching(pattern).next().expect("no cell matches; is it a script?");
         let (_, reason) = INAPPLICABLE.iter().find(|(cells, _)| cell.matches(cells)).unwrap();
         panic!("`{pattern}` does not apply: {reason}");
     }
@@ -173,7 +206,7 @@ fn globs(part: &str) -> impl Iterator<Item = &str> {
     part.trim_start_matches('!').split(',')
 }
 
-fn glob_matches(glob: &str, name: &str) -> bool {
+pub(crate) fn glob_matches(glob: &str, name: &str) -> bool {
     match glob.split_once('*') {
         Some((prefix, suffix)) => name.starts_with(prefix) && name.ends_with(suffix),
         None => glob == name,

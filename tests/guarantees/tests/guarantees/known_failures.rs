@@ -1,37 +1,191 @@
 //! The faults that the product is known to have. A fix removes its entry.
 
-use crate::cells::{Cell, select};
-use crate::checker::Rule;
+use self::Witness::{Script, Sweep};
+use crate::cells::{conjuncts, select, validate};
+use crate::checker::Rule::{self, *};
+use crate::operations::Operation;
+use crate::scenario::Scenario;
+use crate::script;
 
 pub(crate) struct KnownFailure {
     pub(crate) fault: &'static str,
     /// The rule that the witness violates, and then those that the same fault may violate too.
     pub(crate) rules: &'static [Rule],
-    /// A cell that must violate the first rule with seed 1, so that the entry cannot outlive a fix.
-    /// It may list further operations, if the fault needs them in the same cluster.
-    pub(crate) witness: &'static str,
-    /// [Patterns](Cell::matches) of the cells that may violate the rules.
+    /// A run that must show the fault with seed 1, so that the entry cannot outlive a fix.
+    pub(crate) witness: Witness,
+    /// [Patterns](Scenario::matches) of the runs that may violate the rules.
     pub(crate) cells: &'static [&'static str],
 }
 
-pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[];
+pub(crate) enum Witness {
+    /// Cells that share a cluster.
+    Cells(&'static str),
+    Script(&'static str),
+    /// Any step of this sweep. Which one it is changes with the product.
+    Sweep(&'static str),
+}
+
+pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
+    // Calls.
+    KnownFailure {
+        fault: "an idempotent call counts silence as a crash, and gives up after two",
+        rules: &[OptionGivesMore],
+        witness: Script("idempotent/remote/link_stall_2s"),
+        cells: &["*idempotent,hedged/remote/caller_stall_2s,link_stall_2s"],
+    },
+    KnownFailure {
+        fault: "half a second of silence cancels an attempt that would have met its deadline",
+        rules: &[OptionGivesMore, Failover],
+        witness: Script("long_idempotent/remote/provider_stall_0.7s@2000"),
+        cells: &["long_idempotent/remote/*_stall_0.7s"],
+    },
+    KnownFailure {
+        fault: "a handler that blocks in the shared task holds back all replies of its connection",
+        rules: &[Availability],
+        witness: Script("brief/remote/long_blocks"),
+        cells: &["brief/remote/long_blocks"],
+    },
+    // Totals and joining.
+    KnownFailure {
+        fault: "a provider that shuts down forgets the replica count, so its own reply is complete",
+        rules: &[CompleteMeansAll],
+        witness: Script("step:all/coordinated/stop_all"),
+        cells: &["all/coordinated/stop_all"],
+    },
+    KnownFailure {
+        fault: "the total of a topology omits the nodes of another zone while they are starting",
+        rules: &[MajoritiesIntersect, AllMeansAll, CompleteMeansAll],
+        witness: Script("quorum/remote/stop_far@before+start_far_slowly"),
+        cells: &["quorum,all/remote/start_far_slowly"],
+    },
+    KnownFailure {
+        fault: "a provider whose seeds are silent becomes ready alone",
+        rules: &[GracefulIsInvisible],
+        witness: Script("quorum/undeclared/isolated_rollout"),
+        cells: &["quorum/undeclared/isolated_rollout"],
+    },
+    KnownFailure {
+        fault: "a client that has not joined either completes the join of a provider",
+        rules: &[GracefulIsInvisible],
+        witness: Script("quorum/undeclared/isolated_rollout_client"),
+        cells: &["quorum/undeclared/isolated_rollout_client"],
+    },
+    // Shared state.
+    KnownFailure {
+        fault: "`synced()` succeeds when the first transfer times out",
+        rules: &[SyncedMeansWhole],
+        witness: Script("large_shared/remote/stop_one@before+slow_link@-500+start_all"),
+        cells: &["large_shared/remote/slow_link"],
+    },
+    KnownFailure {
+        fault: "`synced()` succeeds while the only replica with the state is still reading its disk",
+        rules: &[SyncedMeansWhole],
+        witness: Script(
+            "persisted/remote/stop_all@before+slow_disk@-500+start_near+start_far@3000",
+        ),
+        cells: &["persisted/remote/slow_disk+stop_all"],
+    },
+    KnownFailure {
+        fault: "a replica accepts writes after it has fixed the target of its handover",
+        rules: &[WritesSurvive],
+        witness: Sweep("busy_shared/remote/stop_one"),
+        cells: &["*shared,persisted/*/stop_*,shrink,restart_each,*shutdown,redeploy,scale_*"],
+    },
+    // Actors.
+    KnownFailure {
+        fault: "a draining node rejects the nested calls to a shard whose lock it holds",
+        rules: &[GracefulChange, GracefulIsInvisible, CleanShutdown],
+        witness: Script("step:exclusive_transfer/remote/stop_far"),
+        cells: &["exclusive_transfer/remote/stop_*,shrink,drain_*"],
+    },
+    // Bridges and hubs.
+    KnownFailure {
+        fault: "after a slow poll, a bridge forwards each call in its own task",
+        rules: &[ActorOrder],
+        witness: Script("ordered_casts/bridged/short_blocks"),
+        cells: &["pipelined,ordered_casts/bridged/*_blocks"],
+    },
+    KnownFailure {
+        fault: "on real threads, a hub reorders the calls of a leaf to an actor",
+        rules: &[ActorOrder],
+        witness: Script("ordered_casts/from_leaf/short_blocks"),
+        cells: &["pipelined,ordered_casts/from_leaf/*_blocks"],
+    },
+    KnownFailure {
+        fault: "the quota of a bridge rejects casts that are within their sender's window",
+        rules: &[PathIsTransparent, Availability],
+        witness: Script("bulk_casts/bridged/calm"),
+        cells: &["bulk_casts/bridged/*"],
+    },
+    KnownFailure {
+        fault: "after a stall between bridges, calls fail for lack of a provider with time left",
+        rules: &[PathIsTransparent],
+        witness: Script("unary/bridged/link_stall_2s"),
+        cells: &["!event,feed,group/bridged/link_stall_2s,link_stall_8s"],
+    },
+    KnownFailure {
+        fault: "if an importer restarts during an outage, a queue group skips the backlog",
+        rules: &[GracefulIsInvisible],
+        witness: Script("group/bridged_to_one/outage_second_returns+hop_restart_each@3000"),
+        cells: &["group/bridged_to_one/outage_*+hop_restart_each"],
+    },
+    KnownFailure {
+        fault: "an exporter that restarts during an outage does not hand its log over",
+        rules: &[GracefulIsInvisible],
+        witness: Script("event/bridged_twice/link_stall_30s+hop_restart_near@3000"),
+        cells: &[
+            "event,group/bridged_twice/link_stall_30s+hop_restart_near",
+            "feed/bridged_twice/link_stall_30s+hop_restart_each",
+        ],
+    },
+    KnownFailure {
+        fault: "a handover between importers erases the `Missed` of an unreachable subscriber",
+        rules: &[NoSilentLoss],
+        witness: Script("event/bridged_twice/provider_stall_12s+hop_restart_each@8000"),
+        cells: &["event/bridged_twice/provider_stall_12s+hop_restart_each"],
+    },
+    KnownFailure {
+        fault: "if a hub restarts while a leaf is offline, a group loses the events in transit",
+        rules: &[GracefulIsInvisible],
+        witness: Script("group/from_leaf/link_stall_8s+hop_restart_each@3000"),
+        cells: &["group/from_leaf/link_stall_8s+hop_restart_each"],
+    },
+];
 
 impl KnownFailure {
-    pub(crate) fn excuses(&self, cell: Cell, rule: Rule) -> bool {
-        self.rules.contains(&rule) && self.cells.iter().any(|pattern| cell.matches(pattern))
+    pub(crate) fn excuses(
+        &self,
+        run: &Scenario,
+        operation: &'static Operation,
+        rule: Rule,
+    ) -> bool {
+        self.rules.contains(&rule) && self.cells.iter().any(|it| run.matches(operation, it))
+    }
+
+    pub(crate) fn witness(&self) -> Scenario {
+        match self.witness {
+            Witness::Cells(pattern) => {
+                let mut cells = select(pattern);
+                assert!(cells.iter().all(|it| it.cluster() == cells[0].cluster()), "{pattern}");
+                // As in a replay with `CELLS`.
+                cells.sort_by_key(|cell| cell.operation.name);
+                Scenario::from_cells(&cells, 1)
+            }
+            Witness::Script(text) | Witness::Sweep(text) => {
+                let mut scripts = script::parse(text, 1);
+                assert_eq!(scripts.len(), 1, "{text}");
+                scripts.remove(0)
+            }
+        }
     }
 }
 
 #[test]
-fn each_entry_names_applicable_cells_and_covers_its_witness() {
+fn each_entry_has_valid_patterns_and_covers_its_witness() {
     for known in KNOWN_FAILURES {
-        known.cells.iter().for_each(|pattern| drop(select(pattern)));
-        let witness = select(known.witness);
-        assert!(
-            witness.iter().all(|cell| cell.cluster() == witness[0].cluster()),
-            "{}",
-            known.fault
-        );
-        assert!(witness.iter().any(|cell| known.excuses(*cell, known.rules[0])), "{}", known.fault);
+        known.cells.iter().flat_map(|it| conjuncts(it)).for_each(|it| validate(&it));
+        let witness = known.witness();
+        let is_covered = |it: &&'static Operation| known.excuses(&witness, it, known.rules[0]);
+        assert!(witness.operations.iter().any(is_covered), "{}", known.fault);
     }
 }

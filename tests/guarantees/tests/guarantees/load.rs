@@ -47,8 +47,8 @@ pub(crate) async fn offer_from(
 ) -> InFlight {
     let generate = async |caller: Caller| {
         let rate = max_rate.min(caller.workload.operation.rate.into());
-        let interval = Duration::from_secs_f64(rate.recip());
         let mut requests = JoinSet::new();
+        let Ok(interval) = Duration::try_from_secs_f64(rate.recip()) else { return requests };
         for _ in 0..duration.as_nanos().div_ceil(interval.as_nanos()) {
             let mode = caller.world.get().unwrap_or_default();
             if mode != UserMode::Gone {
@@ -59,6 +59,15 @@ pub(crate) async fn offer_from(
         requests
     };
     InFlight(join_all(callers.into_iter().map(generate)).await)
+}
+
+/// Starts so many requests of each workload concurrently that each provider gets some.
+pub(crate) fn volley(world: &Arc<World>) -> InFlight {
+    let send = |caller: Caller| {
+        let count = caller.workload.operation.volley;
+        (0..count).map(|_| request(caller.clone(), UserMode::Attentive)).collect()
+    };
+    InFlight(world.callers().into_iter().map(send).collect())
 }
 
 /// Starts one request alongside the regular load.
@@ -89,9 +98,12 @@ impl InFlight {
 
 async fn request(caller: Caller, mode: UserMode) {
     let workload = caller.workload.clone();
-    let id = workload.history.lock().requests.len();
-    let request = Request { id, started: workload.now(), ..Request::default() };
-    workload.history.lock().requests.push(request);
+    let id = {
+        let requests = &mut workload.history.lock().requests;
+        let id = requests.len();
+        requests.push(Request { id, started: workload.now(), ..Request::default() });
+        id
+    };
 
     let mut reply = pin!(caller.send(Ticket::User(id)));
     let is_attentive = mode == UserMode::Attentive || id.is_multiple_of(2);

@@ -1,5 +1,6 @@
 //! The guarantee suite runs each [operation](operations) on each [path](paths) under each
-//! [condition](conditions), records a [history], and has the [checker] judge it. See `README.md`.
+//! [condition](conditions), records a [history], and has the [checker] judge it. A [script] is
+//! also compared with a simpler twin. See `README.md`.
 
 mod access;
 mod cells;
@@ -13,6 +14,7 @@ mod overload;
 mod paths;
 mod report;
 mod scenario;
+mod script;
 mod selection;
 mod tiers;
 mod work_record;

@@ -5,13 +5,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::{Deserialize, Serialize};
 
-use crate::cells::{Cell, select};
+use crate::cells::Cell;
 use crate::checker::{self, Rule, Violation};
-use crate::history::History;
-use crate::known_failures::KnownFailure;
+use crate::conditions::Subject;
+use crate::history::{History, RequestId};
+use crate::known_failures::{KnownFailure, Witness};
 use crate::scenario::Scenario;
+use crate::script;
 
 const WITNESSES_SHOWN: usize = 3;
+/// A run on real threads cannot be replayed, so it may miss a race.
+const ATTEMPTS_ON_THREADS: usize = 10;
 
 /// Set by any panic, because tokio would hide that of a background task.
 static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
@@ -37,22 +41,36 @@ impl Report {
         Self { known, problems: Vec::new() }
     }
 
-    /// Runs cells of one path and condition concurrently, in one cluster. Returns the rules that
-    /// they violate, including those of known failures.
-    pub(crate) fn run_cells(&mut self, cells: &[Cell], seed: u64) -> Vec<Rule> {
-        let scenario = Scenario::from_cells(cells, seed);
-        self.run(&scenario, &command(&format!("CELLS={scenario} SEED={seed}"), "nightly_cells"))
+    /// Runs cells of one path and condition concurrently, in one cluster.
+    pub(crate) fn run_cells(&mut self, cells: &[Cell], seed: u64) {
+        self.run(&Scenario::from_cells(cells, seed));
+    }
+
+    /// Runs a script, or the scenario of some cells.
+    pub(crate) fn run(&mut self, scenario: &Scenario) -> Vec<Finding> {
+        let (variable, test) = match scenario.timetable {
+            Some(_) => ("SCRIPTS", "nightly_scripts"),
+            None => ("CELLS", "nightly_cells"),
+        };
+        self.judge(
+            scenario,
+            &command(&format!("{variable}={scenario} SEED={}", scenario.seed), test),
+        )
     }
 
     /// Checks that the product still has the fault.
     pub(crate) fn run_witness(&mut self, known: &KnownFailure) {
-        let KnownFailure { fault, rules: [rule, ..], witness, .. } = known else {
-            panic!("the entry has no rule: {}", known.fault)
+        let (witness, rule) = (known.witness(), known.rules[0]);
+        let shows_fault = |it: &Finding| {
+            it.rule == rule && known.excuses(&witness, witness.operations[it.operation], rule)
         };
-        let mut cells = select(witness);
-        // As in a replay with `CELLS`.
-        cells.sort_by_key(|cell| cell.operation.name);
-        if !self.run_cells(&cells, 1).contains(rule) {
+        let runs = match known.witness {
+            Witness::Sweep(_) => script::sweeps::steps(&witness),
+            _ if witness.has(Subject::Threads) => vec![witness.clone(); ATTEMPTS_ON_THREADS],
+            _ => vec![witness.clone()],
+        };
+        if !runs.iter().any(|it| self.run(it).iter().any(shows_fault)) {
+            let fault = known.fault;
             self.add(format!(
                 "{witness} passes {rule:?}; if it is fixed, remove the entry: {fault}"
             ));
@@ -60,7 +78,7 @@ impl Report {
     }
 
     pub(crate) fn run_random(&mut self, seed: u64) {
-        self.run(&Scenario::random(seed), &command(&format!("SEED={seed}"), "nightly_random"));
+        self.judge(&Scenario::random(seed), &command(&format!("SEED={seed}"), "nightly_random"));
     }
 
     /// Fails the test if there was a problem.
@@ -69,30 +87,37 @@ impl Report {
         assert!(headlines.is_empty(), "the output has the histories:\n{}", headlines.join("\n"));
     }
 
-    fn run(&mut self, scenario: &Scenario, replay: &str) -> Vec<Rule> {
+    /// Returns all violations, including those of known failures.
+    fn judge(&mut self, scenario: &Scenario, replay: &str) -> Vec<Finding> {
         println!("{scenario}, seed {}", scenario.seed);
-        let (findings, has_panicked) = replay::run(scenario.seed, || {
-            let findings = panic::catch_unwind(|| judge(scenario)).ok();
+        let run = || {
+            let findings = panic::catch_unwind(|| findings(scenario)).ok();
             let has_panicked = findings.is_none() || HAS_PANICKED.swap(false, Ordering::Relaxed);
             (findings.unwrap_or_default(), has_panicked)
-        });
+        };
+        let (findings, has_panicked) = if scenario.has(Subject::Threads) {
+            repeat_until_conclusive(run)
+        } else {
+            replay::run(scenario.seed, run)
+        };
         if has_panicked {
             self.add(format!("{scenario} panics\n{replay}"));
         }
         for Finding { operation, rule, summary, excerpt } in &findings {
             let operation = scenario.operations[*operation];
             let headline = format!("{} violates {rule:?}: {summary}", operation.name);
-            let is_known = |cell| self.known.iter().any(|known| known.excuses(cell, *rule));
-            // The operations of a cluster share its tasks and its heap.
-            let suspects =
-                if *rule == Rule::NoLeaks { &scenario.operations[..] } else { &[operation] };
-            if suspects.iter().flat_map(|it| scenario.cells(it)).any(is_known) {
+            let is_known =
+                |it: &_| self.known.iter().any(|known| known.excuses(scenario, *it, *rule));
+            // The operations of a cluster share its tasks, its heap and its shutdowns.
+            let is_shared = matches!(rule, Rule::NoLeaks | Rule::CleanShutdown);
+            let suspects = if is_shared { &scenario.operations[..] } else { &[operation] };
+            if suspects.iter().any(is_known) {
                 println!("  known: {headline}");
             } else {
                 self.add(format!("{scenario}: {headline}\n{excerpt}{replay}"));
             }
         }
-        findings.iter().map(|finding| finding.rule).collect()
+        findings
     }
 
     fn add(&mut self, problem: String) {
@@ -103,7 +128,7 @@ impl Report {
 
 /// A violation, in a form that can leave the process of its run.
 #[derive(Deserialize, Serialize)]
-struct Finding {
+pub(crate) struct Finding {
     /// An index into the operations of the scenario.
     operation: usize,
     rule: Rule,
@@ -111,29 +136,61 @@ struct Finding {
     excerpt: String,
 }
 
-fn judge(scenario: &Scenario) -> Vec<Finding> {
+fn findings(scenario: &Scenario) -> Vec<Finding> {
+    let histories = scenario.run();
     let mut findings = Vec::new();
-    for (operation, history) in scenario.run().iter().enumerate() {
+    for (operation, history) in histories.iter().enumerate() {
+        if std::env::var_os("HISTORY").is_some() {
+            let text = excerpt(history, history.requests.iter().map(|it| it.id));
+            println!("{}:\n{text}", scenario.operations[operation].name);
+        }
         for (rule, violation) in checker::check(history) {
-            let excerpt = excerpt(history, &violation);
+            let excerpt = excerpt(history, shown(&violation));
             findings.push(Finding { operation, rule, summary: violation.summary, excerpt });
         }
     }
+    for twin in script::twins(scenario) {
+        for (simpler, operation) in twin.scenario.run().iter().zip(twin.counterparts) {
+            let history = &histories[operation];
+            let Err(violation) = checker::compare(twin.rule, history, simpler) else { continue };
+            let excerpt =
+                [history, simpler].map(|it| excerpt(it, shown(&violation))).join("in the twin:\n");
+            findings.push(Finding {
+                operation,
+                rule: twin.rule,
+                summary: violation.summary,
+                excerpt,
+            });
+        }
+    }
     findings
+}
+
+/// A run whose only violation is that it has missed the shared task says nothing.
+fn repeat_until_conclusive(run: impl Fn() -> (Vec<Finding>, bool)) -> (Vec<Finding>, bool) {
+    let mut results = std::iter::repeat_with(&run).take(ATTEMPTS_ON_THREADS - 1);
+    let is_conclusive = |(findings, has_panicked): &(Vec<Finding>, bool)| {
+        *has_panicked || !matches!(findings[..], [Finding { rule: Rule::SharedTaskIsReached, .. }])
+    };
+    results.find(is_conclusive).unwrap_or_else(&run)
 }
 
 fn command(variables: &str, test: &str) -> String {
     format!("replay: {variables} cargo test --workspace --test guarantees {test} -- --ignored")
 }
 
-/// The faults and the first witnesses, in the order of their start.
-fn excerpt(history: &History, violation: &Violation) -> String {
+fn shown(violation: &Violation) -> impl Iterator<Item = RequestId> {
+    violation.witnesses.iter().copied().take(WITNESSES_SHOWN)
+}
+
+/// The faults, the exits and these requests, in the order of their start.
+fn excerpt(history: &History, requests: impl Iterator<Item = RequestId>) -> String {
     let mut entries = Vec::from_iter(history.faults.iter().map(|it| (it.at, it.to_string())));
+    entries.extend(history.exits.iter().map(|it| (it.ended, it.to_string())));
     for (at, phase) in [(history.repaired, "repaired"), (history.recovered, "recovered")] {
         entries.extend(at.map(|at| (at, format!("{at:>10.3?} {phase}\n"))));
     }
-    let witnesses = violation.witnesses.iter().map(|id| &history.requests[*id]);
-    entries.extend(witnesses.take(WITNESSES_SHOWN).map(|it| (it.started, it.to_string())));
+    entries.extend(requests.map(|id| &history.requests[id]).map(|it| (it.started, it.to_string())));
     entries.sort();
     entries.into_iter().map(|(_, text)| text).collect()
 }
@@ -142,6 +199,7 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
+    use crate::cells::select;
     use crate::history::Outcome;
     use crate::operations::{OPERATIONS, Operation};
 
@@ -169,7 +227,7 @@ mod tests {
         const FIXED: KnownFailure = KnownFailure {
             fault: "",
             rules: &[Rule::AtMostOnce],
-            witness: SHORT_CELL,
+            witness: Witness::Cells(SHORT_CELL),
             cells: &[SHORT_CELL],
         };
         let mut report = Report::new(&[FIXED]);

@@ -1,4 +1,4 @@
-//! The cells that CI runs. The loss of a node finds the most bugs per second of CPU time, so every
+//! The cells that CI runs: the pinned ones on each commit, and the others in rotation. The loss of a node finds the most bugs per second of CPU time, so every
 //! operation meets it on every path. Bad handlers find the fewest, because they need many requests.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,6 +6,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use self::Density::{EachOperation, EachPair, Every};
 use crate::cells::{Cell, select};
 use crate::conditions::CONDITIONS;
+
+/// Each runs alone, because sharing a cluster changes its history.
+pub(crate) const PINNED_CELLS: &[&str] = &[
+    "unary,event/remote/dead_flow",
+    "unary/gateway/dead_flow",
+    "unary/local/hangs",
+    "cast/remote,bridged/caller_shutdown",
+    "quorum/remote/drain",
+    "all,pipelined/remote/shutdown",
+    "event/local/partition",
+    "broken_upload/remote/caller_cancels",
+    "job/remote/majority_crash",
+];
 
 const CI_CELLS: &[(&str, Density)] = &[
     ("*/*/restart", Every),
@@ -47,6 +60,15 @@ pub(crate) fn ci_cells() -> Vec<Cell> {
     let mut seen = BTreeSet::new();
     cells.retain(|cell| seen.insert(cell.to_string()));
     cells
+}
+
+/// With the variable `ROTATION`, which `.ci/run` derives from the commit, one in every `period`
+/// runs. Otherwise all of them.
+pub(crate) fn rotate<T>(runs: Vec<T>, period: usize) -> Vec<T> {
+    let turn = std::env::var("ROTATION").ok().filter(|it| !it.is_empty());
+    let Some(turn) = turn else { return runs };
+    let turn: usize = turn.parse().expect("ROTATION must be a number");
+    runs.into_iter().skip(turn % period).step_by(period).collect()
 }
 
 fn thin(pattern: &str, density: Density) -> Vec<Cell> {

@@ -8,9 +8,12 @@ use rand::seq::SliceRandom as _;
 use test_support::{env_number, isolate};
 
 use crate::cells::{Cell, select};
-use crate::known_failures::KNOWN_FAILURES;
+use crate::conditions::Subject;
+use crate::known_failures::{KNOWN_FAILURES, KnownFailure};
 use crate::report::Report;
-use crate::selection::ci_cells;
+use crate::scenario::Scenario;
+use crate::script::{self, SWEEPS, THREADS, TWINS, sweeps};
+use crate::selection::{PINNED_CELLS, ci_cells, rotate};
 
 /// Operations share a cluster, unless their neighbours would add up and exceed a node's limits.
 const ALL_CELLS: &str = "*+*/*/!burst,hung_method,hot_row *+*/!to_leaf/hot_row \
@@ -22,35 +25,68 @@ fn one_cell_of_each_path() {
     run(runs("unary/!canary,undeclared/caller_cancels"));
 }
 
+/// Each patch in `tests/mutants` that names this test makes one of these fail.
 #[test]
 #[ignore = "slow"]
-fn pairwise_cells_1_of_2() {
+fn pinned_cells() {
     isolate!();
-    run_ci_half(0);
+    run(PINNED_CELLS.iter().flat_map(|it| runs(it)).collect());
 }
 
 #[test]
 #[ignore = "slow"]
-fn pairwise_cells_2_of_2() {
+fn rotating_cells() {
     isolate!();
-    run_ci_half(1);
+    run(rotate(share_clusters(ci_cells()), 3));
+}
+
+#[test]
+#[ignore = "slow"]
+fn rotating_scripts() {
+    isolate!();
+    run_scripts(rotate(parse(TWINS, 1), 4));
+}
+
+#[test]
+#[ignore = "slow"]
+fn rotating_sweeps() {
+    isolate!();
+    // The periods are coprime, so that each step has its turn.
+    let steps =
+        rotate(parse(SWEEPS, 1), 3).into_iter().flat_map(|it| rotate(sweeps::steps(&it), 8));
+    run_scripts(steps.collect());
+}
+
+#[test]
+#[ignore = "slow"]
+#[cfg(target_os = "linux")]
+fn threads() {
+    isolate!();
+    run_scripts(parse(THREADS, 1));
+}
+
+/// A witness on real threads may miss its race, so it must not fail CI.
+#[test]
+#[ignore = "slow"]
+fn known_failures_still_fail() {
+    isolate!();
+    run_witnesses(false);
 }
 
 #[test]
 #[ignore = "slow"]
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 fn same_seed_gives_the_same_histories() {
-    use crate::scenario::Scenario;
-
     isolate!();
-    for pattern in [
+    let patterns = vec![
         "quorum+lock+job/remote/shutdown",
         "unary+record_dht/cold/packet_loss",
         "keyed/leaf/caller_freezes",
         "stream/relayed/shutdown",
         "unary+event/bridged/caller_freezes",
         "all/to_leaf/shutdown",
-    ] {
+    ];
+    for pattern in rotate(patterns, 3) {
         let cells = runs(pattern).remove(0);
         let histories =
             |seed| replay::run(seed, || format!("{:#?}", Scenario::from_cells(&cells, seed).run()));
@@ -77,15 +113,46 @@ fn nightly_random_scenarios() {
     report.finish();
 }
 
-/// Every second cluster of the selection, and every second witness of a known failure.
-fn run_ci_half(half: usize) {
+#[test]
+#[ignore = "nightly: all scripts with twins, or those of SCRIPTS"]
+fn nightly_scripts() {
+    isolate!();
+    let texts = env::var("SCRIPTS").unwrap_or_else(|_| TWINS.join(" "));
+    run_scripts(seeds(1).flat_map(|seed| parse(&Vec::from_iter(texts.split(' ')), seed)).collect());
+}
+
+#[test]
+#[ignore = "nightly: all steps of all sweeps, or those that SWEEPS and SHARD select"]
+fn nightly_sweeps() {
+    isolate!();
+    let texts = env::var("SWEEPS").unwrap_or_else(|_| SWEEPS.join(" "));
+    let scripts = seeds(1).flat_map(|seed| parse(&Vec::from_iter(texts.split(' ')), seed));
+    run_scripts(shard(scripts.flat_map(|it| sweeps::steps(&it)).collect()));
+}
+
+#[test]
+#[ignore = "nightly: repeats each witness until it shows its race"]
+#[cfg(target_os = "linux")]
+fn nightly_known_failures_on_threads_still_fail() {
+    isolate!();
+    run_witnesses(true);
+}
+
+fn run_witnesses(are_on_threads: bool) {
     let mut report = Report::new(KNOWN_FAILURES);
-    let mut cells = ci_cells();
-    cells.retain(|cell| !KNOWN_FAILURES.iter().any(|known| cell.matches(known.witness)));
-    for cells in share_clusters(cells).iter().skip(half).step_by(2) {
-        seeds(1).for_each(|seed| drop(report.run_cells(cells, seed)));
-    }
-    KNOWN_FAILURES.iter().skip(half).step_by(2).for_each(|known| report.run_witness(known));
+    let is_selected = |it: &&KnownFailure| it.witness().has(Subject::Threads) == are_on_threads;
+    KNOWN_FAILURES.iter().filter(is_selected).for_each(|known| report.run_witness(known));
+    report.finish();
+}
+
+fn parse(texts: &[&str], seed: u64) -> Vec<Scenario> {
+    texts.iter().flat_map(|text| script::parse(text, seed)).collect()
+}
+
+fn run_scripts(scripts: Vec<Scenario>) {
+    assert!(!scripts.is_empty(), "no script is selected");
+    let mut report = Report::new(KNOWN_FAILURES);
+    scripts.iter().for_each(|script| drop(report.run(script)));
     report.finish();
 }
 
@@ -106,7 +173,7 @@ fn share_clusters(mut cells: Vec<Cell>) -> Vec<Vec<Cell>> {
 }
 
 /// With `SHARD=3/100`, the fourth of a hundred parts. Each part is a random sample of all runs.
-fn shard(mut runs: Vec<Vec<Cell>>) -> Vec<Vec<Cell>> {
+fn shard<T>(mut runs: Vec<T>) -> Vec<T> {
     let Ok(shard) = env::var("SHARD") else { return runs };
     let numbers = shard.split_once('/').and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
     let Some((index, count)) = numbers.filter(|(index, count)| index < count) else {
@@ -120,7 +187,7 @@ fn run(runs: Vec<Vec<Cell>>) {
     assert!(!runs.is_empty(), "no cell is selected");
     let mut report = Report::new(KNOWN_FAILURES);
     for cells in runs {
-        seeds(1).for_each(|seed| drop(report.run_cells(&cells, seed)));
+        seeds(1).for_each(|seed| report.run_cells(&cells, seed));
     }
     report.finish();
 }

@@ -11,6 +11,7 @@ use crate::access::start_operations;
 use crate::history::{PROVIDERS, Targets, WORK_TIME};
 use crate::load::offer;
 use crate::paths::{PATHS, Path};
+use crate::selection::rotate;
 use crate::workload::Behaviour;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -19,7 +20,7 @@ const SECOND: Duration = Duration::from_secs(1);
 #[ignore = "slow"]
 fn each_success_and_error_is_recorded_once_on_every_path() {
     isolate!();
-    for path in PATHS {
+    for path in rotate(PATHS.iter().collect(), 3) {
         replay::run(1, || testing::run(1, async |cluster| check_path(cluster, path).await));
     }
 }

@@ -5,6 +5,7 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::http::Extensions;
 use macula::sync::Mutex;
 use nebula::prelude::*;
 use serde::{Deserialize, Serialize};
@@ -13,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::history::{
     Execution, Failure, History, Outcome, Process, ProviderId, Receipt, Request, RequestId, Tenure,
-    Time, WORK_TIME,
+    Time,
 };
 use crate::operations::Operation;
 use crate::world::{Build, World};
@@ -28,16 +29,24 @@ pub(crate) struct Workload {
     pub(crate) history: Mutex<History>,
     began: Instant,
     hot_row: tokio::sync::Mutex<()>,
+    /// What the incarnations of the providers share, such as their disks.
+    values: Mutex<Extensions>,
 }
 
 impl Workload {
     pub(crate) fn new(operation: &'static Operation) -> Arc<Self> {
         let history = Mutex::new(History::new(operation.contract));
-        Arc::new(Self { operation, history, began: Instant::now(), hot_row: Default::default() })
+        let (hot_row, values) = Default::default();
+        Arc::new(Self { operation, history, began: Instant::now(), hot_row, values })
     }
 
     pub(crate) fn now(&self) -> Time {
         self.began.elapsed()
+    }
+
+    /// The workload's one value of this type.
+    pub(crate) fn value<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
+        self.values.lock().get_or_insert_default::<Arc<T>>().clone()
     }
 
     /// Reads or changes the record of the ticket's request, unless the ticket is a neighbour's.
@@ -121,6 +130,8 @@ pub(crate) struct Provider {
     pub(crate) workload: Arc<Workload>,
     pub(crate) behaviour: watch::Receiver<Behaviour>,
     pub(crate) is_holding: watch::Receiver<bool>,
+    pub(crate) is_stopping: watch::Receiver<bool>,
+    pub(crate) next_block: Arc<Mutex<Option<Duration>>>,
 }
 
 impl Provider {
@@ -167,6 +178,12 @@ impl Provider {
         TenureGuard { workload: self.workload.clone(), list, index: tenures.len() - 1 }
     }
 
+    /// Blocks the thread, if a condition asks for that.
+    pub(crate) fn maybe_block(&self) {
+        let time = self.next_block.lock().take();
+        time.into_iter().for_each(std::thread::sleep);
+    }
+
     /// Fails, panics or waits, if the provider is bad.
     pub(crate) async fn misbehave(&mut self) -> Result<(), String> {
         let behaviour = *self.behaviour.borrow_and_update();
@@ -207,7 +224,8 @@ pub(crate) struct RunningHandler {
 impl RunningHandler {
     /// Does the work of an ordinary handler.
     pub(crate) async fn work(self) -> Result<Receipt, String> {
-        self.work_for(WORK_TIME).await
+        let time = self.provider.workload.operation.work_time;
+        self.work_for(time).await
     }
 
     pub(crate) async fn work_for(mut self, time: Duration) -> Result<Receipt, String> {
@@ -224,6 +242,7 @@ impl RunningHandler {
         // The neighbour's stored jobs outlive it, and must not continue the fault after its repair.
         let _lock = lock.filter(|_| self.provider.workload.history.lock().repaired.is_none());
         sleep(time).await;
+        self.provider.maybe_block();
         Ok(())
     }
 

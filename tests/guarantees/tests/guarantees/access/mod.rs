@@ -22,6 +22,7 @@ use crate::history::{Completion, History, Outcome, ProviderId, Request, Targets}
 use crate::load::offer;
 use crate::operations::{OPERATIONS, Operation};
 use crate::paths::{PATHS, Path};
+use crate::selection::rotate;
 use crate::workload::Workload;
 use crate::world::{Build, REALM, World, provider_id};
 
@@ -53,7 +54,8 @@ fn node_without_grants_achieves_nothing_on_any_path() {
     // These differ from `remote` only in how the caller chooses or reaches a provider.
     let nightly_paths = ["cold", "preferred", "canary", "undeclared"];
     let is_selected = |path: &Path| by_profile(true, !nightly_paths.contains(&path.name), true);
-    for (shift, path) in PATHS.iter().enumerate().filter(|(_, path)| is_selected(path)) {
+    let paths = PATHS.iter().enumerate().filter(|(_, path)| is_selected(path));
+    for (shift, path) in rotate(paths.collect(), 3) {
         on_path(path, async |world| {
             // Each node has another fault, so that the faults need no phases of their own.
             let mixed = |node| FileFault::ALL[(node + shift) % FileFault::ALL.len()];
@@ -115,7 +117,7 @@ pub(crate) async fn start_operations(
     };
     let workloads =
         Vec::from_iter(OPERATIONS.iter().filter(is_wanted).filter(applies).map(Workload::new));
-    let world = World::start(cluster, path, workloads).await;
+    let world = World::start(cluster.into(), path, workloads).await;
     for caller in world.callers() {
         (path.prepare)(caller).await;
     }

@@ -12,7 +12,7 @@ use crate::history::FaultKind::{
     BadHandlers, Crash, Intermediary, Maintenance, Neighbour, Partition, Shutdown,
     TopologyConflict, Withdrawal,
 };
-use crate::history::{Completion, FaultKind, History, ProviderId, Request, TIMEOUT, Targets};
+use crate::history::{Completion, FaultKind, History, ProviderId, Request, Targets, Time};
 
 /// The share of requests that may fail after a fault was detected, because they probe it.
 const PROBE_SHARE: f64 = 0.02;
@@ -75,12 +75,32 @@ pub(super) fn avoidance(history: &History) -> Verdict {
 /// A shutdown, a drain or another planned change fails no request, and interrupts no handler.
 pub(super) fn graceful_change(history: &History) -> Verdict {
     forbid(history, "failed in a graceful change", |request| {
-        let is_interrupted = request.executions.iter().any(|it| !it.is_complete);
+        let has_no_callee =
+            history.contract.has_nested_calls && healthy_providers(history, request).is_empty();
+        let is_interrupted = !has_no_callee && request.executions.iter().any(|it| !it.is_complete);
         is_only_under(history, request, PLANNED)
             && request.can_succeed()
             && ((is_interrupted && !history.contract.cancels_losers)
                 || has_failed(history, request))
     })
+}
+
+/// Unless something else is wrong, `shutdown` succeeds, and no handler outlives it.
+pub(super) fn clean_shutdown(history: &History) -> Verdict {
+    if history.faults.iter().any(|it| !PLANNED.contains(&it.kind)) {
+        return Ok(());
+    }
+    for exit in history.exits.iter().filter(|it| it.is_graceful) {
+        if let Some(error) = &exit.error {
+            let summary = format!("the shutdown of p{} failed: {error}", exit.provider);
+            return Err(Violation { summary, witnesses: Vec::new() });
+        }
+        forbid(history, "had a handler that outlived the shutdown of its node", |request| {
+            let mut handlers = request.executions.iter().filter(|it| it.provider == exit.provider);
+            handlers.any(|it| it.started < exit.ended && it.ended.unwrap_or(Time::MAX) > exit.ended)
+        })?;
+    }
+    Ok(())
 }
 
 /// A user keeps the success rate that it has in the same run without the neighbour.
@@ -114,6 +134,7 @@ pub(super) fn recovery(history: &History) -> Verdict {
 /// A provider that was in trouble, and to which load balancing has not returned.
 pub(crate) fn shunned_provider(history: &History) -> Option<ProviderId> {
     let repaired = history.repaired.filter(|_| history.contract.targets == Targets::Any)?;
+    history.requests.last().filter(|it| it.started >= repaired)?;
     let remaining = history.members.iter().filter(|it| it.left.is_none()).map(|it| it.provider);
     remaining.filter(|id| !history.avoids(*id)).find(|id| {
         history.faults.iter().any(|fault| fault.providers.contains(id))
@@ -166,6 +187,7 @@ fn has_failed(history: &History, request: &Request) -> bool {
         && request.holder.is_none_or(|holder| healthy.contains(&holder))
         && request.can_succeed();
     // The result of a call to all providers arrives just after the timeout if a provider hangs.
-    let limit = request.started + TIMEOUT + latency_objective(history);
-    is_possible && !is_tied_to_fault && served_at(history, request).is_none_or(|at| at > limit)
+    let limit = request.started + history.contract.timeout + latency_objective(history);
+    let is_late = |at| at > limit && !history.setting.is_real_time;
+    is_possible && !is_tied_to_fault && served_at(history, request).is_none_or(is_late)
 }

@@ -1,14 +1,23 @@
-//! The rule for the suite itself: a run proves nothing if its faults met no request.
+//! Rules for the suite itself: a run proves nothing if its faults met no request.
 
 use super::{Verdict, Violation};
 use crate::history::{Fault, FaultKind, History, Request, Targets, Time};
 
-/// At least one fault of the run hits a request in flight.
+/// At least one fault of the run hits a request in flight. A script times its faults itself.
 pub(super) fn fault_hits(history: &History) -> Verdict {
-    if history.faults.is_empty() || history.faults.iter().any(|fault| hits(history, fault)) {
+    let is_exempt = history.faults.is_empty() || !history.scripted.is_empty();
+    if is_exempt || history.faults.iter().any(|fault| hits(history, fault)) {
         return Ok(());
     }
     Err(Violation { summary: "no fault hit a request in flight".into(), witnesses: Vec::new() })
+}
+
+/// An unoptimised or busy server may give each call a task of its own.
+pub(super) fn shared_task_is_reached(history: &History) -> Verdict {
+    if !history.contract.needs_shared_task || history.executions().any(|it| it.shares_task) {
+        return Ok(());
+    }
+    Err(Violation { summary: "no handlers shared a task".into(), witnesses: Vec::new() })
 }
 
 fn hits(history: &History, fault: &Fault) -> bool {

@@ -6,15 +6,19 @@ mod coverage;
 mod events;
 mod exclusion;
 mod multicast;
+mod permitted;
 mod resources;
 mod results;
 mod routing;
+mod state;
 mod tests;
 mod timeline;
+mod twins;
 
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::availability::shunned_provider;
+pub(crate) use self::twins::compare;
 use crate::history::{History, Request, RequestId};
 
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
@@ -36,6 +40,9 @@ pub(crate) enum Rule {
     OneActorPerKey,
     ActorOrder,
     LockIsExclusive,
+    SyncedMeansWhole,
+    WritesSurvive,
+    CleanShutdown,
     Availability,
     Failover,
     Avoidance,
@@ -47,6 +54,12 @@ pub(crate) enum Rule {
     CanaryShare,
     NoLeaks,
     FaultHits,
+    SharedTaskIsReached,
+    // These compare a run with a simpler twin.
+    OptionGivesMore,
+    NewVersionGivesMore,
+    PathIsTransparent,
+    GracefulIsInvisible,
 }
 
 type Verdict = Result<(), Violation>;
@@ -70,6 +83,9 @@ const RULES: &[(Rule, Check)] = &[
     (Rule::OneActorPerKey, exclusion::one_actor_per_key),
     (Rule::ActorOrder, exclusion::actor_order),
     (Rule::LockIsExclusive, exclusion::lock_is_exclusive),
+    (Rule::SyncedMeansWhole, state::synced_means_whole),
+    (Rule::WritesSurvive, state::writes_survive),
+    (Rule::CleanShutdown, availability::clean_shutdown),
     (Rule::Availability, availability::availability),
     (Rule::Failover, availability::failover),
     (Rule::Avoidance, availability::avoidance),
@@ -81,7 +97,12 @@ const RULES: &[(Rule, Check)] = &[
     (Rule::CanaryShare, routing::canary_share),
     (Rule::NoLeaks, resources::no_leaks),
     (Rule::FaultHits, coverage::fault_hits),
+    (Rule::SharedTaskIsReached, coverage::shared_task_is_reached),
 ];
+
+/// The rules that depend on the speed of the machine, unless time is virtual.
+const TIMED_RULES: &[Rule] =
+    &[Rule::Deadlines, Rule::HandlerDeadline, Rule::Isolation, Rule::Recovery, Rule::FairShare];
 
 #[derive(Debug)]
 pub(crate) struct Violation {
@@ -92,17 +113,25 @@ pub(crate) struct Violation {
 
 /// Returns the rules that the history violates.
 pub(crate) fn check(history: &History) -> Vec<(Rule, Violation)> {
-    RULES.iter().filter_map(|(rule, check)| Some((*rule, check(history).err()?))).collect()
+    let applies = |rule| !history.setting.is_real_time || !TIMED_RULES.contains(rule);
+    let rules = RULES.iter().filter(|(rule, _)| applies(rule));
+    rules.filter_map(|(rule, check)| Some((*rule, check(history).err()?))).collect()
 }
 
 /// Whether a rule is violated that the same run without faults could excuse.
 pub(crate) fn needs_control(history: &History) -> bool {
-    [availability::isolation, availability::recovery].iter().any(|check| check(history).is_err())
+    let checks = [availability::isolation, availability::recovery];
+    !history.setting.is_real_time && checks.iter().any(|check| check(history).is_err())
 }
 
 /// Whether the rules hold that only say what must happen eventually.
 pub(crate) fn is_quiescent(history: &History) -> bool {
-    let eventual = [results::stored_work_runs, events::no_silent_loss, resources::no_leaks];
+    let eventual = [
+        results::stored_work_runs,
+        events::no_silent_loss,
+        state::writes_survive,
+        resources::no_leaks,
+    ];
     eventual.iter().all(|check| check(history).is_ok())
 }
 

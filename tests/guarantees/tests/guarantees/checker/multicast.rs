@@ -25,7 +25,8 @@ pub(super) fn all_means_all(history: &History) -> Verdict {
     })
 }
 
-/// A result that calls itself complete has an accepted reply of each member.
+/// A result that calls itself complete has an accepted reply of each member, and as many replies
+/// as there are declared replicas.
 pub(super) fn complete_means_all(history: &History) -> Verdict {
     forbid(history, "were complete without the success of each provider", |request| {
         let Some(outcome) = request.success().filter(|it| it.is_complete) else { return false };
@@ -34,7 +35,10 @@ pub(super) fn complete_means_all(history: &History) -> Verdict {
         } else {
             members(history, request)
         };
-        outcome.has_rejected_reply || !expected.is_subset(&repliers(outcome))
+        let repliers = repliers(outcome);
+        outcome.has_rejected_reply
+            || !expected.is_subset(&repliers)
+            || repliers.len() < history.setting.replicas
     })
 }
 

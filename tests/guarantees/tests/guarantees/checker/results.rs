@@ -8,7 +8,7 @@ use super::timeline::{faults, healthy_providers, members};
 use super::{Verdict, forbid};
 use crate::history::{
     Completion, Execution, Failure, Fault, FaultKind, History, PROVIDERS, ProviderId,
-    REATTACH_TIME, Request, TIMEOUT, Targets,
+    REATTACH_TIME, Request, Targets,
 };
 
 /// Allows for the hops of the longest path, and for the items of a stream, which restart its
@@ -75,7 +75,8 @@ pub(super) fn at_most_once(history: &History) -> Verdict {
 pub(super) fn deadlines(history: &History) -> Verdict {
     forbid(history, "outlasted their deadline", |request| {
         let is_late = |started: Duration, ended: Option<Duration>| {
-            ended.is_none_or(|at| at > started.max(request.progressed) + TIMEOUT + DEADLINE_MARGIN)
+            let deadline = started.max(request.progressed) + history.contract.timeout;
+            ended.is_none_or(|at| at > deadline + DEADLINE_MARGIN)
         };
         // A stream's timeout restarts when it opens, and with each item. Only the caller enforces it.
         let is_stream = !history.contract.items.is_empty();
@@ -116,12 +117,13 @@ pub(super) fn handler_deadline(history: &History) -> Verdict {
         // from which no node can subtract how long it was stuck in the network.
         let is_restarted = history.contract.completion == Completion::Stored
             || faults(history, request).any(|fault| fault.kind.disconnects());
+        let timeout = history.contract.timeout;
         !request.is_neglected
             && request.executions.iter().any(|handler| {
                 let limit = match history.contract.timeout_per_provider {
                     Some(timeout) => handler.started + timeout,
-                    None if is_restarted => handler.started + TIMEOUT,
-                    None => request.started + request.startup + TIMEOUT,
+                    None if is_restarted => handler.started + timeout,
+                    None => request.started + request.startup + timeout,
                 };
                 handler.deadline.is_some_and(|at| at > limit + DEADLINE_MARGIN)
             })

@@ -17,9 +17,10 @@ pub(super) fn latency_objective(history: &History) -> Duration {
 }
 
 /// When the request has returned, or its background work should be done.
-fn end(history: &History, request: &Request) -> Time {
+pub(super) fn end(history: &History, request: &Request) -> Time {
     match &request.returned {
         Some((at, _)) if history.contract.completion == Completion::Replied => *at,
+        _ if history.setting.is_real_time => request.started + history.contract.timeout,
         _ => request.started + latency_objective(history),
     }
 }
@@ -80,6 +81,9 @@ pub(super) fn suffers(history: &History, process: Process, kind: FaultKind) -> b
 /// When the user had what it made the request for.
 pub(super) fn served_at(history: &History, request: &Request) -> Option<Time> {
     let outcome = request.success().filter(|outcome| !outcome.is_absent)?;
+    if request.steps.len() < request.casts {
+        return None;
+    }
     let returned = request.returned.as_ref()?.0;
     let healthy = healthy_providers(history, request);
     match (history.contract.targets, history.contract.completion) {

@@ -61,7 +61,7 @@ pub(super) async fn isolate(world: Arc<World>) {
     if world.path.has_leaf_providers {
         members.push(world.origin());
     } else {
-        members.extend(world.inventory().into_iter().map(|id| Node::from(world.provider(id))));
+        members.extend(world.inventory().into_iter().map(|id| world.provider(id)));
     }
     let isolated = victim.nodes[0].local_addr();
     for member in members.iter().map(Node::local_addr).filter(|addr| *addr != isolated) {
@@ -99,8 +99,7 @@ async fn start_spares(world: &Arc<World>) {
 async fn strike_one(world: &Arc<World>, kind: FaultKind) -> (Running, FaultId) {
     let fault = strike_through(world, kind, &[], &[0]).await;
     world.amend(fault, |it, now| it.detected = now + REROUTE_TIME);
-    let leaf =
-        if world.path.has_leaf_providers { world.provider(0).into() } else { world.origin() };
+    let leaf = if world.path.has_leaf_providers { world.provider(0) } else { world.origin() };
     let mut all = world.intermediaries();
     let hub = all.iter().position(|it| leaf.mesh().hub() == Some(it.nodes[0].id()));
     (all.swap_remove(hub.unwrap_or(0)), fault)

@@ -5,6 +5,7 @@ mod intermediaries;
 mod neighbours;
 mod nodes;
 mod operator;
+pub(crate) mod scripted;
 mod strike;
 
 use std::ops::Range;
@@ -107,6 +108,12 @@ pub(crate) enum Subject {
     Handlers,
     Nodes,
     Neighbour,
+    /// An operator's action in a script, which its twin omits.
+    Operator,
+    /// An operator stops so many providers that requests must fail.
+    Downtime,
+    /// Only a run on real threads can have the condition.
+    Threads,
 }
 
 const fn condition(

@@ -17,10 +17,16 @@ pub(crate) struct Contract {
     pub(crate) items: &'static [u32],
     /// How long a request takes in a healthy cluster, without the network.
     pub(crate) latency: Duration,
+    /// The timeout of a request. That of a stream restarts with each item.
+    pub(crate) timeout: Duration,
     /// The timeout of each provider, if it begins only when that provider is called.
     pub(crate) timeout_per_provider: Option<Duration>,
     /// Whether a request runs a handler. An event only reaches subscriptions.
     pub(crate) has_handlers: bool,
+    /// Whether a handler calls other providers, and fails without them.
+    pub(crate) has_nested_calls: bool,
+    /// Whether the run proves nothing unless a server polls some handlers in its shared task.
+    pub(crate) needs_shared_task: bool,
     /// Whether handlers are cancelled at the deadline of the request.
     pub(crate) cancels_handlers: bool,
     /// Whether the first reply cancels the other handlers of the request.
@@ -29,6 +35,8 @@ pub(crate) struct Contract {
     pub(crate) survivable_losses: usize,
     /// Whether "not found" covers only the providers that the caller can reach.
     pub(crate) ignores_lost_holders: bool,
+    /// Whether messages are so long that the codec pools their buffers.
+    pub(crate) has_long_messages: bool,
     /// The number of healthy providers that can carry the load.
     pub(crate) min_providers: usize,
 }
@@ -41,12 +49,16 @@ impl Contract {
         is_idempotent: false,
         items: &[],
         latency: WORK_TIME,
+        timeout: TIMEOUT,
         timeout_per_provider: None,
         has_handlers: true,
+        has_nested_calls: false,
+        needs_shared_task: false,
         cancels_handlers: true,
         cancels_losers: false,
         survivable_losses: usize::MAX,
         ignores_lost_holders: false,
+        has_long_messages: false,
         min_providers: 1,
     };
 

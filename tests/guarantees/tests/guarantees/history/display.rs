@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{Execution, Failure, Fault, Request};
+use super::{Execution, Exit, Failure, Fault, Request};
 
 impl fmt::Display for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -16,6 +16,11 @@ impl fmt::Display for Request {
                 Some(at) => writeln!(f, "fails or is dropped at {at:.3?}")?,
                 None => writeln!(f, "never ends")?,
             }
+        }
+        if self.casts > 0 {
+            let inversions = self.steps.windows(2).filter(|it| it[0] > it[1]).count();
+            let (ran, sent) = (self.steps.len(), self.casts);
+            writeln!(f, "{:13}{ran} of {sent} casts ran, with {inversions} inversions", "")?;
         }
         let Some((at, outcome)) = &self.returned else { return Ok(()) };
         let providers = Vec::from_iter(outcome.receipts.iter().map(|receipt| receipt.provider));
@@ -42,8 +47,18 @@ impl fmt::Display for Failure {
     }
 }
 
+impl fmt::Display for Exit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { provider, is_graceful, ended, error, .. } = self;
+        let verb = if *is_graceful { "shut down" } else { "crashed" };
+        let error = error.as_ref().map(|it| format!(": {it}")).unwrap_or_default();
+        writeln!(f, "{ended:>10.3?} p{provider} has {verb}{error}")
+    }
+}
+
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{:>10.3?} fault: {:?} {:?}", self.at, self.kind, self.providers)
+        let end = self.ended.map(|at| format!(", until {at:.3?}")).unwrap_or_default();
+        writeln!(f, "{:>10.3?} fault: {:?} {:?}{end}", self.at, self.kind, self.providers)
     }
 }

@@ -3,15 +3,17 @@
 
 mod contract;
 mod display;
+mod state;
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::contract::{Completion, Contract, TIMEOUT, Targets, WORK_TIME};
+pub(crate) use self::state::{Replica, Write, WriteId};
 
-/// The virtual time since the start of the run.
+/// The time since the start of the run.
 pub(crate) type Time = Duration;
 /// An index into [`History::requests`].
 pub(crate) type RequestId = usize;
@@ -40,11 +42,21 @@ pub(crate) struct History {
     pub(crate) actors: Vec<Tenure>,
     /// In the order of acquisition.
     pub(crate) locks: Vec<Tenure>,
+    pub(crate) writes: Vec<Write>,
+    pub(crate) replicas: Vec<Replica>,
     pub(crate) faults: Vec<Fault>,
+    /// The exits of providers, except the final ones.
+    pub(crate) exits: Vec<Exit>,
+    /// The requests that start at the same times in a script and its twins.
+    pub(crate) scripted: Range<RequestId>,
+    /// In a sweep, the milliseconds in which any node sent a packet.
+    pub(crate) traffic: Vec<Time>,
     /// When all faults were removed.
     pub(crate) repaired: Option<Time>,
     /// When the nodes had found each other again, or should have.
     pub(crate) recovered: Option<Time>,
+    /// When the final shutdown began.
+    pub(crate) finished: Option<Time>,
     /// What the caller listed instead, if the nodes did not find each other again.
     pub(crate) diverged: Option<String>,
     /// From the idle cluster before the faults to the idle cluster after them.
@@ -87,6 +99,8 @@ impl History {
 /// What the path changes about the guarantees.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Setting {
+    /// Whether the run has real threads and a real clock, so that no rule may depend on times.
+    pub(crate) is_real_time: bool,
     /// Whether callers exit too soon to learn which providers are bad.
     pub(crate) has_short_lived_callers: bool,
     /// Whether a neighbour's calls of the same method time out on every provider.
@@ -132,6 +146,8 @@ pub(crate) struct Request {
     pub(crate) progressed: Time,
     pub(crate) returned: Option<(Time, Outcome)>,
     pub(crate) executions: Vec<Execution>,
+    /// How many numbered casts of the request returned `Ok`.
+    pub(crate) casts: usize,
     /// The numbers of the calls that the request pipelined, in the order in which they ran.
     pub(crate) steps: Vec<u32>,
 }
@@ -191,6 +207,19 @@ pub(crate) struct Execution {
     /// When the handler returned, panicked or was dropped.
     pub(crate) ended: Option<Time>,
     pub(crate) is_complete: bool,
+    /// Whether the handler saw that another running handler was polled by the same task.
+    pub(crate) shares_task: bool,
+}
+
+/// The crash or the shutdown of a provider.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Exit {
+    pub(crate) provider: ProviderId,
+    pub(crate) is_graceful: bool,
+    pub(crate) began: Time,
+    pub(crate) ended: Time,
+    /// The error that `shutdown` returned.
+    pub(crate) error: Option<String>,
 }
 
 /// The time in which a provider had the actor of a key, or held a lock.
@@ -244,6 +273,8 @@ pub(crate) struct Fault {
     pub(crate) at: Time,
     /// Since when the suite held handlers back, so that the fault would hit them.
     pub(crate) armed: Time,
+    /// When the fault ended, if it needed no repair for that.
+    pub(crate) ended: Option<Time>,
     /// From when requests must avoid the fault.
     pub(crate) detected: Time,
     /// When the callers must know that a crashed provider has been replaced at its address.
@@ -255,7 +286,16 @@ pub(crate) struct Fault {
 impl Fault {
     pub(crate) fn new(kind: FaultKind, providers: Vec<ProviderId>, at: Time) -> Self {
         let detected = at + DETECTION_TIME;
-        Self { kind, providers, at, armed: at, detected, replaced: None, overcome: None }
+        Self {
+            kind,
+            providers,
+            at,
+            armed: at,
+            ended: None,
+            detected,
+            replaced: None,
+            overcome: None,
+        }
     }
 }
 
@@ -270,12 +310,13 @@ pub(crate) enum FaultKind {
     Shutdown,
     /// The providers stop serving gracefully, but keep running.
     Withdrawal,
-    /// A provider joins, or an intermediary hands over to another.
+    /// A provider joins, an intermediary hands over to another, or a disk is slow.
     Maintenance,
     /// The nodes have different topologies.
     TopologyConflict,
     /// A hub, a bridge or a relay crashes, or loses its cluster.
     Intermediary,
+    /// The links lose packets, or are too slow for their traffic.
     PacketLoss,
     /// Another user of the cluster misbehaves.
     Neighbour,

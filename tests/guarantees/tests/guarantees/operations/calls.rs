@@ -1,5 +1,7 @@
 //! Calls and casts to one provider.
 
+use std::time::Duration;
+
 use futures_util::FutureExt as _;
 use nebula::prelude::*;
 
@@ -14,7 +16,26 @@ pub(super) const UNARY: Operation = Operation::new("unary", |it, ticket| unary(i
 
 pub(super) const IDEMPOTENT: Operation = Operation {
     contract: RETRIED,
+    simpler: Some(&UNARY),
     ..Operation::new("idempotent", |it, ticket| idempotent(it, ticket).boxed())
+};
+
+/// More than half of the timeout, so that a second attempt in its place would be too late.
+const LONG_WORK_TIME: Duration = Duration::from_secs(3);
+
+pub(super) const LONG_UNARY: Operation = Operation {
+    name: "long_unary",
+    contract: Contract { latency: LONG_WORK_TIME, ..UNARY.contract },
+    work_time: LONG_WORK_TIME,
+    ..UNARY
+};
+
+pub(super) const LONG_IDEMPOTENT: Operation = Operation {
+    name: "long_idempotent",
+    contract: Contract { is_idempotent: true, ..LONG_UNARY.contract },
+    simpler: Some(&LONG_UNARY),
+    request: IDEMPOTENT.request,
+    ..LONG_UNARY
 };
 
 pub(super) const CAST: Operation = Operation {
@@ -24,6 +45,7 @@ pub(super) const CAST: Operation = Operation {
 
 pub(super) const HEDGED: Operation = Operation {
     contract: Contract { cancels_losers: true, ..RETRIED },
+    simpler: Some(&IDEMPOTENT),
     ..Operation::variant("hedged", |it, ticket| hedged(it, ticket).boxed())
 };
 

@@ -90,6 +90,10 @@ async fn publish<E: Event>(
     event: impl Fn(String) -> E,
 ) -> Result<(), PublishError> {
     if let Some(request) = ticket.request() {
+        // On real threads, the record could otherwise have another order than the events.
+        let turn = workload.value::<tokio::sync::Mutex<()>>();
+        let is_real_time = workload.history.lock().setting.is_real_time;
+        let _turn = if is_real_time { Some(turn.lock().await) } else { None };
         let at = workload.now();
         node.publish(event(USER_KEY.into())).await?;
         workload.history.lock().publications.push(Publication { request, publisher, at });
@@ -156,6 +160,9 @@ async fn subscribe_to_updates(caller: Caller) {
 
 async fn publish_update(caller: Caller, ticket: Ticket) -> Outcome {
     let running = caller.world.running_providers();
+    if running.is_empty() {
+        return Outcome::failed(Some(false), "no provider is running");
+    }
     let node = caller.world.provider(running[ticket.request().unwrap_or(0) % running.len()]);
     EditClient::new(&node).edit(ticket).await.map_or_else(Outcome::from, |()| Outcome::ok())
 }

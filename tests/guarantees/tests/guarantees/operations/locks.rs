@@ -77,7 +77,15 @@ async fn serve(node: Node, provider: Provider) {
     tokio::spawn(async move { contender.campaign().await });
 }
 
-async fn start_voter(caller: Caller) {
+/// Does nothing if another operation has started the voter.
+pub(super) async fn start_voter(caller: Caller) {
+    #[derive(Clone)]
+    struct HasVoter;
+
+    if caller.world.get::<HasVoter>().is_some() {
+        return;
+    }
+    caller.world.set(HasVoter);
     let node = caller.world.launch(caller.world.member("voter")).await;
     Voter::in_memory().start_on(&node).await.unwrap();
 }

@@ -1,5 +1,6 @@
 //! The first dimension: what a user does.
 
+mod brief;
 mod calls;
 mod dht;
 pub(crate) mod events;
@@ -10,13 +11,17 @@ mod multicast;
 mod private;
 mod queue_groups;
 pub(crate) mod service;
+mod shared_state;
 mod streams;
+mod wallets;
+
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use nebula::Node;
+use nebula::{Node, NodeBuilder};
 
 use crate::Task;
-use crate::history::{Contract, Outcome};
+use crate::history::{Contract, Outcome, WORK_TIME};
 use crate::workload::{Caller, Provider, Ticket};
 
 pub(crate) const OPERATIONS: &[Operation] = &[
@@ -53,6 +58,23 @@ pub(crate) const OPERATIONS: &[Operation] = &[
     queue_groups::NESTED_GROUP,
     dht::AMONG_DHT,
     dht::RECORD_DHT,
+    shared_state::SHARED,
+];
+
+/// Only [scripts](crate::script) use these, because they are too long or too costly for every cell.
+pub(crate) const SCRIPTED_OPERATIONS: &[Operation] = &[
+    calls::LONG_UNARY,
+    calls::LONG_IDEMPOTENT,
+    streams::LONG_UPLOAD,
+    streams::STALLED_UPLOAD,
+    wallets::ORDERED_CASTS,
+    wallets::BULK_CASTS,
+    wallets::TRANSFER,
+    wallets::EXCLUSIVE_TRANSFER,
+    shared_state::BUSY_SHARED,
+    shared_state::LARGE_SHARED,
+    shared_state::PERSISTED,
+    brief::BRIEF,
 ];
 
 pub(crate) struct Operation {
@@ -61,9 +83,17 @@ pub(crate) struct Operation {
     pub(crate) contract: Contract,
     /// The most requests per second. Only an operation that is load balanced needs many.
     pub(crate) rate: u32,
+    /// The number of concurrent requests that a script has in flight when its first fault begins.
+    pub(crate) volley: usize,
+    /// How long a handler works.
+    pub(crate) work_time: Duration,
+    /// The same requests without an option that promises more.
+    pub(crate) simpler: Option<&'static Operation>,
     /// Whether its requests need the same grants, and are recorded in the same way, as those of
     /// a simpler operation.
     pub(crate) is_variant: bool,
+    /// Applies to every node.
+    pub(crate) configure: fn(NodeBuilder) -> NodeBuilder,
     /// Runs at each start of a provider.
     pub(crate) serve: fn(Node, Provider) -> Task,
     /// Runs once on the caller, before the first request.
@@ -78,7 +108,11 @@ impl Operation {
             name,
             contract: Contract::CALL,
             rate: 20,
+            volley: 12,
+            work_time: WORK_TIME,
+            simpler: None,
             is_variant: false,
+            configure: |node| node,
             serve: |node, provider| service::serve(node, provider).boxed(),
             prepare: |_| async {}.boxed(),
             request,

@@ -59,6 +59,13 @@ macro_rules! work_service {
                 ticket: Ticket,
                 items: Incoming<u32>,
             ) -> Result<Receipt, String>;
+            /// Waits for each item without a limit.
+            #[api]
+            async fn archive(
+                &self,
+                ticket: Ticket,
+                items: Incoming<u32>,
+            ) -> Result<(Receipt, Vec<u32>), String>;
             /// For neighbours: never returns.
             #[api(timeout = "120s")]
             async fn hang(&self);
@@ -130,6 +137,16 @@ macro_rules! work_service {
             ) -> Result<Receipt, String> {
                 let (receipt, items) = self.upload(cx, ticket, items).await?;
                 if items == ITEMS { Ok(receipt) } else { Err(format!("wrong items: {items:?}")) }
+            }
+
+            async fn archive(
+                &self,
+                ticket: Ticket,
+                items: Incoming<u32>,
+            ) -> Result<(Receipt, Vec<u32>), String> {
+                let handler = self.0.begin(ticket);
+                let items = items.collect().await;
+                Ok((handler.work().await?, items))
             }
 
             async fn hang(&self) {

@@ -37,6 +37,20 @@ pub(super) const BROKEN_UPLOAD: Operation = Operation {
     ..Operation::variant("broken_upload", |it, ticket| broken_upload(it, ticket).boxed())
 };
 
+/// An upload without `idle` that outlasts most faults, on nodes whose grace period suffices for it.
+pub(super) const LONG_UPLOAD: Operation = Operation {
+    contract: Contract { latency: ms(20_000), timeout: ms(45_000), ..CONTRACT },
+    rate: 0,
+    configure: |node| node.grace(ms(60_000)),
+    ..Operation::new("long_upload", |it, ticket| long_upload(it, ticket).boxed())
+};
+
+/// The source of every second upload never starts, and its timeout is shorter than its `idle`.
+pub(super) const STALLED_UPLOAD: Operation = Operation {
+    contract: Contract { timeout: ms(1000), ..CONTRACT },
+    ..Operation::new("stalled_upload", |it, ticket| stalled_upload(it, ticket).boxed())
+};
+
 async fn download(caller: Caller, ticket: Ticket) -> Outcome {
     let mut parts = match with_client!(caller, |it| it.download(ticket).await) {
         Ok(parts) => parts,
@@ -66,6 +80,24 @@ async fn broken_upload(caller: Caller, ticket: Ticket) -> Outcome {
     caller.workload.request(ticket, |request| request.has_broken_input = true);
     let failure = sleep(ms(50)).map(|()| Err("the disk has failed"));
     upload(caller, ticket, whole().take(2).chain(stream::once(failure)), Some(TIMEOUT)).await
+}
+
+async fn long_upload(caller: Caller, ticket: Ticket) -> Outcome {
+    let pause = |item| ms(if item == Ok(ITEMS[0]) { 0 } else { 10_000 });
+    let source = whole().then(move |item| sleep(pause(item)).map(move |()| item));
+    match with_client!(caller, |it| it.archive(ticket, source).await) {
+        Ok((receipt, items)) => Outcome { items, ..Outcome::replied(receipt) },
+        Err(error) => error.into(),
+    }
+}
+
+async fn stalled_upload(caller: Caller, ticket: Ticket) -> Outcome {
+    let timeout = Some(STALLED_UPLOAD.contract.timeout);
+    if ticket.request().is_none_or(|id| id % 2 == 0) {
+        return upload(caller, ticket, whole(), timeout).await;
+    }
+    caller.workload.request(ticket, |request| request.has_broken_input = true);
+    upload(caller, ticket, stream::pending(), timeout).await
 }
 
 async fn upload(

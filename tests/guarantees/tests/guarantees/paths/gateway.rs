@@ -22,6 +22,7 @@ use crate::world::World;
 pub(super) const GATEWAY: Path = Path {
     prepare: |caller| subscribe(caller).boxed(),
     send: |caller, ticket| send(caller, ticket).boxed(),
+    has_intermediaries: true,
     ..Path::new("gateway", |world| open(world).boxed())
 };
 

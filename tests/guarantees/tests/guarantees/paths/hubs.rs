@@ -12,9 +12,11 @@ use crate::world::{REALM, Running, World};
 pub(super) const TO_LEAF: Path = Path {
     has_leaf_providers: true,
     has_topology: false,
+    has_intermediaries: true,
     ..Path::new("to_leaf", |world| member_caller(world).boxed())
 };
-pub(super) const FROM_LEAF: Path = Path::new("from_leaf", |world| leaf_caller(world).boxed());
+pub(super) const FROM_LEAF: Path =
+    Path { has_intermediaries: true, ..Path::new("from_leaf", |world| leaf_caller(world).boxed()) };
 
 #[derive(Clone)]
 struct HubAddresses([SocketAddr; 2]);

@@ -1,6 +1,6 @@
 //! The second dimension: how a request gets from the user to the providers.
 
-mod bridged;
+pub(crate) mod bridged;
 mod cold;
 mod gateway;
 pub(crate) mod hubs;
@@ -33,16 +33,27 @@ pub(crate) const PATHS: &[Path] = &[
     hubs::FROM_LEAF,
 ];
 
+/// Only [scripts](crate::script) use these.
+pub(crate) const SCRIPTED_PATHS: &[Path] =
+    &[bridged::BRIDGED_TWICE, bridged::BRIDGED_TO_ONE, nested::COORDINATED];
+
+/// The path that all others should behave like.
+pub(crate) const DIRECT: &Path = &PATHS[1];
+
 pub(crate) struct Path {
     pub(crate) name: &'static str,
     /// Starts the nodes of the path, and returns the node on which operations start.
     pub(crate) open: fn(Arc<World>) -> Task<Node>,
+    /// Runs at each start of a provider.
+    pub(crate) serve: fn(Arc<World>, Node) -> Task,
     /// Wraps or replaces the operation's `prepare`.
     pub(crate) prepare: fn(Caller) -> Task,
     /// Wraps or replaces the operation's `request`.
     pub(crate) send: fn(Caller, Ticket) -> Task<Outcome>,
     /// Qualifies service names, if the caller is in another cluster.
     pub(crate) service_suffix: &'static str,
+    /// Whether a node between the caller and the providers forwards the requests.
+    pub(crate) has_intermediaries: bool,
     pub(crate) needs_certificates: bool,
     pub(crate) needs_relays: bool,
     pub(crate) has_leaf_providers: bool,
@@ -54,9 +65,11 @@ impl Path {
         Self {
             name,
             open,
+            serve: |_, _| async {}.boxed(),
             prepare: |caller| (caller.workload.operation.prepare)(caller),
             send: |caller, ticket| caller.request(ticket).boxed(),
             service_suffix: "",
+            has_intermediaries: false,
             needs_certificates: false,
             needs_relays: false,
             has_leaf_providers: false,
@@ -68,7 +81,7 @@ impl Path {
 /// The caller is itself a provider.
 async fn local(world: Arc<World>) -> Node {
     world.record(|history, _| history.setting.fallbacks = (1..2 * PROVIDERS).collect());
-    world.provider(0).into()
+    world.provider(0)
 }
 
 async fn remote(world: Arc<World>) -> Node {

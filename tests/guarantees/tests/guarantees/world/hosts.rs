@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use nebula::prelude::*;
-use nebula::{BehaviorVersion, NodeBuilder, Reach};
+use nebula::{NodeBuilder, Reach};
 
 use super::{REALM, World, topology};
 use crate::access::grant_all;
@@ -17,12 +17,12 @@ pub(crate) struct Host {
     role: &'static str,
     name: &'static str,
     number: u16,
+    addr: SocketAddr,
 }
 
 impl Host {
     pub(crate) fn addr(self) -> SocketAddr {
-        let [high, low] = self.number.to_be_bytes();
-        SocketAddr::from(([10, 1, high, low], 7000))
+        self.addr
     }
 }
 
@@ -34,7 +34,8 @@ impl World {
         name: &'static str,
     ) -> Host {
         let mut state = self.state.lock();
-        let host = Host { realm, role, name, number: (state.hosts.len() + 1).try_into().unwrap() };
+        let number = (state.hosts.len() + 1).try_into().unwrap();
+        let host = Host { realm, role, name, number, addr: self.platform.host_addr(number) };
         state.hosts.push(host.addr());
         state.isolated.iter().for_each(|node| self.network.partition(*node, host.addr()));
         host
@@ -42,13 +43,13 @@ impl World {
 
     /// Prepares a node without seeds.
     pub(crate) fn node_on(&self, host: Host) -> NodeBuilder {
-        let Host { realm, role, name, number } = host;
+        let Host { realm, role, name, number, addr } = host;
         // In the outer realm, a bridge is named after its cluster.
         let tag = (realm == "world" && self.authority.is_some()).then(|| format!("cluster.{name}"));
         let tag = tag.or((name == "hub").then(|| "nebula.hub".to_owned()));
         let name = format!("{name}-{number}");
-        let node = Node::builder(&name).memory(self.network.clone(), host.addr());
-        let node = node.random_seed((self.seed << 16) | u64::from(number));
+        let node = self.platform.bind(Node::builder(&name), addr);
+        let node = node.random_seed((self.platform.seed << 16) | u64::from(number));
         let identity = Vec::from_iter([role, &name].into_iter().chain(tag.as_deref())).join("/");
         self.configure(node.tags(tag), realm, &identity)
     }
@@ -112,7 +113,8 @@ impl World {
 
     /// The settings that every node of the suite has.
     pub(super) fn configure(&self, node: NodeBuilder, realm: &str, identity: &str) -> NodeBuilder {
-        let node = node.behavior_version(BehaviorVersion::latest()).constant_samples(true);
+        let node = node.behavior_version(self.platform.version).constant_samples(true);
+        let node = self.workloads.iter().fold(node, |node, it| (it.operation.configure)(node));
         let node = node.realm(realm).cookie(format!("the secret of the realm {realm}"));
         // `Auto` is the default on a real network.
         let node = if self.path.needs_relays { node.reach(Reach::Auto) } else { node };

@@ -2,12 +2,14 @@
 
 mod hosts;
 mod intermediaries;
+mod platform;
 mod providers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::http::Extensions;
 use futures_util::FutureExt as _;
@@ -15,14 +17,16 @@ use futures_util::future::join_all;
 use macula::MemoryNetwork;
 use macula::sync::Mutex;
 use nebula::prelude::*;
-use nebula::testing::{Cluster, TestNode};
+use nebula::testing::TestNode;
 use tempfile::TempDir;
 use test_support::TestCa;
-use tokio::sync::{RwLock, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+pub(crate) use self::hosts::Host;
 use self::intermediaries::Intermediary;
 pub(crate) use self::intermediaries::Running;
+pub(crate) use self::platform::Platform;
 use self::providers::topology;
 pub(crate) use self::providers::{Build, FAR_ZONE, NEAR_ZONE, provider_id};
 use crate::Task;
@@ -44,8 +48,11 @@ pub(crate) struct World {
     pub(crate) behaviours: [watch::Sender<Behaviour>; 2 * PROVIDERS],
     /// While it is set, handlers wait before their work.
     pub(crate) is_holding: watch::Sender<bool>,
-    seed: u64,
-    cluster: RwLock<Cluster>,
+    /// Whether each provider is shutting down.
+    pub(crate) is_stopping: [watch::Sender<bool>; 2 * PROVIDERS],
+    /// The next handler that resumes takes this time, and blocks its thread for it.
+    pub(crate) next_block: Arc<Mutex<Option<Duration>>>,
+    pub(crate) platform: Platform,
     authority: Option<(TestCa, TempDir)>,
     state: Mutex<State>,
 }
@@ -53,7 +60,9 @@ pub(crate) struct World {
 #[derive(Default)]
 struct State {
     /// The latest incarnation of each provider that has ever run.
-    providers: BTreeMap<ProviderId, TestNode>,
+    providers: BTreeMap<ProviderId, Node>,
+    /// The same, as handles of the simulated cluster.
+    machines: BTreeMap<ProviderId, TestNode>,
     /// The providers that the operator wants to have.
     inventory: BTreeSet<ProviderId>,
     running: BTreeSet<ProviderId>,
@@ -77,26 +86,28 @@ struct State {
 
 impl World {
     pub(crate) async fn start(
-        cluster: Cluster,
+        platform: Platform,
         path: &'static Path,
         workloads: Vec<Arc<Workload>>,
     ) -> Arc<Self> {
         let world = Arc::new(Self {
             path,
             workloads,
-            network: cluster.network().clone(),
+            network: platform.network.clone(),
             behaviours: Default::default(),
             is_holding: Default::default(),
-            seed: cluster.seed(),
-            cluster: RwLock::new(cluster),
+            is_stopping: Default::default(),
+            next_block: Default::default(),
+            platform,
             authority: path.needs_certificates.then(|| (TestCa::new(), TempDir::new().unwrap())),
             state: Mutex::new(State { inventory: (0..PROVIDERS).collect(), ..State::default() }),
         });
+        world.record(|history, _| history.setting.is_real_time = world.platform.is_real());
         if path.has_leaf_providers {
             hubs::start(&world).await;
         }
         for id in 0..PROVIDERS {
-            world.start_provider(id).await;
+            world.start_provider(id, Build::Current).await;
         }
         let origin = (path.open)(world.clone()).await;
         world.state.lock().origin = Some(origin);
@@ -105,15 +116,15 @@ impl World {
 
     /// Stops all nodes and tasks, and drops everything that refers to the world.
     pub(crate) async fn stop(&self) {
+        self.record(|history, now| history.finished = Some(now));
         let mut state = std::mem::take(&mut *self.state.lock());
         state.tasks.shutdown().await;
         let others = state.others.iter().map(async |it| it.shutdown().await.unwrap());
         let intermediaries = state.intermediaries.into_iter().filter_map(|it| it.running);
         let intermediaries = intermediaries.map(async |it| it.shutdown().await.unwrap());
         tokio::join!(join_all(others), join_all(intermediaries), join_all(state.cleanups));
-        let cluster = self.cluster.read().await;
-        join_all(state.providers.values().map(async |it| cluster.shutdown(it).await.unwrap()))
-            .await;
+        let stop = |(id, node)| self.stop_machine(node, state.machines.get(id));
+        join_all(state.providers.iter().map(stop)).await.into_iter().for_each(Result::unwrap);
     }
 
     pub(crate) fn on_stop(&self, cleanup: impl Future<Output = ()> + Send + 'static) {
@@ -180,14 +191,18 @@ impl World {
         });
     }
 
+    /// The addresses of all nodes that have ever been prepared.
+    pub(crate) fn addrs(&self) -> Vec<SocketAddr> {
+        let state = self.state.lock();
+        state.providers.values().map(Node::local_addr).chain(state.hosts.iter().copied()).collect()
+    }
+
     /// Partitions these nodes from all other nodes.
     pub(crate) fn isolate(&self, side: Vec<SocketAddr>) {
-        let mut state = self.state.lock();
-        let providers = state.providers.values().map(|it| it.local_addr());
-        for other in providers.chain(state.hosts.iter().copied()).filter(|it| !side.contains(it)) {
+        for other in self.addrs().into_iter().filter(|it| !side.contains(it)) {
             side.iter().for_each(|node| self.network.partition(*node, other));
         }
-        state.isolated = side;
+        self.state.lock().isolated = side;
     }
 
     /// Ends all partitions.
@@ -199,13 +214,14 @@ impl World {
     /// Removes all faults, and restarts the nodes that should be running.
     pub(crate) async fn repair(self: &Arc<Self>) {
         self.heal();
+        // The run may have dropped a condition that was waiting for a shutdown.
+        self.is_stopping.iter().for_each(|it| _ = it.send_replace(false));
         self.network.resume(self.origin().local_addr());
         for behaviour in &self.behaviours {
             behaviour.send_replace(Behaviour::Healthy);
         }
         self.restart_intermediaries().await;
-        let running = self.running_providers();
-        for id in self.inventory().into_iter().filter(|id| !running.contains(id)) {
+        for id in self.stopped_providers() {
             self.restart(id, Build::Current).await;
         }
         let repairs = std::mem::take(&mut self.state.lock().repairs);
@@ -218,7 +234,7 @@ impl World {
     /// leaf is attached, and a caller on the other side of intermediaries is connected to them.
     pub(crate) fn has_converged(&self) -> bool {
         let origin = self.origin();
-        let providers = Vec::from_iter(self.inventory().iter().map(|id| self.provider(*id).into()));
+        let providers = Vec::from_iter(self.inventory().iter().map(|id| self.provider(*id)));
         let intermediaries = self.intermediaries();
         let mut members = Vec::from_iter(intermediaries.iter().map(|it| it.nodes[0].clone()));
         let is_connected = |node: &Node| node.nodes().connected().count() >= 2;

@@ -8,8 +8,9 @@ use nebula::NodeBuilder;
 use nebula::prelude::*;
 use nebula::testing::TestNode;
 
+use super::platform::Machines;
 use super::{REALM, World};
-use crate::history::{Contract, FaultKind, Member, PROPAGATION_TIME, PROVIDERS, ProviderId};
+use crate::history::{Contract, Exit, FaultKind, Member, PROPAGATION_TIME, PROVIDERS, ProviderId};
 use crate::paths::hubs;
 use crate::workload::{Provider, Workload};
 
@@ -27,7 +28,7 @@ pub(crate) enum Build {
 }
 
 impl World {
-    pub(crate) fn provider(&self, id: ProviderId) -> TestNode {
+    pub(crate) fn provider(&self, id: ProviderId) -> Node {
         self.state.lock().providers[&id].clone()
     }
 
@@ -40,9 +41,22 @@ impl World {
         self.state.lock().running.iter().copied().collect()
     }
 
+    /// The providers of the inventory that are not running.
+    pub(crate) fn stopped_providers(&self) -> Vec<ProviderId> {
+        let state = self.state.lock();
+        state.inventory.difference(&state.running).copied().collect()
+    }
+
     pub(crate) async fn kill(&self, id: ProviderId) {
+        let Machines::Simulated(cluster) = &self.platform.machines else {
+            panic!("only a simulated provider can crash")
+        };
         self.state.lock().running.remove(&id);
-        self.cluster.read().await.kill(&self.provider(id));
+        let machine = self.state.lock().machines[&id].clone();
+        cluster.read().await.kill(&machine);
+        self.record(|history, now| {
+            history.exits.push(Exit { provider: id, began: now, ended: now, ..Exit::default() });
+        });
     }
 
     pub(crate) async fn shut_down(&self, id: ProviderId) {
@@ -50,15 +64,33 @@ impl World {
         if !self.is_declared() {
             self.record_departure(id);
         }
-        // An error means that handlers were interrupted, which the history shows.
-        let _ = self.cluster.read().await.shutdown(&self.provider(id)).await;
+        self.is_stopping[id].send_replace(true);
+        let began = self.workloads[0].now();
+        let machine = self.state.lock().machines.get(&id).cloned();
+        let result = self.stop_machine(&self.provider(id), machine.as_ref()).await;
+        self.is_stopping[id].send_replace(false);
+        let error = result.err().map(|it| it.to_string());
+        self.record(|history, ended| {
+            let error = error.clone();
+            history.exits.push(Exit { provider: id, is_graceful: true, began, ended, error });
+        });
+    }
+
+    pub(super) async fn stop_machine(
+        &self,
+        node: &Node,
+        machine: Option<&TestNode>,
+    ) -> nebula::Result<()> {
+        match (&self.platform.machines, machine) {
+            (Machines::Simulated(cluster), Some(it)) => cluster.read().await.shutdown(it).await,
+            _ => node.shutdown().await,
+        }
     }
 
     /// Starts a stopped provider with a new key, as a process without an identity file does.
     pub(crate) async fn restart(self: &Arc<Self>, id: ProviderId, build: Build) {
         self.record_arrival(id);
-        let node = self.cluster.read().await.restart_as_new(&self.provider(id)).await;
-        self.serve(id, node, build).await;
+        self.start_provider(id, build).await;
     }
 
     /// Changes the inventory and the topology of all nodes, and starts the provider that is added.
@@ -80,7 +112,7 @@ impl World {
         }
         if let Some(id) = added {
             self.record_arrival(id);
-            self.start_provider(id).await;
+            self.start_provider(id, Build::Current).await;
         }
     }
 
@@ -88,13 +120,14 @@ impl World {
     pub(crate) fn drop_removed_providers(&self) {
         let state = &mut *self.state.lock();
         state.providers.retain(|id, _| state.inventory.contains(id) || state.running.contains(id));
+        state.machines.retain(|id, _| state.providers.contains_key(id));
     }
 
     /// Gives each node that has a topology one with the providers that `declared` returns for its
     /// name.
     pub(crate) fn reload_topologies(&self, declared: impl Fn(&str) -> Vec<ProviderId>) {
         let mut nodes = self.state.lock().others.clone();
-        nodes.extend(self.running_providers().into_iter().map(|id| self.provider(id).into()));
+        nodes.extend(self.running_providers().into_iter().map(|id| self.provider(id)));
         nodes.extend(self.intermediaries().into_iter().flat_map(|it| it.nodes));
         for node in nodes.iter().filter(|node| node.topology().is_some()) {
             node.reload_topology(topology(declared(node.name()))).unwrap();
@@ -119,6 +152,12 @@ impl World {
         });
     }
 
+    /// Counts a provider as a member, without changing any topology.
+    pub(crate) fn adopt(&self, id: ProviderId) {
+        self.state.lock().inventory.insert(id);
+        self.record_arrival(id);
+    }
+
     fn record_arrival(&self, provider: ProviderId) {
         self.record(|history, joined| {
             if !history.members.iter().any(|it| it.provider == provider && it.left.is_none()) {
@@ -135,34 +174,72 @@ impl World {
             workload: workload.clone(),
             behaviour: self.behaviours[id].subscribe(),
             is_holding: self.is_holding.subscribe(),
+            is_stopping: self.is_stopping[id].subscribe(),
+            next_block: self.next_block.clone(),
         }
     }
 
-    pub(super) async fn start_provider(self: &Arc<Self>, id: ProviderId) {
-        let is_leaf = self.path.has_leaf_providers;
-        let identity = format!("{}/p{id}/{}", if is_leaf { "leaf" } else { "member" }, zone(id));
-        let join = |node: NodeBuilder| {
-            if is_leaf {
-                hubs::seed(self, node).via_hub(true)
-            } else if self.path.has_topology {
-                self.with_topology(node)
-            } else {
-                node.replicas(PROVIDERS.try_into().unwrap())
-            }
-        };
-        let node = self.cluster.write().await.node(format!("p{id}")).tag(zone(id));
-        let node = node.with(|it| join(self.configure(it, REALM, &identity))).start().await;
-        self.serve(id, node, Build::Current).await;
+    pub(super) async fn start_provider(self: &Arc<Self>, id: ProviderId, build: Build) {
+        self.start_node(id, |node| node).await;
+        self.serve(id, build).await;
     }
 
-    async fn serve(self: &Arc<Self>, id: ProviderId, node: TestNode, build: Build) {
-        self.state.lock().providers.insert(id, node.clone());
+    /// Starts the node of a provider, without its services. `customize` applies to its first start.
+    pub(crate) async fn start_node(
+        &self,
+        id: ProviderId,
+        customize: impl FnOnce(NodeBuilder) -> NodeBuilder,
+    ) {
+        drop(self.is_stopping[id].subscribe().wait_for(|is_stopping| !is_stopping).await);
+        let configure = |node| customize(self.configure_provider(id, node));
+        let node = match &self.platform.machines {
+            Machines::Simulated(cluster) => {
+                let previous = self.state.lock().machines.get(&id).cloned();
+                let machine = if let Some(previous) = previous {
+                    cluster.read().await.restart_as_new(&previous).await
+                } else {
+                    let node = cluster.write().await.node(format!("p{id}"));
+                    node.with(configure).start().await
+                };
+                self.state.lock().machines.insert(id, machine.clone());
+                machine.into()
+            }
+            Machines::Loopback(runtime) => {
+                // The handles of a stopped node keep its port.
+                let any_port = (self.platform.provider_addr(id).ip(), 0).into();
+                let node = self.platform.bind(Node::builder(format!("p{id}")), any_port);
+                let addr = |id| self.provider(id).local_addr();
+                let mut seeds = self.running_providers();
+                seeds.retain(|_| !self.path.has_leaf_providers);
+                let node = seeds.into_iter().fold(node, |it, seed| it.seed(addr(seed).to_string()));
+                runtime.spawn(configure(node).start()).await.unwrap().unwrap()
+            }
+        };
+        self.state.lock().providers.insert(id, node);
+    }
+
+    fn configure_provider(&self, id: ProviderId, node: NodeBuilder) -> NodeBuilder {
+        let is_leaf = self.path.has_leaf_providers;
+        let identity = format!("{}/p{id}/{}", if is_leaf { "leaf" } else { "member" }, zone(id));
+        let node = self.configure(node.tag(zone(id)), REALM, &identity);
+        if is_leaf {
+            hubs::seed(self, node).via_hub(true)
+        } else if self.path.has_topology {
+            self.with_topology(node)
+        } else {
+            node.replicas(PROVIDERS.try_into().unwrap())
+        }
+    }
+
+    /// Starts the services of a provider whose node is running.
+    pub(crate) async fn serve(self: &Arc<Self>, id: ProviderId, build: Build) {
         // Concurrently, because a subscription can wait for a crashed node.
         let serve = |workload: &Arc<Workload>| {
             let provider = Provider { build, ..self.serving_end(id, workload) };
-            (workload.operation.serve)(node.clone().into(), provider)
+            (workload.operation.serve)(self.provider(id), provider)
         };
         join_all(self.workloads.iter().map(serve)).await;
+        (self.path.serve)(self.clone(), self.provider(id)).await;
         self.state.lock().running.insert(id);
     }
 }

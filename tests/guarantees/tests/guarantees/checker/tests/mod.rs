@@ -4,6 +4,8 @@ mod availability;
 mod events;
 mod exclusion;
 mod results;
+mod state;
+mod twins;
 
 use std::time::Duration;
 

@@ -1,33 +1,36 @@
 //! One run: warm-up, load under faults, repair, load on the recovered cluster, and shutdown.
 
-use std::alloc::System;
+mod runtimes;
+mod timetable;
+mod waits;
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use nebula::testing::{self, Cluster, ms};
+use nebula::BehaviorVersion;
+use nebula::testing::ms;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
-use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
-use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 
-use crate::cells::Cell;
+pub(crate) use self::timetable::{ONSET, Timetable, VOLLEY};
+use self::waits::{
+    converge, has_held_events, is_catching_up, is_idle, until, until_balanced, until_quiescent,
+    usage,
+};
+use crate::cells::{self, Cell};
 use crate::checker;
 use crate::conditions::{CONDITIONS, Condition, Subject};
-use crate::history::{FaultKind, History, PROPAGATION_TIME, PROVIDERS, ProviderId, TIMEOUT, Usage};
-use crate::load::{InFlight, LOW_RATE, UserMode, offer, offer_from, take_extras};
+use crate::history::{FaultKind, History, PROVIDERS, ProviderId, TIMEOUT};
+use crate::load::{InFlight, LOW_RATE, UserMode, offer, take_extras};
 use crate::operations::{OPERATIONS, Operation};
 use crate::paths::Path;
-use crate::workload::{Caller, Workload};
-use crate::world::World;
-
-/// Counts for the whole process, so each test that runs scenarios starts with `isolate!()`.
-#[global_allocator]
-static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+use crate::workload::Workload;
+use crate::world::{Platform, World};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The time for what must happen eventually. It exceeds the idle timeout of a connection, and the
@@ -43,14 +46,18 @@ pub(crate) struct Scenario {
     pub(crate) path: &'static Path,
     pub(crate) steps: Vec<Step>,
     /// Of each link, in one direction.
-    latency: Duration,
+    pub(crate) latency: Duration,
+    pub(crate) version: BehaviorVersion,
+    /// Only a script has one. Otherwise the load adapts to the faults.
+    pub(crate) timetable: Option<Timetable>,
 }
 
 #[derive(Clone)]
 pub(crate) struct Step {
     pub(crate) condition: &'static Condition,
-    delay: Duration,
-    victim: ProviderId,
+    /// From the start of the load.
+    pub(crate) delay: Duration,
+    pub(crate) victim: ProviderId,
 }
 
 impl Scenario {
@@ -59,7 +66,17 @@ impl Scenario {
         let Cell { path, condition, .. } = cells[0];
         let operations = cells.iter().map(|cell| cell.operation).collect();
         let steps = vec![Step { condition, delay: Duration::ZERO, victim: 0 }];
-        Self { seed, operations, path, steps, latency: ms(1) }
+        Self::new(operations, path, steps, seed)
+    }
+
+    pub(crate) fn new(
+        operations: Vec<&'static Operation>,
+        path: &'static Path,
+        steps: Vec<Step>,
+        seed: u64,
+    ) -> Self {
+        let version = BehaviorVersion::latest();
+        Self { seed, operations, path, steps, latency: ms(1), version, timetable: None }
     }
 
     /// Up to three operations on one path, under up to three overlapping conditions.
@@ -92,12 +109,21 @@ impl Scenario {
         })
     }
 
+    /// Like [`Cell::matches`]. The conditions `a+b` match a scenario that has both.
+    pub(crate) fn matches(&self, operation: &'static Operation, pattern: &str) -> bool {
+        cells::conjuncts(pattern).all(|part| self.cells(operation).any(|it| it.matches(&part)))
+    }
+
+    pub(crate) fn has(&self, subject: Subject) -> bool {
+        self.steps.iter().any(|it| it.condition.subject == subject)
+    }
+
     /// Returns the history of each operation. Within [`replay::run`], the seed determines them.
     pub(crate) fn run(&self) -> Vec<History> {
-        let mut histories = testing::run(self.seed, async |it| self.record(it, &self.steps).await);
+        let mut histories = self.record_on_runtime(&self.steps);
         // A control can only excuse failures, so it is not worth its time if there are none.
         if histories.iter().any(checker::needs_control) {
-            let controls = testing::run(self.seed, async |it| self.record(it, &[]).await);
+            let controls = self.record_on_runtime(&[]);
             for (history, control) in histories.iter_mut().zip(controls) {
                 history.control = Some(Box::new(control));
             }
@@ -105,11 +131,11 @@ impl Scenario {
         histories
     }
 
-    async fn record(&self, cluster: Cluster, steps: &[Step]) -> Vec<History> {
-        cluster.everywhere().delay(self.latency);
+    async fn record(&self, mut platform: Platform, steps: &[Step]) -> Vec<History> {
+        platform.version = self.version;
         let workloads = Vec::from_iter(self.operations.iter().copied().map(Workload::new));
         let before_start = usage(&workloads);
-        let world = World::start(cluster, self.path, workloads.clone()).await;
+        let world = World::start(platform, self.path, workloads.clone()).await;
         for caller in world.callers() {
             (self.path.prepare)(caller).await;
         }
@@ -117,7 +143,11 @@ impl Scenario {
         offer(&world, SECOND, LOW_RATE).await.finish().await;
         let before_faults = usage(&workloads);
 
-        self.load_under_faults(&world, steps).await;
+        match self.timetable {
+            Some(timetable) => timetable.follow(&world, steps).await,
+            None => self.load_under_faults(&world, steps).await,
+        }
+        self.recover(&world, steps).await;
         world.drop_removed_providers();
         until_quiescent(&workloads, before_faults, |it| &mut it.growth_when_idle).await;
         world.stop().await;
@@ -153,9 +183,12 @@ impl Scenario {
         // An early repair would rescue the background work that went to a bad provider.
         until(TIMEOUT + SECOND, || is_idle(world)).await;
         conditions.shutdown().await;
+    }
 
+    async fn recover(&self, world: &Arc<World>, steps: &[Step]) {
         world.record(|history, now| history.repaired = Some(now));
-        if world.get() == Some(UserMode::Gone) {
+        // The steps of a sweep are too many to check each recovery.
+        if world.get() == Some(UserMode::Gone) || self.timetable.is_some_and(|it| it.is_step) {
             return world.repair().await;
         }
         world.set(UserMode::Attentive);
@@ -186,113 +219,13 @@ impl Scenario {
 impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let operations = Vec::from_iter(self.operations.iter().map(|it| it.name)).join("+");
-        let conditions = Vec::from_iter(self.steps.iter().map(|it| it.condition.name)).join("+");
-        write!(f, "{operations}/{}/{conditions}", self.path.name)
+        let name = |step: &Step| match step.delay.as_millis() as i64 - ONSET.as_millis() as i64 {
+            offset if offset == 0 || self.timetable.is_none() => step.condition.name.to_owned(),
+            _ if step.delay.is_zero() => format!("{}@before", step.condition.name),
+            offset => format!("{}@{offset}", step.condition.name),
+        };
+        let conditions = Vec::from_iter(self.steps.iter().map(name)).join("+");
+        let prefix = if self.timetable.is_some_and(|it| it.is_step) { "step:" } else { "" };
+        write!(f, "{prefix}{operations}/{}/{conditions}", self.path.name)
     }
-}
-
-/// Whether no handler is running for the user.
-fn is_idle(world: &World) -> bool {
-    world.workloads.iter().all(|workload| {
-        let history = workload.history.lock();
-        history.executions().all(|it| it.ended.is_some())
-    })
-}
-
-/// Whether handlers are working off a backlog from the outage, behind which a new request would wait.
-fn is_catching_up(world: &World) -> bool {
-    world.workloads.iter().any(|workload| {
-        workload.history.lock().requests.iter().any(|request| {
-            request.executions.first().is_some_and(|first| {
-                first.started > request.started + TIMEOUT
-                    && workload.now() < first.started + SECOND / 4
-            })
-        })
-    })
-}
-
-/// Whether an event that was published after the repair has not arrived. Leaves hold their events
-/// while the only subscriber is away.
-fn has_held_events(world: &World) -> bool {
-    world.workloads.iter().any(|workload| {
-        let history = workload.history.lock();
-        let received = history.subscriptions.iter().flat_map(|it| &it.received);
-        (history.publications.iter())
-            .filter(|it| it.publisher.provider.is_some() && Some(it.at) >= history.repaired)
-            .any(|it| !received.clone().any(|(_, id)| *id == it.request))
-    })
-}
-
-/// Continues the load of each operation that still avoids a repaired provider.
-async fn until_balanced(world: &Arc<World>) {
-    let started = Instant::now();
-    while started.elapsed() < EVENTUALLY {
-        let is_uneven =
-            |it: &Caller| checker::shunned_provider(&it.workload.history.lock()).is_some();
-        let uneven = Vec::from_iter(world.callers().into_iter().filter(is_uneven));
-        if uneven.is_empty() {
-            break;
-        }
-        offer_from(uneven, SECOND, LOW_RATE).await.finish().await;
-    }
-}
-
-/// Waits until the membership has been correct for the propagation time.
-async fn converge(world: &World) {
-    let mut since = Instant::now();
-    let is_stable = || {
-        if !world.has_converged() {
-            since = Instant::now();
-        }
-        since.elapsed() >= PROPAGATION_TIME
-    };
-    until(EVENTUALLY, is_stable).await;
-    if !world.has_converged() {
-        let listed =
-            Vec::from_iter(world.origin().nodes().connected().map(|it| it.name().to_owned()));
-        world.record(|history, _| history.diverged = Some(listed.join(", ")));
-    }
-}
-
-/// Records the growth since `baseline`, until no rule waits for anything.
-async fn until_quiescent(
-    workloads: &[Arc<Workload>],
-    baseline: Usage,
-    growth: fn(&mut History) -> &mut Usage,
-) {
-    let is_quiescent = || {
-        let now = usage(workloads);
-        let tasks = now.tasks - baseline.tasks;
-        let heap_bytes = (now.heap_bytes - baseline.heap_bytes) / workloads.len() as isize;
-        for workload in workloads {
-            *growth(&mut workload.history.lock()) = Usage { tasks, heap_bytes };
-        }
-        workloads.iter().all(|workload| checker::is_quiescent(&workload.history.lock()))
-    };
-    until(EVENTUALLY, is_quiescent).await;
-}
-
-/// Waits at most `limit`. The checker reports what has not happened by then.
-async fn until(limit: Duration, mut is_done: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !is_done() && started.elapsed() < limit {
-        sleep(ms(250).max(started.elapsed() / 8)).await;
-    }
-}
-
-/// The tasks and the heap of the process, without the histories.
-fn usage(workloads: &[Arc<Workload>]) -> Usage {
-    let heap =
-        || HEAP.stats().bytes_allocated.wrapping_sub(HEAP.stats().bytes_deallocated) as isize;
-    let mut history_bytes = 0;
-    for workload in workloads {
-        // Replacing a history by its clone makes its size known.
-        let mut history = workload.history.lock();
-        let before = heap();
-        let clone = history.clone();
-        history_bytes += heap() - before;
-        *history = clone;
-    }
-    let tasks = Handle::current().metrics().num_alive_tasks() as isize;
-    Usage { tasks, heap_bytes: heap() - history_bytes }
 }

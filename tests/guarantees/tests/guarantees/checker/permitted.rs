@@ -1,0 +1,122 @@
+//! The ways in which a run may be worse than its simpler twin. The manual prints this table.
+
+use super::Rule::{self, GracefulIsInvisible, OptionGivesMore, PathIsTransparent};
+use super::timeline::end;
+use super::twins::Difference::{self, Failure, Loss, Reordering, Repetition, VaguerError};
+use super::twins::{Case, is_harmed};
+use crate::history::{
+    DETECTION_TIME, Fault, FaultKind, History, PROPAGATION_TIME, PROVIDERS, Request, Targets, Time,
+};
+
+pub(super) struct Row {
+    /// `None` if the row applies to every comparison.
+    rule: Option<Rule>,
+    differences: &'static [Difference],
+    /// For the manual. It must say what `applies` checks.
+    condition: &'static str,
+    applies: fn(&Case<'_>) -> bool,
+}
+
+impl Row {
+    pub(super) fn permits(&self, rule: Rule, difference: Difference, case: &Case<'_>) -> bool {
+        self.rule.is_none_or(|it| it == rule)
+            && self.differences.contains(&difference)
+            && (self.applies)(case)
+    }
+}
+
+pub(super) const PERMITTED: &[Row] = &[
+    Row {
+        rule: None,
+        differences: &[Failure, Loss, Reordering, VaguerError],
+        condition: "a fault touched the request, and also harms a request of the same two seconds \
+                    without the change",
+        applies: |case| {
+            let started = case.simpler.requests[case.request.id].started;
+            let is_close = |it: &&Request| it.started.abs_diff(started) <= PROPAGATION_TIME;
+            touching(case).any(|it| !is_graceful(it))
+                && case
+                    .simpler
+                    .requests
+                    .iter()
+                    .filter(is_close)
+                    .any(|it| is_harmed(case.simpler, it))
+        },
+    },
+    Row {
+        rule: None,
+        differences: &[Repetition],
+        condition: "the method is `idempotent`",
+        applies: |case| case.history.contract.is_idempotent,
+    },
+    Row {
+        rule: Some(GracefulIsInvisible),
+        differences: &[Loss],
+        condition: "an event or a call to all nodes misses only the node that is stopped or drained",
+        applies: |case| {
+            let is_away =
+                |id| touching(case).any(|it| is_graceful(it) && it.providers.contains(&id));
+            let omitted = case.omitted();
+            !omitted.is_empty() && omitted.into_iter().all(|it| it.is_some_and(is_away))
+        },
+    },
+];
+
+fn is_graceful(fault: &Fault) -> bool {
+    matches!(fault.kind, FaultKind::Shutdown | FaultKind::Withdrawal | FaultKind::Maintenance)
+}
+
+fn touching<'a>(case: &Case<'a>) -> impl Iterator<Item = &'a Fault> + use<'a> {
+    let &Case { history, request, .. } = case;
+    history.faults.iter().filter(move |fault| touches(history, fault, request))
+}
+
+/// Whether the request was in flight during the fault or before the nodes had to overcome it, and
+/// was not served entirely by other providers.
+fn touches(history: &History, fault: &Fault, request: &Request) -> bool {
+    let aftermath = fault.ended.map(|at| at + DETECTION_TIME);
+    let overcome = fault.overcome.or(aftermath).or(history.recovered).unwrap_or(Time::MAX);
+    let has_one_target = matches!(history.contract.targets, Targets::Any | Targets::Listed);
+    let is_elsewhere = has_one_target
+        && (1..PROVIDERS).contains(&fault.providers.len())
+        && !request.executions.is_empty()
+        && request.executions.iter().all(|it| !fault.providers.contains(&it.provider));
+    fault.at <= end(history, request) && request.started < overcome && !is_elsewhere
+}
+
+/// The table in `docs/guarantees.md`.
+fn markdown() -> String {
+    let mut table = "| with | a request may | only if |\n|---|---|---|\n".to_owned();
+    for Row { rule, differences, condition, .. } in PERMITTED {
+        let change = match rule {
+            None => "any change",
+            Some(OptionGivesMore) => "an option",
+            Some(PathIsTransparent) => "a path",
+            Some(GracefulIsInvisible) => "a graceful operation",
+            Some(rule) => panic!("name the change of {rule:?}"),
+        };
+        let effects = differences.iter().map(|it| match it {
+            Failure => "fail",
+            Loss => "be lost",
+            Reordering => "be reordered",
+            Repetition => "run twice",
+            VaguerError => "get a vaguer error",
+        });
+        table += &format!("| {change} | {} | {condition} |\n", Vec::from_iter(effects).join(", "));
+    }
+    table
+}
+
+#[test]
+fn manual_has_this_table() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guarantees.md");
+    let page = std::fs::read_to_string(path).unwrap().replace("\r\n", "\n");
+    let table = markdown();
+    let start = page.find(table.lines().next().unwrap()).expect("the page has the table's header");
+    let end = start + page[start..].find("\n\n").unwrap() + 1;
+    if std::env::var_os("WRITE_DOCS").is_some() {
+        std::fs::write(path, [&page[..start], &table, &page[end..]].concat()).unwrap();
+    } else {
+        assert_eq!(page[start..end], table, "run this test with WRITE_DOCS=1");
+    }
+}

@@ -1,0 +1,74 @@
+//! Runs that are worse than their twins, with and without an excuse.
+
+use super::*;
+use crate::checker::compare;
+
+const RULE: Rule = Rule::PathIsTransparent;
+
+fn scripted(history: History) -> History {
+    History { scripted: 0..history.requests.len(), ..history }
+}
+
+/// The requests that are worse in the changed history.
+fn worse(rule: Rule, simpler: &History, change: impl FnOnce(&mut History)) -> Vec<RequestId> {
+    let mut changed = simpler.clone();
+    change(&mut changed);
+    compare(rule, &changed, simpler).map_or_else(|it| it.witnesses, |()| Vec::new())
+}
+
+/// `p0` stalls for the first second, which fails the request that runs there.
+fn stalled() -> History {
+    let mut history = scripted(calls()).under(FaultKind::Partition);
+    history.faults[0].ended = Some(10 * WORK);
+    history.fail([0]);
+    history
+}
+
+#[test]
+fn failure_loss_reordering_repetition_and_vaguer_error_are_rejected() {
+    let mut simpler = scripted(calls());
+    simpler.requests[2].casts = 2;
+    simpler.requests[2].steps = vec![1, 2];
+    *simpler.outcome(3) = Outcome::failed(Some(false), "rejected");
+    assert_eq!(worse(RULE, &simpler, |_| {}), [0; 0]);
+    assert_eq!(worse(RULE, &simpler, |it| it.fail([1])), [1]);
+    assert_eq!(worse(RULE, &simpler, |it| it.requests[2].steps.truncate(1)), [2]);
+    assert_eq!(worse(RULE, &simpler, |it| it.requests[2].steps.reverse()), [2]);
+    assert_eq!(worse(RULE, &simpler, |it| it.requests[4].executions.extend_from_within(..)), [4]);
+    assert_eq!(worse(RULE, &simpler, |it| it.fail([3])), [3]);
+    assert_eq!(
+        worse(RULE, &scripted(events()), |it| _ = it.subscriptions[0].received.remove(5)),
+        [5]
+    );
+}
+
+#[test]
+fn fault_excuses_only_requests_that_it_touched_while_it_harmed_the_twin() {
+    let fail_on = |id, provider| {
+        move |it: &mut History| {
+            it.move_to(id, provider);
+            it.fail([id]);
+        }
+    };
+    assert_eq!(worse(RULE, &stalled(), fail_on(5, 0)), [0; 0]);
+    assert_eq!(worse(RULE, &stalled(), fail_on(5, 1)), [5], "another provider");
+    assert_eq!(worse(RULE, &stalled(), fail_on(30, 0)), [30], "the twin has recovered");
+    let harmless = scripted(calls()).under(FaultKind::Partition);
+    assert_eq!(worse(RULE, &harmless, fail_on(5, 0)), [5], "the twin rides the fault out");
+    let mut later = stalled();
+    later.faults[0].at = 9 * WORK;
+    assert_eq!(worse(RULE, &later, fail_on(5, 0)), [5], "the fault had not begun");
+}
+
+#[test]
+fn stopped_node_excuses_only_its_own_absence() {
+    let simpler = scripted(multicasts(Targets::All, &[0, 1]));
+    let omit = |index| {
+        move |it: &mut History| {
+            *it = it.clone().under(FaultKind::Shutdown);
+            it.outcome(5).receipts.remove(index);
+        }
+    };
+    assert_eq!(worse(Rule::GracefulIsInvisible, &simpler, omit(0)), [0; 0]);
+    assert_eq!(worse(Rule::GracefulIsInvisible, &simpler, omit(1)), [5]);
+}

@@ -1,0 +1,78 @@
+//! The conditions of [scripts](crate::script). Unlike the others, they never wait for a request or
+//! add one, so they have the same timing in a run and its twin. Each ends by itself.
+
+mod graceful;
+mod rollout;
+mod slow;
+
+use futures_util::FutureExt as _;
+
+use self::rollout::Pods;
+pub(crate) use self::slow::on_idle;
+use self::slow::{Place, stall};
+use super::Subject::{Downtime, Handlers, Nodes, Operator, Threads};
+use super::{Condition, condition, spoil};
+use crate::history::PROVIDERS;
+use crate::workload::Behaviour;
+use crate::world::{FAR_ZONE, NEAR_ZONE};
+
+pub(crate) const SCRIPTED_CONDITIONS: &[Condition] = &[
+    condition("calm", Nodes, 1, |_, _| async {}.boxed()),
+    condition("all_errors", Handlers, 1, |it, _| {
+        spoil(it, 0..PROVIDERS, Behaviour::Errors).boxed()
+    }),
+    // The lengths lie on both sides of suspicion, eviction, a call's timeout and a connection's.
+    condition("caller_stall_0.3s", Nodes, 2, |it, _| stall(it, Place::Caller, 300).boxed()),
+    condition("caller_stall_0.7s", Nodes, 2, |it, _| stall(it, Place::Caller, 700).boxed()),
+    condition("caller_stall_2s", Nodes, 4, |it, _| stall(it, Place::Caller, 2000).boxed()),
+    condition("caller_stall_8s", Nodes, 12, |it, _| stall(it, Place::Caller, 8000).boxed()),
+    condition("caller_stall_30s", Nodes, 36, |it, _| stall(it, Place::Caller, 30_000).boxed())
+        .at(1.0),
+    condition("provider_stall_0.3s", Nodes, 2, |it, _| stall(it, Place::Provider, 300).boxed()),
+    condition("provider_stall_0.7s", Nodes, 2, |it, _| stall(it, Place::Provider, 700).boxed()),
+    condition("provider_stall_2s", Nodes, 4, |it, _| stall(it, Place::Provider, 2000).boxed()),
+    condition("provider_stall_12s", Nodes, 16, |it, _| stall(it, Place::Provider, 12_000).boxed()),
+    condition("provider_stall_30s", Nodes, 36, |it, _| stall(it, Place::Provider, 30_000).boxed())
+        .at(1.0),
+    condition("link_stall_0.3s", Nodes, 2, |it, _| stall(it, Place::Link, 300).boxed()),
+    condition("link_stall_0.7s", Nodes, 2, |it, _| stall(it, Place::Link, 700).boxed()),
+    condition("link_stall_2s", Nodes, 4, |it, _| stall(it, Place::Link, 2000).boxed()),
+    condition("link_stall_8s", Nodes, 12, |it, _| stall(it, Place::Link, 8000).boxed()),
+    condition("link_stall_30s", Nodes, 36, |it, _| stall(it, Place::Link, 30_000).boxed()).at(1.0),
+    // Redundant links return one after the other.
+    condition("outage_first_returns", Nodes, 16, |it, _| slow::staggered_outage(it, 0).boxed()),
+    condition("outage_second_returns", Nodes, 16, |it, _| slow::staggered_outage(it, 1).boxed()),
+    condition("slow_link", Nodes, 40, |it, _| slow::throttle_links(it).boxed()).at(0.5),
+    condition("slow_disk", Nodes, 24, |it, _| slow::slow_down_disks(it).boxed()).at(1.0),
+    // An operator acts gracefully.
+    condition("stop_one", Operator, 1, |it, id| graceful::stop(it, id..id + 1).boxed()),
+    condition("stop_far", Downtime, 1, |it, _| graceful::stop(it, FAR_ZONE).boxed()),
+    condition("stop_all", Downtime, 1, |it, _| graceful::stop(it, 0..PROVIDERS).boxed()),
+    condition("drain_one", Operator, 1, |it, id| graceful::drain(it, id..id + 1).boxed()),
+    condition("drain_all", Downtime, 1, |it, _| graceful::drain(it, 0..PROVIDERS).boxed()),
+    condition("start_near", Operator, 1, |it, _| graceful::start(it, NEAR_ZONE, 0).boxed()),
+    condition("start_far", Operator, 1, |it, _| graceful::start(it, FAR_ZONE, 0).boxed()),
+    condition("start_all", Operator, 1, |it, _| graceful::start(it, 0..PROVIDERS, 0).boxed()),
+    condition("start_far_slowly", Operator, 62, |it, _| graceful::start(it, FAR_ZONE, 60).boxed())
+        .at(0.5),
+    condition("restart_each", Operator, 11, |it, _| graceful::restart_providers(it).boxed()),
+    condition("shrink", Operator, 3, |it, _| graceful::shrink(it).boxed()),
+    condition("hop_restart_each", Operator, 6, |it, _| graceful::restart_hops(it).boxed()),
+    condition("hop_restart_near", Operator, 6, |it, _| graceful::restart_near_bridges(it).boxed()),
+    // New providers start on machines that cannot reach the cluster.
+    condition("isolated_rollout", Operator, 45, |it, _| rollout::run(it, Pods::Default).boxed())
+        .at(1.0),
+    condition("isolated_rollout_patient", Operator, 45, |it, _| {
+        rollout::run(it, Pods::Patient).boxed()
+    })
+    .at(1.0),
+    condition("isolated_rollout_client", Operator, 45, |it, _| {
+        rollout::run(it, Pods::PatientWithClient).boxed()
+    })
+    .at(1.0),
+    // One handler at a time blocks its thread.
+    condition("short_blocks", Threads, 4, |it, _| {
+        slow::block(it, &[2, 5, 20, 100, 2, 300]).boxed()
+    }),
+    condition("long_blocks", Threads, 7, |it, _| slow::block(it, &[3000, 1000]).boxed()),
+];

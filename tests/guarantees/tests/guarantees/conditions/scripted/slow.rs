@@ -1,0 +1,137 @@
+//! Parts that are slow or unresponsive for a while, but never dead.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use nebula::testing::ms;
+use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, advance, sleep};
+
+use crate::history::{FaultKind, PROVIDERS, ProviderId};
+use crate::paths::bridged::Shop;
+use crate::world::World;
+
+/// The gossip still passes, but 160 kB take longer than any built-in timeout of a transfer.
+const SLOW_BYTES_PER_SECOND: u64 = 10_000;
+/// Longer than the default grace period, and than `synced()` waits.
+const SLOW_DISK_LATENCY: Duration = Duration::from_secs(12);
+
+static IDLE: Notify = Notify::const_new();
+
+#[derive(Clone, Copy)]
+pub(super) enum Place {
+    /// The node sends nothing, and later receives its backlog of packets.
+    Caller,
+    Provider,
+    /// The first link of the path that leaves the caller's site drops all packets.
+    Link,
+}
+
+pub(super) async fn stall(world: Arc<World>, place: Place, milliseconds: u64) {
+    let (node, providers) = match place {
+        Place::Caller => (Some(world.origin()), 0..PROVIDERS),
+        Place::Provider => (Some(world.provider(0)), 0..1),
+        Place::Link => (None, 0..PROVIDERS),
+    };
+    let wait = sleep(ms(milliseconds));
+    during(&world, FaultKind::Partition, providers, async {
+        if let Some(addr) = node.map(|it| it.local_addr()) {
+            world.network.pause(addr);
+            wait.await;
+            world.network.resume(addr);
+        } else {
+            cut_uplinks(&world, |_| true);
+            wait.await;
+            world.heal();
+        }
+    })
+    .await;
+}
+
+/// The caller's site is offline for 6 s. If it has two uplinks, the other returns 6 s later.
+pub(super) async fn staggered_outage(world: Arc<World>, first: usize) {
+    during(&world, FaultKind::Partition, 0..PROVIDERS, async {
+        let uplinks = cut_uplinks(&world, |_| true);
+        sleep(ms(6000)).await;
+        world.heal();
+        cut_uplinks(&world, |index| index != first % uplinks);
+        sleep(ms(6000)).await;
+        world.heal();
+    })
+    .await;
+}
+
+/// Returns the number of uplinks.
+fn cut_uplinks(world: &World, is_cut: impl Fn(usize) -> bool) -> usize {
+    let (near, far): (Vec<SocketAddr>, _) = match world.get::<Shop>() {
+        Some(shop) => (shop.outer_addrs(), shop.peers),
+        None => (vec![world.origin().local_addr()], world.addrs()),
+    };
+    for (_, uplink) in near.iter().enumerate().filter(|(index, _)| is_cut(*index)) {
+        far.iter().filter(|it| *it != uplink).for_each(|it| world.network.partition(*uplink, *it));
+    }
+    near.len()
+}
+
+pub(super) async fn throttle_links(world: Arc<World>) {
+    during(&world, FaultKind::PacketLoss, [], async {
+        world.network.faults(|it| it.bandwidth(SLOW_BYTES_PER_SECOND));
+        sleep(ms(40_000)).await;
+        world.network.faults(|it| it.bandwidth(0));
+    })
+    .await;
+}
+
+/// Occupies the runtime's only blocking thread, so that each access to a disk waits for its turn.
+pub(super) async fn slow_down_disks(world: Arc<World>) {
+    let occupy = || {
+        let (release, released) = mpsc::channel::<()>();
+        spawn_blocking(move || released.recv());
+        release
+    };
+    during(&world, FaultKind::Maintenance, [], async {
+        let mut _turn = None;
+        for _ in 0..2 {
+            // The accesses that are waiting run between two turns.
+            _turn = Some(occupy());
+            // A paused clock does not advance by itself while a blocking task runs.
+            let until = Instant::now() + SLOW_DISK_LATENCY;
+            while Instant::now() < until {
+                IDLE.notified().await;
+                advance(ms(1)).await;
+            }
+        }
+    })
+    .await;
+}
+
+/// The runtime must call this when it has no task to poll.
+pub(crate) fn on_idle() {
+    IDLE.notify_waiters();
+}
+
+/// Blocking is no fault, because it ends well within the timeout of a call.
+pub(super) async fn block(world: Arc<World>, milliseconds: &[u64]) {
+    for time in milliseconds.iter().copied().map(ms) {
+        *world.next_block.lock() = Some(time);
+        let given_up = Instant::now() + ms(5000);
+        while world.next_block.lock().is_some() && Instant::now() < given_up {
+            sleep(ms(10)).await;
+        }
+        sleep(time + ms(300)).await;
+    }
+    world.next_block.lock().take();
+}
+
+async fn during(
+    world: &World,
+    kind: FaultKind,
+    providers: impl IntoIterator<Item = ProviderId>,
+    trouble: impl Future<Output = ()>,
+) {
+    let fault = world.record_fault(kind, providers);
+    trouble.await;
+    world.amend(fault, |it, now| it.ended = Some(now));
+}

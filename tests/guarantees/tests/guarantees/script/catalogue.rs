@@ -1,0 +1,79 @@
+//! The scripts that the suite runs.
+
+use super::parse;
+use crate::conditions::scripted::SCRIPTED_CONDITIONS;
+use crate::operations::SCRIPTED_OPERATIONS;
+
+/// Each is judged alone, and against its [twins](super::twins).
+pub(crate) const TWINS: &[&str] = &[
+    // An option, and the newest behaviour version.
+    "idempotent+hedged+long_idempotent/remote/caller_stall_*,provider_stall_*,link_stall_*",
+    "long_idempotent/remote/provider_stall_0.7s@2000,link_stall_0.7s@2000",
+    "exclusive_transfer/remote/calm,caller_stall_2s,provider_stall_0.7s,provider_stall_2s,provider_stall_12s",
+    "cast+stream+quorum+all+lock+job+shared+event+group/remote/link_stall_2s,provider_stall_0.7s,provider_stall_12s",
+    "stalled_upload/local,remote,bridged,to_leaf,from_leaf/calm",
+    // A path.
+    "unary+idempotent+cast+stream+keyed+event+feed+group/bridged,gateway,*_leaf/calm,link_stall_0.7s,link_stall_2s,link_stall_8s,provider_stall_2s",
+    "unary+stream+keyed/bridged,gateway,*_leaf/all_errors",
+    "ordered_casts+bulk_casts/bridged,from_leaf/calm",
+    // A graceful operation, in a healthy cluster and during an outage.
+    "unary+cast+stream+upload+quorum+keyed+pipelined+job+shared+event+feed+group/remote/restart_each,drain_one",
+    "unary+stream+ordered_casts+transfer+exclusive_transfer+busy_shared+group/remote/shrink",
+    "unary+cast+stream+keyed+ordered_casts+event+feed+group/bridged_twice,*_leaf/hop_restart_each",
+    "unary+cast+stream+keyed+ordered_casts+event+feed+group/bridged_twice/hop_restart_near",
+    "unary+cast+stream+keyed+feed+group/remote/link_stall_2s+stop_one@500",
+    "long_upload/remote,leaf/link_stall_8s+stop_one@500",
+    "event+group/bridged_to_one/outage_*+hop_restart_each@3000",
+    "event+feed+group/from_leaf/link_stall_8s+hop_restart_each@3000",
+    "event+feed+group/bridged_twice/link_stall_30s+hop_restart_each@3000,hop_restart_near@3000",
+    "event+group/bridged_twice,*_leaf/provider_stall_12s+hop_restart_each@8000",
+    "quorum/undeclared/isolated_rollout*",
+    // Slow links, disks and starts.
+    "large_shared/remote/stop_one@before+slow_link@-500+start_all",
+    "unary+quorum+lock+job+event/remote/slow_link",
+    "persisted/remote/stop_all@before+start_near+start_far@3000",
+    "persisted/remote/stop_all@before+slow_disk@-500+start_near+start_far@3000",
+    "persisted/remote/slow_disk+stop_one@500+start_all@20000",
+    "unary+quorum+all+keyed+job+shared/remote,undeclared/stop_far@before+start_far_slowly",
+    "quorum+all/remote,undeclared/stop_all@before+start_near+start_far_slowly",
+];
+
+/// The last condition of each begins at every [step](super::sweeps).
+pub(crate) const SWEEPS: &[&str] = &[
+    "unary+stream+quorum+all/coordinated/stop_one,stop_all,drain_one,drain_all",
+    "cast+group+job+busy_shared/remote/stop_one,stop_all",
+    "exclusive_transfer/remote/stop_far,drain_one",
+    "transfer+lock+persisted/remote/stop_one,stop_all",
+    "unary+quorum+all+keyed+shared/coordinated/stop_one@before,stop_all@before+start_all",
+];
+
+/// These run on real threads and sockets.
+pub(crate) const THREADS: &[&str] = &[
+    "unary+idempotent+cast+stream+upload+all+quorum+pipelined+ordered_casts+lock+job+shared+event+feed+group/remote/short_blocks",
+    "unary+cast+stream+pipelined+ordered_casts+event+feed+group/bridged,gateway,from_leaf/short_blocks",
+    "unary+stream+quorum+keyed+shared+group/remote/short_blocks+restart_each",
+    "unary+idempotent+stream+keyed+event/remote/long_blocks",
+    "brief/remote/short_blocks,long_blocks",
+];
+
+#[test]
+fn each_scripted_operation_path_and_condition_is_used() {
+    let scripts = [TWINS, SWEEPS, THREADS].concat().into_iter().flat_map(|it| parse(it, 1));
+    let mut used = Vec::new();
+    for script in scripts {
+        used.extend(
+            script
+                .operations
+                .iter()
+                .flat_map(|it| [Some(*it), it.simpler])
+                .flatten()
+                .map(|it| it.name),
+        );
+        used.extend(script.steps.iter().map(|it| it.condition.name).chain([script.path.name]));
+    }
+    let mut unused = Vec::from_iter(SCRIPTED_OPERATIONS.iter().map(|it| it.name));
+    unused.extend(SCRIPTED_CONDITIONS.iter().map(|it| it.name));
+    unused.extend(crate::paths::SCRIPTED_PATHS.iter().map(|it| it.name));
+    unused.retain(|name| !used.contains(name));
+    assert!(unused.is_empty(), "{unused:?}");
+}

@@ -1,0 +1,92 @@
+//! Scripts: scenarios whose requests and faults follow a fixed timetable, so that two runs can be
+//! compared request by request.
+//!
+//! A script is written `operations/paths/conditions`, such as `unary+event/remote/link_stall_2s`.
+//!
+//! - The operations share a cluster, and those that do not apply are left out.
+//! - `a+b@500` has both conditions, of which `b` begins 500 ms later. `a@before` ends before the
+//!   first request.
+//! - A list such as `a,b*` stands for one script per name.
+//! - With the prefix `step:`, the script is one step of a [sweep](sweeps).
+
+mod catalogue;
+pub(crate) mod sweeps;
+mod twins;
+
+use nebula::testing::ms;
+
+pub(crate) use self::catalogue::{SWEEPS, THREADS, TWINS};
+pub(crate) use self::twins::twins;
+use crate::cells::{self, Cell, glob_matches};
+use crate::conditions::scripted::SCRIPTED_CONDITIONS;
+use crate::scenario::{ONSET, Scenario, Step, Timetable};
+
+/// Panics if the text is malformed, or has a name that does not exist.
+pub(crate) fn parse(text: &str, seed: u64) -> Vec<Scenario> {
+    let rest = text.strip_prefix("step:");
+    let is_step = rest.is_some();
+    let parts = Vec::from_iter(rest.unwrap_or(text).split('/'));
+    let [operations, paths, conditions] = parts[..] else {
+        panic!("invalid script `{text}`: write operations/paths/conditions")
+    };
+    let operations = Vec::from_iter(
+        operations.split('+').flat_map(|it| named(cells::operations(), it, |it| it.name)),
+    );
+    let mut scenarios = Vec::new();
+    for path in paths.split(',').flat_map(|it| named(cells::paths(), it, |it| it.name)) {
+        for steps in schedules(conditions) {
+            let timetable = Some(Timetable::new(&steps, is_step));
+            let mut scenario =
+                Scenario { timetable, ..Scenario::new(Vec::new(), path, steps, seed) };
+            let applicable = operations.iter().filter(|it| scenario.cells(it).all(Cell::applies));
+            scenario.operations = applicable.copied().collect();
+            scenarios.extend((!scenario.operations.is_empty()).then_some(scenario));
+        }
+    }
+    assert!(!scenarios.is_empty(), "`{text}` does not apply; `cells.rs` has the reason");
+    scenarios
+}
+
+/// Each combination of the alternatives.
+fn schedules(conditions: &str) -> Vec<Vec<Step>> {
+    conditions.split('+').fold(vec![Vec::new()], |schedules, alternatives| {
+        let steps = Vec::from_iter(alternatives.split(',').flat_map(steps));
+        let extend = |first: &Vec<Step>| {
+            Vec::from_iter(steps.iter().map(|next| [first, std::slice::from_ref(next)].concat()))
+        };
+        schedules.iter().flat_map(extend).collect()
+    })
+}
+
+fn steps(text: &str) -> impl Iterator<Item = Step> {
+    let (glob, offset) = text.split_once('@').unwrap_or((text, "0"));
+    let delay =
+        offset.parse().ok().and_then(|it| (ONSET.as_millis() as u64).checked_add_signed(it));
+    let Some(delay) = delay.or((offset == "before").then_some(0)).map(ms) else {
+        panic!("invalid offset in `{text}`: write `before`, or milliseconds from -999")
+    };
+    let conditions = named(SCRIPTED_CONDITIONS, glob, |it| it.name);
+    conditions.into_iter().map(move |condition| Step { condition, delay, victim: 0 })
+}
+
+fn named<T>(
+    table: impl IntoIterator<Item = &'static T>,
+    glob: &str,
+    name: fn(&T) -> &str,
+) -> Vec<&'static T> {
+    let found = Vec::from_iter(table.into_iter().filter(|it| glob_matches(glob, name(it))));
+    assert!(!found.is_empty(), "invalid script: nothing in its table is named `{glob}`");
+    found
+}
+
+#[test]
+fn script_expands_its_lists_and_omits_what_does_not_apply() {
+    let scripts = parse("keyed+event/remote,gateway/calm+stop_one@-5,drain_one", 1);
+    let expected = [
+        "keyed+event/remote/calm+stop_one@-5",
+        "keyed+event/remote/calm+drain_one",
+        "keyed/gateway/calm+stop_one@-5",
+        "keyed/gateway/calm+drain_one",
+    ];
+    assert_eq!(Vec::from_iter(scripts.iter().map(Scenario::to_string)), expected);
+}
