@@ -106,12 +106,11 @@ impl Report {
         for Finding { operation, rule, summary, excerpt } in &findings {
             let operation = scenario.operations[*operation];
             let headline = format!("{} violates {rule:?}: {summary}", operation.name);
-            let is_known =
-                |it: &_| self.known.iter().any(|known| known.excuses(scenario, *it, *rule));
+            let is_known = |it| self.known.iter().any(|known| known.excuses(scenario, it, *rule));
             // The operations of a cluster share its tasks, its heap and its shutdowns.
             let is_shared = matches!(rule, Rule::NoLeaks | Rule::CleanShutdown);
             let suspects = if is_shared { &scenario.operations[..] } else { &[operation] };
-            if suspects.iter().any(is_known) {
+            if suspects.iter().copied().any(is_known) {
                 println!("  known: {headline}");
             } else {
                 self.add(format!("{scenario}: {headline}\n{excerpt}{replay}"));

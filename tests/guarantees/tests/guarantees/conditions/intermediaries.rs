@@ -19,11 +19,13 @@ const OUTAGE_TIME: Duration = Duration::from_secs(60);
 
 pub(super) async fn shut_down(world: Arc<World>) {
     start_spares(&world).await;
-    // Hubs and bridges hand their work over, but a relay only closes its connections.
-    let kind =
-        if world.path.needs_relays { FaultKind::Intermediary } else { FaultKind::Maintenance };
-    let (victim, _) = strike_one(&world, kind).await;
+    let (victim, _) = strike_one(&world, handover_kind(&world)).await;
     world.shut_down_intermediary(victim).await;
+}
+
+/// Hubs and bridges hand their work over, but a relay only closes its connections.
+pub(super) fn handover_kind(world: &World) -> FaultKind {
+    if world.path.needs_relays { FaultKind::Intermediary } else { FaultKind::Maintenance }
 }
 
 pub(super) async fn crash(world: Arc<World>) {

@@ -19,7 +19,8 @@ pub(crate) const TWINS: &[&str] = &[
     // A graceful operation, in a healthy cluster and during an outage.
     "unary+cast+stream+upload+quorum+keyed+pipelined+job+shared+event+feed+group/remote/restart_each,drain_one",
     "unary+stream+ordered_casts+transfer+exclusive_transfer+busy_shared+group/remote/shrink",
-    "unary+cast+stream+keyed+ordered_casts+event+feed+group/bridged_twice,*_leaf/hop_restart_each",
+    "unary+cast+stream+keyed+ordered_casts+event+feed+group/bridged_twice,*_leaf/hop_restart_each,hop_drain",
+    "unary+stream+event+feed/relayed/hop_add@before+hop_stop",
     "unary+cast+stream+keyed+ordered_casts+event+feed+group/bridged_twice/hop_restart_near",
     "unary+cast+stream+keyed+feed+group/remote/link_stall_2s+stop_one@500",
     "long_upload/remote,leaf/link_stall_8s+stop_one@500",

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use nebula::Node;
 use tokio::time::sleep;
 
+use crate::conditions::intermediaries::handover_kind;
 use crate::history::{FaultKind, PROPAGATION_TIME, PROVIDERS, ProviderId, TIMEOUT};
 use crate::paths::bridged::Shop;
 use crate::world::{Build, FAR_ZONE, World};
@@ -17,17 +19,22 @@ pub(super) async fn stop(world: Arc<World>, providers: Range<ProviderId>) {
     join_all(providers.map(|id| world.shut_down(id))).await;
 }
 
-/// Each provider drains itself, so that the drain begins without a delay. The repair resumes them.
 pub(super) async fn drain(world: Arc<World>, providers: Range<ProviderId>) {
     world.record_fault(FaultKind::Withdrawal, providers.clone());
-    let drain = async |id| {
-        let node = world.provider(id);
-        let resumed = node.clone();
-        world.on_repair(async move { drop(resumed.cluster().resume(resumed.id()).await.unwrap()) });
-        // The result lists work that is not finished yet, which the history shows.
-        node.cluster().drain(node.id(), TIMEOUT).await.unwrap();
-    };
-    join_all(providers.map(drain)).await;
+    join_all(providers.map(|id| drain_node(&world, world.provider(id)))).await;
+}
+
+/// Drains one of two hubs, or of two bridges of the providers' cluster.
+pub(super) async fn drain_hop(world: Arc<World>) {
+    maintain(&world, drain_node(&world, world.intermediaries()[0].nodes[0].clone())).await;
+}
+
+/// The node drains itself, so that the drain begins without a delay. The repair resumes it.
+async fn drain_node(world: &World, node: Node) {
+    let resumed = node.clone();
+    world.on_repair(async move { _ = resumed.cluster().resume(resumed.id()).await.unwrap() });
+    // The result lists work that is not finished yet, which the history shows.
+    node.cluster().drain(node.id(), TIMEOUT).await.unwrap();
 }
 
 /// Starts those of the providers that are down, concurrently. Each joins the cluster, and then
@@ -72,6 +79,16 @@ pub(super) async fn restart_hops(world: Arc<World>) {
     }
 }
 
+/// Removes the first of two intermediaries until the repair.
+pub(super) async fn stop_hop(world: Arc<World>) {
+    maintain(&world, world.shut_down_intermediary(world.intermediaries().remove(0))).await;
+}
+
+/// Starts a second relay or bridge.
+pub(super) async fn add_hop(world: Arc<World>) {
+    maintain(&world, async { assert!(world.start_spares().await, "the path has no spare") }).await;
+}
+
 /// Restarts each bridge of the caller's cluster while the other one runs.
 pub(super) async fn restart_near_bridges(world: Arc<World>) {
     let shop: Shop = world.get().expect("the path has bridges");
@@ -80,9 +97,9 @@ pub(super) async fn restart_near_bridges(world: Arc<World>) {
     }
 }
 
-async fn maintain(world: &World, restart: impl Future<Output = ()>) {
-    let fault = world.record_fault(FaultKind::Maintenance, []);
-    restart.await;
+async fn maintain(world: &World, action: impl Future<Output = ()>) {
+    let fault = world.record_fault(handover_kind(world), []);
+    action.await;
     world.amend(fault, |it, now| it.ended = Some(now));
     sleep(PROPAGATION_TIME).await;
 }

@@ -57,6 +57,9 @@ pub(crate) const SCRIPTED_CONDITIONS: &[Condition] = &[
         .at(0.5),
     condition("restart_each", Operator, 11, |it, _| graceful::restart_providers(it).boxed()),
     condition("shrink", Operator, 3, |it, _| graceful::shrink(it).boxed()),
+    condition("hop_add", Operator, 3, |it, _| graceful::add_hop(it).boxed()),
+    condition("hop_drain", Operator, 3, |it, _| graceful::drain_hop(it).boxed()),
+    condition("hop_stop", Operator, 3, |it, _| graceful::stop_hop(it).boxed()),
     condition("hop_restart_each", Operator, 6, |it, _| graceful::restart_hops(it).boxed()),
     condition("hop_restart_near", Operator, 6, |it, _| graceful::restart_near_bridges(it).boxed()),
     // New providers start on machines that cannot reach the cluster.
