@@ -21,6 +21,7 @@ use libc::{clockid_t, pthread_attr_t, pthread_t, timespec};
 /// 2030-01-01, when the clusters of `nebula::testing` start.
 const WALL_CLOCK_START: i64 = 1_893_456_000;
 const HOLD_TIME: Duration = Duration::from_micros(500);
+const MAX_HIDDEN_TIME: Duration = Duration::from_millis(2);
 const THREAD_POLL_INTERVAL: Duration = Duration::from_micros(20);
 
 /// Applies to all threads, because one may verify a certificate that another has issued.
@@ -52,8 +53,12 @@ pub(crate) fn hold_clock() {
     let mut now = timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `now` is valid for writes.
     assert_eq!(unsafe { clock_gettime(libc::CLOCK_MONOTONIC, &raw mut now) }, 0);
-    LAST_READING.set(last);
-    HELD_UNTIL.set(since_boot(now) + HOLD_TIME);
+    if last.is_some_and(|last| since_boot(now) < since_boot(last) + MAX_HIDDEN_TIME) {
+        LAST_READING.set(last);
+        HELD_UNTIL.set(since_boot(now) + HOLD_TIME);
+    } else {
+        LAST_READING.set(Some(now));
+    }
 }
 
 /// What this thread sees of a real reading of the monotonic clock.

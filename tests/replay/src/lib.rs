@@ -68,7 +68,8 @@ pub fn tick_wall_clock() {
 }
 
 /// Outside of a run, makes the monotonic clock of this thread repeat its last reading for half a
-/// millisecond, so that code which times the caller sees no time pass. It needs [`IS_EXACT`].
+/// millisecond, so that code which times the caller sees no time pass. It hides at most 2 ms, so a
+/// thread that has blocked is still noticed. It needs [`IS_EXACT`].
 pub fn hide_elapsed_time() {
     hold_clock();
 }

@@ -1,6 +1,6 @@
 //! The faults that the product is known to have. A fix removes its entry.
 
-use self::Witness::{Script, Sweep};
+use self::Witness::{Cells, Script, Sweep};
 use crate::cells::{conjuncts, select, validate};
 use crate::checker::Rule::{self, *};
 use crate::operations::Operation;
@@ -28,13 +28,13 @@ pub(crate) enum Witness {
 pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
     // Calls.
     KnownFailure {
-        fault: "an idempotent call counts silence as a crash, and gives up after two",
+        fault: "an idempotent call counts an unresponsive provider as crashed, and gives up after two",
         rules: &[OptionGivesMore],
         witness: Script("idempotent/remote/link_stall_2s"),
         cells: &["*idempotent,hedged/remote/caller_stall_2s,link_stall_2s"],
     },
     KnownFailure {
-        fault: "half a second of silence cancels an attempt that would have met its deadline",
+        fault: "a stall of half a second cancels an attempt that would have met its deadline",
         rules: &[OptionGivesMore, Failover],
         witness: Script("long_idempotent/remote/provider_stall_0.7s@2000"),
         cells: &["long_idempotent/remote/*_stall_0.7s"],
@@ -59,7 +59,7 @@ pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
         cells: &["quorum,all/remote/start_far_slowly"],
     },
     KnownFailure {
-        fault: "a provider whose seeds are silent becomes ready alone",
+        fault: "a provider whose seeds are unresponsive becomes ready alone",
         rules: &[GracefulIsInvisible],
         witness: Script("quorum/undeclared/isolated_rollout"),
         cells: &["quorum/undeclared/isolated_rollout"],
@@ -78,6 +78,12 @@ pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
         cells: &["large_shared/remote/slow_link"],
     },
     KnownFailure {
+        fault: "`synced()` succeeds with a partial replica after 10 s if a peer has just crashed",
+        rules: &[SyncedMeansWhole],
+        witness: Cells("shared/remote/replacement"),
+        cells: &["shared/*/replacement,restart,crash_loop"],
+    },
+    KnownFailure {
         fault: "`synced()` succeeds while the only replica with the state is still reading its disk",
         rules: &[SyncedMeansWhole],
         witness: Script(
@@ -87,7 +93,7 @@ pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
     },
     KnownFailure {
         fault: "a replica accepts writes after it has fixed the target of its handover",
-        rules: &[WritesSurvive],
+        rules: &[LateWritesSurvive],
         witness: Sweep("busy_shared/remote/stop_one"),
         cells: &["*shared,persisted/*/stop_*,shrink,restart_each,*shutdown,redeploy,scale_*"],
     },
@@ -164,14 +170,14 @@ impl KnownFailure {
 
     pub(crate) fn witness(&self) -> Scenario {
         match self.witness {
-            Witness::Cells(pattern) => {
+            Cells(pattern) => {
                 let mut cells = select(pattern);
                 assert!(cells.iter().all(|it| it.cluster() == cells[0].cluster()), "{pattern}");
                 // As in a replay with `CELLS`.
                 cells.sort_by_key(|cell| cell.operation.name);
                 Scenario::from_cells(&cells, 1)
             }
-            Witness::Script(text) | Witness::Sweep(text) => {
+            Script(text) | Sweep(text) => {
                 let mut scripts = script::parse(text, 1);
                 assert_eq!(scripts.len(), 1, "{text}");
                 scripts.remove(0)

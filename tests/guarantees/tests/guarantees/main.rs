@@ -16,6 +16,7 @@ mod report;
 mod scenario;
 mod script;
 mod selection;
+mod starvation;
 mod tiers;
 mod work_record;
 mod workload;

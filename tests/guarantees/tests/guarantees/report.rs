@@ -11,7 +11,8 @@ use crate::conditions::Subject;
 use crate::history::{History, RequestId};
 use crate::known_failures::{KnownFailure, Witness};
 use crate::scenario::Scenario;
-use crate::script;
+use crate::script::{self, Twin};
+use crate::starvation;
 
 const WITNESSES_SHOWN: usize = 3;
 /// A run on real threads cannot be replayed, so it may miss a race.
@@ -90,33 +91,51 @@ impl Report {
     /// Returns all violations, including those of known failures.
     fn judge(&mut self, scenario: &Scenario, replay: &str) -> Vec<Finding> {
         println!("{scenario}, seed {}", scenario.seed);
-        let run = || {
-            let findings = panic::catch_unwind(|| findings(scenario)).ok();
-            let has_panicked = findings.is_none() || HAS_PANICKED.swap(false, Ordering::Relaxed);
-            (findings.unwrap_or_default(), has_panicked)
-        };
         let (findings, has_panicked) = if scenario.has(Subject::Threads) {
-            repeat_until_conclusive(run)
+            self.run_until_conclusive(scenario)
         } else {
-            replay::run(scenario.seed, run)
+            replay::run(scenario.seed, || attempt(scenario))
         };
         if has_panicked {
             self.add(format!("{scenario} panics\n{replay}"));
         }
-        for Finding { operation, rule, summary, excerpt } in &findings {
-            let operation = scenario.operations[*operation];
-            let headline = format!("{} violates {rule:?}: {summary}", operation.name);
-            let is_known = |it| self.known.iter().any(|known| known.excuses(scenario, it, *rule));
-            // The operations of a cluster share its tasks, its heap and its shutdowns.
-            let is_shared = matches!(rule, Rule::NoLeaks | Rule::CleanShutdown);
-            let suspects = if is_shared { &scenario.operations[..] } else { &[operation] };
-            if suspects.iter().copied().any(is_known) {
-                println!("  known: {headline}");
-            } else {
-                self.add(format!("{scenario}: {headline}\n{excerpt}{replay}"));
+        for finding @ Finding { operation, rule, summary, excerpt } in &findings {
+            let operation = scenario.operations[*operation].name;
+            let headline = format!("{operation} violates {rule:?}: {summary}");
+            match self.excuse(scenario, finding) {
+                Some(known) => println!("  known: {headline}\n    because {}", known.fault),
+                None => self.add(format!("{scenario}: {headline}\n{excerpt}{replay}")),
             }
         }
         findings
+    }
+
+    /// Repeats a run on real threads if it missed the shared task, or failed while it was starved.
+    fn run_until_conclusive(&self, scenario: &Scenario) -> (Vec<Finding>, bool) {
+        for _ in 1..ATTEMPTS_ON_THREADS {
+            let ((findings, has_panicked), was_starved) = starvation::watch(|| attempt(scenario));
+            let unknown = findings.iter().filter(|it| self.excuse(scenario, it).is_none());
+            let rules = Vec::from_iter(unknown.clone().map(|it| it.rule));
+            let has_failed = has_panicked || !rules.is_empty();
+            let has_missed = !has_panicked && rules == [Rule::SharedTaskIsReached];
+            if !(has_missed || (has_failed && was_starved)) {
+                return (findings, has_panicked);
+            }
+            println!("  inconclusive: {rules:?}, starved: {was_starved}");
+            unknown.for_each(|it| print!("{}", it.excerpt));
+        }
+        attempt(scenario)
+    }
+
+    fn excuse(&self, scenario: &Scenario, finding: &Finding) -> Option<&'static KnownFailure> {
+        // The operations of a cluster share its tasks, its heap and its shutdowns.
+        let is_shared = matches!(finding.rule, Rule::NoLeaks | Rule::CleanShutdown);
+        let index = finding.operation;
+        let suspects = &scenario.operations
+            [if is_shared { 0..scenario.operations.len() } else { index..index + 1 }];
+        self.known
+            .iter()
+            .find(|known| suspects.iter().any(|it| known.excuses(scenario, it, finding.rule)))
     }
 
     fn add(&mut self, problem: String) {
@@ -135,43 +154,43 @@ pub(crate) struct Finding {
     excerpt: String,
 }
 
+/// Also returns whether anything panicked.
+fn attempt(scenario: &Scenario) -> (Vec<Finding>, bool) {
+    let findings = panic::catch_unwind(|| findings(scenario)).ok();
+    let has_panicked = HAS_PANICKED.swap(false, Ordering::Relaxed) || findings.is_none();
+    (findings.unwrap_or_default(), has_panicked)
+}
+
 fn findings(scenario: &Scenario) -> Vec<Finding> {
-    let histories = scenario.run();
+    let histories = record(scenario);
     let mut findings = Vec::new();
     for (operation, history) in histories.iter().enumerate() {
-        if std::env::var_os("HISTORY").is_some() {
-            let text = excerpt(history, history.requests.iter().map(|it| it.id));
-            println!("{}:\n{text}", scenario.operations[operation].name);
-        }
         for (rule, violation) in checker::check(history) {
             let excerpt = excerpt(history, shown(&violation));
             findings.push(Finding { operation, rule, summary: violation.summary, excerpt });
         }
     }
-    for twin in script::twins(scenario) {
-        for (simpler, operation) in twin.scenario.run().iter().zip(twin.counterparts) {
+    for Twin { rule, scenario, counterparts } in script::twins(scenario) {
+        println!("  twin for {rule:?}: {scenario}, {:?}", scenario.version);
+        for (simpler, operation) in record(&scenario).iter().zip(counterparts) {
             let history = &histories[operation];
-            let Err(violation) = checker::compare(twin.rule, history, simpler) else { continue };
-            let excerpt =
-                [history, simpler].map(|it| excerpt(it, shown(&violation))).join("in the twin:\n");
-            findings.push(Finding {
-                operation,
-                rule: twin.rule,
-                summary: violation.summary,
-                excerpt,
-            });
+            let Err(violation) = checker::compare(rule, history, simpler) else { continue };
+            let excerpts = [history, simpler].map(|it| excerpt(it, shown(&violation)));
+            let excerpt = excerpts.join("in the twin:\n");
+            findings.push(Finding { operation, rule, summary: violation.summary, excerpt });
         }
     }
     findings
 }
 
-/// A run whose only violation is that it has missed the shared task says nothing.
-fn repeat_until_conclusive(run: impl Fn() -> (Vec<Finding>, bool)) -> (Vec<Finding>, bool) {
-    let mut results = std::iter::repeat_with(&run).take(ATTEMPTS_ON_THREADS - 1);
-    let is_conclusive = |(findings, has_panicked): &(Vec<Finding>, bool)| {
-        *has_panicked || !matches!(findings[..], [Finding { rule: Rule::SharedTaskIsReached, .. }])
-    };
-    results.find(is_conclusive).unwrap_or_else(&run)
+fn record(scenario: &Scenario) -> Vec<History> {
+    let histories = scenario.run();
+    if std::env::var_os("HISTORY").is_some() {
+        for (operation, history) in scenario.operations.iter().zip(&histories) {
+            println!("{}:\n{}", operation.name, excerpt(history, 0..history.requests.len()));
+        }
+    }
+    histories
 }
 
 fn command(variables: &str, test: &str) -> String {
@@ -190,7 +209,7 @@ fn excerpt(history: &History, requests: impl Iterator<Item = RequestId>) -> Stri
         entries.extend(at.map(|at| (at, format!("{at:>10.3?} {phase}\n"))));
     }
     entries.extend(requests.map(|id| &history.requests[id]).map(|it| (it.started, it.to_string())));
-    entries.sort();
+    entries.sort_by_key(|(at, _)| *at);
     entries.into_iter().map(|(_, text)| text).collect()
 }
 

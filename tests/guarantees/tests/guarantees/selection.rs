@@ -1,5 +1,7 @@
-//! The cells that CI runs: the pinned ones on each commit, and the others in rotation. The loss of a node finds the most bugs per second of CPU time, so every
-//! operation meets it on every path. Bad handlers find the fewest, because they need many requests.
+//! The cells that CI runs: the pinned ones on each commit, and the others in rotation.
+//!
+//! The loss of a node finds the most bugs per second of CPU time, so every operation meets it on
+//! every path. Bad handlers find the fewest, because they need many requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 

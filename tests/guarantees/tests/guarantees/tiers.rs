@@ -62,7 +62,10 @@ fn rotating_sweeps() {
 #[cfg(target_os = "linux")]
 fn threads() {
     isolate!();
-    run_scripts(parse(THREADS, 1));
+    let mut scripts = parse(THREADS, 1);
+    // Elsewhere, handlers cannot hide their time from the server.
+    scripts.retain(|it| replay::IS_EXACT || !it.operations[0].contract.needs_shared_task);
+    run_scripts(scripts);
 }
 
 /// A witness on real threads may miss its race, so it must not fail CI.
@@ -132,7 +135,7 @@ fn nightly_sweeps() {
 
 #[test]
 #[ignore = "nightly: repeats each witness until it shows its race"]
-#[cfg(target_os = "linux")]
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
 fn nightly_known_failures_on_threads_still_fail() {
     isolate!();
     run_witnesses(true);

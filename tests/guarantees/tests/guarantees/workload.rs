@@ -9,7 +9,7 @@ use axum::http::Extensions;
 use macula::sync::Mutex;
 use nebula::prelude::*;
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::history::{
@@ -121,6 +121,12 @@ pub(crate) enum Behaviour {
     Slow,
 }
 
+/// Asks the next handler that resumes to block its thread, and to name its provider.
+pub(crate) struct Block {
+    pub(crate) time: Duration,
+    pub(crate) blocker: oneshot::Sender<ProviderId>,
+}
+
 /// The serving end of a workload, on one provider.
 #[derive(Clone)]
 pub(crate) struct Provider {
@@ -131,7 +137,7 @@ pub(crate) struct Provider {
     pub(crate) behaviour: watch::Receiver<Behaviour>,
     pub(crate) is_holding: watch::Receiver<bool>,
     pub(crate) is_stopping: watch::Receiver<bool>,
-    pub(crate) next_block: Arc<Mutex<Option<Duration>>>,
+    pub(crate) next_block: Arc<Mutex<Option<Block>>>,
 }
 
 impl Provider {
@@ -178,10 +184,14 @@ impl Provider {
         TenureGuard { workload: self.workload.clone(), list, index: tenures.len() - 1 }
     }
 
-    /// Blocks the thread, if a condition asks for that.
-    pub(crate) fn maybe_block(&self) {
-        let time = self.next_block.lock().take();
-        time.into_iter().for_each(std::thread::sleep);
+    /// Blocks the thread if a condition asks for that, and returns whether it did.
+    pub(crate) fn maybe_block(&self) -> bool {
+        let Some(Block { time, blocker }) = self.next_block.lock().take() else { return false };
+        let is_wanted = blocker.send(self.id).is_ok();
+        if is_wanted {
+            std::thread::sleep(time);
+        }
+        is_wanted
     }
 
     /// Fails, panics or waits, if the provider is bad.

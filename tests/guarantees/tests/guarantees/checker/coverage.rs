@@ -14,10 +14,12 @@ pub(super) fn fault_hits(history: &History) -> Verdict {
 
 /// An unoptimised or busy server may give each call a task of its own.
 pub(super) fn shared_task_is_reached(history: &History) -> Verdict {
-    if !history.contract.needs_shared_task || history.executions().any(|it| it.shares_task) {
+    if !history.contract.needs_shared_task
+        || history.executions().any(|it| it.has_blocking_neighbour)
+    {
         return Ok(());
     }
-    Err(Violation { summary: "no handlers shared a task".into(), witnesses: Vec::new() })
+    Err(Violation { summary: "no handler blocked a shared task".into(), witnesses: Vec::new() })
 }
 
 fn hits(history: &History, fault: &Fault) -> bool {

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::availability::shunned_provider;
 pub(crate) use self::twins::compare;
-use crate::history::{History, Request, RequestId};
+use crate::history::{Completion, History, Request, RequestId};
 
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) enum Rule {
@@ -42,6 +42,7 @@ pub(crate) enum Rule {
     LockIsExclusive,
     SyncedMeansWhole,
     WritesSurvive,
+    LateWritesSurvive,
     CleanShutdown,
     Availability,
     Failover,
@@ -85,6 +86,7 @@ const RULES: &[(Rule, Check)] = &[
     (Rule::LockIsExclusive, exclusion::lock_is_exclusive),
     (Rule::SyncedMeansWhole, state::synced_means_whole),
     (Rule::WritesSurvive, state::writes_survive),
+    (Rule::LateWritesSurvive, state::late_writes_survive),
     (Rule::CleanShutdown, availability::clean_shutdown),
     (Rule::Availability, availability::availability),
     (Rule::Failover, availability::failover),
@@ -130,9 +132,17 @@ pub(crate) fn is_quiescent(history: &History) -> bool {
         results::stored_work_runs,
         events::no_silent_loss,
         state::writes_survive,
+        state::late_writes_survive,
         resources::no_leaks,
     ];
     eventual.iter().all(|check| check(history).is_ok())
+}
+
+/// Whether the work of each request that only queued it is done.
+pub(crate) fn has_no_backlog(history: &History) -> bool {
+    let mut accepted = history.requests.iter().filter(|it| it.success().is_some());
+    history.contract.completion != Completion::Queued
+        || accepted.all(|request| timeline::served_at(history, request).is_some())
 }
 
 /// Fails if any request is wrong. `problem` completes "3 of 100 requests …".

@@ -1,12 +1,10 @@
 //! The ways in which a run may be worse than its simpler twin. The manual prints this table.
 
 use super::Rule::{self, GracefulIsInvisible, OptionGivesMore, PathIsTransparent};
-use super::timeline::end;
+use super::timeline::{end, overcome};
 use super::twins::Difference::{self, Failure, Loss, Reordering, Repetition, VaguerError};
 use super::twins::{Case, is_harmed};
-use crate::history::{
-    DETECTION_TIME, Fault, FaultKind, History, PROPAGATION_TIME, PROVIDERS, Request, Targets, Time,
-};
+use crate::history::{Fault, FaultKind, History, PROPAGATION_TIME, PROVIDERS, Request, Targets};
 
 pub(super) struct Row {
     /// `None` if the row applies to every comparison.
@@ -28,9 +26,9 @@ impl Row {
 pub(super) const PERMITTED: &[Row] = &[
     Row {
         rule: None,
-        differences: &[Failure, Loss, Reordering, VaguerError],
-        condition: "a fault touched the request, and also harms a request of the same two seconds \
-                    without the change",
+        differences: &[Failure, Loss, Reordering],
+        condition: "a fault touched the request, and without the change harms one that starts \
+                    within two seconds of it",
         applies: |case| {
             let started = case.simpler.requests[case.request.id].started;
             let is_close = |it: &&Request| it.started.abs_diff(started) <= PROPAGATION_TIME;
@@ -42,6 +40,12 @@ pub(super) const PERMITTED: &[Row] = &[
                     .filter(is_close)
                     .any(|it| is_harmed(case.simpler, it))
         },
+    },
+    Row {
+        rule: None,
+        differences: &[VaguerError],
+        condition: "a fault of the network touched the request",
+        applies: |case| touching(case).any(|it| it.kind.disconnects()),
     },
     Row {
         rule: None,
@@ -74,14 +78,12 @@ fn touching<'a>(case: &Case<'a>) -> impl Iterator<Item = &'a Fault> + use<'a> {
 /// Whether the request was in flight during the fault or before the nodes had to overcome it, and
 /// was not served entirely by other providers.
 fn touches(history: &History, fault: &Fault, request: &Request) -> bool {
-    let aftermath = fault.ended.map(|at| at + DETECTION_TIME);
-    let overcome = fault.overcome.or(aftermath).or(history.recovered).unwrap_or(Time::MAX);
     let has_one_target = matches!(history.contract.targets, Targets::Any | Targets::Listed);
     let is_elsewhere = has_one_target
         && (1..PROVIDERS).contains(&fault.providers.len())
         && !request.executions.is_empty()
         && request.executions.iter().all(|it| !fault.providers.contains(&it.provider));
-    fault.at <= end(history, request) && request.started < overcome && !is_elsewhere
+    fault.at <= end(history, request) && request.started < overcome(history, fault) && !is_elsewhere
 }
 
 /// The table in `docs/guarantees.md`.

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use super::timeline::overcome;
 use super::{Verdict, Violation};
-use crate::history::{Exit, FaultKind, History, PROPAGATION_TIME, Replica, Time, WriteId};
+use crate::history::{Exit, FaultKind, History, PROPAGATION_TIME, Replica, Time, Write, WriteId};
 
 /// A crash may lose the writes of this time before it, as `persist_shared` documents.
 const CRASH_WINDOW: Duration = Duration::from_secs(1);
@@ -16,8 +17,8 @@ pub(super) fn synced_means_whole(history: &History) -> Verdict {
     for reader in &history.replicas {
         let Some((synced, contents)) = &reader.synced else { continue };
         let Some(settled) = reader.process.started.checked_sub(PROPAGATION_TIME) else { continue };
-        let is_cut_off = |kind| matches!(kind, FaultKind::Partition | FaultKind::Intermediary);
-        if has_fault(history, is_cut_off, settled..=*synced) {
+        let is_partition = |kind| matches!(kind, FaultKind::Partition | FaultKind::Intermediary);
+        if has_fault(history, is_partition, settled..=*synced) {
             continue;
         }
         let sources = (history.replicas.iter())
@@ -42,7 +43,21 @@ pub(super) fn synced_means_whole(history: &History) -> Verdict {
 
 /// In the end, each replica has each write that returned `Ok`, unless all its copies were lost.
 pub(super) fn writes_survive(history: &History) -> Verdict {
-    let kept = kept_writes(history);
+    require_writes(history, false)
+}
+
+/// The same for the writes that a replica accepted during its shutdown.
+pub(super) fn late_writes_survive(history: &History) -> Verdict {
+    require_writes(history, true)
+}
+
+fn require_writes(history: &History, are_late: bool) -> Verdict {
+    let is_late = |Write { writer, at, .. }: &Write| {
+        let mut exits = history.exits.iter().filter(|it| Some(it.provider) == writer.provider);
+        exits.any(|it| it.is_graceful && (it.began..=it.ended).contains(at))
+    };
+    let mut kept = kept_writes(history);
+    kept.retain(|id| is_late(&history.writes[*id]) == are_late);
     for replica in history.replicas.iter().filter(|it| exit(history, it).began == Time::MAX) {
         let lacking = Vec::from_iter(kept.iter().filter(|it| !replica.contents.contains_key(it)));
         if let Some(first) = lacking.first().map(|id| &history.writes[**id]) {
@@ -65,13 +80,13 @@ pub(super) fn writes_survive(history: &History) -> Verdict {
 fn kept_writes(history: &History) -> BTreeSet<WriteId> {
     let mut kept = BTreeSet::new();
     for replica in &history.replicas {
-        if replica.is_persistent || is_succeeded(history, replica) {
+        if replica.is_persistent || has_successor(history, replica) {
             kept.extend(held_at_exit(history, replica));
         }
     }
     // A confirmed write had two copies.
     let losses = history.replicas.iter().filter(|it| {
-        !it.is_persistent && (!exit(history, it).is_graceful || !is_succeeded(history, it))
+        !it.is_persistent && (!exit(history, it).is_graceful || !has_successor(history, it))
     });
     if losses.count() < 2 {
         kept.extend((0..history.writes.len()).filter(|id| history.writes[*id].is_confirmed));
@@ -80,7 +95,7 @@ fn kept_writes(history: &History) -> BTreeSet<WriteId> {
 }
 
 /// Whether the replica still runs, or could reach one for which the same holds when it exited.
-fn is_succeeded(history: &History, replica: &Replica) -> bool {
+fn has_successor(history: &History, replica: &Replica) -> bool {
     let Exit { began, ended, .. } = exit(history, replica);
     if began == Time::MAX {
         return true;
@@ -88,9 +103,9 @@ fn is_succeeded(history: &History, replica: &Replica) -> bool {
     let is_successor = |other: &Replica| {
         other.process.started + PROPAGATION_TIME <= began
             && exit(history, other).began > ended + PROPAGATION_TIME
-            && (other.is_persistent || is_succeeded(history, other))
+            && (other.is_persistent || has_successor(history, other))
     };
-    !has_fault(history, FaultKind::disconnects, replica.process.started..=ended)
+    !has_fault(history, FaultKind::disconnects, began..=ended)
         && history.replicas.iter().any(is_successor)
 }
 
@@ -131,7 +146,6 @@ fn exit(history: &History, replica: &Replica) -> Exit {
 
 fn has_fault(history: &History, kind: fn(FaultKind) -> bool, period: RangeInclusive<Time>) -> bool {
     history.faults.iter().any(|fault| {
-        let overcome = fault.overcome.or(history.recovered).unwrap_or(Time::MAX);
-        kind(fault.kind) && fault.at <= *period.end() && overcome > *period.start()
+        kind(fault.kind) && fault.at <= *period.end() && overcome(history, fault) > *period.start()
     })
 }

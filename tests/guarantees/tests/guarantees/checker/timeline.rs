@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::history::{
-    Completion, Fault, FaultKind, History, Member, PROPAGATION_TIME, Process, ProviderId, Request,
-    TIMEOUT, Targets, Time,
+    Completion, DETECTION_TIME, Fault, FaultKind, History, Member, PROPAGATION_TIME, Process,
+    ProviderId, Request, TIMEOUT, Targets, Time,
 };
 
 /// What the path and the queues may add to the latency of the contract.
@@ -35,6 +35,12 @@ pub(super) fn faults<'a>(
     let is_over = move |at: Option<Time>| at.is_some_and(|at| at <= started);
     (history.faults.iter())
         .filter(move |it| it.armed <= ended && !is_over(history.recovered) && !is_over(it.overcome))
+}
+
+/// When the nodes must have overcome the fault, at the latest.
+pub(super) fn overcome(history: &History, fault: &Fault) -> Time {
+    let aftermath = fault.ended.map(|at| at + DETECTION_TIME);
+    fault.overcome.or(aftermath).or(history.recovered).unwrap_or(Time::MAX)
 }
 
 /// Whether the request overlaps a fault of these kinds, and none of another kind.

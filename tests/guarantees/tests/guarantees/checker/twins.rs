@@ -36,7 +36,8 @@ impl Case<'_> {
     }
 
     fn differences(&self) -> Vec<Difference> {
-        let (request, counterpart) = (self.request, &self.simpler.requests[self.request.id]);
+        let request = self.request;
+        let counterpart = &self.simpler.requests[request.id];
         let is_ok = request.success().is_some();
         let was_ok = counterpart.success().is_some();
         let is_short = request.steps.len() < request.casts.min(counterpart.steps.len());
@@ -76,7 +77,8 @@ pub(crate) fn compare(rule: Rule, history: &History, simpler: &History) -> Verdi
     if witnesses.is_empty() {
         return Ok(());
     }
-    let (count, total) = (witnesses.len(), history.scripted.len());
+    let count = witnesses.len();
+    let total = history.scripted.len();
     let summary = format!("{count} of {total} requests fared worse than in the twin: {found:?}");
     Err(Violation { summary, witnesses })
 }

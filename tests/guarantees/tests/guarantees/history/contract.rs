@@ -25,7 +25,7 @@ pub(crate) struct Contract {
     pub(crate) has_handlers: bool,
     /// Whether a handler calls other providers, and fails without them.
     pub(crate) has_nested_calls: bool,
-    /// Whether the run proves nothing unless a server polls some handlers in its shared task.
+    /// Whether the run proves nothing unless a handler blocks the shared task of a server.
     pub(crate) needs_shared_task: bool,
     /// Whether handlers are cancelled at the deadline of the request.
     pub(crate) cancels_handlers: bool,

@@ -19,8 +19,12 @@ impl fmt::Display for Request {
         }
         if self.casts > 0 {
             let inversions = self.steps.windows(2).filter(|it| it[0] > it[1]).count();
-            let (ran, sent) = (self.steps.len(), self.casts);
-            writeln!(f, "{:13}{ran} of {sent} casts ran, with {inversions} inversions", "")?;
+            let ran = self.steps.len();
+            writeln!(
+                f,
+                "{:13}{ran} of {} casts ran, with {inversions} inversions",
+                "", self.casts
+            )?;
         }
         let Some((at, outcome)) = &self.returned else { return Ok(()) };
         let providers = Vec::from_iter(outcome.receipts.iter().map(|receipt| receipt.provider));

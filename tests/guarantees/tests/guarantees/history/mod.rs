@@ -207,8 +207,8 @@ pub(crate) struct Execution {
     /// When the handler returned, panicked or was dropped.
     pub(crate) ended: Option<Time>,
     pub(crate) is_complete: bool,
-    /// Whether the handler saw that another running handler was polled by the same task.
-    pub(crate) shares_task: bool,
+    /// Whether another handler blocked the task that had just polled this one.
+    pub(crate) has_blocking_neighbour: bool,
 }
 
 /// The crash or the shutdown of a provider.

@@ -90,10 +90,10 @@ impl Cache {
                 let task = task::try_id();
                 row.lock.close();
                 poll_again(1).await;
-                if task == task::try_id() && task == *row.task_of_user.lock() {
-                    let mark = |it: &mut Request| it.executions[0].shares_task = true;
+                let is_shared = task == task::try_id() && task == *row.task_of_user.lock();
+                if is_shared && self.0.maybe_block() {
+                    let mark = |it: &mut Request| it.executions[0].has_blocking_neighbour = true;
                     self.0.workload.request(Ticket::User(id), mark);
-                    self.0.maybe_block();
                 }
             }
         }

@@ -87,7 +87,7 @@ pub(crate) struct Operation {
     pub(crate) volley: usize,
     /// How long a handler works.
     pub(crate) work_time: Duration,
-    /// The same requests without an option that promises more.
+    /// The same requests without an option that guarantees more.
     pub(crate) simpler: Option<&'static Operation>,
     /// Whether its requests need the same grants, and are recorded in the same way, as those of
     /// a simpler operation.

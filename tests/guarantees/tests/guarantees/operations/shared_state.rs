@@ -18,6 +18,8 @@ use crate::world::NEAR_ZONE;
 
 const ROWS: Key<Map<WriteId, String>> = Key::new("rows");
 const WRITE_INTERVAL: Duration = ms(1000);
+/// In the longest runs, more rows would look like a leak.
+const MAX_SLOW_WRITES: usize = 75;
 /// A handover waits for a pause in the writes, so a shorter interval would make each run long.
 const BUSY_WRITE_INTERVAL: Duration = ms(16);
 const LARGE_ROWS: usize = 16;
@@ -136,7 +138,7 @@ impl OpenReplica {
         }
         let mut is_stopping = self.provider.is_stopping.clone();
         let write_slowly = async {
-            while history.lock().repaired.is_none() {
+            for _ in (0..MAX_SLOW_WRITES).take_while(|_| history.lock().repaired.is_none()) {
                 let (id, write) = self.write(0)?;
                 let confirmed =
                     tokio::join!(timeout(WRITE_INTERVAL, write.on(1)), sleep(WRITE_INTERVAL));
@@ -170,9 +172,9 @@ async fn serve(node: Node, provider: Provider, variant: Variant) {
         if is_persistent {
             let dir = provider.workload.value::<Disks>().0.path().join(provider.id.to_string());
             // Unlike the exit of a process, a shutdown does not abort a slow write to the file.
-            let given_up = Instant::now() + ms(60_000);
+            let deadline = Instant::now() + ms(60_000);
             while let Err(error) = node.persist_shared(&dir).await {
-                assert!(Instant::now() < given_up, "{error}");
+                assert!(Instant::now() < deadline, "{error}");
                 sleep(ms(100)).await;
             }
         }

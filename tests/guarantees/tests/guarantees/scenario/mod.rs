@@ -44,7 +44,7 @@ pub(crate) struct Scenario {
     pub(crate) seed: u64,
     pub(crate) operations: Vec<&'static Operation>,
     pub(crate) path: &'static Path,
-    pub(crate) steps: Vec<Step>,
+    pub(crate) injections: Vec<Injection>,
     /// Of each link, in one direction.
     pub(crate) latency: Duration,
     pub(crate) version: BehaviorVersion,
@@ -52,8 +52,9 @@ pub(crate) struct Scenario {
     pub(crate) timetable: Option<Timetable>,
 }
 
+/// A condition, with its time and its victim.
 #[derive(Clone)]
-pub(crate) struct Step {
+pub(crate) struct Injection {
     pub(crate) condition: &'static Condition,
     /// From the start of the load.
     pub(crate) delay: Duration,
@@ -65,18 +66,18 @@ impl Scenario {
     pub(crate) fn from_cells(cells: &[Cell], seed: u64) -> Self {
         let Cell { path, condition, .. } = cells[0];
         let operations = cells.iter().map(|cell| cell.operation).collect();
-        let steps = vec![Step { condition, delay: Duration::ZERO, victim: 0 }];
-        Self::new(operations, path, steps, seed)
+        let injections = vec![Injection { condition, delay: Duration::ZERO, victim: 0 }];
+        Self::new(operations, path, injections, seed)
     }
 
     pub(crate) fn new(
         operations: Vec<&'static Operation>,
         path: &'static Path,
-        steps: Vec<Step>,
+        injections: Vec<Injection>,
         seed: u64,
     ) -> Self {
         let version = BehaviorVersion::latest();
-        Self { seed, operations, path, steps, latency: ms(1), version, timetable: None }
+        Self { seed, operations, path, injections, latency: ms(1), version, timetable: None }
     }
 
     /// Up to three operations on one path, under up to three overlapping conditions.
@@ -85,12 +86,13 @@ impl Scenario {
         let cell = *Cell::applicable().choose(rng).unwrap();
         let mut scenario = Self::from_cells(&[cell], seed);
         for condition in CONDITIONS.sample(rng, 3) {
-            let is_new = scenario.steps.iter().all(|it| it.condition.subject != condition.subject);
+            let is_new =
+                scenario.injections.iter().all(|it| it.condition.subject != condition.subject);
             let is_short = !condition.is_long() && !cell.condition.is_long();
             if is_new && is_short && (Cell { condition, ..cell }).applies() {
                 let delay = ms(rng.random_range(0..5000));
                 let victim = rng.random_range(0..PROVIDERS);
-                scenario.steps.push(Step { condition, delay, victim });
+                scenario.injections.push(Injection { condition, delay, victim });
             }
         }
         let others = OPERATIONS.iter().filter(|it| it.name != cell.operation.name);
@@ -102,7 +104,7 @@ impl Scenario {
 
     /// The cells that the scenario combines for this operation.
     pub(crate) fn cells(&self, operation: &'static Operation) -> impl Iterator<Item = Cell> {
-        self.steps.iter().map(move |it| Cell {
+        self.injections.iter().map(move |it| Cell {
             operation,
             path: self.path,
             condition: it.condition,
@@ -115,12 +117,12 @@ impl Scenario {
     }
 
     pub(crate) fn has(&self, subject: Subject) -> bool {
-        self.steps.iter().any(|it| it.condition.subject == subject)
+        self.injections.iter().any(|it| it.condition.subject == subject)
     }
 
     /// Returns the history of each operation. Within [`replay::run`], the seed determines them.
     pub(crate) fn run(&self) -> Vec<History> {
-        let mut histories = self.record_on_runtime(&self.steps);
+        let mut histories = self.record_on_runtime(&self.injections);
         // A control can only excuse failures, so it is not worth its time if there are none.
         if histories.iter().any(checker::needs_control) {
             let controls = self.record_on_runtime(&[]);
@@ -131,7 +133,7 @@ impl Scenario {
         histories
     }
 
-    async fn record(&self, mut platform: Platform, steps: &[Step]) -> Vec<History> {
+    async fn record(&self, mut platform: Platform, injections: &[Injection]) -> Vec<History> {
         platform.version = self.version;
         let workloads = Vec::from_iter(self.operations.iter().copied().map(Workload::new));
         let before_start = usage(&workloads);
@@ -144,10 +146,10 @@ impl Scenario {
         let before_faults = usage(&workloads);
 
         match self.timetable {
-            Some(timetable) => timetable.follow(&world, steps).await,
-            None => self.load_under_faults(&world, steps).await,
+            Some(timetable) => timetable.follow(&world, injections).await,
+            None => self.load_under_faults(&world, injections).await,
         }
-        self.recover(&world, steps).await;
+        self.recover(&world, injections).await;
         world.drop_removed_providers();
         until_quiescent(&workloads, before_faults, |it| &mut it.growth_when_idle).await;
         world.stop().await;
@@ -156,10 +158,10 @@ impl Scenario {
         workloads.iter().map(|workload| workload.history.lock().clone()).collect()
     }
 
-    async fn load_under_faults(&self, world: &Arc<World>, steps: &[Step]) {
+    async fn load_under_faults(&self, world: &Arc<World>, injections: &[Injection]) {
         let mut conditions = JoinSet::new();
         let mut changes_of_nodes = Vec::new();
-        for Step { condition, delay, victim } in steps.iter().cloned() {
+        for Injection { condition, delay, victim } in injections.iter().cloned() {
             let world = world.clone();
             let injection = conditions.spawn(async move {
                 sleep(delay).await;
@@ -168,9 +170,9 @@ impl Scenario {
             changes_of_nodes.extend((condition.subject == Subject::Nodes).then_some(injection));
         }
         // Avoidance is judged from 10 s after the last fault, and needs its full sample after that.
-        let last_start = self.steps.iter().map(|step| step.delay).max().unwrap_or_default();
-        let duration = self.steps.iter().map(|step| last_start + step.condition.duration).max();
-        let rate = self.steps.iter().map(|step| step.condition.rate).fold(0.0, f64::max);
+        let last_start = self.injections.iter().map(|it| it.delay).max().unwrap_or_default();
+        let duration = self.injections.iter().map(|it| last_start + it.condition.duration).max();
+        let rate = self.injections.iter().map(|it| it.condition.rate).fold(0.0, f64::max);
         let mut load = vec![offer(world, duration.unwrap_or_default(), rate).await];
         // A sequence of changes takes as long as the nodes need for it.
         let planned_end = Instant::now();
@@ -185,7 +187,7 @@ impl Scenario {
         conditions.shutdown().await;
     }
 
-    async fn recover(&self, world: &Arc<World>, steps: &[Step]) {
+    async fn recover(&self, world: &Arc<World>, injections: &[Injection]) {
         world.record(|history, now| history.repaired = Some(now));
         // The steps of a sweep are too many to check each recovery.
         if world.get() == Some(UserMode::Gone) || self.timetable.is_some_and(|it| it.is_step) {
@@ -201,7 +203,8 @@ impl Scenario {
         }
         // The first dial of a node tries the direct path before a relay, and the control has made
         // its dials long ago.
-        if self.path.needs_relays && steps.iter().any(|it| it.condition.name == "caller_away") {
+        if self.path.needs_relays && injections.iter().any(|it| it.condition.name == "caller_away")
+        {
             offer(world, SECOND, LOW_RATE).await.finish().await;
         }
         if self.path.has_leaf_providers && faults.iter().any(|it| it.providers.len() == PROVIDERS) {
@@ -212,6 +215,10 @@ impl Scenario {
         offer(world, SECOND, LOW_RATE).await.finish().await;
         until_balanced(world).await;
         sleep(ms(200)).await;
+        if world.platform.is_real() {
+            let is_done = |it: &Arc<Workload>| checker::has_no_backlog(&it.history.lock());
+            until(TIMEOUT, || world.workloads.iter().all(is_done)).await;
+        }
         until(TIMEOUT + SECOND, || is_idle(world)).await;
     }
 }
@@ -219,12 +226,12 @@ impl Scenario {
 impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let operations = Vec::from_iter(self.operations.iter().map(|it| it.name)).join("+");
-        let name = |step: &Step| match step.delay.as_millis() as i64 - ONSET.as_millis() as i64 {
-            offset if offset == 0 || self.timetable.is_none() => step.condition.name.to_owned(),
-            _ if step.delay.is_zero() => format!("{}@before", step.condition.name),
-            offset => format!("{}@{offset}", step.condition.name),
+        let name = |it: &Injection| match it.delay.as_millis() as i64 - ONSET.as_millis() as i64 {
+            offset if offset == 0 || self.timetable.is_none() => it.condition.name.to_owned(),
+            _ if it.delay.is_zero() => format!("{}@before", it.condition.name),
+            offset => format!("{}@{offset}", it.condition.name),
         };
-        let conditions = Vec::from_iter(self.steps.iter().map(name)).join("+");
+        let conditions = Vec::from_iter(self.injections.iter().map(name)).join("+");
         let prefix = if self.timetable.is_some_and(|it| it.is_step) { "step:" } else { "" };
         write!(f, "{prefix}{operations}/{}/{conditions}", self.path.name)
     }

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::waits::{is_idle, until};
-use super::{EVENTUALLY, SECOND, Step};
+use super::{EVENTUALLY, Injection, SECOND};
 use crate::history::TIMEOUT;
 use crate::load::{offer, volley};
 use crate::world::World;
@@ -31,21 +31,21 @@ pub(crate) struct Timetable {
 }
 
 impl Timetable {
-    pub(crate) fn new(steps: &[Step], is_step: bool) -> Self {
-        let duration = steps.iter().map(|it| it.delay + it.condition.duration).max().unwrap();
-        let rate = steps.iter().map(|it| it.condition.rate).fold(MAX_RATE, f64::min);
+    pub(crate) fn new(injections: &[Injection], is_step: bool) -> Self {
+        let duration = injections.iter().map(|it| it.delay + it.condition.duration).max().unwrap();
+        let rate = injections.iter().map(|it| it.condition.rate).fold(MAX_RATE, f64::min);
         Self { duration, rate: if is_step { 0.0 } else { rate }, is_step }
     }
 
-    pub(super) async fn follow(self, world: &Arc<World>, steps: &[Step]) {
+    pub(super) async fn follow(self, world: &Arc<World>, injections: &[Injection]) {
         let (before, during): (Vec<_>, _) =
-            steps.iter().cloned().partition(|it| it.delay.is_zero());
-        for Step { condition, victim, .. } in before {
+            injections.iter().cloned().partition(|it| it.delay.is_zero());
+        for Injection { condition, victim, .. } in before {
             (condition.inject)(world.clone(), victim).await;
         }
         world.record(|history, _| history.scripted.start = history.requests.len());
         let mut conditions = JoinSet::new();
-        for Step { condition, delay, victim } in during {
+        for Injection { condition, delay, victim } in during {
             let world = world.clone();
             conditions.spawn(async move {
                 sleep(delay).await;

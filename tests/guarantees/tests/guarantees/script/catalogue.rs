@@ -4,7 +4,7 @@ use super::parse;
 use crate::conditions::scripted::SCRIPTED_CONDITIONS;
 use crate::operations::SCRIPTED_OPERATIONS;
 
-/// Each is judged alone, and against its [twins](super::twins).
+/// Each is judged alone and, unless it has downtime, against its [twins](super::twins).
 pub(crate) const TWINS: &[&str] = &[
     // An option, and the newest behaviour version.
     "idempotent+hedged+long_idempotent/remote/caller_stall_*,provider_stall_*,link_stall_*",
@@ -70,7 +70,7 @@ fn each_scripted_operation_path_and_condition_is_used() {
                 .flatten()
                 .map(|it| it.name),
         );
-        used.extend(script.steps.iter().map(|it| it.condition.name).chain([script.path.name]));
+        used.extend(script.injections.iter().map(|it| it.condition.name).chain([script.path.name]));
     }
     let mut unused = Vec::from_iter(SCRIPTED_OPERATIONS.iter().map(|it| it.name));
     unused.extend(SCRIPTED_CONDITIONS.iter().map(|it| it.name));

@@ -16,10 +16,10 @@ mod twins;
 use nebula::testing::ms;
 
 pub(crate) use self::catalogue::{SWEEPS, THREADS, TWINS};
-pub(crate) use self::twins::twins;
+pub(crate) use self::twins::{Twin, twins};
 use crate::cells::{self, Cell, glob_matches};
 use crate::conditions::scripted::SCRIPTED_CONDITIONS;
-use crate::scenario::{ONSET, Scenario, Step, Timetable};
+use crate::scenario::{Injection, ONSET, Scenario, Timetable};
 
 /// Panics if the text is malformed, or has a name that does not exist.
 pub(crate) fn parse(text: &str, seed: u64) -> Vec<Scenario> {
@@ -34,10 +34,10 @@ pub(crate) fn parse(text: &str, seed: u64) -> Vec<Scenario> {
     );
     let mut scenarios = Vec::new();
     for path in paths.split(',').flat_map(|it| named(cells::paths(), it, |it| it.name)) {
-        for steps in schedules(conditions) {
-            let timetable = Some(Timetable::new(&steps, is_step));
+        for injections in schedules(conditions) {
+            let timetable = Some(Timetable::new(&injections, is_step));
             let mut scenario =
-                Scenario { timetable, ..Scenario::new(Vec::new(), path, steps, seed) };
+                Scenario { timetable, ..Scenario::new(Vec::new(), path, injections, seed) };
             let applicable = operations.iter().filter(|it| scenario.cells(it).all(Cell::applies));
             scenario.operations = applicable.copied().collect();
             scenarios.extend((!scenario.operations.is_empty()).then_some(scenario));
@@ -48,34 +48,37 @@ pub(crate) fn parse(text: &str, seed: u64) -> Vec<Scenario> {
 }
 
 /// Each combination of the alternatives.
-fn schedules(conditions: &str) -> Vec<Vec<Step>> {
+fn schedules(conditions: &str) -> Vec<Vec<Injection>> {
     conditions.split('+').fold(vec![Vec::new()], |schedules, alternatives| {
-        let steps = Vec::from_iter(alternatives.split(',').flat_map(steps));
-        let extend = |first: &Vec<Step>| {
-            Vec::from_iter(steps.iter().map(|next| [first, std::slice::from_ref(next)].concat()))
+        let injections = Vec::from_iter(alternatives.split(',').flat_map(injections));
+        let extend = |first: &Vec<Injection>| {
+            Vec::from_iter(
+                injections.iter().map(|next| [first, std::slice::from_ref(next)].concat()),
+            )
         };
         schedules.iter().flat_map(extend).collect()
     })
 }
 
-fn steps(text: &str) -> impl Iterator<Item = Step> {
+fn injections(text: &str) -> impl Iterator<Item = Injection> {
     let (glob, offset) = text.split_once('@').unwrap_or((text, "0"));
     let delay =
         offset.parse().ok().and_then(|it| (ONSET.as_millis() as u64).checked_add_signed(it));
     let Some(delay) = delay.or((offset == "before").then_some(0)).map(ms) else {
-        panic!("invalid offset in `{text}`: write `before`, or milliseconds from -999")
+        panic!("invalid offset in `{text}`: write `@before`, or milliseconds from `@-999` on")
     };
     let conditions = named(SCRIPTED_CONDITIONS, glob, |it| it.name);
-    conditions.into_iter().map(move |condition| Step { condition, delay, victim: 0 })
+    conditions.into_iter().map(move |condition| Injection { condition, delay, victim: 0 })
 }
 
 fn named<T>(
-    table: impl IntoIterator<Item = &'static T>,
+    table: impl IntoIterator<Item = &'static T> + Clone,
     glob: &str,
     name: fn(&T) -> &str,
 ) -> Vec<&'static T> {
-    let found = Vec::from_iter(table.into_iter().filter(|it| glob_matches(glob, name(it))));
-    assert!(!found.is_empty(), "invalid script: nothing in its table is named `{glob}`");
+    let found = Vec::from_iter(table.clone().into_iter().filter(|it| glob_matches(glob, name(it))));
+    let names = Vec::from_iter(table.into_iter().map(name)).join(", ");
+    assert!(!found.is_empty(), "invalid name `{glob}` in a script: write one of {names}");
     found
 }
 

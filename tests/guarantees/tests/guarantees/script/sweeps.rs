@@ -16,14 +16,17 @@ use crate::scenario::{Scenario, Timetable, VOLLEY};
 const REQUEST_WINDOW: Duration = ms(700);
 /// An idle node stops, drains or joins within this time.
 const ACTION_WINDOW: Duration = ms(60);
+const MIN_PAUSE: Duration = ms(15);
 
 /// The condition begins at each step of the requests, and the requests begin at each step of the
 /// condition.
 pub(crate) fn steps(script: &Scenario) -> Vec<Scenario> {
+    let is_step = script.timetable.is_some_and(|it| it.is_step);
+    assert!(!is_step, "`{script}` is one run: put it into SCRIPTS, and run `nightly_scripts`");
     let at = |delay| {
         let mut step = script.clone();
-        step.steps.last_mut().unwrap().delay = delay;
-        step.timetable = Some(Timetable::new(&step.steps, true));
+        step.injections.last_mut().unwrap().delay = delay;
+        step.timetable = Some(Timetable::new(&step.injections, true));
         step
     };
     let first = at(VOLLEY + REQUEST_WINDOW);
@@ -46,5 +49,12 @@ fn delays(histories: &[History]) -> BTreeSet<Duration> {
     let traffic = || histories[0].traffic.iter().copied();
     let of_requests = traffic().chain(handlers).filter(|at| (VOLLEY..done).contains(at));
     let of_action = traffic().filter(|at| (action..action + ACTION_WINDOW).contains(at));
-    of_requests.chain(of_action.map(|at| VOLLEY - (at - action))).collect()
+    let steps = Vec::from_iter(BTreeSet::from_iter(of_requests));
+    // A condition takes time, so it can also be complete when the next step begins.
+    let pauses = steps.windows(2).filter(|it| it[1] - it[0] > MIN_PAUSE);
+    let in_pauses = pauses.map(|it| it[0] + ms(2));
+    in_pauses
+        .chain(steps.iter().copied())
+        .chain(of_action.map(|at| VOLLEY - (at - action)))
+        .collect()
 }

@@ -31,8 +31,9 @@ pub(crate) fn twins(script: &Scenario) -> Vec<Twin> {
     if has_no_twin || script.timetable.is_none_or(|it| it.is_step) {
         Vec::new()
     } else if script.has(Subject::Operator) {
-        let omit =
-            |it: &mut Scenario| it.steps.retain(|it| it.condition.subject != Subject::Operator);
+        let omit = |it: &mut Scenario| {
+            it.injections.retain(|it| it.condition.subject != Subject::Operator)
+        };
         vec![twin(Rule::GracefulIsInvisible, &omit)]
     } else if script.path.has_intermediaries {
         vec![twin(Rule::PathIsTransparent, &|it| it.path = DIRECT)]

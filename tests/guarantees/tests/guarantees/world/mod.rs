@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::http::Extensions;
 use futures_util::FutureExt as _;
@@ -32,7 +31,7 @@ pub(crate) use self::providers::{Build, FAR_ZONE, NEAR_ZONE, provider_id};
 use crate::Task;
 use crate::history::{DETECTION_TIME, Fault, FaultKind, History, PROVIDERS, ProviderId, Time};
 use crate::paths::{Path, hubs, nested};
-use crate::workload::{Behaviour, Caller, Workload};
+use crate::workload::{Behaviour, Block, Caller, Workload};
 
 /// The realm of the providers.
 pub(crate) const REALM: &str = "hq";
@@ -50,8 +49,7 @@ pub(crate) struct World {
     pub(crate) is_holding: watch::Sender<bool>,
     /// Whether each provider is shutting down.
     pub(crate) is_stopping: [watch::Sender<bool>; 2 * PROVIDERS],
-    /// The next handler that resumes takes this time, and blocks its thread for it.
-    pub(crate) next_block: Arc<Mutex<Option<Duration>>>,
+    pub(crate) next_block: Arc<Mutex<Option<Block>>>,
     pub(crate) platform: Platform,
     authority: Option<(TestCa, TempDir)>,
     state: Mutex<State>,

@@ -24,8 +24,8 @@ pub(crate) struct Platform {
 
 pub(super) enum Machines {
     Simulated(RwLock<Cluster>),
-    /// The providers have this runtime, so that their handlers block no thread of another node.
-    Loopback(Handle),
+    /// Each provider has a runtime, so that its handlers block no thread of another node.
+    Loopback(Vec<Handle>),
 }
 
 impl From<Cluster> for Platform {
@@ -40,7 +40,7 @@ impl From<Cluster> for Platform {
 }
 
 impl Platform {
-    pub(crate) fn loopback(seed: u64, providers: Handle) -> Self {
+    pub(crate) fn loopback(seed: u64, providers: Vec<Handle>) -> Self {
         Self {
             version: BehaviorVersion::latest(),
             seed,

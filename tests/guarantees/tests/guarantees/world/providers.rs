@@ -204,7 +204,7 @@ impl World {
                 self.state.lock().machines.insert(id, machine.clone());
                 machine.into()
             }
-            Machines::Loopback(runtime) => {
+            Machines::Loopback(runtimes) => {
                 // The handles of a stopped node keep its port.
                 let any_port = (self.platform.provider_addr(id).ip(), 0).into();
                 let node = self.platform.bind(Node::builder(format!("p{id}")), any_port);
@@ -212,7 +212,7 @@ impl World {
                 let mut seeds = self.running_providers();
                 seeds.retain(|_| !self.path.has_leaf_providers);
                 let node = seeds.into_iter().fold(node, |it, seed| it.seed(addr(seed).to_string()));
-                runtime.spawn(configure(node).start()).await.unwrap().unwrap()
+                runtimes[id].spawn(configure(node).start()).await.unwrap().unwrap()
             }
         };
         self.state.lock().providers.insert(id, node);

@@ -60,6 +60,10 @@ fn only_a_crash_may_lose_its_last_unconfirmed_writes() {
     assert_rejects(rule, &valid, |it| it.exits[0].is_graceful = true);
     assert_rejects(rule, &valid, |it| it.writes[9].is_confirmed = true);
     assert_rejects(rule, &valid, |it| it.strand(8));
+    assert_rejects(Rule::LateWritesSurvive, &valid, |it| {
+        it.exits.clear();
+        it.exit(0, true, SECOND * 10);
+    });
 }
 
 #[test]

@@ -55,7 +55,7 @@ pub(super) async fn restart_providers(world: Arc<World>) {
         let fault = world.record_fault(FaultKind::Shutdown, [id]);
         world.shut_down(id).await;
         world.restart(id, Build::Current).await;
-        world.amend(fault, |it, now| it.ended = Some(now));
+        world.amend(fault, |it, now| it.overcome = Some(now + PROPAGATION_TIME));
         sleep(PROPAGATION_TIME).await;
     }
 }

@@ -16,6 +16,8 @@ use crate::history::PROVIDERS;
 use crate::workload::Behaviour;
 use crate::world::{FAR_ZONE, NEAR_ZONE};
 
+/// The number in a row is for how many seconds the load continues after the condition has begun,
+/// and `at` lowers its rate.
 pub(crate) const SCRIPTED_CONDITIONS: &[Condition] = &[
     condition("calm", Nodes, 1, |_, _| async {}.boxed()),
     condition("all_errors", Handlers, 1, |it, _| {
@@ -75,7 +77,7 @@ pub(crate) const SCRIPTED_CONDITIONS: &[Condition] = &[
     .at(1.0),
     // One handler at a time blocks its thread.
     condition("short_blocks", Threads, 4, |it, _| {
-        slow::block(it, &[2, 5, 20, 100, 2, 300]).boxed()
+        slow::block(it, &[2, 5, 20, 100, 2, 150]).boxed()
     }),
     condition("long_blocks", Threads, 7, |it, _| slow::block(it, &[3000, 1000]).boxed()),
 ];

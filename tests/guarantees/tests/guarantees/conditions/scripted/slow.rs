@@ -5,18 +5,21 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use nebula::testing::ms;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, advance, sleep};
+use tokio::time::{Instant, advance, sleep, timeout};
 
 use crate::history::{FaultKind, PROVIDERS, ProviderId};
 use crate::paths::bridged::Shop;
+use crate::workload::Block;
 use crate::world::World;
 
 /// The gossip still passes, but 160 kB take longer than any built-in timeout of a transfer.
 const SLOW_BYTES_PER_SECOND: u64 = 10_000;
 /// Longer than the default grace period, and than `synced()` waits.
 const SLOW_DISK_LATENCY: Duration = Duration::from_secs(12);
+/// Callers suspect a provider after this time.
+const MIN_STALL: Duration = ms(500);
 
 static IDLE: Notify = Notify::const_new();
 
@@ -112,17 +115,25 @@ pub(crate) fn on_idle() {
     IDLE.notify_waiters();
 }
 
-/// Blocking is no fault, because it ends well within the timeout of a call.
+/// One handler at a time blocks its thread.
+///
+/// tokio may drive no I/O until the handler returns, even if other workers are idle, so a long block
+/// is a stall of its provider. Only the shared task guarantees more.
 pub(super) async fn block(world: Arc<World>, milliseconds: &[u64]) {
+    let is_in_shared_task =
+        world.workloads.iter().any(|it| it.operation.contract.needs_shared_task);
     for time in milliseconds.iter().copied().map(ms) {
-        *world.next_block.lock() = Some(time);
-        let given_up = Instant::now() + ms(5000);
-        while world.next_block.lock().is_some() && Instant::now() < given_up {
-            sleep(ms(10)).await;
+        let (blocker, blocked) = oneshot::channel();
+        *world.next_block.lock() = Some(Block { time, blocker });
+        // The load has ended.
+        let Ok(Ok(provider)) = timeout(ms(5000), blocked).await else { return };
+        if time >= MIN_STALL && !is_in_shared_task {
+            during(&world, FaultKind::Partition, [provider], sleep(time)).await;
+        } else {
+            sleep(time).await;
         }
-        sleep(time + ms(300)).await;
+        sleep(ms(300)).await;
     }
-    world.next_block.lock().take();
 }
 
 async fn during(
