@@ -12,7 +12,7 @@ use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode, ms, run};
 use tokio::time::{Instant, advance, sleep};
 
-use crate::open_loop::offer;
+use crate::calls::open_loop::offer;
 
 #[service(global)]
 trait Shop {

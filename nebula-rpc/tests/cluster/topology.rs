@@ -129,9 +129,10 @@ impl Drop for Recording {
 }
 
 impl Warnings {
-    /// Records the log of this thread. All tests share one subscriber, because with several
-    /// subscribers, one test's subscriber could disable a callsite for another test.
+    /// Records the log of this thread. The subscriber is global, so the test must start with
+    /// `isolate!()`.
     fn record() -> (Self, Recording) {
+        assert!(test_support::is_isolated());
         static ALL: std::sync::Once = std::sync::Once::new();
         ALL.call_once(|| {
             tracing_subscriber::fmt()
@@ -320,6 +321,7 @@ async fn running_call_keeps_the_topology_that_it_began_with() {
 
 #[tokio::test(start_paused = true)]
 async fn warning_about_a_different_topology_is_logged_once() {
+    test_support::isolate!();
     let (warnings, _guard) = Warnings::record();
     let mut cluster = Cluster::new();
     let r1 = cluster.replica("r1", Some(replicas(3))).await;
@@ -344,6 +346,7 @@ async fn warning_about_a_different_topology_is_logged_once() {
 
 #[tokio::test(start_paused = true)]
 async fn warning_is_logged_at_start_when_the_votes_of_a_node_cannot_count() {
+    test_support::isolate!();
     let (warnings, _guard) = Warnings::record();
     let idle = "this node is in the topology but serves nothing to the cluster";
     let unknown = "this node serves the cluster but is not in the topology";
@@ -371,6 +374,7 @@ async fn warning_is_logged_at_start_when_the_votes_of_a_node_cannot_count() {
 
 #[tokio::test(start_paused = true)]
 async fn warning_about_a_client_without_targets_is_logged_once_per_service() {
+    test_support::isolate!();
     let (warnings, _guard) = Warnings::record();
     let mut cluster = Cluster::new();
     let web = cluster.builder("web").topology(replicas(3)).start().await.unwrap();
@@ -455,6 +459,7 @@ async fn three_of_five_configured_replicas_are_a_majority() {
 
 #[tokio::test(start_paused = true)]
 async fn warning_is_not_repeated_when_a_node_returns_with_the_same_topology() {
+    test_support::isolate!();
     let (warnings, _guard) = Warnings::record();
     let mut cluster = Cluster::new();
     let r1 = cluster.replica("r1", Some(replicas(3))).await;
@@ -476,6 +481,7 @@ async fn warning_is_not_repeated_when_a_node_returns_with_the_same_topology() {
 
 #[tokio::test(start_paused = true)]
 async fn warning_is_not_repeated_when_the_same_topology_is_loaded_again() {
+    test_support::isolate!();
     let (warnings, _guard) = Warnings::record();
     let mut cluster = Cluster::new();
     let web = cluster.builder("web").topology(replicas(3)).start().await.unwrap();

@@ -8,7 +8,7 @@ use nebula::testing::ms;
 use nebula::{Executed, Service};
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::*;
+use crate::fleet::fixture::*;
 
 #[tokio::test(start_paused = true)]
 async fn leaf_is_called_by_name_tag_and_id_from_members_and_hubs() {

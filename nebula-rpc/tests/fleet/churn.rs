@@ -8,7 +8,7 @@ use nebula::testing::ms;
 use test_support::by_profile;
 use tokio::time::sleep;
 
-use crate::fixture::*;
+use crate::fleet::fixture::*;
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]

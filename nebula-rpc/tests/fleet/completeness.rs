@@ -4,7 +4,7 @@ use nebula::nodes::{Selector, node};
 use nebula::prelude::*;
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::*;
+use crate::fleet::fixture::*;
 
 #[tokio::test(start_paused = true)]
 async fn fleet_is_incomplete_while_it_returns_to_a_cluster_that_remembers_nothing() {

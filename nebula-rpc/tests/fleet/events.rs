@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use test_support::{by_profile, write_private};
 use tokio::time::{sleep, timeout};
 
-use crate::fixture::*;
+use crate::fleet::fixture::*;
 
 trait Numbered: Event {
     fn number(&self) -> u64;

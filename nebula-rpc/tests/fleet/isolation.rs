@@ -3,7 +3,7 @@
 use macula::IncidentKind;
 use tokio::time::sleep;
 
-use crate::fixture::*;
+use crate::fleet::fixture::*;
 
 #[tokio::test(start_paused = true)]
 async fn leaves_move_to_the_side_of_a_partition_that_has_more_members() {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use test_support::by_profile;
 use tokio::time::{sleep, timeout};
 
-use crate::fixture::*;
+use crate::fleet::fixture::*;
 
 fn slow_down(fleet: &Fleet, leaf: &TestNode) {
     fleet.cluster.around(leaf).delay(ms(1500)).bandwidth(2000);

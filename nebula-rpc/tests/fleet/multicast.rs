@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use test_support::by_profile;
 use tokio::time::{sleep, timeout};
 
-use crate::fixture::*;
+use crate::fleet::fixture::*;
 
 fn requests(fleet: &Fleet, method: &str) -> u64 {
     let served = fleet.hubs.iter().flat_map(|hub| hub.mesh().served_calls());

@@ -8,7 +8,7 @@ use nebula::testing::ms;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use crate::fixture::*;
+use crate::fleet::fixture::*;
 
 #[event(key = 0, to_leaves, own_keys)]
 #[derive(Debug, Deserialize, Serialize)]

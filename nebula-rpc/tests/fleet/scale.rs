@@ -10,7 +10,7 @@ use nebula::testing::ms;
 use test_support::env_number;
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::*;
+use crate::fleet::fixture::*;
 
 const HUBS: u32 = 12;
 

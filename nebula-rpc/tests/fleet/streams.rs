@@ -4,7 +4,7 @@ use futures_util::StreamExt as _;
 use nebula::Service;
 use nebula::prelude::*;
 
-use crate::fixture::{Fleet, limits};
+use crate::fleet::fixture::{Fleet, limits};
 
 /// The default is 512, plus 64 for methods that have few.
 const STREAMS: usize = 1000;

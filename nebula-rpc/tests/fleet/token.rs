@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use nebula::prelude::*;
 use nebula::trust::Token;
 
-use crate::fixture::*;
+use crate::fleet::fixture::*;
 
 fn token(fleet: &Fleet, id: &str, seed: &str) -> Result<Token, nebula::trust::TrustError> {
     let dir = tempfile::tempdir().unwrap();

@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use test_support::write_private;
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::*;
+use crate::fleet::fixture::*;
 
 /// Returns the request with which a hub delivers `Till.run` from `caller`, who means `name`.
 fn delivery(caller: &Node, hub: &Node, leaf: &Node, name: &str, selector: &str) -> Request {

@@ -8,7 +8,7 @@ use nebula::call::{RollingError, rolling_upload};
 use nebula::prelude::*;
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::*;
+use crate::fleet::fixture::*;
 
 #[service(leaves)]
 pub(crate) trait Firmware {

@@ -6,7 +6,7 @@ use nebula::nodes::{LeafEvent, Selector};
 use nebula::sel;
 use tokio::time::sleep;
 
-use crate::fixture::*;
+use crate::fleet::fixture::*;
 
 /// The events of the next seconds.
 async fn read(events: &mut BoxStream<'static, LeafEvent>, seconds: u32) -> Vec<String> {
@@ -33,7 +33,7 @@ async fn watcher_sees_the_selected_leaves_come_change_and_go() {
     fleet.add_leaf().await;
     sleep(SECOND).await;
     assert_eq!(read(&mut events, 2).await, ["up till-2"]);
-    fleet.leaves[2].serve(crate::uploads::Flash).await.unwrap();
+    fleet.leaves[2].serve(crate::fleet::uploads::Flash).await.unwrap();
     assert_eq!(read(&mut events, 2).await, ["changed till-2"]);
     fleet.cluster.restart(&fleet.leaves[2]).await;
     sleep(SECOND).await;

@@ -7,7 +7,7 @@ use nebula::testing::ms;
 use nebula::{CallError, Executed, Service, Status};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::fixture::{CounterActor, CounterClient, SECOND, run, start};
+use crate::keyed::fixture::{CounterActor, CounterClient, SECOND, run, start};
 
 #[test]
 fn one_activation_serves_later_calls_when_the_first_callers_time_out() {

@@ -10,7 +10,7 @@ use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode, ms};
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::{SECOND, run};
+use crate::keyed::fixture::{SECOND, run};
 
 #[service(global, keyed)]
 trait Log {

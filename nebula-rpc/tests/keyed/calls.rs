@@ -11,7 +11,7 @@ use nebula::{CallError, Executed, Incoming, Service, ServiceError, plugin, strea
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::{CounterClient, Database, SECOND, home, run, start};
+use crate::keyed::fixture::{CounterClient, Database, SECOND, home, run, start};
 
 #[test]
 fn calls_run_sequentially_per_key_and_concurrently_across_keys() {

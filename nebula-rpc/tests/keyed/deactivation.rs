@@ -5,7 +5,7 @@ use nebula::testing::ms;
 use nebula::{CallError, Service};
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::{CounterClient, SECOND, run, start};
+use crate::keyed::fixture::{CounterClient, SECOND, run, start};
 
 #[test]
 fn idle_actor_is_deactivated_with_on_leave() {

@@ -14,7 +14,7 @@ use nebula::{Children, Service, plugin};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::{CounterClient, SECOND, home, run, start};
+use crate::keyed::fixture::{CounterClient, SECOND, home, run, start};
 
 type AddPlugin = fn(Service) -> Service;
 

@@ -7,7 +7,7 @@ use nebula::Service;
 use nebula::prelude::*;
 use nebula::testing::{TestRealm, ms};
 
-use crate::fixture::run;
+use crate::keyed::fixture::run;
 
 #[service(global, keyed, timeout = "60s")]
 trait Journal {

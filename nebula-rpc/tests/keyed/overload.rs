@@ -8,7 +8,7 @@ use nebula::testing::ms;
 use nebula::{Executed, Service};
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::{CounterClient, SECOND, run, start};
+use crate::keyed::fixture::{CounterClient, SECOND, run, start};
 
 /// Starts a call every `gap` for `time`. Returns the result, the end and the latency of each.
 async fn offer<R>(

@@ -7,7 +7,7 @@ use nebula::keyed::LeaveReason::{Moved, Stopped};
 use nebula::testing::ms;
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::{CounterClient, SECOND, home, run, start};
+use crate::keyed::fixture::{CounterClient, SECOND, home, run, start};
 
 #[test]
 fn only_the_keys_of_a_new_node_move_when_it_joins() {

@@ -9,7 +9,7 @@ use nebula::testing::{Cluster, TestNode, ms};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use crate::fixture::{SECOND, run};
+use crate::keyed::fixture::{SECOND, run};
 
 #[service(global, keyed)]
 trait Clock {

@@ -8,8 +8,8 @@ use nebula::intercept::ClientMetrics;
 use nebula::prelude::*;
 use serde_json::json;
 
-use crate::fixture::{Site, until};
-use crate::node_metrics::TestRecorder;
+use crate::observability::node_metrics::TestRecorder;
+use crate::services::fixture::{Site, until};
 
 const SECOND: Duration = Duration::from_secs(1);
 

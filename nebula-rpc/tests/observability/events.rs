@@ -6,8 +6,8 @@ use futures_util::StreamExt;
 use nebula::{DesiredState, Events, NodeEvent, ServiceEvent, ServiceState};
 use tokio::time::timeout;
 
-use crate::fixture::Site;
-use crate::span_recorder::{InnerClient, InnerHandler};
+use crate::observability::span_recorder::{InnerClient, InnerHandler};
+use crate::services::fixture::Site;
 
 /// How long to wait before concluding that no more events are pending.
 const QUIET_INTERVAL: Duration = Duration::from_micros(100);

@@ -13,8 +13,8 @@ use nebula::prelude::*;
 use nebula::{NodeInfo, Service};
 use test_support::TestCa;
 
-use crate::fixture::{Site, until};
-use crate::span_recorder::{InnerClient, InnerHandler};
+use crate::observability::span_recorder::{InnerClient, InnerHandler};
+use crate::services::fixture::{Site, until};
 
 /// All metrics that are registered on this thread.
 #[derive(Default)]

@@ -6,9 +6,9 @@ use nebula::prelude::*;
 use nebula::pubsub::Received;
 use serde::{Deserialize, Serialize};
 
-use crate::fixture::Site;
-use crate::node_metrics::TestRecorder;
-use crate::span_recorder::{Spans, ids};
+use crate::observability::node_metrics::TestRecorder;
+use crate::observability::span_recorder::{Spans, ids};
+use crate::services::fixture::Site;
 
 #[event]
 #[derive(Debug, Deserialize, Serialize)]
@@ -35,6 +35,7 @@ const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-
 
 #[tokio::test(start_paused = true)]
 async fn event_continues_the_trace_of_the_handler_that_publishes_it() {
+    test_support::isolate!();
     let mut site = Site::new();
     let (shop, other) = (site.node("shop").await, site.node("other").await);
     shop.serve(Publishing(shop.clone())).await.unwrap();

@@ -4,9 +4,11 @@ use nebula::prelude::*;
 use nebula::{Executed, Node, TraceContext};
 use serde_json::{Value, json};
 
-use crate::fixture::{Site, until};
-use crate::node_metrics::TestRecorder;
-use crate::span_recorder::{EXPLICIT_TRACEPARENT, InnerClient, InnerHandler, Spans, ids, read};
+use crate::observability::node_metrics::TestRecorder;
+use crate::observability::span_recorder::{
+    EXPLICIT_TRACEPARENT, InnerClient, InnerHandler, Spans, ids, read,
+};
+use crate::services::fixture::{Site, until};
 
 const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
@@ -66,6 +68,7 @@ async fn call_by_name_continues_the_trace_of_its_handler() {
 /// own span.
 #[tokio::test(start_paused = true)]
 async fn call_of_a_gateway_is_below_the_span_of_its_client() {
+    test_support::isolate!();
     let mut site = Site::new();
     let (first, second) = pair(&mut site).await;
     for node in [&first, &second] {
@@ -120,6 +123,7 @@ async fn call_by_name_with_invalid_or_too_many_headers_is_rejected() {
 /// REQ-12: a call by name is a span on both sides, with its outcome.
 #[tokio::test(start_paused = true)]
 async fn calls_by_name_create_spans() {
+    test_support::isolate!();
     let mut site = Site::new();
     let (first, second) = pair(&mut site).await;
     let spans = Spans::default();

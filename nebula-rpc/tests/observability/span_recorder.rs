@@ -121,10 +121,10 @@ impl Drop for RecordingGuard {
 }
 
 impl Spans {
-    /// Records the spans of this thread while the guard exists. All tests share one subscriber,
-    /// because with several subscribers, one test's subscriber could disable a callsite for another
-    /// test.
+    /// Records the spans of this thread while the guard exists. The subscriber is global, and would
+    /// turn off the fast paths in other tests, so the test must start with `isolate!()`.
     pub(crate) fn listen(&self) -> RecordingGuard {
+        assert!(test_support::is_isolated());
         static ALL: Once = Once::new();
         ALL.call_once(|| tracing_subscriber::registry().with(PerThreadLayer).init());
         HERE.set(Some(self.clone()));

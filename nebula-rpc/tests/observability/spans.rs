@@ -5,15 +5,16 @@ use std::time::Duration;
 use nebula::NodeId;
 use nebula::prelude::*;
 
-use crate::fixture::Site;
-use crate::span_recorder::{
+use crate::observability::span_recorder::{
     EXPLICIT_TRACEPARENT, InnerClient, InnerHandler, OuterClient, RecordedSpan, Spans, ids, pass_on,
 };
+use crate::services::fixture::Site;
 
 /// REQ-12, TR-08: the spans of the caller and the server are linked by their ids, for local and
 /// remote calls. Nested calls are their children.
 #[tokio::test(start_paused = true)]
 async fn spans_of_caller_and_server_are_linked() {
+    test_support::isolate!();
     let mut site = Site::new();
     let (first, second) = (site.node("first").await, site.node("second").await);
     first.serve::<InnerClient>(InnerHandler).await.unwrap();
@@ -63,6 +64,7 @@ async fn spans_of_caller_and_server_are_linked() {
 /// REQ-12: a span records the outcome of its call, even if the caller has dropped the call.
 #[tokio::test(start_paused = true)]
 async fn span_contains_the_outcome_of_its_call() {
+    test_support::isolate!();
     let mut site = Site::new();
     let (first, second) = (site.node("first").await, site.node("second").await);
     first.serve::<InnerClient>(InnerHandler).await.unwrap();
@@ -96,12 +98,13 @@ async fn span_contains_the_outcome_of_its_call() {
 /// REQ-12: a fan-out is one span, with a child server span for each node.
 #[tokio::test(start_paused = true)]
 async fn fan_out_is_one_client_span_with_a_server_span_for_each_node() {
+    test_support::isolate!();
     let mut site = Site::new();
     let (first, second) = (site.node("first").await, site.node("second").await);
     for node in [&first, &second] {
         node.serve::<InnerClient>(InnerHandler).await.unwrap();
     }
-    crate::fixture::until("both providers are discovered", || {
+    crate::services::fixture::until("both providers are discovered", || {
         let known = first.nodes();
         known.iter().filter(|node| node.services().any(|name| name == "Inner")).count() == 2
     })
@@ -128,6 +131,7 @@ async fn fan_out_is_one_client_span_with_a_server_span_for_each_node() {
 /// REQ-12: the span of a cast lasts until the call has completed in the background.
 #[tokio::test(start_paused = true)]
 async fn cast_has_one_client_span_with_its_outcome() {
+    test_support::isolate!();
     let mut site = Site::new();
     let (first, second) = (site.node("first").await, site.node("second").await);
     first.serve::<InnerClient>(InnerHandler).await.unwrap();

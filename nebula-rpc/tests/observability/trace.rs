@@ -2,10 +2,10 @@
 
 use nebula::NodeId;
 
-use crate::fixture::Site;
-use crate::span_recorder::{
+use crate::observability::span_recorder::{
     EXPLICIT_TRACEPARENT, InnerClient, InnerHandler, OuterClient, pass_on, read,
 };
+use crate::services::fixture::Site;
 
 const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
@@ -78,7 +78,7 @@ async fn all_nodes_of_a_fan_out_receive_the_trace() {
     let (_site, first, second) = site(false).await;
     second.serve::<InnerClient>(InnerHandler).await.unwrap();
     let client = InnerClient::new(&first);
-    crate::fixture::until("both providers are discovered", || {
+    crate::services::fixture::until("both providers are discovered", || {
         let known = first.nodes();
         known.iter().filter(|node| node.services().any(|name| name == "Inner")).count() == 2
     })

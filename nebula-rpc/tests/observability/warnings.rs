@@ -82,8 +82,8 @@ async fn contract_name_conflict_is_logged_once_with_both_modules() {
     for line in lines {
         let parts = [
             "`Queue`",
-            "`observability::warnings::mail`",
-            "`observability::warnings::print`",
+            "`contracts::observability::warnings::mail`",
+            "`contracts::observability::warnings::print`",
             "mail-1",
             "print-1",
         ];
@@ -95,7 +95,7 @@ async fn contract_name_conflict_is_logged_once_with_both_modules() {
     };
     assert_eq!(
         (&*conflict.other_module, conflict.is_served),
-        ("observability::warnings::print", true)
+        ("contracts::observability::warnings::print", true)
     );
 
     let _client = mail::QueueClient::new(&web);

@@ -69,7 +69,7 @@ async fn for_each_caller(test: impl AsyncFn(&Node, ShopClient)) {
 
 #[tokio::test(start_paused = true)]
 async fn each_call_is_counted_once_by_its_outcome() {
-    // The subscriber of other tests would turn the fast paths off.
+    // A subscriber would turn the fast paths off.
     isolate!();
     for_each_caller(async |server, shop| {
         for millis in [0, 1, 200] {

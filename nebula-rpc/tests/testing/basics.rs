@@ -5,7 +5,7 @@ use nebula::prelude::*;
 use nebula::testing::{self, Cluster, TestNode, ms};
 use tokio::time::Instant;
 
-use crate::fixture::{Book, NotesClient};
+use crate::testing::fixture::{Book, NotesClient};
 
 /// Returns the names of all nodes that a node knows.
 pub(crate) fn known(node: &Node) -> Vec<String> {

@@ -4,8 +4,8 @@ use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode, ms};
 use tokio::time::{Instant, timeout};
 
-use crate::basics::known;
-use crate::fixture::{Book, NotesClient};
+use crate::testing::basics::known;
+use crate::testing::fixture::{Book, NotesClient};
 
 async fn four(cluster: &mut Cluster) -> [TestNode; 4] {
     let a = cluster.node("a").serve(Book::new()).start().await;

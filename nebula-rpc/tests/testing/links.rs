@@ -6,7 +6,7 @@ use futures_util::{StreamExt, stream};
 use nebula::testing::{Cluster, TestNode, ms};
 use tokio::time::Instant;
 
-use crate::fixture::{Book, NotesClient};
+use crate::testing::fixture::{Book, NotesClient};
 
 /// Starts a server, a client and a third node. With only two nodes, no other node could confirm
 /// that a member is alive, and a bad link would sometimes get a member declared dead.

@@ -6,8 +6,8 @@ use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode, ms};
 use tokio::time::Instant;
 
-use crate::basics::known;
-use crate::fixture::{Book, NotesClient};
+use crate::testing::basics::known;
+use crate::testing::fixture::{Book, NotesClient};
 
 async fn pair(cluster: &mut Cluster, book: Book) -> (TestNode, TestNode) {
     let db = cluster.node("db").serve(book).start().await;

@@ -6,7 +6,9 @@ use nebula::testing::{Cluster, TestNode};
 use nebula::{Executed, Node};
 use tokio::time::{Instant, sleep};
 
-use crate::discovery::fixture::{DiaryClient, Lines, MS, SECOND, Store, UsersClient, ZERO, user};
+use crate::calls::discovery::fixture::{
+    DiaryClient, Lines, MS, SECOND, Store, UsersClient, ZERO, user,
+};
 
 /// Returns the number of casts that were started, were answered, and failed.
 fn counts(node: &Node) -> (u64, u64, u64) {

@@ -6,7 +6,7 @@ use nebula::testing::Cluster;
 use nebula::{DesiredState, Service, ServiceInstance, ServiceState};
 use tokio::time::Instant;
 
-use crate::discovery::fixture::{Lines, MS, SECOND, Store, ZERO, names};
+use crate::calls::discovery::fixture::{Lines, MS, SECOND, Store, ZERO, names};
 
 /// DISC-1, DISC-4, DISC-6, DISC-8, DISC-12: events add and remove instances when a service starts,
 /// pauses or stops, and when a node joins, leaves or crashes. DISC-7 requires remote instances to

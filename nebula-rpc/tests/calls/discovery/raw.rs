@@ -11,7 +11,7 @@ use nebula::{Node, Service};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::discovery::fixture::{Lines, MS, SECOND, Store, UsersClient, ZERO, user};
+use crate::calls::discovery::fixture::{Lines, MS, SECOND, Store, UsersClient, ZERO, user};
 
 async fn pair(cluster: &mut Cluster) -> (TestNode, TestNode, Store) {
     let store = Store::new("db");

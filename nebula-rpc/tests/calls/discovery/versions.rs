@@ -7,7 +7,7 @@ use nebula::prelude::*;
 use nebula::testing::Cluster;
 use nebula::{Service, VersionRequirement};
 
-use crate::discovery::fixture::{SECOND, Store, UsersClient, names};
+use crate::calls::discovery::fixture::{SECOND, Store, UsersClient, names};
 
 async fn serving(cluster: &mut Cluster, name: &str, version: &str) -> nebula::testing::TestNode {
     let node = cluster.node(name).start().await;

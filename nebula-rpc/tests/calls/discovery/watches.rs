@@ -7,7 +7,7 @@ use nebula::testing::Cluster;
 use nebula::{Service, ServiceState};
 use tokio::time::timeout;
 
-use crate::discovery::fixture::{Lines, SECOND, Store, names};
+use crate::calls::discovery::fixture::{Lines, SECOND, Store, names};
 
 /// A watch yields only changes of its own service, with the current instances.
 #[tokio::test(start_paused = true)]

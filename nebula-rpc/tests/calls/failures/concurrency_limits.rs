@@ -10,7 +10,7 @@ use nebula::prelude::*;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
-use crate::failures::fixture::{PATIENCE, Site, met};
+use crate::calls::failures::fixture::{PATIENCE, Site, met};
 
 /// Runs two calls at a time, of which one may be `write`. One more may wait for each limit.
 #[service(global, timeout = "700ms", max_concurrent = 2, queue = 1)]

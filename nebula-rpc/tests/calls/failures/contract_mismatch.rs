@@ -3,7 +3,7 @@
 use nebula::call::{CallError, Executed, SignatureKey};
 use nebula::prelude::*;
 
-use crate::failures::fixture::{Site, met};
+use crate::calls::failures::fixture::{Site, met};
 
 mod ours {
     use super::*;

@@ -11,7 +11,7 @@ use nebula::prelude::*;
 use nebula::{ExtendError, QuorumError};
 use tokio::time::{Instant, sleep};
 
-use crate::failures::fixture::{Site, met};
+use crate::calls::failures::fixture::{Site, met};
 
 const fn ms(milliseconds: u64) -> Duration {
     Duration::from_millis(milliseconds)

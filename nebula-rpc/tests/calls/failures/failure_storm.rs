@@ -9,7 +9,7 @@ use nebula::call::CallError;
 use nebula::prelude::*;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::failures::fixture::{PATIENCE, Site, met};
+use crate::calls::failures::fixture::{PATIENCE, Site, met};
 
 const CALLS: usize = 10_000;
 const CONCURRENCY: usize = 100;

@@ -8,7 +8,7 @@ use macula::MemoryNetwork;
 use nebula::{Node, NodeBuilder};
 use tokio::time::timeout;
 
-use crate::failures::scripted_service::TestHandler;
+use crate::calls::failures::scripted_service::TestHandler;
 
 /// Timeout for expected events; only a failing test waits this long.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);

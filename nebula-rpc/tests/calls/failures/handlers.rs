@@ -5,8 +5,8 @@ use std::time::Duration;
 use nebula::call::{CallError, Executed, Outcome, Phase};
 use tokio::time::Instant;
 
-use crate::failures::fixture::{PATIENCE, Site, met};
-use crate::failures::scripted_service::{Behavior, DeskClient, Refused, TestHandler};
+use crate::calls::failures::fixture::{PATIENCE, Site, met};
+use crate::calls::failures::scripted_service::{Behavior, DeskClient, Refused, TestHandler};
 
 #[tokio::test(start_paused = true)]
 async fn handler_panic_is_reported_and_affects_no_other_call() {

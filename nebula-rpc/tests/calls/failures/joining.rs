@@ -7,8 +7,8 @@ use nebula::Node;
 use nebula::call::{CallError, Executed};
 use tokio::time::{Instant, timeout};
 
-use crate::failures::fixture::{PATIENCE, Site, met};
-use crate::failures::scripted_service::{Behavior, DeskClient, TestHandler};
+use crate::calls::failures::fixture::{PATIENCE, Site, met};
+use crate::calls::failures::scripted_service::{Behavior, DeskClient, TestHandler};
 
 const SECOND: Duration = Duration::from_secs(1);
 

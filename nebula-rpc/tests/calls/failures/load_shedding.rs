@@ -10,7 +10,7 @@ use nebula::call::Executed;
 use nebula::prelude::*;
 use tokio::time::{Instant, sleep};
 
-use crate::failures::fixture::{Site, met};
+use crate::calls::failures::fixture::{Site, met};
 
 const MS: Duration = Duration::from_millis(1);
 

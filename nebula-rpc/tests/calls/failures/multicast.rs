@@ -8,8 +8,8 @@ use nebula::prelude::*;
 use nebula::{Node, Stragglers};
 use tokio::time::{Instant, timeout};
 
-use crate::failures::fixture::{PATIENCE, Site, met};
-use crate::failures::scripted_service::{Behavior, Count, DeskClient, TestHandler};
+use crate::calls::failures::fixture::{PATIENCE, Site, met};
+use crate::calls::failures::scripted_service::{Behavior, Count, DeskClient, TestHandler};
 
 const LIMIT: Duration = Duration::from_secs(3);
 

@@ -4,8 +4,8 @@ use nebula::call::QuorumError;
 use nebula::nodes::Topology;
 use nebula::prelude::*;
 
-use crate::failures::fixture::{Site, met};
-use crate::failures::scripted_service::{Behavior, DeskClient, TestHandler};
+use crate::calls::failures::fixture::{Site, met};
+use crate::calls::failures::scripted_service::{Behavior, DeskClient, TestHandler};
 
 #[test]
 fn topology_with_a_duplicate_name_is_rejected() {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use nebula::prelude::*;
 use tokio::time::Instant;
 
-use crate::failures::fixture::{PATIENCE, Site, met};
-use crate::failures::scripted_service::{Behavior, DeskClient, TestHandler};
+use crate::calls::failures::fixture::{PATIENCE, Site, met};
+use crate::calls::failures::scripted_service::{Behavior, DeskClient, TestHandler};
 
 #[service(global)]
 trait Hall {

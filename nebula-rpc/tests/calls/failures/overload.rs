@@ -7,8 +7,8 @@ use nebula::prelude::*;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
-use crate::failures::fixture::{PATIENCE, Site, met};
-use crate::failures::scripted_service::{Behavior, DeskClient, Refused, TestHandler};
+use crate::calls::failures::fixture::{PATIENCE, Site, met};
+use crate::calls::failures::scripted_service::{Behavior, DeskClient, Refused, TestHandler};
 
 type Answer = Result<String, CallError<Refused>>;
 

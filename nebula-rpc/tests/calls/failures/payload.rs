@@ -6,8 +6,8 @@ use macula::Limits;
 use nebula::Node;
 use nebula::call::{CallError, Executed, Outcome};
 
-use crate::failures::fixture::{PATIENCE, Site, met};
-use crate::failures::scripted_service::{Behavior, DeskClient, TestHandler};
+use crate::calls::failures::fixture::{PATIENCE, Site, met};
+use crate::calls::failures::scripted_service::{Behavior, DeskClient, TestHandler};
 
 const SMALL: usize = 64 << 10;
 const LARGE: usize = 4 << 20;

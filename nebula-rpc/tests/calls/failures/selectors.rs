@@ -5,8 +5,8 @@ use nebula::nodes::{SelectorFault, Topology};
 use nebula::prelude::*;
 use tokio::time::Instant;
 
-use crate::failures::fixture::{Site, met};
-use crate::failures::scripted_service::{Behavior, DeskClient, TestHandler};
+use crate::calls::failures::fixture::{Site, met};
+use crate::calls::failures::scripted_service::{Behavior, DeskClient, TestHandler};
 
 #[service(global, on = "&stora")]
 trait Mistagged {

@@ -9,7 +9,7 @@ use nebula::call::CallError;
 use nebula::prelude::*;
 use tokio::time::{Instant, sleep};
 
-use crate::failures::fixture::{Site, met};
+use crate::calls::failures::fixture::{Site, met};
 
 const SECOND: Duration = Duration::from_secs(1);
 

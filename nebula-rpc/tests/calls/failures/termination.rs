@@ -12,8 +12,8 @@ use nebula::prelude::*;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::failures::fixture::{PATIENCE, Site, met};
-use crate::failures::scripted_service::{Behavior, DeskClient, TestHandler};
+use crate::calls::failures::fixture::{PATIENCE, Site, met};
+use crate::calls::failures::scripted_service::{Behavior, DeskClient, TestHandler};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MS: Duration = Duration::from_millis(1);

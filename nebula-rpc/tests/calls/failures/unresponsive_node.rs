@@ -5,7 +5,7 @@ use std::time::Duration;
 use nebula::testing::run;
 use tokio::time::{Instant, sleep};
 
-use crate::failures::scripted_service::{Behavior, DeskClient, TestHandler};
+use crate::calls::failures::scripted_service::{Behavior, DeskClient, TestHandler};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use super::fixture::*;
-use crate::open_loop::offer;
+use crate::calls::open_loop::offer;
 
 async fn change_arrives_within_two_seconds(mut cluster: Cluster, nodes: usize) {
     let fleet = Fleet::start(&mut cluster, &vec![1; nodes - 1]).await;

@@ -10,7 +10,7 @@ use nebula::{Routing, Service, Share};
 use tokio::time::sleep;
 
 use super::fixture::*;
-use crate::open_loop::offer;
+use crate::calls::open_loop::offer;
 
 fn value(admin: &AdminClient) -> impl Future<Output = bool> + use<> {
     let admin = admin.clone();

@@ -8,7 +8,7 @@ use nebula::testing::{Cluster, ms, run};
 use tokio::time::sleep;
 
 use super::fixture::*;
-use crate::open_loop::Calls;
+use crate::calls::open_loop::Calls;
 
 const FAULTS: [Fault; 4] = [Fault::Hung, Fault::FailsFast, Fault::Panics, Fault::TenTimesSlower];
 

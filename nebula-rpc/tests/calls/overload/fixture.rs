@@ -12,7 +12,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-pub(super) use crate::open_loop::offer;
+pub(super) use crate::calls::open_loop::offer;
 
 #[service(global)]
 pub(super) trait Store {

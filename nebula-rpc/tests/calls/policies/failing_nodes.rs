@@ -6,7 +6,7 @@ use macula::MemoryNetwork;
 use nebula::prelude::*;
 use tokio::time::{Instant, sleep};
 
-use crate::policies::fixture::{Cluster, MS, WhoClient, Worker, counts, met};
+use crate::calls::policies::fixture::{Cluster, MS, WhoClient, Worker, counts, met};
 
 const SECOND: Duration = Duration::from_secs(1);
 

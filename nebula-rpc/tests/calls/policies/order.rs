@@ -7,7 +7,7 @@ use nebula::nodes::node;
 use nebula::prelude::*;
 use tokio::time::{Instant, sleep};
 
-use crate::policies::fixture::{Cluster, MS, StayClient, WhoClient, Worker, counts, met};
+use crate::calls::policies::fixture::{Cluster, MS, StayClient, WhoClient, Worker, counts, met};
 
 /// Returns the names of the nodes that reply to `calls` calls with a policy.
 async fn answers(who: &WhoClient, policy: Policy, calls: usize) -> Vec<String> {

@@ -17,7 +17,7 @@ mod shop {
     pub(crate) mod my {
         pub(crate) use nebula as cloud;
     }
-    nebula::topology!(crate = crate::accepted::topology_macro::shop::my::cloud;
+    nebula::topology!(crate = crate::macros::accepted::topology_macro::shop::my::cloud;
         pub(crate) mod renamed = "tests/macros/accepted/cluster.toml");
 }
 

@@ -8,8 +8,8 @@ use nebula::call::{CallError, Executed, Outcome, Phase};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
-use crate::manual_expansion::contract::{PutError, UsersClient};
-use crate::manual_expansion::store::{BUSY, NEVER, PANICS, Probe, Store, ada};
+use crate::macros::manual_expansion::contract::{PutError, UsersClient};
+use crate::macros::manual_expansion::store::{BUSY, NEVER, PANICS, Probe, Store, ada};
 
 const fn ms(milliseconds: u64) -> Duration {
     Duration::from_millis(milliseconds)
@@ -64,7 +64,7 @@ async fn client_without_a_node_ignores_selectors_and_pick_closures() {
 async fn most_specific_timeout_wins() {
     let users = UsersClient::local(Store::new()).with(|options| options.timeout(ms(300)));
     let elapsed =
-        async |call: nebula::Call<'_, crate::manual_expansion::contract::__users::Find>| {
+        async |call: nebula::Call<'_, crate::macros::manual_expansion::contract::__users::Find>| {
             let start = Instant::now();
             assert!(matches!(call.await, Err(CallError::Deadline(_))));
             start.elapsed().as_millis() / 10 * 10

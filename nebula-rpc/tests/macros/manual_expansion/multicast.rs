@@ -9,9 +9,9 @@ use nebula::call::{
 };
 use nebula::nodes::{Topology, tag};
 
-use crate::manual_expansion::alone;
-use crate::manual_expansion::contract::{PutError, User, UsersClient};
-use crate::manual_expansion::store::{NEVER, PANICS, Store, ada};
+use crate::macros::manual_expansion::alone;
+use crate::macros::manual_expansion::contract::{PutError, User, UsersClient};
+use crate::macros::manual_expansion::store::{NEVER, PANICS, Store, ada};
 
 const SHORT: Duration = Duration::from_millis(50);
 

@@ -9,9 +9,9 @@ use nebula::call::{CallError, Executed};
 use nebula::nodes::{node, tag};
 use tokio::sync::mpsc;
 
-use crate::manual_expansion::alone;
-use crate::manual_expansion::contract::UsersClient;
-use crate::manual_expansion::store::{NEVER, Probe, Store, ada};
+use crate::macros::manual_expansion::alone;
+use crate::macros::manual_expansion::contract::UsersClient;
+use crate::macros::manual_expansion::store::{NEVER, Probe, Store, ada};
 
 async fn db(store: Store) -> Node {
     alone("db@h1").tag("db").serve(store).start().await.unwrap()

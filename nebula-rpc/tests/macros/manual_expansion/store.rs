@@ -7,7 +7,7 @@ use std::time::Duration;
 use nebula::Context;
 use tokio::sync::Semaphore;
 
-use crate::manual_expansion::contract::{Alias, PutError, User, Users, UsersClient};
+use crate::macros::manual_expansion::contract::{Alias, PutError, User, Users, UsersClient};
 
 /// Ids that make `find` misbehave.
 pub(crate) const PANICS: u64 = 1000;

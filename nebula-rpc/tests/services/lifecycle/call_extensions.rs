@@ -4,7 +4,7 @@ use nebula::plugin::{Around, Finished, Hooks, Inbound, Plugin, Refusal};
 use nebula::prelude::*;
 use nebula::{Context, Service};
 
-use crate::fixture::{Notes, Site};
+use crate::services::fixture::{Notes, Site};
 
 #[service(global)]
 trait Whose {

@@ -11,7 +11,7 @@ use serde_json::json;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use crate::fixture::{Notes, Site, until};
+use crate::services::fixture::{Notes, Site, until};
 
 const SECOND: Duration = Duration::from_secs(1);
 

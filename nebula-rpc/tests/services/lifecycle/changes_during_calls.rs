@@ -10,7 +10,7 @@ use nebula::{Executed, Service};
 use serde_json::json;
 use tokio::sync::Semaphore;
 
-use crate::fixture::{Notes, Plain, Site, SumsClient, until};
+use crate::services::fixture::{Notes, Plain, Site, SumsClient, until};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -8,7 +8,7 @@ use nebula::plugin::{Around, Hooks, Host, Plugin, Refusal, Updated};
 use nebula::{Children, Node, Service, ServiceError, ServiceHandle};
 use serde::{Deserialize, Serialize};
 
-use crate::fixture::{Notes, Plain, Site, Sums, SumsClient};
+use crate::services::fixture::{Notes, Plain, Site, Sums, SumsClient};
 
 #[derive(Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]

@@ -8,7 +8,7 @@ use nebula::plugin::{Hooks, Host, Plugin};
 use nebula::{Children, Restart, Service, ServiceError, ServiceStatus};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::fixture::{Notes, Plain, Site};
+use crate::services::fixture::{Notes, Plain, Site};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -11,7 +11,7 @@ use nebula::{BadServiceName, NodeBuilder, Service, ServiceError};
 use serde_json::json;
 use tokio::sync::Semaphore;
 
-use crate::fixture::{Notes, Site, until};
+use crate::services::fixture::{Notes, Site, until};
 
 /// A contract that is served under several names.
 #[service(global)]

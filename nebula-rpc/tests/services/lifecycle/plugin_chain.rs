@@ -7,7 +7,7 @@ use nebula::plugin::{Around, Ended, Finished, Hooks, Inbound, Order, Plugin, Ref
 use nebula::prelude::*;
 use nebula::{Executed, Service};
 
-use crate::fixture::{Notes, Plain, Site, SumsClient, until};
+use crate::services::fixture::{Notes, Plain, Site, SumsClient, until};
 
 /// Records each hook invocation, prefixed with the plugin's name.
 struct Watcher(&'static str, Notes);

@@ -9,7 +9,7 @@ use nebula::plugin::{Around, Hooks, Host, Inbound, Order, Plugin, Refusal};
 use nebula::prelude::*;
 use nebula::{Children, Service, ServiceError};
 
-use crate::fixture::{Notes, Plain, Site, SumsClient};
+use crate::services::fixture::{Notes, Plain, Site, SumsClient};
 
 /// Converts negative arguments to zero, as in the tutorial.
 struct Positive(Notes);

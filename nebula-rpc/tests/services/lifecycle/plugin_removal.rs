@@ -10,7 +10,7 @@ use nebula::{Children, Service};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
-use crate::fixture::{Notes, Plain, Site, SumsClient};
+use crate::services::fixture::{Notes, Plain, Site, SumsClient};
 
 #[derive(Deserialize, Serialize)]
 struct Rounding {

@@ -3,7 +3,7 @@
 use nebula::registry::Registered;
 use nebula::{Extensions, Node, Registry, Service};
 
-use crate::fixture::{Notes, Plain, Site, Sums, SumsClient};
+use crate::services::fixture::{Notes, Plain, Site, Sums, SumsClient};
 
 fn registry_of(node: &Node) -> Registry {
     node.extensions().get::<Registry>().unwrap().as_ref().clone()

@@ -10,7 +10,7 @@ use nebula::prelude::*;
 use nebula::{Executed, Service};
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::{Notes, Site, until};
+use crate::services::fixture::{Notes, Site, until};
 
 const SECOND: Duration = Duration::from_secs(1);
 

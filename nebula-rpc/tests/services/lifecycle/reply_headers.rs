@@ -9,7 +9,7 @@ use nebula::prelude::*;
 use nebula::{Context, HeaderError, Headers, ReplyHeaderError, Service};
 use tokio::sync::oneshot;
 
-use crate::fixture::{Notes, Site, until};
+use crate::services::fixture::{Notes, Site, until};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -12,7 +12,7 @@ use nebula::{
 };
 use tokio::time::sleep;
 
-use crate::fixture::{Notes, Plain, Site, SumsClient, until};
+use crate::services::fixture::{Notes, Plain, Site, SumsClient, until};
 
 const SECOND: Duration = Duration::from_secs(1);
 

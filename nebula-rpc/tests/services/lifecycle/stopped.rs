@@ -8,7 +8,7 @@ use nebula::{Executed, Service};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-use crate::fixture::{Notes, Site, until};
+use crate::services::fixture::{Notes, Site, until};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -7,7 +7,7 @@ use nebula::prelude::*;
 use nebula::{CallError, Context, Executed};
 use tokio::time::sleep;
 
-use crate::misuse::faulty_plugins::SharedRecords;
+use crate::services::misuse::faulty_plugins::SharedRecords;
 
 /// The header that identifies a call.
 pub(crate) const CALL: &str = "call";

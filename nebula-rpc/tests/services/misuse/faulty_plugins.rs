@@ -12,7 +12,7 @@ use nebula::{Children, Restart, ServiceHandle};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use crate::misuse::callers::CALL;
+use crate::services::misuse::callers::CALL;
 
 /// The duration of a start and of a stop.
 const HOOK_DURATION: Duration = Duration::from_millis(20);

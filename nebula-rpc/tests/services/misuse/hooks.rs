@@ -12,7 +12,7 @@ use nebula::{Children, DesiredState, Restart, Service, ServiceError, ServiceStat
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use crate::fixture::{Notes, Plain, Site, SumsClient};
+use crate::services::fixture::{Notes, Plain, Site, SumsClient};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -396,7 +396,7 @@ async fn retried_call_has_its_original_arguments() {
     let (here, there) = (site.node("here").await, site.node("there").await);
     there.serve(Plain::new()).await.unwrap();
     let client = SumsClient::new(&here);
-    crate::fixture::until("the service is announced", || {
+    crate::services::fixture::until("the service is announced", || {
         !client.add(1.0, 1.0).available_nodes().is_empty()
     })
     .await;

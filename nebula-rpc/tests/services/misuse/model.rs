@@ -2,7 +2,7 @@
 
 use nebula::{DesiredState, ServiceState};
 
-use crate::misuse::faulty_plugins::{Behavior, name};
+use crate::services::misuse::faulty_plugins::{Behavior, name};
 
 /// An operation on a service.
 #[derive(Clone, Debug)]

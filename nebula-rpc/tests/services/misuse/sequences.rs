@@ -15,10 +15,10 @@ use proptest::test_runner::{Config, TestCaseError, TestRunner};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use crate::fixture::{Site, until};
-use crate::misuse::callers::{JobsClient, Worker, call};
-use crate::misuse::faulty_plugins::{self, Behavior, SharedRecords, TestPlugin, name};
-use crate::misuse::model::{Model, Op, OpResult, Patch, Size};
+use crate::services::fixture::{Site, until};
+use crate::services::misuse::callers::{JobsClient, Worker, call};
+use crate::services::misuse::faulty_plugins::{self, Behavior, SharedRecords, TestPlugin, name};
+use crate::services::misuse::model::{Model, Op, OpResult, Patch, Size};
 
 const SECOND: Duration = Duration::from_secs(1);
 

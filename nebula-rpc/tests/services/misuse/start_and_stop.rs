@@ -14,7 +14,7 @@ use nebula::{
 };
 use tokio::time::{sleep, timeout};
 
-use crate::fixture::{Plain, Site, SumsClient, until};
+use crate::services::fixture::{Plain, Site, SumsClient, until};
 
 const SECOND: Duration = Duration::from_secs(1);
 

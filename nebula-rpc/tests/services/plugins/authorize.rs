@@ -4,8 +4,8 @@ use nebula::plugins::{Authorize, Rule, Who};
 use nebula::prelude::*;
 use nebula::{Executed, Status};
 
-use crate::fixture::SumsClient;
-use crate::plugins::local_and_remote::{Fixture, refused};
+use crate::services::fixture::SumsClient;
+use crate::services::plugins::local_and_remote::{Fixture, refused};
 
 /// Makes a call that must be denied, and returns its status.
 async fn denied(client: &SumsClient) -> Status {

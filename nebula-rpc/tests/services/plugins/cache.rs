@@ -9,8 +9,8 @@ use nebula::Service;
 use nebula::plugins::{Cache, CacheConfig};
 use nebula::prelude::*;
 
-use crate::fixture::{Site, SumsClient, until};
-use crate::plugins::local_and_remote::{Fixture, refused};
+use crate::services::fixture::{Site, SumsClient, until};
+use crate::services::plugins::local_and_remote::{Fixture, refused};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -7,8 +7,8 @@ use nebula::plugins::ConcurrencyLimit;
 use nebula::prelude::*;
 use nebula::{Executed, plugin};
 
-use crate::fixture::SumsClient;
-use crate::plugins::local_and_remote::{Fixture, refused, retry_after};
+use crate::services::fixture::SumsClient;
+use crate::services::plugins::local_and_remote::{Fixture, refused, retry_after};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use nebula::prelude::*;
 use nebula::{NodeId, Service, ServiceHandle};
 
-use crate::fixture::{Notes, Plain, Site, SumsClient, until};
+use crate::services::fixture::{Notes, Plain, Site, SumsClient, until};
 
 /// The service, its clients, and the log that its methods write to.
 pub(crate) struct Fixture {

@@ -10,7 +10,7 @@ use metrics::{
 };
 use nebula::plugins::{Authorize, Metrics};
 
-use crate::plugins::local_and_remote::Fixture;
+use crate::services::plugins::local_and_remote::Fixture;
 
 /// Stores the recorded values by name and labels.
 #[derive(Clone, Default)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use nebula::Executed;
 use nebula::plugins::{RateLimit, RateLimitConfig};
 
-use crate::plugins::local_and_remote::{Fixture, refused, retry_after};
+use crate::services::plugins::local_and_remote::{Fixture, refused, retry_after};
 
 const MILLI: Duration = Duration::from_millis(1);
 

@@ -7,7 +7,7 @@ use nebula::plugins::Timeout;
 use nebula::prelude::*;
 use tokio::time::Instant;
 
-use crate::plugins::local_and_remote::{Fixture, refused};
+use crate::services::plugins::local_and_remote::{Fixture, refused};
 
 const SECOND: Duration = Duration::from_secs(1);
 

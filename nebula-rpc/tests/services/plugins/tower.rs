@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tower_layer::{Layer, layer_fn};
 use tower_service::Service;
 
-use crate::plugins::local_and_remote::Fixture;
+use crate::services::plugins::local_and_remote::Fixture;
 
 const SECOND: Duration = Duration::from_secs(1);
 

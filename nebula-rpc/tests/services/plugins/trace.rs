@@ -12,7 +12,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::Interest;
 use tracing::{Event, Level, Metadata, Subscriber};
 
-use crate::plugins::local_and_remote::Fixture;
+use crate::services::plugins::local_and_remote::Fixture;
 
 /// Stores the spans and events of calls, with their fields.
 #[derive(Clone, Default)]

@@ -3,9 +3,6 @@
 
 mod durations;
 mod events;
-#[expect(dead_code, reason = "shared with the tests of services")]
-#[path = "../services/fixture.rs"]
-mod fixture;
 mod intercept;
 mod node_metrics;
 mod pubsub;

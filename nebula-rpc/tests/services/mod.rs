@@ -1,6 +1,6 @@
 //! Running services: their lifecycle, their plugins, and misuse of both.
 
-mod fixture;
+pub(crate) mod fixture;
 mod lifecycle;
 mod misuse;
 mod plugins;

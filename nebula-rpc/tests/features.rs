@@ -1,0 +1,6 @@
+//! The features beside the core: pub/sub, fleets, actors and shared state.
+
+mod events;
+mod fleet;
+mod keyed;
+mod shared_state;
