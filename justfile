@@ -35,7 +35,7 @@ mutants *args="all":
 
 # Nine processes use every feature under injected faults, by default for an hour. Needs Linux and Postgres.
 soak *args:
-    cargo run --release -p e2e --bin soak -- {{args}}
+    cargo run --release -p e2e -- soak {{args}}
 
 # Locks of processes that are killed, stopped and cut off, for an hour; `LOCKS_SEED=7` repeats the faults of a run.
 locks-hour:

@@ -1,18 +1,18 @@
 //! A cluster of real processes for failure tests, and an oracle that knows which calls really ran.
 //!
-//! [`Site`] is the realm, cluster secret and directory of one cluster. Its servers are [`Process`]es of the `node` binary, which serve a [`Book`]. A `Book` appends each call that it executes to an execution log, a file that survives the process. [`Traffic`] makes calls and records their [`Outcome`]s, and [`Site::judge`] compares them with the logs. [`Load`] makes calls at a steady rate, and [`Figures`] reports their latency percentiles.
+//! [`Site`] is the realm, cluster secret and directory of one cluster. Its servers are [`Process`]es of `e2e node`, which serve a [`Book`]. A `Book` appends each call that it executes to an execution log, a file that survives the process. [`Traffic`] makes calls and records their [`Outcome`]s, and [`Site::judge`] compares them with the logs. [`Load`] makes calls at a steady rate, and [`Figures`] reports their latency percentiles.
 //!
 //! [`Ops`] manage the ledger of a server that was started with [`Site::serve_version`].
 //!
 //! [`Members`] contains the membership events that each process has received.
 //!
-//! [`event_log`] checks the logs of the `events` binary, whose processes publish and subscribe.
+//! [`event_log`] checks the logs of `e2e events`, whose processes publish and subscribe.
 //!
-//! [`rolling`] has the services of the `rolling` binary, whose processes undergo a rolling restart.
+//! [`rolling`] has the services of `e2e rolling`, whose processes undergo a rolling restart.
 //!
-//! [`presence_log`] checks the logs of the `presence` binary, whose processes have online users.
+//! [`presence_log`] checks the logs of `e2e presence`, whose processes have online users.
 //!
-//! [`lock_log`] has the logs of the `locks` binary, whose processes acquire locks, and
+//! [`lock_log`] has the logs of `e2e locks`, whose processes acquire locks, and
 //! [`lock_rules`] checks them.
 //!
 //! [`Five`] is a cluster of five servers for multicast calls, each of which also has a [`Store`]. A
@@ -43,6 +43,7 @@ mod relay;
 pub mod rolling;
 mod rollout;
 mod site;
+pub mod soak;
 mod stalls;
 mod store;
 mod traffic;

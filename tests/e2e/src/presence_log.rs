@@ -1,4 +1,4 @@
-//! The simulated users of the `presence` binary, and the invariants that its logs must satisfy.
+//! The simulated users of `e2e presence`, and the invariants that its logs must satisfy.
 //!
 //! Each process writes these lines. The first word is the time in milliseconds.
 //!

@@ -1,4 +1,4 @@
-//! The workload of the `rolling` binary, whose nodes undergo a rolling restart.
+//! The workload of `e2e rolling`, whose nodes undergo a rolling restart.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -18,6 +18,7 @@ use crate::{LedgerClient, Process, heap_file};
 #[derive(Clone, Debug)]
 pub struct Site {
     program: PathBuf,
+    subcommand: Option<&'static str>,
     dir: PathBuf,
     secret: String,
     calls: Arc<AtomicU64>,
@@ -28,7 +29,18 @@ impl Site {
     pub fn new(dir: &Path, program: impl Into<PathBuf>) -> Self {
         let place = dir.file_name().unwrap_or_default().to_string_lossy();
         let secret = format!("{}{place}", std::process::id());
-        Self { program: program.into(), dir: dir.to_owned(), secret, calls: Arc::default() }
+        Self {
+            program: program.into(),
+            subcommand: None,
+            dir: dir.to_owned(),
+            secret,
+            calls: Arc::default(),
+        }
+    }
+
+    /// Starts the servers with this subcommand of the program.
+    pub fn subcommand(self, name: &'static str) -> Self {
+        Self { subcommand: Some(name), ..self }
     }
 
     /// Returns an unused call number.
@@ -106,7 +118,7 @@ impl Site {
             .open(errors)
             .expect("cannot open the log");
         let mut command = Command::new(&self.program);
-        command.args([name, &addr.to_string()]).arg(&self.dir).stderr(errors);
+        command.args(self.subcommand).args([name, &addr.to_string()]).arg(&self.dir).stderr(errors);
         command.env("MACULA_COOKIE", &self.secret);
         command
     }

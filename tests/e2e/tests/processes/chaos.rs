@@ -23,7 +23,7 @@ const KILL_INTERVAL: Duration = Duration::from_secs(2);
 
 fn site() -> (TempDir, Site) {
     let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_node"));
+    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_e2e")).subcommand("node");
     (dir, site)
 }
 

@@ -14,7 +14,7 @@ const KILL_INTERVAL: Duration = Duration::from_secs(2);
 #[ignore = "slow"]
 async fn subscribers_get_events_once_in_order_or_are_notified_when_nodes_are_killed() {
     let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_events"));
+    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_e2e")).subcommand("events");
     let seconds = by_profile(10, 10, 60);
     let mut groups = Vec::new();
     for role in ["subscriber", "publisher"] {
@@ -57,7 +57,7 @@ async fn subscribers_get_events_once_in_order_or_are_notified_when_nodes_are_kil
 #[ignore = "slow"]
 async fn memory_stays_flat_with_an_unread_subscription() {
     let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_events"));
+    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_e2e")).subcommand("events");
     let idle = site.serve("idle").await;
     let publisher = site.serve("publisher-fast").await;
     // The buffer is full after one or two seconds.

@@ -20,7 +20,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Creates a cluster environment ([`Site`]) in a temporary directory.
 fn site() -> (TempDir, Site) {
     let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_node"));
+    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_e2e")).subcommand("node");
     (dir, site)
 }
 

@@ -35,7 +35,7 @@ async fn calls_succeed_and_run_once_while_tcp_is_reset_and_black_holed() {
     }
     nft("add table ip cut; add chain ip cut input { type filter hook input priority 0; }").await;
     let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_node"));
+    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_e2e")).subcommand("node");
     let server = site.serve("s1").await;
     let node = site.node("client").unix_links(false).start().await.unwrap();
     site.sees(&node, &["s1"]).await;

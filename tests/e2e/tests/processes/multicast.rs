@@ -42,7 +42,7 @@ fn pairs() -> Vec<Pair> {
 
 async fn five(relay: Option<Relay>) -> (TempDir, Five) {
     let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_node"));
+    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_e2e")).subcommand("node");
     let five = Five::start(site, relay).await;
     (dir, five)
 }

@@ -9,9 +9,9 @@ use test_support::{by_profile, require, wide_network};
 
 /// Starts a relay and a server, which exit with the script.
 const START: &str = r#"
-(exec ip netns exec r "$REACH" relay 10.99.0.1:9443) &
+(exec ip netns exec r "$E2E" reach relay 10.99.0.1:9443) &
 first=$!
-on b "$REACH" serve "$SEEDS" &
+on b "$E2E" reach serve "$SEEDS" &
 sleep 1
 "#;
 
@@ -29,7 +29,7 @@ fn run([a, b]: [&str; 2], seeds: &str, script: &str) -> CallStats {
 /// Runs a script, and returns the statistics in each line that it prints.
 fn run_script([a, b]: [&str; 2], seeds: &str, script: &str) -> Vec<CallStats> {
     let mut command = wide_network([a, b], script);
-    command.env("REACH", env!("CARGO_BIN_EXE_reach")).env("SEEDS", seeds);
+    command.env("E2E", env!("CARGO_BIN_EXE_e2e")).env("SEEDS", seeds);
     for proxy in ["https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY", "NO_PROXY"] {
         command.env_remove(proxy);
     }
@@ -59,7 +59,7 @@ fn median(figures: &[CallStats], name: &str) -> f64 {
 #[ignore = "needs root, iproute2 and nftables"]
 fn machines_behind_nats_call_each_other_and_find_a_direct_path_if_possible() {
     for kinds in [["easy", "easy"], ["hard", "easy"], ["hard", "hard"]] {
-        let call = r#"on a "$REACH" call "$SEEDS" 3"#;
+        let call = r#"on a "$E2E" reach call "$SEEDS" 3"#;
         let figures: Vec<_> = (0..runs()).map(|_| run(kinds, "10.99.0.1:9443", call)).collect();
         let is_easy = kinds == ["easy", "easy"];
         for run in &figures {
@@ -88,7 +88,7 @@ fn calls_fall_back_to_the_relay_when_the_direct_path_is_blocked() {
          sleep 5
          on na nft flush chain ip filter cut
          on nb nft flush chain ip filter cut) &
-        on a "$REACH" call "$SEEDS" 20
+        on a "$E2E" reach call "$SEEDS" 20
     "#;
     for _ in 0..runs() {
         let figures = run(["easy", "easy"], "10.99.0.1:9443", cut);
@@ -100,10 +100,10 @@ fn calls_fall_back_to_the_relay_when_the_direct_path_is_blocked() {
 #[ignore = "needs root, iproute2 and nftables"]
 fn calls_fail_over_to_another_relay_when_their_relay_is_killed() {
     let kill = r#"
-        on r2 "$REACH" relay 10.99.0.2:9443 &
+        on r2 "$E2E" reach relay 10.99.0.2:9443 &
         sleep 1
         (sleep 4; kill -9 "$first"; sleep 1; ! kill -0 "$first" 2>/dev/null || echo "it lives") &
-        on a "$REACH" call "$SEEDS" 12
+        on a "$E2E" reach call "$SEEDS" 12
     "#;
     for _ in 0..runs() {
         let figures = run(["hard", "hard"], "10.99.0.1:9443,10.99.0.2:9443", kill);
@@ -116,11 +116,11 @@ fn calls_fail_over_to_another_relay_when_their_relay_is_killed() {
 fn calls_arrive_when_their_relay_is_known_by_its_second_address() {
     let script = r#"
         on r ip addr add 10.99.0.3/24 dev wan
-        (exec ip netns exec r "$REACH" relay 0.0.0.0:9443 10.99.0.3:9443) &
+        (exec ip netns exec r "$E2E" reach relay 0.0.0.0:9443 10.99.0.3:9443) &
         sleep 1
-        on b "$REACH" serve "$SEEDS" &
+        on b "$E2E" reach serve "$SEEDS" &
         sleep 1
-        on a "$REACH" call "$SEEDS" 3
+        on a "$E2E" reach call "$SEEDS" 3
     "#;
     for _ in 0..runs() {
         let lines = run_script(["hard", "hard"], "10.99.0.3:9443", script);
@@ -140,8 +140,8 @@ done
 #[ignore = "needs root, iproute2 and nftables"]
 fn tcp_only_machines_use_all_features_and_return_to_udp_when_unblocked() {
     let members = r#"
-        on r "$REACH" tcp-relay 10.99.0.1:9443 0.0.0.0:443 &
-        exec 3< <(on a "$REACH" member a b "$SEEDS" & on b "$REACH" member b a "$SEEDS")
+        on r "$E2E" reach tcp-relay 10.99.0.1:9443 0.0.0.0:443 &
+        exec 3< <(on a "$E2E" reach member a b "$SEEDS" & on b "$E2E" reach member b a "$SEEDS")
         both() { for _ in a b; do read -r -t 90 -u 3 line; echo "$line"; done; }
         both
         for nat in na nb; do on $nat nft flush chain ip filter cut; done
@@ -163,12 +163,12 @@ fn calls_continue_through_an_http_proxy_that_closes_each_connection() {
     let script = r#"
         on na nft add rule ip filter cut drop
         on a ip route del default
-        on r "$REACH" tcp-relay 10.99.0.1:9443 0.0.0.0:443 &
-        on na "$REACH" proxy 192.168.1.1:3128 10.99.0.1:443 &
-        on b "$REACH" serve "$SEEDS" &
+        on r "$E2E" reach tcp-relay 10.99.0.1:9443 0.0.0.0:443 &
+        on na "$E2E" reach proxy 192.168.1.1:3128 10.99.0.1:443 &
+        on b "$E2E" reach serve "$SEEDS" &
         sleep 1
         https_proxy=http://till:se%40cret@192.168.1.1:3128 no_proxy= \
-            on a "$REACH" call relay.invalid:9443 7
+            on a "$E2E" reach call relay.invalid:9443 7
     "#;
     let lines = run_script(["easy", "easy"], "10.99.0.1:9443", script);
     assert_eq!((&*lines[0]["failed"], &*lines[0]["ends"]), ("0", "relayed"), "{lines:?}");
@@ -192,10 +192,10 @@ fn calls_arrive_when_nginx_has_port_443_of_the_relay() {
     let script = r#"
         openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop -keyout key -out cert 2>/dev/null
         on r nginx -e stderr -p "$PWD" -c nginx.conf &
-        on r "$REACH" tcp-relay 10.99.0.1:9443 127.0.0.1:8443 &
+        on r "$E2E" reach tcp-relay 10.99.0.1:9443 127.0.0.1:8443 &
         sleep 1
-        on b "$REACH" serve "$SEEDS" &
-        on a "$REACH" call "$SEEDS" 3
+        on b "$E2E" reach serve "$SEEDS" &
+        on a "$E2E" reach call "$SEEDS" 3
     "#;
     let script = format!("cd '{}'\n{ONLY_TCP}{script}", dir.path().display());
     let lines = run_script(["easy", "easy"], "10.99.0.1:9443", &script);
@@ -207,9 +207,9 @@ fn calls_arrive_when_nginx_has_port_443_of_the_relay() {
 fn nodes_in_one_local_network_find_only_those_of_their_realm() {
     // The last node has a different cluster secret.
     let look = r#"
-        on r "$REACH" lan "one cookie of this test" 5 &
-        on r2 "$REACH" lan "one cookie of this test" 5 &
-        on na "$REACH" lan "another cookie of this test" 5 &
+        on r "$E2E" reach lan "one cookie of this test" 5 &
+        on r2 "$E2E" reach lan "one cookie of this test" 5 &
+        on na "$E2E" reach lan "another cookie of this test" 5 &
         wait
     "#;
     for _ in 0..runs() {

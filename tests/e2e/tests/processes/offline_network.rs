@@ -10,9 +10,9 @@ const SCRIPT: &str = r#"
 ip link set lo up
 ip addr add 10.1.0.1/24 dev lo
 mount --bind "$DIR/hosts" /etc/hosts
-(sleep 60 & echo $! >"$DIR/pid"; wait) | "$NODE" s1 10.1.0.1:7001 "$DIR/1" >"$DIR/s1" &
+(sleep 60 & echo $! >"$DIR/pid"; wait) | "$E2E" node s1 10.1.0.1:7001 "$DIR/1" >"$DIR/s1" &
 until grep -q ready "$DIR/s1"; do sleep 0.05; done
-MACULA_SEEDS=seed.test:7001 "$NODE" s2 0.0.0.0:7002 "$DIR/2" </dev/null
+MACULA_SEEDS=seed.test:7001 "$E2E" node s2 0.0.0.0:7002 "$DIR/2" </dev/null
 kill "$(cat "$DIR/pid")"
 wait
 "#;
@@ -30,7 +30,7 @@ fn node_announces_the_address_from_which_it_dials_when_its_seeds_have_names() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("hosts"), "127.0.0.1 localhost\n10.1.0.1 seed.test\n").unwrap();
     let mut command = in_own_network(SCRIPT);
-    command.env("DIR", dir.path()).env("NODE", env!("CARGO_BIN_EXE_node"));
+    command.env("DIR", dir.path()).env("E2E", env!("CARGO_BIN_EXE_e2e"));
     let output = command.env("MACULA_COOKIE", "the cookie of this test").output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(said.starts_with("ready 10.1.0.1:7002 "), "{output:?}");

@@ -65,7 +65,7 @@ fn gone(site: &Site, before: &[Vec<Seen>], id: &str) -> usize {
 async fn running_nodes_are_not_declared_dead_when_another_one_stops_repeatedly() {
     let time = Duration::from_secs(by_profile(1, 1, 300));
     let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_node"));
+    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_e2e")).subcommand("node");
     let node = site.node("client").start().await.unwrap();
     Members::write(&node, &site.members()).unwrap();
     let mut servers: Vec<Process> = site.serve_all(NAMES).await.into();

@@ -63,7 +63,7 @@ async fn check(site: &Site, ledger: &LedgerClient, places: usize) {
 
 fn place() -> (TempDir, Site) {
     let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_node"));
+    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_e2e")).subcommand("node");
     (dir, site)
 }
 

@@ -106,7 +106,7 @@ async fn manage(site: &Site, node: &Node, calls: &Calls, server: &Process) {
 #[ignore = "slow"]
 async fn managed_and_upgraded_service_fails_no_call() {
     let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_node"));
+    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_e2e")).subcommand("node");
     let port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let mut servers = Vec::new();
     for name in NAMES {

@@ -72,12 +72,12 @@ async fn nothing_fails_or_is_lost_when_five_processes_are_restarted_one_after_th
     dir.disable_cleanup(true);
     println!("logs in {}", dir.path().display());
     let stalls = Stalls::watch(dir.path());
-    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_rolling"));
+    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_e2e")).subcommand("rolling");
     let [a, b, c] = VOTERS;
     let mut servers = Vec::from(site.serve_all([a, b, c, "other-1", "other-2"]).await);
     let registers = Registers::serve(dir.path()).unwrap();
     // These clients acquire and release locks continuously.
-    let lockers = Site::new(dir.path(), env!("CARGO_BIN_EXE_locks"));
+    let lockers = Site::new(dir.path(), env!("CARGO_BIN_EXE_e2e")).subcommand("locks");
     let lockers = lockers.serve_all(["client-1", "client-2"]).await;
 
     let node = site.node("client").start().await.unwrap();

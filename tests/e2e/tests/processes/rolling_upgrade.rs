@@ -9,7 +9,7 @@ const NAMES: [&str; 5] = ["s1", "s2", "s3", "s4", "s5"];
 #[ignore = "slow"]
 async fn no_call_fails_or_changes_its_values_when_five_processes_get_another_release() {
     let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_node"));
+    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_e2e")).subcommand("node");
     let mut servers = Vec::new();
     for name in NAMES {
         servers.push(site.serve_release("old", name, e2e::home()).await);

@@ -28,7 +28,7 @@ async fn singleton_runs_in_one_process_when_its_host_is_killed_repeatedly() {
     let kills = by_profile(2, 5, 20);
     let dir = tempfile::tempdir().unwrap();
     let registers = Registers::serve(dir.path()).unwrap();
-    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_singletons"));
+    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_e2e")).subcommand("singletons");
     let [a, b, c] = VOTERS;
     let (mut processes, _) = tokio::join!(
         async { Vec::from(site.serve_all([a, b, c, "other-1", "other-2"]).await) },
@@ -64,7 +64,7 @@ async fn tokens_increase_when_all_processes_are_killed_and_restarted_repeatedly(
     let restarts = by_profile(3, 10, 50);
     let dir = tempfile::tempdir().unwrap();
     let registers = Registers::serve(dir.path()).unwrap();
-    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_locks"));
+    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_e2e")).subcommand("locks");
     let [a, b, c] = VOTERS;
     let names = [a, b, c, "client"];
     let addresses = names.map(|_| home());

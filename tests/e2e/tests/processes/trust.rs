@@ -24,7 +24,7 @@ call = ["allow @client: add, add_slowly"]
 #[ignore = "slow"]
 async fn no_call_fails_from_a_rotation_to_an_enforced_policy() {
     let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_node"));
+    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_e2e")).subcommand("node");
     let mut cluster = Rollout::start(&site, site.clone(), OLD).await;
 
     // The servers reload their files, and the client restarts.

@@ -28,7 +28,7 @@ pub(crate) struct LockCluster {
 impl LockCluster {
     /// Starts all processes. Their files are in this directory.
     pub(crate) async fn start(dir: &Path) -> Self {
-        let site = Site::new(dir, env!("CARGO_BIN_EXE_locks"));
+        let site = Site::new(dir, env!("CARGO_BIN_EXE_e2e")).subcommand("locks");
         let (mut relay, mut addresses) = (Relay::new(), BTreeMap::new());
         for name in VOTERS.into_iter().chain(CLIENTS) {
             let address = home();

@@ -113,7 +113,7 @@ impl Logs {
 #[ignore = "slow"]
 async fn shared_state_survives_when_all_processes_are_killed_simultaneously() {
     let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_copies"));
+    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_e2e")).subcommand("copies");
     let stalls = Stalls::watch(dir.path());
     let (rounds, mut logs, mut crash) = (by_profile(2, 2, 30), Logs::default(), Crash::default());
     for _ in 0..=rounds {

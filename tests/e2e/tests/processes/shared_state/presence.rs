@@ -37,7 +37,7 @@ impl Running {
 #[ignore = "slow"]
 async fn users_of_killed_nodes_vanish_and_those_of_living_nodes_stay() {
     let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_presence"));
+    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_e2e")).subcommand("presence");
     let time = Duration::from_secs(by_profile(25, 25, 60));
     let mut running = Vec::new();
     for name in NAMES {

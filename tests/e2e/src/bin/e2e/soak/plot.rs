@@ -1,7 +1,7 @@
 //! Draws the resources over time as SVG: a panel per resource, and a line per process.
 
-use crate::layout::{CYCLE, MEASURED};
-use crate::records::Resource;
+use e2e::soak::layout::{CYCLE, MEASURED};
+use e2e::soak::records::Resource;
 
 const COLOURS: [&str; 4] = ["#0072b2", "#d55e00", "#009e73", "#777777"];
 const COLUMNS: usize = 4;

@@ -1,6 +1,6 @@
 //! Counts majorities among two servers of 0.1.2 or later and a current one: `majority_with_release NODE`.
 //!
-//! Pass that release's `node` binary. The current server is the `node` binary next to this one.
+//! Pass that release's `node` binary. The current server is `e2e node`.
 
 use std::error::Error;
 use std::path::Path;
@@ -13,11 +13,11 @@ use nebula::prelude::*;
 const OLD: [&str; 2] = ["old-1", "old-2"];
 const ALL: [&str; 3] = ["new", "old-1", "old-2"];
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let old = env::args().nth(1).ok_or("missing argument: the earlier release's `node` binary")?;
-    let new = env::current_exe()?.with_file_name("node");
+pub fn start(args: &[String]) -> Result<(), Box<dyn Error>> {
+    let old = args.first().ok_or("missing argument: the earlier release's `node` binary")?;
+    let new = env::current_exe()?;
     let dir = env::temp_dir().join(format!("majority-{}", std::process::id()));
-    run(&dir, Path::new(&old), &new);
+    run(&dir, Path::new(old), &new);
     // The logs are kept on failure.
     Ok(fs::remove_dir_all(dir)?)
 }
@@ -26,7 +26,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 async fn run(dir: &Path, old: &Path, new: &Path) {
     let sites = |name| {
         fs::create_dir_all(dir.join(name)).unwrap();
-        [old, new].map(|program| Site::new(&dir.join(name), program))
+        [Site::new(&dir.join(name), old), Site::new(&dir.join(name), new).subcommand("node")]
     };
     tokio::join!(without_a_count(sites("a")), with_a_count_on_the_new_server(sites("b")));
     println!("one of three was no majority after drains or crashes");

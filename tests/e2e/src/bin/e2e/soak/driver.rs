@@ -7,19 +7,18 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use e2e::soak::layout::{
+    ALLOCATOR_SETTINGS, ANCHOR, BRIDGE, CLIENT, CONTROL, CYCLE, DATABASE_VARIABLE, FAR_BRIDGE,
+    FAR_REALM, FAR_SERVER, HUBS, LEAF_COUNT, LEAVES, LOCAL_REALM, OUTER_REALM, OVERLOAD,
+    SEED_VARIABLE, SERVERS, START_VARIABLE, WEBS, certs_dir, data_dir, leaf_name, log_file,
+};
+use e2e::soak::records::{Fact, Fault, FaultKind, Record as _, VIOLATION, now};
+use e2e::soak::{Error, Result};
 use e2e::{PATIENCE, Process, home, monotonic_us};
 use test_support::TestCa;
 use test_support::postgres::Postgres;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, sleep_until};
-
-use crate::layout::{
-    ALLOCATOR_SETTINGS, ANCHOR, BRIDGE, CLIENT, CONTROL, CYCLE, DATABASE_VARIABLE, FAR_BRIDGE,
-    FAR_REALM, FAR_SERVER, HUBS, LEAF_COUNT, LEAVES, LOCAL_REALM, OUTER_REALM, OVERLOAD,
-    SEED_VARIABLE, SERVERS, START_VARIABLE, WEBS, certs_dir, data_dir, leaf_name, log_file,
-};
-use crate::records::{Fact, Fault, FaultKind, Record as _, VIOLATION, now};
-use crate::{Error, Result};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The time for the client to start and for the voters to elect a leader.
@@ -130,7 +129,7 @@ impl Driver {
     async fn start(&mut self, name: &'static str, addr: std::net::SocketAddr) -> Result<()> {
         let log = File::options().create(true).append(true).open(log_file(&self.dir, name))?;
         let mut command = Command::new(std::env::current_exe()?);
-        command.args(["node", name, &addr.to_string()]).arg(&self.dir).stderr(log);
+        command.args(["soak", "node", name, &addr.to_string()]).arg(&self.dir).stderr(log);
         command.env_remove("MACULA_COOKIE").env("MACULA_CONFIG_DIR", data_dir(&self.dir, name));
         if name == CONTROL {
             command.envs(ALLOCATOR_SETTINGS);

@@ -1,7 +1,7 @@
 //! Fits the growth of a resource.
 
-use crate::layout::CYCLE;
-use crate::records::{Resource, Sample};
+use super::layout::CYCLE;
+use super::records::{Resource, Sample};
 
 /// The highest acceptable growth per hour: in MiB for memory, and otherwise in percent.
 const TARGET: f64 = 1.0;

@@ -2,7 +2,7 @@
 //! `upgrade_voters LOCKS [--beta]`.
 //!
 //! Pass that release's `locks` binary, and `--beta` if the release is 0.1.0-beta. The new voters
-//! run the `rolling` binary in the same directory as this one.
+//! run `e2e rolling`.
 //!
 //! During the upgrade a node holds a lock, and a client of each release repeatedly acquires other
 //! locks.
@@ -21,15 +21,15 @@ use tokio::time::{sleep, timeout};
 const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
-async fn main() -> Result<(), Box<dyn Error>> {
-    let old = env::args().nth(1).ok_or("missing argument: the earlier release's `locks` binary")?;
-    let is_beta = env::args().any(|arg| arg == "--beta");
+pub async fn start(args: &[String]) -> Result<(), Box<dyn Error>> {
+    let old = args.first().ok_or("missing argument: the earlier release's `locks` binary")?;
+    let is_beta = args.iter().any(|arg| arg == "--beta");
     let mut held = 0;
     for (number, order) in ORDERS.into_iter().enumerate() {
         let dir = env::temp_dir().join(format!("upgrade-{}-{number}", std::process::id()));
         fs::create_dir_all(&dir)?;
         // Keep the logs on failure.
-        held += usize::from(upgrade(&dir, Path::new(&old), is_beta, order).await?);
+        held += usize::from(upgrade(&dir, Path::new(old), is_beta, order).await?);
         fs::remove_dir_all(dir)?;
     }
     // Voters of 0.1.0-beta take two or three seconds to elect a new leader, and a lock is lost
@@ -81,8 +81,9 @@ async fn upgrade(
     order: [usize; 3],
 ) -> Result<bool, Box<dyn Error>> {
     let new = env::current_exe()?;
-    let sites = [old, &new.with_file_name("locks"), &new.with_file_name("rolling")];
-    let [old, new_client, new_voter] = sites.map(|program| Site::new(dir, program));
+    let old = Site::new(dir, old);
+    let new_client = Site::new(dir, &new).subcommand("locks");
+    let new_voter = Site::new(dir, &new).subcommand("rolling");
     let registers = Registers::serve(dir)?;
     let granted = async || {
         for name in LOCKS {

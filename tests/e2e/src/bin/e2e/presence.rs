@@ -6,7 +6,6 @@
 //! logs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::env;
 use std::error::Error;
 use std::fs::{self, File};
 use std::io::{Write, stderr, stdout};
@@ -46,11 +45,10 @@ impl LogFile {
 }
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
-async fn main() -> Result<(), Box<dyn Error>> {
+pub async fn start(args: &[String]) -> Result<(), Box<dyn Error>> {
     let lifeline = Lifeline::hold()?;
     tracing_subscriber::fmt().with_writer(stderr).with_env_filter("info").init();
-    let args: Vec<_> = env::args().skip(1).collect();
-    let [name, addr, dir] = &args[..] else {
+    let [name, addr, dir] = args else {
         return Err("usage: presence NAME ADDRESS DIRECTORY".into());
     };
     let dir = Path::new(dir);

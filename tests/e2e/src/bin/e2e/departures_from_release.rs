@@ -12,8 +12,8 @@ const VISITOR: &str = "visitor";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
-    let seed = std::env::args().nth(1).unwrap_or_default();
+pub async fn start(args: &[String]) -> Result<(), Box<dyn Error>> {
+    let seed = args.first().cloned().unwrap_or_default();
     let builder = |name| Node::builder(name).realm("hello").local_discovery(false).seed(&seed);
 
     let visitor = builder(VISITOR).start().await?;

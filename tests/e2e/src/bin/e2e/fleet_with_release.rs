@@ -55,8 +55,8 @@ async fn use_leaf(member: &Node, old: &str) -> nebula::Result<()> {
 }
 
 #[tokio::main]
-async fn main() -> nebula::Result<()> {
-    let seed = std::env::args().nth(1).unwrap_or_default();
+pub async fn start(args: &[String]) -> nebula::Result<()> {
+    let seed = args.first().cloned().unwrap_or_default();
     let node = Node::builder("new").realm("hello").local_discovery(false).seed(&seed);
     let node = node.serve(English).start().await?;
     node.gauge("free")?.set(1.0);

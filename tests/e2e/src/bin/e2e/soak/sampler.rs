@@ -5,12 +5,12 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use e2e::soak::layout::{VOTES_DIR, data_dir, runtime_dir};
+use e2e::soak::records::{Record as _, Sample, now};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
 use crate::HEAP;
-use crate::layout::{VOTES_DIR, data_dir, runtime_dir};
-use crate::records::{Record as _, Sample, now};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -38,7 +38,7 @@ pub async fn log_stalls() {
     }
 }
 
-/// Returns a value per [`Resource`](crate::records::Resource).
+/// Returns a value per [`Resource`](e2e::soak::records::Resource).
 fn measure(dir: &Path, node: &str) -> io::Result<Vec<f64>> {
     let heap = e2e::heap_kib(&HEAP.stats());
     let status = fs::read_to_string("/proc/self/status")?;

@@ -5,6 +5,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, fmt};
 
+use e2e::soak::Result;
+use e2e::soak::layout::{
+    ANCHOR, BRIDGE, CLIENT, DATABASE_VARIABLE, FAR_BRIDGE, FAR_REALM, FAR_SERVER, FILE_COUNT, HUBS,
+    LEAF_COUNT, LEAVES, LOCAL_REALM, MEASURED, OUTER_REALM, SEED_VARIABLE, VOTERS, VOTES_DIR, WEBS,
+    certs_dir, data_dir, leaf_name, runtime_dir,
+};
+use e2e::soak::records::{Fact, FaultKind, Record as _, now};
 use e2e::{Lifeline, until};
 use nebula::pubsub::Event;
 use nebula::{Node, NodeBuilder, Service, dht};
@@ -15,16 +22,10 @@ use tokio::time::sleep;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 
-use crate::contract::{
+use super::contract::{
     Heartbeat, ONLINE, Order, Price, Register, STARTS, Sale, Shelf, Worker, load_cart,
 };
-use crate::layout::{
-    ANCHOR, BRIDGE, CLIENT, DATABASE_VARIABLE, FAR_BRIDGE, FAR_REALM, FAR_SERVER, FILE_COUNT, HUBS,
-    LEAF_COUNT, LEAVES, LOCAL_REALM, MEASURED, OUTER_REALM, SEED_VARIABLE, VOTERS, VOTES_DIR, WEBS,
-    certs_dir, data_dir, leaf_name, runtime_dir,
-};
-use crate::records::{Fact, FaultKind, Record as _, now};
-use crate::{Result, sampler, workload};
+use super::{sampler, workload};
 
 /// Runs the process with this name.
 pub async fn run(name: &str, addr: SocketAddr, dir: &Path) -> Result<()> {

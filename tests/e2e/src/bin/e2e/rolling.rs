@@ -5,7 +5,6 @@
 //! The node prints `ready ADDRESS ID` when the gateway's `/ready` would return 200, and runs until
 //! it receives SIGTERM or its standard input closes.
 
-use std::env;
 use std::error::Error;
 use std::io::{Write, stderr, stdout};
 use std::path::Path;
@@ -37,11 +36,10 @@ impl Billing for Accounts {
 }
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
-async fn main() -> Result<(), Box<dyn Error>> {
+pub async fn start(args: &[String]) -> Result<(), Box<dyn Error>> {
     let lifeline = Lifeline::hold()?;
     tracing_subscriber::fmt().with_writer(stderr).with_env_filter("info").init();
-    let args: Vec<_> = env::args().skip(1).collect();
-    let [name, addr, dir] = &args[..] else {
+    let [name, addr, dir] = args else {
         return Err("usage: rolling NAME ADDRESS DIRECTORY".into());
     };
     let dir = Path::new(dir);

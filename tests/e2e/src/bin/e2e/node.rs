@@ -7,7 +7,6 @@
 //! then managed through [`Ops`](e2e::Ops). `NODE_RELEASE` (`old` or `new`) makes the server run
 //! that release of the order service. `NODE_REPLICAS` declares a replica count.
 
-use std::alloc::System;
 use std::env;
 use std::error::Error;
 use std::fs;
@@ -19,21 +18,18 @@ use e2e::{
     Book, Desk, LedgerClient, Lifeline, Members, Store, heap_file, heap_kib, orders, topology,
 };
 use nebula::{Node, Service};
-use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 use tokio::time::sleep;
 
-#[global_allocator]
-static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+use crate::HEAP;
 
 /// How often the server reports its heap usage.
 const HEAP_REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
-async fn main() -> Result<(), Box<dyn Error>> {
+pub async fn start(args: &[String]) -> Result<(), Box<dyn Error>> {
     let lifeline = Lifeline::hold()?;
     tracing_subscriber::fmt().with_writer(stderr).with_env_filter("info").init();
-    let args: Vec<_> = env::args().skip(1).collect();
-    let [name, addr, dir] = &args[..] else {
+    let [name, addr, dir] = args else {
         return Err("usage: node NAME ADDRESS DIRECTORY".into());
     };
     let dir = PathBuf::from(dir);

@@ -49,7 +49,7 @@ pub const ALLOCATOR_SETTINGS: [(&str, &str); 3] = [
 
 /// The variable with the URL of the jobs' database.
 pub const DATABASE_VARIABLE: &str = "SOAK_DATABASE";
-/// The variable with the start of the first cycle, as [`e2e::monotonic_us`].
+/// The variable with the start of the first cycle, as [`crate::monotonic_us`].
 pub const START_VARIABLE: &str = "SOAK_START";
 
 /// The variable with the address of the anchor.

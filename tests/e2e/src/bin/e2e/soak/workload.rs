@@ -7,6 +7,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use e2e::soak::Result;
+use e2e::soak::layout::{
+    ANCHOR, BULK_TIME, CYCLE, DATABASE_VARIABLE, FAR_BRIDGE, FILE_COUNT, HUBS, LEAVES, OVERLOAD,
+    SERVERS, START_VARIABLE, leaf_name,
+};
+use e2e::soak::records::{Fact, Failure, Operation, Record as _, VIOLATION, now};
 use e2e::{Lifeline, PATIENCE, monotonic_us};
 use macula::identity::NodeId;
 use macula::sync::Mutex;
@@ -20,16 +26,10 @@ use test_support::env_number;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use crate::Result;
-use crate::contract::{
+use super::contract::{
     CartClient, Heartbeat, NARROW_CAPACITY, ONLINE, Order, Price, STARTS, Sale, StockClient,
     TillClient, WRITES, WorkClient,
 };
-use crate::layout::{
-    ANCHOR, BULK_TIME, CYCLE, DATABASE_VARIABLE, FAR_BRIDGE, FILE_COUNT, HUBS, LEAVES, OVERLOAD,
-    SERVERS, START_VARIABLE, leaf_name,
-};
-use crate::records::{Fact, Failure, Operation, Record as _, VIOLATION, now};
 
 /// The steady operations, in the order in which they take turns.
 const MIX: [Operation; 19] = {

@@ -53,11 +53,10 @@ fn builder(name: &str, seeds: &str) -> NodeBuilder {
 }
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
-async fn main() -> Result<(), Box<dyn Error>> {
+pub async fn start(args: &[String]) -> Result<(), Box<dyn Error>> {
     let began = Instant::now();
     let log = std::env::var("RUST_LOG").unwrap_or_else(|_| "warn".to_owned());
     tracing_subscriber::fmt().with_writer(std::io::stderr).with_env_filter(log).init();
-    let args: Vec<_> = std::env::args().skip(1).collect();
     let args: Vec<_> = args.iter().map(String::as_str).collect();
     match args[..] {
         ["relay", addr, ref advertised @ ..] => {
@@ -102,9 +101,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             println!("{figures}");
             Ok(())
         }
-        _ => {
-            Err("invalid arguments; see the table at the top of tests/e2e/src/bin/reach.rs".into())
-        }
+        _ => Err("invalid arguments; see the table in tests/e2e/src/bin/e2e/reach.rs".into()),
     }
 }
 

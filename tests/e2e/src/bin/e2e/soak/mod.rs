@@ -18,31 +18,20 @@
 mod contract;
 #[cfg(target_os = "linux")]
 mod driver;
-mod explain;
-mod growth;
-mod layout;
 mod nodes;
 mod plot;
-mod records;
 mod report;
 mod sampler;
 mod workload;
 
-use std::alloc::System;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
-
-type Error = Box<dyn std::error::Error + Send + Sync>;
-type Result<T, E = Error> = std::result::Result<T, E>;
-
-#[global_allocator]
-static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+use e2e::soak::{Error, Result};
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
-async fn main() -> ExitCode {
-    match run().await {
+pub async fn start(args: &[String]) -> ExitCode {
+    match run(args).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error}");
@@ -51,8 +40,7 @@ async fn main() -> ExitCode {
     }
 }
 
-async fn run() -> Result<()> {
-    let args: Vec<_> = std::env::args().skip(1).collect();
+async fn run(args: &[String]) -> Result<()> {
     let default_dir = || std::env::temp_dir().join(format!("soak-{}", std::process::id()));
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["node", name, addr, dir] => nodes::run(name, addr.parse()?, Path::new(dir)).await,
@@ -68,7 +56,7 @@ async fn run() -> Result<()> {
 #[cfg(target_os = "linux")]
 async fn soak(seconds: u64, dir: PathBuf) -> Result<()> {
     let dir = std::path::absolute(dir)?;
-    driver::run(seconds.div_ceil(layout::CYCLE.as_secs()), &dir).await?;
+    driver::run(seconds.div_ceil(e2e::soak::layout::CYCLE.as_secs()), &dir).await?;
     report::write(&dir, None)
 }
 

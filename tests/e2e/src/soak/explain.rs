@@ -3,8 +3,8 @@
 //! A fault explains a failure only if it affected a node that the operation failed on, at that
 //! time, and the guarantees allow the operation to fail. A secret rotation explains nothing.
 
-use crate::layout::{LEAVES, WEBS};
-use crate::records::{Failure, Fault, FaultKind, Operation};
+use super::layout::{LEAVES, WEBS};
+use super::records::{Failure, Fault, FaultKind, Operation};
 
 /// The seconds that the other nodes may take to learn that a node is back.
 const RECOVERY_TIME: f64 = 3.0;

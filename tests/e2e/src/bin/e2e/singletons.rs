@@ -4,7 +4,6 @@
 //! While the service runs on this node, its background task writes the same [`LockLog`] entries as
 //! a lock holder.
 
-use std::env;
 use std::error::Error;
 use std::io::{Write, stderr, stdout};
 use std::path::{Path, PathBuf};
@@ -67,11 +66,10 @@ impl Plugin for BackgroundTask {
 }
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
-async fn main() -> Result<(), Box<dyn Error>> {
+pub async fn start(args: &[String]) -> Result<(), Box<dyn Error>> {
     let lifeline = Lifeline::hold()?;
     tracing_subscriber::fmt().with_writer(stderr).with_env_filter("info").init();
-    let args: Vec<_> = env::args().skip(1).collect();
-    let [name, addr, dir] = &args[..] else {
+    let [name, addr, dir] = args else {
         return Err("usage: singletons NAME ADDRESS DIRECTORY".into());
     };
     let dir = Path::new(dir);

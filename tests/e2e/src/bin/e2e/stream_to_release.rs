@@ -15,8 +15,8 @@ trait Greeter {
 }
 
 #[tokio::main]
-async fn main() -> nebula::Result<()> {
-    let seed = std::env::args().nth(1).unwrap_or_default();
+pub async fn start(args: &[String]) -> nebula::Result<()> {
+    let seed = args.first().cloned().unwrap_or_default();
     let node =
         Node::builder("streams").realm("hello").local_discovery(false).seed(seed).start().await?;
     let greeter = GreeterClient::new(&node);

@@ -5,14 +5,15 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
 
-use crate::explain::cause;
-use crate::growth::{Growth, floors};
-use crate::layout::{BRIDGE, CLIENT, CYCLE, FAR_BRIDGE, MEASURED, log_file};
-use crate::plot;
-use crate::records::{
+use e2e::soak::explain::cause;
+use e2e::soak::growth::{Growth, floors};
+use e2e::soak::layout::{BRIDGE, CLIENT, CYCLE, FAR_BRIDGE, MEASURED, log_file};
+use e2e::soak::records::{
     Fact, Failure, Fault, FaultKind, Operation, Record as _, Resource, Sample, VIOLATION,
 };
-use crate::{Error, Result};
+use e2e::soak::{Error, Result};
+
+use super::plot;
 
 /// The lines of a page between which the results stand.
 const MARKERS: [&str; 2] = ["<!-- soak results -->\n", "<!-- end of soak results -->\n"];

@@ -5,8 +5,6 @@
 //!
 //! Each node writes an [`EventLog`].
 
-use std::alloc::System;
-use std::env;
 use std::error::Error;
 use std::fs;
 use std::io::{Write, stderr, stdout};
@@ -18,18 +16,15 @@ use e2e::event_log::{EventLog, Order, Tick};
 use e2e::{Lifeline, heap_file, heap_kib};
 use nebula::Node;
 use nebula::pubsub::Subscription;
-use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-#[global_allocator]
-static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+use crate::HEAP;
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
-async fn main() -> Result<(), Box<dyn Error>> {
+pub async fn start(args: &[String]) -> Result<(), Box<dyn Error>> {
     let lifeline = Lifeline::hold()?;
     tracing_subscriber::fmt().with_writer(stderr).with_env_filter("info").init();
-    let args: Vec<_> = env::args().skip(1).collect();
-    let [name, addr, dir] = &args[..] else {
+    let [name, addr, dir] = args else {
         return Err("usage: events NAME ADDRESS DIRECTORY".into());
     };
     let dir = Path::new(dir);

@@ -23,11 +23,10 @@ const MS: Duration = Duration::from_millis(1);
 const CHECK_PERIOD: Duration = Duration::from_millis(10);
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
-async fn main() -> Result<(), Box<dyn Error>> {
+pub async fn start(args: &[String]) -> Result<(), Box<dyn Error>> {
     let lifeline = Lifeline::hold()?;
     tracing_subscriber::fmt().with_writer(stderr).with_env_filter("info").init();
-    let args: Vec<_> = env::args().skip(1).collect();
-    let [name, addr, dir] = &args[..] else {
+    let [name, addr, dir] = args else {
         return Err("usage: locks NAME ADDRESS DIRECTORY".into());
     };
     let dir = Path::new(dir);

@@ -7,7 +7,6 @@
 //! SIGKILL.
 
 use std::collections::BTreeMap;
-use std::env;
 use std::error::Error;
 use std::fs::File;
 use std::io::{Write, stderr, stdout};
@@ -24,11 +23,10 @@ const ENTRIES: Key<Map<(String, u64), ()>> = Key::new("entries");
 const ADDED: Key<Counter> = Key::new("added");
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
-async fn main() -> Result<(), Box<dyn Error>> {
+pub async fn start(args: &[String]) -> Result<(), Box<dyn Error>> {
     let lifeline = Lifeline::hold()?;
     tracing_subscriber::fmt().with_writer(stderr).with_env_filter("info").init();
-    let args: Vec<_> = env::args().skip(1).collect();
-    let [name, addr, dir] = &args[..] else {
+    let [name, addr, dir] = args else {
         return Err("usage: copies NAME ADDRESS DIRECTORY".into());
     };
     let dir = Path::new(dir);

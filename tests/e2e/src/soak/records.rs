@@ -5,11 +5,11 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use crate::{Error, Result};
+use super::{Error, Result};
 
 /// The current time.
 pub fn now() -> f64 {
-    e2e::monotonic_us() as f64 / 1e6
+    crate::monotonic_us() as f64 / 1e6
 }
 
 /// A line of a file. Several processes may append to one file.

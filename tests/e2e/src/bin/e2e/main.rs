@@ -1,0 +1,53 @@
+//! The programs that the end-to-end tests start: `e2e PROGRAM [ARGUMENT…]`. Each module describes
+//! its arguments. They share one binary, so that nebula is linked once.
+
+mod copies;
+mod departures_from_release;
+mod events;
+mod fleet_with_release;
+mod locks;
+mod majority_with_release;
+mod migrate_release;
+mod node;
+mod presence;
+mod reach;
+mod rolling;
+mod singletons;
+mod soak;
+mod stream_to_release;
+mod upgrade_voters;
+
+use std::alloc::System;
+use std::process::{ExitCode, Termination as _};
+
+use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
+
+#[global_allocator]
+static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+
+fn main() -> ExitCode {
+    let mut args = std::env::args().skip(1);
+    let program = args.next().unwrap_or_default();
+    let args = Vec::from_iter(args);
+    match program.as_str() {
+        "copies" => copies::start(&args).report(),
+        "departures_from_release" => departures_from_release::start(&args).report(),
+        "events" => events::start(&args).report(),
+        "fleet_with_release" => fleet_with_release::start(&args).report(),
+        "locks" => locks::start(&args).report(),
+        "majority_with_release" => majority_with_release::start(&args).report(),
+        "migrate_release" => migrate_release::start(&args).report(),
+        "node" => node::start(&args).report(),
+        "presence" => presence::start(&args).report(),
+        "reach" => reach::start(&args).report(),
+        "rolling" => rolling::start(&args).report(),
+        "singletons" => singletons::start(&args).report(),
+        "soak" => soak::start(&args),
+        "stream_to_release" => stream_to_release::start(&args).report(),
+        "upgrade_voters" => upgrade_voters::start(&args).report(),
+        _ => {
+            eprintln!("unknown program {program:?}: name a module of tests/e2e/src/bin/e2e");
+            ExitCode::FAILURE
+        }
+    }
+}
