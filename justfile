@@ -9,7 +9,8 @@ ci *steps:
 # The steps of CI that need only Rust, and the tests that are not ignored.
 verify:
     .ci/run format clippy docs
-    cargo test --workspace
+    cargo test-all
+    cargo test --workspace --doc
 
 # The nightly tier, for some hours.
 nightly:
@@ -18,6 +19,7 @@ nightly:
 # Formats, and applies what clippy can repair by itself.
 fix:
     cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
+    cargo clippy --workspace --test '*' --fix --allow-dirty --allow-staged
     cargo fmt --all
 
 # A cluster of three processes that loses two of them; `just quickstart --data FILE` takes a table.

@@ -1,7 +1,7 @@
 //! Programs that the macros must reject, each with its error. `nebula-rpc/tests/macros` has those that
 //! they must accept.
 //!
-//! After changing a message, run `TRYBUILD=overwrite cargo test -p ui -- --ignored`, and read the
+//! After changing a message, run `TRYBUILD=overwrite cargo test -p ui --test ui -- --ignored`, and read the
 //! diff as a user would.
 
 use std::path::Path;
