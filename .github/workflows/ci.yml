@@ -1,4 +1,4 @@
-# The Linux jobs call the steps of .ci/run, so that a local run checks the same.
+# The Linux jobs call the steps of .ci/run, so that a local run can repeat them. They rotate tests, but no steps.
 name: CI
 
 on:
@@ -18,7 +18,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: [format clippy docs book, test quickstart, clients examples ui, released mixed]
+        steps: [format clippy default-features derives docs book, test, clients examples ui, released mixed]
     uses: ./.github/workflows/steps.yml
     with:
       steps: ${{ matrix.steps }}
@@ -45,4 +45,5 @@ jobs:
       - run: git config --global core.symlinks true && git config --global core.autocrlf false
       - uses: actions/checkout@v4
       - uses: Swatinem/rust-cache@v2
-      - run: cargo test --workspace --locked --no-fail-fast
+      - run: cargo test-all --locked --no-fail-fast
+      - run: cargo test --workspace --locked --no-fail-fast --doc
