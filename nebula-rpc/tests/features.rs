@@ -1,4 +1,4 @@
-//! The features beside the core: pub/sub, fleets, actors and shared state.
+//! The features around the core: pub/sub, fleets, actors and shared state.
 
 mod events;
 mod fleet;

@@ -1,4 +1,4 @@
-//! Calls that are cheap enough for a server to poll them in one shared task, beside a neighbour.
+//! Calls that are cheap enough for a server to poll them in one shared task with a neighbour.
 //!
 //! No poll of an unoptimised build is that cheap, so the handlers hide their time from the server.
 

@@ -20,7 +20,7 @@ pub(super) const IDEMPOTENT: Operation = Operation {
     ..Operation::new("idempotent", |it, ticket| idempotent(it, ticket).boxed())
 };
 
-/// More than half of the timeout, so that a second attempt in its place would be too late.
+/// More than half of the timeout, so that an attempt that replaces the first is too late.
 const LONG_WORK_TIME: Duration = Duration::from_secs(3);
 
 pub(super) const LONG_UNARY: Operation = Operation {
