@@ -50,7 +50,7 @@ fn delays(histories: &[History]) -> BTreeSet<Duration> {
     let of_requests = traffic().chain(handlers).filter(|at| (VOLLEY..done).contains(at));
     let of_action = traffic().filter(|at| (action..action + ACTION_WINDOW).contains(at));
     let steps = Vec::from_iter(BTreeSet::from_iter(of_requests));
-    // A condition takes time, so it can also be complete when the next step begins.
+    // Also early in each pause, so that the condition has had its effect before the next step.
     let pauses = steps.windows(2).filter(|it| it[1] - it[0] > MIN_PAUSE);
     let in_pauses = pauses.map(|it| it[0] + ms(2));
     in_pauses
