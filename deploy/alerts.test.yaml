@@ -431,3 +431,27 @@ tests:
             value: 1
           - labels: '{alertname="NebulaQuorumAtRisk", service="Stock"}'
             value: 1
+
+  - name: a lasting surplus and a colocated majority raise an alert, and a rollout none
+    interval: 1m
+    input_series:
+      - series: 'nebula_quorum_surplus{node="db-1", service="Cache"}'
+        values: 1+0x20
+      - series: 'nebula_quorum_colocated{node="db-1", service="Cache"}'
+        values: 0+0x20
+      - series: 'nebula_quorum_surplus{node="db-1", service="Ledger"}'
+        values: 0+0x20
+      - series: 'nebula_quorum_colocated{node="db-1", service="Ledger"}'
+        values: 1+0x20
+      - series: 'nebula_quorum_surplus{node="db-1", service="Stock"}'
+        values: 0+0x14 1+0x5
+      - series: 'nebula_quorum_colocated{node="db-1", service="Stock"}'
+        values: 0+0x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="NebulaMajorityUnsafe", service="Cache"}'
+            value: 1
+          - labels: '{alertname="NebulaMajorityUnsafe", service="Ledger"}'
+            value: 1

@@ -323,3 +323,15 @@ groups:
           summary: "{{ $labels.service }} cannot lose another member"
           description: >-
             `nebula doctor` names the absent members. Restore them before you stop or drain another.
+
+      # A rollout has a surplus too, but only until its last pod is replaced.
+      - alert: NebulaMajorityUnsafe
+        expr: |
+          max by (namespace, job, service) (nebula_quorum_surplus + nebula_quorum_colocated) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.service }} runs more replicas than it declares, or one machine holds its majority"
+          description: >-
+            A partition could leave it with two majorities, or none. `nebula doctor` says which case applies.

@@ -82,6 +82,7 @@ pub use self::reach::{PeerPath, Reach, RelayLimits};
 use crate::directory::{NodeRecord, RecordError, View};
 use crate::identity::NodeId;
 use crate::join::Joining;
+use crate::join::isolation::SEARCHING_MARK;
 use crate::join::provisional::PROVISIONAL_MARK;
 use crate::reports::{MemberEvent, Traffic};
 
@@ -231,6 +232,30 @@ impl Mesh {
         self.with_view(|view| {
             let mut records = view.nodes().iter().filter_map(|node| node.record.as_ref());
             records.any(|record| record.addrs.contains(&PROVISIONAL_MARK))
+        })
+    }
+
+    /// Whether this node has had no evidence of its cluster since its start: most of its seeds have
+    /// neither responded nor refused the connection, and it has met only peers that are isolated
+    /// too. The cluster may then be running behind a partition or a firewall.
+    ///
+    /// Isolation ends permanently, so it says nothing about a later partition. A node without seeds
+    /// is never isolated, and a hidden node is isolated while all members that it knows are. On a
+    /// member, [`joining`](Self::joining) signals the change.
+    ///
+    /// ```
+    /// # fn example(mesh: &macula::Mesh) {
+    /// let is_ready = mesh.has_joined() && !mesh.is_isolated();
+    /// # }
+    /// ```
+    pub fn is_isolated(&self) -> bool {
+        let Core { local, join_status, .. } = &self.0.core;
+        if !local.is_hidden {
+            return join_status.is_isolated();
+        }
+        self.with_view(|view| {
+            let records = || view.nodes().iter().filter_map(|node| node.record.as_ref());
+            records().next().is_some() && records().all(|it| it.addrs.contains(&SEARCHING_MARK))
         })
     }
 

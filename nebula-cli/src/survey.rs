@@ -10,6 +10,7 @@ use futures_util::{StreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use nebula::diagnostics::{
     ClusterHistory, Departure, NodeReport, ServiceRoster, is_internal_service,
+    machine_with_majority,
 };
 use nebula::lock::HeldLock;
 use nebula::trust::{Revocation, TrustStatus};
@@ -61,6 +62,7 @@ pub(crate) struct ClusterSnapshot {
     pub(crate) responses: Vec<ReportResponse>,
     pub(crate) services: Vec<ServiceRow>,
     pub(crate) rosters: Vec<ServiceRoster>,
+    pub(crate) colocated: Vec<ColocatedMajority>,
     pub(crate) incidents: Vec<IncidentRow>,
     pub(crate) voters: Vec<VoterRow>,
     /// The held locks, or why the voters cannot list them.
@@ -77,6 +79,14 @@ pub(crate) struct CliTrust {
     pub(crate) id: NodeId,
     pub(crate) status: TrustStatus,
     pub(crate) revocations: Vec<Revocation>,
+}
+
+/// A machine that holds a majority of a service.
+#[derive(Debug)]
+pub(crate) struct ColocatedMajority {
+    pub(crate) service: String,
+    pub(crate) machine: String,
+    pub(crate) is_problem: bool,
 }
 
 /// How many times an unresponsive node or voter is queried.
@@ -130,7 +140,8 @@ impl ClusterSnapshot {
         let leaves = leaves.unwrap_or_default().with_lost_hubs(&snapshot.departures);
         let services = snapshot.services.iter().map(|row| &*row.service).collect();
         let rosters = rosters(node, services).await;
-        Self { leaves, locks, rosters, topology_count, cli: Some(cli), ..snapshot }
+        let colocated = colocated_majorities(node, &rosters, &reports(&snapshot.responses));
+        Self { leaves, locks, rosters, colocated, topology_count, cli: Some(cli), ..snapshot }
     }
 
     pub(crate) fn new(
@@ -149,6 +160,7 @@ impl ClusterSnapshot {
             departures: history.departures,
             locks: Ok(Vec::new()),
             rosters: Vec::new(),
+            colocated: Vec::new(),
             topology_count: 0,
             cli: None,
             leaves: LeafList::default(),
@@ -191,11 +203,39 @@ pub(crate) fn reports(responses: &[ReportResponse]) -> Vec<NamedReport<'_>> {
         .collect()
 }
 
-/// The rosters of those of these services that belong to the application.
+/// The rosters of those of these services that belong to the application, one per replica group.
 pub(crate) async fn rosters(node: &Node, services: BTreeSet<&str>) -> Vec<ServiceRoster> {
     let (any, services) = (Selector::any(), services.into_iter());
     let services = services.filter(|name| !is_internal_service(name));
-    join_all(services.map(|name| node.cluster().roster(name, &any))).await
+    let mut rosters = Vec::new();
+    for roster in join_all(services.map(|name| node.cluster().roster(name, &any))).await {
+        for group in &roster.groups {
+            rosters.push(node.cluster().roster(&roster.service, &nebula::nodes::tag(group)).await);
+        }
+        rosters.extend(roster.groups.is_empty().then_some(roster));
+    }
+    rosters
+}
+
+/// A topology alone does not say that a service is called by majority, so that is only a notice.
+fn colocated_majorities(
+    node: &Node,
+    rosters: &[ServiceRoster],
+    reports: &[NamedReport<'_>],
+) -> Vec<ColocatedMajority> {
+    let reported = reports.iter().flat_map(|(_, report)| &report.quorums);
+    let reported =
+        reported.map(|it| (&it.service, &it.live_names, (it.required, it.members), true));
+    let declared = rosters.iter().filter(|it| it.has_count() || it.has_topology);
+    let declared =
+        declared.map(|it| (&it.service, &it.voters, (it.required(), it.total), it.has_count()));
+    let (nodes, mut found) = (node.nodes(), BTreeSet::new());
+    Vec::from_iter(reported.chain(declared).filter_map(|(service, members, sizes, is_in_use)| {
+        let machine = machine_with_majority(&nodes, members, sizes)?;
+        let is_problem = is_in_use && node.behavior().colocated_majority_is_problem;
+        let is_new = found.insert((service, machine.clone()));
+        is_new.then(|| ColocatedMajority { service: service.clone(), machine, is_problem })
+    }))
 }
 
 /// Requests reports from all other nodes.

@@ -15,8 +15,11 @@ use crate::server::ServerState;
 /// | `/live` | no service of the node has failed permanently | 503: restart the process |
 /// | `/ready` | the node has joined, is not drained, [excluded](Node::is_excluded) or shutting down, and all its services accept calls | 503: wait |
 ///
-/// `/ready?min_members=2` also fails while the node sees fewer live members, including itself, as
-/// after it has lost its cluster. An invalid number gives 400. Nodes that wait for each other in
+/// A replica is not ready either while it is [isolated](macula::Mesh::is_isolated). That is a node
+/// with a replica count, and since behaviour version 0.1.4 also a member of its topology.
+///
+/// `/ready?min_members=2` also fails while the node is isolated, or sees fewer live members, including
+/// itself, as after it has lost its cluster. An invalid number gives 400. Nodes that wait for each other in
 /// this way must be started in parallel, and find their seeds before they are ready.
 ///
 /// Under [`serve`](crate::serve), `/ready` also fails as soon as the server begins to shut down.
@@ -74,6 +77,8 @@ async fn ready(
         reasons.push("an operator has drained the node".to_owned());
     } else if !node.mesh().has_joined() {
         reasons.push("the node has not joined its cluster yet".to_owned());
+    } else if node.is_isolated_replica() || (min_members > 1 && node.mesh().is_isolated()) {
+        reasons.push("the node has not reached most of its seeds".to_owned());
     } else if node.mesh().view().nodes().len() < min_members {
         reasons.push(format!("the node sees fewer than {min_members} members"));
     }

@@ -7,7 +7,8 @@
 //! Protocol: older releases reject a record with a new field, so the entries are the metadata of a
 //! service without methods: base64, split into values under the keys `0` to `f`. An entry has 11
 //! bytes: the FNV-1a hash of the name, the replica count, both big endian, and the state. A service
-//! that is advertised and has no count has no entry.
+//! that is advertised and has no count has no entry. The node's replica group takes that unused
+//! form, which 0.1.3 ignores: the hash of `&` and the group's tag, then three zero bytes.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -50,15 +51,26 @@ pub fn service_hash(name: &str) -> u64 {
     fnv1a(FNV_OFFSET, name.as_bytes())
 }
 
+impl Standing {
+    /// Whether the list of advertised services says the same.
+    fn is_redundant(&self) -> bool {
+        self.replicas == 0 && self.state == Advertising::Advertised
+    }
+
+    fn for_group(tag: &str) -> Self {
+        let service = fnv1a(fnv1a(FNV_OFFSET, b"&"), tag.as_bytes());
+        Self { service, replicas: 0, state: Advertising::Advertised }
+    }
+}
+
 /// Returns the service that carries these entries, or `None` if the record says it all.
-pub(crate) fn embed(standings: &[Standing]) -> Option<ServiceRecord> {
+pub(crate) fn embed(standings: &[Standing], group: Option<&str>) -> Option<ServiceRecord> {
     let mut bytes = Vec::new();
-    for Standing { service, replicas, state } in standings {
-        if *replicas > 0 || *state != Advertising::Advertised {
-            bytes.extend(service.to_be_bytes());
-            bytes.extend(replicas.to_be_bytes());
-            bytes.push(*state as u8);
-        }
+    let standings = standings.iter().copied().filter(|it| !it.is_redundant());
+    for Standing { service, replicas, state } in standings.chain(group.map(Standing::for_group)) {
+        bytes.extend(service.to_be_bytes());
+        bytes.extend(replicas.to_be_bytes());
+        bytes.push(state as u8);
     }
     let values = bytes.chunks(BYTES_PER_VALUE).take(MAX_METADATA).enumerate();
     let metadata = values.map(|(index, bytes)| (format!("{index:x}"), STANDARD.encode(bytes)));
@@ -69,8 +81,20 @@ pub(crate) fn embed(standings: &[Standing]) -> Option<ServiceRecord> {
     })
 }
 
-/// Returns the entries in a record, which are none if they are malformed.
+/// Returns the standings in a record, which are none if they are malformed.
 pub fn extract(record: &NodeRecord) -> Vec<Standing> {
+    let mut entries = entries(record);
+    entries.retain(|it| !it.is_redundant());
+    entries
+}
+
+/// Returns the tag that the node has declared as its replica group.
+pub fn extract_group(record: &NodeRecord) -> Option<&str> {
+    let group = entries(record).into_iter().find(Standing::is_redundant)?;
+    record.tags.iter().map(String::as_str).find(|tag| Standing::for_group(tag) == group)
+}
+
+fn entries(record: &NodeRecord) -> Vec<Standing> {
     let Some(service) = record.services.iter().rfind(|service| service.name == RECORD_NAME) else {
         return Vec::new();
     };
@@ -114,18 +138,28 @@ mod tests {
         let plain = Standing { service: 7, replicas: 0, state: Advertising::Advertised };
         let drained =
             Standing { service: service_hash("a"), replicas: 3, state: Advertising::Withdrawn };
-        assert_eq!(embed(&[plain]), None);
-        let service = embed(&[plain, drained]).unwrap();
+        assert_eq!(embed(&[plain], None), None);
+        let service = embed(&[plain, drained], None).unwrap();
         assert_eq!(Vec::from_iter(service.metadata.iter()), [("0", "r2PcTIYB7IwAAwI=")]);
         assert_eq!(extract(&record([service])), [drained]);
+    }
+
+    #[test]
+    fn group_keeps_its_wire_format_and_is_one_of_the_tags() {
+        let service = embed(&[], Some("x")).unwrap();
+        assert_eq!(Vec::from_iter(service.metadata.iter()), [("0", "B79EB7SJvtMAAAA=")]);
+        let mut record = record([service]);
+        assert_eq!((extract(&record), extract_group(&record)), (vec![], None));
+        record.tags = ["eu", "x"].map(String::from).into();
+        assert_eq!(extract_group(&record), Some("x"));
     }
 
     #[test]
     fn entries_of_all_services_fit() {
         let entry = |service| Standing { service, replicas: 9, state: Advertising::Starting };
         let all = Vec::from_iter((0..MAX_SERVICES as u64).map(entry));
-        let record = record(embed(&all));
-        assert!(record.encode().is_ok());
+        let record = NodeRecord { tags: ["x".into()].into(), ..record(embed(&all, Some("x"))) };
+        assert!(record.encode().is_ok() && extract_group(&record).is_some());
         assert_eq!(extract(&record), all);
     }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use nebula_util::backoff::{Backoff, jitter};
 use tokio::time::Instant;
 
+use super::seed_census::SeedState;
 use crate::identity::NodeId;
 use crate::incidents::IncidentCause;
 
@@ -31,6 +32,8 @@ pub(crate) struct JoinRetries {
     /// The seed is a host name, so its addresses may change.
     is_host_name: bool,
     known_addrs: KnownAddrs,
+    /// The addresses on which nothing listened at the last attempt.
+    refused: BTreeSet<SocketAddr>,
     failures: u32,
     /// The time of the next attempt if no known member is at these addresses.
     retry_at: Instant,
@@ -54,6 +57,8 @@ pub(crate) struct JoinAttemptResult {
     pub(crate) answered: Vec<(SocketAddr, NodeId)>,
     /// The addresses at which no node answered.
     pub(crate) unresponsive: Vec<SocketAddr>,
+    /// Those of them on which nothing listens.
+    pub(crate) refused: BTreeSet<SocketAddr>,
     /// Human-readable reason for the failure.
     pub(crate) reason: Option<String>,
     /// The cause of the first failure in dialling a seed.
@@ -97,6 +102,7 @@ impl JoinRetries {
             expected: None,
             is_host_name,
             known_addrs: KnownAddrs::new(),
+            refused: BTreeSet::new(),
             failures: 0,
             retry_at: now,
             recheck_at: now,
@@ -118,6 +124,16 @@ impl JoinRetries {
 
     pub(crate) fn known_addrs(&self) -> &KnownAddrs {
         &self.known_addrs
+    }
+
+    pub(crate) fn state(&self) -> SeedState<'_> {
+        let has_failed = self.outcome.is_some();
+        SeedState { addrs: &self.known_addrs, refused: &self.refused, has_failed }
+    }
+
+    /// Dials the addresses without a member after the backoff, even if others have members.
+    pub(crate) fn recheck_soon(&mut self) {
+        self.recheck_at = self.recheck_at.min(self.retry_at);
     }
 
     /// Sets the address.
@@ -196,6 +212,7 @@ impl JoinRetries {
     ) -> bool {
         self.in_progress = false;
         self.was_rejected = result.was_rejected;
+        self.refused = result.refused;
         if let Some(addrs) = result.addrs {
             let known = std::mem::take(&mut self.known_addrs);
             let known_node = |addr| (addr, known.get(&addr).copied().flatten());
@@ -279,12 +296,11 @@ mod tests {
 
     fn result(addrs: &[u8], answered: &[(u8, u8)], unresponsive: &[u8]) -> JoinAttemptResult {
         JoinAttemptResult {
-            was_rejected: false,
             addrs: Some(addrs.iter().map(|n| addr(*n)).collect()),
             answered: answered.iter().map(|(at, node)| (addr(*at), id(*node))).collect(),
             unresponsive: unresponsive.iter().map(|n| addr(*n)).collect(),
             reason: unresponsive.first().map(|n| format!("{n} is silent")),
-            cause: None,
+            ..JoinAttemptResult::default()
         }
     }
 

@@ -16,8 +16,8 @@
 //!   previous one, or as soon as that one fails. The attempt finishes at the first answer from a
 //!   node that was not already a member when the attempt began.
 //! - **Retries**: a seed at which no member is known is retried with backoff of up to 15 s. If
-//!   members are known at some of its addresses, the others are dialled every 15 to 30 s. Delays
-//!   are jittered, so that nodes do not dial in lockstep.
+//!   members are known at some of its addresses, the others are dialled every 15 to 30 s, or
+//!   every second while the node is isolated. Delays are jittered, so that nodes do not dial in lockstep.
 //!
 //! # Limits
 //! A node has at most 1024 seeds, dials at most 64 addresses of each, and dials up to 64 seeds and
@@ -32,6 +32,7 @@
 pub(crate) mod attempt;
 #[cfg(feature = "dns")]
 mod dns;
+pub(crate) mod isolation;
 #[cfg(feature = "lan")]
 pub(crate) mod lan;
 pub(crate) mod list;
@@ -42,6 +43,7 @@ mod program_file;
 pub(crate) mod provisional;
 pub(crate) mod resolve;
 mod seed;
+pub(crate) mod seed_census;
 #[cfg(test)]
 mod table;
 

@@ -1,5 +1,7 @@
 //! Tests joining through DNS names and seed files, on an in-memory network in virtual time.
 
+mod isolation;
+
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -293,15 +295,6 @@ async fn provisional_cluster_is_confirmed_when_it_meets_a_confirmed_one() {
     site.network.heal();
     until_confirmed(&nodes).await;
     assert!(!founder.is_provisional() && !other.is_provisional());
-}
-
-#[tokio::test(start_paused = true)]
-async fn seeds_that_meet_before_the_bootstrap_timeout_are_not_provisional() {
-    let site = pods();
-    let seeds = ["pods:9443", "10.0.0.4:9443", "10.0.0.5:9443"];
-    let (first, second) = tokio::join!(site.start(1, &seeds), site.start(2, &seeds));
-    tokio::time::sleep(30 * SECOND).await;
-    assert!([first, second].iter().all(|node| node.has_joined() && !node.is_provisional()));
 }
 
 #[tokio::test(start_paused = true)]

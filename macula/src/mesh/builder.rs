@@ -37,7 +37,8 @@ pub struct MeshBuilder {
     pub(crate) local_discovery: bool,
     pub(crate) runtime_dir: Option<PathBuf>,
     pub(crate) join_timeout: Duration,
-    pub(crate) bootstrap_timeout: Duration,
+    pub(crate) bootstrap_timeout: Option<Duration>,
+    pub(crate) waits_for_unresponsive_seeds: bool,
     pub(crate) services: Vec<Service>,
     pub(crate) topology: Option<[u8; 8]>,
     pub(crate) limits: Limits,
@@ -85,7 +86,8 @@ impl MeshBuilder {
             local_discovery: true,
             runtime_dir: None,
             join_timeout: Duration::from_secs(5),
-            bootstrap_timeout: Duration::from_secs(10),
+            bootstrap_timeout: None,
+            waits_for_unresponsive_seeds: false,
             services: Vec::new(),
             topology: None,
             limits: Limits::default(),
@@ -265,13 +267,22 @@ impl MeshBuilder {
     /// dialling, and merges with the others when they respond. It keeps waiting while a seed rejects
     /// its credentials, so that a rollout with a wrong cluster secret stops at the first node. The
     /// nodes that join it are [provisional](crate::Mesh::is_provisional) until they have found more
-    /// than half of their seeds, for at most two minutes.
+    /// than half of their seeds, for at most two minutes. An [isolated](crate::Mesh::is_isolated)
+    /// node waits as long before it joins peers that are isolated too.
     ///
     /// ```
     /// let node = macula::Mesh::builder("db-1").bootstrap_timeout(std::time::Duration::MAX);
     /// ```
     pub fn bootstrap_timeout(mut self, timeout: Duration) -> Self {
-        self.bootstrap_timeout = timeout;
+        self.bootstrap_timeout = Some(timeout);
+        self
+    }
+
+    /// Sets whether time alone never ends [isolation](crate::Mesh::is_isolated). An isolated node
+    /// then joins only after an explicit [`bootstrap_timeout`](Self::bootstrap_timeout).
+    #[doc(hidden)]
+    pub fn wait_for_unresponsive_seeds(mut self, on: bool) -> Self {
+        self.waits_for_unresponsive_seeds = on;
         self
     }
 

@@ -1,6 +1,8 @@
 //! The join task, which dials seeds and local nodes on their retry schedule for as long as the node
 //! runs.
 
+mod progress;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -17,7 +19,7 @@ use tokio::time::{Instant, timeout};
 
 use super::cluster::Cluster;
 use super::components::Core;
-use super::join_status::{JoinStage, JoinStatus};
+use super::join_status::JoinStatus;
 use super::local::LocalNode;
 use super::own_record::RecordPublisher;
 use super::reach::needs_relay;
@@ -30,11 +32,9 @@ use crate::join::attempt::{JoinAttemptResult, JoinRetries, KnownAddrs, KnownMemb
 use crate::join::lan::LanDiscovery;
 use crate::join::list::SeedLists;
 use crate::join::local_peers::LocalDiscovery;
-use crate::join::provisional::{
-    MarkedPeers, PROVISIONAL_MARK, PROVISIONAL_TIMEOUT, PeerMark, knows_most_seeds,
-};
+use crate::join::provisional::MarkedPeers;
 use crate::join::resolve::NameResolver;
-use crate::join::{Seed, SeedError, Tried};
+use crate::join::{Seed, SeedError};
 use crate::limits::MAX_CONCURRENT_ATTEMPTS;
 use crate::text::Safe;
 
@@ -58,8 +58,10 @@ pub(crate) struct DiscoverySources {
     pub(crate) seeds: SeedLists,
     /// The errors from the last read of the seed files.
     pub(crate) file_errors: Vec<String>,
-    /// How long a node that is one of its seeds waits for the others.
-    pub(crate) bootstrap_timeout: Duration,
+    /// How long a node that is one of its seeds waits for the others, unless the default applies.
+    pub(crate) bootstrap_timeout: Option<Duration>,
+    /// Whether time alone never ends [isolation](crate::join::isolation).
+    pub(crate) waits_for_unresponsive_seeds: bool,
     pub(crate) resolver: Arc<dyn NameResolver>,
     pub(crate) local_peers: Option<LocalDiscovery>,
     #[cfg(feature = "lan")]
@@ -169,6 +171,7 @@ impl JoinTask {
         let mut members = self.cluster.watch_members();
         let mut member_table_received: watch::Receiver<bool> =
             self.join_status.watch_member_table();
+        let mut records = self.cluster.watch_view();
         let mut in_flight = FuturesUnordered::new();
         // Remaining attempts in the initial batch; `None` once the limit is lifted.
         let mut initial_budget = Some(INITIAL_BATCH_SIZE);
@@ -203,6 +206,8 @@ impl JoinTask {
                         break;
                     }
                     _ = member_table_received.changed() => break,
+                    // A peer may have dropped its mark.
+                    Ok(()) = records.changed(), if self.join_status.is_isolated() => {}
                     () = &mut initial_batch_timeout, if initial_budget.is_some() => {
                         initial_budget = None;
                     }
@@ -346,99 +351,5 @@ impl JoinTask {
         for (seed, (cause, reason)) in unresponsive.take(MAX_REPORTED_SEEDS) {
             self.reporter.note_incident_with_cause(kind, *cause, seed, reason);
         }
-    }
-
-    /// Whether this node is one of its seeds, and has tried all others for long enough.
-    fn may_bootstrap(&self) -> bool {
-        let me = self.local.me().id;
-        let mut attempts = self.attempts.values();
-        self.started_at.elapsed() >= self.sources.bootstrap_timeout
-            && attempts.clone().any(|target| target.includes_node(me))
-            && attempts.all(|target| target.is_only_node(me) || target.found_no_peer())
-    }
-
-    /// Whether the cluster that this node has found is [provisional](crate::join::provisional).
-    fn is_cluster_provisional(&mut self, known_members: &KnownMembers) -> bool {
-        if self.join_status.is_confirmed() || self.join_status.has_met_confirmed_peer() {
-            return false;
-        }
-        let me = self.local.me();
-        let view = self.cluster.view();
-        let others = view.nodes().iter().filter(|node| node.id != me.id);
-        let peers = Vec::from_iter(others.filter_map(|node| {
-            let record = node.record.as_ref()?;
-            let is_marked = record.addrs.contains(&PROVISIONAL_MARK);
-            let incarnation = record.incarnation;
-            Some(PeerMark { id: node.id, addr: node.addr, incarnation, is_marked })
-        }));
-        let is_peer_confirmed = self.marked_peers.update(&peers);
-        let seeds =
-            self.attempts.iter().filter(|(target, _)| matches!(target, JoinTarget::Seed(_)));
-        let seeds = seeds.map(|(_, attempts)| attempts.known_addrs());
-        let is_provisional = (self.join_status.is_provisional() || !self.marked_peers.is_empty())
-            && !is_peer_confirmed
-            && !knows_most_seeds(seeds, me.addr, known_members, &peers);
-        if !is_provisional || peers.is_empty() {
-            return is_provisional;
-        }
-        let since = self.provisional_since.get_or_insert_with(Instant::now);
-        if since.elapsed() < PROVISIONAL_TIMEOUT {
-            return true;
-        }
-        tracing::warn!(
-            target: "macula::mesh::join",
-            timeout = ?PROVISIONAL_TIMEOUT,
-            "too few seeds have responded; taking the others for retired, and confirming the cluster"
-        );
-        false
-    }
-
-    fn publish_progress(&mut self) {
-        // The member table of the peer has been processed, and readers see it in the view.
-        let local_node_count = usize::from(!self.local.is_hidden);
-        let has_other_members = self.cluster.view().nodes().len() > local_node_count;
-        let has_met_peer = self.join_status.has_member_table() && has_other_members;
-        let me = self.local.me().id;
-        let has_no_peer_to_find = self.attempts.iter().all(|(target, attempts)| match target {
-            // A node whose only seed is itself bootstraps a new cluster.
-            JoinTarget::Seed(_) => attempts.is_only_node(me),
-            // A local node that does not answer is ignored.
-            JoinTarget::LocalNode(_) => attempts.outcome().is_some(),
-        });
-        // Once the node has joined, list in-flight attempts as well as failed ones. The list
-        // appears in the error of a call that finds no node.
-        let was_joined = self.join_status.has_joined();
-        let known_members = self.known_members();
-        let failed = self.attempts.values().filter_map(|attempts| {
-            let outcome = if was_joined {
-                attempts.progress(&known_members)?.to_owned()
-            } else {
-                attempts.outcome()?.to_owned()
-            };
-            Some(Tried { target: attempts.name().to_owned(), outcome })
-        });
-        let discovery_failure =
-            self.sources.local_peers.as_ref().and_then(LocalDiscovery::failure).map(|error| {
-                Tried {
-                    target: "other nodes on this machine".to_owned(),
-                    outcome: error.to_owned(),
-                }
-            });
-        let tried: Vec<_> = failed.chain(discovery_failure).collect();
-        let stage = if has_met_peer || has_no_peer_to_find {
-            let is_provisional = self.is_cluster_provisional(&known_members);
-            self.publisher.set_provisional(is_provisional);
-            JoinStage::Complete
-        } else if !was_joined && self.may_bootstrap() {
-            tracing::warn!(
-                target: "macula::mesh::join",
-                "no other seed has responded; running standalone, and retrying in the background"
-            );
-            self.publisher.set_provisional(true);
-            JoinStage::Standalone
-        } else {
-            JoinStage::Searching
-        };
-        self.join_status.update_progress(stage, self.has_met_peer || has_other_members, tried);
     }
 }

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use super::cluster::Cluster;
 use super::local::LocalNode;
 use crate::directory::View;
+use crate::join::isolation::{Isolation, SEARCHING_MARK};
 use crate::join::{Joining, Tried};
 use crate::wire::Introduction;
 
@@ -30,6 +31,8 @@ pub(super) struct JoinStatus {
     stage: AtomicU8,
     /// The version of the view with which the node reached that stage.
     stage_view_version: AtomicU64,
+    /// The [`Isolation`], for lock-free reads.
+    isolation: AtomicU8,
     /// The node belongs to a [provisional](crate::join::provisional) cluster.
     is_provisional: AtomicBool,
     /// A peer has introduced itself as a member of a confirmed cluster.
@@ -42,7 +45,10 @@ pub(super) struct JoinStatus {
 
 impl JoinStatus {
     pub(super) fn new(local: &Arc<LocalNode>, cluster: &Arc<Cluster>) -> Arc<Self> {
+        let is_marked = cluster.state().local_record().record().addrs.contains(&SEARCHING_MARK);
+        let isolation = if is_marked { Isolation::Searching } else { Isolation::Ended };
         Arc::new(Self {
+            isolation: AtomicU8::new(isolation as u8),
             local: local.clone(),
             cluster: cluster.clone(),
             joining: watch::Sender::default(),
@@ -65,6 +71,20 @@ impl JoinStatus {
 
     pub(super) fn is_standalone(&self) -> bool {
         self.stage.load(Ordering::Acquire) == JoinStage::Standalone as u8
+    }
+
+    pub(super) fn is_isolated(&self) -> bool {
+        self.isolation.load(Ordering::Acquire) != Isolation::Ended as u8
+    }
+
+    pub(super) fn is_searching(&self) -> bool {
+        self.isolation.load(Ordering::Acquire) == Isolation::Searching as u8
+    }
+
+    pub(super) fn advance_isolation(&self, isolation: Isolation) {
+        if self.isolation.fetch_max(isolation as u8, Ordering::AcqRel) < isolation as u8 {
+            self.joining.send_modify(|_| ());
+        }
     }
 
     pub(super) fn is_provisional(&self) -> bool {

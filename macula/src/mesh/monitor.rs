@@ -75,7 +75,9 @@ impl IncidentMonitor {
             if needs_relay(&self.local.me()) && self.reach.relays().is_empty() {
                 self.reporter.note_incident(IncidentKind::NoRelay, "", "");
             }
-            if self.join_status.is_provisional() {
+            let has_isolated_peers =
+                self.join_status.is_isolated() && self.join_status.has_met_peer();
+            if self.join_status.is_provisional() || has_isolated_peers {
                 self.reporter.note_incident(IncidentKind::Provisional, "", "");
             }
             if period.is_multiple_of(DUPLICATE_PROBE_PERIODS)

@@ -19,6 +19,7 @@ use crate::directory::record::{NodeRecord, RecordError, ServiceRecord, SignedRec
 use crate::directory::{MAX_RECORD_BYTES, MAX_SERVICES, credential, standing};
 use crate::error::ServeError;
 use crate::identity::{SecretKey, crypto};
+use crate::join::isolation::{Isolation, SEARCHING_MARK};
 use crate::join::provisional::PROVISIONAL_MARK;
 use crate::membership::{MembershipInput, RecordVersionHint};
 use crate::rpc::Service;
@@ -108,10 +109,11 @@ impl RecordPublisher {
             let old = state.local_record().record();
             let mut record = old.with_services(services.unwrap_or_else(|| old.services.clone()));
             change(&mut record);
-            record.addrs.retain(|addr| *addr != PROVISIONAL_MARK);
+            record.addrs.retain(|addr| ![SEARCHING_MARK, PROVISIONAL_MARK].contains(addr));
             // Peers send packets to all further addresses of a node that is behind a NAT.
-            if self.join_status.is_provisional() && !record.needs_relay() {
-                record.addrs.push(PROVISIONAL_MARK);
+            if !record.needs_relay() {
+                record.addrs.extend(self.join_status.is_searching().then_some(SEARCHING_MARK));
+                record.addrs.extend(self.join_status.is_provisional().then_some(PROVISIONAL_MARK));
             }
             let trust = self.local.trust.policy.load();
             credential::embed(&trust.credential, trust.access_fingerprint(), &mut record.services);
@@ -135,6 +137,15 @@ impl RecordPublisher {
     pub(super) fn set_provisional(&self, is_provisional: bool) {
         if is_provisional != self.join_status.is_provisional() {
             self.join_status.set_provisional(is_provisional);
+            self.update_record(|_| ());
+        }
+    }
+
+    /// Advances the isolation of this node, and publishes a change in its record.
+    pub(super) fn advance_isolation(&self, isolation: Isolation) {
+        let was_searching = self.join_status.is_searching();
+        self.join_status.advance_isolation(isolation);
+        if was_searching && !self.join_status.is_searching() {
             self.update_record(|_| ());
         }
     }
@@ -212,6 +223,16 @@ impl Mesh {
             Ok(())
         });
         removed.is_ok()
+    }
+
+    /// Publishes the current [replica counts](crate::rpc::Handler::replicas) of the services. Must be
+    /// called within a Tokio runtime.
+    ///
+    /// # Errors
+    /// The record would exceed a limit. Nothing is changed.
+    #[doc(hidden)]
+    pub fn publish_replica_counts(&self) -> Result<(), ServeError> {
+        self.0.publisher.change_services(|_| Ok(()))
     }
 
     /// Sets whether the node's record lists this service, and publishes the record. The service
@@ -294,7 +315,7 @@ impl RecordPublisher {
         let mut records = Vec::from_iter(services.iter().map(|service| service.record()));
         // The entry of a withdrawn service takes the place of its record, but a count does not.
         let counted = table.standings().iter().filter(|standing| standing.replicas > 0);
-        records.extend(standing::embed(&Vec::from_iter(counted.copied())));
+        records.extend(standing::embed(&Vec::from_iter(counted.copied()), table.group()));
         let trust = self.local.trust.policy.load();
         credential::embed(&trust.credential, trust.access_fingerprint(), &mut records);
         let mut record = self.cluster.state().local_record().record().with_services(records);

@@ -15,10 +15,12 @@ use super::cluster::Cluster;
 use super::components::Core;
 use super::connections::Connections;
 use super::dial::Dialler;
+use super::join_status::JoinStatus;
 use super::local::LocalNode;
 use super::members::MemberTracker;
 use super::reach::Reachability;
 use crate::identity::{Member, NodeId};
+use crate::incidents::IncidentCause;
 use crate::join::Seed;
 use crate::join::attempt::{JoinAttemptResult, KnownAddrs, KnownMembers};
 use crate::join::resolve::{NameResolver, ResolvedSeed, look_up};
@@ -52,6 +54,7 @@ pub(super) struct SeedDialler {
     local: Arc<LocalNode>,
     reach: Arc<Reachability>,
     cluster: Arc<Cluster>,
+    join_status: Arc<JoinStatus>,
     connections: Arc<Connections>,
     dialler: Arc<Dialler>,
     members: Arc<MemberTracker>,
@@ -67,6 +70,7 @@ impl SeedDialler {
             local: core.local.clone(),
             reach: core.reach.clone(),
             cluster: core.cluster.clone(),
+            join_status: core.join_status.clone(),
             connections: core.connections.clone(),
             dialler: dialler.clone(),
             members: members.clone(),
@@ -186,7 +190,9 @@ impl SeedDialler {
                 Err(DialError::OwnAddress) => result.answered.push((addr, self.local.me().id)),
                 Err(error) => {
                     result.unresponsive.push(addr);
-                    result.cause.get_or_insert(error.incident_cause());
+                    let cause = error.incident_cause();
+                    result.refused.extend((cause == IncidentCause::NotListening).then_some(addr));
+                    result.cause.get_or_insert(cause);
                     result.was_rejected |= error.is_rejection();
                     let is_literal = seed.literal().is_some();
                     reasons.push(if is_literal {
@@ -209,10 +215,14 @@ impl SeedDialler {
         found_new_member: Arc<AtomicBool>,
     ) -> Result<Arc<Channel>, DialError> {
         let deadline = Instant::now() + self.local.limits.dial_timeout;
+        // An isolated node that has a peer needs the refusal in order to join it.
+        let has_peer = || {
+            found_new_member.load(Ordering::Relaxed)
+                || (self.join_status.is_isolated() && self.join_status.has_met_peer())
+        };
         loop {
             match self.dialler.dial(addr, None).await {
-                Err(DialError::NotListening)
-                    if Instant::now() < deadline && !found_new_member.load(Ordering::Relaxed) => {}
+                Err(DialError::NotListening) if Instant::now() < deadline && !has_peer() => {}
                 outcome => return outcome,
             }
             tokio::time::sleep(REDIAL_INTERVAL).await;

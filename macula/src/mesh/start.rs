@@ -32,6 +32,7 @@ use crate::error::{ServeError, StartError};
 use crate::identity::tls::TlsIdentity;
 use crate::identity::{NodeId, SecretKey, lock_key_file, next_generation};
 use crate::io::{CallSpawner, Io, IoThread};
+use crate::join::isolation::SEARCHING_MARK;
 #[cfg(feature = "lan")]
 use crate::join::lan::LanDiscovery;
 use crate::join::list::{SEEDS_VARIABLE, SeedLists};
@@ -63,6 +64,7 @@ pub(super) fn start(
             .flatten();
         let lists = SeedLists::read(&builder.seeds, env, std::mem::take(&mut builder.seed_files))?;
         let seeds = lists.seeds();
+        let has_seeds = !seeds.is_empty();
         let trust = LoadedTrust::read(&mut builder)?;
         let source = std::mem::replace(&mut builder.identity, KeySource::Ephemeral);
         let (key, generation, key_lock) = identity(source).await?;
@@ -188,6 +190,9 @@ pub(super) fn start(
             services: service_records,
             topology: builder.topology,
         };
+        if has_seeds && !builder.hidden && !record.needs_relay() {
+            record.addrs.push(SEARCHING_MARK);
+        }
         credential::embed(&policy.credential, policy.access_fingerprint(), &mut record.services);
         let local_record = SignedRecord::sign(record, policy.tag, |bytes| key.sign(bytes))?;
         let sockets = SocketConfig {
@@ -215,6 +220,7 @@ pub(super) fn start(
             seeds: lists,
             file_errors: Vec::new(),
             bootstrap_timeout: builder.bootstrap_timeout,
+            waits_for_unresponsive_seeds: builder.waits_for_unresponsive_seeds,
             resolver: builder.resolver,
             local_peers,
             #[cfg(feature = "lan")]

@@ -294,9 +294,17 @@ pub trait Handler: Send + Sync + 'static {
     }
 
     /// `Some` if the node's record has the service's [standing](crate::directory::standing), with
-    /// its replica count or 0. Must not change, block or panic.
+    /// its replica count or 0. A changed count must be
+    /// [published](crate::Mesh::publish_replica_counts). Must not block or panic.
     #[doc(hidden)]
     fn replicas(&self) -> Option<u16> {
+        None
+    }
+
+    /// The tag of the group to which the node's replica counts apply. Must not change, block or
+    /// panic.
+    #[doc(hidden)]
+    fn replica_group(&self) -> Option<&str> {
         None
     }
 

@@ -95,6 +95,7 @@ finding_ids! {
     "replicas" {
         TooManyReplicas = "too-many-replicas": "More replicas run than the replica count",
         ReplicaCountsDiffer = "replica-counts-differ": "Replicas declare different counts",
+        ColocatedMajority = "colocated-majority": "One machine holds a majority of a service",
         NoMajority = "no-majority": "Too few members of a service are live for a majority",
         NoQuorum = "no-quorum": "Too few members of a service are live for its quorum calls",
         NoTolerance = "no-tolerance": "A quorum cannot lose another member",
@@ -139,7 +140,7 @@ finding_ids! {
         PolicyWouldDeny = "policy-would-deny": "The policy would deny an action",
     }
     "files" {
-        ReloadFailed = "reload-failed": "A changed secret, certificate or policy is invalid",
+        ReloadFailed = "reload-failed": "A changed file, such as a certificate or a topology, is invalid",
     }
     "relays" {
         NoRelay = "no-relay": "No relay responds to a node behind a NAT",
@@ -300,7 +301,7 @@ mod tests {
             work-quiet work-surge error-surge lock-contended \
             jobs-without-runner jobs-migrating policy-differs policy-unsupported policy-audit-only \
             policy-not-in-cli policy-denied policy-would-deny \
-            too-many-replicas replica-counts-differ no-majority \
+            too-many-replicas replica-counts-differ colocated-majority no-majority \
             provider-excluded no-quorum no-tolerance call-cycle policy-missing policy-flawed";
         let ids = CHECKS.iter().map(|check| check_id(check));
         let ids = BTreeSet::from_iter(ids.chain(FINDINGS.iter().map(|(id, _)| *id)));

@@ -8,7 +8,10 @@ use super::finding::{Finding, notice, problem};
 use super::ids::FindingId;
 use crate::output::{join_limited, shell_word};
 use crate::rows::{NodeRow, QuorumRow, quorum_rows};
-use crate::survey::{ClusterSnapshot, reports};
+use crate::survey::{ClusterSnapshot, ColocatedMajority, reports};
+
+/// A surplus is no rollout if no replica has started for this long.
+const MAX_SURGE_SECONDS: u64 = 300;
 
 pub(super) fn check_replicas(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let mut quorums = quorum_rows(&reports(&snapshot.responses));
@@ -16,7 +19,7 @@ pub(super) fn check_replicas(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     for roster in &snapshot.rosters {
         // The callers know better whether the service gets quorum calls.
         let is_called = quorums.get(&*roster.service).is_some_and(QuorumRow::fails_calls);
-        for mut finding in check_roster(roster) {
+        for mut finding in check_roster(roster, has_recent_start(roster, snapshot)) {
             let is_majority = finding.id == FindingId::NoMajority.names().1;
             if is_majority && is_called && !finding.is_problem {
                 continue;
@@ -32,7 +35,31 @@ pub(super) fn check_replicas(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         let finding = low_tolerance(service, quorum)?;
         Some(Finding { text: finding.text + &latest_to_leave(snapshot, service), ..finding })
     }));
+    findings.extend(snapshot.colocated.iter().map(colocated_majority));
     findings
+}
+
+/// Whether a member has started recently, or may have.
+fn has_recent_start(roster: &ServiceRoster, snapshot: &ClusterSnapshot) -> bool {
+    let is_member = |row: &&NodeRow| running(roster).any(|(name, _)| name == row.name);
+    let mut members = snapshot.nodes.iter().filter(is_member);
+    members.any(|row| row.metrics.as_ref().is_none_or(|it| it.uptime_seconds < MAX_SURGE_SECONDS))
+}
+
+fn colocated_majority(found: &ColocatedMajority) -> Finding {
+    let ColocatedMajority { service, machine, is_problem } = found;
+    let text = format!("machine {machine} holds a majority of {service}");
+    let remedy =
+        "move a replica to another machine, and keep them apart with an anti-affinity rule";
+    Finding { is_problem: *is_problem, ..notice(FindingId::ColocatedMajority, text, remedy) }
+}
+
+/// The service, and the replica group if it has one.
+fn subject(roster: &ServiceRoster) -> String {
+    match &roster.groups[..] {
+        [group] => format!("{} in group {group}", roster.service),
+        _ => roster.service.clone(),
+    }
 }
 
 /// A replica count has no names for its vacancies, so this lists as many providers that have left.
@@ -47,10 +74,10 @@ fn latest_to_leave(snapshot: &ClusterSnapshot, service: &str) -> String {
     if left.is_empty() { String::new() } else { format!(" ({})", join_limited(&left, 4)) }
 }
 
-fn check_roster(roster: &ServiceRoster) -> Vec<Finding> {
+fn check_roster(roster: &ServiceRoster, has_recent_start: bool) -> Vec<Finding> {
     let mut findings = Vec::from_iter(no_majority(roster));
     if roster.has_count() && !roster.has_topology {
-        findings.extend(too_many_replicas(roster));
+        findings.extend(too_many_replicas(roster, has_recent_start));
         findings.extend(differing_counts(roster));
     }
     findings
@@ -88,15 +115,17 @@ fn running(roster: &ServiceRoster) -> impl Iterator<Item = (&str, u16)> {
     running.map(|(name, _, count)| (&**name, *count))
 }
 
-fn too_many_replicas(roster: &ServiceRoster) -> Option<Finding> {
+fn too_many_replicas(roster: &ServiceRoster, has_recent_start: bool) -> Option<Finding> {
     let smallest = running(roster).map(|(_, count)| count).filter(|count| *count > 0).min()?;
-    let (service, replicas) = (&roster.service, running(roster).count());
+    let (service, replicas) = (subject(roster), running(roster).count());
     let text = format!("{service} runs {replicas} replicas, but declares {smallest}");
     let remedy =
         "stop the surplus replicas or raise `replicas`, and surge by at most one in a rollout";
     match replicas.saturating_sub(smallest.into()) {
         0 => None,
-        1 => Some(notice(FindingId::TooManyReplicas, format!("{text}, as in a rollout"), remedy)),
+        1 if has_recent_start => {
+            Some(notice(FindingId::TooManyReplicas, format!("{text}, as in a rollout"), remedy))
+        }
         _ => {
             let text = format!("{text}, so both sides of a partition may have a majority");
             Some(problem(FindingId::TooManyReplicas, text, remedy))
@@ -112,7 +141,7 @@ fn differing_counts(roster: &ServiceRoster) -> Option<Finding> {
         _ => format!("{count} on {}", join_limited(names, 3)),
     };
     let counts = Vec::from_iter(by_count.iter().map(describe)).join("; ");
-    let text = format!("the replicas of {} declare different counts: {counts}", roster.service);
+    let text = format!("the replicas of {} declare different counts: {counts}", subject(roster));
     let remedy = "finish the rollout; until then, only the smallest count holds in a partition";
     (by_count.len() > 1).then(|| notice(FindingId::ReplicaCountsDiffer, text, remedy))
 }
@@ -123,7 +152,7 @@ fn no_majority(roster: &ServiceRoster) -> Option<Finding> {
     let (live, required) = (roster.voters.len(), roster.required());
     let absences = roster.absences.as_ref().filter(|_| live < required)?;
     let text =
-        format!("a majority of {} needs {required} live members, and has {live}", roster.service);
+        format!("a majority of {} needs {required} live members, and has {live}", subject(roster));
     let lost = roster.members.iter().filter(|(_, state, _)| *state == MemberState::Lost).count();
     if roster.has_count() && !roster.has_topology {
         Some(problem(FindingId::NoMajority, text, absences))
@@ -147,7 +176,7 @@ mod tests {
             roster.total += usize::from(*state != Starting);
         }
         roster.absences = (roster.voters.len() < roster.total).then(String::new);
-        check_roster(&roster).iter().map(|finding| (finding.id, finding.is_problem)).collect()
+        check_roster(&roster, true).iter().map(|finding| (finding.id, finding.is_problem)).collect()
     }
 
     #[test]

@@ -71,6 +71,33 @@ async fn calls_follow_a_deployment_that_changes_the_selector() {
     assert_eq!(region().await, r#""us""#);
 }
 
+/// A new pod reaches none of the old ones, but a client that has not joined either reaches it.
+#[tokio::test(start_paused = true)]
+async fn pod_that_has_met_only_a_lost_client_is_not_ready() {
+    use nebula::BehaviorVersion::{V0_1_2, V0_1_3, V0_1_4};
+
+    for (version, count, expected) in
+        [(V0_1_2, 3, 503), (V0_1_3, 3, 503), (V0_1_4, 3, 503), (V0_1_4, 0, 503), (V0_1_3, 0, 200)]
+    {
+        let mut cluster = Cluster::new(1);
+        let pod = |node: nebula::NodeBuilder| {
+            let seeds = ["10.0.0.1:7000", "10.9.9.1:7000", "10.9.9.2:7000", "10.9.9.3:7000"];
+            seeds.into_iter().fold(node.behavior_version(version), nebula::NodeBuilder::seed)
+        };
+        let new = cluster.node("new").tag("eu").with(|it| pod(it).replicas(count));
+        let new = new.serve(Region("eu")).start().await;
+        assert_eq!(new.local_addr().to_string(), "10.0.0.1:7000");
+        let client = cluster.node("client").with(pod).start().await;
+        tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+        assert_eq!(client.nodes().len(), 2);
+        for (path, expected) in [("/ready", expected), ("/ready?min_members=2", 503)] {
+            let request = Request::get(path).body(Body::empty()).unwrap();
+            let status = probes(&new).oneshot(request).await.unwrap().status();
+            assert_eq!(status, expected, "{version:?}, {count}, {path}");
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn isolated_node_is_not_ready_if_the_probe_requires_members() {
     let mut cluster = Cluster::new(2);

@@ -28,6 +28,17 @@ macro_rules! with_behavior_table {
                 shutdown_aborts_stalled_streams_early: V0_1_3..V0_1_4,
                 /// `cast_backpressure` also applies to services without actors.
                 backpressure_covers_all_casts: V0_1_4..,
+                /// A roster guesses roles and shards from the tags of the nodes that it sees.
+                infers_roster_from_tags: ..V0_1_4,
+                /// A majority accepts topologies that differ by one voter, and counts the larger.
+                tolerates_topology_step: V0_1_4..,
+                /// The file of the configuration key `topology` is reloaded when it changes.
+                reloads_topology_file: V0_1_4..,
+                /// Time alone never ends a node's isolation, and a member of a topology is not ready
+                /// while it is isolated.
+                waits_for_unresponsive_seeds: V0_1_4..,
+                /// `nebula doctor` fails if one machine holds a majority.
+                colocated_majority_is_problem: V0_1_4..,
                 /// `input_resets_idle` and `spawn_local_handlers` also apply to a client without a node.
                 stream_options_apply_without_node: V0_1_4..,
             }

@@ -360,13 +360,53 @@ impl NodeBuilder {
     ///
     /// A [`majority`](crate::call::majority) then counts at least this many members, so it needs no
     /// stable names, and callers need no setting. A lost member stops counting once the reachable
-    /// members alone have filled the count for 10 s. Callers up to 0.1.2 ignore the count.
+    /// members alone have filled the count for 10 s, or once a new replica has joined a majority of
+    /// the others. Callers up to 0.1.2 ignore the count.
+    ///
+    /// Use a count for caches and cluster-wide operations. It cannot tell a replaced node from a
+    /// partitioned one, so give replicated data stable names and a [`topology`](Self::topology).
+    ///
+    /// A node with a count is not ready while it is [isolated](macula::Mesh::is_isolated). Since
+    /// [`BehaviorVersion::V0_1_4`](crate::BehaviorVersion::V0_1_4), the whole count applies even if
+    /// the selector matches only some replicas, so declare such a part as a
+    /// [group](Self::replica_group).
     ///
     /// ```
     /// let builder = nebula::Node::builder("store-x7k2p").replicas(3);
     /// ```
     pub fn replicas(mut self, count: u16) -> Self {
         self.settings.replicas = count;
+        self
+    }
+
+    /// Reads the [replica count](Self::replicas) from a file that contains only a number from 1 to
+    /// 65,535, such as a key of a Kubernetes ConfigMap. It overrides a count that is set in code.
+    ///
+    /// The node fails to start if the file is missing or invalid. A later change applies within
+    /// about two seconds. If it is invalid, the node keeps its count, and `nebula doctor` reports
+    /// the error. While the replicas have different counts, the largest applies.
+    ///
+    /// ```
+    /// let builder = nebula::Node::builder("cache-x7k2p").replicas_file("/etc/shop/replicas");
+    /// ```
+    pub fn replicas_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.settings.replicas_file = Some(path.into());
+        self
+    }
+
+    /// Adds a [`tag`](Self::tag), and declares that this node's [replica count](Self::replicas)
+    /// applies only to the providers with that tag, such as one shard. Each group has its own
+    /// vacancies, and only its members replace each other.
+    ///
+    /// A call that matches several groups expects the sum of their counts, but cannot know of a
+    /// group that has no running or lost member. A [`majority`](crate::call::majority) must
+    /// therefore select one group. Callers up to 0.1.3 ignore the declaration.
+    ///
+    /// ```
+    /// let builder = nebula::Node::builder("cache-x7k2p").replica_group("shard-2").replicas(3);
+    /// ```
+    pub fn replica_group(mut self, tag: impl Into<String>) -> Self {
+        self.settings.replica_group = Some(tag.into());
         self
     }
 
@@ -472,10 +512,14 @@ impl NodeBuilder {
     /// dialling, and merges with the others when they respond. It keeps waiting while a seed rejects
     /// its credentials, so that a rollout with a wrong cluster secret stops at the first node.
     ///
-    /// A standalone node is ready. Its cluster is [provisional](macula::Mesh::is_provisional) until
-    /// it has found more than half of its seeds, or has waited for two minutes. Raft voters
-    /// still wait for each other. A sole voter waits for no other, so do not run one on each of
-    /// several replicas.
+    /// Since [`BehaviorVersion::V0_1_4`](crate::BehaviorVersion::V0_1_4), the default applies only
+    /// if the other seeds are known to be down. Set a timeout to also start an
+    /// [isolated](macula::Mesh::is_isolated) node.
+    ///
+    /// A standalone node is ready, unless it is an isolated replica. Its cluster is
+    /// [provisional](macula::Mesh::is_provisional) until it has found more than half of its seeds.
+    /// Raft voters still wait for each other. A sole voter waits for no other, so do not run one on
+    /// each of several replicas.
     ///
     /// ```
     /// let node = nebula::Node::builder("db-1").bootstrap_timeout(std::time::Duration::MAX);

@@ -7,6 +7,8 @@ use std::time::{Duration, SystemTime};
 use macula::{IncidentKind, Mesh, Transport};
 use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
 
+use crate::cluster::Nodes;
+use crate::diagnostics::machine_with_majority;
 use crate::node::report::QuorumReport;
 use crate::service::slot::ServiceSlots;
 
@@ -35,8 +37,8 @@ pub(crate) struct PeriodicNodeMetrics {
     rejected_calls: BTreeMap<&'static str, Counter>,
     /// Gauges of total and queued calls, by service.
     services: BTreeMap<&'static str, (Gauge, Gauge)>,
-    /// The members, the live and the required ones, and the tolerance, by service.
-    quorums: BTreeMap<String, [Gauge; 4]>,
+    /// The gauges `nebula_quorum_*`, by service.
+    quorums: BTreeMap<String, [Gauge; 6]>,
 }
 
 impl PeriodicNodeMetrics {
@@ -136,7 +138,7 @@ impl PeriodicNodeMetrics {
     }
 
     /// `quorums` has the least tolerance first.
-    pub(crate) fn set_quorums(&mut self, quorums: &[QuorumReport]) {
+    pub(crate) fn set_quorums(&mut self, quorums: &[QuorumReport], nodes: &Nodes) {
         for QuorumReport { service, .. } in quorums {
             self.quorums.entry(service.clone()).or_insert_with(|| {
                 let labels = [("node", self.node.clone()), ("service", service.clone())];
@@ -145,12 +147,23 @@ impl PeriodicNodeMetrics {
                     gauge!("nebula_quorum_live", &labels),
                     gauge!("nebula_quorum_required", &labels),
                     gauge!("nebula_quorum_tolerance", &labels),
+                    gauge!("nebula_quorum_surplus", &labels),
+                    gauge!("nebula_quorum_colocated", &labels),
                 ]
             });
         }
         for (service, gauges) in &self.quorums {
             let values = quorums.iter().find(|it| it.service == *service).map(|it| {
-                [it.members as f64, it.live as f64, it.required as f64, it.tolerance() as f64]
+                let machine =
+                    machine_with_majority(nodes, &it.live_names, (it.required, it.members));
+                [
+                    it.members as f64,
+                    it.live as f64,
+                    it.required as f64,
+                    it.tolerance() as f64,
+                    it.surplus as f64,
+                    machine.is_some().into(),
+                ]
             });
             gauges.iter().zip(values.unwrap_or_default()).for_each(|(gauge, it)| gauge.set(it));
         }
@@ -188,7 +201,7 @@ impl Drop for PeriodicNodeMetrics {
         self.certificate_expiry.iter().for_each(|gauge| gauge.set(0.0));
         self.warnings.iter().for_each(|(_, gauge)| gauge.set(0.0));
         self.set_services(&BTreeMap::new());
-        self.set_quorums(&[]);
+        self.set_quorums(&[], &Nodes::new(Vec::new()));
     }
 }
 
@@ -211,6 +224,8 @@ fn describe() {
     describe_gauge!("nebula_quorum_live", "members of a quorum that accept calls");
     describe_gauge!("nebula_quorum_required", "successes that a quorum needs");
     describe_gauge!("nebula_quorum_tolerance", "further members that a quorum can lose");
+    describe_gauge!("nebula_quorum_surplus", "running replicas beyond the replica count");
+    describe_gauge!("nebula_quorum_colocated", "1 if one machine holds a majority");
     let bytes = "gossip bytes sent";
     describe_counter!("nebula_gossip_bytes_total", Unit::Bytes, bytes);
     describe_counter!("nebula_gossip_messages_total", "gossip messages sent");

@@ -1,6 +1,7 @@
 //! Builds, starts and stops a node. This is the only module that depends on all the others.
 
 pub(crate) mod builder;
+mod declared_files;
 mod deprecated;
 #[cfg(feature = "metrics")]
 mod gauges;

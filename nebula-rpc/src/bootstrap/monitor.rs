@@ -157,7 +157,7 @@ impl NodeMonitor {
         self.recorder.count_failures(self.work.close_window(Instant::now()));
         #[cfg(feature = "metrics")]
         if let Some(node) = self.recorder.node() {
-            self.gauges.set_quorums(&crate::diagnostics::quorums::quorums(&node));
+            self.gauges.set_quorums(&crate::diagnostics::quorums::quorums(&node), &node.nodes());
         }
         #[cfg(feature = "metrics")]
         self.work_metrics.refresh(&self.work, Instant::now());

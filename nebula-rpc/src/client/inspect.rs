@@ -15,7 +15,7 @@ use crate::client::proxy::ProxyCall;
 use crate::client::reply::NodeRef;
 use crate::client::state::ClientBackend;
 use crate::client::strategy::kind::FanoutKind;
-use crate::cluster::logic::roster::{MemberState, Roster};
+use crate::cluster::logic::roster::MemberState;
 use crate::cluster::{Selector, Topology};
 use crate::payload::method::Method;
 use crate::payload::types::TypesKey;
@@ -181,8 +181,8 @@ fn with_absent_members(query: ProviderQuery<'_>, topology: Option<&Topology>) ->
         return report;
     }
     let selector = plan.targets.selector().cloned().unwrap_or_else(Selector::any);
-    let known = local_node.live.known_nodes(&local_node.mesh, plan.method.names().0);
-    let roster = Roster::new(&query.find(&view).nodes, &selector, topology, &known);
+    let service = (plan.method.names().0, &Selector::any());
+    let roster = local_node.roster(service, &query.find(&view).nodes, (&selector, topology));
     roster.members.iter().fold(report, |report, member| match member.state {
         MemberState::Lost | MemberState::Absent => {
             report.node(&member.name, member.state.description())

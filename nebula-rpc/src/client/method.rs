@@ -8,7 +8,7 @@ use nebula_util::fnv::method_id;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Selector;
-use crate::cluster::logic::roster::contract_scope;
+use crate::cluster::logic::roster::inferred::contract_scope;
 use crate::contract::{MethodInfo, ServiceInfo};
 use crate::payload::args::{complete_args, omit_trailing_args};
 use crate::payload::codec::CallCodec;

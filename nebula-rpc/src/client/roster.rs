@@ -17,7 +17,7 @@ use crate::client::reply::NodeRef;
 use crate::client::reply::topology_mismatch::TopologyMismatch;
 use crate::client::strategy::threshold::sealed::Required;
 use crate::cluster::logic::conflict::hash_of;
-use crate::cluster::logic::roster::{Absences, Roster, changed_voters};
+use crate::cluster::logic::roster::{Absences, Roster, RosterInput, changed_voters};
 use crate::cluster::peer_topologies::PeerTopology;
 use crate::cluster::topology_cell::DeclaredTopology;
 use crate::cluster::{Selector, Topology, TopologyHash};
@@ -128,8 +128,8 @@ impl CallRoster {
             (!is_internal_service(service)).then(|| live.request_departures(mesh)).flatten();
         let TopologyComparison { topology, mismatch, fetching_since } =
             compare_topologies(local_node, service, (&selector, ours), providers);
-        let known = live.known_nodes(mesh, service);
-        let nodes = Roster::within(scope, providers, &selector, topology.as_deref(), &known);
+        let nodes =
+            local_node.roster((service, scope), providers, (&selector, topology.as_deref()));
         Self {
             absences: Arc::new(Absences::new(method, &nodes, topology.is_some())),
             nodes,
@@ -147,14 +147,9 @@ impl CallRoster {
         self.topology.as_ref().is_some_and(|topology| topology.contains(name))
     }
 
-    /// The number of declared replicas that are neither providers nor named as missing.
-    pub(crate) fn unnamed(&self) -> usize {
-        self.nodes.replicas.saturating_sub(self.providers.len() + self.nodes.missing.len())
-    }
-
     /// Whether every member is a provider.
     pub(crate) fn is_complete(&self) -> bool {
-        self.nodes.missing.is_empty() && self.providers.len() >= self.nodes.replicas
+        self.nodes.missing.is_empty() && self.nodes.unnamed == 0
     }
 
     /// The time until which the first fetch of the departures is worth waiting for.
@@ -174,6 +169,20 @@ impl CallRoster {
         let Some(until) = self.settles_at().map(|at| at.min(limit)) else { return false };
         until > Instant::now()
             && timeout_at(until, local_node.live.changed_since(self.version.0)).await.is_ok()
+    }
+}
+
+impl CallingNode {
+    /// The roster of a service whose contract lets only the nodes in `scope` serve it.
+    pub(crate) fn roster(
+        &self,
+        (service, scope): (&str, &Selector),
+        providers: &[NodeRef],
+        (selector, topology): (&Selector, Option<&Topology>),
+    ) -> Roster {
+        let known = &self.live.known_nodes(&self.mesh, service);
+        let infer_within = self.behavior.infers_roster_from_tags.then_some(scope);
+        Roster::new(RosterInput { providers, selector, topology, known, infer_within })
     }
 }
 
@@ -218,8 +227,9 @@ struct TopologyComparison {
 
 /// Chooses the topology of a call, and compares it with those of all providers of the service.
 ///
-/// The voters must agree exactly. Another provider, such as one that is being added, may differ by
-/// one voter, because its majorities then still intersect with those of this call.
+/// A provider may differ by one voter, because its majorities then still intersect with those of this
+/// call. Among the topologies of the caller and the voters, the larger one applies. In the old
+/// behaviour versions those must agree exactly.
 fn compare_topologies(
     local_node: &CallingNode,
     service: &str,
@@ -247,14 +257,31 @@ fn compare_topologies(
         holders.entry((!voters.contains(&node.id), *hash)).or_default().push(node.id);
     }
 
+    let others = Vec::from_iter(holders.into_iter().map(|((is_outsider, hash), holders)| {
+        (is_outsider, hash, live.topologies.get((mesh, handle), hash, holders))
+    }));
+    let tolerates_step = local_node.behavior.tolerates_topology_step;
+    let mut has_grown = !tolerates_step;
+    for (is_outsider, _, other) in &others {
+        let PeerTopology::Known(other) = other else { continue };
+        let chosen = topology.get_or_insert_with(|| Arc::clone(other));
+        let adds_one = || {
+            other.configured(selector).len() > chosen.configured(selector).len()
+                && changed_voters(chosen, other, selector) == 1
+        };
+        if !has_grown && !is_outsider && adds_one() {
+            (*chosen, has_grown) = (Arc::clone(other), true);
+        }
+    }
+
     let mut differing = BTreeSet::new();
     let mut fetching_since = None;
-    for ((is_outsider, hash), holders) in holders {
-        let differs = match live.topologies.get((mesh, handle), hash, holders) {
-            PeerTopology::Known(other) => {
-                let first = topology.get_or_insert_with(|| Arc::clone(&other));
-                changed_voters(first, &other, selector) > usize::from(is_outsider)
-            }
+    for (is_outsider, hash, other) in others {
+        let differs = match other {
+            PeerTopology::Known(other) => topology.as_ref().is_some_and(|chosen| {
+                changed_voters(chosen, &other, selector)
+                    > usize::from(is_outsider || tolerates_step)
+            }),
             PeerTopology::Pending(since) => {
                 fetching_since = fetching_since.max(Some(since));
                 true

@@ -159,19 +159,24 @@ impl LiveCluster {
 
     pub(crate) fn mark_departures_fetched(&self) {
         self.has_fetched_departures.store(true, Relaxed);
+        self.note_change();
+    }
+
+    /// Discards the cached rosters.
+    pub(crate) fn note_change(&self) {
         self.revision.send_modify(|revision| *revision += 1);
     }
 
     pub(crate) fn merge_departures(&self, departures: Vec<Departure>, now: Duration) {
         self.departures.lock().merge(departures, now);
-        self.revision.send_modify(|revision| *revision += 1);
+        self.note_change();
     }
 
     /// Removes a lost node from all rosters that neither declare nor name it. Returns whether this
     /// node knows of its departure.
     pub(crate) fn forget(&self, name: &str) -> bool {
         let is_known = self.departures.lock().forget(name);
-        self.revision.send_modify(|revision| *revision += 1);
+        self.note_change();
         is_known
     }
 
@@ -197,7 +202,7 @@ impl LiveCluster {
             },
         );
         self.nodes.store(Nodes::new(nodes.collect()).0);
-        self.revision.send_modify(|revision| *revision += 1);
+        self.note_change();
         #[cfg(feature = "testing")]
         self.refreshed.send_replace(());
         let mut last_refresh = self.last_refresh.lock();

@@ -141,6 +141,13 @@ mod tests {
     }
 
     #[test]
+    fn stored_membership_keeps_the_count_and_the_group() {
+        let sample = Path::new(SAMPLE).with_file_name("departures-1-declarations");
+        let departures = read_departures(&sample, written());
+        assert_eq!(departures[0].declaration(service_hash("Stock")), (3, Some("db")));
+    }
+
+    #[test]
     fn truncated_or_foreign_file_counts_as_empty() {
         let (dir, sample) = (tempfile::tempdir().unwrap(), fs::read(SAMPLE).unwrap());
         let path = dir.path().join("key.departures");

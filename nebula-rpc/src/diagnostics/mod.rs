@@ -51,7 +51,8 @@ pub use crate::node::report::{
 pub use crate::work::calls::report::{FailedCall, FailureCause, OutgoingCalls, Symptom};
 pub use crate::work::report::{WorkCounts, WorkKind, WorkReport, WorkSample, WorkSamples};
 pub use crate::work::rules::WorkCondition;
-pub(crate) use recorder::HistoryRecorder;
 #[doc(hidden)]
+pub use quorums::machine_with_majority;
+pub(crate) use recorder::HistoryRecorder;
 pub use roster::{MemberState, ServiceRoster};
 pub(crate) use service::{DiagnosticsService, NodeCell};

@@ -14,7 +14,7 @@ use crate::client::roster::CallRoster;
 use crate::client::state::ClientState;
 use crate::client::strategy::threshold::majority;
 use crate::client::strategy::threshold::sealed::Required;
-use crate::cluster::Selector;
+use crate::cluster::{Nodes, Selector, tag};
 use crate::contract::is_internal_service;
 use crate::node::Node;
 use crate::node::report::QuorumReport;
@@ -47,7 +47,9 @@ pub(crate) fn quorums(node: &Node) -> Vec<QuorumReport> {
         let method = info.methods().first()?;
         let called =
             CalledMethod::named(info.service_name(), method.method_name(), Some((info, method)));
-        report(node, &called, info.default_selector(method), &majority(), &[])
+        let group = node.server().replicas.group().map(tag);
+        let selectors = info.default_selector(method).into_iter().chain(group);
+        report(node, &called, selectors.reduce(|one, other| one & other), &majority(), &[])
     });
     let mut least = BTreeMap::<_, QuorumReport>::new();
     for report in called.chain(declared) {
@@ -61,6 +63,25 @@ pub(crate) fn quorums(node: &Node) -> Vec<QuorumReport> {
     reports.sort_by_key(QuorumReport::tolerance);
     reports.truncate(MAX_QUORUMS);
     reports
+}
+
+/// The machine that runs `required` of these members, if they are a majority of `total`. A cluster
+/// on a single machine has none, because nothing can be spread there.
+#[doc(hidden)]
+pub fn machine_with_majority(
+    nodes: &Nodes,
+    members: &[String],
+    (required, total): (usize, usize),
+) -> Option<String> {
+    let mut by_machine = BTreeMap::<_, usize>::new();
+    let members = BTreeSet::from_iter(members.iter().map(String::as_str));
+    for node in nodes.iter() {
+        let Some(machine) = node.machine() else { continue };
+        *by_machine.entry(machine.to_owned()).or_default() +=
+            usize::from(members.contains(node.name()));
+    }
+    let applies = by_machine.len() > 1 && total > 1 && required > total / 2;
+    by_machine.into_iter().find(|(_, count)| applies && *count >= required).map(|(name, _)| name)
 }
 
 fn declares_replicas(node: &Node, service: &str) -> bool {
@@ -114,6 +135,7 @@ fn report(
             live_names: names,
             absences: (!absences.is_empty()).then(|| absences.join("; ")),
             since_call: None,
+            surplus: roster.nodes.surplus(),
         }
     })
 }
@@ -150,4 +172,31 @@ fn failing_members<'m>(
 
 fn symptoms(calls: &OutgoingCalls) -> impl Iterator<Item = &Symptom> {
     calls.last_failure.iter().chain(&calls.last_error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::{NodeFacts, NodeInfo, Runtime};
+
+    /// The first three of the nodes on these machines are the members.
+    fn find(machines: &[&str], required: usize) -> Option<String> {
+        let nodes = (0_u8..).zip(machines).map(|(id, machine)| {
+            let runtime = Some(Runtime { machine: (*machine).into(), ..Runtime::default() });
+            let facts = NodeFacts::new(NodeId::from_bytes([id; 32]), &format!("n{id}"));
+            NodeInfo::new(NodeFacts { runtime, ..facts })
+        });
+        let members = ["n0", "n1", "n2"].map(String::from);
+        machine_with_majority(&Nodes::new(nodes.collect()), &members, (required, 3))
+    }
+
+    #[test]
+    fn machine_is_found_only_if_it_holds_a_majority_and_has_an_alternative() {
+        assert_eq!(find(&["m1", "m2", "m2"], 2).as_deref(), Some("m2"));
+        assert_eq!(find(&["m1", "m1", "m1", "m2"], 2).as_deref(), Some("m1"));
+        assert_eq!(find(&["m1", "m2", "m3", "m1"], 2), None, "`n3` is no member");
+        assert_eq!(find(&["m1", "m1", "m1"], 2), None);
+        assert_eq!(find(&["m1", "m2", "m2"], 1), None, "one of three is no majority");
+        assert_eq!(find(&["", "", "m1", "m2"], 2), None, "unknown machines are not the same");
+    }
 }

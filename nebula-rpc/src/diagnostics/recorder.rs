@@ -14,9 +14,10 @@ use super::NodeCell;
 use super::departure_sync::DepartureSync;
 use super::departures_file::{departures_path, persist_departures, read_departures};
 use super::exclusion::Exclusion;
+use crate::behavior::Behavior;
 use crate::cluster::live::LiveCluster;
 use crate::cluster::logic::departures::Departure;
-use crate::cluster::logic::departures::members::Replacements;
+use crate::cluster::logic::departures::seats::Seats;
 use crate::cluster::{NodeInfo, Nodes, Runtime};
 use crate::node::Node;
 use crate::node::history::NodeHistory;
@@ -43,7 +44,7 @@ pub(crate) struct HistoryRecorder {
     /// Sends the departure table's digest to the task that persists the table.
     digest: watch::Sender<u64>,
     sync: DepartureSync,
-    replacements: Replacements,
+    seats: Seats,
     exclusion: Exclusion,
 }
 
@@ -54,6 +55,7 @@ impl HistoryRecorder {
         node: NodeCell,
         mesh: &Mesh,
         key_file: Option<&Path>,
+        behavior: Behavior,
     ) -> Self {
         let path = key_file.filter(|_| !mesh.is_hidden()).map(departures_path);
         if let Some(path) = &path {
@@ -70,7 +72,7 @@ impl HistoryRecorder {
         }
         Self {
             sync: DepartureSync::new(Arc::clone(&history), Arc::clone(&live)),
-            replacements: Replacements::default(),
+            seats: Seats::new(behavior.infers_roster_from_tags),
             history,
             live,
             node,
@@ -137,7 +139,7 @@ impl HistoryRecorder {
             self.record_arrivals(mesh, previous, &nodes);
         }
         let revoked = mesh.revoked_members();
-        let filled = self.live.filled_services(mesh);
+        let occupants = self.live.occupants(mesh, now);
         let mut table = self.history.departure_table.lock();
         table.mark_revoked(&revoked);
         self.newcomers.retain(|(id, joined_at)| {
@@ -147,7 +149,9 @@ impl HistoryRecorder {
         });
         let live_names = view.nodes().iter().filter_map(|node| Some(&*node.record.as_ref()?.name));
         table.prune(live_names, now);
-        self.replacements.update(&mut table, &filled, now);
+        if self.seats.update(&mut table, &occupants, now) {
+            self.live.note_change();
+        }
         let digest = table.digest_with_expired();
         drop(table);
         self.digest.send_if_modified(|known| std::mem::replace(known, digest) != digest);

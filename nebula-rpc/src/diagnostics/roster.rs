@@ -23,6 +23,8 @@ pub struct ServiceRoster {
     pub vacancies: usize,
     /// The number of declared replicas that a call to all nodes neither reaches nor names.
     pub unnamed: usize,
+    /// The replica groups of the members, sorted.
+    pub groups: Vec<String>,
     /// The members that count but are not live, with their states and the remedies, if there are any.
     pub absences: Option<String>,
 }
@@ -55,7 +57,8 @@ impl ClusterHandle<'_> {
             has_topology: roster.topology.is_some(),
             voters: roster.nodes.voters.iter().map(|node| node.name.to_string()).collect(),
             vacancies: roster.absences.vacancies,
-            unnamed: roster.unnamed(),
+            unnamed: roster.nodes.unnamed,
+            groups: roster.nodes.groups.clone(),
             absences: (!roster.absences.is_empty()).then(|| roster.absences.to_string()),
         }
     }

@@ -117,6 +117,8 @@ pub struct QuorumReport {
     pub absences: Option<String>,
     /// The time since the node last called the quorum. `None` if it only serves it.
     pub since_call: Option<Duration>,
+    /// How many more replicas run than the smallest replica count among them.
+    pub surplus: usize,
 }
 
 impl QuorumReport {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, Stream};
+use macula::directory::standing;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::cluster::routes::build::{self, KnownMethod, LiveNode, LiveRoutesInput};
@@ -143,13 +144,27 @@ impl Node {
         self.calling_node().current_topology().map(|declared| Arc::clone(&declared.topology))
     }
 
+    /// Whether this node is [isolated](macula::Mesh::is_isolated), and declares a replica count or is
+    /// a member of its topology.
+    #[doc(hidden)]
+    pub fn is_isolated_replica(&self) -> bool {
+        let is_named = || self.topology().is_some_and(|it| it.contains(self.name()));
+        let has_count = || {
+            let record = self.mesh().record(&self.id());
+            record.is_some_and(|it| standing::extract(&it).iter().any(|it| it.replicas > 0))
+        };
+        self.mesh().is_isolated()
+            && (has_count() || (self.behavior().waits_for_unresponsive_seeds && is_named()))
+    }
+
     /// Replaces the topology, or sets the first one. Calls in flight keep the previous topology.
     ///
     /// The topology is validated as in [`start`](crate::NodeBuilder::start) and takes effect
-    /// immediately, and its hash is announced to all other nodes. This node rejects a
-    /// [`majority`](crate::call::majority) call over nodes whose topology has other voters
-    /// ([`TopologyMismatch`](crate::QuorumError::TopologyMismatch)), so reload the same topology on
-    /// all nodes, in any order. To change the tags of a node, restart it.
+    /// immediately, and its hash is announced to all other nodes. Reload the same topology on all
+    /// nodes, in any order. Meanwhile, a [`majority`](crate::call::majority) counts the larger of
+    /// two topologies that differ by one voter. It fails with
+    /// [`TopologyMismatch`](crate::QuorumError::TopologyMismatch) if they differ by more, and before
+    /// [`BehaviorVersion::V0_1_4`](crate::BehaviorVersion::V0_1_4) if they differ at all. To change the tags of a node, restart it.
     ///
     /// **Add or remove one voter at a time**, and finish each change on all nodes first. Otherwise
     /// the two sides of a partition can each have a majority of their own topology. A replica logs a

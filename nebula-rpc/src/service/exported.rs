@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::describe::describe;
 use super::remote_call::{CallEncoding, cbor_reply, schedule_first_poll, start_call};
+use super::replica_count::ReplicaCount;
 use super::served::{ServedService, ServiceCore};
 use super::slot::{ServedServiceRef, ServiceSlot};
 use crate::cluster::callers::{CallerDirectory, signed_caller};
@@ -44,7 +45,7 @@ pub(crate) struct ExportedService {
     is_internal: bool,
     is_keyed: bool,
     is_open_to_leaves: bool,
-    replicas: Option<u16>,
+    replicas: Option<ReplicaCount>,
 }
 
 /// The properties of an exported service that are not part of its contract.
@@ -58,8 +59,8 @@ pub(crate) struct ExportOptions<'a> {
     /// Whether the service is advertised to other nodes from the beginning.
     pub(crate) advertised: bool,
     pub(crate) is_open_to_leaves: bool,
-    /// The replica count or 0, if the node is a member of the service's roster.
-    pub(crate) replicas: Option<u16>,
+    /// The replica count, if the node is a member of the service's roster.
+    pub(crate) replicas: Option<ReplicaCount>,
 }
 
 impl ExportOptions<'static> {
@@ -106,7 +107,7 @@ pub(crate) fn export(
             .replicas
             .filter(|_| !is_internal_service(info.service_name()))
             // A fleet has no replica count.
-            .map(|count| if info.is_served_by_leaves() { 0 } else { count }),
+            .map(|count| if info.is_served_by_leaves() { ReplicaCount::default() } else { count }),
     };
     let ExportOptions { version, class, metadata, started, advertised, .. } = options;
     let mut service = rpc::Service::new(info.service_name(), methods, Arc::new(handler));
@@ -284,7 +285,11 @@ impl rpc::Handler for ExportedService {
     }
 
     fn replicas(&self) -> Option<u16> {
-        self.replicas
+        self.replicas.as_ref().map(ReplicaCount::get)
+    }
+
+    fn replica_group(&self) -> Option<&str> {
+        self.replicas.as_ref()?.group()
     }
 
     fn is_open_to_leaves(&self) -> bool {

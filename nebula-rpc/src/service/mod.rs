@@ -15,6 +15,7 @@ pub(crate) mod input;
 pub(crate) mod instance;
 pub mod plugin;
 mod remote_call;
+pub(crate) mod replica_count;
 pub(crate) mod running;
 pub(crate) mod sequencer;
 pub(crate) mod serve;

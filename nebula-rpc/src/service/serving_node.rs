@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::admitted::AdmittedWork;
 use super::instance::{ServiceError, ServiceHandle};
+use super::replica_count::ReplicaCount;
 use super::slot::ServiceSlots;
 use crate::behavior::Behavior;
 use crate::cluster::callers::CallerDirectory;
@@ -44,8 +45,8 @@ pub(crate) struct ServingNode {
     pub(crate) grace_deadline: OnceLock<Instant>,
     pub(crate) has_overload_protection: bool,
     pub(crate) behavior: Behavior,
-    /// The replica count of services that declare none, or 0.
-    pub(crate) replicas: u16,
+    /// The replica count of services that declare none.
+    pub(crate) replicas: ReplicaCount,
     /// The node itself, for plugins that need it.
     pub(crate) node: OnceLock<Weak<dyn Any + Send + Sync>>,
 }

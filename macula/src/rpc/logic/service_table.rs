@@ -92,6 +92,10 @@ impl ServiceTable {
         &self.standings
     }
 
+    pub(crate) fn group(&self) -> Option<&str> {
+        self.services.iter().find_map(|service| service.handler.replica_group())
+    }
+
     /// The size of all services in the node record, in bytes.
     pub(crate) fn size(&self) -> usize {
         self.sizes.iter().sum()
@@ -112,7 +116,7 @@ impl ServiceTable {
             Ok(bytes) if bytes.len() <= MAX_RECORD_BYTES / 2 => with_all_hashes,
             _ => advertised().map(|service| service.record()).collect(),
         };
-        records.extend(standing::embed(&self.standings));
+        records.extend(standing::embed(&self.standings, self.group()));
         records
     }
 

@@ -87,6 +87,25 @@ fn tolerance(snapshot: &ClusterSnapshot) -> i64 {
 }
 
 #[tokio::test(start_paused = true)]
+async fn surplus_is_a_problem_once_it_outlasts_a_rollout_and_each_group_has_its_own() {
+    let mut cluster = Cluster::new(1);
+    for name in ["x0", "x1", "y0"] {
+        let node =
+            cluster.node(name).tag("store").with(|it| it.replica_group(&name[..1]).replicas(1));
+        node.serve(Book).start().await;
+    }
+    let operator = cluster.node("operator").start().await;
+    let snapshot = snapshot_after(20, &operator).await;
+    assert_finds(&snapshot, "! replicas: Ledger in group x runs 2 replicas…as in a rollout");
+    assert!(found(&snapshot).iter().all(|it| !it.contains("group y")), "{:#?}", found(&snapshot));
+    let surplus = reports(&snapshot.responses).into_iter().flat_map(|(_, it)| &it.quorums);
+    assert_eq!(Vec::from_iter(surplus.map(|it| it.surplus)), [1, 1, 0]);
+
+    let snapshot = snapshot_after(300, &operator).await;
+    assert_finds(&snapshot, "✗ replicas: Ledger in group x runs 2 replicas, but declares 1");
+}
+
+#[tokio::test(start_paused = true)]
 async fn tolerance_falls_with_each_absent_member_until_the_quorum_is_lost() {
     let mut cluster = Cluster::new(1);
     let (replicas, ledger, operator) = ledger(&mut cluster).await;

@@ -18,6 +18,7 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 use super::NodeBuilder;
 use super::settings::NodeSettings;
 use crate::behavior::{BehaviorOptions, with_behavior_table};
+use crate::bootstrap::declared_files::read_count;
 use crate::cluster::Topology;
 use crate::cluster::routing::Routing;
 use crate::error::Result;
@@ -57,6 +58,8 @@ macro_rules! define_overrides {
             runtime_dir: Option<PathBuf>,
             topology: Option<PathBuf>,
             replicas: Option<u16>,
+            replicas_file: Option<PathBuf>,
+            replica_group: Option<String>,
             default_timeout: Option<HumanDuration>,
             join_timeout: Option<HumanDuration>,
             bootstrap_timeout: Option<HumanDuration>,
@@ -198,8 +201,8 @@ impl NodeBuilder {
     /// `advertise`, `reach` (`"auto"` or `"direct"`), `relay` (`true` or `false`), `relay_tcp`,
     /// `tcp_links`, `unix_links`, `seeds`, `seed_files`, `local_discovery`, `lan` (with that feature),
     /// `runtime_dir`, `topology` (a file), `default_timeout`, `join_timeout`, `bootstrap_timeout`,
-    /// `grace`, `replicas`, `overload_protection`, `routing` and `limits`, and the
-    /// [behaviour options](Self#behaviour-options).
+    /// `grace`, `replicas`, `replicas_file`, `replica_group`, `overload_protection`, `routing` and
+    /// `limits`, and the [behaviour options](Self#behaviour-options).
     /// The keys of the `limits` table are the fields of
     /// [`Limits`](crate::Limits). Durations are written as `500ms`, `2s`, `5m` or `1h`.
     ///
@@ -262,6 +265,7 @@ impl NodeSettings {
     /// Whether settings are read from a file or the environment.
     pub(super) fn has_config(&self) -> bool {
         self.config_file.is_some()
+            || self.replicas_file.is_some()
             || self.config_env.is_some()
             || std::env::vars_os().any(|(name, _)| is_compat_variable(&name))
     }
@@ -293,6 +297,9 @@ impl NodeSettings {
         }
         let (file, prefix) = (self.config_file.as_deref(), self.config_env.as_deref());
         self.apply_overrides(read_overrides(file, prefix, variables)?)?;
+        if let Some(path) = &self.replicas_file {
+            self.replicas = read_count(path)?;
+        }
         Ok(self)
     }
 
@@ -337,14 +344,19 @@ impl NodeSettings {
         set(&mut self.grace, duration(config.grace));
         set(&mut self.overload_protection, config.overload_protection);
         set(&mut self.replicas, config.replicas);
+        if config.replicas.is_some() || config.replicas_file.is_some() {
+            self.replicas_file = config.replicas_file;
+        }
+        set(&mut self.replica_group, config.replica_group);
         for (service, routing) in config.routing {
             let earlier =
                 self.routing.iter().rfind(|(name, _)| name.eq_ignore_ascii_case(&service));
             let routing = routing.or(earlier.map_or(&Routing::new(), |(_, earlier)| earlier));
             self.routing.push((service, routing));
         }
-        if let Some(path) = &config.topology {
-            self.topology = Some(Topology::from_file(path)?);
+        if let Some(path) = config.topology {
+            self.topology = Some(Topology::from_file(&path)?);
+            self.topology_file = Some(path);
         }
         let overrides = config.limits;
         let limits = self.limits.get_or_insert_default();

@@ -63,8 +63,12 @@ pub(crate) struct NodeSettings {
     pub(crate) limits: Option<Limits>,
     pub(crate) io: Io,
     pub(crate) topology: Option<Topology>,
+    /// The file of `topology`, if the configuration names one.
+    pub(crate) topology_file: Option<PathBuf>,
     /// 0 if no count is declared.
     pub(crate) replicas: u16,
+    pub(crate) replicas_file: Option<PathBuf>,
+    pub(crate) replica_group: Option<String>,
     pub(crate) default_timeout: Option<Duration>,
     pub(crate) interceptors: InterceptorChain,
     pub(crate) inherited_headers: Vec<String>,

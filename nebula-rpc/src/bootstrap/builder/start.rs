@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout};
 use super::NodeBuilder;
 use super::settings::{check, must_be_client_only};
 use crate::behavior::VERSION_VARIABLE;
+use crate::bootstrap::declared_files::DeclaredFiles;
 use crate::bootstrap::monitor::NodeMonitor;
 use crate::client::background::BackgroundCalls;
 use crate::client::calling_node::{CallingNode, NodeCallDefaults};
@@ -42,6 +43,7 @@ use crate::routing::router::Routers;
 use crate::service::exported::{ExportOptions, export};
 use crate::service::instance::{Service, ServiceError};
 use crate::service::plugin::host::Extensions;
+use crate::service::replica_count::ReplicaCount;
 use crate::service::serve::{Dispatch, Serve as _};
 use crate::service::served::ServedService;
 use crate::service::serving_node::{LocalServiceRegistry, ServingNode};
@@ -99,6 +101,8 @@ impl NodeBuilder {
             } else {
                 settings
             };
+            let group = settings.replica_group.clone();
+            settings.tags.extend(group.clone().filter(|tag| !settings.tags.contains(tag)));
             check(&settings)?;
             settings.inherited_headers.iter().try_for_each(|key| check_inherited_header(key))?;
             let version = std::env::var_os(VERSION_VARIABLE);
@@ -128,6 +132,13 @@ impl NodeBuilder {
             }
             let callers = CallerDirectory::default();
             let mut mesh = settings.mesh()?.strict_policy(behavior.strict_policy);
+            mesh = mesh.wait_for_unresponsive_seeds(behavior.waits_for_unresponsive_seeds);
+            let replicas = ReplicaCount::new(settings.replicas, group.as_deref());
+            let topology_file = settings.topology_file.filter(|_| behavior.reloads_topology_file);
+            let declared_files = DeclaredFiles::new(
+                settings.replicas_file.map(|path| (path, settings.replicas)),
+                topology_file.and_then(|path| Some((path, settings.topology.clone()?))),
+            );
             let slots = Arc::new(ServiceSlots::default());
             let dropped_fields = Arc::default();
             let work = Arc::default();
@@ -145,7 +156,7 @@ impl NodeBuilder {
                         served,
                         &callers,
                         ExportOptions {
-                            replicas: Some(settings.replicas),
+                            replicas: Some(replicas.clone()),
                             ..ExportOptions::from_contract(served.info())
                         },
                     ));
@@ -194,6 +205,7 @@ impl NodeBuilder {
                 node,
                 &mesh,
                 key_file,
+                behavior,
             );
             if behavior.shutdown_aborts_stalled_streams_early {
                 mesh.limit_wait_for_lost_peers(Duration::ZERO);
@@ -276,7 +288,7 @@ impl NodeBuilder {
                 admitted: Default::default(),
                 has_overload_protection: settings.overload_protection,
                 behavior,
-                replicas: settings.replicas,
+                replicas,
                 node: OnceLock::new(),
             });
             let weak = Arc::downgrade(&server);
@@ -302,6 +314,7 @@ impl NodeBuilder {
                 return Err(error.into());
             }
             node.features().for_each(|feature| feature.start(&node));
+            declared_files.watch(&node);
             shutdown.disarm();
             Ok(node)
         })

@@ -177,12 +177,13 @@ impl FanoutCall {
     fn check_total_is_defined(&self) -> Result<(), CandidateReport> {
         const REMEDY: &str = "declare `replicas` on the providers, give the nodes a topology, or \
             list the full names of the replicas with `among`";
+        const GROUP_REMEDY: &str = "select one replica group by its tag, with `.on(tag(..))`";
         let Some((roster, local_node)) = self.targets.roster.as_ref().zip(self.local_node.as_ref())
         else {
             return Ok(());
         };
         // Without a provider there is no node that could declare a count, and the call fails anyway.
-        if roster.nodes.has_fixed_total
+        if roster.nodes.has_fixed_total()
             || self.targets.unknown_total.is_some()
             || self.targets.nodes.is_empty()
             || !self.method.is_global()
@@ -190,10 +191,11 @@ impl FanoutCall {
             return Ok(());
         }
         let (service, method) = self.method.names();
+        let remedy = if roster.nodes.groups.is_empty() { REMEDY } else { GROUP_REMEDY };
         if local_node.behavior.require_defined_total {
             return Err(self.why().with_rejected_quorum(&format!(
                 "majority of `{service}.{method}` rejected before any call was sent: nothing \
-                 defines its total, so two majorities may not overlap; {REMEDY}"
+                 defines its total, so two majorities may not overlap; {remedy}"
             )));
         }
         if local_node.undefined_total_warnings.lock().insert(self.method.wire_id()) {
@@ -203,7 +205,7 @@ impl FanoutCall {
                 method,
                 total = self.targets.coverage.total,
                 "this majority counts only the providers that this node has heard of, so two \
-                 majorities may not overlap; {REMEDY}"
+                 majorities may not overlap; {remedy}"
             );
         }
         Ok(())

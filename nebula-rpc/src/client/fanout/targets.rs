@@ -20,6 +20,7 @@ use crate::client::reply::{Coverage, NodeRef};
 use crate::client::roster::{CallRoster, JOIN_TIMEOUT, QuorumUse};
 use crate::client::strategy::kind::FanoutKind;
 use crate::client::strategy::threshold::sealed::Required;
+use crate::cluster::logic::roster::Basis;
 use crate::contract::ProviderWaitLimit;
 
 /// Replaces [`JOIN_TIMEOUT`] once every node that the call expects is there.
@@ -30,6 +31,8 @@ pub(super) const NOT_JOINED: &str = "this node is still joining the cluster; che
 const PROVISIONAL_CLUSTER: &str = "the cluster is provisional until it has found more than half of \
     its seeds, or has had several members for two minutes; start the others, remove retired \
     seeds, or give the nodes a topology";
+const ISOLATED: &str = "this node has reached neither most of its seeds nor a node that has, so \
+    other replicas may be running behind a partition; check the network, or remove retired seeds";
 const TOPOLOGY_PENDING: &str = "no provider has sent its topology yet; retry, or give this node \
     the topology";
 
@@ -167,7 +170,10 @@ impl Targets {
             }),
         };
         let missing = Arc::clone(&roster.nodes.missing);
-        let mut total = (nodes.len() + missing.len()).max(roster.nodes.replicas);
+        // The replicas that an isolated node sees may be a second set beside the real one.
+        let is_isolated = roster.nodes.basis == Basis::Count && mesh.is_isolated();
+        let unnamed = roster.nodes.unnamed.max((is_isolated && missing.is_empty()).into());
+        let mut total = (nodes.len() + missing.len() + unnamed).max(roster.nodes.replicas);
         let mut unknown_total = None;
         let mut absences = None;
         if kind.is_majority() {
@@ -177,12 +183,13 @@ impl Targets {
             absences = is_wanted.then(|| Arc::clone(&roster.absences));
             let has_found_cluster = mesh.has_joined() && !mesh.is_provisional();
             let knows_members = has_found_cluster && local_node.live.has_synced(mesh);
-            if !roster.nodes.has_fixed_total && !knows_members {
+            if !roster.nodes.has_fixed_total() && !knows_members {
                 // Any member whose record has never arrived may be a provider.
                 total += mesh.view().nodes().iter().filter(|it| it.record.is_none()).count();
                 let cause = if mesh.has_joined() { PROVISIONAL_CLUSTER } else { NOT_JOINED };
                 unknown_total = (!has_found_cluster).then_some(cause);
             }
+            unknown_total = unknown_total.or(is_isolated.then_some(ISOLATED));
             unknown_total = roster.fetching_since.map(|_| TOPOLOGY_PENDING).or(unknown_total);
         }
         let coverage = Coverage { total, missing, absences };
@@ -277,7 +284,7 @@ impl Targets {
         }
         let join_deadline = (!local_node.live.has_synced(&local_node.mesh)).then(|| {
             let has_fixed_total =
-                self.replicas.is_some() || roster.is_some_and(|it| it.nodes.has_fixed_total);
+                self.replicas.is_some() || roster.is_some_and(|it| it.nodes.has_fixed_total());
             let is_complete = has_fixed_total
                 && self.coverage.missing.is_empty()
                 && self.nodes.len() >= self.coverage.total;

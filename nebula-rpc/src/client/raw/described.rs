@@ -4,7 +4,7 @@ use nebula_codec::wire::Wire;
 
 use super::RawCall;
 use crate::cluster::Selector;
-use crate::cluster::logic::roster::contract_scope;
+use crate::cluster::logic::roster::inferred::contract_scope;
 use crate::contract::description::ServiceDescription;
 
 impl<V: Wire> RawCall<'_, V> {

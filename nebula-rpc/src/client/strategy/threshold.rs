@@ -11,9 +11,11 @@
 /// called unless it is one of them. Without a topology, they are the matching members of the
 /// service's [roster](crate::guide::multicast#the-roster). The total is then at least their
 /// [replica count](crate::NodeBuilder::replicas). For a majority of only some of the counted
-/// replicas, such as one zone, use names or a topology.
+/// replicas, such as one zone, use names, a topology or a
+/// [replica group](crate::NodeBuilder::replica_group). A count gives no majority while the caller
+/// is [isolated](macula::Mesh::is_isolated).
 ///
-/// # When majorities overlap
+/// # When concurrent majorities overlap
 ///
 /// - With names or a topology: always, provided that no two live processes have the same name. Give
 ///   replicas an [`identity`](crate::NodeBuilder::identity), and never start a replica twice.
@@ -26,8 +28,7 @@
 ///
 /// The quorum is rejected with
 /// [`QuorumError::TopologyMismatch`](crate::call::QuorumError::TopologyMismatch) if the topology of a
-/// voter declares other matching nodes than this node's, or if that of any other matching provider
-/// differs by more than one. It is also rejected while no provider sends its topology. [`at_least`]
+/// matching provider [differs](crate::Node::reload_topology) by more than one node. It is also rejected while no provider sends its topology. [`at_least`]
 /// and [`available_majority`] are not rejected.
 ///
 /// For 1, 2, 3, 4, 5, 6, 7 configured nodes it needs 1, 2, 2, 3, 3, 4, 4 successes.

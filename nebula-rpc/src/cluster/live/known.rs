@@ -2,6 +2,7 @@
 //! of departures.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use macula::Mesh;
 use macula::directory::standing::{self, Advertising, service_hash};
@@ -9,8 +10,9 @@ use macula::directory::{NodeRecord, NodeStatus};
 use macula::trust::access::Permission;
 
 use super::LiveCluster;
-use super::seen::{SeenNode, started_services};
-use crate::cluster::logic::roster::{KnownNode, MemberState, Relation, is_count_filled};
+use super::seen::SeenNode;
+use crate::cluster::logic::departures::seats::{Occupant, Presence};
+use crate::cluster::logic::roster::{KnownNode, MemberState, Relation};
 use crate::cluster::{NodeInfo, Nodes};
 
 /// The first release whose records list the services that are not advertised.
@@ -24,10 +26,13 @@ impl LiveCluster {
         let (hash, nodes) = (service_hash(service), self.nodes());
         let seen = self.seen.lock();
         let records = Vec::from_iter(view.nodes().iter().filter_map(|it| it.record.as_deref()));
-        let serving = records.iter().filter(|record| record.status == NodeStatus::Serving);
-        let mut known = Vec::from_iter(
-            serving.map(|record| live_node(mesh, service, record, seen.get(&record.name), &nodes)),
-        );
+        let mut known = Vec::from_iter(records.iter().filter_map(|record| {
+            let node = live_node(mesh, service, record, seen.get(&record.name), &nodes);
+            if record.status == NodeStatus::Serving {
+                return Some(node);
+            }
+            node.is_permitted_member().then_some(KnownNode { relation: Relation::Left, ..node })
+        }));
 
         let live_names = BTreeSet::from_iter(records.iter().map(|record| &*record.name));
         let departures = self.departures.lock();
@@ -35,72 +40,77 @@ impl LiveCluster {
         known.extend(departed.filter_map(|departure| KnownNode::departed(departure, hash)));
         for (name, node) in seen.iter().filter(|(_, node)| node.lost_at.is_some()) {
             if !live_names.contains(&**name) && !departures.contains(name) {
-                known.push(KnownNode::lost(
-                    name,
-                    node.record.tags.clone(),
-                    node.services().contains(&hash),
-                ));
+                let lost = Relation::Member(MemberState::Lost);
+                let relation =
+                    if node.services().contains(&hash) { lost } else { Relation::Unrelated };
+                known.push(declared_by(&node.record, hash, relation));
             }
         }
         if known.iter().any(|node| node.replicas > 0) {
-            let leaving = records.iter().filter(|record| {
-                record.status != NodeStatus::Serving && started_services(record).contains(&hash)
-            });
-            known.extend(leaving.map(|it| KnownNode::left(&it.name, it.tags.clone())));
             let mut left = Vec::from_iter(departures.with_times().filter(|(it, _)| {
                 it.has_left && !it.is_forgotten && it.all_services().any(|it| it == hash)
             }));
             left.sort_by_key(|(_, at)| *at);
-            for (departure, _) in left.into_iter().rev() {
-                known.push(KnownNode::left(
-                    &departure.name,
-                    departure.tags.iter().cloned().collect(),
-                ));
-            }
+            known.extend(left.into_iter().rev().map(|(departure, _)| {
+                let tags = departure.tags.iter().cloned().collect();
+                KnownNode::new(&departure.name, tags, Relation::Left)
+            }));
         }
         known
     }
 
-    /// The services with lost members whose replica count the responsive members fill, each with the
-    /// name of the member that started it last.
-    pub(crate) fn filled_services(&self, mesh: &Mesh) -> BTreeMap<u64, String> {
-        let departures = self.departures.lock();
-        let lost = BTreeSet::from_iter(departures.iter().flat_map(|it| it.rosters()));
-        drop(departures);
+    /// The members of each service that has a lost member and a replica count. `now` is the time of
+    /// the table of departures.
+    pub(crate) fn occupants(&self, mesh: &Mesh, now: Duration) -> BTreeMap<u64, Vec<Occupant>> {
+        let lost = BTreeSet::from_iter(self.departures.lock().iter().flat_map(|it| it.rosters()));
         if lost.is_empty() {
             return BTreeMap::new();
         }
         let view = mesh.view();
-        let records = Vec::from_iter(view.nodes().iter().filter_map(|it| it.record.as_deref()));
-        let mut newest = BTreeMap::new();
+        self.record_providers(mesh, &view);
+        let records = view.nodes().iter().filter_map(|it| it.record.as_deref());
+        let records = Vec::from_iter(records.filter(|it| it.status == NodeStatus::Serving));
+        let mut services = BTreeMap::new();
         for record in &records {
             let standings = standing::extract(record).into_iter();
             for counted in standings.filter(|it| it.replicas > 0 && lost.contains(&it.service)) {
-                let mut services = record.services.iter();
-                if let Some(service) = services.find(|it| service_hash(&it.name) == counted.service)
-                {
-                    let member = (service.started, &record.name);
-                    let latest = newest.entry(&service.name).or_insert(member);
-                    *latest = member.max(*latest);
-                }
+                let mut names = record.services.iter().map(|service| &service.name);
+                let name = names.find(|name| service_hash(name) == counted.service);
+                services.extend(name.map(|name| (counted.service, name)));
             }
         }
-        let nodes = self.nodes();
-        newest.retain(|service, _| {
-            let is_responsive = |it: &&&NodeRecord| {
-                it.status == NodeStatus::Serving && !mesh.peer(&it.node).suspect
-            };
-            let known = records
-                .iter()
-                .filter(is_responsive)
-                .map(|it| live_node(mesh, service, it, None, &nodes));
-            is_count_filled(&Vec::from_iter(known))
-        });
-        newest
-            .into_iter()
-            .map(|(service, (_, name))| (service_hash(service), name.clone()))
-            .collect()
+        let (nodes, seen, departures) = (self.nodes(), self.seen.lock(), self.departures.lock());
+        let occupant = |node: KnownNode, presence| {
+            let joined_at = seen.get(&node.name).and_then(|seen| seen.joined_at);
+            let age = joined_at.or(self.joined_at()).map_or(now, |at| at.elapsed());
+            let is_newcomer = joined_at.is_some();
+            Occupant { node, known_since: now.saturating_sub(age), is_newcomer, presence }
+        };
+        let occupants = |hash, service: &str| {
+            let live = records.iter().filter_map(|record| {
+                let node = live_node(mesh, service, record, None, &nodes);
+                let is_suspect = mesh.peer(&record.node).suspect;
+                let presence = if is_suspect { Presence::Suspect } else { Presence::Responsive };
+                node.holds_a_seat().then(|| occupant(node, presence))
+            });
+            let lost = departures.with_times().filter_map(|(departure, at)| {
+                let node = KnownNode::departed(departure, hash)?;
+                let presence = Presence::Lost { at, uptime: departure.uptime };
+                node.is(MemberState::Lost).then(|| occupant(node, presence))
+            });
+            live.chain(lost).collect()
+        };
+        services.into_iter().map(|(hash, service)| (hash, occupants(hash, service))).collect()
     }
+}
+
+/// The node with this record, and what it declares for the service.
+fn declared_by(record: &NodeRecord, service: u64, relation: Relation) -> KnownNode {
+    let standing = standing::extract(record).into_iter().find(|it| it.service == service);
+    let replicas = standing.map_or(0, |standing| standing.replicas);
+    let group = (replicas > 0).then(|| standing::extract_group(record)).flatten();
+    let node = KnownNode::new(&record.name, record.tags.clone(), relation);
+    KnownNode { replicas, group: group.map(str::to_owned), ..node }
 }
 
 fn live_node(
@@ -128,16 +138,12 @@ fn live_node(
             Advertising::Advertised | Advertising::Withdrawn => MemberState::Withdrawn,
         })
     };
-    KnownNode {
-        name: record.name.clone(),
-        tags: record.tags.clone(),
-        relation: match (state, seen) {
-            (Some(state), _) => Relation::Member(state),
-            (None, Some(seen)) => relation_from_memory(hash, seen, nodes.get(record.node)),
-            (None, None) => Relation::Unrelated,
-        },
-        replicas: standing.map_or(0, |standing| standing.replicas),
-    }
+    let relation = match (state, seen) {
+        (Some(state), _) => Relation::Member(state),
+        (None, Some(seen)) => relation_from_memory(hash, seen, nodes.get(record.node)),
+        (None, None) => Relation::Unrelated,
+    };
+    declared_by(record, hash, relation)
 }
 
 /// The relation of a live node whose record does not mention the service.

@@ -37,7 +37,7 @@ pub(super) struct SeenNode {
     /// The services of the crashed predecessor that this run has not listed yet.
     inherited: BTreeSet<u64>,
     /// When the node joined, unless it was a member before this node.
-    joined_at: Option<Instant>,
+    pub(super) joined_at: Option<Instant>,
     pub(super) lost_at: Option<Instant>,
 }
 
@@ -93,7 +93,7 @@ impl SeenNode {
 }
 
 /// The application's services that the node advertises or has withdrawn.
-pub(super) fn started_services(record: &NodeRecord) -> BTreeSet<u64> {
+fn started_services(record: &NodeRecord) -> BTreeSet<u64> {
     let advertised = record.services.iter().filter(|service| !is_internal_service(&service.name));
     let standings = standing::extract(record).into_iter();
     let withdrawn = standings.filter(|it| it.state == Advertising::Withdrawn).map(|it| it.service);
@@ -131,7 +131,10 @@ impl LiveCluster {
         for service in &record.services {
             withdrawn.remove(&service_hash(&service.name));
         }
+        let counts = standing::extract(record).into_iter().filter(|it| it.replicas > 0);
+        let counts = counts.map(|it| (it.service, it.replicas)).collect();
         Membership::new(record.incarnation, withdrawn)
+            .with_declarations(counts, standing::extract_group(record))
     }
 
     pub(super) fn record_providers(&self, mesh: &Mesh, view: &View) {

@@ -4,6 +4,7 @@
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 pub(crate) mod members;
+pub(crate) mod seats;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

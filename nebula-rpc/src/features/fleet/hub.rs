@@ -19,7 +19,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::client::reply::NodeRef;
 use crate::cluster::Selector;
-use crate::cluster::logic::roster::Roster;
 use crate::contract::bridges::HINTS_HEADER;
 use crate::contract::hints::CallHints;
 use crate::features::fleet::hubs::cache::Locations;
@@ -250,8 +249,7 @@ fn add_missing_members(
     );
     let topology = node.current_topology();
     let topology = topology.as_ref().map(|it| &*it.topology);
-    let known = node.live.known_nodes(&node.mesh, &method.service);
-    let roster = Roster::new(&listed, selector, topology, &known);
+    let roster = node.roster((&method.service, &Selector::any()), &listed, (selector, topology));
     listing.missing.extend(roster.missing.iter().cloned());
     for node in &listed {
         listing.missing.remove(&*node.name);

@@ -171,7 +171,7 @@ impl Service {
                     advertised: false,
                     is_open_to_leaves: self.is_open_to_leaves,
                     // The standbys of a singleton are not missing from a multicast call.
-                    replicas: (!self.is_elected).then(|| self.replicas.unwrap_or(node.replicas)),
+                    replicas: (!self.is_elected).then(|| node.replicas.for_service(self.replicas)),
                 };
                 let exported = export(&instance.slot, &core, &node.callers, options);
                 let registration = node.mesh.serve(exported);

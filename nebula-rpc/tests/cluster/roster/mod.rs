@@ -1,19 +1,24 @@
 //! The roster of a service: who counts towards a majority, and who is missing from a multicast call.
 
 mod churn;
+mod declarations;
 mod members;
+mod resizing;
+mod seats;
 mod topologies;
 mod vacancies;
 mod versions;
 
 use std::time::Duration;
 
+use nebula::BehaviorVersion::{self, V0_1_2, V0_1_3, V0_1_4};
 use nebula::NodeBuilder;
 use nebula::call::QuorumError;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode};
 
 const SECOND: Duration = Duration::from_secs(1);
+const VERSIONS: [BehaviorVersion; 3] = [V0_1_2, V0_1_3, V0_1_4];
 
 #[service(global)]
 trait Store {
@@ -44,6 +49,21 @@ async fn start_replicas(
     }
     cluster.settle().await;
     nodes
+}
+
+/// Writes by majority ten times a second while `change` runs, and expects each write to succeed.
+async fn assert_writes_succeed_during(caller: &Node, change: impl Future<Output = ()>) {
+    let writes = async {
+        loop {
+            let write = StoreClient::new(caller).put().quorum(majority()).await;
+            write.unwrap_or_else(|error| panic!("{error}"));
+            tokio::time::sleep(SECOND / 10).await;
+        }
+    };
+    tokio::select! {
+        () = change => {}
+        _ = writes => {}
+    }
 }
 
 /// The threshold and the total of a successful majority, or else the live and required nodes.

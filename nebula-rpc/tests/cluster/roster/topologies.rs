@@ -29,7 +29,24 @@ fn two_groups_with_their_own_topologies_get_no_majorities() {
     });
 }
 
-/// The procedure of the manual: start the new voter with the new topology, then reload the others.
+#[test]
+fn larger_of_two_topologies_counts_unless_they_differ_by_several_voters() {
+    run(4, async |mut cluster| {
+        let names = ["a", "b", "c", "d", "e"];
+        let three = |it: NodeBuilder| it.topology(topology(&names[..3]));
+        let nodes = start_replicas(&mut cluster, &names[..3], three).await;
+        let web = cluster.node("web").start().await;
+        for (size, total) in [(2, Some(3)), (4, Some(4)), (5, None)] {
+            nodes[1].reload_topology(topology(&names[..size])).unwrap();
+            cluster.settle().await;
+            for caller in [&nodes[0], &nodes[1], &web] {
+                assert_eq!(write(caller).await.ok(), total, "{}, {size}", caller.name());
+            }
+        }
+    });
+}
+
+/// The new voter starts with the new topology, and then the others reload it.
 #[test]
 fn voters_are_added_one_at_a_time() {
     run(2, async |mut cluster| {
@@ -54,8 +71,9 @@ fn voters_are_added_one_at_a_time() {
 }
 
 #[test]
-fn live_nodes_of_another_role_do_not_count() {
-    run(3, async |mut cluster| {
+fn old_behavior_versions_do_not_count_live_nodes_of_another_role() {
+    run(3, async |cluster| {
+        let mut cluster = cluster.behavior_version(V0_1_3);
         let (replicas, webs) = (["a", "b", "c"], ["web-1", "web-2", "web-3", "web-4"]);
         let all =
             webs.iter().fold(topology(&replicas), |it, name| it.node(*name, ["web"]).unwrap());

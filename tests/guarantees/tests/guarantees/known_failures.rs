@@ -45,31 +45,6 @@ pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
         witness: Script("brief/remote/long_blocks"),
         cells: &["brief/remote/long_blocks"],
     },
-    // Totals and joining.
-    KnownFailure {
-        fault: "a provider that shuts down forgets the replica count, so its own reply is complete",
-        rules: &[CompleteMeansAll],
-        witness: Script("step:all/coordinated/stop_all"),
-        cells: &["all/coordinated/stop_all"],
-    },
-    KnownFailure {
-        fault: "the total of a topology omits the nodes of another zone while they are starting",
-        rules: &[MajoritiesIntersect, AllMeansAll, CompleteMeansAll],
-        witness: Script("quorum/remote/stop_far@before+start_far_slowly"),
-        cells: &["quorum,all/remote/start_far_slowly"],
-    },
-    KnownFailure {
-        fault: "a provider whose seeds are unresponsive becomes ready alone",
-        rules: &[GracefulIsInvisible],
-        witness: Script("quorum/undeclared/isolated_rollout"),
-        cells: &["quorum/undeclared/isolated_rollout"],
-    },
-    KnownFailure {
-        fault: "a client that has not joined either completes the join of a provider",
-        rules: &[GracefulIsInvisible],
-        witness: Script("quorum/undeclared/isolated_rollout_client"),
-        cells: &["quorum/undeclared/isolated_rollout_client"],
-    },
     // Shared state.
     KnownFailure {
         fault: "`synced()` succeeds when the first transfer times out",

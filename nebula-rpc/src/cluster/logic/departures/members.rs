@@ -1,23 +1,18 @@
 //! The lost members of [rosters](crate::cluster::logic::roster), as part of the departures.
 //!
 //! Guarantee: a lost provider stays a member of its services until its name rejoins, or it is
-//! forgotten or replaced. These facts only grow, so tables merge in any order. After a day its
+//! forgotten or [replaced](super::seats). These facts only grow, so tables merge in any order. After a day its
 //! departure expires: it leaves the history, but stays in the table, also as a tombstone.
 //!
 //! Limits: the table's 1,024 entries, beyond which the oldest member is evicted.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use macula::directory::MAX_SERVICES;
 use macula::directory::standing::service_hash;
 use serde::{Deserialize, Serialize};
 
 use super::{Departure, DepartureTable};
-
-/// How long a member must have been lost, and the count filled without it, until it is replaced.
-/// Longer than the time between the detections of nodes that are lost together.
-pub(crate) const STABILIZATION_TIME: Duration = Duration::from_secs(10);
 
 /// What rosters need to know of a departed node. Services are given by their hashes.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -30,6 +25,10 @@ pub(crate) struct Membership {
     /// The services whose replica count was filled without the node.
     replaced: BTreeSet<u64>,
     pub(super) is_expired: bool,
+    /// The replica counts that the node declared. Not reported by nodes up to 0.1.3.
+    counts: BTreeMap<u64, u16>,
+    /// The tag of its replica group. Not reported by nodes up to 0.1.3.
+    group: Option<String>,
 }
 
 impl Membership {
@@ -37,7 +36,19 @@ impl Membership {
         Self { incarnation, withdrawn, ..Self::default() }
     }
 
+    pub(crate) fn with_declarations(self, counts: BTreeMap<u64, u16>, group: Option<&str>) -> Self {
+        Self { counts, group: group.map(str::to_owned), ..self }
+    }
+
     pub(super) fn merge(&mut self, other: Self) {
+        self.group = self.group.take().max(other.group);
+        for (service, theirs) in other.counts {
+            let ours = self.counts.entry(service).or_default();
+            *ours = theirs.max(*ours);
+        }
+        while self.counts.len() > MAX_SERVICES {
+            self.counts.pop_last();
+        }
         self.incarnation = self.incarnation.max(other.incarnation);
         self.is_expired |= other.is_expired;
         for (ours, theirs) in
@@ -51,7 +62,8 @@ impl Membership {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        (self.withdrawn.len() + self.replaced.len()) * size_of::<u64>()
+        let services = self.withdrawn.len() + self.replaced.len() + self.counts.len();
+        services * size_of::<u64>() + self.group.as_ref().map_or(0, String::len)
     }
 
     /// Changes a digest only if the node was replaced, which older releases never record.
@@ -77,52 +89,38 @@ impl Departure {
         self.rosters().next().is_some()
     }
 
+    /// The replica count that the node declared for this service or 0, and its group.
+    pub(crate) fn declaration(&self, service: u64) -> (u16, Option<&str>) {
+        let Membership { counts, group, .. } = &self.membership;
+        (counts.get(&service).copied().unwrap_or(0), group.as_deref())
+    }
+
     /// Whether two reports of one node are of the same departure, however far apart their times
-    /// are. A frozen observer notices a departure late, and ages beyond a day are capped.
+    /// are. A partitioned observer notices a departure late, and ages beyond a day are capped. A node
+    /// that rejoins raises its incarnation.
     pub(super) fn is_known_to_be(&self, other: &Self) -> bool {
         let (ours, theirs) = (&self.membership, &other.membership);
         let is_same_run = ours.incarnation != 0 && ours.incarnation == theirs.incarnation;
-        (is_same_run && (self.has_left || other.has_left)) || (ours.is_expired && theirs.is_expired)
+        is_same_run || (ours.is_expired && theirs.is_expired)
     }
 }
 
-/// Replaces the lost members of services whose replica count is filled, as Consul's autopilot
-/// removes dead servers.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Replacements {
-    filled_since: BTreeMap<u64, Duration>,
-}
-
-impl Replacements {
-    /// Call with each change of the cluster, and every second. `filled` has the services whose
-    /// reachable members alone fill their count, each with the name of the newest of them.
-    pub(crate) fn update(
-        &mut self,
-        table: &mut DepartureTable,
-        filled: &BTreeMap<u64, String>,
-        now: Duration,
-    ) {
-        self.filled_since.retain(|service, _| filled.contains_key(service));
-        let is_stable = |since: Duration| now.saturating_sub(since) >= STABILIZATION_TIME;
-        for (service, newest) in filled {
-            if !is_stable(*self.filled_since.entry(*service).or_insert(now)) {
-                continue;
-            }
-            for (departure, departed_at) in table.by_name.values_mut() {
-                if is_stable(*departed_at) && departure.rosters().any(|it| it == *service) {
-                    departure.membership.replaced.insert(*service);
-                    // Only an operator can replace a Raft voter.
-                    if !departure.is_member() && !departure.was_voter {
-                        departure.replaced_by.get_or_insert_with(|| newest.clone());
-                    }
-                }
-            }
+impl DepartureTable {
+    /// Removes a lost node from the roster of this service. `successor` has taken its seat.
+    pub(super) fn release(&mut self, name: &str, service: u64, successor: &str) {
+        let Some((departure, _)) = self.by_name.get_mut(name) else { return };
+        departure.membership.replaced.insert(service);
+        // Only an operator can replace a Raft voter.
+        if !departure.is_member() && !departure.was_voter {
+            departure.replaced_by.get_or_insert_with(|| successor.to_owned());
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use macula::identity::NodeId;
 
     use super::super::{MAX_COUNT, RETENTION};
@@ -140,30 +138,6 @@ mod tests {
 
     fn members(table: &DepartureTable) -> Vec<&str> {
         table.iter().filter(|it| it.is_member()).map(|it| &*it.name).collect()
-    }
-
-    fn filled(service: &str) -> BTreeMap<u64, String> {
-        [(service_hash(service), "new".to_owned())].into()
-    }
-
-    #[test]
-    fn member_is_replaced_only_after_its_count_was_filled_without_interruption() {
-        let (mut table, mut replacements) = (DepartureTable::default(), Replacements::default());
-        table.merge(vec![lost("a", &["Store"]), lost("b", &["Store", "Cache"])], RETENTION);
-        for (second, is_filled) in [(0, true), (9, true), (10, false), (11, true), (20, true)] {
-            let filled = if is_filled { filled("Store") } else { BTreeMap::new() };
-            replacements.update(&mut table, &filled, RETENTION + second * SECOND);
-            assert_eq!(members(&table), ["a", "b"], "{second}");
-        }
-        let (mut peer, digest) = (table.clone(), table.digest());
-        table.merge(vec![lost("c", &["Store"])], RETENTION + 20 * SECOND);
-        replacements.update(&mut table, &filled("Store"), RETENTION + 21 * SECOND);
-        assert_eq!(members(&table), ["b", "c"], "`b` has another service, and `c` was just lost");
-        assert!(!table.get("a").unwrap().is_missed() && table.get("b").unwrap().is_missed());
-
-        peer.merge(table.read(RETENTION + 21 * SECOND), RETENTION + 21 * SECOND);
-        assert!(peer.digest() == table.digest() && peer.digest() != digest);
-        assert!(peer.get("b").unwrap().rosters().eq([service_hash("Cache")]));
     }
 
     #[test]
@@ -194,6 +168,37 @@ mod tests {
         let membership = Membership::new(2, BTreeSet::new());
         table.merge(vec![Departure { membership, ..lost("db", &["Store"]) }], 2 * RETENTION);
         assert_eq!(members(&table), ["db"]);
+    }
+
+    #[test]
+    fn late_observer_does_not_undo_a_replacement_or_a_forget() {
+        let releases: [fn(&mut DepartureTable); 2] = [
+            |table| table.release("db", service_hash("Store"), "new"),
+            |table| assert!(table.forget("db")),
+        ];
+        for release in releases {
+            let (mut early, mut late) = (DepartureTable::default(), DepartureTable::default());
+            let now = RETENTION + 3600 * SECOND;
+            early.merge(vec![lost("db", &["Store"])], RETENTION);
+            release(&mut early);
+            late.merge(vec![lost("db", &["Store"])], now);
+            early.merge(late.read(now), now);
+            late.merge(early.read(now), now);
+            assert!(members(&early).is_empty() && members(&late).is_empty());
+        }
+    }
+
+    #[test]
+    fn declarations_survive_a_report_from_an_older_release() {
+        let (mut table, service) = (DepartureTable::default(), service_hash("Store"));
+        let plain = lost("db", &["Store"]);
+        let membership =
+            plain.membership.clone().with_declarations([(service, 3)].into(), Some("x"));
+        table.merge(
+            vec![plain.clone(), Departure { membership, ..plain.clone() }, plain],
+            RETENTION,
+        );
+        assert_eq!(table.get("db").unwrap().declaration(service), (3, Some("x")));
     }
 
     #[test]

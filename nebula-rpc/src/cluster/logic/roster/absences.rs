@@ -67,7 +67,7 @@ impl Absences {
             total: roster.total,
             members,
             vacancies,
-            can_forget: !has_topology && (roster.replicas > 0 || !roster.has_fixed_total),
+            can_forget: !has_topology && (roster.replicas > 0 || !roster.has_fixed_total()),
             replicas: roster.replicas,
         }
     }

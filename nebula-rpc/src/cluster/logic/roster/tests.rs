@@ -1,4 +1,5 @@
 mod model;
+mod properties;
 
 use MemberState::{Denied, Live, Lost, Starting, Withdrawn};
 use macula::identity::NodeId;
@@ -6,27 +7,52 @@ use macula::identity::NodeId;
 use super::*;
 
 fn node(name: &str, tag: &str, relation: Relation, replicas: u16) -> KnownNode {
-    KnownNode { name: name.to_owned(), tags: [tag.to_owned()].into(), relation, replicas }
+    KnownNode { replicas, ..KnownNode::new(name, [tag.to_owned()].into(), relation) }
 }
 
 /// Members named `a`, `b` and so on, with the tag `db`.
 fn members(states: &[MemberState], count: u16) -> Vec<KnownNode> {
     let member = |(name, state): (char, &MemberState)| {
-        let count = if *state == Lost { 0 } else { count };
         node(&name.to_string(), "db", Relation::Member(*state), count)
     };
     ('a'..).zip(states).map(member).collect()
 }
 
 fn roster(known: &[KnownNode], selector: &str, topology: Option<&Topology>) -> Roster {
+    roster_within(None, known, selector, topology)
+}
+
+/// The roster of the old behaviour versions.
+fn inferred(known: &[KnownNode], selector: &str, topology: Option<&Topology>) -> Roster {
+    roster_within(Some(&Selector::any()), known, selector, topology)
+}
+
+fn roster_within(
+    infer_within: Option<&Selector>,
+    known: &[KnownNode],
+    selector: &str,
+    topology: Option<&Topology>,
+) -> Roster {
     let selector = if selector.is_empty() { Selector::any() } else { selector.parse().unwrap() };
     let is_provider = |it: &&KnownNode| {
         it.relation == Relation::Member(Live) && selector.matches(&it.name, &it.tags)
     };
-    let reference =
-        |it: &KnownNode| NodeRef { id: NodeId::from_bytes([0; 32]), name: (*it.name).into() };
     let providers = Vec::from_iter(known.iter().filter(is_provider).map(reference));
-    Roster::new(&providers, &selector, topology, known)
+    let (providers, selector) = (&providers, &selector);
+    Roster::new(RosterInput { providers, selector, topology, known, infer_within })
+}
+
+fn reference(node: &KnownNode) -> NodeRef {
+    NodeRef { id: NodeId::from_bytes([0; 32]), name: (*node.name).into() }
+}
+
+fn in_group(node: KnownNode, group: &str) -> KnownNode {
+    let name = format!("{group}-{}", node.name);
+    KnownNode { name, tags: [group.to_owned()].into(), group: Some(group.to_owned()), ..node }
+}
+
+fn group(tag: &str, states: &[MemberState], count: u16) -> Vec<KnownNode> {
+    members(states, count).into_iter().map(|node| in_group(node, tag)).collect()
 }
 
 fn topology(names: &str, tag: &str) -> Topology {
@@ -36,7 +62,7 @@ fn topology(names: &str, tag: &str) -> Topology {
 #[test]
 fn member_counts_in_every_state() {
     let roster = roster(&members(&[Live, Withdrawn, Starting, Denied, Lost], 0), "", None);
-    assert_eq!((roster.total, roster.voters.len(), roster.has_fixed_total), (5, 1, false));
+    assert_eq!((roster.total, roster.voters.len(), roster.has_fixed_total()), (5, 1, false));
     assert_eq!(*roster.missing, ["b", "c", "d", "e"]);
 }
 
@@ -48,7 +74,8 @@ fn total_is_never_below_the_largest_count() {
     assert_eq!(roster(&known, "&db", None).total, 5);
     // The replica of another zone is one of the five, but the unreachable ones may be in this zone.
     known[1].tags = ["west".to_owned()].into();
-    assert_eq!(roster(&known, "&db", None).total, 4);
+    assert_eq!(inferred(&known, "&db", None).total, 4);
+    assert_eq!(roster(&known, "&db", None).total, 3);
     assert_eq!(roster(&known, "@a", None).total, 1);
 }
 
@@ -60,42 +87,70 @@ fn replicas_with_other_tags_do_not_lower_the_total() {
         known[1..].iter_mut().for_each(|node| node.tags = ["other".to_owned()].into());
         assert_eq!(roster(&known, "&db", None).total, 3);
         known[0].replicas = 0;
-        assert!(!roster(&known, "&db", None).has_fixed_total);
+        assert!(!roster(&known, "&db", None).has_fixed_total());
     }
 }
 
 #[test]
-fn starting_replica_neither_raises_the_total_nor_fills_the_count() {
-    assert_eq!(roster(&members(&[Live, Live, Live, Starting], 3), "", None).total, 3);
-    assert!(!is_count_filled(&members(&[Live, Live, Starting, Lost], 3)));
-    assert!(is_count_filled(&members(&[Live, Live, Withdrawn, Lost], 3)));
-    assert!(!is_count_filled(&members(&[Live, Live, Live], 0)));
+fn starting_replica_neither_raises_the_total_nor_holds_a_seat() {
+    let known = members(&[Live, Live, Withdrawn, Starting], 3);
+    assert_eq!(roster(&known, "", None).total, 3);
+    assert_eq!(known.iter().filter(|node| node.holds_a_seat()).count(), 3);
 }
 
 #[test]
-fn declared_node_counts_unless_it_is_known_to_have_another_role() {
+fn count_covers_its_whole_group_if_the_selector_matches_a_part() {
+    let mut known = members(&[Live, Live, Live], 3);
+    known[2].tags = ["west".to_owned()].into();
+    let (declared, inferred) = (roster(&known, "&db", None), inferred(&known, "&db", None));
+    assert_eq!((declared.replicas, &*declared.missing), (3, &["c".to_owned()][..]));
+    assert_eq!((inferred.replicas, inferred.missing.len(), inferred.total), (2, 0, 3));
+}
+
+#[test]
+fn surplus_of_one_group_fills_no_vacancy_of_another() {
+    let known = [group("x", &[Live, Live], 3), group("y", &[Live; 4], 3)].concat();
+    for roster in [roster, inferred] {
+        let (x, both) = (roster(&known, "&x", None), roster(&known, "", None));
+        assert_eq!((x.total, x.unnamed, x.basis), (3, 1, Basis::Count));
+        assert_eq!((both.total, both.unnamed, both.basis), (7, 1, Basis::Observation));
+        assert!(!roster(&known[..2], "&x | &y", None).has_fixed_total(), "`y` may be partitioned");
+    }
+}
+
+#[test]
+fn group_is_declared_in_a_rolling_restart() {
+    let mut known = group("x", &[Live, Live, Live], 3);
+    known[1..].iter_mut().for_each(|node| node.group = None);
+    assert_eq!(roster(&known, "&x", None).total, 3);
+}
+
+#[test]
+fn inferred_role_drops_a_declared_node_unless_the_selector_names_it() {
     let declared = topology("a b c", "db").node("web", ["web"]).unwrap();
     let mut known = members(&[Live, Live], 0);
-    assert_eq!(roster(&known, "", Some(&declared)).total, 4);
+    assert_eq!(inferred(&known, "", Some(&declared)).total, 4);
     known.push(node("web", "web", Relation::Unrelated, 0));
-    assert_eq!(roster(&known, "", Some(&declared)).total, 3);
+    assert_eq!(inferred(&known, "", Some(&declared)).total, 3);
+    assert_eq!(inferred(&known, "&db | @web", Some(&declared)).total, 4);
+    assert_eq!(roster(&known, "", Some(&declared)).total, 4);
     // A replica joins before it serves.
     known.push(node("c", "db", Relation::Unrelated, 0));
-    assert_eq!(roster(&known, "", Some(&declared)).total, 3);
+    assert_eq!(inferred(&known, "", Some(&declared)).total, 3);
 }
 
 #[test]
 fn denied_node_of_another_role_cannot_raise_the_total_or_the_count() {
     let mut known = members(&[Live, Live, Live], 3);
     known.push(node("web", "web", Relation::Member(Denied), 99));
-    assert_eq!(roster(&known, "", None).total, 3);
+    assert_eq!([roster, inferred].map(|roster| roster(&known, "", None).total), [3, 3]);
 }
 
 #[test]
 fn only_full_names_define_a_total() {
     let known = [node("db@h1", "db", Relation::Member(Live), 0)];
-    assert!(!roster(&known, "@db", None).has_fixed_total);
-    assert!(roster(&known, r#"@"db@h1""#, None).has_fixed_total);
+    assert!(!roster(&known, "@db", None).has_fixed_total());
+    assert!(roster(&known, r#"@"db@h1""#, None).has_fixed_total());
 }
 
 #[test]

@@ -1,0 +1,96 @@
+//! Decides whether a starting node has any evidence of its cluster.
+//!
+//! Two nodes that cannot reach the cluster can still reach each other, so meeting a peer proves
+//! nothing. A node with seeds starts *isolated*, and says so in its record.
+//!
+//! # Guarantee
+//! Isolation ends, permanently, only when the node
+//! - connects to a peer of a [confirmed](super::provisional) cluster;
+//! - knows a member, at one of its seed addresses or by local discovery, that has ended its
+//!   isolation or has reached most of its own seeds; or
+//! - is a seed itself, and has reached most of its seeds.
+//!
+//! A seed that refuses the connection or has no address is not running, so it is not waited for. A
+//! timeout shows nothing.
+//!
+//! # Limits
+//! A firewall that rejects packets looks like a seed that is not running. Nodes up to 0.1.3, nodes
+//! without seeds and nodes behind a NAT never set the mark.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+
+use super::seed_census::SeedCensus;
+
+/// The pseudo-address that marks the record of a node in the state [`Isolation::Searching`].
+pub(crate) const SEARCHING_MARK: SocketAddr =
+    SocketAddr::new(IpAddr::V6(Ipv6Addr::new(0xfd6f, 0, 0, 0, 0, 0, 0, 1)), 2);
+
+/// A node never returns to an earlier state.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Isolation {
+    Searching,
+    /// The node is no seed, and has reached most of its seeds, but they are still searching. It
+    /// drops its mark, because two nodes may be each other's only seed.
+    WaitingForSeeds,
+    Ended,
+}
+
+impl Isolation {
+    /// The state that these seeds justify.
+    pub(crate) fn from_census(seeds: &SeedCensus) -> Self {
+        let found = seeds.members + usize::from(seeds.is_seed);
+        // A node that knows its own address from a lookup has a resolver that works.
+        let down = seeds.refused + if seeds.is_seed { seeds.unresolved } else { 0 };
+        let unknown = seeds.others - seeds.members - down;
+        let has_most = found > 0 && (found + down > unknown || seeds.wins_tie(found));
+        let has_no_seeds = seeds.others == 0;
+        if has_no_seeds || seeds.not_searching > 0 || (has_most && seeds.is_seed) {
+            Self::Ended
+        } else if has_most {
+            Self::WaitingForSeeds
+        } else {
+            Self::Searching
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Isolation::{Ended, Searching, WaitingForSeeds};
+    use super::*;
+
+    fn seed(others: usize) -> SeedCensus {
+        SeedCensus { is_seed: true, others, ..SeedCensus::default() }
+    }
+
+    #[test]
+    fn seed_waits_only_for_seeds_that_may_be_running() {
+        for (census, expected) in [
+            (seed(0), Ended),
+            (seed(1), Searching),
+            (SeedCensus { members: 1, ..seed(2) }, Ended),
+            (SeedCensus { members: 1, ..seed(4) }, Searching),
+            (SeedCensus { refused: 2, ..seed(3) }, Ended),
+            (SeedCensus { refused: 1, ..seed(3) }, Searching),
+            (SeedCensus { unresolved: 2, ..seed(2) }, Ended),
+            (SeedCensus { members: 1, not_searching: 1, ..seed(9) }, Ended),
+        ] {
+            assert_eq!(Isolation::from_census(&census), expected, "{census:?}");
+        }
+    }
+
+    #[test]
+    fn node_that_is_no_seed_needs_a_seed_that_has_stopped_searching() {
+        let client = |others| SeedCensus { is_seed: false, ..seed(others) };
+        for (census, expected) in [
+            (SeedCensus { refused: 3, ..client(3) }, Searching),
+            (SeedCensus { members: 1, unresolved: 2, ..client(3) }, Searching),
+            (SeedCensus { members: 1, ..client(1) }, WaitingForSeeds),
+            (SeedCensus { members: 1, not_searching: 1, ..client(4) }, Ended),
+        ] {
+            assert_eq!(Isolation::from_census(&census), expected, "{census:?}");
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Decides from the attempts and the members how far the join has come, and publishes that.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{JoinTarget, JoinTask};
+use crate::join::Tried;
+use crate::join::attempt::KnownMembers;
+use crate::join::isolation::{Isolation, SEARCHING_MARK};
+use crate::join::local_peers::LocalDiscovery;
+use crate::join::provisional::{PROVISIONAL_MARK, PROVISIONAL_TIMEOUT};
+use crate::join::seed_census::{PeerMark, SeedCensus};
+use crate::mesh::join_status::JoinStage;
+
+const DEFAULT_BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl JoinTask {
+    fn is_bootstrap_due(&self) -> bool {
+        let timeout = self.sources.bootstrap_timeout.unwrap_or(DEFAULT_BOOTSTRAP_TIMEOUT);
+        self.started_at.elapsed() >= timeout
+    }
+
+    /// Whether the node has ended its isolation, or need not wait any longer for that.
+    fn may_join(&self) -> bool {
+        let has_timeout =
+            self.sources.bootstrap_timeout.is_some() || !self.sources.waits_for_unresponsive_seeds;
+        !self.join_status.is_isolated() || (has_timeout && self.is_bootstrap_due())
+    }
+
+    /// Whether this node is one of its seeds, and has tried all others for long enough.
+    fn may_bootstrap(&self) -> bool {
+        let me = self.local.me().id;
+        let mut attempts = self.attempts.values();
+        self.is_bootstrap_due()
+            && attempts.clone().any(|target| target.includes_node(me))
+            && attempts.all(|target| target.is_only_node(me) || target.found_no_peer())
+    }
+
+    fn peers(&self) -> Vec<PeerMark> {
+        let (me, view) = (self.local.me().id, self.cluster.view());
+        let others = view.nodes().iter().filter(|node| node.id != me);
+        Vec::from_iter(others.filter_map(|node| {
+            let record = node.record.as_ref()?;
+            Some(PeerMark {
+                id: node.id,
+                addr: node.addr,
+                incarnation: record.incarnation,
+                is_provisional: record.addrs.contains(&PROVISIONAL_MARK),
+                may_be_searching: record.addrs.contains(&SEARCHING_MARK) || record.needs_relay(),
+            })
+        }))
+    }
+
+    fn seed_census(&self, known_members: &KnownMembers, peers: &[PeerMark]) -> SeedCensus {
+        let seeds =
+            self.attempts.iter().filter(|(target, _)| matches!(target, JoinTarget::Seed(_)));
+        let seeds = seeds.map(|(_, attempts)| attempts.state());
+        SeedCensus::new(seeds, self.local.me().addr, known_members, peers)
+    }
+
+    fn update_isolation(&mut self, known_members: &KnownMembers) {
+        if !self.join_status.is_isolated() {
+            return;
+        }
+        let peers = self.peers();
+        // A peer that was alone has not introduced itself as confirmed.
+        let has_local_peer = peers.iter().any(|peer| {
+            !peer.may_be_searching && self.attempts.contains_key(&JoinTarget::LocalNode(peer.id))
+        });
+        let isolation = if has_local_peer || self.join_status.has_met_confirmed_peer() {
+            Isolation::Ended
+        } else {
+            Isolation::from_census(&self.seed_census(known_members, &peers))
+        };
+        self.publisher.advance_isolation(isolation);
+        if isolation == Isolation::Searching {
+            self.attempts.values_mut().for_each(|attempts| attempts.recheck_soon());
+        }
+    }
+
+    /// Whether the cluster that this node has found is [provisional](crate::join::provisional).
+    fn is_cluster_provisional(&mut self, known_members: &KnownMembers) -> bool {
+        if self.join_status.is_confirmed() || self.join_status.has_met_confirmed_peer() {
+            return false;
+        }
+        let peers = self.peers();
+        let is_isolated = self.join_status.is_isolated();
+        let is_peer_confirmed = self.marked_peers.update(&peers);
+        let lacks_seeds = (self.join_status.is_provisional() || !self.marked_peers.is_empty())
+            && !self.seed_census(known_members, &peers).knows_most();
+        let is_provisional = (is_isolated || lacks_seeds) && !is_peer_confirmed;
+        let has_timeout = !is_isolated || !self.sources.waits_for_unresponsive_seeds;
+        if !is_provisional || peers.is_empty() || !has_timeout {
+            return is_provisional;
+        }
+        let since = self.provisional_since.get_or_insert_with(Instant::now);
+        if since.elapsed() < PROVISIONAL_TIMEOUT {
+            return true;
+        }
+        tracing::warn!(
+            target: "macula::mesh::join",
+            timeout = ?PROVISIONAL_TIMEOUT,
+            "too few seeds have responded; taking the others for retired, and confirming the cluster"
+        );
+        false
+    }
+
+    pub(super) fn publish_progress(&mut self) {
+        // The member table of the peer has been processed, and readers see it in the view.
+        let local_node_count = usize::from(!self.local.is_hidden);
+        let has_other_members = self.cluster.view().nodes().len() > local_node_count;
+        let has_met_peer = self.join_status.has_member_table() && has_other_members;
+        let me = self.local.me().id;
+        let has_no_peer_to_find = self.attempts.iter().all(|(target, attempts)| match target {
+            // A node whose only seed is itself bootstraps a new cluster.
+            JoinTarget::Seed(_) => attempts.is_only_node(me),
+            // A local node that does not answer is ignored.
+            JoinTarget::LocalNode(_) => attempts.outcome().is_some(),
+        });
+        // Once the node has joined, list in-flight attempts as well as failed ones. The list
+        // appears in the error of a call that finds no node.
+        let was_joined = self.join_status.has_joined();
+        let known_members = self.known_members();
+        let failed = self.attempts.values().filter_map(|attempts| {
+            let outcome = if was_joined {
+                attempts.progress(&known_members)?.to_owned()
+            } else {
+                attempts.outcome()?.to_owned()
+            };
+            Some(Tried { target: attempts.name().to_owned(), outcome })
+        });
+        let discovery_failure =
+            self.sources.local_peers.as_ref().and_then(LocalDiscovery::failure).map(|error| {
+                Tried {
+                    target: "other nodes on this machine".to_owned(),
+                    outcome: error.to_owned(),
+                }
+            });
+        let tried: Vec<_> = failed.chain(discovery_failure).collect();
+        self.update_isolation(&known_members);
+        let stage = if !self.may_join() {
+            JoinStage::Searching
+        } else if has_met_peer || has_no_peer_to_find {
+            let is_provisional = self.is_cluster_provisional(&known_members);
+            if !is_provisional {
+                self.publisher.advance_isolation(Isolation::Ended);
+            }
+            self.publisher.set_provisional(is_provisional);
+            JoinStage::Complete
+        } else if !was_joined && self.may_bootstrap() {
+            tracing::warn!(
+                target: "macula::mesh::join",
+                "no other seed has responded; running standalone, and retrying in the background"
+            );
+            self.publisher.set_provisional(true);
+            JoinStage::Standalone
+        } else {
+            JoinStage::Searching
+        };
+        self.join_status.update_progress(stage, self.has_met_peer || has_other_members, tried);
+    }
+}

@@ -1,0 +1,112 @@
+//! The inputs of a roster: what replicated state says about each node.
+
+use std::collections::BTreeSet;
+
+use crate::cluster::logic::departures::Departure;
+
+/// The state of a member of a roster. Of two nodes with one name, the earlier state applies.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[non_exhaustive]
+pub enum MemberState {
+    /// It accepts the call.
+    Live,
+    /// It has the service, but lacks the method, its signature or the required version.
+    Incompatible,
+    /// It has withdrawn the service: it is drained, paused or not ready.
+    Withdrawn,
+    /// It has not accepted calls since its start.
+    Starting,
+    /// The caller's access policy does not let it serve the service.
+    Denied,
+    /// It has crashed or is partitioned.
+    Lost,
+    /// It is declared or named, and runs without the service.
+    WithoutService,
+    /// It is declared or named, and is not running.
+    Absent,
+}
+
+/// What replicated state says about one node and one service.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Relation {
+    /// The node has the service, or had it when it was lost.
+    Member(MemberState),
+    /// It runs an older release, which does not say whether it has withdrawn or stopped the service.
+    /// It is reported as missing, but does not count.
+    PossibleMember,
+    /// It is live without the service, but has no service at all or has just joined.
+    MayBeStarting,
+    Unrelated,
+    /// It had the service, and has shut down gracefully or is doing so. It names a vacancy, and
+    /// declares a count for as long as its handlers may run.
+    Left,
+}
+
+/// A live or lost node, as far as one service is concerned.
+#[derive(Clone, Debug)]
+pub(crate) struct KnownNode {
+    pub(crate) name: String,
+    pub(crate) tags: BTreeSet<String>,
+    pub(crate) relation: Relation,
+    /// The replica count that it declares, or 0.
+    pub(crate) replicas: u16,
+    /// The tag that it declares as its replica group.
+    pub(crate) group: Option<String>,
+}
+
+impl KnownNode {
+    /// A node that declares nothing.
+    pub(crate) fn new(name: &str, tags: BTreeSet<String>, relation: Relation) -> Self {
+        Self { name: name.to_owned(), tags, relation, replicas: 0, group: None }
+    }
+
+    /// A departed node, if it is still a member of the service with this hash, or had another role.
+    pub(crate) fn departed(departure: &Departure, service: u64) -> Option<Self> {
+        let node = |it| Self::new(&departure.name, departure.tags.iter().cloned().collect(), it);
+        if departure.rosters().any(|it| it == service) {
+            let (replicas, group) = departure.declaration(service);
+            let group = group.map(str::to_owned);
+            return Some(Self { replicas, group, ..node(Relation::Member(MemberState::Lost)) });
+        }
+        // The last record of a node that has left may list no services.
+        let had_another_role =
+            !departure.has_left && departure.all_services().all(|it| it != service);
+        had_another_role.then(|| node(Relation::Unrelated))
+    }
+
+    pub(crate) fn is(&self, state: MemberState) -> bool {
+        self.relation == Relation::Member(state)
+    }
+
+    /// Whether it is a member that the access policy accepts.
+    pub(crate) fn is_permitted_member(&self) -> bool {
+        matches!(self.relation, Relation::Member(state) if state != MemberState::Denied)
+    }
+
+    /// Whether its count and its group apply. A denied node could block majorities with them.
+    pub(crate) fn declares_count(&self) -> bool {
+        self.replicas > 0 && !self.is(MemberState::Denied)
+    }
+
+    /// Whether it is reachable, and has accepted calls.
+    pub(crate) fn holds_a_seat(&self) -> bool {
+        matches!(self.relation, Relation::Member(state) if state <= MemberState::Withdrawn)
+    }
+}
+
+/// The tags that the providers of a service have declared as replica groups.
+pub(crate) struct Groups<'a>(pub(crate) BTreeSet<&'a str>);
+
+impl<'a> Groups<'a> {
+    pub(crate) fn new(known: impl IntoIterator<Item = &'a KnownNode>) -> Self {
+        let providers = known.into_iter().filter(|node| node.declares_count());
+        Self(providers.filter_map(|node| node.group.as_deref()).collect())
+    }
+
+    /// A node without a declaration belongs to the group whose tag it has, so that a group can be
+    /// declared in a rolling restart. All other nodes form one group.
+    pub(crate) fn group_of(&self, node: &KnownNode) -> Option<&'a str> {
+        let mut tags = node.group.iter().chain(&node.tags);
+        tags.find_map(|tag| self.0.get(&**tag).copied())
+    }
+}

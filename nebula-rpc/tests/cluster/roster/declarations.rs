@@ -1,0 +1,136 @@
+//! A total comes from declarations, whatever state the providers are in.
+
+use futures_util::future::join_all;
+use nebula::testing::run;
+use tokio::time::sleep;
+
+use super::*;
+
+#[service(global)]
+trait Shop {
+    /// Returns the votes of a majority, and whether a call to all was complete.
+    #[api]
+    async fn save(&self) -> (Option<usize>, bool);
+}
+
+struct Front(StoreClient);
+
+impl Shop for Front {
+    async fn save(&self) -> (Option<usize>, bool) {
+        sleep(SECOND / 20).await;
+        let votes = self.0.put().quorum(majority()).await;
+        let replies = self.0.put().all().await;
+        (votes.ok().map(|it| it.successes().len()), replies.is_ok_and(|it| it.is_complete()))
+    }
+}
+
+#[test]
+fn stopping_replica_still_declares_its_count() {
+    for (version, count) in VERSIONS.into_iter().flat_map(|it| [(it, 1), (it, 3)]) {
+        run(1, async |mut cluster| {
+            let mut nodes = Vec::new();
+            for number in 0..count {
+                let node = cluster.node(format!("db-{number}"));
+                let node =
+                    node.with(|it| it.behavior_version(version).replicas(count)).serve(Empty);
+                nodes.push(node.serve_with(|it| Front(StoreClient::new(it))).start().await);
+            }
+            let web = cluster.node("web").start().await;
+            cluster.settle().await;
+            let shop = ShopClient::new(&web);
+            let stop = async {
+                sleep(SECOND / 50).await;
+                join_all(nodes.iter().map(|node| cluster.shutdown(node))).await
+            };
+            let (saved, _) = tokio::join!(shop.save().to("db-0").into_future(), stop);
+            let expected = if count == 1 { (Some(1), true) } else { (None, false) };
+            assert_eq!(saved.unwrap(), expected, "{version:?}");
+        });
+    }
+}
+
+#[test]
+fn declared_replicas_of_other_zones_count_while_they_load() {
+    let zones = [("a", "eu"), ("b", "eu"), ("c", "us"), ("d", "us"), ("e", "ap")];
+    let add = |topology: Topology, (name, zone)| topology.node(name, [zone]).unwrap();
+    let topology = zones.into_iter().fold(Topology::new(), add);
+    let named = VERSIONS.map(|version| (version, "@a | @b | @c | @d | @e"));
+    let unnamed = [(V0_1_4, "*"), (V0_1_4, "&eu | &us | &ap")];
+    for (version, selector) in named.into_iter().chain(unnamed) {
+        run(1, async |mut cluster| {
+            let declare = |it: NodeBuilder| it.behavior_version(version).topology(topology.clone());
+            let mut nodes = Vec::new();
+            for (name, zone) in zones {
+                nodes.push(cluster.node(name).tag(zone).with(declare).start().await);
+            }
+            for node in &nodes[..2] {
+                node.serve(Empty).await.unwrap();
+            }
+            sleep(20 * SECOND).await;
+            let store = StoreClient::new(&nodes[0]);
+            let put = || store.put().on(selector.parse::<Selector>().unwrap());
+            assert!(put().quorum(majority()).await.is_err(), "{version:?}: {selector}");
+            assert_eq!(put().all().await.unwrap().missing(), ["c", "d", "e"]);
+        });
+    }
+}
+
+/// The old behaviour versions know a shard only by its tag.
+#[test]
+fn crashed_replica_stays_missing_beside_another_shard() {
+    for (version, has_groups) in [(V0_1_2, false), (V0_1_3, false), (V0_1_3, true), (V0_1_4, true)]
+    {
+        run(1, async |mut cluster| {
+            let start = async |cluster: &mut Cluster, name: &str| {
+                let declare = |it: NodeBuilder| {
+                    let node = it.behavior_version(version).replicas(3);
+                    if has_groups { node.replica_group(&name[..1]) } else { node.tag(&name[..1]) }
+                };
+                cluster.node(name).with(declare).serve(Empty).start().await
+            };
+            let mut nodes = Vec::new();
+            for name in ["x0", "x1", "x2", "y0", "y1", "y2"] {
+                nodes.push(start(&mut cluster, name).await);
+            }
+            cluster.settle().await;
+            let store = StoreClient::new(&nodes[1]);
+            let missing = async |shard: &str| {
+                let replies = store.put().on(tag(shard)).all().await.unwrap();
+                assert_eq!(replies.is_complete(), replies.missing().is_empty());
+                replies.missing().join(" ")
+            };
+            cluster.kill(&nodes[0]);
+            cluster.kill(&nodes[3]);
+            sleep(30 * SECOND).await;
+            assert_eq!([missing("x").await, missing("y").await], ["x0", "y0"], "{version:?}");
+
+            start(&mut cluster, "y3").await;
+            sleep(30 * SECOND).await;
+            assert_eq!([missing("x").await, missing("y").await], ["x0", ""], "{version:?}");
+            assert_eq!(store.put().on(tag("x")).quorum(majority()).await.unwrap().total(), 3);
+            if has_groups {
+                let error = store.put().quorum(majority()).await.unwrap_err().to_string();
+                assert!(error.contains("select one replica group"), "{error}");
+            }
+        });
+    }
+}
+
+#[test]
+fn isolated_replicas_have_no_majority_and_no_complete_reply() {
+    for version in VERSIONS {
+        run(1, async |mut cluster| {
+            let silent = ["10.9.9.1:7000", "10.9.9.2:7000", "10.9.9.3:7000"];
+            let declare = |node: NodeBuilder| {
+                let node = node.behavior_version(version).replicas(1).bootstrap_timeout(SECOND);
+                silent.into_iter().fold(node, NodeBuilder::seed)
+            };
+            let replica = cluster.node("db").with(declare).serve(Empty).start().await;
+            sleep(20 * SECOND).await;
+            let store = StoreClient::new(&replica);
+            let error = store.put().quorum(majority()).await.unwrap_err().to_string();
+            assert!(error.contains("most of its seeds"), "{error}");
+            assert!(!store.put().all().await.unwrap().is_complete());
+        });
+    }
+}
