@@ -253,7 +253,9 @@ async fn majority_is_rejected_until_all_nodes_have_the_same_topology() {
     let r1 = cluster.replica("r1", Some(replicas(3))).await;
     let r2 = cluster.replica("r2", Some(replicas(3))).await;
     let r3 = cluster.replica("r3", None).await;
-    let web = cluster.builder("web").topology(replicas(3)).start().await.unwrap();
+    // Later versions tolerate a difference of one voter.
+    let web = cluster.builder("web").behavior_version(nebula::BehaviorVersion::V0_1_3);
+    let web = web.topology(replicas(3)).start().await.unwrap();
     let all = [&r1, &r2, &r3, &web];
     wait_for_membership(&all).await;
     let ledger = LedgerClient::new(&web);

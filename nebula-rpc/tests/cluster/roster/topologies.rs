@@ -72,8 +72,8 @@ fn voters_are_added_one_at_a_time() {
 
 #[test]
 fn old_behavior_versions_do_not_count_live_nodes_of_another_role() {
-    run(3, async |cluster| {
-        let mut cluster = cluster.behavior_version(V0_1_3);
+    run(3, async |mut cluster| {
+        cluster.behavior_version(V0_1_3);
         let (replicas, webs) = (["a", "b", "c"], ["web-1", "web-2", "web-3", "web-4"]);
         let all =
             webs.iter().fold(topology(&replicas), |it, name| it.node(*name, ["web"]).unwrap());

@@ -17,7 +17,9 @@ impl Table for Book {
 struct Book;
 
 async fn replica(cluster: &mut Cluster, name: &str, [role, group]: [&str; 2]) -> TestNode {
-    let node = cluster.node(name).tag(role).tag(group).with(|it| it.replicas(2));
+    // These tests rely on groups that are inferred from tags.
+    let declare = |it: NodeBuilder| it.behavior_version(V0_1_3).replicas(2);
+    let node = cluster.node(name).tag(role).tag(group).with(declare);
     let node = node.serve(Book).start().await;
     cluster.settle().await;
     node
