@@ -2,3 +2,5 @@
 
 pub mod greeter;
 pub mod kv;
+pub mod probes;
+pub mod store;

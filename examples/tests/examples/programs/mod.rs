@@ -97,9 +97,9 @@ fn selectors_example_prints_chosen_nodes_and_why_others_are_excluded() {
 
 #[test]
 #[ignore = "slow"]
-fn replicas_have_the_same_items_after_one_restarts_during_writes() {
+fn replicas_keep_all_items_through_a_lost_volume_and_a_removal() {
     let story = output_of(env!("CARGO_BIN_EXE_replicas"));
-    assert_has_lines(&story, &["r1 has restarted", "all three replicas have the same 100 items"]);
+    assert_has_lines(&story, &["r1 has caught up", "2 of 3 replicas return all 100 items"]);
 }
 
 #[test]
