@@ -8,6 +8,7 @@ mod checker;
 mod conditions;
 mod history;
 mod known_failures;
+mod ledger;
 mod load;
 mod operations;
 mod overload;

@@ -5,6 +5,7 @@ mod copies;
 mod departures_from_release;
 mod events;
 mod fleet_with_release;
+mod ledger;
 mod locks;
 mod majority_with_release;
 mod migrate_release;
@@ -34,6 +35,7 @@ fn main() -> ExitCode {
         "departures_from_release" => departures_from_release::start(&args).report(),
         "events" => events::start(&args).report(),
         "fleet_with_release" => fleet_with_release::start(&args).report(),
+        "ledger" => ledger::start().report(),
         "locks" => locks::start(&args).report(),
         "majority_with_release" => majority_with_release::start(&args).report(),
         "migrate_release" => migrate_release::start(&args).report(),

@@ -7,10 +7,12 @@ mod events;
 mod exclusion;
 mod multicast;
 mod permitted;
+mod registers;
 mod resources;
 mod results;
 mod routing;
 mod state;
+#[cfg(test)]
 mod tests;
 mod timeline;
 mod twins;
@@ -32,6 +34,9 @@ pub(crate) enum Rule {
     BrokenInputAborts,
     NoFalseAbsence,
     MajoritiesIntersect,
+    MajoritiesShareANode,
+    ReadsSeeWrites,
+    WritesAreReadBack,
     AllMeansAll,
     CompleteMeansAll,
     NoSilentLoss,
@@ -76,6 +81,9 @@ const RULES: &[(Rule, Check)] = &[
     (Rule::BrokenInputAborts, results::broken_input_aborts),
     (Rule::NoFalseAbsence, results::no_false_absence),
     (Rule::MajoritiesIntersect, multicast::majorities_intersect),
+    (Rule::MajoritiesShareANode, registers::majorities_share_a_node),
+    (Rule::ReadsSeeWrites, registers::reads_see_writes),
+    (Rule::WritesAreReadBack, registers::writes_are_read_back),
     (Rule::AllMeansAll, multicast::all_means_all),
     (Rule::CompleteMeansAll, multicast::complete_means_all),
     (Rule::NoSilentLoss, events::no_silent_loss),
@@ -117,6 +125,12 @@ pub(crate) struct Violation {
 pub(crate) fn check(history: &History) -> Vec<(Rule, Violation)> {
     let applies = |rule| !history.setting.is_real_time || !TIMED_RULES.contains(rule);
     let rules = RULES.iter().filter(|(rule, _)| applies(rule));
+    rules.filter_map(|(rule, check)| Some((*rule, check(history).err()?))).collect()
+}
+
+/// Like [`check`], for a history that has the evidence for only some rules.
+pub(crate) fn check_only(rules: &[Rule], history: &History) -> Vec<(Rule, Violation)> {
+    let rules = RULES.iter().filter(|(rule, _)| rules.contains(rule));
     rules.filter_map(|(rule, check)| Some((*rule, check(history).err()?))).collect()
 }
 

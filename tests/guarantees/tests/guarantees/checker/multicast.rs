@@ -42,7 +42,7 @@ pub(super) fn complete_means_all(history: &History) -> Verdict {
     })
 }
 
-fn repliers(outcome: &Outcome) -> BTreeSet<ProviderId> {
+pub(super) fn repliers(outcome: &Outcome) -> BTreeSet<ProviderId> {
     outcome.receipts.iter().map(|receipt| receipt.provider).collect()
 }
 

@@ -3,14 +3,17 @@
 
 mod contract;
 mod display;
+mod registers;
 mod state;
 
+use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::contract::{Completion, Contract, TIMEOUT, Targets, WORK_TIME};
+pub(crate) use self::registers::Access;
 pub(crate) use self::state::{Replica, Write, WriteId};
 
 /// The time since the start of the run.
@@ -44,6 +47,8 @@ pub(crate) struct History {
     pub(crate) locks: Vec<Tenure>,
     pub(crate) writes: Vec<Write>,
     pub(crate) replicas: Vec<Replica>,
+    /// What the successful requests to a replicated store wrote or read.
+    pub(crate) accesses: BTreeMap<RequestId, Access>,
     pub(crate) faults: Vec<Fault>,
     /// The exits of providers, except the final ones.
     pub(crate) exits: Vec<Exit>,
