@@ -168,9 +168,9 @@ async fn policy_check_compares_the_names_with_a_live_cluster() {
     let check = "nebula --certs ops policy check --strict --live";
     ops.expect(check, 1, "did you mean `rename`?").await;
 
-    let manifest = include_str!("../../../deploy/kubernetes-certs.yaml");
+    let manifest = include_str!("../../../deploy/kubernetes/components/certs/policy.yaml");
     let (_, deployed) = manifest.split_once("policy.toml: |").unwrap();
-    fs::write(&file, deployed.split("---").next().unwrap()).unwrap();
+    fs::write(&file, deployed).unwrap();
     ops.expect(check, 0, "audit").await;
 }
 

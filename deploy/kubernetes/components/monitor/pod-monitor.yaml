@@ -1,7 +1,3 @@
-# Lets the Prometheus Operator scrape the pods of `kubernetes.yaml` and `kubernetes-voters.yaml`:
-#
-#     kubectl apply -f deploy/kubernetes-monitor.yaml
-#
 # If your Prometheus has a `podMonitorSelector`, add the labels that it asks for to `metadata`.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
