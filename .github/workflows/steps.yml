@@ -34,6 +34,10 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: 22
+      - if: contains(inputs.steps, 'kubernetes')
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ inputs.steps }}
