@@ -4,3 +4,4 @@ mod deployment;
 mod kv;
 mod partition;
 mod programs;
+mod store;
