@@ -3,8 +3,10 @@
 //! Each key is a multi-writer ABD register (Attiya, Bar-Noy and Dolev): an operation first reads a
 //! majority, and then writes to a majority. Hinted handoff brings the third replica up to date.
 //!
-//! Limits: the list of nodes is fixed, and tables and hints are in memory. A real replica must
-//! write to disk before it replies. A lost hint costs redundancy, but not consistency.
+//! Limits: the list of nodes is fixed, and no replica may lose its table, although tables and hints
+//! are in memory here. A replica that returns empty can make a read miss an acknowledged write;
+//! [`store`](crate::store) syncs to disk, catches up and can be resized. A lost hint costs
+//! redundancy, but not consistency.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -65,8 +67,8 @@ pub struct Store<Q> {
 }
 
 impl<Q: Threshold<Configured>> Store<Q> {
-    /// All clients must have the same `nodes`. The store is linearizable if any two quorums overlap,
-    /// as with `majority()`.
+    /// All clients must have the same `nodes`. The store is linearizable if no table is lost and
+    /// any two quorums overlap, as with `majority()`.
     pub fn new(node: &Node, nodes: &[&str], quorum: Q) -> Self {
         let nodes = nodes.iter().map(|name| name.to_string()).collect();
         Self { client: ReplicaClient::new(node), nodes, quorum, hints: Arc::default() }
