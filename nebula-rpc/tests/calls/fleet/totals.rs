@@ -140,6 +140,7 @@ fn named_nodes_count_when_absent_and_an_undefined_total_is_logged_once() {
 #[test]
 fn topology_edit_vetoes_a_majority_only_if_it_changes_the_voters() {
     run(1, async |mut cluster| {
+        cluster.behavior_version(nebula::BehaviorVersion::V0_1_3);
         let nodes = declared(&mut cluster, names([0, 1, 2])).await;
         let web = cluster.node("web").start().await;
         for (tag, is_reached) in [("web", true), ("db", false)] {
@@ -208,6 +209,7 @@ impl Sidecar for IdleSidecar {
 #[test]
 fn replacement_is_missing_while_it_starts_its_services() {
     run(1, async |mut cluster| {
+        cluster.behavior_version(nebula::BehaviorVersion::V0_1_3);
         let nodes = declared(&mut cluster, names([0, 1, 2, 3, 4])).await;
         cluster.kill(&nodes[3]);
         cluster.shutdown(&nodes[4]).await.unwrap();
