@@ -139,8 +139,9 @@ impl ClusterSnapshot {
         // The listing fails only if there is no hub.
         let leaves = leaves.unwrap_or_default().with_lost_hubs(&snapshot.departures);
         let services = snapshot.services.iter().map(|row| &*row.service).collect();
-        let rosters = rosters(node, services).await;
-        let colocated = colocated_majorities(node, &rosters, &reports(&snapshot.responses));
+        let reports = reports(&snapshot.responses);
+        let rosters = rosters(node, services, &reports).await;
+        let colocated = colocated_majorities(node, &rosters, &reports);
         Self { leaves, locks, rosters, colocated, topology_count, cli: Some(cli), ..snapshot }
     }
 
@@ -204,17 +205,34 @@ pub(crate) fn reports(responses: &[ReportResponse]) -> Vec<NamedReport<'_>> {
 }
 
 /// The rosters of those of these services that belong to the application, one per replica group.
-pub(crate) async fn rosters(node: &Node, services: BTreeSet<&str>) -> Vec<ServiceRoster> {
+pub(crate) async fn rosters(
+    node: &Node,
+    services: BTreeSet<&str>,
+    reports: &[NamedReport<'_>],
+) -> Vec<ServiceRoster> {
     let (any, services) = (Selector::any(), services.into_iter());
     let services = services.filter(|name| !is_internal_service(name));
     let mut rosters = Vec::new();
     for roster in join_all(services.map(|name| node.cluster().roster(name, &any))).await {
-        for group in &roster.groups {
-            rosters.push(node.cluster().roster(&roster.service, &nebula::nodes::tag(group)).await);
+        let mut selectors = Vec::from_iter(roster.groups.iter().map(nebula::nodes::tag));
+        // Otherwise the nodes of all roles in the topology would count.
+        if roster.has_topology && !node.behavior().infers_roster_from_tags {
+            selectors.extend(contract_scope(reports, &roster.service));
         }
-        rosters.extend(roster.groups.is_empty().then_some(roster));
+        for selector in &selectors {
+            rosters.push(node.cluster().roster(&roster.service, selector).await);
+        }
+        rosters.extend(selectors.is_empty().then_some(roster));
     }
     rosters
+}
+
+/// The nodes that the selectors in the contract of a service match, if it has any.
+fn contract_scope(reports: &[NamedReport<'_>], service: &str) -> Option<Selector> {
+    let services = reports.iter().flat_map(|(_, report)| &report.services);
+    let selectors = services.filter(|it| it.name == service).flat_map(|it| it.selectors.values());
+    let selectors = BTreeSet::from_iter(selectors).into_iter();
+    selectors.filter_map(|text| text.parse::<Selector>().ok()).reduce(|one, other| one | other)
 }
 
 /// A topology alone does not say that a service is called by majority, so that is only a notice.

@@ -34,6 +34,7 @@ pub(crate) struct JoinRetries {
     known_addrs: KnownAddrs,
     /// The addresses on which nothing listened at the last attempt.
     refused: BTreeSet<SocketAddr>,
+    is_unknown_name: bool,
     failures: u32,
     /// The time of the next attempt if no known member is at these addresses.
     retry_at: Instant,
@@ -59,6 +60,8 @@ pub(crate) struct JoinAttemptResult {
     pub(crate) unresponsive: Vec<SocketAddr>,
     /// Those of them on which nothing listens.
     pub(crate) refused: BTreeSet<SocketAddr>,
+    /// The resolver has answered that the seed does not exist.
+    pub(crate) is_unknown_name: bool,
     /// Human-readable reason for the failure.
     pub(crate) reason: Option<String>,
     /// The cause of the first failure in dialling a seed.
@@ -103,6 +106,7 @@ impl JoinRetries {
             is_host_name,
             known_addrs: KnownAddrs::new(),
             refused: BTreeSet::new(),
+            is_unknown_name: false,
             failures: 0,
             retry_at: now,
             recheck_at: now,
@@ -127,8 +131,8 @@ impl JoinRetries {
     }
 
     pub(crate) fn state(&self) -> SeedState<'_> {
-        let has_failed = self.outcome.is_some();
-        SeedState { addrs: &self.known_addrs, refused: &self.refused, has_failed }
+        let Self { known_addrs, refused, is_unknown_name, .. } = self;
+        SeedState { addrs: known_addrs, refused, is_unknown_name: *is_unknown_name }
     }
 
     /// Dials the addresses without a member after the backoff, even if others have members.
@@ -212,7 +216,7 @@ impl JoinRetries {
     ) -> bool {
         self.in_progress = false;
         self.was_rejected = result.was_rejected;
-        self.refused = result.refused;
+        (self.refused, self.is_unknown_name) = (result.refused, result.is_unknown_name);
         if let Some(addrs) = result.addrs {
             let known = std::mem::take(&mut self.known_addrs);
             let known_node = |addr| (addr, known.get(&addr).copied().flatten());

@@ -10,12 +10,13 @@
 //!   isolation or has reached most of its own seeds; or
 //! - is a seed itself, and has reached most of its seeds.
 //!
-//! A seed that refuses the connection or has no address is not running, so it is not waited for. A
-//! timeout shows nothing.
+//! A seed that refuses the connection or whose name does not exist is not running, so it is not
+//! waited for. A timeout or a failed lookup shows nothing.
 //!
 //! # Limits
-//! A firewall that rejects packets looks like a seed that is not running. Nodes up to 0.1.3, nodes
-//! without seeds and nodes behind a NAT never set the mark.
+//! A firewall that rejects packets looks like a seed that is not running. Only a refusal over UDP
+//! counts, because one over TCP may come from a proxy. Nodes up to 0.1.3 and nodes without seeds are
+//! never isolated, and a node behind a NAT does not set the mark.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -41,12 +42,12 @@ impl Isolation {
     /// The state that these seeds justify.
     pub(crate) fn from_census(seeds: &SeedCensus) -> Self {
         let found = seeds.members + usize::from(seeds.is_seed);
-        // A node that knows its own address from a lookup has a resolver that works.
+        // A node that is no seed may have a misspelled name, or the wrong resolver.
         let down = seeds.refused + if seeds.is_seed { seeds.unresolved } else { 0 };
         let unknown = seeds.others - seeds.members - down;
         let has_most = found > 0 && (found + down > unknown || seeds.wins_tie(found));
         let has_no_seeds = seeds.others == 0;
-        if has_no_seeds || seeds.not_searching > 0 || (has_most && seeds.is_seed) {
+        if has_no_seeds || seeds.has_joined_member || (has_most && seeds.is_seed) {
             Self::Ended
         } else if has_most {
             Self::WaitingForSeeds
@@ -75,7 +76,7 @@ mod tests {
             (SeedCensus { refused: 2, ..seed(3) }, Ended),
             (SeedCensus { refused: 1, ..seed(3) }, Searching),
             (SeedCensus { unresolved: 2, ..seed(2) }, Ended),
-            (SeedCensus { members: 1, not_searching: 1, ..seed(9) }, Ended),
+            (SeedCensus { members: 1, has_joined_member: true, ..seed(9) }, Ended),
         ] {
             assert_eq!(Isolation::from_census(&census), expected, "{census:?}");
         }
@@ -88,7 +89,7 @@ mod tests {
             (SeedCensus { refused: 3, ..client(3) }, Searching),
             (SeedCensus { members: 1, unresolved: 2, ..client(3) }, Searching),
             (SeedCensus { members: 1, ..client(1) }, WaitingForSeeds),
-            (SeedCensus { members: 1, not_searching: 1, ..client(4) }, Ended),
+            (SeedCensus { members: 1, has_joined_member: true, ..client(4) }, Ended),
         ] {
             assert_eq!(Isolation::from_census(&census), expected, "{census:?}");
         }

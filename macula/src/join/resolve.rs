@@ -64,6 +64,32 @@ pub(crate) enum SeedLookupError {
     Queued,
 }
 
+/// What `getaddrinfo` says of an unknown name in glibc, musl and macOS. std keeps only its message.
+const UNKNOWN_NAME_MESSAGES: [&str; 5] = [
+    "Name or service not known",
+    "No address associated with hostname",
+    "Name does not resolve",
+    "Name has no usable address",
+    "nodename nor servname provided",
+];
+/// Windows translates its messages, but std adds the code `WSAHOST_NOT_FOUND`.
+const UNKNOWN_NAME_ON_WINDOWS: &str = "os error 11001";
+
+impl SeedLookupError {
+    /// Whether the resolver has answered that the seed does not exist, as opposed to having failed.
+    pub(crate) fn is_unknown_name(&self) -> bool {
+        match self {
+            Self::Failed(error) => {
+                let text = error.to_string();
+                text.contains(UNKNOWN_NAME_ON_WINDOWS)
+                    || UNKNOWN_NAME_MESSAGES.iter().any(|message| text.contains(message))
+            }
+            Self::NoAddress | Self::NoService => true,
+            Self::TimedOut | Self::Queued => false,
+        }
+    }
+}
+
 /// The system resolver. It looks up SRV records only with the feature `dns`.
 #[derive(Debug, Default)]
 pub(crate) struct SystemResolver(HostLookups<Vec<SocketAddr>>);
@@ -353,7 +379,7 @@ mod tests {
 
         let table = FakeResolver::default().srv("_macula._udp.site", 0, 0, 7, "gone.site");
         let error = found(&table, "site").await.unwrap_err();
-        assert_eq!(error, "cannot resolve the host name: `gone.site` is not in the table");
+        assert_eq!(error, "cannot resolve the host name: `gone.site`: Name or service not known");
         let table = FakeResolver::default().host("empty", &[]);
         assert_eq!(found(&table, "empty:1").await.unwrap_err(), "host name resolves to no address");
     }

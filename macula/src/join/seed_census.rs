@@ -19,13 +19,19 @@ pub(crate) struct PeerMark {
     pub(crate) may_be_searching: bool,
 }
 
+impl PeerMark {
+    fn is_at(&self, addr: SocketAddr, last_responder: Option<NodeId>) -> bool {
+        self.addr == addr || Some(self.id) == last_responder
+    }
+}
+
 /// The result of the latest attempt to reach one seed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SeedState<'a> {
     pub(crate) addrs: &'a KnownAddrs,
     /// The addresses on which nothing listens.
     pub(crate) refused: &'a BTreeSet<SocketAddr>,
-    pub(crate) has_failed: bool,
+    pub(crate) is_unknown_name: bool,
 }
 
 /// Each address counts once, and so does a name without addresses. Of a name with addresses in both
@@ -40,11 +46,11 @@ pub(crate) struct SeedCensus {
     pub(crate) members: usize,
     /// A member that is not provisional is known there.
     pub(crate) not_provisional: usize,
-    /// A member that has stopped searching is known there.
-    pub(crate) not_searching: usize,
     pub(crate) refused: usize,
-    /// The names whose lookup has failed.
+    /// The names that do not exist, according to the resolver.
     pub(crate) unresolved: usize,
+    /// Whether a member that has stopped searching is known at any address, in either IP family.
+    pub(crate) has_joined_member: bool,
     /// Whether this node has peers, and it or a member is at the lowest address of the first seed.
     pub(crate) has_tie_breaker: bool,
 }
@@ -64,8 +70,11 @@ impl SeedCensus {
         let mut tie_breaker = None;
         for (index, seed) in seeds.into_iter().enumerate() {
             census.others += usize::from(seed.addrs.is_empty());
-            census.unresolved += usize::from(seed.addrs.is_empty() && seed.has_failed);
+            census.unresolved += usize::from(seed.addrs.is_empty() && seed.is_unknown_name);
             refused.extend(seed.refused);
+            census.has_joined_member |= seed.addrs.iter().any(|(addr, responder)| {
+                peers.iter().any(|peer| !peer.may_be_searching && peer.is_at(*addr, *responder))
+            });
             let has_own_family = seed.addrs.keys().any(is_own_family);
             let addrs = seed.addrs.iter().filter(|(it, _)| !has_own_family || is_own_family(it));
             for (addr, node) in addrs {
@@ -77,15 +86,12 @@ impl SeedCensus {
         for (addr, responder) in responders {
             let is_own = addr == own_addr || responder == Some(members.me);
             let is_member = !is_own && members.is_at(addr, responder);
-            let has_peer = |is_wanted: fn(&PeerMark) -> bool| {
-                let is_there = |peer: &&PeerMark| peer.addr == addr || Some(peer.id) == responder;
-                usize::from(is_member && peers.iter().filter(is_there).any(is_wanted))
-            };
+            let is_confirmed =
+                |peer: &PeerMark| !peer.is_provisional && peer.is_at(addr, responder);
             census.is_seed |= is_own;
             census.others += usize::from(!is_own);
             census.members += usize::from(is_member);
-            census.not_provisional += has_peer(|peer| !peer.is_provisional);
-            census.not_searching += has_peer(|peer| !peer.may_be_searching);
+            census.not_provisional += usize::from(is_member && peers.iter().any(is_confirmed));
             census.refused += usize::from(!is_own && !is_member && refused.contains(&addr));
             census.has_tie_breaker |=
                 tie_breaker == Some(addr) && (is_own || is_member) && !peers.is_empty();
@@ -133,7 +139,7 @@ mod tests {
             addrs: peers.iter().map(|peer| peer.addr).collect(),
         };
         let refused = &BTreeSet::new();
-        let seeds = seeds.iter().map(|addrs| SeedState { addrs, refused, has_failed: true });
+        let seeds = seeds.iter().map(|addrs| SeedState { addrs, refused, is_unknown_name: true });
         SeedCensus::new(seeds, addr(1), &members, peers).knows_most()
     }
 

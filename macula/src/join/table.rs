@@ -97,7 +97,7 @@ impl NameResolver for FakeResolver {
             self.peak_in_flight.fetch_max(self.in_flight.fetch_add(1, SeqCst) + 1, SeqCst);
             tokio::task::yield_now().await;
             self.in_flight.fetch_sub(1, SeqCst);
-            let unknown_host = || io::Error::other(format!("`{host}` is not in the table"));
+            let unknown_host = || io::Error::other(format!("`{host}`: Name or service not known"));
             let addrs = addrs.ok_or_else(unknown_host)?;
             Ok(addrs.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
         })

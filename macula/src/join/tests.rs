@@ -150,7 +150,7 @@ async fn name_is_looked_up_at_each_attempt() {
     let a = site.start(1, &[]).await;
     let b = site.node(2).seed("site:9443").join_timeout(SECOND).start().await.unwrap();
     assert!(!b.has_joined());
-    let not_found = "cannot resolve the host name: `site` is not in the table";
+    let not_found = "cannot resolve the host name: `site`: Name or service not known";
     assert_eq!(tried(&b), [("site:9443".to_owned(), not_found.to_owned())]);
     tokio::time::sleep(600 * SECOND).await;
     assert_eq!(b.incidents()[0].cause, Some(crate::IncidentCause::UnresolvedName));

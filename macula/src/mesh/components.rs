@@ -32,6 +32,7 @@ use super::verify::ClaimVerifier;
 use crate::dht::DhtState;
 use crate::directory::record::SignedRecord;
 use crate::identity::SecretKey;
+use crate::join::isolation::Isolation;
 use crate::join::local_peers::PublishedAddressFiles;
 use crate::rpc::channel::Channel;
 use crate::transport::admission::AdmittedPeer;
@@ -54,9 +55,10 @@ impl Core {
         reach: Arc<Reachability>,
         local_record: SignedRecord,
         log: Arc<PeerLogThrottle>,
+        isolation: Isolation,
     ) -> Self {
         let cluster = Cluster::new(&local, local_record);
-        let join_status = JoinStatus::new(&local, &cluster);
+        let join_status = JoinStatus::new(&local, &cluster, isolation);
         let reporter = Reporter::new(&local, &cluster, log);
         let connections = Connections::new(&local, &reach, &cluster);
         Self { local, reach, cluster, join_status, reporter, connections }

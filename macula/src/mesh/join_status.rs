@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use super::cluster::Cluster;
 use super::local::LocalNode;
 use crate::directory::View;
-use crate::join::isolation::{Isolation, SEARCHING_MARK};
+use crate::join::isolation::Isolation;
 use crate::join::{Joining, Tried};
 use crate::wire::Introduction;
 
@@ -44,9 +44,11 @@ pub(super) struct JoinStatus {
 }
 
 impl JoinStatus {
-    pub(super) fn new(local: &Arc<LocalNode>, cluster: &Arc<Cluster>) -> Arc<Self> {
-        let is_marked = cluster.state().local_record().record().addrs.contains(&SEARCHING_MARK);
-        let isolation = if is_marked { Isolation::Searching } else { Isolation::Ended };
+    pub(super) fn new(
+        local: &Arc<LocalNode>,
+        cluster: &Arc<Cluster>,
+        isolation: Isolation,
+    ) -> Arc<Self> {
         Arc::new(Self {
             isolation: AtomicU8::new(isolation as u8),
             local: local.clone(),

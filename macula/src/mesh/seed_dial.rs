@@ -113,6 +113,7 @@ impl SeedDialler {
             }
             Err(error) => {
                 let mut result = fallback.await;
+                result.is_unknown_name = error.is_unknown_name();
                 result.cause = Some(error.incident_cause());
                 result.reason =
                     join_reasons([error.to_string()].into_iter().chain(result.reason).collect());

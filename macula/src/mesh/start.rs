@@ -32,7 +32,7 @@ use crate::error::{ServeError, StartError};
 use crate::identity::tls::TlsIdentity;
 use crate::identity::{NodeId, SecretKey, lock_key_file, next_generation};
 use crate::io::{CallSpawner, Io, IoThread};
-use crate::join::isolation::SEARCHING_MARK;
+use crate::join::isolation::{Isolation, SEARCHING_MARK};
 #[cfg(feature = "lan")]
 use crate::join::lan::LanDiscovery;
 use crate::join::list::{SEEDS_VARIABLE, SeedLists};
@@ -64,7 +64,8 @@ pub(super) fn start(
             .flatten();
         let lists = SeedLists::read(&builder.seeds, env, std::mem::take(&mut builder.seed_files))?;
         let seeds = lists.seeds();
-        let has_seeds = !seeds.is_empty();
+        let has_seeds = !seeds.is_empty() && !builder.hidden;
+        let isolation = if has_seeds { Isolation::Searching } else { Isolation::Ended };
         let trust = LoadedTrust::read(&mut builder)?;
         let source = std::mem::replace(&mut builder.identity, KeySource::Ephemeral);
         let (key, generation, key_lock) = identity(source).await?;
@@ -190,7 +191,7 @@ pub(super) fn start(
             services: service_records,
             topology: builder.topology,
         };
-        if has_seeds && !builder.hidden && !record.needs_relay() {
+        if has_seeds && !record.needs_relay() {
             record.addrs.push(SEARCHING_MARK);
         }
         credential::embed(&policy.credential, policy.access_fingerprint(), &mut record.services);
@@ -203,7 +204,7 @@ pub(super) fn start(
             allows_unix: builder.unix_links,
         };
         let address_files = Arc::<PublishedAddressFiles>::default();
-        let core = Core::new(local.clone(), reach, local_record, log);
+        let core = Core::new(local.clone(), reach, local_record, log, isolation);
         let inner = MeshInner::new(core, key, key_lock, sockets, address_files.clone());
         spawn_tasks(&inner, inputs);
         inner.enforcer.start_trust_tasks(trust_files);

@@ -174,7 +174,9 @@ pub(crate) fn print(findings: &[Finding]) -> CommandResult {
 
 fn describe_cluster(target: &TargetCluster, snapshot: &ClusterSnapshot) -> String {
     let live_nodes = snapshot.nodes.iter().filter(|node| node.is_live());
-    let hosts = BTreeSet::from_iter(live_nodes.clone().map(NodeRow::host));
+    // The pods of one machine have different addresses.
+    let machine = |node: &NodeRow| node.machine.clone().unwrap_or_else(|| node.host());
+    let hosts = BTreeSet::from_iter(live_nodes.clone().map(machine));
     let nodes = pluralize(live_nodes.count(), "node");
     let hosts = pluralize(hosts.len(), "machine");
     let context = target.context.as_ref().map(|name| format!(" (context `{name}`)"));

@@ -65,8 +65,9 @@ pub(super) async fn check(
     is_interactive: bool,
 ) -> Result<Vec<Quorum>, CommandError> {
     let services = BTreeSet::from_iter(selected.iter().flat_map(NodeInfo::services));
-    let (rosters, responses) = tokio::join!(rosters(node, services), query_all(node));
+    let responses = query_all(node).await;
     let reports = reports(&responses);
+    let rosters = rosters(node, services, &reports).await;
     let counted = rosters.into_iter().filter(|it| it.has_count());
     let mut declared = Vec::from_iter(counted.map(|it| Quorum {
         members: it.total,

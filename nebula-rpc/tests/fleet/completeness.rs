@@ -31,6 +31,18 @@ async fn fleet_is_incomplete_while_it_returns_to_a_cluster_that_remembers_nothin
 }
 
 #[tokio::test(start_paused = true)]
+async fn call_of_a_leaf_is_incomplete_without_a_counted_replica_that_never_started() {
+    for count in [1, 2] {
+        let mut fleet = Fleet::new(1);
+        let (web, _) = fleet.start(1, 1).await;
+        web.serve(nebula::Service::new(Ledger).open_to_leaves().replicas(count)).await.unwrap();
+        sleep(SECOND).await;
+        let replies = SalesClient::new(&fleet.leaves[0]).caller().all().await.unwrap();
+        assert_eq!((replies.total(), replies.is_complete()), (count.into(), count == 1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn list_of_leaves_misses_a_lost_hub_for_as_long_as_calls_do() {
     let mut fleet = Fleet::new(1);
     let (web, till) = fleet.start(2, 1).await;

@@ -91,6 +91,18 @@ async fn pods_join_once_the_name_no_longer_lists_the_deleted_ones() {
     assert!([first, second].iter().all(has_found_cluster));
 }
 
+#[tokio::test(start_paused = true)]
+async fn unknown_name_is_not_waited_for_but_a_failed_lookup_is() {
+    for is_dns_down in [false, true] {
+        let names = FakeResolver::default();
+        let names = if is_dns_down { names.hangs() } else { names };
+        let seeds = ["10.0.0.1:9443", "db-2:9443", "db-3:9443"];
+        let node = start_patient(&Site::new(names), 1, &seeds).await;
+        sleep(60 * SECOND).await;
+        assert_eq!((node.is_isolated(), node.has_joined()), (is_dns_down, !is_dns_down));
+    }
+}
+
 /// The in-memory network refuses nothing, so this test needs real sockets.
 #[cfg(target_os = "linux")]
 #[tokio::test]

@@ -170,9 +170,8 @@ impl Targets {
             }),
         };
         let missing = Arc::clone(&roster.nodes.missing);
-        // The replicas that an isolated node sees may be a second set beside the real one.
         let is_isolated = roster.nodes.basis == Basis::Count && mesh.is_isolated();
-        let unnamed = roster.nodes.unnamed.max((is_isolated && missing.is_empty()).into());
+        let unnamed = roster.nodes.unnamed_for(is_isolated);
         let mut total = (nodes.len() + missing.len() + unnamed).max(roster.nodes.replicas);
         let mut unknown_total = None;
         let mut absences = None;

@@ -117,6 +117,13 @@ impl Roster {
         self.basis != Basis::Observation
     }
 
+    /// The unnamed vacancies. The replicas that an isolated node sees may be a second set beside the
+    /// real one, so they never fill a count.
+    pub(crate) fn unnamed_for(&self, is_isolated: bool) -> usize {
+        let may_lack_others = is_isolated && self.basis == Basis::Count && self.missing.is_empty();
+        self.unnamed.max(may_lack_others.into())
+    }
+
     /// How many more replicas run than the smallest count among them, if a count is the basis.
     pub(crate) fn surplus(&self) -> usize {
         let running = self.members.iter().filter(|it| it.state <= MemberState::Withdrawn);

@@ -236,6 +236,9 @@ impl Hub {
     }
 }
 
+/// A replica count comes from a peer, and must not blow up a listing.
+const MAX_UNNAMED_REPLICAS: usize = 256;
+
 /// A leaf does not know which members should exist.
 fn add_missing_members(
     hub: &Node,
@@ -251,6 +254,9 @@ fn add_missing_members(
     let topology = topology.as_ref().map(|it| &*it.topology);
     let roster = node.roster((&method.service, &Selector::any()), &listed, (selector, topology));
     listing.missing.extend(roster.missing.iter().cloned());
+    // A listing has no total, so a vacancy needs a name.
+    let unnamed = roster.unnamed_for(node.mesh.is_isolated()).min(MAX_UNNAMED_REPLICAS);
+    listing.missing.extend((1..=unnamed).map(|number| format!("(unknown replica {number})")));
     for node in &listed {
         listing.missing.remove(&*node.name);
     }

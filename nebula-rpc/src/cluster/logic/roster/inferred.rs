@@ -124,7 +124,8 @@ fn deduct_excluded_replicas(census: &mut Census<'_>, scope: &Selector, min_total
 
 /// Whether the lost node belongs to a shard that the `holders` do not fill, so that the replicas of
 /// other shards must not replace it. A shard is a tag of `count` of the `peers` that ran beside it,
-/// itself included, which more than a surge of one lack.
+/// itself included, which more than a surge of one lack. A shard without any holder may be the old
+/// colour of a blue/green deployment.
 pub(crate) fn is_of_unfilled_shard(
     lost: &KnownNode,
     (peers, holders): (&[&KnownNode], &[&KnownNode]),
@@ -134,6 +135,7 @@ pub(crate) fn is_of_unfilled_shard(
         |nodes: &[&KnownNode], tag: &str| nodes.iter().filter(|it| it.tags.contains(tag)).count();
     let is_shard =
         |tag: &&String| (count..peers.len().saturating_sub(1)).contains(&with(peers, tag));
-    let mut shards = lost.tags.iter().filter(is_shard).peekable();
-    shards.peek().is_some() && shards.all(|tag| with(holders, tag) < count)
+    let mut shards = lost.tags.iter().filter(is_shard);
+    let is_running = shards.clone().any(|tag| with(holders, tag) > 0);
+    is_running && shards.all(|tag| with(holders, tag) < count)
 }

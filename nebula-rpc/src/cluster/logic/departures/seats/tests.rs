@@ -101,6 +101,13 @@ fn members_of_one_shard_do_not_replace_those_of_another() {
 }
 
 #[test]
+fn new_colour_replaces_an_old_one_that_was_killed() {
+    let old = ["b0", "b1", "b2"].map(|name| lost(name, 0, 100));
+    let new = ["g0", "g1", "g2"].map(|name| live(name, 20));
+    assert!(Observer::new(true).sees(&[old, new].concat(), &[100, 110]).is_empty());
+}
+
+#[test]
 fn replicas_of_a_failed_zone_are_replaced_in_another() {
     let zones =
         [live("e0", 0), lost("e1", 0, 100), lost("e2", 0, 100), live("u1", 95), live("u2", 99)];
