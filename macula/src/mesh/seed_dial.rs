@@ -221,9 +221,14 @@ impl SeedDialler {
             found_new_member.load(Ordering::Relaxed)
                 || (self.join_status.is_isolated() && self.join_status.has_met_peer())
         };
+        let mut was_refused = false;
         loop {
             match self.dialler.dial(addr, None).await {
-                Err(DialError::NotListening) if Instant::now() < deadline && !has_peer() => {}
+                Err(DialError::NotListening) if Instant::now() < deadline && !has_peer() => {
+                    was_refused = true;
+                }
+                // Except on loopback, Linux limits the rate of its refusals to one per second.
+                Err(DialError::Timeout(_)) if was_refused => return Err(DialError::NotListening),
                 outcome => return outcome,
             }
             tokio::time::sleep(REDIAL_INTERVAL).await;

@@ -117,7 +117,7 @@ impl Roster {
         self.basis != Basis::Observation
     }
 
-    /// The unnamed vacancies. The replicas that an isolated node sees may be a second set beside the
+    /// The unnamed vacancies. The replicas that an isolated node sees may be a second set alongside the
     /// real one, so they never fill a count.
     pub(crate) fn unnamed_for(&self, is_isolated: bool) -> usize {
         let may_lack_others = is_isolated && self.basis == Basis::Count && self.missing.is_empty();

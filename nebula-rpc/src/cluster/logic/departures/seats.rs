@@ -4,7 +4,7 @@
 //! partition from both having a majority. It is released when
 //! - the responsive members of its group have filled the count for a while, as Consul's autopilot
 //!   removes dead servers;
-//! - a newcomer has taken its seat, beside a majority of the members that were there at its loss; or
+//! - a newcomer has taken its seat, alongside a majority of the members that were there at its loss; or
 //! - it never had a seat: it joined a full group, and was lost soon after. If it still runs, it
 //!   counts the members that it has joined, so its majorities intersect with theirs.
 

@@ -123,7 +123,7 @@ fn deduct_excluded_replicas(census: &mut Census<'_>, scope: &Selector, min_total
 }
 
 /// Whether the lost node belongs to a shard that the `holders` do not fill, so that the replicas of
-/// other shards must not replace it. A shard is a tag of `count` of the `peers` that ran beside it,
+/// other shards must not replace it. A shard is a tag of `count` of the `peers` that ran alongside it,
 /// itself included, which more than a surge of one lack. A shard without any holder may be the old
 /// colour of a blue/green deployment.
 pub(crate) fn is_of_unfilled_shard(

@@ -1,6 +1,6 @@
 //! An exhaustive search for two disjoint majorities, with the product's rosters and departures.
 //!
-//! Replicas start, drain, resume, crash, stop and leave, beside a second group. A caller learns of each change at any later time
+//! Replicas start, drain, resume, crash, stop and leave, alongside a second group. A caller learns of each change at any later time
 //! or never, and may declare any replica lost, which covers partitions. Its peers may report any
 //! loss or replacement. Callers are thus independent, so the search follows one, collects what it
 //! may count in each state of the replicas, and then compares all pairs.
