@@ -1,5 +1,6 @@
-"""The scenarios that run under the load of the ledger. Each ends with `Ledger.finish`."""
+"""The scenarios of the replicated example. README.md says what each requires."""
 
+import json
 import time
 
 from cluster.machine import Machine
@@ -33,7 +34,8 @@ def rollouts(shop: Installation, ledger: Ledger) -> None:
     ledger.finish()
 
 
-def _crash_and_undo(shop: Installation, ledger: Ledger, image: str) -> None:
+def _crash_and_undo(shop: Installation, ledger: Ledger, image: str) -> PodWorker:
+    """Returns the provider that has crashed."""
     ledger.start()
     survivors = shop.pods(STORE)[:2] + shop.pods(PROVIDERS)
 
@@ -45,18 +47,23 @@ def _crash_and_undo(shop: Installation, ledger: Ledger, image: str) -> None:
         shop.kubectl("set", "image", STORE, PROVIDERS, f"shop={image}")
         for workload in (STORE, PROVIDERS):
             shop.wait_until(f"{workload} crashes twice", lambda: has_crashed_twice(workload))
+        (crashed,) = (it for it in shop.pods(PROVIDERS) if it.image == image)
         shop.kubectl("rollout", "undo", STORE, PROVIDERS)
         shop.wait_for_rollout(STORE, PROVIDERS)
     shop.require(are_untouched(survivors), "the undo replaces only the broken pods")
-    ledger.finish()
+    return crashed
 
 
 def crash_at_start(shop: Installation, ledger: Ledger) -> None:
     _crash_and_undo(shop, ledger, "shop:crash")
+    ledger.finish()
 
 
 def crash_when_ready(shop: Installation, ledger: Ledger) -> None:
-    _crash_and_undo(shop, ledger, "shop:crash-when-ready")
+    crashed = _crash_and_undo(shop, ledger, "shop:crash-when-ready")
+    # It has no successor, so `doctor` reports it as lost.
+    shop.retry_nebula(shop.pods(STORE)[0], "forget", crashed.name)
+    ledger.finish()
 
 
 def _drain(shop: Installation, machine: Machine) -> None:
@@ -159,23 +166,27 @@ def unreachable_after_drain(shop: Installation, ledger: Ledger) -> None:
 def _roll_onto_pool_without_udp(shop: Installation, ledger: Ledger, callers: int) -> None:
     ledger.start()
     *survivors, last = shop.pods(STORE)
+    survivors += shop.pods(PROVIDERS)
     shop.kubectl("cordon", *(it.name for it in shop.machines))
     pool = shop.add_machines(3)
+
+    def pods_in_pool() -> list[PodWorker]:
+        return [it for it in shop.kubelet.workers(shop.name) if it.machine in pool]
+
     with shop.without_udp(pool), ledger.window("blocked rollout"):
         shop.scale(CALLERS, 3 + callers)
-        shop.kubectl("rollout", "restart", STORE)
+        shop.kubectl("rollout", "restart", STORE, PROVIDERS)
         shop.wait_until(
-            "a replica runs in the pool",
-            lambda: last.is_gone and len(shop.pods(STORE) + shop.pods(CALLERS)) == 6 + callers,
+            "a replica and a provider run in the pool",
+            lambda: last.is_gone and len(pods_in_pool()) == 2 + callers,
         )
-        isolated = shop.pods(STORE)[2]
         shop.hold(
             60,
-            "the rollout stops at the isolated replica",
-            lambda: not isolated.is_ready and are_untouched(survivors),
+            "the rollouts stop at the isolated pods",
+            lambda: are_untouched(survivors) and not any(it.is_ready for it in pods_in_pool()),
         )
     with ledger.window("resumed rollout"):
-        shop.wait_for_rollout(STORE)
+        shop.wait_for_rollout(STORE, PROVIDERS)
     shop.require(all(it.machine in pool for it in shop.pods(STORE)), "all replicas have moved")
     ledger.finish()
 
@@ -219,6 +230,17 @@ def autoscaling(shop: Installation, ledger: Ledger) -> None:
         shop.patch("hpa/shop", {"spec": {"minReplicas": 1, "maxReplicas": 1}})
         wait_for_providers(1)
     ledger.finish()
+
+
+def colocated_majority(shop: Installation, ledger: Ledger) -> None:
+    shop.kubectl("cordon", *(it.name for it in shop.machines[2:]))
+    shop.apply(OVERLAYS / "no-affinity")
+    shop.wait_for_rollout(STORE)
+    result = shop.nebula(shop.pods(STORE)[0], "doctor", "--json")
+    problems = [it for it in json.loads(result.stdout) if it["is_problem"]]
+    ledger.verdict = "".join(f"doctor: {it['text']}\n" for it in problems)
+    is_reported = [it["id"] for it in problems] == ["colocated-majority"]
+    shop.require(is_reported and result.returncode == 1, "`doctor` fails for that machine")
 
 
 def corrected_voters(shop: Installation, ledger: Ledger) -> None:
