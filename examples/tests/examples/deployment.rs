@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use test_support::nginx::{Nginx, reserve_address};
 use test_support::process::{Signal, signal};
-use tokio::io::{AsyncBufReadExt as _, BufReader};
-use tokio::net::{UdpSocket, UnixDatagram};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{TcpStream, UdpSocket, UnixDatagram};
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -72,6 +72,38 @@ async fn server_notifies_systemd_when_it_is_ready() {
     let mut message = [0; 64];
     let length = timeout(WAIT_TIMEOUT, systemd.recv(&mut message)).await.unwrap().unwrap();
     assert_eq!(&message[..length], b"READY=1");
+}
+
+async fn probe(at: SocketAddr, path: &str) -> std::io::Result<String> {
+    let mut stream = TcpStream::connect(at).await?;
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    Ok(response)
+}
+
+#[tokio::test]
+async fn store_is_live_but_not_ready_until_it_has_caught_up() {
+    let home = tempfile::tempdir().unwrap();
+    let topology = home.path().join("nodes.toml");
+    std::fs::write(&topology, "[nodes]\na = ['store']\nb = ['store']\nc = ['store']\n").unwrap();
+    let (at, _reservation) = reserve_address();
+    let mut command = program(env!("CARGO_BIN_EXE_store"), home.path());
+    command.env("HOSTNAME", "a").env("NODE__TOPOLOGY", topology).env("RUST_LOG", "info");
+    command.env("DATA", home.path().join("data")).env("PROBES", at.to_string());
+    let mut store = command.spawn().unwrap();
+    let mut log = BufReader::new(store.stdout.take().unwrap()).lines();
+    let first_attempt = async {
+        while !log.next_line().await.unwrap().unwrap().contains("has not caught up yet") {}
+    };
+    timeout(WAIT_TIMEOUT, first_attempt).await.unwrap();
+
+    for (path, status) in [("/live", "200"), ("/metrics", "200"), ("/ready", "503")] {
+        let response = probe(at, path).await.unwrap();
+        assert_eq!(response.split(' ').nth(1), Some(status), "{path}: {response}");
+    }
+    signal(store.id().unwrap(), Signal::TERM);
+    assert_eq!(timeout(WAIT_TIMEOUT, store.wait()).await.unwrap().unwrap().code(), Some(0));
 }
 
 /// Starts an example, and waits until it serves.
