@@ -8,9 +8,10 @@
 //! | `syscall` | `getrandom` 0.2, for `ring`; the locks of std and `parking_lot`, to wake a thread |
 //! | `pthread_create` | `spawn_blocking`, if no thread is idle |
 //! | `clock_gettime` | `SystemTime` and `Instant` |
+//! | `open64` | `std::fs`, with which the lease of a lock reads `/proc/uptime` |
 
 use std::cell::Cell;
-use std::ffi::{CStr, c_int, c_long, c_uint, c_void};
+use std::ffi::{CStr, c_char, c_int, c_long, c_uint, c_void};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicPtr};
 use std::time::Duration;
@@ -141,6 +142,26 @@ unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: c_uint) ->
     }
     GENERATOR.set(Some(state));
     length as isize
+}
+
+/// The uptime is a clock too. If it ran on, a slow run would look like a suspend of the machine.
+/// The original is variadic, like [`syscall`].
+#[unsafe(no_mangle)]
+unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: libc::mode_t) -> c_int {
+    // SAFETY: The caller passes a C string.
+    if is_seeded() && unsafe { CStr::from_ptr(path) } == c"/proc/uptime" {
+        const CONTENT: &[u8] = b"1000.00 1000.00\n";
+        // SAFETY: The name is a C string, and `CONTENT` is valid for reads of its length.
+        return unsafe {
+            let file = libc::memfd_create(c"uptime".as_ptr(), libc::MFD_CLOEXEC);
+            libc::pwrite(file, CONTENT.as_ptr().cast(), CONTENT.len(), 0);
+            file
+        };
+    }
+    static ORIGINAL: Original = Original::new(c"open64");
+    type Function = unsafe extern "C" fn(*const c_char, c_int, ...) -> c_int;
+    // SAFETY: The signature is that of open(2), and the arguments are the caller's.
+    unsafe { ORIGINAL.get::<Function>()(path, flags, mode) }
 }
 
 /// The original is variadic, which stable Rust cannot define. The two supported ABIs pass variadic

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | entropy: `RandomState`, `rand`, `ring`, and through them quinn and `select!` | a sequence that depends only on the seed |
 //! | the wall clock | stopped at 2030-01-01, except for [`tick_wall_clock`] |
-//! | `std::time::Instant` | stopped, so only tokio's paused clock advances |
+//! | `std::time::Instant` and `/proc/uptime` | stopped, so only tokio's paused clock advances |
 //! | `spawn_blocking` | the closure runs until it returns or blocks, and then the caller continues |
 //! | statics, such as caches and the counter from which tokio seeds each runtime | as before the first run, because each run has its own process |
 //!

@@ -51,6 +51,18 @@ fn other_threads_have_real_entropy() {
 }
 
 #[test]
+fn uptime_is_stopped_only_in_a_run() {
+    isolate!();
+    let is_stopped = || {
+        let read = || std::fs::read_to_string("/proc/uptime").unwrap();
+        let before = read();
+        thread::sleep(ms(30));
+        read() == before
+    };
+    assert!(replay::run(1, is_stopped) && !is_stopped());
+}
+
+#[test]
 fn clocks_are_stopped_only_in_a_run() {
     isolate!();
     let measure = || {
