@@ -183,7 +183,7 @@ mod tests {
     fn find(machines: &[&str], required: usize) -> Option<String> {
         let nodes = (0_u8..).zip(machines).map(|(id, machine)| {
             let runtime = Some(Runtime { machine: (*machine).into(), ..Runtime::default() });
-            let facts = NodeFacts::new(NodeId::from_bytes([id; 32]), &format!("n{id}"));
+            let facts = NodeFacts::new(NodeId::from_bytes([id; 32]), format!("n{id}"));
             NodeInfo::new(NodeFacts { runtime, ..facts })
         });
         let members = ["n0", "n1", "n2"].map(String::from);
