@@ -2,16 +2,26 @@
 //!
 //! Restarting a voter while another is still down would cause all locks to be lost. With the node's
 //! option `strict_readiness`, the gate also closes for a voter that is broken.
+//!
+//! Before the Raft bootstrap there is no majority to protect, and a closed gate would keep a rollout
+//! from correcting the other voters. A voter that has lost its data has an empty log too, so any sign
+//! of an existing Raft group keeps the gate closed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use macula::sync::Mutex;
 use nebula::plugin::{Host, Plugin};
 use nebula::{Node, Service, ServiceError, api, plugin, service};
+use tokio::time::Instant;
 
 use crate::engine::VoterEngine;
-use crate::exchange::discovered_voters;
+use crate::exchange::{SERVICE, VoterExchangeClient, discovered_voters};
 use crate::writer::WriteBacklog;
+
+/// How long a voter with an empty log looks for an existing Raft group before it becomes ready.
+const GROUP_SEARCH_TIME: Duration = Duration::from_secs(10);
 
 /// Local-only service that gates readiness: a node is ready when all its services accept calls.
 #[service(name = "nebula.voter")]
@@ -35,8 +45,12 @@ pub(crate) async fn serve_readiness_gate(
     backlog: WriteBacklog,
     node: &Node,
 ) -> Result<(), ServiceError> {
-    let gate =
-        ReadinessGate { engine: Arc::clone(engine), backlog, has_voted: AtomicBool::new(false) };
+    let gate = ReadinessGate {
+        engine: Arc::clone(engine),
+        backlog,
+        has_voted: AtomicBool::new(false),
+        without_group_since: Mutex::default(),
+    };
     node.serve(Service::new(ReadinessService).plugin(gate)).await.map(drop)
 }
 
@@ -46,6 +60,8 @@ struct ReadinessGate {
     /// Keeps the node ready if the leader is lost later. Otherwise, all voter nodes would become
     /// unready at the same time.
     has_voted: AtomicBool,
+    /// The start of the current series of checks that found no Raft group.
+    without_group_since: Mutex<Option<Instant>>,
 }
 
 const NOT_VOTING: &str = "the local voter is not voting yet";
@@ -56,7 +72,7 @@ impl Plugin for ReadinessGate {
         let has_contact = self.engine.has_leader_contact();
         let has_voted = self.has_voted.fetch_or(has_contact, Ordering::Relaxed) || has_contact;
         if self.engine.node.behavior().readiness_requires_voter {
-            self.check_strictly(has_voted)
+            self.check_strictly(has_voted).await
         } else if has_voted {
             Ok(())
         } else {
@@ -67,12 +83,15 @@ impl Plugin for ReadinessGate {
 
 impl ReadinessGate {
     /// Succeeds only with evidence that the voter works, or that no majority counts on it.
-    fn check_strictly(&self, has_voted: bool) -> Result<(), String> {
+    async fn check_strictly(&self, has_voted: bool) -> Result<(), String> {
         let engine = &self.engine;
         if let Some(reason) = engine.failure.get() {
             return Err(format!("the local voter has stopped voting: {reason}"));
         }
         if engine.is_spare.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        if !has_voted && self.awaits_bootstrap().await {
             return Ok(());
         }
         if let Some(reason) = engine.unavailable_reason.borrow().clone() {
@@ -82,6 +101,40 @@ impl ReadinessGate {
             return Err("the disk of the local voter is hung".to_owned());
         }
         has_voted.then_some(()).ok_or_else(|| NOT_VOTING.to_owned())
+    }
+
+    /// Whether the cluster has shown no sign of a Raft group for [`GROUP_SEARCH_TIME`].
+    async fn awaits_bootstrap(&self) -> bool {
+        if !self.engine.node.behavior().voter_is_ready_before_bootstrap {
+            return false;
+        }
+        // Taken, so that a check that times out also restarts the search.
+        let since = self.without_group_since.lock().take().unwrap_or_else(Instant::now);
+        if self.backlog.is_hung() || self.group_may_exist().await {
+            return false;
+        }
+        *self.without_group_since.lock() = Some(since);
+        since.elapsed() >= GROUP_SEARCH_TIME
+    }
+
+    /// Whether a voter has a Raft membership, or could have one without this node seeing it.
+    async fn group_may_exist(&self) -> bool {
+        let node = &self.engine.node;
+        let mesh = node.mesh();
+        let sees_cluster = mesh.is_synced(&mesh.view()) && !mesh.is_isolated();
+        if !sees_cluster || self.engine.raft.is_initialized().await.unwrap_or(true) {
+            return true;
+        }
+        let client = VoterExchangeClient::new(node);
+        for voter in node.cluster().instances(SERVICE).into_iter().filter(|voter| !voter.local) {
+            let info = client.describe().to(voter.node).no_wait().await;
+            if !info.is_ok_and(|info| info.voters.is_empty()) {
+                return true;
+            }
+        }
+        // A lost voter may be running behind a partition.
+        let departures = node.cluster().history().await.departures;
+        departures.iter().any(|it| it.was_voter && !it.has_left && !it.is_forgotten)
     }
 
     /// Fails only if a voter that has not voted yet could, so that no start order can deadlock.

@@ -41,6 +41,8 @@ macro_rules! with_behavior_table {
                 colocated_majority_is_problem: V0_1_4..,
                 /// `input_resets_idle` and `spawn_local_handlers` also apply to a client without a node.
                 stream_options_apply_without_node: V0_1_4..,
+                /// With `strict_readiness`, a voter is ready while no Raft group has ever formed.
+                voter_is_ready_before_bootstrap: V0_1_4..,
             }
 
             options {
@@ -97,7 +99,8 @@ macro_rules! with_behavior_table {
                 /// voters, and voters that were all down, in parallel. It is not ready either while the
                 /// voter has stopped, has a hung disk, has lost its data or was expelled. It stays
                 /// ready if the leader is lost later, and while its voter waits to be added under a new
-                /// name.
+                /// name. From [`BehaviorVersion::V0_1_4`] on, it is also ready after 10 s without any
+                /// sign of a Raft group, so that a rollout can correct a first installation.
                 ///
                 /// It also makes `synced()` of replicated shared state fail while the node is isolated.
                 /// And a subscription with keys or patterns that starts while a publisher is

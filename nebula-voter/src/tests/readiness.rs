@@ -2,16 +2,16 @@
 
 use std::sync::atomic::Ordering;
 
-use nebula::BehaviorVersion::{self, V0_1_2, V0_1_3};
+use nebula::BehaviorVersion::{self, V0_1_2, V0_1_3, V0_1_4};
 use nebula::testing::{self, Cluster, TestNode, ms};
 use tokio::time::{sleep, timeout};
 
 use crate::tests::forgetful_disk::SimulatedDisk;
 use crate::tests::power_loss::{NAMES, SECOND, SimulatedVoter};
 
-/// Runs `test` for each version with a voter of that version, and two voters of the other one.
+/// Runs `test` for each version with a voter of that version, and two voters of another one.
 fn run(test: impl AsyncFn(&mut Cluster, SimulatedVoter, &[SimulatedVoter], BehaviorVersion)) {
-    for (version, others) in [(V0_1_2, V0_1_3), (V0_1_3, V0_1_2)] {
+    for (version, others) in [(V0_1_2, V0_1_3), (V0_1_3, V0_1_2), (V0_1_4, V0_1_3)] {
         testing::run(1, async |mut cluster| {
             let mut voters = Vec::new();
             for (name, version) in NAMES.into_iter().zip([others, others, version]) {
@@ -107,5 +107,41 @@ fn working_voter_stays_ready_without_a_leader_and_a_spare_voter_is_ready() {
         others.iter().for_each(|other| cluster.kill(&other.node));
         sleep(15 * SECOND).await;
         assert!(is_ready(&voter.node));
+    });
+}
+
+#[test]
+fn rollout_passes_voters_that_await_the_bootstrap() {
+    for version in [V0_1_3, V0_1_4] {
+        testing::run(1, async |mut cluster| {
+            cluster.behavior_version(version);
+            let mut voters = Vec::new();
+            // The order of a StatefulSet, which waits for each pod before it corrects the next.
+            for name in NAMES.into_iter().rev() {
+                let node = cluster.node(name).start().await;
+                let voter = SimulatedVoter::start(node, SimulatedDisk::default()).await;
+                let is_last = name == NAMES[0];
+                assert_eq!(becomes_ready(&voter.node).await, is_last || version == V0_1_4);
+                voters.push(voter);
+            }
+            voters[0].node.lock("write").timeout(30 * SECOND).await.unwrap().release().await;
+        });
+    }
+}
+
+#[test]
+fn voter_that_has_lost_its_data_is_unready_while_the_others_are_unresponsive() {
+    run(async |cluster, voter, others, version| {
+        let web = cluster.node("web").start().await;
+        cluster.settle().await;
+        voter.node.shutdown().await.unwrap();
+        others.iter().for_each(|other| cluster.pause(&other.node));
+        sleep(60 * SECOND).await;
+        let seed = web.local_addr().to_string();
+        let node = cluster.node(NAMES[2]).with(|it| it.behavior_version(version).seed(seed));
+        let voter = SimulatedVoter::start(node.start().await, SimulatedDisk::default()).await;
+        sleep(60 * SECOND).await;
+        assert!(voter.node.mesh().has_joined() && !voter.node.mesh().is_isolated());
+        assert_eq!(becomes_ready(&voter.node).await, version == V0_1_2);
     });
 }
