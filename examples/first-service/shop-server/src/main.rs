@@ -1,10 +1,12 @@
-//! Serves `Users`, and answers health checks over HTTP.
+//! Serves `Users`, and answers health checks and scrapes over HTTP.
 
+mod metrics;
 mod store;
 #[cfg(test)]
 mod tests;
 
-use nebula::{Error, Node};
+use nebula::plugins::Metrics;
+use nebula::{Error, Node, Service};
 use tokio::net::TcpListener;
 
 use crate::store::Store;
@@ -19,11 +21,12 @@ async fn main() -> nebula::Result<()> {
     let listener = TcpListener::bind(&address).await;
     let listener = listener.map_err(|e| Error::msg(format!("PROBES={address}: {e}")))?;
     tracing::info!("health checks at http://{}", listener.local_addr()?);
+    let metrics = metrics::install().map_err(std::io::Error::other)?;
 
-    let name = format!("server@{}", var("HOSTNAME", "localhost"));
+    let name = format!("shop-server@{}", var("HOSTNAME", "localhost"));
     let builder = Node::builder(name).realm("shop").replicas(1).config_env("NODE");
-    let node = builder.serve(store).start().await?;
-    tokio::spawn(axum::serve(listener, nebula_gateway::probes(&node)).into_future());
+    let node = builder.serve(Service::new(store).plugin(Metrics::new())).start().await?;
+    tokio::spawn(axum::serve(listener, nebula_gateway::probes(&node).merge(metrics)).into_future());
     node.run_until_signal().await
 }
 

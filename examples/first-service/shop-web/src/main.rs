@@ -18,7 +18,7 @@ async fn main() -> nebula::Result<()> {
     let listener = listener.map_err(|e| Error::msg(format!("HTTP={address}: {e}")))?;
     tracing::info!("users at http://{}", listener.local_addr()?);
 
-    let name = format!("web@{}", var("HOSTNAME", "localhost"));
+    let name = format!("shop-web@{}", var("HOSTNAME", "localhost"));
     let node = Node::builder(name).realm("shop").config_env("NODE").start().await?;
     let app = Router::new()
         .route("/users", post(add))
