@@ -235,11 +235,15 @@ def autoscaling(shop: Installation, ledger: Ledger) -> None:
 def colocated_majority(shop: Installation, ledger: Ledger) -> None:
     shop.kubectl("cordon", *(it.name for it in shop.machines[2:]))
     shop.apply(OVERLAYS / "no-affinity")
-    shop.wait_for_rollout(STORE)
+    # Without majority calls, the finding is only a notice.
+    shop.apply(MANIFESTS / "providers")
+    shop.apply(OVERLAYS / "ledger")
+    shop.scale(CALLERS, 1)
+    shop.wait_for_rollout(STORE, CALLERS)
     result = shop.nebula(shop.pods(STORE)[0], "doctor", "--json")
     problems = [it for it in json.loads(result.stdout) if it["is_problem"]]
     ledger.verdict = "".join(f"doctor: {it['text']}\n" for it in problems)
-    is_reported = [it["id"] for it in problems] == ["colocated-majority"]
+    is_reported = {it["id"] for it in problems} == {"colocated-majority"}
     shop.require(is_reported and result.returncode == 1, "`doctor` fails for that machine")
 
 
