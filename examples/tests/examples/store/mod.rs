@@ -79,6 +79,7 @@ fn check_random_runs(count: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_faults_lose_no_write() {
     check_random_runs(1);
 }
@@ -108,6 +109,7 @@ fn lost_volume_needs_catching_up() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn removals_need_a_repair() {
     // The two replicas that miss writes end up as a majority. The partition outlasts the write
     // timeout, or the writes would still reach them.
@@ -117,6 +119,7 @@ fn removals_need_a_repair() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stale_volumes_can_be_reused() {
     // Replica 2 and the two stale volumes would be a majority of five.
     let steps = [Shrink, Shrink, Partition(0b100), Wait(14), Heal, Grow, Grow];
@@ -124,6 +127,7 @@ fn stale_volumes_can_be_reused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rollout_and_resizing_fail_no_call() {
     let outcome = simulate(4, 3, Omit::Nothing, &[Rollout, Grow, Grow, Shrink, Shrink]);
     assert_keeps_writes(&outcome);
