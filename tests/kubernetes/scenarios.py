@@ -202,11 +202,14 @@ def pool_without_udp_with_caller(shop: Installation, ledger: Ledger) -> None:
 def all_pods_deleted(shop: Installation, ledger: Ledger) -> None:
     ledger.start()
     # First the seeds, so that running callers must find them again at new addresses.
-    for selector in ("realm=shop", "app"):
-        with ledger.window(f"deletion of {selector}", must_succeed=False):
-            shop.kubectl("delete", "pods", f"--selector={selector}")
+    for name, workloads in (("seeds", [STORE, PROVIDERS]), ("pods", [STORE, PROVIDERS, CALLERS])):
+        with ledger.window(f"deletion of all {name}", must_succeed=False):
+            pods = [pod for workload in workloads for pod in shop.pods(workload)]
+            # kubectl's own wait can hang if a StatefulSet has already reused a name.
+            shop.kubectl("delete", "pods", "--wait=false", *(it.name for it in pods))
+            shop.wait_until("the pods are gone", lambda: all(it.is_gone for it in pods))
             shop.wait_for_rollout(STORE, PROVIDERS, CALLERS)
-        with ledger.window(f"after the deletion of {selector}"):
+        with ledger.window(f"after the deletion of all {name}"):
             time.sleep(10)
     ledger.finish()
 
