@@ -172,6 +172,7 @@ impl JoinTask {
         let mut member_table_received: watch::Receiver<bool> =
             self.join_status.watch_member_table();
         let mut records = self.cluster.watch_view();
+        let mut responders = self.seed_dialler.responders.subscribe();
         let mut in_flight = FuturesUnordered::new();
         // Remaining attempts in the initial batch; `None` once the limit is lifted.
         let mut initial_budget = Some(INITIAL_BATCH_SIZE);
@@ -206,6 +207,7 @@ impl JoinTask {
                         break;
                     }
                     _ = member_table_received.changed() => break,
+                    Ok(()) = responders.changed() => {}
                     // A peer may have dropped its mark.
                     Ok(()) = records.changed(), if self.join_status.is_isolated() => {}
                     () = &mut initial_batch_timeout, if initial_budget.is_some() => {

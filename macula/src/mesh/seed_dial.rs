@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use rand::rngs::StdRng;
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::cluster::Cluster;
@@ -58,6 +59,9 @@ pub(super) struct SeedDialler {
     connections: Arc<Connections>,
     dialler: Arc<Dialler>,
     members: Arc<MemberTracker>,
+    /// The nodes that have answered at a seed while this node was isolated. An attempt reports them
+    /// only when its dials of unresponsive addresses have timed out.
+    pub(super) responders: watch::Sender<BTreeSet<NodeId>>,
 }
 
 impl SeedDialler {
@@ -74,6 +78,7 @@ impl SeedDialler {
             connections: core.connections.clone(),
             dialler: dialler.clone(),
             members: members.clone(),
+            responders: watch::Sender::default(),
         })
     }
 
@@ -186,6 +191,11 @@ impl SeedDialler {
                     let peer = channel.link.peer.id;
                     found_new_member.fetch_or(!members.contains(&peer), Ordering::Relaxed);
                     result.answered.push((addr, peer));
+                    self.responders.send_if_modified(|responders| {
+                        self.join_status.is_isolated()
+                            && responders.len() < MAX_SEED_ADDRS
+                            && responders.insert(peer)
+                    });
                     self.remove_predecessors(channel.link.peer).await;
                 }
                 Err(DialError::OwnAddress) => result.answered.push((addr, self.local.me().id)),

@@ -65,10 +65,11 @@ impl JoinTask {
         }
         let peers = self.peers();
         // A peer that was alone has not introduced itself as confirmed.
-        let has_local_peer = peers.iter().any(|peer| {
-            !peer.may_be_searching && self.attempts.contains_key(&JoinTarget::LocalNode(peer.id))
+        let has_joined_peer = peers.iter().filter(|peer| !peer.may_be_searching).any(|peer| {
+            self.attempts.contains_key(&JoinTarget::LocalNode(peer.id))
+                || self.seed_dialler.responders.borrow().contains(&peer.id)
         });
-        let isolation = if has_local_peer || self.join_status.has_met_confirmed_peer() {
+        let isolation = if has_joined_peer || self.join_status.has_met_confirmed_peer() {
             Isolation::Ended
         } else {
             Isolation::from_census(&self.seed_census(known_members, &peers))
