@@ -252,9 +252,10 @@ async fn majority_is_rejected_until_all_nodes_have_the_same_topology() {
     let mut cluster = Cluster::new();
     let r1 = cluster.replica("r1", Some(replicas(3))).await;
     let r2 = cluster.replica("r2", Some(replicas(3))).await;
-    let r3 = cluster.replica("r3", None).await;
     // Later versions tolerate a difference of one voter.
-    let web = cluster.builder("web").behavior_version(nebula::BehaviorVersion::V0_1_3);
+    let [r3, web] = ["r3", "web"]
+        .map(|it| cluster.builder(it).behavior_version(nebula::BehaviorVersion::V0_1_3));
+    let r3 = r3.tag("replica").serve_as::<LedgerClient>(Book::default()).start().await.unwrap();
     let web = web.topology(replicas(3)).start().await.unwrap();
     let all = [&r1, &r2, &r3, &web];
     wait_for_membership(&all).await;
