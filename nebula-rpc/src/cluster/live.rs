@@ -261,7 +261,7 @@ impl LiveCluster {
             tracing::warn!(
                 target: "nebula::cluster::live",
                 id = %conflict.node.id,
-                "{conflict}: majorities are rejected where the topologies differ in voters; give \
+                "{conflict}: majorities may be rejected until the topologies agree; give \
                  all nodes the same topology, at startup or with `Node::reload_topology`"
             );
         }

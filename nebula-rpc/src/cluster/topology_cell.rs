@@ -153,9 +153,9 @@ impl UncountedVotesWarning {
             Self::ServesNothing => tracing::warn!(
                 target: "nebula::service::topology_cell",
                 name,
-                "this node is in the topology but serves nothing to the cluster, so it counts \
-                 towards majorities but never votes; serve a global service here, or remove \
-                 this node from every node's topology"
+                "this node is in the topology but serves nothing to the cluster yet, so it counts \
+                 towards majorities but does not vote; if it is not about to start a global \
+                 service, remove this node from every node's topology"
             ),
             Self::NotDeclared => tracing::warn!(
                 target: "nebula::service::topology_cell",
