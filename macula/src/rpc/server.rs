@@ -4,7 +4,6 @@
 mod call;
 pub(crate) mod error_reply;
 pub(crate) mod polls;
-mod shared_task;
 mod signed;
 pub(super) mod task_pool;
 

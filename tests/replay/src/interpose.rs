@@ -1,6 +1,6 @@
 //! Symbol interposition: the linker prefers these functions to those of glibc.
 //!
-//! Until [`seed_this_thread`] or [`hold_clock`] is called, each of them only calls the original.
+//! Until [`seed_this_thread`] is called, each of them only calls the original.
 //!
 //! | function | called by |
 //! |---|---|
@@ -21,8 +21,6 @@ use libc::{clockid_t, pthread_attr_t, pthread_t, timespec};
 
 /// 2030-01-01, when the clusters of `nebula::testing` start.
 const WALL_CLOCK_START: i64 = 1_893_456_000;
-const HOLD_TIME: Duration = Duration::from_micros(500);
-const MAX_HIDDEN_TIME: Duration = Duration::from_millis(2);
 const THREAD_POLL_INTERVAL: Duration = Duration::from_micros(20);
 
 /// Applies to all threads, because one may verify a certificate that another has issued.
@@ -32,10 +30,6 @@ thread_local! {
     /// The state of the generator, if this thread is seeded.
     static GENERATOR: Cell<Option<u64>> = const { Cell::new(None) };
     static MONOTONIC_CLOCK: Cell<Option<timespec>> = const { Cell::new(None) };
-    /// The last reading of a monotonic clock that is not stopped.
-    static LAST_READING: Cell<Option<timespec>> = const { Cell::new(None) };
-    /// Until this real time, the clock repeats that reading.
-    static HELD_UNTIL: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
 /// Makes the inputs of this thread deterministic, permanently.
@@ -47,31 +41,6 @@ pub(crate) fn seed_this_thread(seed: u64) {
     MONOTONIC_CLOCK.set(Some(now));
     IS_WALL_CLOCK_STOPPED.store(true, Relaxed);
     GENERATOR.set(Some(seed));
-}
-
-pub(crate) fn hold_clock() {
-    let last = LAST_READING.take();
-    let mut now = timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `now` is valid for writes.
-    assert_eq!(unsafe { clock_gettime(libc::CLOCK_MONOTONIC, &raw mut now) }, 0);
-    if last.is_some_and(|last| since_boot(now) < since_boot(last) + MAX_HIDDEN_TIME) {
-        LAST_READING.set(last);
-        HELD_UNTIL.set(since_boot(now) + HOLD_TIME);
-    } else {
-        LAST_READING.set(Some(now));
-    }
-}
-
-/// What this thread sees of a real reading of the monotonic clock.
-fn apply_hold(real: timespec) -> timespec {
-    let held = LAST_READING.get().filter(|_| since_boot(real) < HELD_UNTIL.get());
-    let reading = held.unwrap_or(real);
-    LAST_READING.set(Some(reading));
-    reading
-}
-
-fn since_boot(time: timespec) -> Duration {
-    Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
 }
 
 fn wall_clock() -> timespec {
@@ -225,12 +194,7 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_i
         static ORIGINAL: Original = Original::new(c"clock_gettime");
         type Function = unsafe extern "C" fn(clockid_t, *mut timespec) -> c_int;
         // SAFETY: The signature is that of clock_gettime(2), and the arguments are the caller's.
-        let result = unsafe { ORIGINAL.get::<Function>()(clock, time) };
-        if result == 0 && clock == libc::CLOCK_MONOTONIC {
-            // SAFETY: The original has just written the caller's `timespec`.
-            unsafe { time.write(apply_hold(time.read())) };
-        }
-        return result;
+        return unsafe { ORIGINAL.get::<Function>()(clock, time) };
     };
     // SAFETY: The caller provides a writable `timespec`.
     unsafe { time.write(stopped_at) };

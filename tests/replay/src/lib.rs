@@ -31,8 +31,6 @@ cfg_select! {
 
         const IS_SUPPORTED: bool = true;
 
-        use interpose::hold_clock;
-
         fn run_encoded(seed: u64, simulation: impl FnOnce() -> Vec<u8> + Send) -> Vec<u8> {
             fork::in_child(|| {
                 on_new_thread(|| {
@@ -44,8 +42,6 @@ cfg_select! {
     }
     _ => {
         const IS_SUPPORTED: bool = false;
-
-        fn hold_clock() {}
 
         fn run_encoded(_: u64, simulation: impl FnOnce() -> Vec<u8> + Send) -> Vec<u8> {
             on_new_thread(simulation)
@@ -65,13 +61,6 @@ static WALL_CLOCK_TICKS: AtomicI64 = AtomicI64::new(0);
 /// service under the same identity key, and to order the events of different publishers.
 pub fn tick_wall_clock() {
     WALL_CLOCK_TICKS.fetch_add(1, Ordering::Relaxed);
-}
-
-/// Outside of a run, makes the monotonic clock of this thread repeat its last reading for half a
-/// millisecond, so that code which times the caller sees no time pass. It hides at most 2 ms, so a
-/// thread that has blocked is still noticed. It needs [`IS_EXACT`].
-pub fn hide_elapsed_time() {
-    hold_clock();
 }
 
 /// Runs `simulation` on a new thread of a forked process, and returns its result.

@@ -14,7 +14,6 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep_until};
 
 use super::polls::{BLOCKING_THRESHOLD, TimedCall, record_poll};
-use super::shared_task::MIN_TIME_LEFT;
 use super::task_pool::IdleTask;
 use crate::rpc::admission::Permit;
 use crate::rpc::channel::Channel;
@@ -98,17 +97,8 @@ impl IncomingCall {
             return Ok(());
         }
         let started_at = *now;
-        let may_share = method.polls.cost.is_cheap()
-            && !needs_task
-            && self.control.deadline() > started_at + MIN_TIME_LEFT;
-        let reserve =
-            || channel.tasks.reserve_shared(executor, channel.running.count() > 1, started_at);
-        let slot = may_share.then(reserve).flatten();
-        let task = if slot.is_none() { channel.tasks.take() } else { None };
-        let waker = match &slot {
-            Some(slot) => &slot.waker,
-            None => task.as_ref().map_or(Waker::noop(), IdleTask::waker),
-        };
+        let task = channel.tasks.take();
+        let waker = task.as_ref().map_or(Waker::noop(), IdleTask::waker);
         let polled = executor.as_handler(|| {
             start_handler(service, incoming, self.signature_hash, !needs_task, waker)
         });
@@ -122,9 +112,7 @@ impl IncomingCall {
             Handled::Done(result) => {
                 let status = self.finish(result, permit);
                 record_completion(&method.counters, elapsed, status);
-                if let Some(slot) = slot {
-                    channel.tasks.resume_shared(slot, None, elapsed, executor);
-                } else if let Some(task) = task {
+                if let Some(task) = task {
                     channel.tasks.put_back(task);
                 }
             }
@@ -136,10 +124,7 @@ impl IncomingCall {
                 let call = self.into_timed_call(service, method_index, may_block, |call| {
                     call.run_to_completion(future, permit, counters, started_at, may_expire)
                 });
-                match slot {
-                    Some(slot) => channel.tasks.resume_shared(slot, Some(call), elapsed, executor),
-                    None => channel.tasks.resume(task, call, executor),
-                }
+                channel.tasks.resume(task, call, executor);
             }
         }
         Ok(())

@@ -4,7 +4,6 @@
 // The task that reads the connection polls a handler once, which saves a task if the handler
 // finishes. A handler that blocks there delays all messages from that peer.
 
-mod cost;
 mod preemption;
 pub(crate) mod threads;
 
@@ -18,13 +17,12 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, poll_fn};
 use tokio::time::Instant;
 
-use self::cost::PollCost;
-pub(super) use self::preemption::run_queue_delay;
+use self::preemption::run_queue_delay;
 use self::threads::{BlockingThread, is_multi_threaded};
 use crate::rpc::{CallControl, Method, Service};
 use crate::sync::Mutex;
 
-/// A longer poll delays other calls by far more than sharing a task or a write saves.
+/// A longer poll delays other calls by far more than sharing a write saves.
 pub(super) const SLOW_POLL: Duration = Duration::from_micros(200);
 /// The longest poll that does not count as blocking its thread.
 pub(super) const BLOCKING_THRESHOLD: Duration = Duration::from_millis(1);
@@ -59,8 +57,6 @@ pub(crate) struct BlockingHistory {
     longest_logged_ms: AtomicU64,
     /// The longest poll that stalled other calls since the last reset, in milliseconds.
     longest_stall_ms: AtomicU64,
-    /// Of the polls after the first.
-    pub(super) cost: PollCost,
 }
 
 impl BlockingHistory {
@@ -147,12 +143,6 @@ impl TimedCall {
         }
     }
 
-    /// The cost of the method's polls, unless this call is a stream.
-    pub(super) fn cost(&self) -> Option<&PollCost> {
-        let method = self.service.methods.get(self.method_index)?;
-        (!self.control.has_streams()).then_some(&method.polls.cost)
-    }
-
     /// Also returns the duration of the poll.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> (Poll<()>, Duration) {
         let method = self.service.methods.get(self.method_index);
@@ -189,7 +179,6 @@ impl TimedCall {
                 method.polls.add_blocked_time(blocked, Instant::now());
             }
         }
-        self.cost().inspect(|cost| cost.record(took));
         (polled, took)
     }
 }

@@ -1,7 +1,9 @@
 //! A pool of tasks for the handlers of one connection.
 //!
-//! Unless it is [cheap](super::shared_task), a call that awaits has a task to itself, so that
-//! handlers run in parallel.
+//! A call that awaits has a task to itself, so that handlers run in parallel. Handlers must not share
+//! a task: a reply wakes the connection's writer into tokio's LIFO slot, which no other worker can
+//! steal, so the next handler in that task would hold the reply back for as long as it blocks.
+//!
 //! Reusing that task saves three costs per call: the spawn, a timer, and a poll that only replaces
 //! the waker, since the reader makes the first poll with the waker of an idle task.
 //!
@@ -16,9 +18,9 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
-use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
@@ -27,7 +29,6 @@ use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::polls::{SLOW_POLL, TimedCall};
-use super::shared_task::SharedTask;
 use crate::io::CallSpawner;
 use crate::sync::Mutex;
 use crate::util::on_drop::OnDrop;
@@ -46,7 +47,6 @@ pub(in crate::rpc) struct TaskPool {
     /// Read under the lock.
     is_closed: AtomicBool,
     unbatched_writes: AtomicU32,
-    pub(super) shared: OnceLock<Arc<SharedTask>>,
 }
 
 /// The exclusive right to give a task its next call.

@@ -39,12 +39,6 @@ pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
         witness: Script("long_idempotent/remote/provider_stall_0.7s@2000"),
         cells: &["long_idempotent/remote/*_stall_0.7s"],
     },
-    KnownFailure {
-        fault: "a handler that blocks in the shared task holds back all replies of its connection",
-        rules: &[Availability],
-        witness: Script("brief/remote/long_blocks"),
-        cells: &["brief/remote/long_blocks"],
-    },
     // Shared state.
     KnownFailure {
         fault: "`synced()` succeeds when the first transfer times out",

@@ -110,15 +110,14 @@ impl Report {
         findings
     }
 
-    /// Repeats a run on real threads if it missed the shared task, or failed while it was starved.
+    /// Repeats a run on real threads if it failed while it was starved.
     fn run_until_conclusive(&self, scenario: &Scenario) -> (Vec<Finding>, bool) {
         for _ in 1..ATTEMPTS_ON_THREADS {
             let ((findings, has_panicked), was_starved) = starvation::watch(|| attempt(scenario));
             let unknown = findings.iter().filter(|it| self.excuse(scenario, it).is_none());
             let rules = Vec::from_iter(unknown.clone().map(|it| it.rule));
             let has_failed = has_panicked || !rules.is_empty();
-            let has_missed = !has_panicked && rules == [Rule::SharedTaskIsReached];
-            if !(has_missed || (has_failed && was_starved)) {
+            if !(has_failed && was_starved) {
                 return (findings, has_panicked);
             }
             println!("  inconclusive: {rules:?}, starved: {was_starved}");

@@ -62,10 +62,7 @@ fn rotating_sweeps() {
 #[cfg(target_os = "linux")]
 fn threads() {
     isolate!();
-    let mut scripts = parse(THREADS, 1);
-    // Elsewhere, handlers cannot hide their time from the server.
-    scripts.retain(|it| replay::IS_EXACT || !it.operations[0].contract.needs_shared_task);
-    run_scripts(scripts);
+    run_scripts(parse(THREADS, 1));
 }
 
 /// A witness on real threads may miss its race, so it must not fail CI.

@@ -12,16 +12,6 @@ pub(super) fn fault_hits(history: &History) -> Verdict {
     Err(Violation { summary: "no fault hit a request in flight".into(), witnesses: Vec::new() })
 }
 
-/// An unoptimised or busy server may give each call a task of its own.
-pub(super) fn shared_task_is_reached(history: &History) -> Verdict {
-    if !history.contract.needs_shared_task
-        || history.executions().any(|it| it.has_blocking_neighbour)
-    {
-        return Ok(());
-    }
-    Err(Violation { summary: "no handler blocked a shared task".into(), witnesses: Vec::new() })
-}
-
 fn hits(history: &History, fault: &Fault) -> bool {
     let is_during = |at: Time| at >= fault.at && history.repaired.is_none_or(|end| at < end);
     let is_used = |id: &_| match history.contract.targets {

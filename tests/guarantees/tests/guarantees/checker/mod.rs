@@ -60,7 +60,6 @@ pub(crate) enum Rule {
     CanaryShare,
     NoLeaks,
     FaultHits,
-    SharedTaskIsReached,
     // These compare a run with a simpler twin.
     OptionGivesMore,
     NewVersionGivesMore,
@@ -107,7 +106,6 @@ const RULES: &[(Rule, Check)] = &[
     (Rule::CanaryShare, routing::canary_share),
     (Rule::NoLeaks, resources::no_leaks),
     (Rule::FaultHits, coverage::fault_hits),
-    (Rule::SharedTaskIsReached, coverage::shared_task_is_reached),
 ];
 
 /// The rules that depend on the speed of the machine, unless time is virtual.

@@ -25,8 +25,6 @@ pub(crate) struct Contract {
     pub(crate) has_handlers: bool,
     /// Whether a handler calls other providers, and fails without them.
     pub(crate) has_nested_calls: bool,
-    /// Whether the run proves nothing unless a handler blocks the shared task of a server.
-    pub(crate) needs_shared_task: bool,
     /// Whether handlers are cancelled at the deadline of the request.
     pub(crate) cancels_handlers: bool,
     /// Whether the first reply cancels the other handlers of the request.
@@ -53,7 +51,6 @@ impl Contract {
         timeout_per_provider: None,
         has_handlers: true,
         has_nested_calls: false,
-        needs_shared_task: false,
         cancels_handlers: true,
         cancels_losers: false,
         survivable_losses: usize::MAX,

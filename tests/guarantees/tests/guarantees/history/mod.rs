@@ -212,8 +212,6 @@ pub(crate) struct Execution {
     /// When the handler returned, panicked or was dropped.
     pub(crate) ended: Option<Time>,
     pub(crate) is_complete: bool,
-    /// Whether another handler blocked the task that had just polled this one.
-    pub(crate) has_blocking_neighbour: bool,
 }
 
 /// The crash or the shutdown of a provider.

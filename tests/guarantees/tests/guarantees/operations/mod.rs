@@ -1,6 +1,5 @@
 //! The first dimension: what a user does.
 
-mod brief;
 mod calls;
 mod dht;
 pub(crate) mod events;
@@ -74,7 +73,6 @@ pub(crate) const SCRIPTED_OPERATIONS: &[Operation] = &[
     shared_state::BUSY_SHARED,
     shared_state::LARGE_SHARED,
     shared_state::PERSISTED,
-    brief::BRIEF,
 ];
 
 pub(crate) struct Operation {

@@ -54,7 +54,6 @@ pub(crate) const THREADS: &[&str] = &[
     "unary+cast+stream+pipelined+ordered_casts+event+feed+group/bridged,gateway,from_leaf/short_blocks",
     "unary+stream+quorum+keyed+shared+group/remote/short_blocks+restart_each",
     "unary+idempotent+stream+keyed+event/remote/long_blocks",
-    "brief/remote/short_blocks,long_blocks",
 ];
 
 #[test]

@@ -118,16 +118,14 @@ pub(crate) fn on_idle() {
 /// One handler at a time blocks its thread.
 ///
 /// tokio may drive no I/O until the handler returns, even if other workers are idle, so a long block
-/// is a stall of its provider. Only the shared task guarantees more.
+/// is a stall of its provider.
 pub(super) async fn block(world: Arc<World>, milliseconds: &[u64]) {
-    let is_in_shared_task =
-        world.workloads.iter().any(|it| it.operation.contract.needs_shared_task);
     for time in milliseconds.iter().copied().map(ms) {
         let (blocker, blocked) = oneshot::channel();
         *world.next_block.lock() = Some(Block { time, blocker });
         // The load has ended.
         let Ok(Ok(provider)) = timeout(ms(5000), blocked).await else { return };
-        if time >= MIN_STALL && !is_in_shared_task {
+        if time >= MIN_STALL {
             during(&world, FaultKind::Partition, [provider], sleep(time)).await;
         } else {
             sleep(time).await;
