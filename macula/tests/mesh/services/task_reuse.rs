@@ -87,16 +87,16 @@ async fn sequential_calls_share_a_task_even_after_a_panic() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn concurrent_calls_have_separate_tasks_until_measured_cheap_and_all_exit_when_idle() {
+async fn concurrent_calls_have_separate_tasks_that_exit_when_idle() {
     let pair = Pair::start().await;
     sleep(1000 * MS).await;
     let tasks = || Handle::current().metrics().num_alive_tasks();
     let before = tasks();
-    // In virtual time, every poll is cheap.
-    for expected_tasks in [20..=20, 1..=19] {
+    // Handlers that shared a task could hold back each other's replies, however cheap they have been.
+    for _ in 0..2 {
         let replies = join_all((0..20).map(|_| pair.call("sleep"))).await;
         let ids = std::collections::BTreeSet::from_iter(replies.into_iter().map(Result::unwrap));
-        assert!(expected_tasks.contains(&ids.len()), "{ids:?}");
+        assert_eq!(ids.len(), 20, "{ids:?}");
     }
     sleep(200 * MS).await;
     assert_eq!(tasks(), before);
