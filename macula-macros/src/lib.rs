@@ -141,6 +141,10 @@ pub fn service(args: TokenStream, item: TokenStream) -> TokenStream {
 ///   (`cx.extend(..)`); 0 disables extensions, the maximum is 1000, and the default is 10.
 /// - `spawn`: runs each call in its own task, for blocking or CPU-bound handlers. On a
 ///   multi-threaded runtime, other calls continue in parallel.
+/// - `run_to_completion`: a handler that has started keeps running if its caller cancels the call or
+///   disconnects, and so do its nested calls. Its deadline, and the end of a shutdown's grace period,
+///   still abort it. A local handler runs in its own task, without the caller's task-locals. Not for
+///   methods with streams.
 /// - `name = "store"`: the wire name; defaults to the method's name.
 /// - `version = 2`: the version of the method's semantics. Peers with a different version reject
 ///   the call as `Incompatible`. Increase it when the meaning of the method changes; types may

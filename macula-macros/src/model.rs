@@ -108,7 +108,7 @@ impl ApiMethod {
 const SERVICE_OPTIONS: &str = "global, leaves, singleton, keyed, name, version, on, policy, timeout, max_extensions, max_concurrent, \
                        queue, stragglers, wait_for_provider, no_wait, deny_dropped_fields, transparent, client, types, crate";
 const API_OPTIONS: &str = "idempotent, timeout, idle, max_extensions, max_concurrent, queue, on, policy, stragglers, \
-                   wait_for_provider, no_wait, spawn, name, version";
+                   wait_for_provider, no_wait, spawn, run_to_completion, name, version";
 
 /// The options of `#[service(..)]`.
 #[derive(Default)]
@@ -144,6 +144,7 @@ pub(crate) struct ApiArgs {
     pub(crate) idle_timeout_ms: Option<u64>,
     pub(crate) call_settings: CallSettings,
     pub(crate) spawn: bool,
+    pub(crate) run_to_completion: bool,
     pub(crate) name: Option<LitStr>,
     pub(crate) version: Option<u32>,
 }
@@ -204,6 +205,7 @@ pub(crate) fn parse_api_args(tokens: TokenStream, errors: &mut CompileErrors) ->
             "idempotent" => args.idempotent = option.flag(errors),
             "idle" => args.idle_timeout_ms = option.duration_ms("30s", errors),
             "spawn" => args.spawn = option.flag(errors),
+            "run_to_completion" => args.run_to_completion = option.flag(errors),
             "name" => args.name = option.wire_name(errors),
             "version" => args.version = option.number(errors),
             _ if args.call_settings.try_parse(&option, errors) => {}

@@ -51,6 +51,7 @@ pub(crate) fn read_service(
                 rejected.push(RejectedMethod { sig, cfgs });
             } else if let Some(method) = method {
                 check::idle_requires_stream(&method, errors);
+                check::completion_excludes_stream(&method, errors);
                 if check::distinct_wire_name(&method, &methods, errors) {
                     methods.push(method);
                 }

@@ -32,8 +32,26 @@ pub struct Limits {
     /// Timeout for a dial, including the admission proof: 3 s. A leaf waits up to four times as long
     /// after failed dials or on a slow link, and longer for a node that has begun to answer.
     pub dial_timeout: Duration,
-    /// Time without any traffic after which a connection is closed: 30 s. Zero disables it.
+    /// Time without any traffic after which a connection is closed: 30 s, and at least three times
+    /// [`acceptable_pause`](Self::acceptable_pause). Zero disables it.
     pub idle_timeout: Duration,
+    /// How long a peer may be unresponsive before it is declared dead, in addition to the few seconds
+    /// that failure detection takes: zero. Set it on all nodes, because either side of a connection
+    /// can close it.
+    ///
+    /// Calls and streams survive a shorter pause of a process or of the network, within their own
+    /// timeouts. The cost is that a crashed machine stays a member for this much longer. A graceful
+    /// shutdown, and an exit that the peer's host reports, are still noticed immediately, and
+    /// idempotent calls still fail over after half a second.
+    ///
+    /// The default lease of background jobs grows by this time. Actors and locks do not wait for a
+    /// paused node.
+    ///
+    /// ```
+    /// let mut limits = macula::Limits::default();
+    /// limits.acceptable_pause = std::time::Duration::from_secs(30);
+    /// ```
+    pub acceptable_pause: Duration,
     /// The number of connections kept open even without calls: 128.
     ///
     /// A connection takes about 70 KiB. Opening one costs about 10 KiB on the wire and 2 ms of CPU
@@ -73,6 +91,7 @@ impl Default for Limits {
             max_admissions: 256,
             dial_timeout: Duration::from_secs(3),
             idle_timeout: Duration::from_secs(30),
+            acceptable_pause: Duration::ZERO,
             kept_connections: 128,
             unused_connection_time: Duration::from_secs(20),
             max_calls_per_peer: 8192,
@@ -104,7 +123,9 @@ impl Limits {
             admission_timeout: self.admission_timeout.min(MAX_WAIT),
             max_admissions: self.max_admissions.min(Semaphore::MAX_PERMITS),
             dial_timeout: self.dial_timeout.min(MAX_WAIT),
-            idle_timeout: idle_timeout.min(MAX_WAIT),
+            // A pause may begin just before the keep-alive ping, at two thirds of the timeout.
+            idle_timeout: idle_timeout.max(self.acceptable_pause.saturating_mul(3)).min(MAX_WAIT),
+            acceptable_pause: self.acceptable_pause.min(MAX_WAIT),
             unused_connection_time: self.unused_connection_time.min(MAX_WAIT),
             max_leaves: self.max_leaves.min(1 << 16),
             ..self

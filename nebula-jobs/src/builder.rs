@@ -51,7 +51,9 @@ pub struct JobsBuilder {
 impl JobsBuilder {
     pub(crate) fn new(node: &Node, backend: Backend) -> Self {
         let node = node.clone();
-        let settings = Settings::default();
+        let mut settings = Settings::default();
+        // A remote handler runs until its node has declared the runner dead.
+        settings.lease += node.mesh().acceptable_pause();
         Self {
             node,
             backend,
@@ -228,7 +230,7 @@ impl JobsBuilder {
     }
 
     /// Sets how long a job stays claimed after this runner last renewed its lease: at least 2 s, by
-    /// default 15 s. A lease is never more than a second longer than the job's timeout.
+    /// default 15 s plus the node's [`acceptable_pause`](nebula::Limits::acceptable_pause). A lease is never more than a second longer than the job's timeout.
     ///
     /// A short lease recovers sooner from a crash. A long lease lets calls survive a longer outage
     /// of the database.

@@ -328,6 +328,12 @@ impl Mesh {
         channel.recent_load().map(|(_, foreign)| foreign)
     }
 
+    /// Returns [`Limits::acceptable_pause`](crate::Limits::acceptable_pause).
+    #[doc(hidden)]
+    pub fn acceptable_pause(&self) -> Duration {
+        self.0.core.local.limits.acceptable_pause
+    }
+
     /// Returns the state of a peer.
     pub fn peer(&self, node: &NodeId) -> PeerState {
         let (channel, failing) = {

@@ -253,13 +253,21 @@ impl Connections {
         successor: impl Fn() -> Option<Arc<Channel>> + Send + 'static,
     ) {
         channel.check_peer();
+        let acceptable_pause = self.local.limits.acceptable_pause;
         self.local.tasks.spawn(async move {
             let mut dead_for = Duration::ZERO;
             while channel.link.closed.run_until_cancelled(sleep(TICK)).await.is_some() {
                 let Some(successor) = successor() else { return };
                 let is_dead = channel.is_unresponsive() && !successor.is_unresponsive();
                 dead_for = if is_dead { dead_for + TICK } else { Duration::ZERO };
-                if dead_for >= DEAD_FLOW_TIMEOUT + 4 * successor.link.last_round_trip() {
+                let (peer, next) = (&channel.link.peer, &successor.link.peer);
+                // QUIC's backoff can keep a connection silent for as long again as the outage lasted.
+                let has_restarted = peer.id == next.id && peer.generation != next.generation;
+                let pause = if has_restarted { Duration::ZERO } else { acceptable_pause };
+                if dead_for >= DEAD_FLOW_TIMEOUT + 4 * successor.link.last_round_trip() + pause {
+                    if (peer.id, peer.generation) == (next.id, next.generation) {
+                        channel.rule_out_crash();
+                    }
                     return channel.link.close();
                 }
             }

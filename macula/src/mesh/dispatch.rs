@@ -167,6 +167,7 @@ impl ControlMessageHandler for PeerMessageHandler {
             | Message::Reply { .. }
             | Message::Cancel { .. }
             | Message::Extend { .. }
+            | Message::Stalled { .. }
             | Message::Ping(_)
             | Message::Pong(_)
             | Message::Done

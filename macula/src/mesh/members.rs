@@ -101,7 +101,10 @@ impl MemberTracker {
                 if !self.cluster.remove_member(&member) {
                     return;
                 }
+                // A node that hears from no peer may itself be at fault.
+                let is_alone = self.connections.channels().iter().all(|it| it.is_unresponsive());
                 let channels = self.connections.pool().forget(&member);
+                channels.iter().filter(|_| is_alone).for_each(|channel| channel.rule_out_crash());
                 channels
                     .into_iter()
                     .for_each(|channel| self.connections.close_after_replies(channel));

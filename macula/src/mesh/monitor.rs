@@ -133,8 +133,8 @@ impl IncidentMonitor {
                 target: "macula::mesh::troubles",
                 ?duration,
                 left_out = suppressed,
-                "node was declared dead because its runtime stalled; unless the process was \
-                 suspended or starved of CPU, move blocking code into \
+                "node was declared dead because its runtime stalled; if the process was \
+                 suspended or starved of CPU, raise `acceptable_pause`; otherwise move blocking code into \
                  `tokio::task::spawn_blocking`, or start the node with `Io::Thread`"
             ),
         }

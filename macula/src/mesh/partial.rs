@@ -79,12 +79,14 @@ pub(super) struct PartialMesh {
 
 impl PartialMesh {
     pub(super) fn new(core: &Core, dialler: &Arc<Dialler>) -> Arc<Self> {
+        let paused_rounds = core.local.limits.acceptable_pause.div_duration_f64(HEARTBEAT_INTERVAL);
+        let neighbours = || Mutex::new(Neighbours::new(paused_rounds.ceil() as u32));
         Arc::new(Self {
             local: core.local.clone(),
             cluster: core.cluster.clone(),
             connections: core.connections.clone(),
             dialler: dialler.clone(),
-            neighbours: core.local.is_partial.then(Mutex::default),
+            neighbours: core.local.is_partial.then(neighbours),
         })
     }
 

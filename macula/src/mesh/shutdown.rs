@@ -142,6 +142,7 @@ impl Shutdown {
         self.address_files.leave();
         *self.key_lock.lock() = None;
         self.local.server.drain();
+        self.local.server.stopped.cancel();
         self.local.tasks.stop();
         self.local.endpoint.close();
         if let Some(thread) = self.local.tasks.io_thread() {
@@ -168,6 +169,7 @@ impl Shutdown {
             }
         };
         let _ = tokio::time::timeout(max_wait, closed).await;
+        self.local.server.stopped.cancel();
         self.local.tasks.stop();
         self.local.endpoint.close();
         // The peers have received the goodbye message. This waits for connections that were still

@@ -183,6 +183,7 @@ impl ConnectionSupervisor {
     fn check_channels(self: &Arc<Self>, trims_buffers: bool) {
         let channels = self.ticked_channels();
         let mut has_lost_peer = false;
+        let mut has_recovered_peer = false;
         for channel in &channels {
             if trims_buffers {
                 channel.link.lane.trim();
@@ -210,6 +211,11 @@ impl ConnectionSupervisor {
             }
             has_lost_peer |=
                 matches!(change, PeerHealthChange::BecameUnresponsive | PeerHealthChange::Exited);
+            has_recovered_peer |= change == PeerHealthChange::Recovered;
+        }
+        if has_recovered_peer {
+            // If the fault was this node's, the others recover now instead of after QUIC's backoff.
+            channels.iter().filter(|it| it.is_unresponsive()).for_each(|channel| channel.ping());
         }
         if has_lost_peer {
             // Other peers may share the failure domain: a machine, a switch or a deployment.

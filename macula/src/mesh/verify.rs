@@ -31,6 +31,8 @@ pub(crate) const PING_INTERVAL: Duration = Duration::from_millis(250);
 /// The ping's timeout elapses in steps of this length. A pause of this process costs only one step,
 /// so it does not make the peer look unresponsive.
 const TIMEOUT_STEP: Duration = Duration::from_millis(50);
+/// The interval at which a member that may only be paused is pinged or dialled.
+const PAUSE_ROUND: Duration = Duration::from_secs(1);
 /// Timeout for the record of a claimed generation to arrive.
 pub(crate) const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -67,7 +69,9 @@ impl ClaimVerifier {
         let mut is_confirmed =
             !is_newer_generation || self.has_signed_generation(&claimed, from).await;
         if is_confirmed && let Some(timeouts) = ping {
-            is_confirmed = !self.is_alive(&claimed.id, timeouts).await;
+            let is_departure = timeouts == PingTimeouts::DEPARTURE;
+            is_confirmed = !self.is_alive(&claimed.id, timeouts).await
+                && (is_departure || !self.returns_from_pause(&claimed.id).await);
         }
         if !is_confirmed {
             tracing::debug!(
@@ -80,6 +84,21 @@ impl ClaimVerifier {
             );
         }
         is_confirmed
+    }
+
+    /// Returns whether a member answers within the [acceptable pause](crate::Limits::acceptable_pause).
+    /// The time is counted in rounds, so that a pause of this process is not blamed on the member.
+    async fn returns_from_pause(&self, node: &NodeId) -> bool {
+        let mut remaining = self.local.limits.acceptable_pause;
+        while !remaining.is_zero() && self.cluster.member(node).is_some() {
+            let round = sleep(PAUSE_ROUND);
+            if self.is_alive(node, PingTimeouts::PROBE).await {
+                return true;
+            }
+            round.await;
+            remaining = remaining.saturating_sub(PAUSE_ROUND);
+        }
+        false
     }
 
     /// Returns whether the node has signed a record of this generation. Pulls the record if

@@ -76,6 +76,8 @@ struct CallLifecycle {
     reply_tail: Vec<Bytes>,
     is_finished: bool,
     cancelled: bool,
+    /// Only the deadline and the local node can cancel the call.
+    ignores_caller: bool,
     /// The task of a remote call, until the call is cancelled or has a token to wait for.
     waker: Option<Waker>,
     /// The response is streamed, on a dedicated stream.
@@ -118,6 +120,7 @@ impl CallControl {
             reply_tail: Vec::new(),
             is_finished: false,
             cancelled: false,
+            ignores_caller: false,
             waker: None,
             has_streaming_reply: false,
             wait: None,
@@ -217,8 +220,39 @@ impl CallControl {
 
     /// Cancels the call, because the caller has abandoned it or work on it must stop.
     pub fn cancel(&self) {
+        self.cancel_unless(|_| false);
+    }
+
+    /// Cancels the call for a caller that has left, unless the call [ignores](Self::ignore_caller) it.
+    pub(super) fn cancel_for_caller(&self) {
+        self.cancel_unless(|state| state.ignores_caller && !state.is_finished);
+    }
+
+    /// Lets the handler run on if its caller cancels the call or disconnects. Returns false if the
+    /// call is cancelled already.
+    pub(super) fn ignore_caller(&self) -> bool {
+        let mut state = self.0.state.lock();
+        state.ignores_caller = !state.cancelled;
+        state.ignores_caller
+    }
+
+    /// Tells the caller of a forwarded call whether the node that runs it is unresponsive. Returns
+    /// false if the caller's release has no message for that.
+    #[doc(hidden)]
+    pub fn report_stall(&self, is_stalled: bool) -> bool {
+        let link = self.link().filter(|link| link.supports_stall_reports());
+        let Some((link, (_, id))) = link.zip(self.0.caller.as_ref()) else { return false };
+        // On a closed link the call is about to be cancelled.
+        let _ = link.lane.push(&Message::Stalled { id: *id, is_stalled });
+        true
+    }
+
+    fn cancel_unless(&self, is_exempt: fn(&CallLifecycle) -> bool) {
         let waker = {
             let mut state = self.0.state.lock();
+            if is_exempt(&state) {
+                return;
+            }
             state.cancelled = true;
             state.waker.take()
         };

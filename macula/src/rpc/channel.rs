@@ -15,6 +15,7 @@ mod running;
 mod silence;
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -35,8 +36,8 @@ pub(crate) use self::silence::PeerHealthChange;
 use super::RpcError;
 use super::server::RpcServer;
 use super::server::task_pool::TaskPool;
-use crate::limits::FRAME_OVERHEAD;
-use crate::rpc::Answer;
+use crate::limits::{BODY_TIMEOUT, FRAME_OVERHEAD};
+use crate::rpc::{Answer, Headers, NO_CRASH, REASON_HEADER};
 use crate::sync::{Mutex, MutexGuard};
 use crate::transport::link::{LaneStream, LinkHandler, PeerLink, ProtocolViolation};
 use crate::util::log_throttle::{LogSubject, LogTopic};
@@ -123,7 +124,15 @@ impl Channel {
         } else {
             RpcError::Disconnected
         };
-        let failed_calls = self.calls().close(|call| call.end(Err(error.clone())));
+        let mut headers = Headers::new();
+        if error == RpcError::Disconnected && self.is_crash_ruled_out() {
+            headers.insert_optional(REASON_HEADER, NO_CRASH);
+        }
+        let failed_calls = self.calls().close(|call| {
+            let mut completed = call.end(Err(error.clone()));
+            completed.response.headers = headers.clone();
+            completed
+        });
         for (_, waker) in failed_calls {
             waker.wake();
         }
@@ -188,7 +197,12 @@ impl<C: ControlMessageHandler> LinkHandler for MessageDispatcher<C> {
             }
             Message::Cancel { id } => channel.running.cancel(id),
             Message::Extend { id, by } => channel.on_extend(id, by),
+            Message::Stalled { id, is_stalled } => channel.on_stalled(id, is_stalled),
             Message::Done => channel.set_done(),
+            Message::Goodbye => {
+                channel.rule_out_crash();
+                self.control.message(channel, message);
+            }
             _ if channel.charge_message(&message, *now) => self.control.message(channel, message),
             // A leaf that polls repeats its requests, whereas an attached one must attach again.
             _ if !channel.has_attached_leaf() => {}
@@ -199,6 +213,10 @@ impl<C: ControlMessageHandler> LinkHandler for MessageDispatcher<C> {
 
     fn datagram(&self, datagram: Bytes) {
         self.control.datagram(&self.channel, datagram);
+    }
+
+    fn body_timeout(&self) -> Duration {
+        BODY_TIMEOUT + self.channel.server.limits.acceptable_pause
     }
 
     fn max_frame(&self) -> usize {

@@ -119,8 +119,12 @@ impl RequestTemplate {
         {
             return None;
         }
-        let call =
-            PendingCall { fails_if_unresponsive: false, budget: self.budget, extension: None };
+        let call = PendingCall {
+            fails_if_unresponsive: false,
+            is_stalled: false,
+            budget: self.budget,
+            extension: None,
+        };
         *id =
             channel.calls().insert(call, false, Recipient::Sink(Arc::clone(queue) as _, index))?;
         channel.record_call();

@@ -44,11 +44,15 @@ pub use channel::CompletedCall;
 pub use completion_queue::{CompletionQueue, QueuedRequest, RequestTemplate};
 pub use logic::call_counters::{CallCounts, is_nearly_expired};
 pub use logic::call_terms::{DeadlineBudget, NotExtended};
+#[doc(hidden)]
+pub use request_progress::Progress;
 pub use request_progress::{DeadlineExtension, SentFlag};
 pub use response_future::ResponseFuture;
 pub(crate) use response_future::{VectoredRequest, error_response};
 pub use rpc_error::{Executed, Phase, RpcError};
 pub use server::polls::threads::{run_blocking, run_blocking_method};
+#[doc(hidden)]
+pub use service::NO_CRASH;
 pub use service::{
     Answer, Caller, Handled, Handler, HandlerError, HandlerFuture, Incoming, LEAF_DENIAL, Method,
     REASON_HEADER, Service,
@@ -115,7 +119,7 @@ pub struct Request {
 pub struct Response {
     /// The encoded result, or the failure.
     pub result: Result<Bytes, RpcError>,
-    /// The headers of the reply; empty if the node did not reply.
+    /// The headers of the reply. Without a reply, there is at most a [`REASON_HEADER`].
     pub headers: Headers,
     /// The number of running and queued calls on the node when it replied.
     pub load: Option<u16>,

@@ -1,12 +1,47 @@
 //! Handles through which a caller observes a request in flight.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::mpsc::UnboundedSender;
+use tokio::time::Instant;
 
 use super::CallControl;
+use super::channel::Channel;
+
+/// What a caller knows of a request that has no reply yet.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Progress {
+    /// The request waits for a connection, or for capacity on it.
+    Unsent,
+    /// The node may be running the request.
+    Sent,
+    /// The connection that carries the request is unresponsive.
+    Unresponsive,
+    /// The node forwards the request, and reports that the node which runs it is unresponsive.
+    StalledBeyond,
+}
+
+/// The channel and the id of a request, once a boxed future has sent it.
+#[derive(Clone, Default)]
+pub(super) struct RequestSlot(Arc<OnceLock<(Arc<Channel>, u64)>>);
+
+impl RequestSlot {
+    pub(super) fn set(&self, channel: &Arc<Channel>, id: u64) {
+        self.0.get_or_init(|| (Arc::clone(channel), id));
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let (channel, id) = self.0.get()?;
+        channel.calls().peek(*id).map(|call| call.budget.deadline())
+    }
+
+    pub(super) fn progress(&self) -> Progress {
+        self.0.get().map_or(Progress::Unsent, |(channel, id)| channel.progress(*id))
+    }
+}
 
 /// Tracks a request's deadline extension, for a caller that awaits several requests concurrently.
 /// Clones share the same request.

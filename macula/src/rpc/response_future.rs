@@ -11,8 +11,9 @@ use tokio::time::Instant;
 
 use super::channel::{Channel, CompletedCall, PendingCall, Recipient};
 use super::client::{ChannelProvider, ready_channel};
+use super::request_progress::RequestSlot;
 use super::streaming_call::{ReplyItems, StartInput, open};
-use super::{DeadlineBudget, HeaderError, Headers, Phase, Request, Response, RpcError};
+use super::{DeadlineBudget, HeaderError, Headers, Phase, Progress, Request, Response, RpcError};
 use crate::identity::NodeId;
 use crate::wire::{ItemStreamId, Message, total_len};
 
@@ -47,9 +48,9 @@ enum ResponseStage {
     Start(Arc<dyn ChannelProvider>, NodeId, VectoredRequest),
     Waiting(SentRequest),
     /// A connection must be opened first, or the body is sent on a dedicated stream.
-    SlowPath(BoxFuture<'static, Response>),
+    SlowPath(BoxFuture<'static, Response>, Option<RequestSlot>),
     /// A streaming call.
-    Opening(BoxFuture<'static, (Response, Option<ReplyItems>)>),
+    Opening(BoxFuture<'static, (Response, Option<ReplyItems>)>, RequestSlot),
     /// The handler has started streaming its response.
     Items(Box<ReplyItems>),
     /// The request could not be sent, or its response is already known.
@@ -69,7 +70,7 @@ impl ResponseFuture {
 
     /// The response to a request that is sent as part of another.
     pub(crate) fn from_future(response: BoxFuture<'static, Response>) -> Self {
-        Self(ResponseStage::SlowPath(response))
+        Self(ResponseStage::SlowPath(response, None))
     }
 
     /// Continues a request that was sent for a completion queue.
@@ -83,7 +84,11 @@ impl ResponseFuture {
         request: VectoredRequest,
         input: Option<StartInput>,
     ) -> Self {
-        Self(ResponseStage::Opening(Box::pin(open(connector, node, request, input))))
+        let slot = RequestSlot::default();
+        Self(ResponseStage::Opening(
+            Box::pin(open(connector, node, request, input, slot.clone())),
+            slot,
+        ))
     }
 
     /// Takes the response stream, if the future has resolved and the handler is streaming its
@@ -110,11 +115,29 @@ impl ResponseFuture {
         matches!(&self.0, ResponseStage::Waiting(sent) if !sent.channel.is_unresponsive())
     }
 
+    /// The progress of the request until its reply. The task is woken when the request stalls, but
+    /// not when its connection recovers.
+    #[doc(hidden)]
+    #[inline]
+    pub fn progress(&self) -> Progress {
+        match &self.0 {
+            ResponseStage::Waiting(sent) => sent.channel.progress(sent.id),
+            ResponseStage::SlowPath(_, Some(slot)) | ResponseStage::Opening(_, slot) => {
+                slot.progress()
+            }
+            ResponseStage::Start(..) => Progress::Unsent,
+            _ => Progress::Sent,
+        }
+    }
+
     /// The current deadline, which the handler may have extended. `None` if the request has not
     /// been sent or has completed.
     pub fn deadline(&self) -> Option<Instant> {
         match &self.0 {
             ResponseStage::Waiting(sent) => sent.deadline(),
+            ResponseStage::SlowPath(_, Some(slot)) | ResponseStage::Opening(_, slot) => {
+                slot.deadline()
+            }
             _ => None,
         }
     }
@@ -159,8 +182,8 @@ impl Future for ResponseFuture {
                     let CompletedCall { response, replied } = ready!(sent.poll(cx));
                     (response, replied)
                 }
-                ResponseStage::SlowPath(slow_path) => (ready!(slow_path.poll_unpin(cx)), None),
-                ResponseStage::Opening(opening) => {
+                ResponseStage::SlowPath(slow_path, _) => (ready!(slow_path.poll_unpin(cx)), None),
+                ResponseStage::Opening(opening, _) => {
                     let (response, items) = ready!(opening.poll_unpin(cx));
                     if let Some(items) = items {
                         self.0 = ResponseStage::Items(Box::new(items));
@@ -211,29 +234,41 @@ fn try_send<C: ChannelProvider + ?Sized>(
     if let Some(channel) =
         connector.channel(&node).filter(|channel| channel.link.lane.has_capacity())
     {
-        return send(channel, request, now, waker);
+        return send(channel, request, now, waker, None);
     }
     let connector = connector.clone();
-    Ok(ResponseStage::SlowPath(Box::pin(async move {
+    let slot = RequestSlot::default();
+    let outer_slot = slot.clone();
+    let response = Box::pin(async move {
         let budget = request.request.term;
         let channel = ready_channel(connector, node, budget, request.body_len()).await;
-        match channel.and_then(|channel| send(channel, request, Instant::now(), Waker::noop())) {
+        match channel
+            .and_then(|channel| send(channel, request, Instant::now(), Waker::noop(), Some(&slot)))
+        {
             Ok(sent) => ResponseFuture(sent).await,
             Err(error) => error_response(error, budget),
         }
-    })))
+    });
+    Ok(ResponseStage::SlowPath(response, Some(outer_slot)))
 }
 
-/// Sends the request on this channel.
+/// Sends the request on this channel, and fills the slot of the future that has waited for it.
 fn send(
     channel: Arc<Channel>,
     request: VectoredRequest,
     now: Instant,
     waker: &Waker,
+    outer_slot: Option<&RequestSlot>,
 ) -> Result<ResponseStage, RpcError> {
     let (mut request, (message, tail)) = register(channel, request, now, waker)?;
+    outer_slot.inspect(|slot| slot.set(&request.channel, request.id));
     if !request.may_have_arrived {
-        return Ok(ResponseStage::SlowPath(Box::pin(request.send_and_wait(message, tail))));
+        let slot = RequestSlot::default();
+        slot.set(&request.channel, request.id);
+        return Ok(ResponseStage::SlowPath(
+            Box::pin(request.send_and_wait(message, tail)),
+            Some(slot),
+        ));
     }
     if request.channel.link.lane.push_vectored(&message, tail).is_err() {
         request.may_have_arrived = false;
@@ -267,6 +302,7 @@ pub(super) fn register(
     }
     let call = PendingCall {
         fails_if_unresponsive: request.leave_if_silent,
+        is_stalled: false,
         budget,
         extension: request.moved.take(),
     };

@@ -62,6 +62,8 @@ pub(crate) struct RpcServer {
     draining: AtomicBool,
     /// Cancelled when `draining` is set, to wake queued requests.
     drain_started: CancellationToken,
+    /// Cancelled when the node stops, for the handlers that outlive their connection.
+    pub(crate) stopped: CancellationToken,
     /// Until when a draining node waits for lost peers; `None` means indefinitely.
     lost_peer_deadline: Mutex<Option<Instant>>,
 }
@@ -90,6 +92,7 @@ impl RpcServer {
             is_idle_awaited: AtomicBool::new(false),
             draining: AtomicBool::new(false),
             drain_started: CancellationToken::new(),
+            stopped: CancellationToken::new(),
             lost_peer_deadline: Mutex::default(),
         }
     }

@@ -148,6 +148,8 @@ pub struct Method {
     /// The method may block its thread: never poll it on the network reader task, and keep other
     /// tasks running alongside it.
     pub spawn: bool,
+    /// Whether a handler that has started outlives its caller.
+    pub(crate) runs_to_completion: bool,
     /// The blocking polls that the server has observed.
     pub(crate) polls: Arc<BlockingHistory>,
     /// Counters of finished calls from other nodes.
@@ -160,7 +162,17 @@ impl Method {
         let name = name.into();
         let more_keys = Vec::new();
         let polls = Arc::default();
-        Self { name, id, key, more_keys, gate, spawn: false, polls, counters: Arc::default() }
+        Self {
+            name,
+            id,
+            key,
+            more_keys,
+            gate,
+            spawn: false,
+            runs_to_completion: false,
+            polls,
+            counters: Arc::default(),
+        }
     }
 
     fn record(&self, key: [u8; 8]) -> MethodRecord {
@@ -177,6 +189,14 @@ impl Method {
     /// Sets whether the method must never run on the network reader task.
     pub fn spawned(mut self, spawn: bool) -> Self {
         self.spawn = spawn;
+        self
+    }
+
+    /// Sets whether a handler that has started keeps running if its caller leaves, until its deadline
+    /// or until the node stops.
+    #[doc(hidden)]
+    pub fn run_to_completion(mut self, on: bool) -> Self {
+        self.runs_to_completion = on;
         self
     }
 }
@@ -205,6 +225,10 @@ impl std::fmt::Debug for Handled {
 /// It is the only header that is sent with an error.
 #[doc(hidden)]
 pub const REASON_HEADER: &str = "nebula-reason";
+/// The value of [`REASON_HEADER`] for a call that was lost with its connection, directly or behind a
+/// proxy, although its node has not crashed.
+#[doc(hidden)]
+pub const NO_CRASH: &str = "no crash";
 
 /// The reason with which a leaf is denied a service that is not
 /// [open to leaves](Handler::is_open_to_leaves).

@@ -28,6 +28,7 @@ use tokio::time::Instant;
 
 use super::channel::Channel;
 use super::client::{ChannelProvider, ready_channel};
+use super::request_progress::RequestSlot;
 use super::response_future::{
     SentRequest, VectoredMessage, VectoredRequest, connection_closed, error_response, register,
 };
@@ -54,12 +55,14 @@ pub(super) async fn open(
     node: NodeId,
     request: VectoredRequest,
     input: Option<StartInput>,
+    slot: RequestSlot,
 ) -> (Response, Option<ReplyItems>) {
     let budget = request.request.term;
     let (mut call, message) = match register_streaming(connector, node, request).await {
         Ok(started) => started,
         Err(failure) => return (error_response(failure, budget), None),
     };
+    slot.set(&call.channel, call.id);
     if let Some(input) = input {
         let writer = ItemWriter::for_input(Arc::clone(&call.channel.link), call.id);
         input(CallInput { writer, channel: Arc::clone(&call.channel), call: call.id });

@@ -47,7 +47,7 @@ use crate::sync::Mutex;
 use crate::util::wake_filter::WakeFilter;
 use crate::wire::{
     FLEET_VERSION, FleetMessage, FrameDecoder, Headers, LINKS_VERSION, LONG_HEADERS_VERSION,
-    Message, UNKNOWN_OUTCOME_VERSION, WireError,
+    Message, STALLED_VERSION, UNKNOWN_OUTCOME_VERSION, WireError,
 };
 
 /// The TLS exporter label from which both ends derive the link's token.
@@ -116,6 +116,10 @@ pub(crate) trait LinkHandler: Send + Sync + 'static {
     fn message(&self, message: Message, now: &mut Instant) -> Result<(), ProtocolViolation>;
     /// Handles a datagram.
     fn datagram(&self, datagram: Bytes);
+    /// The time without progress after which a message on a dedicated stream is discarded.
+    fn body_timeout(&self) -> Duration {
+        crate::limits::BODY_TIMEOUT
+    }
     /// Maximum accepted frame size on a dedicated stream, in bytes.
     fn max_frame(&self) -> usize;
     /// Inspects the head of a large message. Returns `true` to reject the message without reading
@@ -284,6 +288,11 @@ impl PeerLink {
         self.version >= FLEET_VERSION
     }
 
+    /// Whether the peer supports [`Message::Stalled`].
+    pub(crate) fn supports_stall_reports(&self) -> bool {
+        self.version >= STALLED_VERSION
+    }
+
     /// Whether the peer is a member that supports sockets, on a short and direct path.
     pub(crate) fn is_eligible_for_socket(&self) -> bool {
         self.supports_links()
@@ -361,6 +370,11 @@ impl PeerLink {
     /// Whether the connection has closed and reading has finished.
     pub(crate) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::SeqCst)
+    }
+
+    /// Whether the peer has closed the connection, which a process that crashes does not do.
+    pub(crate) fn was_closed_by_peer(&self) -> bool {
+        matches!(self.connection.close_reason(), Some(quinn::ConnectionError::ApplicationClosed(_)))
     }
 
     /// Closes the connection.

@@ -6,7 +6,7 @@ use super::frame::FieldReader;
 use crate::identity::Member;
 
 /// The oldest and newest supported protocol versions.
-pub(crate) const VERSIONS: (u16, u16) = (1, ITEM_LIMIT_VERSION);
+pub(crate) const VERSIONS: (u16, u16) = (1, STALLED_VERSION);
 /// The first version that supports [long](super::Headers::is_long) headers.
 pub(crate) const LONG_HEADERS_VERSION: u16 = 2;
 /// The first version that supports the [unknown outcome](super::ReplyStatus::OutcomeUnknown)
@@ -20,6 +20,8 @@ pub(crate) const TRUST_VERSION: u16 = 5;
 pub(crate) const FLEET_VERSION: u16 = 6;
 /// The first version that supports [`ItemLimit`](super::Message::ItemLimit).
 pub(crate) const ITEM_LIMIT_VERSION: u16 = 7;
+/// The first version that supports [`Stalled`](super::Message::Stalled).
+pub(crate) const STALLED_VERSION: u16 = 8;
 const MAGIC: [u8; 6] = *b"macula";
 
 /// The newest version supported by both this node and a peer with the given range.
@@ -149,10 +151,10 @@ mod tests {
 
     #[test]
     fn common_version_is_the_newest_that_both_speak() {
-        for (theirs, common) in [((1, 1), 1), ((0, 1), 1), ((1, 2), 2), ((1, 5), 5), ((2, 9), 7)] {
+        for (theirs, common) in [((1, 1), 1), ((0, 1), 1), ((1, 2), 2), ((1, 5), 5), ((2, 9), 8)] {
             assert_eq!(common_version(theirs), Some(common), "{theirs:?}");
         }
-        for theirs in [(0, 0), (8, 8), (2, 1)] {
+        for theirs in [(0, 0), (9, 9), (2, 1)] {
             assert_eq!(common_version(theirs), None, "{theirs:?}");
         }
     }

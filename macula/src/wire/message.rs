@@ -40,6 +40,12 @@ pub(crate) enum Message {
         id: u64,
         by: Duration,
     },
+    /// The sender forwards this request, and the node that runs it has become unresponsive, or has
+    /// recovered.
+    Stalled {
+        id: u64,
+        is_stalled: bool,
+    },
     /// Requests an immediate `Pong` with the same number.
     Ping(u64),
     Pong(u64),
@@ -131,6 +137,7 @@ mod kind {
     pub(super) const GET_MEMBERS: u8 = 19;
     pub(super) const LOAD_REPORTS: u8 = 20;
     pub(super) const ITEM_LIMIT: u8 = 33;
+    pub(super) const STALLED: u8 = 34;
 }
 
 impl Message {
@@ -179,6 +186,11 @@ impl Message {
                 out.put_u8(kind::EXTEND);
                 put_varint(out, *id);
                 put_micros(out, *by);
+            }
+            Self::Stalled { id, is_stalled } => {
+                out.put_u8(kind::STALLED);
+                put_varint(out, *id);
+                out.put_u8((*is_stalled).into());
             }
             Self::Ping(number) => {
                 out.put_u8(kind::PING);
@@ -359,6 +371,10 @@ impl Message {
                 return Ok(Self::StreamReply { call, state, headers, items: fields.rest() });
             }
             kind::ITEMS => Self::Items(read_stream_id(&mut fields)?),
+            kind::STALLED => match (fields.varint()?, fields.u8()?) {
+                (id, flag @ 0..=1) => Self::Stalled { id, is_stalled: flag == 1 },
+                _ => return Err(WireError::BadField),
+            },
             kind::ITEM_LIMIT => Self::ItemLimit(u32::from_le_bytes(fields.array()?)),
             kind::CREDIT => {
                 Self::Credit { id: read_stream_id(&mut fields)?, bytes: fields.varint()? }

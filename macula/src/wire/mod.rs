@@ -28,7 +28,7 @@ pub(crate) use fleet_message::FleetMessage;
 pub(crate) use frame::{FrameDecoder, put_frame, total_len};
 pub(crate) use handshake::{
     FLEET_VERSION, Hello, ITEM_LIMIT_VERSION, Introduction, LINKS_VERSION, LONG_HEADERS_VERSION,
-    TRUST_VERSION, UNKNOWN_OUTCOME_VERSION, VERSIONS, Welcome, common_version,
+    STALLED_VERSION, TRUST_VERSION, UNKNOWN_OUTCOME_VERSION, VERSIONS, Welcome, common_version,
 };
 pub(crate) use headers::Headers;
 pub(crate) use link_message::{ITEMS_MOVED, LinkMessage, SocketOffer};

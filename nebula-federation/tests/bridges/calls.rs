@@ -193,3 +193,27 @@ async fn stored_call_keeps_near_only() {
     }
     assert_eq!(shop.far.runs(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn stalled_attempt_behind_a_bridge_is_kept_and_raced() {
+    for (has_rival, resumes, expected) in
+        [(false, true, "far"), (true, true, "far"), (true, false, "rival")]
+    {
+        let mut shop = Shop::start(2).await;
+        let call = shop.stock.left(10_000).timeout(12 * SECOND).into_future();
+        let (reply, _rival) = tokio::join!(call, async {
+            until(|| shop.far.runs() == 1).await;
+            let mut rival = None;
+            if has_rival {
+                rival = Some(shop.world.stock("hq", "rival").await);
+            }
+            shop.world.network.pause(shop.far_node.local_addr());
+            tokio::time::sleep(2 * SECOND).await;
+            if resumes {
+                shop.world.network.resume(shop.far_node.local_addr());
+            }
+            rival
+        });
+        assert_eq!(reply.unwrap(), expected);
+    }
+}

@@ -43,6 +43,11 @@ macro_rules! with_behavior_table {
                 stream_options_apply_without_node: V0_1_4..,
                 /// With `strict_readiness`, a voter is ready while no Raft group has ever formed.
                 voter_is_ready_before_bootstrap: V0_1_4..,
+                /// A nested call without a timeout of its own has its handler's deadline, even if that
+                /// is later than the default timeout.
+                nested_calls_inherit_longer_deadline: V0_1_4..,
+                /// A call with `balance_by` cannot be stored, instead of losing that option.
+                stored_calls_reject_score: V0_1_4..,
             }
 
             options {

@@ -153,7 +153,8 @@ impl<'a, M: Method> Call<'a, M> {
 impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// Sets the call's timeout, measured from its first poll and capped at 24 hours.
     ///
-    /// A call made by a handler cannot exceed that handler's deadline. A zero timeout fails
+    /// A call made by a handler cannot exceed that handler's deadline, and has that deadline if
+    /// neither the call, its client nor an attribute sets a timeout. A zero timeout fails
     /// immediately with [`CallError::Deadline`], and nothing is sent.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.spec.options = self.spec.options.timeout(timeout);
@@ -261,12 +262,12 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// the method's recent p95 latency (50 ms until measured).
     ///
     /// The call returns the first reply and cancels the other request. The second request counts
-    /// against the service's retry budget. A method's `Err` is a reply, but a panic is not. If the
-    /// nodes of both requests are lost, the call fails, because it may have crashed them.
+    /// against the service's retry budget, unless it wins. A method's `Err` is a reply, but a panic
+    /// is not. If the nodes of both requests crash, the call fails, because it may be the cause.
     ///
-    /// The percentile tracks measured calls. If more than one in twenty calls of the method is
-    /// slow, p95 becomes the latency of the slow calls, so the second request is sent later and
-    /// hedging helps less.
+    /// The percentile is measured per node, and the median of the candidates applies, so hedging
+    /// keeps working while up to half of them are slow. [`hedge_after`](Self::hedge_after) sets the
+    /// delay instead.
     ///
     /// Call this method last: a hedged call can only be awaited, given a timeout, or converted with
     /// [`reply`](Hedged::reply).
@@ -279,6 +280,29 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     {
         self.spec.hedge = true;
         Hedged(self.into_unsent())
+    }
+
+    /// Like [`hedge`](Self::hedge), but sends the second request after `delay`, which is capped at 24
+    /// hours. If most calls take longer than that, they exhaust the retry budget.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # #[nebula::service(global)]
+    /// # trait Index { #[api(idempotent)] async fn count(&self) -> u64; }
+    /// # async fn example(index: IndexClient) -> nebula::Result<()> {
+    /// let count = index.count().hedge_after(Duration::from_millis(20)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn hedge_after(mut self, delay: Duration) -> Hedged<'a, M>
+    where
+        Targets: ChoosesNodes,
+        M: Idempotent,
+        M::Input: SentToMany,
+        M::Shape: SentToMany,
+    {
+        self.spec.options.set_hedge_delay(delay);
+        self.hedge()
     }
 }
 

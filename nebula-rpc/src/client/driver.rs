@@ -1,25 +1,22 @@
 //! Drives a unicast call: makes an attempt on the next candidate, then retries, fails over or
 //! finishes, depending on the result.
 //!
-//! The call's [`Route`] makes those decisions. Dropping the driver cancels
-//! the attempts in flight.
+//! The call's [`Route`] and [`Race`](crate::routing::race::Race) make those decisions. Dropping the
+//! driver cancels the attempts in flight.
 
-mod confirm;
 mod failure;
-mod fallback;
 mod order;
-mod repick;
+mod rounds;
 
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::time::{Instant, Sleep, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
-use self::failure::{NotStarted, have_others_declined};
+use self::failure::NotStarted;
 use crate::client::attempt::RunningAttempt;
 use crate::client::attempt::local::{LocalAttempt, LocalStart};
 use crate::client::attempt::remote::AttemptOptions;
@@ -30,12 +27,12 @@ use crate::client::encoded_args::{EncodedArgs, has_args, is_input_taken};
 use crate::client::error::CallError;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::failed::FailedAttempt;
-use crate::client::peers;
+use crate::client::peers::Racer;
 use crate::client::picker::{NodePicker, RepeatedPick};
 use crate::client::plan::CallPlan;
-use crate::client::roster::{CallRoster, JOIN_TIMEOUT};
 use crate::payload::streams::input::InputSlot;
 use crate::payload::values::CallPayload;
+use crate::routing::race::{InFlight, State, Step};
 use crate::routing::route::Route;
 use crate::service::sequencer::Ticket;
 use crate::service::served::ServedService;
@@ -48,8 +45,9 @@ pub(crate) struct CallDriver {
     candidates: Candidates,
     /// Has not begun while only the local service has been tried.
     route: Route,
-    /// Finds another candidate while the running attempt waits for its dial.
-    dial_race: Option<BoxFuture<'static, Option<usize>>>,
+    racer: Racer,
+    /// Asks the proxy for the candidates while an attempt is stalled.
+    lookup: Option<BoxFuture<'static, Result<Candidates, NoCandidates>>>,
     /// The call's pick closure, if it can run again.
     repick: Option<Box<RepeatedPick>>,
     /// Makes later calls to the same actor wait.
@@ -58,14 +56,12 @@ pub(crate) struct CallDriver {
     /// The caller's stream, which a local attempt takes out of the payload.
     input: Option<Arc<dyn InputSlot>>,
     log: AttemptLog,
-    /// The attempt in flight.
+    /// The oldest attempt in flight.
     running: Option<RunningAttempt>,
-    /// The concurrent hedged attempt. Boxed, because few calls have one.
+    /// The attempt that was added beside it. Boxed, because few calls have one.
     hedged: Option<Box<RunningAttempt>>,
-    /// The timer after which a slow attempt is hedged; `None` once it has fired.
-    hedge_timer: Option<Pin<Box<Sleep>>>,
-    /// Whether to try the next candidate now.
-    should_start_next: bool,
+    /// The final error of the rival of a stalled attempt. Only a reply to that attempt overrides it.
+    verdict: Option<Box<FailedAttempt>>,
     /// Hardly any time has passed since the call began, so the clock is not read again.
     is_just_started: bool,
 }
@@ -74,10 +70,8 @@ pub(crate) struct CallDriver {
 pub(crate) enum NextStep {
     /// The call has finished. On success, the reply is in the payload.
     Finished(Result<(), CallError>),
-    /// Look up the candidates again after this backoff.
-    NewRound(Duration),
-    /// A node was lost, or this process was frozen: find out which candidates are alive.
-    PingCandidates,
+    /// Look up the candidates again, after this backoff if there is one.
+    NewRound(Option<Duration>),
 }
 
 /// Resolves with the driver of a call when its candidates are known.
@@ -92,7 +86,8 @@ impl CallDriver {
             plan,
             candidates: Candidates::default(),
             route,
-            dial_race: None,
+            racer: Racer::default(),
+            lookup: None,
             repick: None,
             sequencer_ticket: None,
             args: EncodedArgs::default(),
@@ -100,8 +95,7 @@ impl CallDriver {
             log: AttemptLog::default(),
             running: None,
             hedged: None,
-            hedge_timer: None,
-            should_start_next: false,
+            verdict: None,
             is_just_started: false,
         })
     }
@@ -131,12 +125,13 @@ impl CallDriver {
     ) -> Result<bool, CallError> {
         let Some(local_node) = &self.local_node else { return Ok(false) };
         let Some(found) = Candidates::try_find(local_node, &self.plan) else { return Ok(false) };
-        if self.plan.failover_if.is_some() && self.members_due_at(&found).is_some() {
+        if Candidates::members_due_at(&found, local_node, &self.plan).is_some() {
             return Ok(false);
         }
         // The application's closure may take arbitrarily long.
         self.is_just_started = pick.is_none();
-        let found = self.pick(found, pick.take());
+        let found =
+            Candidates::pick(found, local_node, &mut self.plan, pick.take(), &mut self.repick);
         self.use_candidates(found).map(|()| true)
     }
 
@@ -164,21 +159,10 @@ impl CallDriver {
                 // Also refreshes the state of the local service that rejected the call earlier.
                 self.plan.local = local_node.local_service_for(&self.plan.method);
             }
-            let pick = pick.or_else(|| self.restart_pick());
-            let limit = Instant::now() + self.plan.remaining() / 2;
-            let found = loop {
-                let revision = local_node.live.revision();
-                let found = Candidates::find(&local_node, &mut self.plan).await;
-                let due_at =
-                    self.plan.failover_if.as_ref().and_then(|_| self.members_due_at(&found));
-                let Some(until) = due_at.map(|at| at.min(limit)).filter(|at| *at > Instant::now())
-                else {
-                    break found;
-                };
-                // After the timeout, the next round takes the candidates as they are.
-                let _ = timeout_at(until, local_node.live.changed_since(revision)).await;
-            };
-            let found = self.pick(found, pick);
+            let pick = pick.or_else(|| Some(self.repick.take()?.restart(&mut self.plan)));
+            let found = Candidates::find_settled(&local_node, &mut self.plan).await;
+            let found =
+                Candidates::pick(found, &local_node, &mut self.plan, pick, &mut self.repick);
             let adopted = self.use_candidates(found);
             self.record_failure(&adopted);
             adopted.map(|()| self)
@@ -186,50 +170,38 @@ impl CallDriver {
         in_runtime(node, search).boxed()
     }
 
-    /// Until when `failover_if` waits for members that this node is still learning of.
-    #[cold]
-    fn members_due_at(&self, found: &Result<Candidates, NoCandidates>) -> Option<Instant> {
-        let found = found.as_ref().ok().filter(|found| found.route.is_none())?;
-        let local_node = self.local_node.as_deref()?;
-        let roster = CallRoster::for_unicast(local_node, &self.plan, &found.nodes)?;
-        let CallingNode { mesh, live, .. } = local_node;
-        let is_joining = mesh.view().nodes().len() > 1 && !live.has_synced(mesh);
-        let synced_at =
-            is_joining.then(|| live.joined_at().unwrap_or(self.plan.started) + JOIN_TIMEOUT);
-        roster.settles_at().max(synced_at).filter(|at| *at > Instant::now())
-    }
-
-    /// Adopts the candidates that were found, and schedules an attempt, unless the route must
-    /// [ping](Self::ping_candidates) a candidate first.
+    /// Begins a round with the candidates that were found, while no attempt is in flight.
     fn use_candidates(&mut self, found: Result<Candidates, NoCandidates>) -> Result<(), CallError> {
         let candidates = found.map_err(|no_candidates| {
             let log = self.end_attempts();
             no_candidates.into_call_error(&self.plan, log)
         })?;
-        let must_ping = if self.route.has_begun() {
-            self.must_ping_after_loss() && candidates.nodes.len() > 1
-        } else {
-            self.plan.router().is_some_and(|it| Route::must_ping_first(it, self.plan.started))
-        };
-        self.should_start_next = !must_ping || self.plan.policy.is_keyed();
-        self.is_just_started &= self.should_start_next;
-        self.begin_round(candidates);
-        if self.plan.hedge && self.candidates.nodes.len() > 1 {
-            let _entered = enter(self.local_node.as_deref());
-            let history = self.plan.history.as_ref();
-            self.hedge_timer = history.map(|method| Box::pin(sleep(method.latency.get())));
+        self.adopt(candidates);
+        let Self { local_node, plan, candidates, route, racer, .. } = self;
+        if let Some(providers) = candidates.providers(local_node.as_deref(), plan) {
+            racer.race_mut().begin_round(route, &providers, plan.started);
+        }
+        self.is_just_started &= racer.race().state() == State::Starting;
+        if let Some(delay) = plan.hedge_delay(&candidates.nodes) {
+            let _entered = enter(local_node.as_deref());
+            racer.hedge_after(delay);
         }
         Ok(())
     }
 
+    /// Replaces the candidates in the middle of the race.
     fn begin_round(&mut self, candidates: Candidates) {
+        self.adopt(candidates);
+        if let Some(providers) = self.candidates.providers(self.local_node.as_deref(), &self.plan) {
+            self.route.begin_round(&providers, self.plan.started);
+        }
+    }
+
+    fn adopt(&mut self, candidates: Candidates) {
         let Self { local_node: Some(local_node), plan, route, .. } = self else { return };
         plan.via.route.clone_from(&candidates.route);
         plan.pin_signature(local_node, &candidates.nodes);
         route.failover.idempotent = plan.idempotent;
-        if let Some(providers) = candidates.providers(Some(local_node), plan) {
-            route.begin_round(&providers, plan.started);
-        }
         self.candidates = candidates;
     }
 
@@ -239,44 +211,113 @@ impl CallDriver {
         payload: &mut dyn CallPayload,
         cx: &mut Context<'_>,
     ) -> Poll<NextStep> {
+        let mut has_started = false;
         loop {
-            let starts_attempt = std::mem::take(&mut self.should_start_next);
-            if starts_attempt
-                && let Err(reason) = self.start_attempt(payload, cx)
-                // A hedged attempt that cannot start does not abort the one in flight.
-                && !self.has_attempt_in_flight()
-            {
-                return Poll::Ready(NextStep::Finished(Err(self.not_started(reason))));
-            }
             let result = self.poll_attempts(payload, cx);
-            if starts_attempt && self.plan.policy.is_keyed() {
+            if std::mem::take(&mut has_started) && self.plan.policy.is_keyed() {
                 self.keep_order();
             }
-            let next = match result.or_else(|| self.abandon_unresponsive_node(payload).map(Err)) {
-                Some(Ok(())) => {
-                    if self.route.failover.charged() > 0 && !payload.is_error() {
-                        self.plan.router().inspect(|router| self.route.refund(router));
+            let next = match result {
+                Some(Ok(())) => Some(self.succeed(payload)),
+                Some(Err(error)) => self.handle_failure(*error, payload),
+                None => match ready!(self.poll_race(payload, cx)) {
+                    Step::Start { index, replaces } => {
+                        if replaces && self.hedged.take().is_none() {
+                            self.running = None;
+                        }
+                        has_started = true;
+                        // An attempt that cannot start does not abort the one in flight.
+                        let failed = self.start_attempt(index, payload, cx).err();
+                        let failed = failed.filter(|_| self.running.is_none());
+                        failed.map(|reason| NextStep::Finished(Err(self.not_started(reason))))
                     }
-                    // The slower of two hedged attempts is not a cancelled call.
-                    self.running = None;
-                    self.hedged = None;
-                    Some(NextStep::Finished(Ok(())))
-                }
-                Some(Err(error)) => {
-                    if let Some(input) = &self.input {
-                        self.log.set_input_awaited(input.progress().is_awaited());
+                    Step::Refresh { is_new_round } => {
+                        // From now on, a proxy lists only the nodes that answer it.
+                        self.plan.via.needs_ping = true;
+                        let can_search = self.running.is_none() && is_new_round;
+                        let Some(node) = self.local_node.clone().filter(|_| !can_search) else {
+                            return Poll::Ready(NextStep::NewRound(None));
+                        };
+                        let has_begun_round = ready!(self.poll_refresh(&node, is_new_round, cx));
+                        let in_flight = self.in_flight();
+                        self.racer.race_mut().on_refreshed(in_flight, has_begun_round);
+                        None
                     }
-                    let can_resend = self.args.retained.is_some() || has_args(payload);
-                    self.handle_failure(*error, is_input_taken(payload), can_resend)
-                }
-                None if !self.has_attempt_in_flight() => Some(NextStep::PingCandidates),
-                None if self.abandon_if_dial_race_lost(cx) || self.hedge_is_due(cx) => None,
-                None => return Poll::Pending,
+                },
             };
             if let Some(next) = next {
                 return Poll::Ready(next);
             }
         }
+    }
+
+    fn succeed(&mut self, payload: &mut dyn CallPayload) -> NextStep {
+        // The slower of two attempts is not a cancelled call.
+        if let Some(RunningAttempt::Remote(mut loser)) = self.running.take() {
+            loser.report_if_unresponsive(&self.plan);
+        }
+        if self.route.failover.charged() > 0 && !payload.is_error() {
+            self.plan.router().inspect(|router| self.route.refund(router));
+        }
+        NextStep::Finished(Ok(()))
+    }
+
+    #[inline]
+    fn in_flight(&self) -> InFlight {
+        InFlight::new(
+            self.running.iter().chain(self.hedged.as_deref()).map(RunningAttempt::progress),
+        )
+    }
+
+    /// Resolves when the race needs an attempt or new candidates.
+    #[inline]
+    fn poll_race(&mut self, payload: &mut dyn CallPayload, cx: &mut Context<'_>) -> Poll<Step> {
+        let in_flight = self.in_flight();
+        let is_stalled = matches!(in_flight, InFlight::Stalled { .. });
+        let can_be_resent = is_stalled && self.verdict.is_none() && self.can_resend(payload);
+        let Self { local_node: Some(local_node), plan, candidates, route, racer, .. } = self else {
+            return Poll::Pending;
+        };
+        if let (Some(RunningAttempt::Remote(attempt)), true) = (&self.running, can_be_resent) {
+            // A rival inherits the extended deadline.
+            plan.time_budget = attempt.time_budget();
+        }
+        let Some(providers) = candidates.providers(Some(local_node), plan) else {
+            return Poll::Pending;
+        };
+        // An attempt watches the cancellation itself.
+        if in_flight == InFlight::None && racer.is_cancelled(plan.cancellation.as_ref(), cx) {
+            return Poll::Ready(Step::Start { index: None, replaces: false });
+        }
+        let deadline = plan.time_budget.deadline();
+        let may_hedge = in_flight.is_healthy() && self.hedged.is_none();
+        if may_hedge && racer.poll_hedge(deadline, (route, &providers), cx) {
+            counters::increment(counters::HEDGES, &local_node.name);
+        }
+        let is_waiting =
+            is_stalled || !matches!(racer.race().state(), State::Starting | State::Running);
+        let _entered = is_waiting.then(|| enter(Some(local_node)));
+        let step = racer.poll(
+            (&local_node.mesh, deadline),
+            (route, &providers),
+            (in_flight, can_be_resent),
+            cx,
+        );
+        match step {
+            Poll::Ready(Step::Refresh { .. }) => return step,
+            Poll::Ready(_) if is_stalled => {
+                counters::increment(counters::RETRIES, &local_node.name)
+            }
+            _ => {}
+        }
+        self.lookup = None;
+        step
+    }
+
+    /// False once a node has read from the caller's stream, or a local handler has consumed the only
+    /// copy of the arguments.
+    fn can_resend(&self, payload: &mut dyn CallPayload) -> bool {
+        (self.args.retained.is_some() || has_args(payload)) && !is_input_taken(payload)
     }
 
     /// Returns the result of a finished attempt, if any.
@@ -285,16 +326,16 @@ impl CallDriver {
         payload: &mut dyn CallPayload,
         cx: &mut Context<'_>,
     ) -> Option<Result<(), Box<FailedAttempt>>> {
-        let Self { local_node, running, hedged, plan, candidates, repick, log, .. } = self;
+        let Self { local_node, running, hedged, plan, candidates, repick, log, route, .. } = self;
+        let call = (local_node.as_deref(), &*plan);
         let mut poll = |attempt: &mut RunningAttempt| match attempt.poll(plan, payload, cx) {
             Poll::Pending => None,
             Poll::Ready(Err(error)) => Some(Err(error)),
             Poll::Ready(Ok(headers)) => {
                 if let Some(predicate) = &plan.failover_if
-                    && !have_others_declined(
+                    && !candidates.have_others_declined(
                         &attempt.node(),
-                        (local_node.as_deref(), plan),
-                        candidates,
+                        call,
                         repick.as_deref(),
                         log,
                     )
@@ -312,17 +353,19 @@ impl CallDriver {
             }
         };
         if let Some(result) = running.as_mut().and_then(&mut poll) {
-            *running = None;
+            *running = hedged.take().map(|it| *it);
             return Some(result);
         }
         let result = poll(hedged.as_mut()?)?;
         *hedged = None;
+        route.failover.credit_hedges();
         Some(result)
     }
 
-    /// Starts an attempt on the next candidate.
+    /// Starts an attempt on the candidate with this index.
     fn start_attempt(
         &mut self,
+        index: Option<usize>,
         payload: &mut dyn CallPayload,
         task: &Context<'_>,
     ) -> Result<(), NotStarted> {
@@ -336,32 +379,20 @@ impl CallDriver {
             return Err(NotStarted::NoTime);
         }
         let Self { local_node, plan, candidates, route, args, running, hedged, .. } = self;
-        let next = candidates.providers(local_node.as_deref(), plan).and_then(|it| route.next(&it));
-        let node = next.and_then(|index| candidates.nodes.get(index));
+        let node = index.and_then(|index| candidates.nodes.get(index));
         let (Some(local_node), Some(node)) = (local_node, node) else {
             return Err(NotStarted::NoCandidate);
         };
-        // A second, relayed path to the same node is also a failover target, and so is whatever a
-        // proxy lists when it is asked again.
-        let has_other_target = candidates.nodes.len() > 1
+        if let Some(pick) = &mut self.repick {
+            pick.unused.retain(|it| *it != node.id);
+        }
+        let has_choice = candidates.nodes.len() > 1
             || plan.via.is_exclusive()
-            || self.repick.as_ref().is_some_and(|pick| pick.has_untried)
-            || local_node.mesh.has_relayed_path(&node.id);
-        // Abandoning the last node when it stalls would only fail the call.
-        let is_last_resort =
-            route.failover.is_next_loss_fatal() && !local_node.mesh.peer(&node.id).suspect;
-        let can_fail_over = has_other_target && !is_last_resort;
-        let retains_args = plan.hedge || plan.failover_if.is_some();
-        let may_race = running.is_none() && hedged.is_none() && !plan.policy.is_keyed();
-        self.dial_race = may_race
-            .then(|| peers::race_dial(&local_node.mesh, route, plan.time_budget.deadline()))
-            .flatten();
-        let is_raced = self.dial_race.is_some();
+            || self.repick.as_ref().is_some_and(|pick| pick.has_untried);
         let options = AttemptOptions {
             began,
-            retains_args,
-            can_fail_over,
-            is_raced,
+            retains_args: plan.hedge.is_some() || plan.failover_if.is_some() || running.is_some(),
+            has_alternative: has_choice && !route.failover.has_lost_node(),
             extension: None,
             task: Some(task),
         };
@@ -376,39 +407,13 @@ impl CallDriver {
 
     #[inline]
     fn keep_input(&mut self, payload: &dyn CallPayload) {
-        if self.plan.streams.is_some() {
-            self.input = payload.input();
-        }
-    }
-
-    #[inline]
-    fn has_attempt_in_flight(&self) -> bool {
-        self.running.is_some() || self.hedged.is_some()
-    }
-
-    /// Whether to start a hedged attempt alongside the slow attempt.
-    fn hedge_is_due(&mut self, cx: &mut Context<'_>) -> bool {
-        let (Some(timer), Some(local_node)) = (&mut self.hedge_timer, &self.local_node) else {
-            return false;
-        };
-        if !self.route.has_next() || timer.poll_unpin(cx).is_pending() {
-            return false;
-        }
-        self.hedge_timer = None;
-        // The first attempt may outlive the call's deadline, if its handler has extended it.
-        self.should_start_next = Instant::now() < self.plan.time_budget.deadline()
-            && (self.candidates.providers(Some(local_node), &self.plan))
-                .is_some_and(|providers| self.route.hedge(&providers));
-        if self.should_start_next {
-            counters::increment(counters::HEDGES, &local_node.name);
-        }
-        self.should_start_next
+        self.input = self.plan.streams.and_then(|_| payload.input());
     }
 }
 
 impl Drop for CallDriver {
     fn drop(&mut self) {
-        if let Some(attempt) = self.running.as_ref().or(self.hedged.as_deref())
+        if let Some(attempt) = &self.running
             && let Some(recorder) = self.plan.recorder()
         {
             let node = attempt.node();

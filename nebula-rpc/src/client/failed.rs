@@ -82,6 +82,13 @@ impl FailedAttempt {
         Box::new(Self { attempt, time_budget, retry, error: from_log(CallError::Disconnected) })
     }
 
+    /// Whether the method has run to an end that no retry may follow, such as a panic.
+    pub(crate) fn is_final(&self) -> bool {
+        self.attempt.executed == Executed::Yes
+            && self.attempt.outcome != Outcome::TimedOut
+            && self.retry.is_none_or(|retry| retry.executed == rpc::Executed::Yes)
+    }
+
     /// Blames the arguments if a node could not decode a call by name, since the caller is untyped.
     pub(crate) fn reclassify_decode_error(&mut self, method: &CalledMethod) {
         if let (CalledMethod::Named(_), Outcome::Unreadable(why)) =

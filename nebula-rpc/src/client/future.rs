@@ -21,8 +21,10 @@ use crate::client::driver::{CallDriver, CandidateSearch, NextStep};
 use crate::client::error::CallError;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::observe::{CallObservers, is_observed};
-use crate::client::plan::{CallPlan, CallStart};
+use crate::client::options::{Options, RareOptions};
+use crate::client::plan::CallPlan;
 use crate::client::routing::CallRouting;
+use crate::client::start::CallStart;
 use crate::client::state::ClientBackend;
 use crate::cluster::topology_cell::DeclaredTopology;
 use crate::payload::method::{Error, Method, Value};
@@ -181,9 +183,8 @@ impl<'a> UnicastState<'a> {
                         break result;
                     }
                     NextStep::NewRound(after) => {
-                        self.start_search(|driver| driver.search(Some(after), None))
+                        self.start_search(|driver| driver.search(after, None))
                     }
-                    NextStep::PingCandidates => self.start_search(CallDriver::ping_candidates),
                 },
                 Self::Inline(call) => match ready!(call.poll(payload, cx)) {
                     Ok(headers) => {
@@ -218,7 +219,7 @@ impl<'a> UnicastState<'a> {
         Poll::Ready(result)
     }
 
-    /// Lets the driver find or ping candidates before it continues.
+    /// Lets the driver find candidates before it continues.
     #[cold]
     fn start_search(&mut self, search: impl FnOnce(Box<CallDriver>) -> CandidateSearch<'a>) {
         if let Self::Driven(driver) = std::mem::replace(self, Self::Finished) {
@@ -390,9 +391,36 @@ fn matches_local(spec: &CallSpec<'_>, local_node: &CallingNode, served: &ServedS
                 })
         }
     };
-    let version = spec.client_state.options.version_requirement();
-    is_match
-        && !spec.hedge
-        && spec.options.failover_if().is_none()
-        && version.is_none_or(|version| version.takes(served.version()))
+    let mut options =
+        [&spec.options, &spec.client_state.options].into_iter().filter_map(Options::rare);
+    is_match && !spec.hedge && options.all(|options| allows_local(options, served))
+}
+
+/// Whether the options that do not select nodes let a call skip the driver.
+fn allows_local(options: &RareOptions, served: &ServedService) -> bool {
+    let RareOptions {
+        version,
+        failover_if,
+        // `matches_local` has checked these.
+        selector: _,
+        target: _,
+        policy: _,
+        routing: _,
+        share_key: _,
+        hedge_delay: _,
+        // `CallStart` and `report_reply` handle these.
+        headers: _,
+        rejection: _,
+        continues_trace: _,
+        metadata: _,
+        // These matter only to calls that continue in a driver or a multicast.
+        provider_wait: _,
+        waits_for_capacity: _,
+        is_local_cluster_only: _,
+        idle_timeout: _,
+        stragglers: _,
+        straggler_budget: _,
+        deadline_margin: _,
+    } = options;
+    failover_if.is_none() && version.as_ref().is_none_or(|version| version.takes(served.version()))
 }

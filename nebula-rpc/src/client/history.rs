@@ -20,7 +20,7 @@ use crate::client::roster::{QuorumUse, RosterCache};
 use crate::context::current_service;
 use crate::contract::MethodInfo;
 use crate::payload::types::{NO_KEY, TypesKey};
-use crate::routing::latency::LatencyEstimate;
+use crate::routing::latency::MethodLatency;
 use crate::routing::router::{Router, Routers};
 use crate::work::WorkLog;
 use crate::work::calls::MethodStatistics;
@@ -62,7 +62,7 @@ impl MethodHistories {
         Arc::new(MethodHistory {
             router: self.routers.get(names.0, names.1),
             statistics: self.work.calls.get(names, is_typed, &self.local_node),
-            latency: LatencyEstimate::default(),
+            latency: MethodLatency::default(),
             rosters: RosterCache::default(),
             multicast_meter: OnceLock::new(),
             last_quorum: Mutex::default(),
@@ -86,7 +86,7 @@ pub(crate) struct MethodHistory {
     pub(crate) router: Arc<Router>,
     /// `None` for nebula's own methods.
     pub(crate) statistics: Option<Arc<MethodStatistics>>,
-    pub(crate) latency: LatencyEstimate,
+    pub(crate) latency: MethodLatency,
     pub(crate) rosters: RosterCache,
     pub(crate) multicast_meter: OnceLock<Arc<WorkMeter>>,
     pub(crate) last_quorum: Mutex<Option<QuorumUse>>,

@@ -33,28 +33,30 @@ pub struct Options {
     extra: Option<Box<RareOptions>>,
 }
 
+/// Destructure these without `..`, so that the compiler finds each path that must handle a new one.
 #[derive(Clone, Debug, Default)]
-struct RareOptions {
-    version: Option<VersionRequirement>,
-    selector: Option<Selector>,
-    target: FixedTarget,
-    policy: Option<Policy>,
-    routing: Routing,
-    share_key: Option<StickyKey>,
-    stragglers: Option<Stragglers>,
-    straggler_budget: Option<usize>,
-    deadline_margin: Option<Duration>,
-    failover_if: Option<Arc<FailoverPredicate>>,
-    provider_wait: Option<ProviderWaitLimit>,
-    waits_for_capacity: bool,
-    headers: CallHeaders,
+pub(crate) struct RareOptions {
+    pub(crate) version: Option<VersionRequirement>,
+    pub(crate) selector: Option<Selector>,
+    pub(crate) target: FixedTarget,
+    pub(crate) policy: Option<Policy>,
+    pub(crate) routing: Routing,
+    pub(crate) share_key: Option<StickyKey>,
+    pub(crate) stragglers: Option<Stragglers>,
+    pub(crate) straggler_budget: Option<usize>,
+    pub(crate) deadline_margin: Option<Duration>,
+    pub(crate) hedge_delay: Option<Duration>,
+    pub(crate) failover_if: Option<Arc<FailoverPredicate>>,
+    pub(crate) provider_wait: Option<ProviderWaitLimit>,
+    pub(crate) waits_for_capacity: bool,
+    pub(crate) headers: CallHeaders,
     /// An interceptor's rejection.
-    rejection: Option<Refusal>,
-    metadata: Option<ReplyMetadataSlot>,
-    idle_timeout: Option<Duration>,
+    pub(crate) rejection: Option<Refusal>,
+    pub(crate) metadata: Option<ReplyMetadataSlot>,
+    pub(crate) idle_timeout: Option<Duration>,
     /// The header `traceparent` is the parent of the call's own span.
-    continues_trace: bool,
-    is_local_cluster_only: bool,
+    pub(crate) continues_trace: bool,
+    pub(crate) is_local_cluster_only: bool,
 }
 
 impl Options {
@@ -277,7 +279,7 @@ impl Options {
         self.extra.as_ref()?.share_key
     }
 
-    fn extra(&mut self) -> &mut RareOptions {
+    pub(super) fn extra(&mut self) -> &mut RareOptions {
         self.extra.get_or_insert_default()
     }
 
@@ -285,6 +287,11 @@ impl Options {
     #[inline]
     pub(crate) fn is_plain(&self) -> bool {
         self.extra.is_none()
+    }
+
+    #[inline]
+    pub(crate) fn rare(&self) -> Option<&RareOptions> {
+        self.extra.as_deref()
     }
 
     #[inline]
@@ -308,17 +315,8 @@ impl Options {
     }
 
     #[inline]
-    pub(crate) fn waits_for_capacity(&self) -> bool {
-        self.extra.as_ref().is_some_and(|extra| extra.waits_for_capacity)
-    }
-
-    #[inline]
     pub(crate) fn is_local_cluster_only(&self) -> bool {
         self.extra.as_ref().is_some_and(|extra| extra.is_local_cluster_only)
-    }
-
-    pub(crate) fn idle_timeout(&self) -> Option<Duration> {
-        self.extra.as_ref()?.idle_timeout
     }
 
     pub(crate) fn provider_wait(&self) -> Option<ProviderWaitLimit> {
@@ -333,9 +331,8 @@ impl Options {
         self.extra.as_ref()?.deadline_margin
     }
 
-    #[inline]
-    pub(crate) fn failover_if(&self) -> Option<&Arc<FailoverPredicate>> {
-        self.extra.as_ref()?.failover_if.as_ref()
+    pub(crate) fn set_hedge_delay(&mut self, delay: Duration) {
+        self.extra().hedge_delay = Some(delay.min(TIMEOUT_MAX));
     }
 
     pub(crate) fn set_failover_if(&mut self, predicate: FailoverPredicate) {

@@ -1,19 +1,28 @@
 //! What the drivers of the [routing engine](crate::routing) need from the mesh: the state of peers,
-//! and races for the first peer that answers.
+//! and the pings and timers of a [`Race`].
 
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use macula::Mesh;
 use macula::identity::NodeId;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, Sleep, sleep, timeout_at};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use crate::contract::EXCLUSIVE_METADATA;
 use crate::contract::sticky_key::StickyKey;
 use crate::routing::candidate::{Candidate, Providers};
+use crate::routing::race::{InFlight, Race, State, Step};
 use crate::routing::route::Route;
 
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
+/// A rival that answers this late has probably lost a ping.
+const SLOW_ANSWER: Duration = Duration::from_millis(200);
+/// How long a stalled node has to answer after such a rival, in case both were behind one outage.
+const RECOVERY_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Describes a remote node, with the load of all its services.
 pub(crate) fn describe(mesh: &Mesh, index: usize, node: NodeId) -> Candidate {
@@ -39,43 +48,142 @@ pub(crate) fn placement_key(mesh: &Mesh, node: &NodeId, method: u64, key: Sticky
     if is_exclusive { key.of_part() } else { key }
 }
 
-/// If the route's current candidate needs a dial, returns a race among its rivals, which begins once
-/// that dial is slow. The driver may [switch](Route::switch_to) to the winner until it has sent.
-#[inline]
-pub(crate) fn race_dial(
-    mesh: &Mesh,
-    route: &Route,
-    deadline: Instant,
-) -> Option<BoxFuture<'static, Option<usize>>> {
-    let alternatives =
-        Some(route.dial_alternatives()).filter(|alternatives| !alternatives.is_empty())?.to_vec();
-    let mesh = mesh.clone();
-    Some(Box::pin(async move {
-        sleep(mesh.dial_head_start()).await;
-        first_to_answer(&mesh, &alternatives, deadline.saturating_duration_since(Instant::now()))
-            .await
-    }))
+/// A [`Race`], and what its current state waits for.
+#[derive(Default)]
+pub(crate) struct Racer {
+    race: Race,
+    /// Resolves with the candidate that has answered first, if any.
+    wait: Option<(State, BoxFuture<'static, Option<usize>>)>,
+    /// Fires when the first attempt of a hedged call counts as slow.
+    hedge_timer: Option<Pin<Box<Sleep>>>,
+    cancelled: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
 
-/// Makes a candidate that answers a ping the next of the route. Node failures may be correlated, and
-/// an attempt on another dead node would count as lost although the node never got the request.
-///
-/// Returns false if no untried candidate answers. They may just be slow, so they stay in the route.
-pub(crate) async fn ping_candidates(
-    mesh: &Mesh,
-    route: &mut Route,
-    providers: &impl Providers,
-    deadline: Instant,
-) -> bool {
-    let untried = route.untried(providers).to_vec();
-    for group in untried.chunk_by(|a, b| a.exceeds_share == b.exceeds_share) {
-        let race = timeout_at(deadline, first_to_answer(mesh, group, PING_TIMEOUT));
-        if let Ok(Some(index)) = race.await {
-            route.demote(|candidate| candidate.index != index);
-            return true;
+impl Racer {
+    pub(crate) fn race(&self) -> &Race {
+        &self.race
+    }
+
+    /// Ends the current wait, because an event can change the candidates.
+    #[inline]
+    pub(crate) fn race_mut(&mut self) -> &mut Race {
+        self.wait = None;
+        &mut self.race
+    }
+
+    /// Whether the call is cancelled while it waits to start an attempt. Otherwise the task is woken
+    /// at the cancellation.
+    #[inline]
+    pub(crate) fn is_cancelled(
+        &mut self,
+        token: Option<&CancellationToken>,
+        cx: &mut Context<'_>,
+    ) -> bool {
+        token.filter(|_| self.race.state() != State::Starting).is_some_and(|token| {
+            let watch = || Box::pin(token.clone().cancelled_owned());
+            self.cancelled.get_or_insert_with(watch).poll_unpin(cx).is_ready()
+        })
+    }
+
+    pub(crate) fn hedge_after(&mut self, delay: Duration) {
+        self.hedge_timer = Some(Box::pin(sleep(delay)));
+    }
+
+    /// Schedules the hedged attempt if it is due, and returns whether it did. Call this while a single
+    /// healthy attempt is in flight.
+    #[inline]
+    pub(crate) fn poll_hedge(
+        &mut self,
+        deadline: Instant,
+        (route, providers): (&mut Route, &impl Providers),
+        cx: &mut Context<'_>,
+    ) -> bool {
+        let is_due =
+            |timer: &mut Pin<Box<Sleep>>| route.has_next() && timer.poll_unpin(cx).is_ready();
+        // The first attempt may outlive the call's deadline, if its handler has extended it.
+        self.hedge_timer.take_if(is_due).is_some()
+            && Instant::now() < deadline
+            && self.race_mut().hedge(route, providers)
+    }
+
+    /// Resolves with the next [step](Race::step). Poll the attempts first.
+    #[inline]
+    pub(crate) fn poll(
+        &mut self,
+        (mesh, deadline): (&Mesh, Instant),
+        (route, providers): (&mut Route, &impl Providers),
+        attempts @ (in_flight, _): (InFlight, bool),
+        cx: &mut Context<'_>,
+    ) -> Poll<Step> {
+        loop {
+            let step = self.race.step(route, providers, attempts);
+            let state = self.race.state();
+            self.wait.take_if(|(waiting, _)| *waiting != state);
+            if let Some(step) = step {
+                return Poll::Ready(step);
+            }
+            if matches!(state, State::Running | State::Exhausted) {
+                return Poll::Pending;
+            }
+            let begin = || {
+                (
+                    state,
+                    begin_wait(&self.race, (mesh.clone(), deadline), (route, providers), in_flight),
+                )
+            };
+            let winner = ready!(self.wait.get_or_insert_with(begin).1.poll_unpin(cx));
+            self.race_mut().on_waited(route, providers, in_flight, winner);
         }
     }
-    false
+}
+
+#[cold]
+fn begin_wait(
+    race: &Race,
+    (mesh, deadline): (Mesh, Instant),
+    (route, providers): (&mut Route, &impl Providers),
+    in_flight: InFlight,
+) -> BoxFuture<'static, Option<usize>> {
+    match race.state() {
+        State::Waiting { backoff, .. } => sleep(backoff).map(|()| None).boxed(),
+        State::Dialling => race_dial(mesh, route.dial_alternatives().to_vec(), deadline).boxed(),
+        _ => {
+            let rivals = Race::rivals(route, providers, in_flight);
+            if providers.is_proxied() {
+                return std::future::ready(rivals.first().map(|rival| rival.index)).boxed();
+            }
+            let ping = ping(mesh, rivals, in_flight, race.has_searched_in_vain());
+            timeout_at(deadline, ping).map(|winner| winner.ok().flatten()).boxed()
+        }
+    }
+}
+
+/// Pings the alternatives once the dial of the current candidate is slow.
+async fn race_dial(mesh: Mesh, alternatives: Vec<Candidate>, deadline: Instant) -> Option<usize> {
+    sleep(mesh.dial_head_start()).await;
+    first_to_answer(&mesh, &alternatives, deadline.saturating_duration_since(Instant::now())).await
+}
+
+/// Returns the first rival that answers, unless it shows that an outage of this node has ended.
+async fn ping(
+    mesh: Mesh,
+    rivals: Vec<Candidate>,
+    in_flight: InFlight,
+    is_late: bool,
+) -> Option<usize> {
+    let began = Instant::now();
+    for group in rivals.chunk_by(|a, b| a.exceeds_share == b.exceeds_share) {
+        let Some(winner) = first_to_answer(&mesh, group, PING_TIMEOUT).await else { continue };
+        let is_late = is_late || began.elapsed() >= SLOW_ANSWER;
+        let has_recovered = match in_flight {
+            InFlight::Stalled { node, .. } if is_late && mesh.peer(&node).suspect => {
+                !mesh.answering(&[node], RECOVERY_TIMEOUT).await.is_empty()
+            }
+            _ => false,
+        };
+        return (!has_recovered).then_some(winner);
+    }
+    None
 }
 
 async fn first_to_answer(mesh: &Mesh, rivals: &[Candidate], timeout: Duration) -> Option<usize> {

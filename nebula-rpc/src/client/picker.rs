@@ -21,6 +21,8 @@ pub(crate) struct RepeatedPick {
     pub(crate) selector: Option<Selector>,
     /// The nodes that the closure has picked in this round.
     pub(crate) tried: Vec<NodeId>,
+    /// Those of them that have got no attempt, because they did not answer a ping.
+    pub(crate) unused: Vec<NodeId>,
     /// Whether untried candidates remain after the last pick.
     pub(crate) has_untried: bool,
     /// Whether a member was no candidate at the last pick. Set only for `failover_if`.
@@ -33,6 +35,7 @@ impl RepeatedPick {
             choose: Box::new(choose),
             selector: None,
             tried: Vec::new(),
+            unused: Vec::new(),
             has_untried: false,
             has_missing: false,
         })

@@ -14,21 +14,21 @@ use tokio_util::sync::CancellationToken;
 
 use crate::client::call_spec::{CallSpec, CallTarget};
 use crate::client::calling_node::CallingNode;
-use crate::client::error::CallError;
 use crate::client::error::attempt::{Attempt, Outcome};
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
-use crate::client::headers;
 use crate::client::history::MethodHistory;
+use crate::client::merged_options::MergedOptions;
 use crate::client::method::CalledMethod;
 use crate::client::proxy::Via;
 use crate::client::replicas::{FailoverPredicate, ReplicaSet};
 use crate::client::reply::{NodeRef, ReplyMetadataSlot};
 use crate::client::routing::CallRouting;
+use crate::client::start::CallStart;
 use crate::client::statistics::CallRecorder;
 use crate::cluster::topology_cell::DeclaredTopology;
 use crate::cluster::{Selector, VersionRequirement};
-use crate::context::{Context, OuterCall, current_service};
+use crate::context::{Context, current_service};
 use crate::contract::policy::Policy;
 use crate::contract::{MethodInfo, ProviderWaitLimit};
 use crate::payload::types::TypesKey;
@@ -64,8 +64,8 @@ pub(crate) struct CallPlan {
     /// How long the call waits while no provider is known.
     pub(crate) wait: ProviderWaitLimit,
     pub(crate) waits_for_capacity: bool,
-    /// Whether a second node may be tried while the first is slow.
-    pub(crate) hedge: bool,
+    /// Set if a second node may be tried while the first is slow.
+    pub(crate) hedge: Option<HedgeDelay>,
     pub(crate) is_multicast: bool,
     /// See [`CallSpec::spawns_local`].
     pub(crate) spawns_local: bool,
@@ -89,6 +89,13 @@ pub(crate) struct CallPlan {
     origin: Option<&'static str>,
     /// Whether a handler or other admitted work makes the call.
     pub(crate) is_nested: bool,
+}
+
+/// When an attempt counts as slow.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum HedgeDelay {
+    Measured,
+    Fixed(Duration),
 }
 
 /// The options of a call with streams.
@@ -135,8 +142,18 @@ impl TargetFilter {
 impl CallPlan {
     /// Merges the options of a call, given its start time, deadline and headers.
     pub(crate) fn new(spec: &CallSpec<'_>, start: CallStart, types_key: TypesKey) -> Self {
-        let CallSpec { client_state, method, options, .. } = spec;
-        let targets = match &spec.target {
+        let CallSpec {
+            client_state,
+            method,
+            options,
+            target,
+            hedge,
+            wants_stream,
+            spawns_local,
+            is_cast: _,
+        } = spec;
+        let merged = MergedOptions::new(options, &client_state.options);
+        let targets = match target {
             CallTarget::Node(id) => TargetFilter::Node(*id),
             CallTarget::Among(replicas) => TargetFilter::Among(Arc::clone(replicas)),
             CallTarget::Pick(_) => {
@@ -152,7 +169,7 @@ impl CallPlan {
         let mut via =
             client_state.backend.node().map(|node| Via::new(node, method)).unwrap_or_default();
         let has_selector = targets.selector().is_some() && !via.is_exclusive();
-        let needs_roster = options.failover_if().is_some() && !via.is_exclusive();
+        let needs_roster = merged.failover_if.is_some() && !via.is_exclusive();
         let topology = client_state
             .backend
             .node()
@@ -164,11 +181,7 @@ impl CallPlan {
         // Otherwise a remote cluster would activate a second actor for the key, for example while
         // the first actor is moving.
         let is_local_actor = policy.is_keyed() && !method.names().0.contains('@');
-        if is_local_actor
-            || has_replicas
-            || options.is_local_cluster_only()
-            || client_state.options.is_local_cluster_only()
-        {
+        if is_local_actor || has_replicas || merged.is_local_cluster_only {
             via.disable_fallback();
         }
         let origin = current_service();
@@ -185,18 +198,18 @@ impl CallPlan {
             targets,
             policy,
             uses_replica_order: has_replicas && options.policy_option().is_none(),
-            failover_if: options.failover_if().cloned(),
+            failover_if: merged.failover_if.cloned(),
             routing: CallRouting::new(spec),
-            version: client_state.options.version_requirement().cloned(),
+            version: merged.version.cloned(),
             started: start.started,
             time_budget: start.time_budget,
             cancellation: client_state.handler_context.as_ref().map(Context::token),
-            wait: options.provider_wait().unwrap_or(spec.defaults().wait),
-            waits_for_capacity: options.waits_for_capacity()
-                || client_state.options.waits_for_capacity(),
-            hedge: spec.hedge,
+            wait: merged.provider_wait.unwrap_or(spec.defaults().wait),
+            waits_for_capacity: merged.waits_for_capacity,
+            hedge: hedge
+                .then(|| merged.hedge_delay.map_or(HedgeDelay::Measured, HedgeDelay::Fixed)),
             is_multicast: false,
-            spawns_local: spec.spawns_local,
+            spawns_local: *spawns_local,
             local: None,
             topology,
             history: spec.defaults().history.clone(),
@@ -208,9 +221,8 @@ impl CallPlan {
             is_nested: origin.is_some()
                 || client_state.handler_context.is_some()
                 || AdmittedWork::is_current(),
-            streams: (spec.wants_stream || info.is_some_and(MethodInfo::has_streams)).then(|| {
-                let idle_timeout = options.idle_timeout().or(client_state.options.idle_timeout());
-                let idle_timeout = idle_timeout.or(info.and_then(MethodInfo::idle_timeout));
+            streams: (*wants_stream || info.is_some_and(MethodInfo::has_streams)).then(|| {
+                let idle_timeout = merged.idle_timeout.or(info.and_then(MethodInfo::idle_timeout));
                 let declared = |(service, method): MethodContract| {
                     method.concurrency().or(service.concurrency())
                 };
@@ -234,6 +246,55 @@ impl CallPlan {
                 }
             }),
         }
+    }
+
+    /// The delay before a hedged call adds an attempt, if it has a choice among these nodes.
+    #[inline]
+    pub(crate) fn hedge_delay(&self, nodes: &[NodeRef]) -> Option<Duration> {
+        match self.hedge.filter(|_| nodes.len() > 1)? {
+            HedgeDelay::Fixed(delay) => Some(delay),
+            HedgeDelay::Measured => {
+                Some(self.history.as_ref()?.latency.hedge_delay(nodes.iter().map(|node| node.id)))
+            }
+        }
+    }
+
+    /// Whether the targets of a multicast call can share one request and its completion queue.
+    pub(crate) fn has_same_request_for_all(&self) -> bool {
+        let Self {
+            via,
+            streams,
+            cancellation,
+            policy,
+            // The shared request is built from these, like any other.
+            method: _,
+            key: _,
+            idempotent: _,
+            time_budget: _,
+            types_key: _,
+            headers: _,
+            // These have chosen the targets.
+            targets: _,
+            version: _,
+            topology: _,
+            wait: _,
+            local: _,
+            is_nested: _,
+            hedge: _,
+            // These record the replies.
+            history: _,
+            origin: _,
+            started: _,
+            is_multicast: _,
+            // These apply only to unicast calls and local attempts.
+            uses_replica_order: _,
+            failover_if: _,
+            routing: _,
+            waits_for_capacity: _,
+            metadata: _,
+            spawns_local: _,
+        } = self;
+        via.route.is_none() && streams.is_none() && cancellation.is_none() && !policy.is_keyed()
     }
 
     /// The method's wire id on the current candidates.
@@ -392,83 +453,4 @@ pub(crate) fn served_keys(
     let providers = view.providers(method);
     let first = providers.partition_point(|it| it.node < *node);
     providers[first..].iter().take_while(|it| it.node == *node).map(|it| it.key)
-}
-
-/// The start time, deadline and headers of a call.
-#[derive(Clone)]
-pub(crate) struct CallStart {
-    pub(crate) started: Instant,
-    pub(crate) time_budget: DeadlineBudget,
-    pub(crate) headers: Headers,
-}
-
-impl CallStart {
-    /// Captures the start time, deadline and headers of a call that starts now. Also returns an
-    /// error if the call must not start: its deadline has passed, it is cancelled, an interceptor
-    /// has rejected it, or its headers cannot be sent.
-    ///
-    /// For most in-process calls, this is the only clock read.
-    // Inlined into the function that begins a call, whose instructions are counted in the
-    // benchmarks.
-    #[inline(always)]
-    pub(crate) fn now(spec: &CallSpec<'_>) -> (Self, Result<(), CallError>) {
-        let CallSpec { client_state, options, .. } = spec;
-        let limits = &spec.defaults().limits;
-        let handler_context = client_state.handler_context.as_ref();
-        let inherited = OuterCall::current();
-        let started = Instant::now();
-        let inherited_deadline = inherited.as_ref().map(|inherited| inherited.deadline);
-        let inherited_deadline = [inherited_deadline, handler_context.map(Context::deadline)];
-        let inherited_deadline = inherited_deadline.into_iter().flatten().min();
-        let time_budget = match limits.with(options.timeout, options.max_extensions) {
-            None => limits.budget(started, inherited_deadline),
-            Some(overridden) => overridden.budget(started, inherited_deadline),
-        };
-        let is_cancelled = inherited.as_ref().is_some_and(|inherited| inherited.cancelled)
-            || handler_context
-                .is_some_and(|handler_context| handler_context.token().is_cancelled());
-        let trace = match handler_context {
-            Some(handler_context) => handler_context.inherited_headers(),
-            None => inherited.map_or_else(Headers::new, |inherited| inherited.inherited_headers),
-        };
-        let is_plain = client_state.options.is_plain() && options.is_plain() && trace.is_empty();
-        if is_plain && !is_cancelled && time_budget.deadline() > started {
-            return (Self { started, time_budget, headers: trace }, Ok(()));
-        }
-        let (headers, header_check) = merge_headers(spec, &trace);
-        let precheck = if is_cancelled {
-            Err(CallError::Cancelled(AttemptLog::default().take(&spec.method)))
-        } else if time_budget.deadline() <= started {
-            Err(CallError::Deadline(AttemptLog::default().take(&spec.method)))
-        } else {
-            header_check
-        };
-        (Self { started, time_budget, headers }, precheck)
-    }
-}
-
-/// Merges the headers of a call that has headers or an inherited trace. Also returns the error if
-/// the call must not begin.
-#[cold]
-#[inline(never)]
-fn merge_headers(spec: &CallSpec<'_>, trace: &Headers) -> (Headers, Result<(), CallError>) {
-    let (mut headers, error) = spec.client_state.merge_headers(&spec.options, trace);
-    let is_nested = !trace.is_empty() && !spec.is_cast;
-    let cycle = is_nested
-        .then(|| headers::propagate_call_chain(&mut headers, spec.method.names().0).err())
-        .flatten();
-    let unsent = |outcome| {
-        AttemptLog::from(Attempt::unsent(None, Duration::ZERO, outcome)).take(&spec.method)
-    };
-    let precheck = match (spec.options.rejection().or(cycle.as_ref()), error) {
-        (Some(refusal), _) => {
-            let (service, method) = spec.method.names();
-            let no_provider =
-                |reason: &str| CandidateReport::new(service, method).with_fatal_error(reason);
-            Err(CallError::refused(refusal.clone(), unsent, no_provider))
-        }
-        (None, Some(error)) => Err(CallError::Protocol(unsent(Outcome::Unwritable(error.into())))),
-        (None, None) => Ok(()),
-    };
-    (headers, precheck)
 }

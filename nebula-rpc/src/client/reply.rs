@@ -50,6 +50,13 @@ impl NodeRef {
         Self::placeholder(IN_PROCESS.into())
     }
 
+    /// A member of a replica set, for a service that is called without a node. `number` is not zero.
+    pub(crate) fn stand_in(number: u64, name: &Arc<str>) -> Self {
+        let mut id = [0; 32];
+        id[24..].copy_from_slice(&number.to_be_bytes());
+        Self { id: NodeId::from_bytes(id), name: Arc::clone(name) }
+    }
+
     /// The placeholder for a name that no eligible node has.
     pub(crate) fn placeholder(name: Arc<str>) -> Self {
         Self { id: NodeId::from_bytes([0; 32]), name }

@@ -34,6 +34,7 @@ use crate::client::future::UnicastState;
 use crate::client::method::{CalledMethod, MethodContract, StoredSignature};
 use crate::client::options::Options;
 use crate::client::state::ClientState;
+use crate::client::stored_routing::StoredRouting;
 use crate::cluster::Selector;
 use crate::context::OuterCall;
 use crate::context::trace::{TRACEPARENT_HEADER, parent_span};
@@ -53,8 +54,8 @@ use crate::payload::values::{CallPayload, CallValues, TypedPayload};
 /// keeps such calls in Postgres.
 ///
 /// It is created from a call of an `idempotent` method without streams, and keeps the call's
-/// arguments, headers, trace, selector, `near_only`, timeout and number of extensions. Other
-/// releases can make it, subject to the rules for changing a contract. Encode it in a format with
+/// arguments, headers, trace, selector, `near_only`, `prefer`, `share`, `policy`, timeout and number
+/// of extensions. Other releases can make it, subject to the rules for changing a contract. Encode it in a format with
 /// field names, such as [`Format::Cbor`](crate::codec::Format::Cbor), because later releases may
 /// add fields. Interceptors run when the call is made, not when it is created.
 ///
@@ -101,6 +102,8 @@ pub struct StoredCall {
     max_concurrent: ConcurrencyLimits,
     #[serde(default, skip_serializing_if = "Not::not")]
     near_only: bool,
+    #[serde(default, skip_serializing_if = "StoredRouting::is_empty")]
+    routing: StoredRouting,
     #[serde(skip)]
     outer: OuterHeaders,
 }
@@ -154,7 +157,7 @@ impl From<StoreError> for Error {
     }
 }
 
-/// Fails if the call names a node by its id, picks its nodes or requires a version, if its key or a header
+/// Fails if the call names a node by its id, picks or scores its nodes or requires a version, if its key or a header
 /// is invalid, or if the arguments cannot be encoded and decoded again.
 impl<M: Idempotent, Targets> TryFrom<Call<'_, M, Targets>> for StoredCall
 where
@@ -188,14 +191,13 @@ impl StoredCall {
         fallible: bool,
     ) -> Result<Self, String> {
         let CallSpec { client_state, options, .. } = spec;
-        if matches!(spec.target, CallTarget::Among(_)) || options.failover_if().is_some() {
+        if matches!(spec.target, CallTarget::Among(_)) {
             return Err(
                 "`among` and `failover_if` are not supported; select nodes with `on`".into()
             );
         }
-        if !matches!(spec.target, CallTarget::Unset)
-            || client_state.options.version_requirement().is_some()
-        {
+        let routing = StoredRouting::new(spec)?;
+        if !matches!(spec.target, CallTarget::Unset) {
             return Err(
                 "`to`, `pick` and `version` are not supported; select nodes with `on`".to_owned()
             );
@@ -248,6 +250,7 @@ impl StoredCall {
             max_concurrent: contract.map(ConcurrencyLimits::from_contract).unwrap_or_default(),
             near_only: options.is_local_cluster_only()
                 || client_state.options.is_local_cluster_only(),
+            routing,
             outer: OuterHeaders(inherited_headers),
         })
     }
@@ -374,6 +377,7 @@ impl StoredCall {
             options.set_optional_header(key, value);
         }
         options.continue_trace();
+        options = self.routing.apply(options);
         if self.headers().all(|(key, _)| key != PRIORITY_HEADER) {
             options = options.priority(Priority::Low);
         }

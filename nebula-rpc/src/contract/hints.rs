@@ -6,7 +6,8 @@
 pub struct CallHints {
     /// The method is idempotent.
     pub is_idempotent: bool,
-    /// The caller could retry the call elsewhere, so it does not wait for an unresponsive node.
+    /// The caller could retry the call elsewhere. If it cannot be told that the node is unresponsive,
+    /// the proxy fails the call.
     pub leaves_if_silent: bool,
     /// The method takes or returns a stream, or may do so.
     pub has_streams: bool,

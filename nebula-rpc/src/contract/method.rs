@@ -37,6 +37,7 @@ pub struct MethodInfo {
     version: u32,
     idempotent: bool,
     spawn: bool,
+    run_to_completion: bool,
     deny_dropped_fields: bool,
     pub(crate) is_flatten_strict: bool,
     takes_stream: bool,
@@ -75,6 +76,7 @@ impl MethodInfo {
             version: 1,
             idempotent: false,
             spawn: false,
+            run_to_completion: false,
             deny_dropped_fields: false,
             is_flatten_strict: false,
             takes_stream: false,
@@ -170,6 +172,18 @@ impl MethodInfo {
     pub const fn spawn(mut self) -> Self {
         self.spawn = true;
         self
+    }
+
+    /// Lets a handler that has started outlive its caller.
+    #[doc(hidden)]
+    pub const fn run_to_completion(mut self) -> Self {
+        self.run_to_completion = true;
+        self
+    }
+
+    /// A stream ends with its caller.
+    pub(crate) const fn runs_to_completion(&self) -> bool {
+        self.run_to_completion && !self.has_streams()
     }
 
     /// Marks the method as one that takes a stream.
@@ -293,7 +307,7 @@ impl MethodInfo {
 
     /// Whether handlers start inline, in the caller's task.
     pub(crate) const fn starts_inline(&self) -> bool {
-        !self.spawn && !self.takes_stream && !self.returns_stream
+        !self.spawn && !self.run_to_completion && !self.takes_stream && !self.returns_stream
     }
 
     /// The idle timeout of the method's streams, if set.

@@ -34,6 +34,10 @@ impl StickyKey {
         self.0
     }
 
+    pub(crate) fn from_u64(hash: u64) -> Self {
+        Self(hash)
+    }
+
     /// The shard index of the key, below [`PARTS`](Self::PARTS).
     pub fn part(self) -> usize {
         (self.0 % Self::PARTS as u64) as usize

@@ -22,6 +22,11 @@ pub(crate) trait Providers {
     /// Whether the nodes may differ in share, preference or score, so that all must be compared.
     fn has_rules(&self) -> bool;
 
+    /// Whether a proxy has listed the nodes, so that this node cannot ping them.
+    fn is_proxied(&self) -> bool {
+        false
+    }
+
     /// The index of the local node.
     fn local(&self) -> Option<usize> {
         None

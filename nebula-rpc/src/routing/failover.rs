@@ -8,8 +8,9 @@
 //! Limits: a retry budget caps a service's failed retries at a share of its calls, one call makes
 //! at most [`MAX_ATTEMPTS`] attempts, and no attempt starts after the deadline.
 //!
-//! If a node is lost while it may have been running a call, the call is sent to one other node but
-//! never to a third, because the call itself may be the cause.
+//! If a node crashes while it may have been running a call, the call is sent to one other node but
+//! never to a third, because the call itself may be the cause. A node that shuts down, or that only
+//! loses its connection, has not crashed.
 //!
 //! Failover to another node is immediate. A new round over the same nodes uses exponential backoff
 //! with full jitter (up to 10 ms, 20 ms and so on, capped at 500 ms), plus the delay that an
@@ -23,7 +24,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use macula::rpc::{Executed, RpcError};
+use macula::rpc::{Executed, Headers, NO_CRASH, REASON_HEADER, RpcError};
 use nebula_util::backoff::{Backoff, jitter};
 use rand::{Rng, RngExt};
 
@@ -31,7 +32,7 @@ use rand::{Rng, RngExt};
 /// search for an actor's owner can add rejected attempts.
 pub(crate) const MAX_ATTEMPTS: u32 = 32;
 
-/// The number of nodes that may be lost while they run one call.
+/// The number of nodes that may crash while they run one call.
 const MAX_LOST_NODES: u32 = 2;
 
 /// The maximum backoff before the first new round. It doubles with each round.
@@ -56,7 +57,7 @@ pub(crate) struct RetryInfo {
     /// The call waits until a node accepts it, so a new round after a rejection is not a retry and
     /// is not charged to the budget either.
     pub(crate) waits_until_accepted: bool,
-    /// The node was lost while the method may have run there. The call may be the cause.
+    /// The node has crashed while the method may have run there. The call may be the cause.
     pub(crate) lost: bool,
 }
 
@@ -102,6 +103,11 @@ impl RetryInfo {
     }
 }
 
+/// Whether the headers that come with a lost call show that its node has not crashed.
+pub(crate) fn rules_out_crash(headers: &Headers) -> bool {
+    headers.get(REASON_HEADER) == Some(NO_CRASH)
+}
+
 /// The next step after a failed attempt.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum RetryDecision {
@@ -114,6 +120,23 @@ pub(crate) enum RetryDecision {
     },
     /// The call fails with its last error.
     GiveUp,
+}
+
+/// Why a call that the retry rule would retry is not.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+pub(crate) enum RetryLimit {
+    #[error("this node's retry budget is exhausted")]
+    Budget,
+    #[error("two nodes crashed while running it, and it may be the cause")]
+    Crashes,
+    #[error("it has made {MAX_ATTEMPTS} attempts")]
+    Attempts,
+    #[error("the backoff would outlast its timeout")]
+    Deadline,
+    #[error("its input stream has been read")]
+    Input,
+    #[error("its node is unresponsive, and no other could take it")]
+    NoRival,
 }
 
 /// The state of one call's retries and failover.
@@ -132,12 +155,14 @@ pub(crate) struct FailoverMachine {
     may_retry_node: bool,
     /// The shortest delay that an overloaded node requested in this round.
     overload_delay: Option<Duration>,
-    /// The call failed because the retry budget was exhausted.
-    is_budget_exhausted: bool,
+    /// The limit that has prevented the last retry.
+    limit: Option<RetryLimit>,
     /// The number of nodes that were lost while they may have run the call.
     lost: u32,
-    /// The retries charged to the budget, excluding hedges.
+    /// The retries charged to the budget, and the hedges that have proved useful.
     charged: u32,
+    /// The other hedges.
+    hedges: u32,
 }
 
 impl FailoverMachine {
@@ -145,30 +170,39 @@ impl FailoverMachine {
         Self { idempotent, attempts: 1, ..Self::default() }
     }
 
-    /// Whether the call failed only because the retry budget was exhausted.
-    pub(crate) fn is_budget_exhausted(&self) -> bool {
-        self.is_budget_exhausted
+    /// The limit that has prevented the last retry, if any.
+    pub(crate) fn limit(&self) -> Option<RetryLimit> {
+        self.limit
     }
 
-    /// The number of retries charged to the budget, excluding hedges.
+    /// The number of tokens that a success refunds.
     pub(crate) fn charged(&self) -> u32 {
         self.charged
     }
 
-    /// Whether the call stops retrying because it may be crashing the nodes that run it.
-    pub(crate) fn has_lost_too_many_nodes(&self) -> bool {
+    /// Makes the hedges so far refundable, because they have replaced another attempt instead of
+    /// adding load. Otherwise one slow node would exhaust the budget.
+    pub(crate) fn credit_hedges(&mut self) {
+        self.charged += std::mem::take(&mut self.hedges);
+    }
+
+    fn has_lost_too_many_nodes(&self) -> bool {
         self.lost >= MAX_LOST_NODES
     }
 
-    /// Whether the call would continue if the node of its current attempt were lost now.
-    pub(crate) fn can_survive_node_loss(&self, budget: &RetryBudget) -> bool {
-        let has_retry = budget.tokens.load(Ordering::Relaxed) >= TOKEN;
-        !self.is_next_loss_fatal() && self.attempts < MAX_ATTEMPTS && has_retry
+    pub(crate) fn has_lost_node(&self) -> bool {
+        self.lost > 0
     }
 
-    /// Whether losing one more node would fail the call.
-    pub(crate) fn is_next_loss_fatal(&self) -> bool {
-        self.lost + 1 >= MAX_LOST_NODES
+    /// Whether the call would continue if the node of a stalled attempt had crashed.
+    #[inline]
+    pub(crate) fn may_race(&self) -> bool {
+        self.idempotent && self.lost + 1 < MAX_LOST_NODES
+    }
+
+    /// Lets a new round follow this one, whatever its other failures.
+    pub(super) fn allow_new_round(&mut self) {
+        self.may_retry_node = true;
     }
 
     /// Charges a hedged attempt to the budget. Returns false if a limit is reached.
@@ -176,6 +210,7 @@ impl FailoverMachine {
         let may_start = !self.has_lost_too_many_nodes() && self.attempts < MAX_ATTEMPTS;
         let is_granted = may_start && budget.withdraw();
         self.attempts += u32::from(is_granted);
+        self.hedges += u32::from(is_granted);
         is_granted
     }
 
@@ -201,12 +236,15 @@ impl FailoverMachine {
         rng: &mut impl Rng,
     ) -> RetryDecision {
         self.record_failure(failed);
-        if !may_retry(failed.executed, self.idempotent)
-            || self.attempts >= MAX_ATTEMPTS
-            || self.has_lost_too_many_nodes()
-            || remaining.is_zero()
-        {
+        if !may_retry(failed.executed, self.idempotent) || remaining.is_zero() {
             return RetryDecision::GiveUp;
+        }
+        self.limit = None;
+        if self.has_lost_too_many_nodes() {
+            return self.give_up(RetryLimit::Crashes);
+        }
+        if self.attempts >= MAX_ATTEMPTS {
+            return self.give_up(RetryLimit::Attempts);
         }
         let awaits_capacity = self.waits_for_capacity && self.overload_delay.is_some();
         let decision = if has_next {
@@ -220,7 +258,7 @@ impl FailoverMachine {
             let mut after =
                 self.overload_delay.unwrap_or_default().saturating_add(backoff(self.round, rng));
             if after >= remaining {
-                return RetryDecision::GiveUp;
+                return self.give_up(RetryLimit::Deadline);
             }
             if awaits_capacity {
                 let waited = Duration::from_millis(self.waited_ms.into());
@@ -234,8 +272,7 @@ impl FailoverMachine {
             || failed.is_rejected
                 && (failed.waits_until_accepted || decision == RetryDecision::TryNext);
         if !is_free && !budget.withdraw() {
-            self.is_budget_exhausted = true;
-            return RetryDecision::GiveUp;
+            return self.give_up(RetryLimit::Budget);
         }
         let seeks_owner = self.is_keyed && has_next && is_free && failed.executed == Executed::No;
         self.attempts += u32::from(!is_capacity_wait && !seeks_owner);
@@ -246,6 +283,11 @@ impl FailoverMachine {
             self.overload_delay = None;
         }
         decision
+    }
+
+    fn give_up(&mut self, limit: RetryLimit) -> RetryDecision {
+        self.limit = Some(limit);
+        RetryDecision::GiveUp
     }
 }
 

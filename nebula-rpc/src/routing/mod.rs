@@ -31,6 +31,7 @@ pub(crate) mod health;
 pub(crate) mod latency;
 pub(crate) mod outcome;
 mod pauses;
+pub(crate) mod race;
 pub(crate) mod random;
 pub(crate) mod route;
 pub(crate) mod router;

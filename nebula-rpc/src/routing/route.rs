@@ -142,8 +142,10 @@ impl Route {
         self.taken < self.count
     }
 
-    pub(crate) fn has_reachable_next(&self) -> bool {
-        self.has_next() && self.ranked.get(self.taken).is_none_or(|next| !next.is_unreachable)
+    /// Skips the untried candidates.
+    pub(super) fn end_round(&mut self) {
+        self.ranked.truncate(self.taken);
+        self.count = self.taken;
     }
 
     /// Takes the index of the provider for the next attempt.
@@ -180,7 +182,7 @@ impl Route {
     }
 
     /// Returns the current candidate, to which nothing was sent, and makes `index` the next.
-    pub(crate) fn switch_to(&mut self, index: usize) {
+    pub(super) fn switch_to(&mut self, index: usize) {
         self.taken -= 1;
         self.demote(|candidate| candidate.index != index);
     }
@@ -188,12 +190,6 @@ impl Route {
     /// Moves the matching [untried](Self::untried) candidates behind the others.
     pub(crate) fn demote(&mut self, matches: impl Fn(&Candidate) -> bool) {
         self.ranked[self.taken..].sort_by_cached_key(matches);
-    }
-
-    /// Whether the driver must find a candidate that answers before the first attempt, because a
-    /// request on a stale connection would count as possibly executed.
-    pub(crate) fn must_ping_first(router: &Router, started: Instant) -> bool {
-        router.is_adaptive && router.was_paused(started)
     }
 
     /// Reserves a retry for a hedged attempt. Returns false if there is none, or no candidate.
@@ -205,33 +201,52 @@ impl Route {
         has_candidate && self.failover.hedge(providers.router().retries())
     }
 
-    /// Whether the call would continue if the node of its current attempt were lost now.
-    pub(crate) fn can_survive_node_loss(&self, router: &Router) -> bool {
-        self.failover.can_survive_node_loss(router.retries())
-    }
-
     /// Decides what follows an attempt that has failed after `elapsed`. Returns `None` if the call
-    /// `has_other_attempt` for another attempt, which may still reply.
+    /// waits for its other attempt.
     pub(crate) fn after_failure(
         &mut self,
         providers: &impl Providers,
-        mut failed: RetryInfo,
+        failed: RetryInfo,
         elapsed: Duration,
         deadline: Instant,
         has_other_attempt: bool,
     ) -> Option<RetryDecision> {
         let router = providers.router();
         let now = providers.now();
-        failed.lost &= !router.was_paused(now - elapsed) && !router.was_paused(now);
         let has_next = self.has_next();
         if has_other_attempt && !has_next {
-            self.failover.record_failure(failed);
+            self.record_failure(providers, failed, elapsed);
             return None;
         }
+        let failed = self.assess(providers, failed, elapsed);
         let remaining = deadline.saturating_duration_since(now);
         let rng = &mut get_or_init_random(&mut self.random, providers).rng;
         let decision = self.failover.on_failure(failed, has_next, remaining, router.retries(), rng);
         (decision != RetryDecision::GiveUp || !has_other_attempt).then_some(decision)
+    }
+
+    /// Records a failure after which the call just waits for its other attempt.
+    pub(super) fn record_failure(
+        &mut self,
+        providers: &impl Providers,
+        failed: RetryInfo,
+        elapsed: Duration,
+    ) {
+        let failed = self.assess(providers, failed, elapsed);
+        self.failover.record_failure(failed);
+    }
+
+    /// A node that is lost around a pause of this process has probably not crashed.
+    fn assess(
+        &mut self,
+        providers: &impl Providers,
+        failed: RetryInfo,
+        elapsed: Duration,
+    ) -> RetryInfo {
+        self.failover.credit_hedges();
+        let (router, now) = (providers.router(), providers.now());
+        let was_paused = router.was_paused(now - elapsed) || router.was_paused(now);
+        RetryInfo { lost: failed.lost && !was_paused, ..failed }
     }
 
     /// Refunds the retries of a call that has succeeded. A method error is no success: it may come

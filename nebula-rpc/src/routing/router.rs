@@ -144,6 +144,12 @@ impl Router {
         self.pauses.is_in_pause_or_recovery(time)
     }
 
+    /// Whether a call that starts at this time must first find a candidate that answers.
+    #[inline]
+    pub(super) fn may_have_stale_connections(&self, started: Instant) -> bool {
+        self.is_adaptive && self.was_paused(started)
+    }
+
     fn needs_health_table(&self) -> bool {
         self.is_adaptive || self.service.has_failures.load(Relaxed)
     }

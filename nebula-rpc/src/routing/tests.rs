@@ -3,6 +3,7 @@
 mod attempts;
 mod ejection;
 mod load;
+mod race;
 
 use std::cell::Cell;
 use std::sync::Arc;

@@ -91,7 +91,10 @@ pub(crate) fn export(
     let methods = info.methods().iter().map(|method| {
         let gate = served.gate(method.position()).clone();
         let exported = rpc::Method::new(method.method_name(), method.wire_id(), method.key(), gate);
-        exported.more_keys(method.shorter_keys()).spawned(method.is_spawned())
+        exported
+            .more_keys(method.shorter_keys())
+            .spawned(method.is_spawned())
+            .run_to_completion(method.runs_to_completion())
     });
     let handler = ExportedService {
         slot: Arc::clone(slot),

@@ -13,5 +13,7 @@ mod open_loop;
 mod overload;
 mod policies;
 mod routing;
+mod stalls;
 mod statistics;
+mod stored;
 mod targets;

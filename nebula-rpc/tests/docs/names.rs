@@ -93,6 +93,7 @@ fn default_limits() -> BTreeMap<String, String> {
     let fields = between(&text, "{ ", " }").split(", ").filter_map(|field| field.split_once(": "));
     let written = |value: &str| match value.parse::<usize>() {
         Ok(bytes) if bytes % (1 << 20) == 0 => format!("{}MiB", bytes >> 20),
+        _ if value == "0ns" => "0s".to_owned(),
         _ => value.to_owned(),
     };
     fields.map(|(name, value)| (name.to_owned(), written(value))).collect()

@@ -322,7 +322,11 @@ impl Attachment {
                 let successor = channel.clone();
                 self.connections.close_if_dead(former.clone(), move || Some(successor.clone()));
             }
-            let leave = leave(Arc::clone(&self.connections), former.clone());
+            let leave = leave(
+                Arc::clone(&self.connections),
+                former.clone(),
+                self.local.limits.acceptable_pause,
+            );
             self.local.tasks.spawn(async move {
                 former.link.closed.run_until_cancelled(leave).await;
             });
@@ -377,14 +381,15 @@ fn describe(hub: &PeerLink, leaves: u32) -> CurrentHub {
 }
 
 /// Detaches from a former hub. It may only be overloaded, so each step waits until it has caught up.
-async fn leave(connections: Arc<Connections>, hub: Arc<Channel>) {
-    if !answers_within(&hub, FORMER_HUB_TIMEOUT).await && hub.is_unresponsive() {
+async fn leave(connections: Arc<Connections>, hub: Arc<Channel>, pause: Duration) {
+    let max_wait = FORMER_HUB_TIMEOUT + pause;
+    if !answers_within(&hub, max_wait).await && hub.is_unresponsive() {
         return hub.link.close();
     }
     sleep(MOVE_OVERLAP).await;
     notify(&hub, FleetMessage::Detach);
     connections.pool().detach(&hub);
-    if !answers_within(&hub, FORMER_HUB_TIMEOUT).await && hub.is_unresponsive() {
+    if !answers_within(&hub, max_wait).await && hub.is_unresponsive() {
         return hub.link.close();
     }
     hub.close_gracefully(false).await;

@@ -46,6 +46,8 @@ pub(super) enum Action {
 /// call, or is required to connect to.
 #[derive(Debug, Default)]
 pub(crate) struct Neighbours {
+    /// The rounds that a neighbour may miss in addition to [`MAX_MISSED_ROUNDS`].
+    paused_rounds: u32,
     required: BTreeSet<NodeId>,
     optional: BTreeSet<NodeId>,
     monitored: BTreeMap<NodeId, MonitoredNeighbour>,
@@ -69,6 +71,10 @@ struct Redial {
 }
 
 impl Neighbours {
+    pub(super) fn new(paused_rounds: u32) -> Self {
+        Self { paused_rounds, ..Self::default() }
+    }
+
     pub(super) fn set_wanted(&mut self, required: BTreeSet<NodeId>, optional: BTreeSet<NodeId>) {
         self.required = required;
         self.optional = optional;
@@ -138,7 +144,7 @@ impl Neighbours {
         } else {
             state.missed_rounds.saturating_add(1)
         };
-        let is_dead = state.missed_rounds > MAX_MISSED_ROUNDS;
+        let is_dead = state.missed_rounds > MAX_MISSED_ROUNDS.saturating_add(self.paused_rounds);
         let action = match connection_state {
             _ if is_dead && state.has_responded => Some(Action::Lost(member)),
             _ if is_dead => Some(Action::Unreachable(member)),

@@ -164,14 +164,18 @@ impl<W, E> CallTable<W, E> {
         })
     }
 
-    /// The wakers of all pending calls, in the order of their ids.
-    pub(crate) fn wakers(&self) -> Vec<Waker> {
-        let waker = |id| match self.calls.get(&id)? {
+    /// The waker of a pending call.
+    pub(crate) fn waker(&self, id: u64) -> Option<Waker> {
+        match self.calls.get(&id)? {
             CallTableEntry::Waiting(_, Recipient::Task(waker)) => Some(waker.clone()),
             CallTableEntry::Waiting(_, Recipient::Sink(sink, _)) => sink.flush(),
             CallTableEntry::Completing | CallTableEntry::Completed(_) => None,
-        };
-        self.waiting_ids(|_| true).into_iter().filter_map(waker).collect()
+        }
+    }
+
+    /// The wakers of all pending calls, in the order of their ids.
+    pub(crate) fn wakers(&self) -> Vec<Waker> {
+        self.waiting_ids(|_| true).into_iter().filter_map(|id| self.waker(id)).collect()
     }
 
     /// Flushes the sinks of all pending calls, and returns the tasks to wake.

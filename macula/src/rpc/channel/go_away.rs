@@ -34,6 +34,8 @@ pub(super) struct GracefulClose {
     unanswered_until_ms: AtomicU64,
     /// The peer accepts no more requests from this node, and has answered all that it started.
     done: AtomicBool,
+    /// The peer has announced its departure, or works on another connection, or this node is isolated.
+    is_crash_ruled_out: AtomicBool,
 }
 
 impl Channel {
@@ -102,6 +104,15 @@ impl Channel {
     /// Records that the peer has sent `Done`.
     pub(super) fn set_done(&self) {
         self.go_away.done.store(true, Ordering::SeqCst);
+    }
+
+    /// Records that the connection will close without evidence that the peer has crashed.
+    pub(crate) fn rule_out_crash(&self) {
+        self.go_away.is_crash_ruled_out.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn is_crash_ruled_out(&self) -> bool {
+        self.go_away.is_crash_ruled_out.load(Ordering::SeqCst) || self.link.was_closed_by_peer()
     }
 
     /// Whether requests can be sent on this channel.

@@ -5,7 +5,7 @@
 //! better choice. So the peer is pinged when calls are pending and nothing is received.
 //!
 //! A peer that does not answer is marked unresponsive: it is chosen last, and idempotent
-//! calls fail over to another node. A ping stays pending even if the calls have meanwhile hit short
+//! calls add an attempt on another node. A ping stays pending even if the calls have meanwhile hit short
 //! deadlines. Time is counted in local ticks, so that a pause of this process is not blamed on the
 //! peer.
 

@@ -22,7 +22,7 @@ impl Channel {
         if !self.is_unresponsive()
             || !self.server.is_draining()
             || self.server.waits_for_lost_peers()
-            || self.link.time_since_received() < LOST_AFTER
+            || self.link.time_since_received() < LOST_AFTER + self.server.limits.acceptable_pause
         {
             return;
         }

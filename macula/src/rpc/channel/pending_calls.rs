@@ -25,6 +25,8 @@ use crate::wire::Message;
 pub(crate) struct PendingCall {
     /// The call may be retried on another node, so it fails when the peer becomes unresponsive.
     pub(crate) fails_if_unresponsive: bool,
+    /// The peer forwards the call, and reports that the node which runs it is unresponsive.
+    pub(crate) is_stalled: bool,
     pub(crate) budget: DeadlineBudget,
     /// Tracks the deadline extension.
     pub(crate) extension: Option<DeadlineExtension>,

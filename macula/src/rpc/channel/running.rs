@@ -169,7 +169,7 @@ impl IncomingCalls {
             control
         };
         if let Some((_, control)) = control {
-            control.cancel();
+            control.cancel_for_caller();
         }
     }
 
@@ -186,7 +186,7 @@ impl IncomingCalls {
             cancellations.closed = true;
             std::mem::take(&mut cancellations.running)
         };
-        running.values().for_each(|(_, control)| control.cancel());
+        running.values().for_each(|(_, control)| control.cancel_for_caller());
     }
 
     /// Stores the control of a request, or cancels it if the request is already cancelled. Returns
@@ -195,7 +195,7 @@ impl IncomingCalls {
         let mut cancellations = self.cancellations.lock();
         if cancellations.closed || (has_dedicated_stream(id) && cancellations.take_early(id)) {
             drop(cancellations);
-            control.cancel();
+            control.cancel_for_caller();
             return None;
         }
         cancellations.running.insert(id, (method, control)).map(|(_, earlier)| earlier)

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::Channel;
 use super::health::{LivenessDetector, LivenessEvent};
 use super::port_probe::{LivenessSignals, PortEvidence};
-use crate::rpc::RpcError;
+use crate::rpc::{Progress, RpcError};
 use crate::sync::Mutex;
 use crate::transport::endpoint::PortProbe;
 use crate::wire::Message;
@@ -22,6 +22,8 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_millis(100);
 pub(super) struct PeerHealth {
     health: Mutex<LivenessDetector>,
     is_unresponsive: AtomicBool,
+    /// Whether the peer has ever reported a stalled call. Spares the other peers' calls a lock.
+    reports_stalls: AtomicBool,
     port: Mutex<PortWatch>,
 }
 
@@ -50,6 +52,33 @@ impl Channel {
     /// Whether the peer is unresponsive.
     pub(crate) fn is_unresponsive(&self) -> bool {
         self.peer_health.is_unresponsive.load(Ordering::Relaxed)
+    }
+
+    /// The progress of a request that was sent on this channel.
+    #[inline]
+    pub(in crate::rpc) fn progress(&self, id: u64) -> Progress {
+        let is_stalled = || self.calls().peek(id).is_some_and(|call| call.is_stalled);
+        // Only the next tick notices a recovery, which could be too late to avoid a second attempt.
+        if self.is_unresponsive() && !self.link.has_received() {
+            Progress::Unresponsive
+        } else if self.peer_health.reports_stalls.load(Ordering::Relaxed) && is_stalled() {
+            Progress::StalledBeyond
+        } else {
+            Progress::Sent
+        }
+    }
+
+    /// Passes the report of a peer that forwards a request to the request's caller.
+    pub(super) fn on_stalled(&self, id: u64, is_stalled: bool) {
+        self.peer_health.reports_stalls.store(true, Ordering::Relaxed);
+        let mut calls = self.calls();
+        let Some(call) = calls.find(id).filter(|call| call.is_stalled != is_stalled) else {
+            return;
+        };
+        call.is_stalled = is_stalled;
+        let waker = calls.waker(id);
+        drop(calls);
+        waker.inspect(Waker::wake_by_ref);
     }
 
     /// Whether anything on this connection measures time in ticks.
@@ -197,8 +226,8 @@ impl Channel {
         let _ = self.link.lane.push(&Message::Ping(0));
     }
 
-    /// Fails the calls that may be retried on another node, and wakes the other callers, which may
-    /// have found another node by now.
+    /// Fails the calls that do not wait for an unresponsive peer, and wakes the other callers, which
+    /// may add an attempt on another node.
     fn fail_retryable(&self) {
         let failed_calls = self
             .calls()

@@ -85,7 +85,7 @@ impl IncomingCall {
         let method_index = incoming.method;
         let executor = &channel.server.executor;
         let may_block = method.polls.count_call();
-        let needs_task = may_block || method.spawn;
+        let needs_task = may_block || method.spawn || method.runs_to_completion;
         if needs_task && !service.handler.keeps_order() {
             permit.observe(method.id, &self.control);
             self.register()?;
@@ -213,13 +213,19 @@ impl IncomingCall {
         if self.control.deadline() <= started_at {
             return self.reject(ReplyStatus::Expired, Some(method));
         }
+        if method.runs_to_completion && !self.control.ignore_caller() {
+            return self.finish_without_reply();
+        }
         permit.observe(method.id, &self.control);
         match start_handler(service, incoming, self.signature_hash, true, Waker::noop()) {
             Handled::Done(result) => {
                 let status = self.finish(result, permit);
                 record_completion(&method.counters, started_at.elapsed(), status);
             }
-            Handled::Running(future) => {
+            Handled::Running(mut future) => {
+                if method.runs_to_completion {
+                    future = self.cancel_when_node_stops(future);
+                }
                 self.run_to_completion(
                     future,
                     permit,
@@ -230,6 +236,19 @@ impl IncomingCall {
                 .await
             }
         }
+    }
+
+    /// Other handlers are cancelled by the close of their connection.
+    fn cancel_when_node_stops(&self, handler: HandlerFuture) -> HandlerFuture {
+        let stopped = self.channel.server.stopped.clone();
+        let control = self.control.clone();
+        Box::pin(async move {
+            if let Some(result) = stopped.run_until_cancelled(handler).await {
+                return result;
+            }
+            control.cancel();
+            std::future::pending().await
+        })
     }
 
     /// Runs until the handler returns or the caller stops waiting. A call cancelled well before its

@@ -25,6 +25,11 @@ impl PeerLink {
         self.has_received.swap(false, Ordering::Relaxed)
     }
 
+    /// Reads the received flag without clearing it.
+    pub(crate) fn has_received(&self) -> bool {
+        self.has_received.load(Ordering::Relaxed)
+    }
+
     /// Clears the received flag, so that only data received from now on proves liveness.
     pub(crate) fn clear_received_flag(&self) {
         self.has_received.store(false, Ordering::Relaxed);

@@ -122,7 +122,7 @@ impl PeerLink {
         let mut frames = FrameDecoder::new(handler.max_frame());
         loop {
             let read = stream.read_chunk(usize::MAX, true);
-            let Ok(Ok(Some(chunk))) = tokio::time::timeout(limits::BODY_TIMEOUT, read).await else {
+            let Ok(Ok(Some(chunk))) = timeout(handler.body_timeout(), read).await else {
                 return Ok(());
             };
             self.mark_received();

@@ -83,6 +83,7 @@ fn message() -> impl Strategy<Value = Message> {
             Message::Credit { id: ItemStreamId { call, is_input }, bytes }
         }),
         any::<u32>().prop_map(Message::ItemLimit),
+        any::<(u64, bool)>().prop_map(|(id, is_stalled)| Message::Stalled { id, is_stalled }),
     ]
 }
 
@@ -153,4 +154,11 @@ fn empty_headers_take_no_bytes_and_invalid_headers_are_rejected() {
 fn item_limit_keeps_its_encoding() {
     let sample = Bytes::from_static(&[33, 0, 0x50, 0, 1]);
     assert_eq!(Message::decode(sample), Ok(Message::ItemLimit(0x0100_5000)));
+}
+
+/// The sample of protocol version 8. These bytes must never change.
+#[test]
+fn stalled_keeps_its_encoding() {
+    let sample = Bytes::from_static(&[34, 6, 1]);
+    assert_eq!(Message::decode(sample), Ok(Message::Stalled { id: 6, is_stalled: true }));
 }

@@ -89,6 +89,7 @@ struct LimitOverrides {
     max_admissions: Option<usize>,
     dial_timeout: Option<HumanDuration>,
     idle_timeout: Option<HumanDuration>,
+    acceptable_pause: Option<HumanDuration>,
     kept_connections: Option<usize>,
     unused_connection_time: Option<HumanDuration>,
     max_calls_per_peer: Option<usize>,
@@ -365,6 +366,7 @@ impl NodeSettings {
         set(&mut limits.max_admissions, overrides.max_admissions);
         set(&mut limits.dial_timeout, duration(overrides.dial_timeout));
         set(&mut limits.idle_timeout, duration(overrides.idle_timeout));
+        set(&mut limits.acceptable_pause, duration(overrides.acceptable_pause));
         set(&mut limits.kept_connections, overrides.kept_connections);
         set(&mut limits.unused_connection_time, duration(overrides.unused_connection_time));
         set(&mut limits.max_calls_per_peer, overrides.max_calls_per_peer);

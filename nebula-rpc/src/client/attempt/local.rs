@@ -123,7 +123,14 @@ impl LocalAttempt {
             }
             _ => {}
         }
-        if plan.spawns_local && may_spawn(attempt.local_node.as_deref()) {
+        // Such a method has a task already, and dropping this one would cancel its context.
+        let outlives_caller = || {
+            let index = plan.method.index_in(&attempt.served);
+            index
+                .and_then(|at| attempt.served.info().at(at))
+                .is_some_and(|it| it.runs_to_completion())
+        };
+        if plan.spawns_local && may_spawn(attempt.local_node.as_deref()) && !outlives_caller() {
             let _entered = enter(attempt.local_node.as_deref());
             attempt.future = spawn_if_pending(attempt.future, attempt.control.clone());
         }
@@ -180,6 +187,11 @@ impl LocalAttempt {
             Ok(_) => Outcome::from_reply(payload.is_error()),
             Err(failure) => outcome_of(failure),
         };
+        if let Some(history) =
+            plan.history.as_ref().filter(|_| plan.hedge.is_some() && result.is_ok())
+        {
+            history.latency.observe(&self.node().id, self.began.elapsed());
+        }
         match (plan.recorder(), outcome) {
             (Some(recorder), Outcome::Succeeded) => recorder.succeeded_locally(),
             (Some(recorder), Outcome::MethodError) => recorder.failed_locally(payload),

@@ -144,7 +144,8 @@ impl UnadmittedCall {
                 local_node.as_deref(),
             )
         });
-        drop(local_node);
+        let outlives_caller =
+            served.info().at(method_index).is_some_and(|it| it.runs_to_completion());
         let is_spawned = served.info().at(method_index).is_some_and(|method| method.is_spawned());
         // A spawned handler may be waiting for a thread, and may start at any moment.
         let is_queued = Arc::new(AtomicBool::new(is_spawned));
@@ -156,6 +157,10 @@ impl UnadmittedCall {
         } else {
             handler.run().boxed()
         };
+        if outlives_caller {
+            handler = deadline.detach(handler, executed);
+        }
+        drop(local_node);
         if let Some(streams) = streams {
             handler = streams.run(handler, control).boxed();
         }

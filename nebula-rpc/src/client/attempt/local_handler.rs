@@ -21,7 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 
 use crate::behavior::Behavior;
-use crate::client::calling_node::CallingNode;
+use crate::client::calling_node::{CallingNode, spawn};
 use crate::client::candidates::cancelled;
 use crate::client::plan::StreamOptions;
 use crate::client::streams::source::OpenedItems;
@@ -80,6 +80,31 @@ impl DeadlineWatch {
             () = cancelled(self.caller_cancellation.as_ref()) => Failure::Cancelled,
             failure = expired => failure,
         }
+    }
+
+    /// Moves a handler to a task, which only the deadline and the node's shutdown can abort.
+    #[cold]
+    pub(super) fn detach(
+        &self,
+        handler: BoxFuture<'static, LocalOutcome>,
+        executed: Executed,
+    ) -> BoxFuture<'static, LocalOutcome> {
+        let Self { control, local_node, began, caller_cancellation: _ } = self;
+        let watch = Self {
+            control: control.clone(),
+            caller_cancellation: None,
+            local_node: local_node.clone(),
+            began: *began,
+        };
+        let (sender, outcome) = oneshot::channel();
+        let task = async move { drop(sender.send(watch.watch(handler, || executed).await)) };
+        match local_node {
+            Some(node) => node.background.run(task.in_current_span()),
+            None => spawn(task.in_current_span().boxed()),
+        }
+        outcome
+            .map(|it| it.unwrap_or_else(|_| LocalOutcome::Failed(None, RpcError::Aborted.into())))
+            .boxed()
     }
 
     /// Runs a handler until the call expires or is aborted. If the reply races with either, the

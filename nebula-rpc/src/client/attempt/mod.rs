@@ -13,7 +13,8 @@ mod round_trip;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use macula::rpc::Headers;
+use macula::identity::NodeId;
+use macula::rpc::{Headers, Progress};
 
 use self::local::{LocalAttempt, LocalStart};
 use self::remote::{AttemptOptions, RemoteAttempt};
@@ -76,6 +77,15 @@ impl RunningAttempt {
         match self {
             Self::Local(attempt) => attempt.node(),
             Self::Remote(attempt) => attempt.request.target.clone(),
+        }
+    }
+
+    /// The target node, and what is known of the request.
+    #[inline]
+    pub(crate) fn progress(&self) -> (NodeId, Progress) {
+        match self {
+            Self::Local(attempt) => (attempt.node().id, Progress::Sent),
+            Self::Remote(attempt) => (attempt.request.target.id, attempt.progress()),
         }
     }
 

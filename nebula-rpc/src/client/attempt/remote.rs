@@ -10,7 +10,9 @@ use std::task::{Context, Poll, ready};
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use macula::rpc::{self, DeadlineExtension, Phase, ResponseFuture, RpcError, SentFlag};
+use macula::rpc::{
+    self, DeadlineBudget, DeadlineExtension, Phase, Progress, ResponseFuture, SentFlag,
+};
 use tokio::time::Instant;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
@@ -57,11 +59,8 @@ pub(crate) struct AttemptOptions<'t, 'w> {
     pub(crate) began: Instant,
     /// The arguments are needed again, because other attempts may run alongside this attempt.
     pub(crate) retains_args: bool,
-    /// Whether other candidates remain. If so, and the method may run twice, the call does not wait
-    /// for an unresponsive node.
-    pub(crate) can_fail_over: bool,
-    /// Whether the attempt may be dropped for another node until its request is sent.
-    pub(crate) is_raced: bool,
+    /// Whether the call could go to another node.
+    pub(crate) has_alternative: bool,
     /// Shares the deadline extension with other tasks.
     pub(crate) extension: Option<DeadlineExtension>,
     /// The polling task's context, needed to send the request immediately. If `None`, the request
@@ -84,14 +83,14 @@ impl RemoteAttempt {
         options: AttemptOptions<'_, '_>,
     ) -> Result<Box<Self>, String> {
         record_attempt(&target.name);
-        let AttemptOptions { began, retains_args, can_fail_over, is_raced, extension, task } =
-            options;
+        let AttemptOptions { began, retains_args, has_alternative, extension, task } = options;
         let history = plan.history.as_ref().filter(|_| plan.types_key.is_typed());
         let cached_encoding = history.and_then(|history| match plan.via.provider(&target.id) {
             Some(provider) => history.encoding_for_types(provider.types?, plan.types_key),
             None => history.encoding(&local_node.mesh, &target.id, plan.types_key),
         });
-        let may_request_load = can_fail_over && plan.gets_load_reports() && !plan.policy.is_keyed();
+        let may_request_load =
+            has_alternative && plan.gets_load_reports() && !plan.policy.is_keyed();
         let ticket = Ticket::remote(began, plan.counts_for_error_rate(), may_request_load);
         let is_delegated = plan.via.route.as_ref().is_some_and(|route| route.fans_out());
         let ticket =
@@ -103,14 +102,14 @@ impl RemoteAttempt {
             time_budget: plan.time_budget,
             key: plan.signature_key_for(local_node, &target.id),
             encoding: cached_encoding.unwrap_or(NegotiatedEncoding::initial(plan.types_key)),
-            aborts_if_unresponsive: can_fail_over && plan.idempotent,
+            has_alternative,
             needs_same_types: false,
             requests_run_time: requests_load
-                || (can_fail_over
+                || (has_alternative
                     && history.is_some_and(|history| history.router.batcher.requests_run_time())),
             requests_load,
             extension,
-            sent: (is_raced || plan.cancellation.is_some()).then(SentFlag::default),
+            sent: plan.cancellation.is_some().then(SentFlag::default),
         };
         let send_immediately = task.map(|task| (began, task.waker()));
         let response_future = request
@@ -171,7 +170,7 @@ impl RemoteAttempt {
         }
         let Some(cancelled) = &mut self.cancellation else { return Poll::Pending };
         ready!(cancelled.as_mut().poll(cx));
-        let failure = if self.has_sent() {
+        let failure = if self.request.sent.as_ref().is_none_or(SentFlag::yet) {
             Failure::Cancelled(Phase::Run, rpc::Executed::Unknown)
         } else {
             Failure::Cancelled(Phase::Dial, rpc::Executed::No)
@@ -179,10 +178,9 @@ impl RemoteAttempt {
         Poll::Ready(Err(self.failed_attempt(failure, plan)))
     }
 
-    /// Whether the node may have received a request. Known only if the attempt is raced or can be
-    /// cancelled.
-    pub(crate) fn has_sent(&self) -> bool {
-        self.request.sent.as_ref().is_none_or(SentFlag::yet)
+    #[inline]
+    pub(super) fn progress(&self) -> Progress {
+        self.response_future.progress()
     }
 
     /// Whether the request is on the connection's lane, so that later requests cannot overtake it.
@@ -190,30 +188,26 @@ impl RemoteAttempt {
         self.response_future.is_sent()
     }
 
-    /// Whether the node is unresponsive. Usually a single atomic load.
-    pub(crate) fn is_node_unresponsive(&self) -> bool {
-        !self.response_future.is_node_answering() && {
-            let peer = self.request.local_node.mesh.peer(&self.request.target.id);
-            peer.connected && peer.suspect
-        }
-    }
-
-    /// Abandons the attempt on an unresponsive node, unless no time would be left for a retry.
-    #[cold]
-    pub(crate) fn abandon(&mut self, plan: &CallPlan) -> Option<Box<FailedAttempt>> {
+    /// The time budget, with the extensions that the handler has made so far.
+    pub(crate) fn time_budget(&self) -> DeadlineBudget {
         let mut time_budget = self.request.time_budget;
         if let Some(deadline) = self.response_future.deadline() {
             // `extend` fails if the handler has not extended the deadline, which is fine.
             let _ = time_budget
                 .extend(deadline.saturating_duration_since(time_budget.deadline()), self.began);
         }
-        if time_budget.deadline() <= Instant::now() {
-            return None;
+        time_budget
+    }
+
+    /// Counts it against an unresponsive node that another attempt has won.
+    #[cold]
+    pub(crate) fn report_if_unresponsive(&mut self, plan: &CallPlan) {
+        if self.progress() == Progress::Unresponsive {
+            self.report_outcome(Outcome::Lost);
+            self.record_unanswered_latency();
+            let failed = self.failed_attempt(Failure::Rpc(rpc::RpcError::Silent), plan);
+            plan.recorder().inspect(|recorder| recorder.unanswered(&failed.attempt));
         }
-        self.request.time_budget = time_budget;
-        self.report_outcome(Outcome::Lost);
-        self.record_unanswered_latency();
-        Some(self.failed_attempt(Failure::Rpc(RpcError::Silent), plan))
     }
 
     /// The path of the current connection to the node.
@@ -257,15 +251,11 @@ impl RemoteAttempt {
         self.report(outcome, self.request.time_budget.deadline());
     }
 
-    /// Adds an attempt without a reply to the latency estimate if it was slow. Otherwise the
-    /// estimate would see only the fast attempts.
     fn record_unanswered_latency(&self) {
         let Some(history) = &self.history else { return };
         let now = self.response_future.replied().unwrap_or_else(Instant::now);
         let elapsed = now.saturating_duration_since(self.began);
-        if elapsed > history.latency.get() {
-            history.latency.observe(elapsed);
-        }
+        history.latency.observe_unanswered(&self.request.target.id, elapsed);
     }
 }
 

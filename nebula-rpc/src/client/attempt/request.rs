@@ -32,7 +32,8 @@ pub(super) struct RemoteRequest {
     /// The method's signature key on the target node, as the trait declares it.
     pub(super) key: [u8; 8],
     pub(super) encoding: NegotiatedEncoding,
-    pub(super) aborts_if_unresponsive: bool,
+    /// Whether the call could go to another node.
+    pub(super) has_alternative: bool,
     /// Set once the replies of a node behind the target proxy have proved unreadable.
     pub(super) needs_same_types: bool,
     /// Asks the node to report the method's run time in the reply, if the method did not wait.
@@ -41,7 +42,7 @@ pub(super) struct RemoteRequest {
     pub(super) requests_load: bool,
     /// Shares the deadline extension with other tasks.
     pub(super) extension: Option<DeadlineExtension>,
-    /// Records whether the request was sent. Set for a call that can be cancelled or raced.
+    /// Records whether the request was sent. Set for a call that can be cancelled.
     pub(super) sent: Option<SentFlag>,
 }
 
@@ -103,7 +104,7 @@ impl RemoteRequest {
             key: encoding.key(self.key),
             body: body.first,
             headers: encoding.add_headers(&plan.headers)?,
-            leave_if_silent: self.aborts_if_unresponsive,
+            leave_if_silent: false,
             term: self.time_budget,
             moved: self.extension.clone(),
             sent: self.sent.clone(),
@@ -128,7 +129,7 @@ impl RemoteRequest {
         let is_positional = matches!(self.encoding, NegotiatedEncoding::SameTypes(_));
         CallHints {
             is_idempotent: plan.idempotent,
-            leaves_if_silent: self.aborts_if_unresponsive,
+            leaves_if_silent: plan.idempotent && self.has_alternative,
             has_streams: plan.streams.is_some(),
             can_use_names: is_positional && !self.needs_same_types,
         }

@@ -4,6 +4,7 @@
 //! [`waiting`] waits for a candidate to appear, [`providers`] feeds the router, [`pick`] lets a
 //! closure choose, and [`proxied`] asks a proxy.
 
+mod declined;
 mod denials;
 pub(crate) mod names;
 pub(crate) mod pick;

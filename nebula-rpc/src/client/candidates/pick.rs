@@ -19,6 +19,14 @@ use crate::cluster::{NodeInfo, Nodes};
 use crate::routing::candidate::{Candidate, Health};
 
 impl RepeatedPick {
+    /// Returns the closure for a new round over all providers.
+    pub(crate) fn restart(mut self: Box<Self>, plan: &mut CallPlan) -> NodePicker<'static> {
+        self.tried.clear();
+        self.unused.clear();
+        plan.targets = TargetFilter::PickPending(self.selector.clone());
+        NodePicker::Repeated(self)
+    }
+
     /// Offers the untried nodes that are healthy and within their share, then also the unhealthy
     /// ones, and then all untried nodes.
     fn pick(&mut self, mut choices: Vec<PickCandidate>) -> Vec<NodeInfo> {
@@ -33,6 +41,7 @@ impl RepeatedPick {
         let sets = sets.into_iter().filter(|set| !set.is_empty());
         let chosen = sets.map(Nodes::new).find_map(&mut self.choose);
         self.tried.extend(chosen.as_ref().map(NodeInfo::id));
+        self.unused.extend(chosen.as_ref().map(NodeInfo::id));
         self.has_untried = choices.len() > 1;
         Vec::from_iter(chosen)
     }
@@ -82,8 +91,22 @@ impl Candidates {
         })
     }
 
-    /// Runs the pick closure of a unicast call. A closure that can run again is put into `repick`.
+    /// Runs the pick closure of a unicast call, if any. One that can run again is put into `repick`.
+    #[inline]
     pub(crate) fn pick(
+        found: Result<Self, NoCandidates>,
+        local_node: &CallingNode,
+        plan: &mut CallPlan,
+        pick: Option<NodePicker<'_>>,
+        repick: &mut Option<Box<RepeatedPick>>,
+    ) -> Result<Self, NoCandidates> {
+        match pick {
+            Some(pick) => found?.run_picker(local_node, plan, pick, repick),
+            None => found,
+        }
+    }
+
+    fn run_picker(
         self,
         local_node: &CallingNode,
         plan: &mut CallPlan,
@@ -105,6 +128,33 @@ impl Candidates {
                 chosen
             }
         })
+    }
+
+    /// Runs the closure in `repick` again. Its earlier choices that have got no attempt are offered
+    /// again, unless it `skips_unused` ones and has others left.
+    pub(crate) fn pick_again(
+        local_node: &CallingNode,
+        plan: &mut CallPlan,
+        repick: &mut Option<Box<RepeatedPick>>,
+        skips_unused: bool,
+    ) -> Option<Self> {
+        let mut pick = repick.take()?;
+        if !(skips_unused && pick.has_untried) {
+            let unused = std::mem::take(&mut pick.unused);
+            pick.tried.retain(|node| !unused.contains(node));
+        }
+        let pending = TargetFilter::PickPending(pick.selector.clone());
+        let picked = std::mem::replace(&mut plan.targets, pending);
+        let next = match Self::find_now(local_node, plan) {
+            Ok(found) => {
+                found.run_picker(local_node, plan, NodePicker::Repeated(pick), repick).ok()
+            }
+            Err(_) => repick.replace(pick).and(None),
+        };
+        if next.is_none() {
+            plan.targets = picked;
+        }
+        next
     }
 
     fn pick_with(

@@ -13,6 +13,7 @@ use crate::client::routing::CallRouting;
 use crate::cluster::logic::snapshot::{Path, path_to};
 use crate::contract::policy::Policy;
 use crate::routing::candidate::{Candidate, Providers};
+use crate::routing::race::InFlight;
 use crate::routing::random::RoundRobinKey;
 use crate::routing::router::Router;
 
@@ -28,6 +29,21 @@ pub(crate) struct CallProviders<'a> {
 }
 
 impl Candidates {
+    /// Whether these candidates [improve on](InFlight::has_new_rival) the `known` ones of a call.
+    pub(crate) fn has_new_rival(
+        &self,
+        local_node: &CallingNode,
+        plan: &CallPlan,
+        known: &Self,
+        in_flight: InFlight,
+    ) -> bool {
+        let mut plan = plan.clone();
+        plan.via.route.clone_from(&self.route);
+        let is_known = |id| known.nodes.iter().any(|node| node.id == id);
+        self.providers(Some(local_node), &plan)
+            .is_some_and(|it| in_flight.has_new_rival(&it, is_known))
+    }
+
     /// `None` only for a client without a node.
     pub(crate) fn providers<'a>(
         &'a self,
@@ -130,6 +146,10 @@ impl Providers for CallProviders<'_> {
 
     fn has_rules(&self) -> bool {
         self.rules().is_some()
+    }
+
+    fn is_proxied(&self) -> bool {
+        self.plan.via.is_exclusive()
     }
 
     fn local(&self) -> Option<usize> {

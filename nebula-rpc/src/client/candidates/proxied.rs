@@ -1,9 +1,12 @@
 //! The candidates that a [proxy](crate::client::proxy) supplies.
 
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
 use macula::directory::View;
 
-use super::Candidates;
-use crate::client::calling_node::CallingNode;
+use super::{Candidates, NoCandidates};
+use crate::client::calling_node::{CallingNode, in_runtime};
 use crate::client::plan::CallPlan;
 use crate::client::proxy::{Proxied, ProxyCall};
 
@@ -12,6 +15,18 @@ impl Candidates {
         let Proxied { nodes, route } = found;
         let position = |_| nodes.iter().position(|node| node.id == local_node.id());
         Self { local_index: plan.local.as_ref().and_then(position), nodes, route: Some(route) }
+    }
+
+    /// Asks the call's exclusive proxy, bypassing its cache.
+    pub(crate) fn ask_again(
+        local_node: &Arc<CallingNode>,
+        plan: &CallPlan,
+    ) -> BoxFuture<'static, Result<Self, NoCandidates>> {
+        plan.via.route.as_ref().inspect(|route| route.invalidate());
+        let (node, mut plan) = (Arc::clone(local_node), plan.clone());
+        Box::pin(in_runtime(Some(Arc::clone(local_node)), async move {
+            Self::find(&node, &mut plan).await
+        }))
     }
 
     /// The candidates of the call's fallback, if it has any.

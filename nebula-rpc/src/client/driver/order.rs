@@ -68,12 +68,14 @@ impl CallDriver {
     pub(super) fn keep_order(&mut self) {
         let is_joining =
             || self.local_node.as_ref().is_some_and(|it| !it.live.has_synced(&it.mesh));
-        match &self.running {
+        match self.hedged.as_deref().or(self.running.as_ref()) {
             Some(RunningAttempt::Remote(attempt)) if !attempt.is_on_lane() || is_joining() => {
                 self.take_ticket()
             }
             // A retry may also go to a stale candidate.
-            Some(_) if self.log.attempts().is_empty() => self.sequencer_ticket = None,
+            Some(_) if self.log.attempts().is_empty() && self.hedged.is_none() => {
+                self.sequencer_ticket = None
+            }
             _ => {}
         }
     }

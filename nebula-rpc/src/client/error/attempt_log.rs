@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::attempt::{Attempt, Executed, Outcome};
 use crate::client::method::CalledMethod;
+use crate::routing::failover::RetryLimit;
 
 /// The capacity of a log: the maximum number of attempts per call, plus an equal number of hedges.
 /// For later attempts, only their count and whether they ran the method are recorded.
@@ -25,8 +26,8 @@ struct AttemptLogInner {
     /// The number of attempts beyond `MAX_LOGGED_ATTEMPTS`.
     omitted: usize,
     executed: Executed,
-    /// The call was not retried, because the node's retry budget was exhausted.
-    is_budget_exhausted: bool,
+    /// Why the call was not retried, although its method allows that.
+    retry_limit: Option<RetryLimit>,
     /// The call went to an actor, as far as the caller knows.
     is_keyed: bool,
     /// The call went through a hub, which may have failed it in place of the target.
@@ -45,7 +46,7 @@ impl PartialEq for AttemptLog {
         self.attempts() == other.attempts()
             && omitted(self) == omitted(other)
             && self.executed() == other.executed()
-            && self.is_budget_exhausted() == other.is_budget_exhausted()
+            && self.retry_limit() == other.retry_limit()
             && self.deserialized_message() == other.deserialized_message()
     }
 }
@@ -92,13 +93,14 @@ impl AttemptLog {
         }
     }
 
-    /// Records that the call is not retried, because the node's retry budget is exhausted.
-    pub(crate) fn set_budget_exhausted(&mut self) {
-        self.0.get_or_insert_default().is_budget_exhausted = true;
+    /// Records why the call is not retried.
+    pub(crate) fn with_retry_limit(mut self, limit: Option<RetryLimit>) -> Self {
+        self.0.get_or_insert_default().retry_limit = limit;
+        self
     }
 
-    pub(crate) fn is_budget_exhausted(&self) -> bool {
-        self.0.as_ref().is_some_and(|inner| inner.is_budget_exhausted)
+    pub(super) fn retry_limit(&self) -> Option<RetryLimit> {
+        self.0.as_ref()?.retry_limit
     }
 
     /// Takes the log, and labels it with the method name for error messages.

@@ -239,8 +239,8 @@ impl<E> CallError<E> {
                 )?,
             },
         }
-        if log.is_some_and(AttemptLog::is_budget_exhausted) {
-            f.write_str("; not retried because this node's retry budget is exhausted")?;
+        if let Some(limit) = log.and_then(AttemptLog::retry_limit) {
+            write!(f, "; not retried because {limit}")?;
         }
         match log {
             Some(log) if f.alternate() => fmt::Display::fmt(log, f),

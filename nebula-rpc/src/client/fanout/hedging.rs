@@ -11,9 +11,10 @@ use super::FanoutCall;
 use super::prepared::Request;
 use super::targets::Targets;
 use crate::client::candidates::Candidates;
+use crate::client::plan::HedgeDelay;
 use crate::routing::route::Route;
 
-/// The hedging delay is at most this fraction of the timeout, so that the spares can reply in time.
+/// A measured hedging delay is at most this fraction of the timeout, so that the spares can reply in time.
 const TIMEOUT_DIVISOR: u32 = 4;
 
 pub(super) struct Spares {
@@ -37,8 +38,11 @@ impl Spares {
         {
             order = Route::preview(&providers).iter().map(|it| order[it.index]).collect();
         }
-        let latency = plan.history.as_ref().map_or(Duration::MAX, |method| method.latency.get());
-        let delay = latency.min(plan.remaining() / TIMEOUT_DIVISOR);
+        let delay = candidates.and_then(|candidates| plan.hedge_delay(&candidates.nodes));
+        let delay = match plan.hedge {
+            Some(HedgeDelay::Fixed(delay)) => delay,
+            _ => delay.unwrap_or(Duration::MAX).min(plan.remaining() / TIMEOUT_DIVISOR),
+        };
         Box::new(Self {
             request,
             order: order.into_iter(),

@@ -311,7 +311,7 @@ impl InFlight {
 
     /// Returns the attempt log for a target that has not replied, with the given outcome.
     pub(super) fn unanswered_log(&self, target: &NodeRef, outcome: Outcome) -> AttemptLog {
-        let is_local = target.known_id().is_none_or(|id| self.local_id == Some(id));
+        let is_local = target.known_id().zip(self.local_id).is_none_or(|(id, local)| id == local);
         let path = if is_local { Path::Local } else { Path::Direct };
         let details = (Phase::Run, outcome, Executed::Unknown);
         Attempt::finished(target, path, self.started.elapsed(), details).into()

@@ -22,9 +22,10 @@ use crate::client::error::attempt_log::AttemptLog;
 use crate::client::margin::DeadlineMargin;
 use crate::client::method::CalledMethod;
 use crate::client::observe::{CallObservers, in_span, observe_call};
-use crate::client::plan::{CallPlan, CallStart};
+use crate::client::plan::CallPlan;
 use crate::client::proxy::ProxyRoute;
 use crate::client::reply::NodeRef;
+use crate::client::start::CallStart;
 use crate::client::state::ClientBackend;
 use crate::client::strategy::kind::FanoutKind;
 use crate::payload::values::CallPayload;
@@ -68,7 +69,7 @@ impl PreparedCall {
             let targets = match &spec.client_state.backend {
                 ClientBackend::InProcess(served) => {
                     plan.local = Some(Arc::clone(served));
-                    Targets::exactly([NodeRef::in_process()].into())
+                    Targets::in_process(&plan.targets)
                 }
                 ClientBackend::Node { local_node, local } => {
                     plan.local = spec.method.find_in(local).map(|(served, _)| served.into_arc());
@@ -166,7 +167,7 @@ impl FanoutCall {
     pub(super) fn start(&mut self) {
         let is_hedged = match &mut self.requests[..] {
             [] => return,
-            [Ok(request)] if request.plan.hedge => true,
+            [Ok(request)] if request.plan.hedge.is_some() => true,
             [Ok(request)] => {
                 self.in_flight.shared = request.share(&self.targets);
                 false
@@ -261,9 +262,8 @@ impl Request {
         let options = AttemptOptions {
             began,
             retains_args: true,
-            can_fail_over: false,
+            has_alternative: false,
             extension: Some(extension.clone()),
-            is_raced: false,
             task: None,
         };
         let values = (&mut *args, &mut **payload);

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
@@ -71,6 +72,27 @@ impl<'a, M: Method> Quorum<'a, M> {
     {
         self.call.spec.hedge = true;
         self
+    }
+
+    /// Like [`hedge`](Self::hedge), but a target counts as slow after `delay`, which is capped at 24
+    /// hours.
+    ///
+    /// ```
+    /// # use nebula::prelude::*;
+    /// # #[service(global)]
+    /// # trait Table { #[api(idempotent)] async fn version(&self, key: u64) -> u64; }
+    /// # async fn run(table: TableClient) -> nebula::Result<()> {
+    /// let delay = std::time::Duration::from_millis(20);
+    /// let votes = table.version(7).quorum(majority()).hedge_after(delay).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn hedge_after(mut self, delay: Duration) -> Self
+    where
+        M: Idempotent,
+    {
+        self.call.spec.options.set_hedge_delay(delay);
+        self.hedge()
     }
 
     /// Makes the quorum joint: the threshold must be reached in the call's

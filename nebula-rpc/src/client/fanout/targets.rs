@@ -59,6 +59,16 @@ impl Targets {
         Self { nodes, coverage, ..Self::default() }
     }
 
+    /// The targets of a client without a node, whose service stands in for each member of a replica set.
+    pub(super) fn in_process(targets: &TargetFilter) -> Self {
+        let TargetFilter::Among(replicas) = targets else {
+            return Self::exactly([NodeRef::in_process()].into());
+        };
+        let members =
+            (1..).zip(&replicas.names).map(|(number, name)| NodeRef::stand_in(number, name));
+        Self::members(replicas, &Vec::from_iter(members))
+    }
+
     /// Finds the targets. A call that must not begin passes false for `may_wait`.
     pub(crate) async fn find(
         local_node: &CallingNode,

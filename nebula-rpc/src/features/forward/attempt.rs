@@ -1,9 +1,14 @@
 //! One attempt of a forwarded call, and what it says about its node.
 
+use std::future::poll_fn;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use macula::rpc::{Answer, DeadlineExtension, Request, RpcError, SentFlag};
+use futures_util::FutureExt;
+use macula::rpc::{
+    Answer, DeadlineExtension, Progress, Request, Response, ResponseFuture, RpcError,
+};
 use macula::sync::Mutex;
 use tokio::time::Instant;
 
@@ -13,8 +18,12 @@ use crate::client::reply::NodeRef;
 use crate::client::tracked::{has_timed_out, log, take_load_report};
 use crate::payload::codec::{HEADER, RUN_TIME_HEADER};
 use crate::payload::load_report::WITH_LOAD;
+use crate::routing::failover::rules_out_crash;
 use crate::routing::health::Ticket;
 use crate::routing::outcome::Outcome;
+
+/// An error comes with whether its node may have crashed.
+pub(super) type AttemptResult = Result<(Answer, Outcome), (RpcError, bool)>;
 
 /// Reports the attempt when it is dropped.
 pub(super) struct ForwardedAttempt<'a> {
@@ -28,6 +37,10 @@ pub(super) struct ForwardedAttempt<'a> {
     /// When the caller times out, once streams have lifted the deadline, and the length of that wait.
     caller_timeout: Mutex<Option<(Instant, Duration)>>,
     pub(super) has_reply_stream: AtomicBool,
+    progress: Arc<Mutex<Progress>>,
+    /// Whether the node has replied, unlike with this forwarder's own stream limit, and whether a
+    /// crash is ruled out.
+    response: Mutex<(bool, bool)>,
     is_finished: bool,
 }
 
@@ -36,9 +49,8 @@ impl ForwardedCall<'_> {
         &self,
         target: &Target,
         began: Instant,
-        can_fail_over: bool,
-        sent: Option<SentFlag>,
-    ) -> Result<(Answer, Outcome), RpcError> {
+        progress: Arc<Mutex<Progress>>,
+    ) -> AttemptResult {
         let Self { incoming, hints, .. } = self;
         let time_budget = incoming.lease.budget();
         let counts_for_error_rate =
@@ -56,6 +68,8 @@ impl ForwardedCall<'_> {
             outcome: Mutex::new(Outcome::Inconclusive),
             caller_timeout: Mutex::default(),
             has_reply_stream: AtomicBool::new(false),
+            progress,
+            response: Mutex::default(),
             is_finished: false,
         };
         let extension = || DeadlineExtension::passed_to(incoming.lease.clone());
@@ -66,23 +80,24 @@ impl ForwardedCall<'_> {
             headers: incoming.headers.clone(),
             term: time_budget,
             moved: (time_budget.extensions() > 0).then(extension),
-            sent,
-            leave_if_silent: (can_fail_over && hints.is_idempotent) || hints.leaves_if_silent,
+            sent: None,
+            leave_if_silent: false,
         };
         let requests_load = attempt.ticket.requests_load
             && request.headers.get(RUN_TIME_HEADER).is_none()
             && request.headers.insert_optional(RUN_TIME_HEADER, WITH_LOAD);
-        let mut has_replied = false;
         let result = if hints.has_streams {
-            Box::pin(attempt.run_with_streams(request, &mut has_replied)).await
+            Box::pin(attempt.run_with_streams(request)).await
         } else {
-            let response = self.mesh().call_to(target.node, request).await;
-            has_replied = response.load.is_some();
+            let response = attempt.response(&mut self.mesh().call_to(target.node, request)).await;
             response.result.map(|body| Answer { body, headers: response.headers })
         };
         attempt.is_finished = true;
-        let mut answer = result
-            .inspect_err(|it| *attempt.outcome.lock() = Outcome::from_error(it, has_replied))?;
+        let mut answer = result.map_err(|error| {
+            let (has_replied, is_crash_ruled_out) = *attempt.response.lock();
+            *attempt.outcome.lock() = Outcome::from_error(&error, has_replied);
+            (error, !is_crash_ruled_out)
+        })?;
         if requests_load {
             take_load_report(self.router, &target.node, &mut answer.headers, Instant::now(), false);
             answer.headers.remove(RUN_TIME_HEADER);
@@ -100,6 +115,18 @@ impl ForwardedCall<'_> {
 }
 
 impl ForwardedAttempt<'_> {
+    /// Awaits the response, and publishes the progress of the request meanwhile.
+    pub(super) async fn response(&self, future: &mut ResponseFuture) -> Response {
+        let response = poll_fn(|cx| {
+            let polled = future.poll_unpin(cx);
+            *self.progress.lock() = future.progress();
+            polled
+        })
+        .await;
+        *self.response.lock() = (response.load.is_some(), rules_out_crash(&response.headers));
+        response
+    }
+
     pub(super) fn return_type(&self) -> Option<ReturnTypeInfo> {
         let return_types = &self.call.forwarder.return_types;
         self.ticket
@@ -130,8 +157,13 @@ impl Drop for ForwardedAttempt<'_> {
         let Self { call, target, ticket, .. } = *self;
         let (deadline, wait) =
             self.caller_timeout.lock().unwrap_or((call.incoming.lease.deadline(), self.timeout));
-        let is_timed_out = !self.is_finished && has_timed_out(deadline, wait);
-        let outcome = if is_timed_out { Outcome::TimedOut } else { *self.outcome.lock() };
+        let outcome = if !self.is_finished && has_timed_out(deadline, wait) {
+            Outcome::TimedOut
+        } else if *self.progress.lock() == Progress::Unresponsive {
+            Outcome::Lost
+        } else {
+            *self.outcome.lock()
+        };
         if let Some(change) = call.router.end(&target.node, ticket, deadline, outcome, Instant::now)
         {
             let name = call.mesh().record(&target.node).map(|record| record.name.as_str().into());

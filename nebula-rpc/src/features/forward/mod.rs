@@ -5,21 +5,22 @@
 //! own retries.
 //!
 //! Guarantee: the caller gets an accurate report of whether the method ran. A call fails over to
-//! another node only if the method has not run. A call that the caller marked as idempotent may
-//! also fail over once after its node is lost.
+//! another node only if the method has not run. A call that the caller marked as idempotent also
+//! [races](crate::routing::race) another node while its own is unresponsive. If there is none, the
+//! caller is told, so that it can race another proxy.
 
 mod attempt;
+mod driver;
 mod node_types;
 mod replies;
 mod streams;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use macula::identity::NodeId;
-use macula::rpc::{Answer, Executed, HandlerError, Incoming, RpcError, SentFlag, StopReason};
+use macula::rpc::{Answer, HandlerError, Incoming, StopReason};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -33,15 +34,7 @@ use crate::contract::hints::CallHints;
 use crate::contract::policy::Policy;
 use crate::contract::sticky_key::StickyKey;
 use crate::routing::candidate::{Candidate, Providers};
-use crate::routing::failover::{RetryDecision, RetryInfo};
-use crate::routing::outcome::Outcome;
-use crate::routing::route::Route;
 use crate::routing::router::Router;
-
-/// Maximum number of nodes tried for one call.
-const MAX_ATTEMPTS: usize = 4;
-/// Maximum number of nodes that one call skips because they have other types.
-const MAX_SKIPPED: usize = 64;
 
 /// A node to which a call can be forwarded.
 #[derive(Clone, Copy, Debug)]
@@ -167,114 +160,6 @@ impl ForwardedCall<'_> {
         &self.forwarder.local_node.mesh
     }
 
-    async fn run(&self) -> Result<Answer, RpcError> {
-        let lease = &self.incoming.lease;
-        let mut began = Instant::now();
-        let mut route = Route::new(self.hints.is_idempotent);
-        route.begin_round(self, began);
-        let mut must_ping = !self.policy.is_keyed() && Route::must_ping_first(self.router, began);
-        let mut errors = AttemptErrors::default();
-        let mut attempts = 0;
-        for step in 0..MAX_ATTEMPTS + MAX_SKIPPED {
-            if std::mem::take(&mut must_ping) {
-                Box::pin(peers::ping_candidates(self.mesh(), &mut route, self, lease.deadline()))
-                    .await;
-            }
-            let Some(target) = route.next(self).map(|at| &self.hop.targets()[at]) else { break };
-            let load = route.current().filter(|_| !self.policy.is_keyed()).map_or(0, |it| it.load);
-            if let Some(theirs) = self.mismatched_types(target).await {
-                errors.mismatched_types.get_or_insert((theirs, load));
-                continue;
-            }
-            // Resending costs the caller two round trips once, and then spreads its load evenly.
-            let is_busier_than_skipped =
-                errors.mismatched_types.is_some_and(|(_, it)| it < load.saturating_sub(1));
-            if self.hints.can_use_names && is_busier_than_skipped {
-                break;
-            }
-            if step > 0 {
-                began = Instant::now();
-            }
-            let is_last = attempts + 1 == MAX_ATTEMPTS;
-            let can_fail_over =
-                !is_last && route.has_reachable_next() && route.can_survive_node_loss(self.router);
-            let race = peers::race_dial(self.mesh(), &route, lease.deadline());
-            let race = race.filter(|_| !self.policy.is_keyed()).map(|it| (it, SentFlag::default()));
-            let sent = race.as_ref().map(|(_, sent)| sent.clone());
-            let race_winner = async {
-                let (mut race, sent) = race?;
-                let poll = |cx: &mut std::task::Context<'_>| {
-                    if sent.yet() { None.into() } else { race.as_mut().poll(cx) }
-                };
-                std::future::poll_fn(poll).await
-            };
-            let error = tokio::select! {
-                biased;
-                result = self.attempt(target, began, can_fail_over, sent) => match result {
-                    Ok((answer, outcome)) => {
-                        if outcome == Outcome::Succeeded {
-                            route.refund(self.router);
-                        }
-                        return Ok(answer);
-                    }
-                    Err(error) => error,
-                },
-                Some(index) = race_winner => {
-                    route.switch_to(index);
-                    continue;
-                }
-            };
-            attempts += 1;
-            let retry_info = RetryInfo::from_error(&error, error.executed(), false);
-            let retry_info = RetryInfo { may_retry_node: false, ..retry_info };
-            if !self.record_error(error, target, load, &mut errors)? || is_last {
-                break;
-            }
-            match route.after_failure(self, retry_info, began.elapsed(), lease.deadline(), false) {
-                Some(RetryDecision::TryNext) => must_ping = retry_info.lost,
-                _ => break,
-            }
-        }
-        Err(errors.into_reply(self.hints))
-    }
-
-    /// Records the error of an attempt, and returns whether it is this hop's to fail over. Fails
-    /// with an error that the caller must see unchanged.
-    fn record_error(
-        &self,
-        error: RpcError,
-        target: &Target,
-        load: u32,
-        errors: &mut AttemptErrors,
-    ) -> Result<bool, RpcError> {
-        let has_items = self.has_items.load(Relaxed);
-        match error {
-            RpcError::Disconnected | RpcError::Silent => {
-                errors.lost = Some(format!("{}: {error}", self.hop.location(target)));
-            }
-            error if error.executed() != Executed::No => return Err(error),
-            // Stream items prove that the method started, whatever the node reports afterwards.
-            _ if has_items => return Err(RpcError::Aborted),
-            RpcError::Unreachable(_)
-            | RpcError::Parted { .. }
-            | RpcError::Draining
-            | RpcError::UnknownMethod => {}
-            RpcError::Overloaded { .. } => errors.rejection = Some(error),
-            // During an upgrade, the nodes of a cluster may have different types. An earlier hop
-            // tries no other cluster, since the caller can retry the nearest with another encoding.
-            RpcError::Incompatible { theirs } if self.forwarder.is_last_hop => {
-                self.forwarder.types.insert(self.mesh(), target, theirs);
-                errors.mismatched_types.get_or_insert((theirs, load));
-            }
-            error => {
-                let is_malformed = matches!(error, RpcError::Malformed(_));
-                errors.rejection = Some(error);
-                return Ok(is_malformed && self.forwarder.is_last_hop);
-            }
-        }
-        Ok(!has_items)
-    }
-
     /// The target's types key, if the call must not be sent to a node with these types.
     async fn mismatched_types(&self, target: &Target) -> Option<[u8; 8]> {
         let types = &self.forwarder.types;
@@ -285,28 +170,6 @@ impl ForwardedCall<'_> {
             }
             None if target.is_signature => None,
             None => types.get(self.mesh(), target).filter(|theirs| *theirs != self.key),
-        }
-    }
-}
-
-/// Why the targets so far have not served a call.
-#[derive(Default)]
-struct AttemptErrors {
-    lost: Option<String>,
-    rejection: Option<RpcError>,
-    /// The types key and the load of the best node that has other types than the caller.
-    mismatched_types: Option<([u8; 8], u32)>,
-}
-
-impl AttemptErrors {
-    fn into_reply(self, hints: CallHints) -> RpcError {
-        let may_renegotiate = (self.rejection.as_ref())
-            .is_none_or(|it| hints.can_use_names && matches!(it, RpcError::Overloaded { .. }));
-        match (self.lost, self.mismatched_types) {
-            // The lost node may have run the method, whatever the others have said.
-            (Some(why), _) => RpcError::OutcomeUnknown(why),
-            (None, Some((theirs, _))) if may_renegotiate => RpcError::Incompatible { theirs },
-            _ => self.rejection.unwrap_or(RpcError::Draining),
         }
     }
 }

@@ -32,13 +32,8 @@ enum Interrupted<E> {
 }
 
 impl ForwardedAttempt<'_> {
-    /// Makes one attempt at a call that may take or return a stream. `has_replied` tells the node's
-    /// rejection from this forwarder's own stream limit.
-    pub(super) async fn run_with_streams(
-        &self,
-        request: Request,
-        has_replied: &mut bool,
-    ) -> Result<Answer, RpcError> {
+    /// Makes one attempt at a call that may take or return a stream.
+    pub(super) async fn run_with_streams(&self, request: Request) -> Result<Answer, RpcError> {
         let (sender, input) = oneshot::channel();
         let start = Box::new(move |input: CallInput| drop(sender.send(input)));
         let mut response_future = self.call.mesh().open_to(self.target.node, request, Some(start));
@@ -51,8 +46,7 @@ impl ForwardedAttempt<'_> {
             pending::<Infallible>().await
         };
         let reply = async {
-            let response = (&mut response_future).await;
-            *has_replied = response.load.is_some();
+            let response = self.response(&mut response_future).await;
             match response_future.take_items() {
                 Some(items) => self.forward_result(items, &response.headers, &has_progressed).await,
                 None => Ok(Answer { body: response.result?, headers: response.headers }),

@@ -252,12 +252,12 @@ fn failover_after_a_rejection_takes_nothing_from_the_retry_budget() {
     // Trying the same nodes again counts as a retry, whatever the reason.
     let step = call.on_failure(rejection, LONG, &budget, &mut rng);
     assert!(matches!(step, RetryDecision::NewRound { .. }), "{step:?}");
-    assert!(!call.machine.is_budget_exhausted());
+    assert_ne!(call.machine.limit(), Some(RetryLimit::Budget));
     assert_eq!(
         call.on_failure(failed(Executed::No), LONG, &budget, &mut rng),
         RetryDecision::GiveUp
     );
-    assert!(call.machine.is_budget_exhausted());
+    assert_eq!(call.machine.limit(), Some(RetryLimit::Budget));
 }
 
 #[test]
@@ -446,15 +446,15 @@ fn call_is_sent_to_no_third_node_when_two_were_lost_with_it() {
 }
 
 #[test]
-fn call_may_lose_its_node_only_when_it_would_continue_afterwards() {
+fn call_races_a_stalled_node_only_when_it_would_survive_its_crash() {
     let lost = RetryInfo { lost: true, ..failed(Executed::Unknown) };
-    for (earlier, reserve) in [(None, 1), (Some(lost), 2), (Some(failed(Executed::No)), 1)] {
+    for (earlier, reserve) in [(None, 1), (Some(lost), 2)] {
         let (mut call, budget) = (Call::new(1, true), RetryBudget::new(0, reserve));
         if let Some(earlier) = earlier {
             assert_ne!(call.on_failure(earlier, LONG, &budget, &mut rng()), RetryDecision::GiveUp);
         }
-        let may_lose = call.machine.can_survive_node_loss(&budget);
+        let may_race = call.machine.may_race();
         let goes_on = call.on_failure(lost, LONG, &budget, &mut rng()) != RetryDecision::GiveUp;
-        assert_eq!((may_lose, goes_on), (earlier.is_none(), earlier.is_none()));
+        assert_eq!((may_race, goes_on), (earlier.is_none(), earlier.is_none()));
     }
 }

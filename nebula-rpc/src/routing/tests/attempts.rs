@@ -83,8 +83,8 @@ fn hedge_needs_another_candidate() {
     caller.nodes[0].is_unreachable = true;
     let mut route = caller.route();
     assert!(route.has_begun() && !Route::new(true).has_begun());
-    for expected in [(true, true), (true, false), (false, false)] {
-        assert_eq!((route.hedge(&caller), route.has_reachable_next()), expected);
+    for expected in [true, true, false] {
+        assert_eq!(route.hedge(&caller), expected);
         route.next(&caller);
     }
 }
@@ -133,7 +133,7 @@ fn gap_of_over_three_seconds_between_ticks_is_a_pause() {
     routers.tick(now, |_| true);
     routers.tick(now + 3 * SECOND, |_| true);
     let is_paused =
-        [3000, 6000, 6001].map(|millis| Route::must_ping_first(&router, now + millis * MS));
+        [3000, 6000, 6001].map(|millis| router.may_have_stale_connections(now + millis * MS));
     assert_eq!(is_paused, [false, false, true]);
 }
 
@@ -151,7 +151,7 @@ fn attempt_that_began_before_a_pause_is_not_blamed_after_it() {
     for (elapsed, is_excused) in [(2 * SECOND, true), (MS, false)] {
         let mut route = caller.route();
         route.after_failure(&caller, lost(), elapsed, caller.now + SECOND, false);
-        assert_eq!(route.can_survive_node_loss(&caller.router), is_excused);
+        assert_eq!(route.failover.has_lost_node(), !is_excused);
     }
 }
 

@@ -60,6 +60,19 @@ fn declined_reply_fails_over_and_is_returned_only_if_all_members_decline() {
     });
 }
 
+#[tokio::test(start_paused = true)]
+async fn client_without_a_node_calls_its_service_for_each_member() {
+    let app = App::new(7, &Default::default());
+    let calls = &app.calls;
+    let admin = AdminClient::local(app.clone());
+    let replies = admin.value().among(["b", "a", "c"]).all().await.unwrap();
+    assert!(replies.is_complete());
+    assert_eq!(Vec::from_iter(replies.iter().map(|it| &*it.node.name)), ["b", "a", "c"]);
+    assert_eq!(calls.swap(0, SeqCst), 3);
+    let votes = admin.value().among(["b", "a", "c"]).quorum(majority()).hedge().await.unwrap();
+    assert_eq!((votes.successes().len(), calls.load(SeqCst)), (2, 2));
+}
+
 #[test]
 fn absent_members_count_and_have_entries() {
     run(1, async |mut cluster| {

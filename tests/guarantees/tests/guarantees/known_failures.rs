@@ -26,19 +26,6 @@ pub(crate) enum Witness {
 }
 
 pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
-    // Calls.
-    KnownFailure {
-        fault: "an idempotent call counts an unresponsive provider as crashed, and gives up after two",
-        rules: &[OptionGivesMore],
-        witness: Script("idempotent/remote/link_stall_2s"),
-        cells: &["*idempotent,hedged/remote/caller_stall_2s,link_stall_2s"],
-    },
-    KnownFailure {
-        fault: "a stall of half a second cancels an attempt that would have met its deadline",
-        rules: &[OptionGivesMore, Failover],
-        witness: Script("long_idempotent/remote/provider_stall_0.7s@2000"),
-        cells: &["long_idempotent/remote/*_stall_0.7s"],
-    },
     // Shared state.
     KnownFailure {
         fault: "`synced()` succeeds when the first transfer times out",

@@ -67,7 +67,8 @@ impl IncomingCall {
                     );
                 }
                 let mut answer = Answer::from(body);
-                if let (ReplyStatus::Draining, Some(reason)) = (status, headers.get(REASON_HEADER))
+                if let (ReplyStatus::Draining | ReplyStatus::OutcomeUnknown, Some(reason)) =
+                    (status, headers.get(REASON_HEADER))
                 {
                     answer.headers.insert_optional(REASON_HEADER, reason);
                 }

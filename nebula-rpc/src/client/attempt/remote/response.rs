@@ -18,6 +18,7 @@ use crate::payload::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER};
 use crate::payload::dropped_fields::DroppedFieldLog;
 use crate::payload::types::NO_KEY;
 use crate::payload::values::CallPayload;
+use crate::routing::failover::rules_out_crash;
 use crate::routing::outcome::Outcome;
 use crate::service::failure::Failure;
 use crate::service::plugin::Refusal;
@@ -60,7 +61,11 @@ impl RemoteAttempt {
                 }
             }
         };
-        Err(self.failed_attempt(failure, plan))
+        let mut failed = self.failed_attempt(failure, plan);
+        if let Some(retry) = &mut failed.retry {
+            retry.lost &= !rules_out_crash(&headers);
+        }
+        Err(failed)
     }
 
     /// Maps the request's `RpcError` to a `Failure` of the call.
@@ -178,7 +183,7 @@ pub(super) fn record_reply(
 ) {
     let Some(history) = &plan.history else { return };
     let elapsed = at.saturating_duration_since(began);
-    history.latency.observe(elapsed);
+    history.latency.observe(&target.id, elapsed);
     if let Some(recorder) = plan.recorder() {
         recorder.replied(target, (elapsed, at), error);
     }

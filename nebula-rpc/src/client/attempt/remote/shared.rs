@@ -44,10 +44,7 @@ impl SharedRequest {
         targets: &[NodeRef],
         (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
     ) -> Option<Self> {
-        let is_plain = plan.via.route.is_none()
-            && plan.streams.is_none()
-            && plan.cancellation.is_none()
-            && !plan.policy.is_keyed();
+        let is_plain = plan.has_same_request_for_all();
         let first = targets.iter().find(|it| is_plain && takes_copy(local_node, plan, it))?;
         let mut request = RemoteRequest {
             local_node: Arc::clone(local_node),
@@ -55,7 +52,7 @@ impl SharedRequest {
             time_budget: plan.time_budget,
             key: plan.signature_key_for(local_node, &first.id),
             encoding: NegotiatedEncoding::initial(plan.types_key),
-            aborts_if_unresponsive: false,
+            has_alternative: false,
             needs_same_types: false,
             requests_run_time: false,
             requests_load: false,

@@ -31,7 +31,6 @@ fn hedges_count_as_attempts() {
     let budget = RetryBudget::new(0, 100);
     let mut machine = FailoverMachine::new(true);
     assert_eq!((0..100).filter(|_| machine.hedge(&budget)).count(), 31);
-    assert!(!machine.can_survive_node_loss(&budget));
 }
 
 /// The backoffs of a call that waits for capacity, and whose only node always returns `error`.

@@ -9,6 +9,7 @@ pub(crate) const TWINS: &[&str] = &[
     // An option, and the newest behaviour version.
     "idempotent+hedged+long_idempotent/remote/caller_stall_*,provider_stall_*,link_stall_*",
     "long_idempotent/remote/provider_stall_0.7s@2000,link_stall_0.7s@2000",
+    "idempotent+long_idempotent/bridged,*_leaf/caller_stall_2s,provider_stall_0.7s@2000,provider_stall_2s,link_stall_0.7s@2000",
     "exclusive_transfer/remote/calm,caller_stall_2s,provider_stall_0.7s,provider_stall_2s,provider_stall_12s",
     "cast+stream+quorum+all+lock+job+shared+event+group/remote/link_stall_2s,provider_stall_0.7s,provider_stall_12s",
     "stalled_upload/local,remote,bridged,to_leaf,from_leaf/calm",

@@ -50,6 +50,14 @@ pub(super) fn rows() -> Vec<Case> {
             })
             .await
         }),
+        row("Call::hedge_after Quorum::hedge_after", [WORKS; 2], async |w, x| {
+            on_both(w, async |shop| {
+                shop.work(1).hedge_after(x.time()).await?;
+                shop.work(1).quorum(nebula::call::at_least(1)).hedge_after(x.time()).await?;
+                Ok(())
+            })
+            .await
+        }),
         row("RawCall::timeout", TIMES_OUT, async |w, x| {
             Ok(w.web.call_raw("Shop", "work", json!([1])).timeout(x.time()).await.map(drop)?)
         }),

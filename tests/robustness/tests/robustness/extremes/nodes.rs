@@ -106,14 +106,22 @@ pub(super) fn rows() -> Vec<Case> {
                 Ok(())
             },
         ),
+        row("Limits::acceptable_pause", [WORKS; 2], async |w, x| {
+            with_limits(w, |limits| limits.acceptable_pause = x.time()).await
+        }),
         row("RelayLimits::bytes_per_second", [WORKS; 2], async |w, x| {
             let mut limits = RelayLimits::default();
             limits.bytes_per_second = x.u64();
             run_node(w, w.builder(1).relay(limits)).await
         }),
         row("[durations in a file]", [STILL_IN_FLIGHT, WORKS], async |w, x| {
-            let keys =
-                ["grace", "join_timeout", "limits.idle_timeout", "limits.unused_connection_time"];
+            let keys = [
+                "grace",
+                "join_timeout",
+                "limits.idle_timeout",
+                "limits.acceptable_pause",
+                "limits.unused_connection_time",
+            ];
             with_file(w, &keys, &file_time(x)).await
         }),
         row("[timeouts in a file]", [WORKS; 2], async |w, x| {

@@ -1,0 +1,77 @@
+//! `failover_if` returns a declined reply only if every member has given one.
+
+use tokio::time::{Instant, timeout_at};
+
+use super::{Candidates, NoCandidates};
+use crate::client::calling_node::CallingNode;
+use crate::client::error::attempt::{Attempt, Outcome};
+use crate::client::error::attempt_log::AttemptLog;
+use crate::client::picker::RepeatedPick;
+use crate::client::plan::{CallPlan, TargetFilter};
+use crate::client::reply::NodeRef;
+use crate::client::roster::{CallRoster, JOIN_TIMEOUT};
+
+impl Candidates {
+    /// Like [`find`](Self::find), but also waits for [members that are due](Self::members_due_at), for
+    /// up to half of the remaining time.
+    pub(crate) async fn find_settled(
+        local_node: &CallingNode,
+        plan: &mut CallPlan,
+    ) -> Result<Self, NoCandidates> {
+        let limit = Instant::now() + plan.remaining() / 2;
+        loop {
+            let revision = local_node.live.revision();
+            let found = Self::find(local_node, plan).await;
+            let due_at = Self::members_due_at(&found, local_node, plan).map(|at| at.min(limit));
+            let Some(until) = due_at.filter(|at| *at > Instant::now()) else { return found };
+            // After the timeout, the next round takes the candidates as they are.
+            let _ = timeout_at(until, local_node.live.changed_since(revision)).await;
+        }
+    }
+
+    /// `failover_if` needs the answer of every member, so its candidates are incomplete until this
+    /// time if this node is still learning of members.
+    #[inline]
+    pub(crate) fn members_due_at(
+        found: &Result<Self, NoCandidates>,
+        local_node: &CallingNode,
+        plan: &CallPlan,
+    ) -> Option<Instant> {
+        let found =
+            found.as_ref().ok().filter(|it| plan.failover_if.is_some() && it.route.is_none())?;
+        let roster = CallRoster::for_unicast(local_node, plan, &found.nodes)?;
+        let CallingNode { mesh, live, .. } = local_node;
+        let is_joining = mesh.view().nodes().len() > 1 && !live.has_synced(mesh);
+        let synced_at = is_joining.then(|| live.joined_at().unwrap_or(plan.started) + JOIN_TIMEOUT);
+        roster.settles_at().max(synced_at).filter(|at| *at > Instant::now())
+    }
+
+    /// Whether every member but `last` has given a reply that matched `failover_if`.
+    #[cold]
+    pub(crate) fn have_others_declined(
+        &self,
+        last: &NodeRef,
+        (local_node, plan): (Option<&CallingNode>, &CallPlan),
+        repick: Option<&RepeatedPick>,
+        log: &AttemptLog,
+    ) -> bool {
+        let has_declined = |node| {
+            let is_declined_attempt =
+                |it: &Attempt| it.node == Some(node) && it.outcome == Outcome::Declined;
+            node == last.id || log.attempts().iter().any(is_declined_attempt)
+        };
+        let has_untried = match &plan.targets {
+            TargetFilter::Among(set) => (1..set.names.len()).contains(&self.nodes.len()),
+            _ => repick.is_some_and(|it| {
+                it.has_untried || it.has_missing || !it.tried.iter().copied().all(has_declined)
+            }),
+        };
+        let roster = || {
+            let local_node = local_node.filter(|_| self.route.is_none())?;
+            CallRoster::for_unicast(local_node, plan, &self.nodes)
+        };
+        !has_untried
+            && self.nodes.iter().all(|node| has_declined(node.id))
+            && roster().is_none_or(|roster| roster.is_complete())
+    }
+}

@@ -1,0 +1,98 @@
+//! Replaces the candidates of a call: by a new lookup, by the next choice of its pick closure, or by
+//! those of its fallback proxy.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use futures_util::FutureExt;
+
+use super::CallDriver;
+use crate::client::calling_node::CallingNode;
+use crate::client::candidates::Candidates;
+use crate::routing::candidate::Candidate;
+use crate::routing::failover::{RetryInfo, may_retry};
+use crate::routing::race::InFlight;
+
+impl CallDriver {
+    /// Looks up the candidates without waiting for any to appear, and returns whether a round has begun.
+    #[cold]
+    pub(super) fn poll_refresh(
+        &mut self,
+        local_node: &Arc<CallingNode>,
+        is_new_round: bool,
+        cx: &mut Context<'_>,
+    ) -> Poll<bool> {
+        self.plan.local = local_node.local_service_for(&self.plan.method);
+        let in_flight = self.in_flight();
+        let found = if self.plan.via.is_exclusive() {
+            let lookup =
+                self.lookup.get_or_insert_with(|| Candidates::ask_again(local_node, &self.plan));
+            let found = ready!(lookup.poll_unpin(cx));
+            self.lookup = None;
+            found
+        } else if self.repick.is_some() {
+            if let Some(pick) = self.repick.as_mut().filter(|_| is_new_round) {
+                pick.tried.clear();
+            }
+            return Poll::Ready(in_flight != InFlight::None && self.pick_again(true));
+        } else {
+            Candidates::find_now(local_node, &self.plan)
+        };
+        match found {
+            Ok(found)
+                if is_new_round
+                    || found.has_new_rival(local_node, &self.plan, &self.candidates, in_flight) =>
+            {
+                self.begin_round(found);
+                return Poll::Ready(true);
+            }
+            // The next lookup must not be served from the cache.
+            Ok(Candidates { route: Some(route), .. }) => route.invalidate(),
+            _ => {}
+        }
+        Poll::Ready(self.switch_to_fallback())
+    }
+
+    /// Replaces the candidates after a failure, if the call has a better source than its route. A
+    /// denial is the service's answer, so a denied call stays in the cluster.
+    pub(super) fn redirect_after(&mut self, failed: RetryInfo) {
+        if may_retry(failed.executed, self.plan.idempotent) {
+            self.pick_again(false);
+        }
+        if (failed.may_retry_node || failed.is_rejected || failed.overload_delay.is_some())
+            && self.is_local_cluster_exhausted()
+        {
+            self.switch_to_fallback();
+        }
+    }
+
+    /// Whether the call has a fallback and every untried node is unresponsive. If only some are
+    /// unresponsive, moves those to the back.
+    fn is_local_cluster_exhausted(&mut self) -> bool {
+        let Self { local_node: Some(local_node), plan, candidates, route, .. } = self else {
+            return false;
+        };
+        let has_fallback = || plan.via.fallback(local_node, &local_node.mesh.view()).is_some();
+        let providers = candidates.providers(Some(local_node), plan).filter(|_| route.has_begun());
+        let Some(providers) = providers.filter(|_| has_fallback()) else { return false };
+        let is_unresponsive = |candidate: &Candidate| local_node.mesh.peer(&candidate.node).suspect;
+        let is_exhausted = route.untried(&providers).iter().all(is_unresponsive);
+        route.demote(is_unresponsive);
+        is_exhausted
+    }
+
+    /// Replaces the members by the fallback's candidates. Returns false if it has none.
+    fn switch_to_fallback(&mut self) -> bool {
+        let local_node = self.local_node.as_ref().filter(|_| self.plan.via.route.is_none());
+        let fallback =
+            local_node.and_then(|it| Candidates::fallback(it, &self.plan, &it.mesh.view()));
+        fallback.map(|fallback| self.begin_round(fallback)).is_some()
+    }
+
+    /// Makes the closure's next choice the next candidate. Returns false if there is none.
+    fn pick_again(&mut self, skips_unused: bool) -> bool {
+        let Self { local_node: Some(local_node), plan, repick, .. } = self else { return false };
+        let next = Candidates::pick_again(local_node, plan, repick, skips_unused);
+        next.map(|next| self.begin_round(next)).is_some()
+    }
+}

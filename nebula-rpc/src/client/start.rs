@@ -1,0 +1,119 @@
+//! What a call inherits from the handler that makes it: the deadline, cancellation and headers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::rpc::{DeadlineBudget, Headers};
+use tokio::time::Instant;
+
+use crate::behavior::Behavior;
+use crate::client::call_spec::CallSpec;
+use crate::client::error::CallError;
+use crate::client::error::attempt::{Attempt, Outcome};
+use crate::client::error::attempt_log::AttemptLog;
+use crate::client::error::candidate_report::CandidateReport;
+use crate::client::headers;
+use crate::context::{Context, OuterCall, current_service};
+use crate::contract::is_internal_service;
+use crate::contract::limits::TIMEOUT_MAX;
+
+/// The start time, deadline and headers of a call.
+#[derive(Clone)]
+pub(crate) struct CallStart {
+    pub(crate) started: Instant,
+    pub(crate) time_budget: DeadlineBudget,
+    pub(crate) headers: Headers,
+}
+
+impl CallStart {
+    /// Captures the start time, deadline and headers of a call that starts now. Also returns an
+    /// error if the call must not start: its deadline has passed, it is cancelled, an interceptor
+    /// has rejected it, or its headers cannot be sent.
+    ///
+    /// For most in-process calls, this is the only clock read.
+    // Inlined into the function that begins a call, whose instructions are counted in the
+    // benchmarks.
+    #[inline(always)]
+    pub(crate) fn now(spec: &CallSpec<'_>) -> (Self, Result<(), CallError>) {
+        let CallSpec { client_state, options, .. } = spec;
+        let limits = &spec.defaults().limits;
+        let handler_context = client_state.handler_context.as_ref();
+        let inherited = OuterCall::current();
+        let started = Instant::now();
+        let inherited_deadline = inherited.as_ref().map(|inherited| inherited.deadline);
+        let inherited_deadline = [inherited_deadline, handler_context.map(Context::deadline)];
+        let inherited_deadline = inherited_deadline.into_iter().flatten().min();
+        let timeout =
+            options.timeout.or_else(|| inherited_timeout(spec, inherited_deadline?, started));
+        let time_budget = match limits.with(timeout, options.max_extensions) {
+            None => limits.budget(started, inherited_deadline),
+            Some(overridden) => overridden.budget(started, inherited_deadline),
+        };
+        let is_cancelled = inherited.as_ref().is_some_and(|inherited| inherited.cancelled)
+            || handler_context
+                .is_some_and(|handler_context| handler_context.token().is_cancelled());
+        let trace = match handler_context {
+            Some(handler_context) => handler_context.inherited_headers(),
+            None => inherited.map_or_else(Headers::new, |inherited| inherited.inherited_headers),
+        };
+        let is_plain = client_state.options.is_plain() && options.is_plain() && trace.is_empty();
+        if is_plain && !is_cancelled && time_budget.deadline() > started {
+            return (Self { started, time_budget, headers: trace }, Ok(()));
+        }
+        let (headers, header_check) = merge_headers(spec, &trace);
+        let precheck = if is_cancelled {
+            Err(CallError::Cancelled(AttemptLog::default().take(&spec.method)))
+        } else if time_budget.deadline() <= started {
+            Err(CallError::Deadline(AttemptLog::default().take(&spec.method)))
+        } else {
+            header_check
+        };
+        (Self { started, time_budget, headers }, precheck)
+    }
+}
+
+/// The timeout of a nested call whose handler has more time left than the default timeout.
+#[inline(never)]
+fn inherited_timeout(spec: &CallSpec<'_>, deadline: Instant, now: Instant) -> Option<Duration> {
+    let defaults = spec.defaults();
+    let remaining = deadline.saturating_duration_since(now);
+    // A stream has no deadline, and nebula's own handlers, such as those of events, may have a day.
+    let is_longer = remaining > defaults.limits.timeout() && remaining <= TIMEOUT_MAX;
+    let is_application = || {
+        let is_callers = spec.client_state.handler_context.is_some()
+            || current_service().is_some_and(|name| !is_internal_service(name));
+        is_callers && !is_internal_service(spec.method.names().0)
+    };
+    let behavior = || Behavior::for_caller(spec.client_state.backend.node().map(Arc::as_ref));
+    let inherits = is_longer
+        && !defaults.has_explicit_timeout
+        && behavior().nested_calls_inherit_longer_deadline
+        && is_application();
+    inherits.then_some(remaining)
+}
+
+/// Merges the headers of a call that has headers or an inherited trace. Also returns the error if
+/// the call must not begin.
+#[cold]
+#[inline(never)]
+fn merge_headers(spec: &CallSpec<'_>, trace: &Headers) -> (Headers, Result<(), CallError>) {
+    let (mut headers, error) = spec.client_state.merge_headers(&spec.options, trace);
+    let is_nested = !trace.is_empty() && !spec.is_cast;
+    let cycle = is_nested
+        .then(|| headers::propagate_call_chain(&mut headers, spec.method.names().0).err())
+        .flatten();
+    let unsent = |outcome| {
+        AttemptLog::from(Attempt::unsent(None, Duration::ZERO, outcome)).take(&spec.method)
+    };
+    let precheck = match (spec.options.rejection().or(cycle.as_ref()), error) {
+        (Some(refusal), _) => {
+            let (service, method) = spec.method.names();
+            let no_provider =
+                |reason: &str| CandidateReport::new(service, method).with_fatal_error(reason);
+            Err(CallError::refused(refusal.clone(), unsent, no_provider))
+        }
+        (None, Some(error)) => Err(CallError::Protocol(unsent(Outcome::Unwritable(error.into())))),
+        (None, None) => Ok(()),
+    };
+    (headers, precheck)
+}

@@ -1,0 +1,244 @@
+//! Makes the attempts of a forwarded call, and turns their errors into one reply.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll};
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use macula::rpc::{Answer, Executed, NO_CRASH, Progress, REASON_HEADER, RpcError};
+use macula::sync::Mutex;
+use tokio::time::Instant;
+
+use super::attempt::AttemptResult;
+use super::{ForwardedCall, Target};
+use crate::client::peers::Racer;
+use crate::routing::failover::{RetryDecision, RetryInfo};
+use crate::routing::outcome::Outcome;
+use crate::routing::race::{InFlight, Step};
+use crate::routing::route::Route;
+
+/// Maximum number of failed attempts of one call, unless it has a stalled one.
+const MAX_ATTEMPTS: usize = 4;
+/// Maximum number of nodes that one call skips because they have other types.
+const MAX_SKIPPED: usize = 64;
+
+struct Attempt<'a> {
+    target: &'a Target,
+    load: u32,
+    began: Instant,
+    progress: Arc<Mutex<Progress>>,
+    result: BoxFuture<'a, AttemptResult>,
+}
+
+enum Event<'a> {
+    Finished(Attempt<'a>, AttemptResult),
+    Step(Step),
+    /// Every attempt is stalled, and the caller would rather retry than wait.
+    Abandoned(String),
+}
+
+struct Driver<'a> {
+    call: &'a ForwardedCall<'a>,
+    route: Route,
+    racer: Racer,
+    attempts: Vec<Attempt<'a>>,
+    is_stall_reported: bool,
+    failures: usize,
+    skipped: usize,
+    /// An error that the caller must see unchanged.
+    verdict: Option<RpcError>,
+    /// Where an attempt was lost, and whether any lost node has crashed.
+    lost: Option<(String, bool)>,
+    rejection: Option<RpcError>,
+    /// The types key and the load of the best node that has other types than the caller.
+    mismatched_types: Option<([u8; 8], u32)>,
+}
+
+impl ForwardedCall<'_> {
+    pub(super) async fn run(&self) -> Result<Answer, RpcError> {
+        let mut driver = Driver {
+            call: self,
+            route: Route::new(self.hints.is_idempotent),
+            racer: Racer::default(),
+            attempts: Vec::new(),
+            is_stall_reported: false,
+            failures: 0,
+            skipped: 0,
+            verdict: None,
+            lost: None,
+            rejection: None,
+            mismatched_types: None,
+        };
+        driver.racer.race_mut().begin_round(&mut driver.route, self, Instant::now());
+        loop {
+            let may_continue = match poll_fn(|cx| driver.poll(cx)).await {
+                Event::Finished(_, Ok((answer, outcome))) => {
+                    if outcome == Outcome::Succeeded {
+                        driver.route.failover.credit_hedges();
+                        driver.route.refund(self.router);
+                    }
+                    return Ok(answer);
+                }
+                Event::Finished(attempt, Err(failure)) => driver.on_failure(&attempt, failure),
+                Event::Step(Step::Start { index, replaces }) => {
+                    driver.attempts.pop_if(|_| replaces);
+                    driver.start(index).await
+                }
+                Event::Step(Step::Refresh { is_new_round }) => {
+                    if is_new_round {
+                        driver.route.begin_round(self, Instant::now());
+                    }
+                    let in_flight = driver.in_flight();
+                    driver.racer.race_mut().on_refreshed(in_flight, is_new_round);
+                    true
+                }
+                Event::Abandoned(why) => return Err(RpcError::OutcomeUnknown(why)),
+            };
+            if !may_continue && driver.attempts.is_empty() {
+                return Err(driver.into_reply());
+            } else if !may_continue {
+                driver.racer.race_mut().stop_retrying();
+            }
+        }
+    }
+}
+
+impl<'a> Driver<'a> {
+    fn in_flight(&self) -> InFlight {
+        InFlight::new(self.attempts.iter().map(|it| (it.target.node, *it.progress.lock())))
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Event<'a>> {
+        let call = self.call;
+        for at in 0..self.attempts.len() {
+            let polled = self.attempts[at].result.poll_unpin(cx);
+            if call.has_items.load(Relaxed) {
+                // The streams of the call now belong to this attempt.
+                self.attempts.swap(0, at);
+                self.attempts.truncate(1);
+                self.racer.race_mut().stop_retrying();
+                return polled.map(|result| Event::Finished(self.attempts.remove(0), result));
+            }
+            if let Poll::Ready(result) = polled {
+                return Poll::Ready(Event::Finished(self.attempts.remove(at), result));
+            }
+        }
+        let lease = &call.incoming.lease;
+        let attempts = (self.in_flight(), self.verdict.is_none());
+        let step =
+            self.racer.poll((call.mesh(), lease.deadline()), (&mut self.route, call), attempts, cx);
+        let progress = self.attempts.iter().map(|it| *it.progress.lock());
+        let is_stuck = call.hints.is_idempotent && self.racer.race().is_stuck(progress);
+        if step.is_pending() && std::mem::replace(&mut self.is_stall_reported, is_stuck) != is_stuck
+        {
+            // The caller of an older release can only be told by an error.
+            if !lease.report_stall(is_stuck) && is_stuck && call.hints.leaves_if_silent {
+                let location = call.hop.location(self.attempts[0].target);
+                return Poll::Ready(Event::Abandoned(format!("{location}: {}", RpcError::Silent)));
+            }
+        }
+        step.map(Event::Step)
+    }
+
+    /// Starts an attempt, or skips its target. Returns false if no further target should be tried.
+    async fn start(&mut self, index: Option<usize>) -> bool {
+        let call = self.call;
+        let Some(target) = index.map(|at| &call.hop.targets()[at]) else { return false };
+        let load = self.route.current().filter(|_| !call.policy.is_keyed()).map_or(0, |it| it.load);
+        if let Some(theirs) = call.mismatched_types(target).await {
+            self.mismatched_types.get_or_insert((theirs, load));
+            self.racer.race_mut().skip();
+            self.skipped += 1;
+            return self.skipped < MAX_SKIPPED;
+        }
+        // Resending costs the caller two round trips once, and then spreads its load evenly.
+        let is_busier_than_skipped =
+            self.mismatched_types.is_some_and(|(_, it)| it < load.saturating_sub(1));
+        if call.hints.can_use_names && is_busier_than_skipped {
+            return false;
+        }
+        let began = Instant::now();
+        let progress = Arc::new(Mutex::new(Progress::Unsent));
+        let result = call.attempt(target, began, Arc::clone(&progress)).boxed();
+        self.attempts.push(Attempt { target, load, began, progress, result });
+        true
+    }
+
+    /// Records a failed attempt. Returns false if no further target should be tried.
+    fn on_failure(&mut self, attempt: &Attempt<'_>, (error, is_crash): (RpcError, bool)) -> bool {
+        let call = self.call;
+        let in_flight = self.in_flight();
+        let mut failed = RetryInfo::from_error(&error, error.executed(), false);
+        failed.lost &= is_crash;
+        // Without an attempt to wait for, the caller's own retries take over.
+        failed.may_retry_node &= in_flight != InFlight::None;
+        self.failures += 1;
+        if !self.record_error(attempt, error, is_crash) || self.verdict.is_some() {
+            return false;
+        }
+        let (failed, deadline) =
+            ((failed, attempt.began.elapsed()), call.incoming.lease.deadline());
+        let decision =
+            self.racer.race_mut().on_failure(&mut self.route, call, in_flight, failed, deadline);
+        in_flight != InFlight::None
+            || (decision == RetryDecision::TryNext && self.failures < MAX_ATTEMPTS)
+    }
+
+    /// Returns whether the error is this hop's to fail over.
+    fn record_error(&mut self, attempt: &Attempt<'_>, error: RpcError, is_crash: bool) -> bool {
+        let call = self.call;
+        let has_items = call.has_items.load(Relaxed);
+        match error {
+            RpcError::Disconnected => {
+                let has_crashed = is_crash || self.lost.as_ref().is_some_and(|it| it.1);
+                self.lost =
+                    Some((format!("{}: {error}", call.hop.location(attempt.target)), has_crashed));
+            }
+            RpcError::OutcomeUnknown(why) if !is_crash => {
+                self.lost.get_or_insert((why, false));
+                return false;
+            }
+            error if error.executed() != Executed::No => _ = self.verdict.get_or_insert(error),
+            // Stream items prove that the method started, whatever the node reports afterwards.
+            _ if has_items => self.verdict = Some(RpcError::Aborted),
+            RpcError::Unreachable(_)
+            | RpcError::Parted { .. }
+            | RpcError::Draining
+            | RpcError::UnknownMethod => {}
+            RpcError::Overloaded { .. } => self.rejection = Some(error),
+            // During an upgrade, the nodes of a cluster may have different types. An earlier hop
+            // tries no other cluster, since the caller can retry the nearest with another encoding.
+            RpcError::Incompatible { theirs } if call.forwarder.is_last_hop => {
+                call.forwarder.types.insert(call.mesh(), attempt.target, theirs);
+                self.mismatched_types.get_or_insert((theirs, attempt.load));
+            }
+            error => {
+                let is_malformed = matches!(error, RpcError::Malformed(_));
+                self.rejection = Some(error);
+                return is_malformed && call.forwarder.is_last_hop;
+            }
+        }
+        !has_items
+    }
+
+    fn into_reply(self) -> RpcError {
+        let may_renegotiate = (self.rejection.as_ref()).is_none_or(|it| {
+            self.call.hints.can_use_names && matches!(it, RpcError::Overloaded { .. })
+        });
+        match (self.verdict, self.lost, self.mismatched_types) {
+            (Some(verdict), ..) => verdict,
+            // The lost node may have run the method, whatever the others have said.
+            (_, Some((why, has_crashed)), _) => {
+                if !has_crashed {
+                    // Without the header, the caller merely counts a crash.
+                    let _ = self.call.incoming.lease.reply_header(REASON_HEADER, NO_CRASH);
+                }
+                RpcError::OutcomeUnknown(why)
+            }
+            (.., Some((theirs, _))) if may_renegotiate => RpcError::Incompatible { theirs },
+            _ => self.rejection.unwrap_or(RpcError::Draining),
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! An idempotent call adds an attempt while its node is unresponsive, and keeps the first.
+
+use futures_util::future::join_all;
+use nebula::prelude::*;
+use nebula::testing::{ms, run};
+use tokio::join;
+use tokio::time::{Instant, sleep};
+
+use super::fixture::{Caller, ReportsClient, SECOND, Site};
+
+const CALLERS: [Caller; 3] = [Caller::Member, Caller::Hidden, Caller::Leaf];
+/// Too large for the lane.
+const LARGE_BYTES: usize = 200_000;
+
+#[test]
+fn stalled_attempt_wins_if_it_replies_first() {
+    for (caller, bytes) in
+        CALLERS.map(|it| (it, 0)).into_iter().chain([(Caller::Member, LARGE_BYTES)])
+    {
+        run(1, async |mut cluster| {
+            let site = Site::start(&mut cluster, caller).await;
+            let (first, reply) = join!(biased;
+                async {
+                    let server = site.next_server().await;
+                    sleep(2 * SECOND).await;
+                    cluster.pause(server);
+                    sleep(ms(900)).await;
+                    cluster.resume(server);
+                    server.name().to_owned()
+                },
+                site.reports.read(3500, vec![0; bytes])
+            );
+            assert_eq!(reply, Ok(first), "{caller:?}");
+            assert_eq!(site.started(), 2, "{caller:?}");
+        });
+    }
+}
+
+#[test]
+fn call_fails_over_within_a_second_of_a_crash_and_runs_on_one_other_node() {
+    for caller in CALLERS {
+        run(1, async |mut cluster| {
+            let site = Site::start(&mut cluster, caller).await;
+            let began = Instant::now();
+            let crash = async { cluster.kill(site.next_server().await) };
+            let ((), reply) =
+                join!(biased; crash, site.reports.read(20_000, Vec::new()).timeout(60 * SECOND));
+            reply.unwrap();
+            assert!(began.elapsed() < 21 * SECOND, "{caller:?}: {:?}", began.elapsed());
+            assert_eq!(site.started(), 2, "{caller:?}");
+        });
+    }
+}
+
+#[test]
+fn stream_that_has_not_opened_is_raced() {
+    for caller in CALLERS {
+        run(1, async |mut cluster| {
+            let site = Site::start(&mut cluster, caller).await;
+            let began = Instant::now();
+            let crash = async { cluster.kill(site.next_server().await) };
+            let ((), numbers) = join!(biased; crash, site.reports.count(100));
+            assert_eq!(numbers.unwrap().next().await, Some(Ok(0)));
+            assert!(began.elapsed() < SECOND, "{caller:?}: {:?}", began.elapsed());
+        });
+    }
+}
+
+#[test]
+fn outage_of_the_caller_fails_and_repeats_no_call() {
+    for (caller, outage) in CALLERS.into_iter().flat_map(|it| [700, 1200, 2000].map(|ms| (it, ms)))
+    {
+        run(1, async |mut cluster| {
+            let site = Site::start(&mut cluster, caller).await;
+            let calls = (0..60).map(async |number| {
+                sleep(ms(number * 50)).await;
+                site.reports.read(if number % 2 == 0 { 20 } else { 1500 }, Vec::new()).await
+            });
+            let (replies, ()) = join!(join_all(calls), async {
+                sleep(ms(1025)).await;
+                site.partition_caller(&cluster);
+                sleep(ms(outage)).await;
+                cluster.heal();
+            });
+            let errors = Vec::from_iter(replies.into_iter().filter_map(Result::err));
+            assert_eq!((&errors[..], site.started()), (&[][..], 60), "{caller:?}, {outage} ms");
+        });
+    }
+}
+
+#[test]
+fn nodes_that_an_isolated_caller_declares_dead_do_not_count_as_crashed() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, Caller::Member).await;
+        site.partition_caller(&cluster);
+        let call = site.reports.read(0, Vec::new()).wait_for_provider().timeout(120 * SECOND);
+        let (reply, ()) = join!(call, async {
+            sleep(30 * SECOND).await;
+            cluster.heal();
+        });
+        reply.unwrap();
+    });
+}
+
+#[test]
+fn stalled_call_returns_to_a_node_that_was_overloaded() {
+    for (order, busy_ms) in [(["db-0", "db-1"], 200), (["db-1", "db-0"], 900)] {
+        run(1, async |mut cluster| {
+            let site = Site::start(&mut cluster, Caller::Member).await;
+            let other_caller = ReportsClient::new(&site.servers[2].0);
+            let began = Instant::now();
+            let (_, reply) = join!(other_caller.narrow(busy_ms, false).to("db-0"), async {
+                sleep(ms(50)).await;
+                cluster.kill(&site.servers[1].0);
+                site.reports.narrow(10, false).among(order).await
+            });
+            assert_eq!(reply.unwrap(), "db-0");
+            assert!(began.elapsed() < 2 * SECOND, "{order:?}: {:?}", began.elapsed());
+        });
+    }
+}
+
+#[test]
+fn panic_of_a_rival_is_the_error_unless_the_stalled_attempt_replies() {
+    for resumes in [true, false] {
+        run(1, async |mut cluster| {
+            let site = Site::start(&mut cluster, Caller::Member).await;
+            cluster.pause(&site.servers[0].0);
+            let call = site.reports.narrow(0, true).among(["db-0", "db-1", "db-2"]);
+            let (reply, ()) = join!(call.timeout(60 * SECOND), async {
+                sleep(2 * SECOND).await;
+                if resumes {
+                    cluster.resume(&site.servers[0].0);
+                }
+            });
+            assert_eq!(reply.is_ok(), resumes, "{reply:?}");
+            assert!(matches!(reply, Ok(_) | Err(CallError::Panicked { .. })), "{reply:?}");
+            assert_eq!(site.servers[2].1.started(), 0);
+        });
+    }
+}
+
+#[test]
+fn closure_picks_a_node_again_that_did_not_answer_its_ping() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, Caller::Member).await;
+        cluster.kill(&site.servers[0].0);
+        cluster.pause(&site.servers[1].0);
+        cluster.kill(&site.servers[2].0);
+        let first = |nodes: nebula::Nodes| nodes.iter().min_by_key(|it| it.name().to_owned());
+        let (reply, ()) =
+            join!(site.reports.read(0, Vec::new()).pick_with_failover(first), async {
+                sleep(ms(1500)).await;
+                cluster.resume(&site.servers[1].0);
+            });
+        assert_eq!(reply.unwrap(), "db-1");
+    });
+}
+
+#[test]
+fn graceful_shutdowns_do_not_count_as_crashes() {
+    for caller in CALLERS {
+        run(1, async |mut cluster| {
+            let site = Site::start(&mut cluster, caller).await;
+            let rollout = async {
+                let mut server = site.next_server().await;
+                for _ in 0..2 {
+                    // The handler outlasts the grace period.
+                    (server, _) = join!(biased; site.next_server(), cluster.shutdown(server));
+                }
+            };
+            let call = site.reports.read(60_000, Vec::new()).timeout(3600 * SECOND);
+            let ((), reply) = join!(biased; rollout, call);
+            assert!(reply.is_ok(), "{caller:?}: {reply:?}");
+            assert_eq!(site.started(), 3, "{caller:?}");
+        });
+    }
+}
+
+#[test]
+fn call_gives_up_after_two_crashes_and_says_so() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, Caller::Member).await;
+        let crashes = async {
+            for _ in 0..2 {
+                cluster.kill(site.next_server().await);
+            }
+        };
+        let ((), reply) =
+            join!(biased; crashes, site.reports.read(100, Vec::new()).timeout(60 * SECOND));
+        let error = reply.unwrap_err().to_string();
+        assert!(error.contains("not retried because two nodes crashed"), "{error}");
+        assert_eq!(site.started(), 2);
+    });
+}
+
+#[test]
+fn call_without_a_responsive_node_says_so_at_its_deadline() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, Caller::Member).await;
+        site.partition_caller(&cluster);
+        let error = site.reports.read(0, Vec::new()).timeout(2 * SECOND).await.unwrap_err();
+        assert!(matches!(error, CallError::Deadline(_)), "{error}");
+        assert!(error.to_string().contains("unresponsive, and no other could take it"), "{error}");
+        assert_eq!(error.attempts().len(), 1);
+    });
+}
