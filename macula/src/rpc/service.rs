@@ -222,7 +222,7 @@ impl std::fmt::Debug for Handled {
 }
 
 /// A reply header in which a handler explains why it has failed with [`HandlerError::Draining`].
-/// It is the only header that is sent with an error.
+/// It is the only header that is sent with an error, and may also be [`NO_CRASH`].
 #[doc(hidden)]
 pub const REASON_HEADER: &str = "nebula-reason";
 /// The value of [`REASON_HEADER`] for a call that was lost with its connection, directly or behind a

@@ -58,7 +58,7 @@ pub(crate) struct CallDriver {
     log: AttemptLog,
     /// The oldest attempt in flight.
     running: Option<RunningAttempt>,
-    /// The attempt that was added beside it. Boxed, because few calls have one.
+    /// The attempt that was added alongside it. Boxed, because few calls have one.
     hedged: Option<Box<RunningAttempt>>,
     /// The final error of the rival of a stalled attempt. Only a reply to that attempt overrides it.
     verdict: Option<Box<FailedAttempt>>,

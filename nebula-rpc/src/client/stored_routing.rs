@@ -50,7 +50,7 @@ impl StoredRouting {
                 headers: _,
                 rejection: _,
                 is_local_cluster_only: _,
-                // Whoever makes the stored call waits, retries and traces.
+                // The node that makes the stored call waits, retries and traces.
                 provider_wait: _,
                 waits_for_capacity: _,
                 metadata: _,

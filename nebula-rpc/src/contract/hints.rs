@@ -6,7 +6,7 @@
 pub struct CallHints {
     /// The method is idempotent.
     pub is_idempotent: bool,
-    /// The caller could retry the call elsewhere. If it cannot be told that the node is unresponsive,
+    /// The caller could retry the call elsewhere. If it cannot be notified that the node is unresponsive,
     /// the proxy fails the call.
     pub leaves_if_silent: bool,
     /// The method takes or returns a stream, or may do so.

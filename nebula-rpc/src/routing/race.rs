@@ -280,7 +280,7 @@ impl Race {
         State::Waiting { backoff, is_new_round: self.has_transient_failure }
     }
 
-    /// Adds an attempt beside the only one, which is slow. Returns false if that is not possible.
+    /// Adds an attempt alongside the only one, which is slow. Returns false if that is not possible.
     pub(crate) fn hedge(&mut self, route: &mut Route, providers: &impl Providers) -> bool {
         let is_granted =
             matches!(self.state, State::Running | State::Dialling) && route.hedge(providers);
@@ -297,7 +297,7 @@ impl Race {
         self.state = State::Starting;
     }
 
-    /// Handles an attempt that has failed for good, while another is in flight.
+    /// Handles an attempt that has failed permanently, while another is in flight.
     pub(crate) fn stop_retrying(&mut self) {
         self.state = State::Exhausted;
     }

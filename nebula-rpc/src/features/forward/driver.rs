@@ -133,7 +133,7 @@ impl<'a> Driver<'a> {
         let is_stuck = call.hints.is_idempotent && self.racer.race().is_stuck(progress);
         if step.is_pending() && std::mem::replace(&mut self.is_stall_reported, is_stuck) != is_stuck
         {
-            // The caller of an older release can only be told by an error.
+            // The caller of an older release can only be notified by an error.
             if !lease.report_stall(is_stuck) && is_stuck && call.hints.leaves_if_silent {
                 let location = call.hop.location(self.attempts[0].target);
                 return Poll::Ready(Event::Abandoned(format!("{location}: {}", RpcError::Silent)));

@@ -7,7 +7,7 @@
 //! Guarantee: the caller gets an accurate report of whether the method ran. A call fails over to
 //! another node only if the method has not run. A call that the caller marked as idempotent also
 //! [races](crate::routing::race) another node while its own is unresponsive. If there is none, the
-//! caller is told, so that it can race another proxy.
+//! caller is notified, so that it can race another proxy.
 
 mod attempt;
 mod driver;

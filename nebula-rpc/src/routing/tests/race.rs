@@ -35,7 +35,7 @@ struct Model {
     route: Route,
     race: Race,
     attempts: Vec<(NodeId, Progress)>,
-    /// The attempts that were started beside another.
+    /// The attempts that were started alongside another.
     added: usize,
 }
 

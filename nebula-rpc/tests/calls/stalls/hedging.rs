@@ -1,4 +1,4 @@
-//! Hedging beside a replica that stays slow.
+//! Hedging while one replica stays slow.
 
 use std::sync::atomic::Ordering::SeqCst;
 
