@@ -67,6 +67,8 @@ pub use mesh::{HeldServices, Mesh, MeshBuilder, MethodCalls, PeerPath, Reach, Re
 #[doc(hidden)]
 pub use nebula_util::cancel;
 #[doc(hidden)]
+pub use nebula_util::discard;
+#[doc(hidden)]
 pub use nebula_util::sync;
 #[doc(inline)]
 pub use nebula_util::text;

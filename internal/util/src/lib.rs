@@ -2,6 +2,7 @@
 
 pub mod backoff;
 pub mod cancel;
+pub mod discard;
 pub mod event_store;
 pub mod fnv;
 pub mod log_throttle;
