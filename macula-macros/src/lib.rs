@@ -9,6 +9,8 @@
 //! `roles!` read the crate's `Cargo.toml`; the other macros read no files. The macros read only
 //! environment variables that Cargo sets for the crate.
 
+#![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
+
 // An annotated trait is processed in four steps: its options are parsed (`options`), the trait is
 // converted into plain data (`read`, `signature`, `model`), every rule is checked and all errors are collected
 // (`check`), and the code is generated (`expand`). An error never removes the trait: valid parts

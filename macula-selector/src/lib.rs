@@ -3,6 +3,7 @@
 //! Guarantee: nebula's macros and nebula itself accept and reject the same input, with the same
 //! messages, because both use this crate. Use it through `nebula::nodes`; anything that module does
 //! not export may change in any release.
+#![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod named;

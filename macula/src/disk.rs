@@ -7,6 +7,8 @@ use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
+
 /// Maximum number of retries of a rename, and the delay before each. The OS has no event for
 /// another program closing a file.
 const RETRIES: usize = 50;
@@ -55,7 +57,7 @@ fn write_and_rename(
         .and_then(|()| file.sync_all())
         .and_then(|()| rename(&temporary, path));
     if let Err(error) = renamed {
-        let _ = fs::remove_file(&temporary);
+        fs::remove_file(&temporary).discard("stale files are removed later");
         return Err(error);
     }
     sync_directory(parent_directory(path))?;
@@ -105,7 +107,7 @@ fn remove_stale_temporaries(path: &Path) {
             && let Ok(modified) = entry.metadata().and_then(|metadata| metadata.modified())
             && modified.elapsed().is_ok_and(|age| age >= STALE_TEMPORARY_AGE)
         {
-            let _ = fs::remove_file(entry.path());
+            fs::remove_file(entry.path()).discard("stale files are removed later");
         }
     }
 }

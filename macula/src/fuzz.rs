@@ -1,6 +1,8 @@
 //! Fuzz targets: a uniform entry point to every decoder of the mesh, for the fuzzer and the corpus
 //! replay tests. This module is unstable, and applications must not use it.
 
+#![expect(clippy::let_underscore_must_use, reason = "only a panic fails a fuzz target")]
+
 use bytes::Bytes;
 
 use crate::dht::fuzz as dht;

@@ -10,6 +10,7 @@ use std::io;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::FutureExt;
 use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::CancellationToken;
@@ -109,8 +110,7 @@ impl IoThread {
         if tokio::time::timeout(max_wait, self.exited.cancelled()).await.is_ok()
             && let Some(thread) = self.thread.lock().take()
         {
-            // The thread has no work left. A join error could only come from a task's panic.
-            let _ = thread.join();
+            thread.join().discard("the runtime has reported the panic");
         }
     }
 }

@@ -15,6 +15,7 @@
 //!
 //! The crate `nebula` builds typed services on top of this crate.
 
+#![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(feature = "fuzzing")]

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use macula::discard::Discard as _;
 use clap::{CommandFactory as _, Parser as _};
 use clap_complete::env::Shells;
 use clap_complete::{CompleteEnv, CompletionCandidate, Shell};
@@ -94,7 +95,7 @@ fn from_cluster(names: impl AsyncFnOnce(&Node) -> Vec<String>) -> Vec<Completion
         let cli = Cli::try_parse_from(cluster_options(std::env::args())).ok()?;
         let node = connect(&TargetCluster::find(&cli.cluster).ok()?, "nebula-cli").await.ok()?;
         let names = names(&node).await;
-        let _ = node.shutdown().await;
+        node.shutdown().await.discard("a hidden node has nothing to hand over");
         Some(names)
     };
     let Ok(runtime) = tokio::runtime::Runtime::new() else { return Vec::new() };

@@ -3,6 +3,7 @@
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use macula::discard::Discard as _;
 use macula::identity::CookieError;
 use nebula::diagnostics::IncidentKind;
 use nebula::trust::TrustError;
@@ -58,7 +59,7 @@ async fn has_responsive_seed(target: &TargetCluster, node: &Node) -> bool {
     let head_start = (target.connect_timeout / 10).clamp(MIN_HEAD_START, MAX_HEAD_START);
     let mut joining = node.mesh().joining();
     let settled = joining.wait_for(|it| it.joined || it.tried.len() >= target.seeds.len());
-    let _ = timeout(head_start, settled).await;
+    timeout(head_start, settled).await.discard("the state is read below");
     node.mesh().has_joined() || node.mesh().was_join_rejected()
 }
 
@@ -93,14 +94,14 @@ async fn wait_for_cluster(
     let remaining = target.connect_timeout.saturating_sub(started.elapsed());
     let has_found_node = || !node.mesh().view().nodes().is_empty();
     if node.wait_for_nodes(1, remaining).await.is_ok() || has_found_node() {
-        let _ = timeout(ANNOUNCEMENT_TIMEOUT, wait_for_snapshot(&node)).await;
+        timeout(ANNOUNCEMENT_TIMEOUT, wait_for_snapshot(&node)).await.discard("commands show missing data");
         return Ok(node);
     }
     let attempts = node.mesh().joining().borrow().tried.clone();
     let attempts =
         Vec::from_iter(attempts.iter().map(|it| format!("{}: {}", it.target, it.outcome)));
     let proxy = node.mesh().incidents().into_iter().find(|it| it.kind == IncidentKind::ProxyFailed);
-    let _ = node.shutdown().await;
+    node.shutdown().await.discard("a hidden node has nothing to hand over");
     let mut text = format!("cannot find a node of realm `{}`", target.realm);
     if !attempts.is_empty() {
         text += &format!(" ({})", join_limited(&attempts, 3));
@@ -211,7 +212,7 @@ pub(crate) async fn default_listen_address(target: &TargetCluster) -> Option<Soc
     let other_nodes = remote_nodes(&node);
     let is_local =
         !other_nodes.is_empty() && !other_nodes.iter().any(|other| is_remote(other.addr()));
-    let _ = node.shutdown().await;
+    node.shutdown().await.discard("a hidden node has nothing to hand over");
     (!is_local).then_some(wildcard)
 }
 

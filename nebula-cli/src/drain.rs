@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
+use macula::discard::Discard as _;
 use futures_util::future::join_all;
 use nebula::diagnostics::is_internal_service;
 use nebula::{CallError, Node, NodeInfo};
@@ -134,7 +135,7 @@ async fn wait_until_visible(node: &Node, peer: &NodeInfo, expect_drained: bool) 
             sleep(Duration::from_millis(50)).await;
         }
     };
-    let _ = timeout(Duration::from_secs(4), visible).await;
+    timeout(Duration::from_secs(4), visible).await.discard("the node has confirmed the change");
 }
 
 /// The services that have no provider or standby on another node.

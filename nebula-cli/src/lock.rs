@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal as _};
 use std::process::ExitStatus;
 use std::time::Duration;
 
+use macula::discard::Discard as _;
 use macula::text::Safe;
 use nebula::Node;
 use nebula::lock::{Lock, LockError};
@@ -149,10 +150,10 @@ impl ProcessTree {
 
     async fn stop(&mut self) {
         Signal::Terminate.send(&mut self.child, self.group);
-        let _ = timeout(STOP_GRACE_PERIOD, self.child.wait()).await;
+        timeout(STOP_GRACE_PERIOD, self.child.wait()).await.discard("it is killed next");
         // Also kills processes that the child left behind.
         Signal::Kill.send(&mut self.child, self.group);
-        let _ = self.child.wait().await;
+        self.child.wait().await.discard("only reaps the child");
     }
 }
 
@@ -239,11 +240,12 @@ mod signals {
                 Self::Kill => process::Signal::KILL,
             };
             let pid = |id: Option<u32>| Pid::from_raw(i32::try_from(id?).ok()?);
-            let _ = match (pid(group), pid(child.id())) {
+            let signalled = match (pid(group), pid(child.id())) {
                 (Some(group), _) => process::kill_process_group(group, signal),
                 (None, Some(child)) => process::kill_process(child, signal),
                 (None, None) => Ok(()),
             };
+signalled.discard("the process may have exited");
         }
 
         /// Windows has no graceful termination signal, so this kills the child and its descendants.
@@ -251,9 +253,9 @@ mod signals {
         pub(super) fn send(self, child: &mut Child, _: Option<u32>) {
             if let Some(id) = child.id() {
                 let arguments = ["/F", "/T", "/PID", &id.to_string()];
-                let _ = std::process::Command::new("taskkill").args(arguments).output();
+                std::process::Command::new("taskkill").args(arguments).output().discard("the process may have exited");
             }
-            let _ = child.start_kill();
+            child.start_kill().discard("the process may have exited");
         }
     }
 }

@@ -3,12 +3,14 @@
 //! Most commands connect as a hidden node, which is invisible to the cluster. `gateway`, `relay`
 //! and `bridge` join as members.
 
+#![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
+
 /// Unlike the standard macro, does not panic if stderr is closed or full, which would abort the
 /// command and replace its exit status.
 macro_rules! eprintln {
     ($($arg:tt)*) => {{
         use std::io::Write as _;
-        let _ = writeln!(std::io::stderr(), $($arg)*);
+        writeln!(std::io::stderr(), $($arg)*).discard("there is nowhere to report it");
     }};
 }
 
@@ -55,6 +57,7 @@ mod work;
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
+use macula::discard::Discard as _;
 use clap::FromArgMatches as _;
 use nebula::Node;
 
@@ -144,8 +147,7 @@ async fn run(cli: &Cli) -> CommandResult {
             (node, result)
         }
     };
-    // The command has its result, so a shutdown error does not matter.
-    let _ = node.shutdown().await;
+    node.shutdown().await.discard("a hidden node has nothing to hand over");
     result
 }
 

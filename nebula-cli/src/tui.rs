@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use macula::discard::Discard as _;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use ratatui::{DefaultTerminal, Frame};
 use tokio::sync::mpsc;
@@ -56,7 +57,7 @@ async fn event_loop(
         }
     }
     drop(events);
-    let _ = reader.await;
+    reader.await.discard("only restores the terminal");
     Ok(())
 }
 

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 use macula::cancel::SpawnOnDrop;
@@ -238,7 +239,7 @@ async fn start_node(
     let marker = bridge_marker(cluster);
     let marker = imports.into_iter().fold(marker, |it, text| it.metadata(IMPORTS_METADATA, text));
     if let Err(error) = node.mesh().serve(marker) {
-        let _ = node.shutdown().await;
+        node.shutdown().await.discard("the start error is returned");
         return Err(start_error(&error));
     }
     Ok(node)

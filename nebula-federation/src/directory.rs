@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use macula::Mesh;
+use nebula_util::discard::Discard as _;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
@@ -133,9 +134,9 @@ impl DirectoryWatcher {
         // leak.
         self.exports.set(&bridge, Direction::Export, BTreeMap::new());
         self.imports.set(&bridge, Direction::Import, BTreeMap::new());
-        // Readers that are still behind continue at another bridge, or count their loss.
         let flush = timeout(FLUSH_TIMEOUT, self.event_exports.flush());
-        let _ = tokio::join!(flush, self.event_imports.stop(&bridge));
+        let (flushed, ()) = tokio::join!(flush, self.event_imports.stop(&bridge));
+        flushed.discard("readers continue at another bridge, or count their loss");
     }
 
     /// Offers the services that are currently reachable. `is_tick` is true once per second.

@@ -95,6 +95,8 @@
 //! Draining the inner node withdraws the bridge's services within a second, and waits for the calls
 //! in flight. Draining the outer node withdraws nothing, because any cluster could request that.
 
+#![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
+
 // Control flow: `directory.rs` watches the directories of both realms, and serves the proxy
 // services that `offers.rs` derives from them. `forward.rs` forwards calls as opaque bytes, to the
 // nodes that `route.rs` lists. In `events/`, `export.rs` fills a log, and `reader.rs` republishes

@@ -24,6 +24,8 @@
 //! The gateway does not need the types of the services, so it also works with services that are
 //! deployed later. See `nebula::guide::gateway` in the documentation of [`nebula`] for details.
 
+#![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
+
 /// Tests the code in the guide.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/features/gateway.md")]

@@ -21,6 +21,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{fmt, thread};
 
+use nebula_util::discard::Discard as _;
 use macula::identity::NodeId;
 use macula::rpc::admission::Priority;
 use macula::rpc::{CallControl, DeadlineBudget, Headers};
@@ -227,8 +228,7 @@ impl Context {
     fn shared_control(&self) -> Option<&CallControl> {
         if self.control.get().is_none() {
             let control = with_call_state(|state| state.control().clone())?;
-            // If another thread has set it first, that control is used.
-            let _ = self.control.set(control);
+            self.control.set(control).discard("another thread was first");
         }
         self.control.get()
     }
@@ -453,7 +453,7 @@ impl HandlerScope {
     /// no-op.
     #[inline(always)]
     fn swap(&mut self) {
-        let _ = CURRENT_CALL.try_with(|cell| std::mem::swap(&mut *cell.borrow_mut(), &mut self.0));
+        CURRENT_CALL.try_with(|cell| std::mem::swap(&mut *cell.borrow_mut(), &mut self.0)).discard("fails only while the thread exits");
     }
 
     /// Cancels the call after the handler was dropped. If the call has no control yet, a control

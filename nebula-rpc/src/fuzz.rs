@@ -1,6 +1,8 @@
 //! The decoders and parsers of this crate behind one interface, for the fuzzer and for the tests
 //! that replay its corpus. Not a public or stable API.
 
+#![expect(clippy::let_underscore_must_use, reason = "only a panic fails a fuzz target")]
+
 use std::collections::BTreeMap;
 
 pub use macula::__fuzz::Target;

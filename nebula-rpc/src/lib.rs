@@ -86,6 +86,7 @@
 //! `dht`, `fleets`, `bridges` and `plugins` each add a part, and `full` adds all. [Cargo
 //! features](guide::cargo_features) also lists the integrations and the TLS providers.
 
+#![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 // Many internal items serve only some features. The full build finds those that serve none.
 #![cfg_attr(not(feature = "full"), allow(dead_code, unused_imports, unused_macros))]

@@ -15,6 +15,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
+use nebula_util::discard::Discard as _;
 use futures_util::future::BoxFuture;
 use macula::Mesh;
 use macula::identity::NodeId;
@@ -76,8 +77,7 @@ impl Node {
         shared.extensions.insert(shared.registry.clone());
         let shared = Arc::new(Opaque::new(shared));
         let node: Weak<Opaque<SharedNodeState>> = Arc::downgrade(&shared);
-        // The cell is set only here, so this cannot fail.
-        let _ = shared.server.node.set(node);
+        shared.server.node.set(node).discard("set only here");
         Self { shared }
     }
 

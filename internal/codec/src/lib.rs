@@ -14,6 +14,8 @@
 //! The `postcard` crate would compile each type once more, and needs a wrapper around each visitor
 //! to limit the depth.
 
+#![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
+
 pub mod cbor;
 pub mod dropped_fields;
 #[cfg(test)]

@@ -5,6 +5,7 @@
 
 use std::cell::{Cell, RefCell};
 
+use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 
 use crate::size_limit;
@@ -102,8 +103,7 @@ impl<'a> Scope<'a> {
 
     #[inline]
     fn swap(&mut self) {
-        // This fails only while the thread is being destroyed, and then nothing is shared.
-        let _ = OMITTED.try_with(|it| std::mem::swap(&mut *it.borrow_mut(), self.omitted));
+        OMITTED.try_with(|it| std::mem::swap(&mut *it.borrow_mut(), self.omitted)).discard("fails only while the thread exits");
     }
 }
 

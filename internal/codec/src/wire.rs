@@ -14,6 +14,7 @@ use std::any::Any;
 use std::cell::{Cell, RefCell};
 
 use crate::size_limit;
+use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -158,14 +159,13 @@ fn freeze_and_pool(buffer: Vec<u8>) -> Bytes {
     let is_poolable = buffer.capacity() <= MAX_RETAINED_CAPACITY;
     let bytes = Bytes::from(buffer);
     if is_poolable {
-        // This fails only while the thread is being destroyed.
-        let _ = POOL.try_with(|pool| {
+        POOL.try_with(|pool| {
             let mut pool = pool.borrow_mut();
             if pool.len() == MAX_POOLED_BUFFERS {
                 pool.remove(0);
             }
             pool.push(bytes.clone());
-        });
+        }).discard("fails only while the thread exits");
     }
     bytes
 }
@@ -191,8 +191,7 @@ fn finish_buffer(buffer: Vec<u8>) -> Bytes {
 fn recycle_buffer(mut buffer: Vec<u8>) {
     if buffer.capacity() <= MAX_RETAINED_CAPACITY {
         buffer.clear();
-        // This fails only while the thread is being destroyed.
-        let _ = BUFFER.try_with(|slot| slot.set(buffer));
+        BUFFER.try_with(|slot| slot.set(buffer)).discard("fails only while the thread exits");
     }
 }
 

@@ -14,6 +14,7 @@
 //! Limits: 1 MiB per document, 32 levels of nested keys, 10 000 values per layer. Integers have
 //! TOML's range, from `i64::MIN` to `i64::MAX`.
 
+#![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
 #![expect(missing_debug_implementations, reason = "most public types are only for nebula")]
 
 mod cell;

@@ -4,6 +4,7 @@
 use std::any::type_name;
 use std::collections::BTreeSet;
 
+use nebula_util::discard::Discard as _;
 use nebula_util::probing;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -49,8 +50,7 @@ pub fn read_value<T: DeserializeOwned + Serialize>(
 /// Serializes the value as JSON into `serialized`, if given.
 pub fn write_value<T: Serialize>(value: &T, serialized: Option<&mut Vec<u8>>) {
     if let Some(out) = serialized {
-        // Partial output is invalid JSON, and is ignored.
-        let _ = serde_json::to_writer(out, value);
+        serde_json::to_writer(out, value).discard("partial JSON is invalid, and ignored");
     }
 }
 

@@ -18,6 +18,7 @@
 //! as `struct Order` (`expected_type`). `nebula-rpc/tests/codec/schemas.rs` fails if a serde release
 //! changes that wording.
 
+#![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 

@@ -8,6 +8,8 @@
 
 use std::rc::Rc;
 
+use nebula_util::discard::Discard as _;
+
 use crate::expected_type::pascal_case;
 use crate::notes::{self, Observations, Refusal, TraceEvent};
 use crate::reader::SampleReader;
@@ -125,7 +127,7 @@ impl Position {
     ) -> Observations {
         let (root, proofs) = self.embed(sample);
         let mut observations = notes::record(&mut || {
-            let _ = SampleReader::new(&root).read(&root, |reader| read(reader, serialized.take()));
+            SampleReader::new(&root).read(&root, |reader| read(reader, serialized.take())).discard("only the observations matter");
         });
         let is_proof = |event: &TraceEvent| match event {
             TraceEvent::Duplicate(_) => proofs.contains(&AcceptanceProof::Duplicate),

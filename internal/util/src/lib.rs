@@ -1,5 +1,7 @@
 //! Small helpers for macula, nebula and its other internal crates. Not a public API.
 
+#![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
+
 pub mod backoff;
 pub mod cancel;
 pub mod discard;

@@ -4,6 +4,8 @@ use std::any::Any;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use crate::discard::Discard as _;
+
 /// The maximum length of a retained panic message, in bytes.
 const MAX_MESSAGE_BYTES: usize = 1024;
 
@@ -33,6 +35,6 @@ pub fn panic_message(panic: Box<dyn Any + Send>) -> String {
     };
     let message = text[..text.floor_char_boundary(MAX_MESSAGE_BYTES)].to_owned();
     // Dropping the payload may panic again.
-    let _ = catch_unwind(AssertUnwindSafe(|| drop(panic)));
+    catch_unwind(AssertUnwindSafe(|| drop(panic))).discard("the first panic is reported");
     message
 }

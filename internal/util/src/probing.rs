@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{LazyLock, mpsc};
 use std::thread;
 
+use crate::discard::Discard as _;
 use crate::sync::Mutex;
 
 /// The stack size of a probe's thread. As large as that of a main thread.
@@ -84,7 +85,7 @@ fn run_on_dedicated_thread<T: Send + 'static>(
         WAITER.with(|cell| {
             let waiter = cell.get_or_init(|| waiter);
             let result = probe();
-            let _ = waiter.send(Ok(()));
+            waiter.send(Ok(())).discard("the receiver may be gone");
             result
         })
     });
@@ -139,7 +140,7 @@ struct ProbeHook {
 impl ProbeHook {
     fn on_panic(&self, panic: &PanicHookInfo<'_>) {
         if let Ok(Some(waiter)) = WAITER.try_with(|waiter| waiter.get().cloned()) {
-            let _ = waiter.send(Err(panic.payload_as_str().unwrap_or_default().to_owned()));
+            waiter.send(Err(panic.payload_as_str().unwrap_or_default().to_owned())).discard("the receiver may be gone");
             loop {
                 thread::park();
             }

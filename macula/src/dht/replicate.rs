@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use nebula_util::wait::or_pending;
@@ -78,7 +79,7 @@ impl Dht {
                 return Err(self.not_replicated(node));
             }
             // A node that stops does not notify.
-            let _ = timeout_at(deadline.min(self.mesh.next_second()), progress).await;
+            timeout_at(deadline.min(self.mesh.next_second()), progress).await.discard("the loop checks again");
         }
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::stream::{self, StreamExt};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -74,8 +75,7 @@ impl Dht {
             {
                 return Ok(providers);
             }
-            // After a timeout, the answer is partial.
-            let _ = timeout_at(deadline, self.until_started()).await;
+            timeout_at(deadline, self.until_started()).await.discard("the answer is then partial");
         }
         self.resolve_in_view(key).await
     }

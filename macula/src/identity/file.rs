@@ -6,6 +6,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
+use nebula_util::discard::Discard as _;
 use zeroize::Zeroizing;
 
 use crate::disk;
@@ -103,7 +104,7 @@ impl<'a> PrivateFile<'a> {
             io::ErrorKind::AlreadyExists => Err(error),
             _ => self.rename_under_lock(&temporary),
         });
-        let _ = fs::remove_file(&temporary);
+        fs::remove_file(&temporary).discard("a leftover file is never read");
         match linked {
             Ok(()) => {
                 self.sync_directory()?;
@@ -124,7 +125,7 @@ impl<'a> PrivateFile<'a> {
         name.push(self.path.file_name().unwrap_or_default());
         name.push(".lock");
         let lock = File::create(self.directory().join(name))?;
-        let _ = lock.lock();
+        lock.lock().discard("some file systems have no locks");
         match fs::symlink_metadata(self.path) {
             Ok(_) => Err(io::ErrorKind::AlreadyExists.into()),
             Err(_) => disk::rename(temporary, self.path),
@@ -154,7 +155,7 @@ impl<'a> PrivateFile<'a> {
             .open(&temporary)
             .map_err(|error| failed("create", &temporary, error))?;
         if let Err(error) = file.write_all(content).and_then(|()| file.sync_all()) {
-            let _ = fs::remove_file(&temporary);
+            fs::remove_file(&temporary).discard("a leftover file is never read");
             return Err(failed("write", &temporary, error));
         }
         Ok(temporary)
@@ -245,7 +246,7 @@ pub(crate) fn user_id() -> Result<u32, FileError> {
             let name = format!(".macula-{:016x}", rand::random::<u64>());
             let path = std::env::temp_dir().join(name);
             let metadata = File::create_new(&path).and_then(|file| file.metadata());
-            let _ = fs::remove_file(&path);
+            fs::remove_file(&path).discard("a leftover file is never read");
             let uid = metadata.map_err(|error| failed("create", &path, error))?.uid();
             Ok(*CACHED_UID.get_or_init(|| uid))
         }

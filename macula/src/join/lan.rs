@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use nebula_util::discard::Discard as _;
 use mdns_sd::{ResolvedService, ServiceDaemon, ServiceEvent, ServiceInfo};
 
 use crate::sync::Mutex;
@@ -107,8 +108,8 @@ impl LanDiscovery {
 impl Drop for LanDiscovery {
     fn drop(&mut self) {
         // The daemon sends an mDNS goodbye, unless it has already stopped.
-        let _ = self.daemon.unregister(&format!("{}.{SERVICE}", self.name));
-        let _ = self.daemon.shutdown();
+        self.daemon.unregister(&format!("{}.{SERVICE}", self.name)).discard("the daemon may have stopped");
+        self.daemon.shutdown().discard("the daemon may have stopped");
     }
 }
 

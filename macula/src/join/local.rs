@@ -25,6 +25,8 @@ use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use nebula_util::discard::Discard as _;
+
 use super::program_file;
 use crate::disk;
 use crate::identity::file::{create_private_dir, failed, user_id};
@@ -191,11 +193,11 @@ impl RealmDir {
             Ok(false) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                let _ = fs::remove_file(&temporary);
+                fs::remove_file(&temporary).discard("the next reader removes it");
                 return Err(failed("publish", &path, error));
             }
         }
-        let _ = fs::remove_file(&temporary);
+        fs::remove_file(&temporary).discard("the next reader removes it");
         Ok(None)
     }
 }
@@ -210,8 +212,8 @@ impl AddressFile {
 impl Drop for AddressFile {
     fn drop(&mut self) {
         // The lock is still held here. If the file cannot be removed, the next reader removes it.
-        let _ = fs::remove_file(&self.path);
-        let _ = fs::remove_file(self.path.with_extension(program_file::EXTENSION));
+        fs::remove_file(&self.path).discard("the next reader removes it");
+        fs::remove_file(self.path.with_extension(program_file::EXTENSION)).discard("the next reader removes it");
         // The last node removes the directory. A directory that is not empty remains.
         let _ = self.path.parent().map(fs::remove_dir);
     }
@@ -298,8 +300,8 @@ fn read_or_remove(path: &Path) -> Option<(NodeId, SocketAddr)> {
     // Take a shared lock, so that a reader does not mistake another reader for the owner.
     match file.try_lock_shared() {
         Ok(()) => {
-            let _ = fs::remove_file(path);
-            let _ = fs::remove_file(path.with_extension(program_file::EXTENSION));
+            fs::remove_file(path).discard("the next reader removes it");
+            fs::remove_file(path.with_extension(program_file::EXTENSION)).discard("the next reader removes it");
             return None;
         }
         Err(TryLockError::WouldBlock) if extension == "addr" => {}

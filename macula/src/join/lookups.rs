@@ -11,6 +11,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use tokio::sync::{Semaphore, oneshot};
@@ -169,8 +170,7 @@ impl<T: Clone> Drop for RunningLookup<T> {
         drop(hosts);
         drop(removed);
         if let (Some(sender), Some(answer)) = (self.sender.take(), self.answer.take()) {
-            // There may be no caller left.
-            let _ = sender.send(answer);
+            sender.send(answer).discard("the receiver may be gone");
         }
     }
 }

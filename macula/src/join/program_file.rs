@@ -9,6 +9,8 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::Path;
 
+use nebula_util::discard::Discard as _;
+
 use crate::identity::NodeId;
 
 pub(super) const EXTENSION: &str = "program";
@@ -20,7 +22,7 @@ const HASH_DIGITS: usize = 16;
 /// Writes this program's name to a sibling of an address file. The name is only informational, so
 /// errors are ignored.
 pub(super) fn write_sibling(address: &Path) {
-    let _ = fs::write(address.with_extension(EXTENSION), current_program().unwrap_or_default());
+    fs::write(address.with_extension(EXTENSION), current_program().unwrap_or_default()).discard("only a hint for diagnostics");
 }
 
 /// Returns the name of this process's executable, without the build hash.
@@ -50,7 +52,7 @@ fn read_or_remove(path: &Path) -> Option<(NodeId, String)> {
         path.file_name()?.to_str()?.rsplit_once('.').filter(|(_, kind)| *kind == EXTENSION)?;
     let id = stem.split('.').next()?.parse().ok()?;
     if !path.with_extension("addr").exists() {
-        let _ = fs::remove_file(path);
+        fs::remove_file(path).discard("the next reader removes it");
         return None;
     }
     let mut name = String::new();

@@ -1,3 +1,4 @@
+use nebula_util::discard::Discard as _;
 use futures_util::FutureExt;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
@@ -42,8 +43,7 @@ impl MembershipHandle {
 
     /// Sends an input that must not be dropped.
     pub(crate) async fn send(&self, input: MembershipInput) {
-        // The task exits with the node, and then the input is not needed.
-        let _ = self.0.send(input).await;
+        self.0.send(input).await.discard("the node has stopped");
     }
 
     /// Sends an input and waits for the reply. Returns `None` if the node has stopped.

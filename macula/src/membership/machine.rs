@@ -13,6 +13,7 @@ mod sweep;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use foca::{AccumulatingRuntime, Foca, OwnedNotification, PostcardCodec, Timer};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -295,22 +296,20 @@ impl MembershipMachine {
                 // addresses is newer.
                 let generation = me.generation.saturating_add(1);
                 let moved = self.renew(Member { addr, generation, ..me }, emit);
-                // The caller may have dropped the receiver.
-                let _ = done.send(());
+                done.send(()).discard("the receiver may be gone");
                 moved
             }
             MembershipInput::GetTable(answer) => {
                 let mut table: Vec<_> = self.foca.iter_members().cloned().collect();
                 table.push(foca::Member::alive(*self.foca.identity()));
-                // The receiver is gone if the link has closed.
-                let _ = answer.send(postcard::to_allocvec(&table).unwrap_or_default().into());
+                answer.send(postcard::to_allocvec(&table).unwrap_or_default().into()).discard("the receiver may be gone");
                 return;
             }
             MembershipInput::Announce(hint) => self.foca.add_broadcast(&hint.encode()).map(drop),
             MembershipInput::Leave(answer) => {
                 let left = self.foca.leave_cluster(&mut self.outputs);
                 self.flush(now, emit);
-                let _ = answer.send(());
+                answer.send(()).discard("the receiver may be gone");
                 left
             }
         };

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use nebula_util::discard::Discard as _;
 use quinn::Connection;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
@@ -68,7 +69,7 @@ impl Acceptor {
                 self.admissions.available_permits() < self.local.limits.max_admissions / 2;
             if is_loaded && !incoming.remote_address_validated() {
                 // Stateless retry: the peer comes back with a token that validates its address.
-                let _ = incoming.retry();
+                incoming.retry().discard("the peer dials again");
                 continue;
             }
             let this = self.clone();

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use arc_swap::{ArcSwap, Guard};
 use tokio::sync::{Notify, broadcast, watch};
 use tokio::time::Instant;
@@ -235,8 +236,7 @@ impl Cluster {
         }
         drop(guard);
         for event in events {
-            // There may be no receivers.
-            let _ = self.events.send(event);
+            self.events.send(event).discard("there may be no receiver");
         }
     }
 

@@ -20,7 +20,6 @@ use crate::identity::NodeId;
 use crate::membership::Member;
 use crate::rpc::channel::{Channel, TICK};
 use crate::sync::{Mutex, MutexGuard};
-use crate::transport::LaneClosed;
 use crate::transport::link::PeerLink;
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::wire::Message;
@@ -102,14 +101,14 @@ impl Connections {
         known.filter(|_| is_current).unwrap_or(peer)
     }
 
-    /// Sends a message about the directory, and counts it.
+    /// Sends a message about the directory, and counts it. Anti-entropy repairs its loss.
     pub(super) fn send_counted(
         &self,
         link: &Arc<PeerLink>,
         message: Message,
-    ) -> Result<(), LaneClosed> {
+    ) {
         self.local.traffic.directory.add(HEADER_BYTES + message.body_len());
-        link.send(message)
+        link.send_if_open(message);
     }
 
     /// Sends records or revocations subject to the lane's backpressure, so that calls are not
@@ -124,8 +123,7 @@ impl Connections {
         let mut records = records.into_iter();
         while link.lane.has_capacity() {
             let Some(record) = records.next() else { return };
-            // If the link closes in the meantime, the next round compares with another peer.
-            let _ = self.send_counted(link, message(record));
+            self.send_counted(link, message(record));
         }
         let records: Vec<_> = records.collect();
         if records.is_empty() {
@@ -151,7 +149,7 @@ impl Connections {
 
     pub(super) fn pull(&self, link: &Arc<PeerLink>, wanted: Vec<NodeId>) {
         for nodes in wanted.chunks(MAX_RECORDS_PER_PULL) {
-            let _ = self.send_counted(link, Message::Pull(nodes.to_vec()));
+            self.send_counted(link, Message::Pull(nodes.to_vec()));
         }
     }
 

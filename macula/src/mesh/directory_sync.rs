@@ -108,9 +108,8 @@ impl DirectorySync {
             }
             (state.local_record().bytes().clone(), state.replica().summary())
         };
-        // A link that closes in the meantime does not need these messages.
-        let _ = self.connections.send_counted(link, Message::Record(local_record));
-        let _ = self.connections.send_counted(link, Message::Summary(summary));
+        self.connections.send_counted(link, Message::Record(local_record));
+        self.connections.send_counted(link, Message::Summary(summary));
     }
 
     pub(super) fn on_record(self: &Arc<Self>, link: &Arc<PeerLink>, bytes: Bytes) {
@@ -194,7 +193,7 @@ impl DirectorySync {
         };
         match digest {
             // If the link closes in the meantime, the next round compares with another peer.
-            Ok(digest) => drop(self.connections.send_counted(link, Message::Digest(digest.into()))),
+            Ok(digest) => self.connections.send_counted(link, Message::Digest(digest.into())),
             Err(error) => tracing::error!(
                 target: "macula::mesh::directory_sync",
                 %error,
@@ -327,7 +326,7 @@ impl DirectorySync {
             let Some(last_channel) = channels.last() else { continue };
             cursor = last_channel.link.peer.id;
             if let (Some(channel), Some(summary)) = (channels.first(), summary) {
-                let _ = self.connections.send_counted(&channel.link, Message::Summary(summary));
+                self.connections.send_counted(&channel.link, Message::Summary(summary));
             }
             let mut datagram = vec![LOAD_REPORTS];
             datagram.extend_from_slice(&encode_batch(&batch).unwrap_or_default());

@@ -94,8 +94,7 @@ impl Dispatcher {
         self.local.membership.send(MembershipInput::Alive(peer)).await;
         if joining && let Some(table) = self.local.membership.ask(MembershipInput::GetTable).await {
             self.local.traffic.membership.add(table.len());
-            // If the peer has disconnected in the meantime, it rejoins on its own.
-            let _ = channel.link.send(Message::Members(table));
+            channel.link.send_if_open(Message::Members(table));
         }
         // The pool may have kept another connection to the same peer.
         self.connections.channel(&peer.id).unwrap_or(channel)

@@ -39,6 +39,5 @@ pub fn is_hub(record: &NodeRecord) -> bool {
 }
 
 fn notify(channel: &Channel, message: FleetMessage) {
-    // If the link has closed, the leaf attaches again.
-    let _ = channel.link.lane.push(&message.into());
+    channel.link.lane.push_if_open(&message.into());
 }

@@ -149,9 +149,8 @@ impl ClusterFollower {
         } else {
             Message::GetMembers
         };
-        // If the link closes in the meantime, the next round asks another member.
-        let _ = contact.send(request);
-        let _ = contact.send(Message::Summary(self.cluster.state().replica().summary()));
+        contact.send_if_open(request);
+        contact.send_if_open(Message::Summary(self.cluster.state().replica().summary()));
     }
 
     /// Dials some of the known members. Unresponsive members are removed, so that the seeds are

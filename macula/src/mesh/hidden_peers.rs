@@ -124,8 +124,7 @@ impl HiddenPeers {
                 return;
             };
             this.local.traffic.membership.add(table.len());
-            // If the link closes in the meantime, the table is not needed.
-            let _ = link.send(Message::Members(table));
+            link.send_if_open(Message::Members(table));
             this.send_metrics(&link);
             drop(transfer);
         });
@@ -138,8 +137,7 @@ impl HiddenPeers {
         let reports = encode_batch(&reports).unwrap_or_default();
         // Send the broadcast facts first, so that they usually arrive before the load reports.
         self.directory.send_broadcasts(link);
-        // If the link closes in the meantime, the reports are not needed.
-        let _ = link.send(Message::LoadReports(reports.into()));
+        link.send_if_open(Message::LoadReports(reports.into()));
     }
 
     /// Returns the verified certificate on the newest connection of a hidden node.
@@ -193,7 +191,7 @@ impl HiddenPeerHandler {
                     self.hidden_peers.send_metrics(&channel.link);
                 } else {
                     // Any message shows that the contact is alive.
-                    let _ = channel.link.send(Message::Pong(0));
+                    channel.link.send_if_open(Message::Pong(0));
                 }
             }
             FleetMessage::Attached { .. }

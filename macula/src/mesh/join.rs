@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use rand::rngs::StdRng;
@@ -135,8 +136,7 @@ pub(super) async fn wait_until_joined(core: &Core, max_wait: Duration) {
         );
     }
     let max_wait = max_wait - log_delay;
-    // A join timeout is not an error. Failed calls report the attempts.
-    let _ = timeout(max_wait, joining.wait_for(|joining| joining.joined)).await;
+    timeout(max_wait, joining.wait_for(|joining| joining.joined)).await.discard("the join continues");
 }
 
 struct JoinTask {

@@ -138,7 +138,7 @@ impl SocketNegotiator {
             if socket.is_none() {
                 // If the connection has closed, so has the offer.
                 let decline = LinkMessage::Decline { socket: offer.socket };
-                let _ = link.lane.push(&Message::Link(decline));
+                link.lane.push_if_open(&Message::Link(decline));
             }
             this.attach(&link, socket);
         });

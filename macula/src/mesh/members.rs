@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 
 use super::cluster::Cluster;
@@ -117,7 +118,7 @@ impl MemberTracker {
                 self.local.tasks.spawn(async move {
                     // If the node is alive, which is rare, the new connection reports that to the
                     // membership task.
-                    let _ = this.dialler.channel_to(member.id, member.addr).await;
+                    this.dialler.channel_to(member.id, member.addr).await.discard("only success is news");
                 });
             }
             MembershipOutput::Renewed(me) => {

@@ -128,7 +128,7 @@ impl RecordPublisher {
         self.cluster.publish();
         self.announce();
         for channel in self.connections.channels() {
-            let _ = self.connections.send_counted(&channel.link, Message::Record(encoded.clone()));
+            self.connections.send_counted(&channel.link, Message::Record(encoded.clone()));
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -156,8 +157,7 @@ impl RelayKeeper {
         let Some(socket) = &self.local.endpoint.relays else { return };
         let mut next_full_check = Instant::now() + REBINDING_CHECK_INTERVAL;
         loop {
-            // Nodes that only receive packets through this relay are covered by the periodic check.
-            let _ = timeout_at(next_full_check, socket.table_changed.notified()).await;
+            timeout_at(next_full_check, socket.table_changed.notified()).await.discard("either starts a check");
             let is_full_check = Instant::now() >= next_full_check;
             if is_full_check {
                 next_full_check = Instant::now() + REBINDING_CHECK_INTERVAL;

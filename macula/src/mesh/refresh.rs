@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
 use nebula_util::wait::deadline_after;
@@ -63,8 +64,7 @@ impl Mesh {
     /// This method is cancel safe.
     #[doc(hidden)]
     pub async fn sync_directory(&self, deadline: Instant, is_wanted: fn(&str) -> bool) {
-        // After a timeout, periodic anti-entropy brings the remaining records.
-        let _ = timeout_at(deadline, self.0.refresher.sync_boxed(is_wanted)).await;
+        timeout_at(deadline, self.0.refresher.sync_boxed(is_wanted)).await.discard("anti-entropy brings the rest");
         self.0.core.cluster.publish();
     }
 }
@@ -142,9 +142,8 @@ impl Refresher {
             return;
         }
         let summary = Message::Summary(self.cluster.state().replica().summary());
-        if self.connections.send_counted(&channel.link, summary).is_ok()
-            && answers_ping(&channel).await
-        {
+        self.connections.send_counted(&channel.link, summary);
+        if answers_ping(&channel).await {
             answers_ping(&channel).await;
         }
     }
@@ -202,7 +201,7 @@ impl Refresher {
             let is_new = channel.link.since.elapsed() < MAX_NEW_CONNECTION_AGE;
             let has_record = self.cluster.state().replica().get(&node).is_some();
             if is_new || !has_record || self.local.is_hidden {
-                let _ = channel.link.lane.push(&Message::Pull(vec![node]));
+                channel.link.lane.push_if_open(&Message::Pull(vec![node]));
                 // Older releases send the record shortly after their next ping response.
                 if !answers_ping(&channel).await {
                     break;

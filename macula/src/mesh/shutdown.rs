@@ -5,6 +5,7 @@ use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::future::BoxFuture;
 use nebula_util::cancel::SpawnOnDrop;
 use nebula_util::wait::deadline_after;
@@ -148,7 +149,7 @@ impl Shutdown {
         if let Some(thread) = self.local.tasks.io_thread() {
             let endpoint = self.local.endpoint.clone();
             thread.quit_after(async move {
-                let _ = tokio::time::timeout(LAST_PACKETS_TIMEOUT, endpoint.drained()).await;
+                tokio::time::timeout(LAST_PACKETS_TIMEOUT, endpoint.drained()).await.discard("the peers time out instead");
             });
         }
     }
@@ -161,21 +162,21 @@ impl Shutdown {
         let channels = self.connections.all_channels();
         for channel in &channels {
             // The peers close the connections after their last calls have been answered.
-            let _ = channel.link.lane.push(&Message::Goodbye);
+            channel.link.lane.push_if_open(&Message::Goodbye);
         }
         let closed = async {
             for channel in &channels {
                 channel.link.closed.cancelled().await;
             }
         };
-        let _ = tokio::time::timeout(max_wait, closed).await;
+        tokio::time::timeout(max_wait, closed).await.discard("the other peers detect a lost node");
         self.local.server.stopped.cancel();
         self.local.tasks.stop();
         self.local.endpoint.close();
         // The peers have received the goodbye message. This waits for connections that were still
         // being established.
-        let _ = tokio::time::timeout(LAST_PACKETS_TIMEOUT, self.local.endpoint.drained()).await;
-        let _ = tokio::time::timeout(max_wait, self.local.tasks.wait()).await;
+        tokio::time::timeout(LAST_PACKETS_TIMEOUT, self.local.endpoint.drained()).await.discard("the peers time out instead");
+        tokio::time::timeout(max_wait, self.local.tasks.wait()).await.discard("a blocked thread cannot be stopped");
         if let Some(thread) = self.local.tasks.io_thread() {
             thread.shutdown(max_wait).await;
         }

@@ -246,8 +246,7 @@ impl TrustEnforcer {
         }
         drop(trust);
         for message in messages {
-            // A link that closes in the meantime does not need these messages.
-            let _ = link.send(Message::Trust(message));
+            link.send_if_open(Message::Trust(message));
         }
     }
 

@@ -242,8 +242,7 @@ impl CallControl {
     pub fn report_stall(&self, is_stalled: bool) -> bool {
         let link = self.link().filter(|link| link.supports_stall_reports());
         let Some((link, (_, id))) = link.zip(self.0.caller.as_ref()) else { return false };
-        // On a closed link the call is about to be cancelled.
-        let _ = link.lane.push(&Message::Stalled { id: *id, is_stalled });
+        link.lane.push_if_open(&Message::Stalled { id: *id, is_stalled });
         true
     }
 
@@ -299,8 +298,7 @@ impl CallControl {
         if let Some((link, id)) = &self.0.caller
             && let Some(link) = link.upgrade()
         {
-            // On a closed link the call is about to be cancelled.
-            let _ = link.lane.push(&Message::Extend { id: *id, by: granted });
+            link.lane.push_if_open(&Message::Extend { id: *id, by: granted });
         }
         Ok(granted)
     }

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::Instant;
 
@@ -85,12 +86,10 @@ impl DeadlineExtension {
         let micros = u64::try_from(granted.as_micros()).unwrap_or(u64::MAX);
         self.0.micros.fetch_add(micros, Ordering::AcqRel);
         if let Some((observer, request)) = &self.0.observer {
-            // The receiver is dropped together with the request.
-            let _ = observer.send((*request, granted));
+            observer.send((*request, granted)).discard("the receiver may be gone");
         }
         if let Some(forwarded_call) = &self.0.forwarded_call {
-            // If the outer call has finished, that cancels the request anyway.
-            let _ = forwarded_call.extend(granted);
+            forwarded_call.extend(granted).discard("the outer call has finished");
         }
     }
 }

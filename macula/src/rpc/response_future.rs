@@ -392,8 +392,7 @@ impl SentRequest {
     /// Cancels the request on the peer, if the peer may have received it.
     fn cancel(&self) {
         if self.may_have_arrived {
-            // On a closed link there is nothing left to cancel.
-            let _ = self.channel.link.lane.push(&Message::Cancel { id: self.id });
+            self.channel.link.lane.push_if_open(&Message::Cancel { id: self.id });
         }
     }
 }

@@ -225,8 +225,7 @@ impl CallInput {
     pub fn fail(self, failure: RpcError) {
         let waker = self.channel.calls().complete(self.call, |call| call.end(Err(failure)));
         if let Some(waker) = waker {
-            // On a closed link there is nothing left to cancel.
-            let _ = self.channel.link.lane.push(&Message::Cancel { id: self.call });
+            self.channel.link.lane.push_if_open(&Message::Cancel { id: self.call });
             waker.wake();
         }
     }

@@ -12,6 +12,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use nebula_util::discard::Discard as _;
 use quinn::{
     ClientConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, ServerConfig, TimeSource,
     TransportConfig, VarInt,
@@ -149,7 +150,7 @@ impl Endpoint {
         });
         let mut config = EndpointConfig::default();
         // The size advertised to peers, and the size of the receive buffer.
-        let _ = config.max_udp_payload_size(LOOPBACK_MTU);
+        config.max_udp_payload_size(LOOPBACK_MTU).discard("the size is valid");
         let released = CancellationToken::new();
         let release = Arc::new(released.clone().drop_guard());
         let runtime: Arc<dyn quinn::Runtime> = match memory {
@@ -313,11 +314,10 @@ fn udp_socket(addr: SocketAddr) -> io::Result<UdpSocket> {
     {
         // The dual-stack default differs between systems. Where dual-stack is unavailable, the
         // socket stays IPv6-only.
-        let _ = socket.set_only_v6(false);
+        socket.set_only_v6(false).discard("the socket stays IPv6-only");
     }
-    // Larger buffers only make bursts cheaper, so failing to set them is harmless.
-    let _ = socket.set_recv_buffer_size(SOCKET_BUFFER);
-    let _ = socket.set_send_buffer_size(SOCKET_BUFFER);
+    socket.set_recv_buffer_size(SOCKET_BUFFER).discard("only affects performance");
+    socket.set_send_buffer_size(SOCKET_BUFFER).discard("only affects performance");
     if let Ok(given) = socket.recv_buffer_size()
         && given < SOCKET_BUFFER
     {

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use nebula_util::discard::Discard as _;
 use quinn::WriteError;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -120,6 +121,12 @@ impl LaneSender {
     /// Appends a message immediately, ignoring backpressure. Closes the lane if it overflows.
     pub(crate) fn push(&self, message: &Message) -> Result<(), LaneClosed> {
         self.push_vectored(message, Vec::new())
+    }
+
+    /// Like [`push`](Self::push), for a message that only concerns this link. If the lane is closed,
+    /// both ends learn that instead, and abort the link's calls and streams.
+    pub(crate) fn push_if_open(&self, message: &Message) {
+        self.push(message).discard("the link is closing");
     }
 
     /// Like [`push`](Self::push), for a message whose body continues in `tail`.

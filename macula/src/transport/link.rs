@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use quinn::{Connection, RecvStream, SendStream};
@@ -155,9 +156,7 @@ impl PeerLink {
         is_udp: bool,
     ) -> (Arc<Self>, LaneStream) {
         let mut token = [0; 8];
-        // The connection is established, so keying material exists. On failure, the token would
-        // just be useless as a tie-breaker.
-        let _ = connection.export_keying_material(&mut token, TOKEN_LABEL, b"");
+        connection.export_keying_material(&mut token, TOKEN_LABEL, b"").discard("only a tie-breaker");
         let accepts_port_probes = is_udp
             && is_advertised_port(&admitted.introduction.member, connection.remote_address());
         let link = Arc::new(Self {
@@ -325,6 +324,11 @@ impl PeerLink {
             Err(LaneClosed) if self.lane.overflowed() => Err(ProtocolViolation::NotReading),
             _ => Ok(()),
         }
+    }
+
+    /// Like [`send`](Self::send), for state that a new connection or anti-entropy sends again.
+    pub(crate) fn send_if_open(self: &Arc<Self>, message: Message) {
+        self.send(message).discard("the link is closing");
     }
 
     /// Sends a small message on the lane, and a large one on a dedicated stream. The number of

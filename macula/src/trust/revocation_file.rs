@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
+use nebula_util::discard::Discard as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -25,12 +26,11 @@ pub(crate) fn encode(entries: &[Bytes]) -> String {
     for bytes in entries {
         let Some(entry) = EncodedEntry::decode(bytes) else { continue };
         let issued_until = Utc(system_time(entry.issued_until));
-        // Writing to a string cannot fail.
-        let _ = writeln!(text, "# {}, issued up to {issued_until}\n{BEGIN}", entry.name);
+        writeln!(text, "# {}, issued up to {issued_until}\n{BEGIN}", entry.name).discard("writing to a string cannot fail");
         for line in bytes.chunks(48) {
-            let _ = writeln!(text, "{}", STANDARD.encode(line));
+            writeln!(text, "{}", STANDARD.encode(line)).discard("writing to a string cannot fail");
         }
-        let _ = writeln!(text, "{END}");
+        writeln!(text, "{END}").discard("writing to a string cannot fail");
     }
     text
 }

@@ -24,6 +24,7 @@ use std::collections::BTreeSet;
 use std::net::UdpSocket;
 use std::time::Duration;
 
+use macula::discard::Discard as _;
 use nebula::Node;
 use serde_json::json;
 
@@ -58,7 +59,7 @@ pub(crate) async fn doctor(
             findings.extend(bridges::check_bridges(&node));
             findings.extend(run_checks(&snapshot));
             findings.extend(jobs);
-            let _ = node.shutdown().await;
+            node.shutdown().await.discard("a hidden node has nothing to hand over");
         }
         Err(error) => {
             let text = error.text().unwrap_or_default().to_owned();

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use macula::discard::Discard as _;
 use futures_util::future::join_all;
 use futures_util::stream::{BoxStream, StreamExt as _};
 use nebula::call::{Entry, NodeRef};
@@ -160,8 +161,7 @@ impl<'a> Rollout<'a> {
     async fn end_batch(&mut self, first: usize) {
         let options = &self.command.multicast;
         if let Some(pause) = options.pause {
-            // The pause ends either way.
-            let _ = timeout(pause, stopped(self.stop.subscribe())).await;
+            timeout(pause, stopped(self.stop.subscribe())).await.discard("either ends the pause");
         }
         let Some(method) = &options.health_check else { return };
         let checks = self.done[first..].iter().map(|node| self.await_health(node, method));
@@ -259,8 +259,7 @@ impl<'a> Rollout<'a> {
 }
 
 async fn stopped(mut stop: watch::Receiver<bool>) {
-    // The channel closes only when the rollout has ended.
-    let _ = stop.wait_for(|is_stopped| *is_stopped).await;
+    stop.wait_for(|is_stopped| *is_stopped).await.discard("the rollout has ended");
 }
 
 /// The command line `args` for a POSIX shell, with `among` instead of its own targets.

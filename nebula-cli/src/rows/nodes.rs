@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use macula::discard::Discard as _;
 use nebula::diagnostics::{Departure, is_internal_service};
 use nebula::{Node, NodeInfo};
 use serde::Serialize;
@@ -112,8 +113,7 @@ pub(crate) async fn wait_for_metrics(node: &Node) {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    // The other columns are useful even without metrics.
-    let _ = timeout(METRICS_TIMEOUT, have_metrics).await;
+    timeout(METRICS_TIMEOUT, have_metrics).await.discard("missing metrics stay empty");
 }
 
 /// Live and departed nodes, sorted by name.

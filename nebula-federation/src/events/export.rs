@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::{Stream, StreamExt as _, stream};
 use macula::sync::Mutex;
 use nebula::bridging::{EventCursor, ObserverGuard, OpaqueBatch};
@@ -144,7 +145,7 @@ impl Feed {
             let fetch_started = self.fetch_started.notified();
             let deadline = self.latest_fetch_before(end).map(|time| time + POLL_TIMEOUT);
             let Some(deadline) = deadline.filter(|it| *it > Instant::now()) else { return };
-            let _ = timeout_at(deadline, fetch_started).await;
+            timeout_at(deadline, fetch_started).await.discard("the loop checks again");
         }
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::future::{join, join_all};
 use macula::sync::Mutex;
 use nebula::NodeId;
@@ -57,8 +58,7 @@ pub(super) async fn run(
     // It commits during the takeover too, when it may have the only copy of the checkpoint.
     stop.run_until_cancelled(join(reader.read(), reader.commit_periodically())).await;
     if reader.has_taken_over.load(Ordering::Relaxed) {
-        // After a timeout, the successor replays the unacknowledged events.
-        let _ = timeout(HANDOVER_TIMEOUT, reader.confirm_delivery()).await;
+        timeout(HANDOVER_TIMEOUT, reader.confirm_delivery()).await.discard("the successor replays the rest");
         reader.update_progress(|checkpoint, _| checkpoint.next_epoch(id, None));
         drop(reader_lock);
         reader.commit().await;
@@ -158,8 +158,7 @@ impl Reader {
                 exporters.iter().filter(|it| it.node != source.node && it.is_responsive);
             other_exporters.any(|other| is_unresponsive || (other.has_log && !source.has_log))
         };
-        // The import holds the sender.
-        let _ = self.import.exporters.subscribe().wait_for(has_better).await;
+        self.import.exporters.subscribe().wait_for(has_better).await.discard("the sender outlives this wait");
     }
 
     async fn connect_with_retries(&self) -> Exporter {
@@ -167,7 +166,7 @@ impl Reader {
         loop {
             let is_reachable =
                 |exporters: &Vec<Exporter>| exporters.iter().any(|it| it.is_responsive);
-            let _ = self.import.exporters.subscribe().wait_for(is_reachable).await;
+            self.import.exporters.subscribe().wait_for(is_reachable).await.discard("the sender outlives this wait");
             match self
                 .connect(grace_deadline.is_some_and(|deadline| deadline <= Instant::now()))
                 .await

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use nebula_util::discard::Discard as _;
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 use hyper::rt::{Sleep, Timer};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -155,7 +156,7 @@ impl Drop for ConnectionStream {
     fn drop(&mut self) {
         let resets = self.connection.resets_on_failure.load(Ordering::Relaxed);
         if resets && !self.is_shut_down {
-            let _ = self.stream.set_zero_linger();
+            self.stream.set_zero_linger().discard("the peer has disconnected");
         }
     }
 }

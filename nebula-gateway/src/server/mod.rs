@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
+use nebula_util::discard::Discard as _;
 use axum::Router;
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
@@ -228,8 +229,7 @@ impl ServerState {
 
     /// Waits until the server stops accepting connections.
     async fn until_stopping(mut self) {
-        // A dropped sender also means that the server has stopped.
-        let _ = self.0.wait_for(|phase| *phase >= ShutdownPhase::Stopping).await;
+        self.0.wait_for(|phase| *phase >= ShutdownPhase::Stopping).await.discard("the server has stopped");
     }
 
     /// Applies the server's guarantees to a response of the app.
@@ -288,11 +288,11 @@ async fn serve_connection(
     mut phases: watch::Receiver<ShutdownPhase>,
 ) {
     // Disable Nagle's algorithm: events are small and should not be delayed.
-    let _ = stream.set_nodelay(true);
+    stream.set_nodelay(true).discard("only affects performance");
     // Limit unsent data, or a slow client would have to read megabytes before a write makes
     // progress.
     #[cfg(target_os = "linux")]
-    let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(128 << 10);
+    socket2::SockRef::from(&stream).set_tcp_notsent_lowat(128 << 10).discard("only affects performance");
     let (stream, connection) = ConnectionStream::new(stream);
     let timer = RequestTimer::new(&connection);
     let server = ServerState(phases.clone());
@@ -324,5 +324,5 @@ async fn serve_connection(
         _ = phases.wait_for(|phase| *phase == ShutdownPhase::Closing) => {}
     }
     served.as_mut().graceful_shutdown();
-    let _ = served.await;
+    served.await.discard("the client sees the error");
 }

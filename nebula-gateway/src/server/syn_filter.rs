@@ -1,5 +1,6 @@
 //! A socket filter that drops SYN packets for a listener that is about to close.
 
+use nebula_util::discard::Discard as _;
 use tokio::net::TcpListener;
 
 /// Makes the kernel ignore new connections, and returns whether that succeeded.
@@ -40,8 +41,7 @@ pub(super) fn drop_syn_packets(listener: &TcpListener) -> bool {
 /// it.
 #[cfg(target_os = "linux")]
 pub(super) fn close(listener: TcpListener) {
-    // An error means that there was no filter.
-    let _ = socket2::SockRef::from(&listener).detach_filter();
+    socket2::SockRef::from(&listener).detach_filter().discard("there was no filter");
 }
 
 #[cfg(not(target_os = "linux"))]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use nebula_util::cancel::SpawnOnDrop;
@@ -182,8 +183,7 @@ impl Node {
                 tokio::task::coop::consume_budget().await;
             }
         };
-        // Calls that remain are reported at the end of the grace period.
-        let _ = tokio::time::timeout_at(deadline_after(limit), finished).await;
+        tokio::time::timeout_at(deadline_after(limit), finished).await.discard("the shutdown reports what remains");
     }
 
     /// Simulates a crash: stops immediately, without leaving the cluster.

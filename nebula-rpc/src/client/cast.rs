@@ -7,6 +7,7 @@ use std::fmt;
 use std::future::poll_fn;
 use std::sync::Arc;
 
+use nebula_util::discard::Discard as _;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use macula::rpc::MAX_EXTENSIONS;
@@ -266,22 +267,21 @@ async fn send(
                 && let Some(started) = started.take()
             {
                 count_guard.start();
-                // The caller may have been dropped; the call continues.
-                let _ = started.send(Ok(()));
+                started.send(Ok(())).discard("a cast outlives its caller");
             }
             polled
         });
         let result = result.await;
         drop(permits);
         let Some(started) = started else { return count_guard.finish(result) };
-        let _ = started.send(match result {
+        started.send(match result {
             Err(error) if error.executed() == Executed::No => Err(error),
             result => {
                 count_guard.start();
                 count_guard.finish(result);
                 Ok(())
             }
-        });
+        }).discard("a cast outlives its caller");
     };
     match local_node {
         Some(local_node) => local_node.background.run(task),

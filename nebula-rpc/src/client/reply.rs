@@ -10,6 +10,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use macula::identity::NodeId;
 use macula::rpc::Headers;
 
@@ -368,8 +369,7 @@ pub(crate) struct ReplyMetadataSlot(Arc<OnceLock<(NodeRef, Headers)>>);
 impl ReplyMetadataSlot {
     /// Stores the reply headers of this node.
     pub(crate) fn put(&self, node: NodeRef, headers: Headers) {
-        // A call has only one reply, so the slot cannot already be set.
-        let _ = self.0.set((node, headers));
+        self.0.set((node, headers)).discard("a call has one reply");
     }
 
     /// The reply header of this key.

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use nebula_util::discard::Discard as _;
 use arc_swap::ArcSwap;
 use macula::Mesh;
 use macula::directory::NodeRecord;
@@ -38,7 +39,7 @@ impl CallerDirectory {
         &self,
         lookup: impl Fn(&NodeId) -> Option<Arc<Caller>> + Send + Sync + 'static,
     ) {
-        let _ = self.0.lookup.set(Box::new(lookup));
+        self.0.lookup.set(Box::new(lookup)).discard("set only here");
     }
 
     /// Returns the caller with this id. Its name and tags are empty until its record has arrived.

@@ -10,6 +10,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use macula::Mesh;
 use macula::sync::Mutex;
 use macula::text::Safe;
@@ -55,8 +56,7 @@ impl Gauge {
     #[inline]
     pub fn add(&self, delta: f64) {
         let add = |bits| Some((finite(bits).unwrap_or(0.0) + delta).to_bits());
-        // The closure always returns `Some`, so this cannot fail.
-        let _ = self.0.fetch_update(Relaxed, Relaxed, add);
+        self.0.fetch_update(Relaxed, Relaxed, add).discard("`add` returns `Some`");
     }
 
     /// Removes the value, so that the gauge is missing in snapshots.

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use arc_swap::ArcSwap;
 use macula::Mesh;
 use macula::directory::{NodeRecord, NodeStatus, View, standing};
@@ -123,8 +124,7 @@ impl LiveCluster {
     }
 
     pub(crate) async fn changed_since(&self, revision: u64) {
-        // `self` holds the sender, so the channel stays open.
-        let _ = self.revision.subscribe().wait_for(|latest| *latest != revision).await;
+        self.revision.subscribe().wait_for(|latest| *latest != revision).await.discard("the sender outlives this wait");
     }
 
     pub(crate) fn joined_at(&self) -> Option<Instant> {

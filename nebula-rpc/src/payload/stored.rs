@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use macula::rpc::{CallControl, Headers};
 use tokio::time::Instant;
@@ -27,7 +28,7 @@ pub(crate) fn admit(headers: &mut Headers, control: &CallControl) -> bool {
         let remaining = control.deadline().saturating_duration_since(Instant::now());
         // The extension is used even without a wait, so that the handler does not get an extra one.
         // If the deadline cannot be extended, the call runs in the time that it has left.
-        let _ = control.extend(timeout.saturating_sub(remaining).max(Duration::from_micros(1)));
+        control.extend(timeout.saturating_sub(remaining).max(Duration::from_micros(1))).discard("the call has less time");
     }
     headers.remove(STORED_HEADER)
 }

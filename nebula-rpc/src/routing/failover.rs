@@ -24,6 +24,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use macula::rpc::{Executed, Headers, NO_CRASH, REASON_HEADER, RpcError};
 use nebula_util::backoff::{Backoff, jitter};
 use rand::{Rng, RngExt};
@@ -346,8 +347,7 @@ impl RetryBudget {
     fn add(&self, amount: u32) {
         let add =
             |tokens: u32| (tokens < self.cap).then(|| tokens.saturating_add(amount).min(self.cap));
-        // An error means that the bucket is full. That is the usual case, and writes nothing.
-        let _ = self.tokens.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        self.tokens.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).discard("the bucket is full");
     }
 
     /// Takes one retry. Returns false if the budget is exhausted.

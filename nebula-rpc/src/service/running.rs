@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, ready};
 use std::thread;
 
+use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use macula::rpc::{CallControl, Headers, RpcError};
 use tokio::time::Instant;
@@ -333,7 +334,7 @@ impl Drop for RunningCall {
         }
         if let Some(execution) = self.execution.take() {
             self.scope.cancel();
-            let _ = self.scope.enter(|| drop(execution));
+            self.scope.enter(|| drop(execution)).discard("the call has already failed");
         }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use futures_util::future::select_all;
 use macula::Mesh;
@@ -112,7 +113,7 @@ fn format_mismatches(mismatches: &[(String, Vec<String>)]) -> String {
     let mut table =
         format!("the cluster did not settle within {SETTLE_TIMEOUT:?} of virtual time:\n");
     for (name, mismatches) in mismatches {
-        let _ = writeln!(table, "  {name:<20} {}", mismatches.join(", "));
+        writeln!(table, "  {name:<20} {}", mismatches.join(", ")).discard("writing to a string cannot fail");
     }
     table
 }

@@ -6,6 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -85,7 +86,7 @@ impl ChildrenHandle {
         let Some(task) = &mut self.task else { return };
         if timeout(limit, &mut *task).await.is_err() {
             self.stop_all.cancel();
-            let _ = task.await;
+            task.await.discard("the driver catches panics");
         }
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::SystemTime;
 
+use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use nebula_util::wait::or_pending;
@@ -116,11 +117,11 @@ impl LifecycleDriver {
         // callers resume.
         drop(self);
         for LifecycleRequest { command, reply } in waiters {
-            let _ = reply.send(match command {
+            reply.send(match command {
                 LifecycleCommand::Shutdown(_)
                 | LifecycleCommand::SetDesired(DesiredState::Inactive, _) => Ok(()),
                 _ => Err(LifecycleError::Stopped),
-            });
+            }).discard("the receiver may be gone");
         }
     }
 
@@ -129,7 +130,7 @@ impl LifecycleDriver {
             LifecycleCommand::Start | LifecycleCommand::SetDesired(..)
                 if self.machine.is_shutting_down() =>
             {
-                let _ = request.reply.send(Err(LifecycleError::Stopped));
+                request.reply.send(Err(LifecycleError::Stopped)).discard("the receiver may be gone");
                 return;
             }
             LifecycleCommand::Start => {
@@ -235,7 +236,7 @@ impl LifecycleDriver {
             LifecycleCommand::Refresh { .. } => checked,
         };
         for LifecycleRequest { command, reply } in self.waiters.extract_if(.., is_complete) {
-            let _ = reply.send(reply_to(&command, status));
+            reply.send(reply_to(&command, status)).discard("the receiver may be gone");
         }
     }
 }

@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use arc_swap::ArcSwap;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -137,7 +138,7 @@ impl FailureReporter {
     /// Reports a failure. Only the first report after each start is kept, since later failures
     /// usually cascade from the first.
     pub fn failed(&self, component: impl Into<Arc<str>>, message: impl Into<Arc<str>>) {
-        let _ = self.0.try_send(FailureCause::new(component, message));
+        self.0.try_send(FailureCause::new(component, message)).discard("the first failure counts");
     }
 }
 

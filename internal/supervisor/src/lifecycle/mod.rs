@@ -17,6 +17,7 @@ mod status;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
+use nebula_util::discard::Discard as _;
 use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
@@ -60,9 +61,7 @@ impl LifecycleHandle {
     /// that the start is the first command.
     pub fn begin(&self) {
         let (reply, _) = oneshot::channel();
-        // The channel is empty, so this cannot fail.
-        let _ =
-            self.commands.try_send(LifecycleRequest { command: LifecycleCommand::Start, reply });
+        self.commands.try_send(LifecycleRequest { command: LifecycleCommand::Start, reply }).discard("the channel is empty");
     }
 
     /// Aborts the driver in any state. No hooks are called. The caller must stop what the service

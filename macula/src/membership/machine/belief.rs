@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use foca::{Message, Runtime, Timer};
 use tokio::time::Instant;
@@ -184,9 +185,8 @@ impl MembershipMachine {
         let Some(known) = known else { return };
         // This incarnation overrides all claims of other nodes about that generation.
         let down = foca::Member::new(known, u16::MAX, foca::State::Down);
-        // Neither call fails, because nothing is encoded and nothing is sent.
-        let _ = self.foca.apply_many([down].into_iter(), false, &mut self.outputs);
-        let _ = self.foca.handle_timer(Timer::RemoveDown(known), &mut self.outputs);
+        self.foca.apply_many([down].into_iter(), false, &mut self.outputs).discard("nothing is encoded or sent");
+        self.foca.handle_timer(Timer::RemoveDown(known), &mut self.outputs).discard("nothing is encoded or sent");
     }
 
     /// Adds a member whose new record has arrived. The record overrides an earlier verdict that

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -87,8 +88,7 @@ impl Dialler {
         let announced = join_all(
             other_members.into_iter().take(self.local.limits.kept_connections).map(announce),
         );
-        // The dials continue, and gossip reaches the remaining members.
-        let _ = timeout(ANNOUNCEMENT_TIMEOUT, announced).await;
+        timeout(ANNOUNCEMENT_TIMEOUT, announced).await.discard("gossip reaches the remaining members");
     }
 
     /// Describes a failed dial of `node` at `addr` for the error of a call.

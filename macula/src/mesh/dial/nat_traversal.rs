@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use nebula_util::backoff::Backoff;
@@ -90,7 +91,7 @@ impl Dialler {
         direct_failed: &CancellationToken,
     ) -> Option<Arc<Channel>> {
         if !self.reach.uses_tcp() {
-            let _ = timeout(RELAY_DELAY, direct_failed.cancelled()).await;
+            timeout(RELAY_DELAY, direct_failed.cancelled()).await.discard("either ends the delay");
         }
         let mut backoff = RELAY_BACKOFF;
         loop {
@@ -109,7 +110,7 @@ impl Dialler {
             if direct_failed.is_cancelled() {
                 return None;
             }
-            let _ = timeout(backoff.next_delay(), direct_failed.cancelled()).await;
+            timeout(backoff.next_delay(), direct_failed.cancelled()).await.discard("either ends the delay");
         }
     }
 

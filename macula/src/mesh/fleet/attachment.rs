@@ -8,6 +8,7 @@ mod keep_alive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -62,12 +63,12 @@ impl Mesh {
             if let Some(channel) = states.borrow_and_update().channel.clone() {
                 break channel;
             }
-            let _ = states.changed().await;
+            states.changed().await.discard("the sender outlives this wait");
         };
         (channel.link.peer.id, async move {
-            let _ = states
+            states
                 .wait_for(|it| it.channel.as_ref().is_none_or(|it| !Arc::ptr_eq(it, &channel)))
-                .await;
+                .await.discard("the sender outlives this wait");
         })
     }
 

@@ -135,8 +135,7 @@ impl Mesh {
         if Arc::ptr_eq(&leaf.channel.link, &link) {
             return Some(leaf);
         }
-        // A closed connection has the same effect.
-        let _ = link.send(Message::Fleet(Box::new(immediate_redirect())));
+        link.send_if_open(Message::Fleet(Box::new(immediate_redirect())));
         None
     }
 

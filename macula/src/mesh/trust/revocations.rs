@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
+use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use rand::seq::IteratorRandom as _;
 use tokio::task::spawn_blocking;
@@ -122,8 +123,7 @@ impl TrustEnforcer {
                 && !self.local.is_via_hub
             {
                 let digest = Message::Trust(TrustMessage::RevocationDigest(digest.clone()));
-                // Anti-entropy repairs a request that is lost.
-                let _ = self.connections.send_counted(&channel.link, digest);
+                self.connections.send_counted(&channel.link, digest);
             }
         }
     }
@@ -133,8 +133,7 @@ impl TrustEnforcer {
         if revocations.set_hash() != remote_summary {
             let digest = TrustMessage::RevocationDigest(revocations.digest().into());
             drop(revocations);
-            // If the link closes in the meantime, another peer sends its summary.
-            let _ = self.connections.send_counted(link, Message::Trust(digest));
+            self.connections.send_counted(link, Message::Trust(digest));
         } else if std::mem::take(&mut revocations.is_unconfirmed) {
             drop(revocations);
             self.local.trust.changed.send_replace(());
@@ -167,8 +166,7 @@ impl TrustEnforcer {
                 && channel.link.supports_trust_messages()
             {
                 let summary = Message::Trust(TrustMessage::RevocationSummary(summary));
-                // If the link closes in the meantime, the next round chooses another one.
-                let _ = self.connections.send_counted(&channel.link, summary);
+                self.connections.send_counted(&channel.link, summary);
             }
         }
     }
@@ -204,7 +202,7 @@ impl TrustEnforcer {
                     _ => {}
                 }
             }
-            let _ = timeout(STORE_RETRY_INTERVAL, changed.changed()).await;
+            timeout(STORE_RETRY_INTERVAL, changed.changed()).await.discard("the loop checks again");
         }
     }
 }

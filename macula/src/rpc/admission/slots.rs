@@ -7,6 +7,7 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
+use nebula_util::discard::Discard as _;
 use tokio::sync::{Notify, oneshot};
 
 use super::fair_queue::{EvictionScope, FairQueue};
@@ -62,8 +63,7 @@ impl<T> CallSlots<T> {
             let raised = (counts & (ONE_ACQUISITION - 1)) | (u64::from(to) * ONE_ACQUISITION);
             (counts < raised).then_some(raised)
         };
-        // A failed update means that the count is already high enough.
-        let _ = self.counts.fetch_update(SeqCst, SeqCst, raised);
+        self.counts.fetch_update(SeqCst, SeqCst, raised).discard("already high enough");
     }
 
     /// Takes a slot if one is free. This never jumps the queue: while calls wait, all slots are

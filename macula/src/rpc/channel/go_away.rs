@@ -10,6 +10,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, sleep};
 
 use super::Channel;
@@ -73,7 +74,7 @@ impl Channel {
         if until < self.link.age_ms() {
             // The compare-exchange fails if another request was concurrently left unanswered.
             let unanswered = &self.go_away.unanswered_until_ms;
-            let _ = unanswered.compare_exchange(until, 0, Ordering::SeqCst, Ordering::SeqCst);
+            unanswered.compare_exchange(until, 0, Ordering::SeqCst, Ordering::SeqCst).discard("a later request is unanswered");
         }
     }
 
@@ -95,8 +96,7 @@ impl Channel {
     pub(crate) fn finish(&self) {
         let has_unanswered = self.go_away.unanswered_until_ms.load(Ordering::SeqCst) != 0;
         if self.closing_status().is_some() && self.is_idle() && !has_unanswered {
-            // Sending fails if the lane is already closed.
-            let _ = self.link.lane.push(&Message::Done);
+            self.link.lane.push_if_open(&Message::Done);
         }
         self.link.lane.close();
     }

@@ -32,7 +32,7 @@ impl Channel {
             self.calls().complete_if(is_streaming, |call| call.end(Err(RpcError::Disconnected)));
         for (id, waker) in failed {
             waker.wake();
-            let _ = self.link.lane.push(&Message::Cancel { id });
+            self.link.lane.push_if_open(&Message::Cancel { id });
         }
     }
 }

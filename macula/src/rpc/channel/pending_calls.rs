@@ -142,7 +142,7 @@ impl Channel {
         for (id, waker) in expired {
             // The caller may never poll again, and on the peer the deadline may have been extended.
             // On a closed link there is nothing left to cancel.
-            let _ = self.link.lane.push(&Message::Cancel { id });
+            self.link.lane.push_if_open(&Message::Cancel { id });
             waker.wake();
         }
         // The peer may have become unresponsive.

@@ -222,8 +222,7 @@ impl Channel {
 
     /// Sends a ping. Any message from the peer counts as the answer.
     pub(crate) fn ping(&self) {
-        // If the ping cannot be sent, the link is about to close.
-        let _ = self.link.lane.push(&Message::Ping(0));
+        self.link.lane.push_if_open(&Message::Ping(0));
     }
 
     /// Fails the calls that do not wait for an unresponsive peer, and wakes the other callers, which
@@ -234,7 +233,7 @@ impl Channel {
             .complete_if(|call| call.fails_if_unresponsive, |call| call.end(Err(RpcError::Silent)));
         for (id, waker) in failed_calls {
             waker.wake();
-            let _ = self.link.lane.push(&Message::Cancel { id });
+            self.link.lane.push_if_open(&Message::Cancel { id });
         }
         let remaining_callers = self.calls().wakers();
         remaining_callers.into_iter().for_each(Waker::wake);

@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use quinn::{Connection, VarInt};
 use tokio::time::timeout;
@@ -42,7 +43,7 @@ pub(super) async fn send(connection: &Connection, trust: &TrustStore, dialler: &
         stream.finish().ok()?;
         stream.stopped().await.ok()
     };
-    let _ = timeout(DELIVERY_TIMEOUT, deliver).await;
+    timeout(DELIVERY_TIMEOUT, deliver).await.discard("the peer is rejected anyway");
 }
 
 /// Adds the revocation that arrived before the listener closed the connection, if there is one.

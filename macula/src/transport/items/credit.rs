@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::task::AtomicWaker;
 use tokio::time::Instant;
 
@@ -31,7 +32,7 @@ impl SendCredit {
     pub(super) fn add(&self, bytes: u64) {
         // The peer controls the total, so the addition must not overflow.
         let add = |granted: u64| Some(granted.saturating_add(bytes));
-        let _ = self.granted.fetch_update(SeqCst, SeqCst, add);
+        self.granted.fetch_update(SeqCst, SeqCst, add).discard("`add` returns `Some`");
         self.sender_waker.wake();
     }
 

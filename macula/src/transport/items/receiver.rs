@@ -83,8 +83,7 @@ impl ItemReader {
     #[doc(hidden)]
     pub fn report_progress(&mut self) {
         if let Some(bytes) = self.window.grant_for_progress(Instant::now()) {
-            // On a closed link, no sender is waiting.
-            let _ = self.link.lane.push(&Message::Credit { id: self.id, bytes });
+            self.link.lane.push_if_open(&Message::Credit { id: self.id, bytes });
         }
     }
 
@@ -176,8 +175,7 @@ impl ItemReader {
     /// For an input stream, notifies the caller, which then starts its reply timeout.
     fn report_end(&self) {
         if self.id.is_input && self.window.has_started() {
-            // On a closed link, no caller is waiting for the notification.
-            let _ = self.link.lane.push(&Message::Credit { id: self.id, bytes: 0 });
+            self.link.lane.push_if_open(&Message::Credit { id: self.id, bytes: 0 });
         }
     }
 
@@ -186,15 +184,13 @@ impl ItemReader {
         if self.id.is_input
             && let Some(bytes) = self.window.grant_for_item(Instant::now())
         {
-            // On a closed link, no caller is waiting for progress.
-            let _ = self.link.lane.push(&Message::Credit { id: self.id, bytes });
+            self.link.lane.push_if_open(&Message::Credit { id: self.id, bytes });
         }
     }
 
     fn grant(&mut self) {
         if let Some(bytes) = self.window.grant(&self.link.items.budget, Instant::now()) {
-            // On a closed link, no more items arrive.
-            let _ = self.link.lane.push(&Message::Credit { id: self.id, bytes });
+            self.link.lane.push_if_open(&Message::Credit { id: self.id, bytes });
         }
     }
 }

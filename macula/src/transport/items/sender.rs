@@ -3,6 +3,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -187,8 +188,7 @@ impl ItemWriter {
             // message stream) delivers it before the connection closes.
             ItemWriterState::Unopened => return Poll::Ready(Ok(())),
             ItemWriterState::Open(mut stream) => {
-                // The stream has not been finished or reset yet.
-                let _ = stream.finish();
+                stream.finish().discard("the stream is still open");
                 async move { matches!(stream.stopped().await, Ok(None)) }.boxed()
             }
             ItemWriterState::OnLane(_) => {

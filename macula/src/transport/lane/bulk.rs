@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
@@ -104,7 +105,7 @@ impl BulkQueue {
             }
             bytes += frame.take(&fragment, out);
             if frame.chunks.is_empty() {
-                let _ = frame.dequeued.send(());
+                frame.dequeued.send(()).discard("the receiver may be gone");
             } else {
                 self.active.push_back((slot, frame));
             }

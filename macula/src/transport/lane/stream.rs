@@ -10,6 +10,7 @@ use std::pin::{Pin, pin};
 use std::task::Context;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use quinn::{Connection, SendStream, WriteError};
 use tokio::time::{Instant, Sleep, timeout};
@@ -92,8 +93,7 @@ impl<'a> LaneWriter<'a> {
         self.slice = None;
         self.apply_priority();
         if self.stream.finish().is_ok() {
-            // After the timeout, close anyway.
-            let _ = timeout(CLOSE_TIMEOUT, self.stream.stopped()).await;
+            timeout(CLOSE_TIMEOUT, self.stream.stopped()).await.discard("the link closes anyway");
         }
     }
 
@@ -129,7 +129,6 @@ impl<'a> LaneWriter<'a> {
     /// All other streams have priority 0.
     fn apply_priority(&self) {
         let has_priority = self.slice.is_none_or(|slice| slice.has_priority);
-        // If the stream is closed, the next write fails.
-        let _ = self.stream.set_priority(has_priority.into());
+        self.stream.set_priority(has_priority.into()).discard("the next write fails too");
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use quinn::{RecvStream, SendStream, VarInt, WriteError};
@@ -65,8 +66,7 @@ impl PeerLink {
         }
         let mut stream = stream.0.take();
         if let Some(stream) = stream.as_mut() {
-            // The stream has not been finished or reset yet.
-            let _ = stream.finish();
+            stream.finish().discard("the stream is still open");
         }
         Ok(Delivery(stream))
     }
@@ -101,8 +101,7 @@ impl PeerLink {
                     let first_violation = first_violation.clone();
                     streams.spawn(async move {
                         if let Err(violation) = link.read_stream(stream, &*handler).await {
-                            // Only the first violation matters.
-                            let _ = first_violation.set(violation);
+                            first_violation.set(violation).discard("the first violation counts");
                         }
                     }.boxed());
                 }
@@ -131,8 +130,7 @@ impl PeerLink {
                 continue;
             }
             if handler.rejects(&mut frames)? {
-                // The message is rejected, so it does not matter if the stream has already ended.
-                let _ = stream.stop(CLOSE_DONE);
+                stream.stop(CLOSE_DONE).discard("the stream has already ended");
                 return Ok(());
             }
             if let Some(frame) = frames.next_frame()? {
@@ -150,8 +148,7 @@ struct ResetOnDrop(Option<SendStream>);
 impl Drop for ResetOnDrop {
     fn drop(&mut self) {
         if let Some(stream) = self.0.as_mut() {
-            // A stream that is closed already needs no reset.
-            let _ = stream.reset(CLOSE_DONE);
+            stream.reset(CLOSE_DONE).discard("the stream has already ended");
         }
     }
 }
@@ -172,8 +169,7 @@ impl PeerLink {
             if self.version >= ITEM_LIMIT_VERSION
                 && let Some(limit) = self.items.item_limit()
             {
-                // On a closed link, no items arrive.
-                let _ = self.lane.push(&Message::ItemLimit(limit));
+                self.lane.push_if_open(&Message::ItemLimit(limit));
             }
         });
     }

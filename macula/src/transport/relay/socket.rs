@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
+use nebula_util::discard::Discard as _;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::sync::{Notify, oneshot};
@@ -97,8 +98,7 @@ impl RelaySocket {
     }
 
     fn send_frame(&self, to: PeerAddr, frame: &RelayFrame<'_>) {
-        // Like any datagram, it may be lost.
-        let _ = self.send(to, &frame.encode(), None, None);
+        self.send(to, &frame.encode(), None, None).discard("any datagram may be lost");
     }
 
     fn send(

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
@@ -186,8 +187,7 @@ impl RelayTable {
         if let Some(route) = self.routes.get_mut(&node).filter(|route| Some(route.relay) == relay)
             && let Some(no_route) = route.no_route.take()
         {
-            // The dial may have finished already.
-            let _ = no_route.send(());
+            no_route.send(()).discard("the receiver may be gone");
         }
     }
 
@@ -318,8 +318,7 @@ impl PendingProbes {
     /// Completes an address request with the relay's reply.
     pub(super) fn on_addr_reply(&mut self, token: [u8; 8], addr: SocketAddr) {
         if let Some(request) = self.addr_requests.remove(&token) {
-            // The request may have been cancelled.
-            let _ = request.send(addr);
+            request.send(addr).discard("the receiver may be gone");
         }
     }
 

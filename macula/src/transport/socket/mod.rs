@@ -28,6 +28,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::task::{Context, Poll, Waker};
 
+use nebula_util::discard::Discard as _;
 use tokio::sync::oneshot;
 
 use self::policy::{SocketAction, SocketPolicy, SocketState};
@@ -88,7 +89,7 @@ pub(super) struct SocketProgress {
 impl SocketProgress {
     /// Makes the writer return to QUIC when it is next polled. The first reason counts.
     fn request_close(&self, reason: SocketCloseReason) {
-        let _ = self.close_reason.set(reason);
+        self.close_reason.set(reason).discard("the first reason counts");
     }
 }
 

@@ -8,6 +8,7 @@ use std::os::unix::net;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use nebula_util::discard::Discard as _;
 use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::unix::pipe;
@@ -50,8 +51,7 @@ impl UnixSocket {
             return Err(io::Error::new(ErrorKind::PermissionDenied, "peer runs as another user"));
         }
         let writer = stream.into_std()?;
-        // A small buffer only makes large bodies slower.
-        let _ = SockRef::from(&writer).set_send_buffer_size(SEND_BUFFER);
+        SockRef::from(&writer).set_send_buffer_size(SEND_BUFFER).discard("only affects performance");
         let reader = pipe::Receiver::from_owned_fd_unchecked(writer.try_clone()?.into())?;
         Ok(Self { reader, writer, writable_watcher: None })
     }

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use socket2::{Domain, Socket, Type};
@@ -135,7 +136,7 @@ pub(crate) fn tcp_listener(addr: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, None)?;
     if addr.is_ipv6() && addr.ip().is_unspecified() {
         // `[::]` also accepts IPv4, where the system allows that.
-        let _ = socket.set_only_v6(false);
+        socket.set_only_v6(false).discard("the socket stays IPv6-only");
     }
     // Lets a restarted relay rebind its port immediately. Windows does not need the option, and
     // would let two programs share the port.

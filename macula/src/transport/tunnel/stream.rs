@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -36,9 +37,9 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 /// Configures a TCP connection for datagrams. Errors are ignored: they mean that the peer has
 /// disconnected, which the first read reports.
 pub(super) fn for_datagrams(stream: TcpStream) -> Box<dyn ByteStream> {
-    let _ = stream.set_nodelay(true);
+    stream.set_nodelay(true).discard("only affects performance");
     #[cfg(target_os = "linux")]
-    let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_IN_KERNEL);
+    socket2::SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_IN_KERNEL).discard("only affects performance");
     Box::new(NoSigpipe(stream))
 }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::rpc::Headers;
@@ -304,13 +305,13 @@ impl NodeBuilder {
                 history,
                 signals,
             });
-            let _ = diagnostics.set(node.downgrade());
+            diagnostics.set(node.downgrade()).discard("set only here");
             // Without a handle, the caller could not stop a node whose start it has cancelled.
             let shutdown = SpawnOnDrop::new(node.runtime(), node.clone().shutdown_boxed());
             if let Err(error) =
                 start_services(services.into_values().collect(), managed, &node).await
             {
-                let _ = shutdown.await;
+                shutdown.await.discard("the start error is returned");
                 return Err(error.into());
             }
             node.features().for_each(|feature| feature.start(&node));

@@ -13,6 +13,7 @@ mod round_trip;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use nebula_util::discard::Discard as _;
 use macula::identity::NodeId;
 use macula::rpc::{Headers, Progress};
 
@@ -56,8 +57,7 @@ impl RunningAttempt {
         if let Some(served) = local.filter(|_| local_node.is_none_or(|it| node.id == it.id())) {
             if options.retains_args {
                 // Arguments that cannot be encoded fail only an attempt on another node.
-                let _ =
-                    args.encode(payload, NegotiatedEncoding::initial(plan.types_key).codec(), true);
+                args.encode(payload, NegotiatedEncoding::initial(plan.types_key).codec(), true).discard("only a remote attempt then fails");
             }
             let served = Arc::clone(served);
             let start = LocalStart::New(args.retained_if_consumed(payload));

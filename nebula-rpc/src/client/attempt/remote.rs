@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::rpc::{
@@ -192,9 +193,8 @@ impl RemoteAttempt {
     pub(crate) fn time_budget(&self) -> DeadlineBudget {
         let mut time_budget = self.request.time_budget;
         if let Some(deadline) = self.response_future.deadline() {
-            // `extend` fails if the handler has not extended the deadline, which is fine.
-            let _ = time_budget
-                .extend(deadline.saturating_duration_since(time_budget.deadline()), self.began);
+            time_budget
+                .extend(deadline.saturating_duration_since(time_budget.deadline()), self.began).discard("the handler did not extend it");
         }
         time_budget
     }

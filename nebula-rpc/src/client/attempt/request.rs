@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::task::Waker;
 
+use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use macula::rpc::STREAM_LIMIT_HEADER;
@@ -142,8 +143,7 @@ impl RemoteRequest {
         let target = self.target.id;
         let deadline = self.time_budget.deadline();
         Box::pin(in_runtime(Some(Arc::clone(&local_node)), async move {
-            // The request reports the timeout.
-            let _ = timeout_at(deadline, local_node.mesh.flush(target)).await;
+            timeout_at(deadline, local_node.mesh.flush(target)).await.discard("the request reports the timeout");
         }))
     }
 }

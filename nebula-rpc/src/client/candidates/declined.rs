@@ -1,5 +1,6 @@
 //! `failover_if` returns a declined reply only if every member has given one.
 
+use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Candidates, NoCandidates};
@@ -24,8 +25,7 @@ impl Candidates {
             let found = Self::find(local_node, plan).await;
             let due_at = Self::members_due_at(&found, local_node, plan).map(|at| at.min(limit));
             let Some(until) = due_at.filter(|at| *at > Instant::now()) else { return found };
-            // After the timeout, the next round takes the candidates as they are.
-            let _ = timeout_at(until, local_node.live.changed_since(revision)).await;
+            timeout_at(until, local_node.live.changed_since(revision)).await.discard("the loop checks again");
         }
     }
 

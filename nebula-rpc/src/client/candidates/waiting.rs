@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::pin::pin;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use macula::directory::View;
 use macula::text::Safe;
 use tokio::time::{Instant, sleep_until};
@@ -110,10 +111,10 @@ impl NoCandidates {
         let missing = missing_nodes(local_node, plan, view);
         for (index, name) in missing.iter().take(MAX_NAMES_IN_MESSAGE).enumerate() {
             let separator = if index == 0 { "; topology nodes that are not up: " } else { ", " };
-            let _ = write!(text, "{separator}{}", Safe(name));
+            write!(text, "{separator}{}", Safe(name)).discard("writing to a string cannot fail");
         }
         if let more @ 1.. = missing.len().saturating_sub(MAX_NAMES_IN_MESSAGE) {
-            let _ = write!(text, " and {more} more");
+            write!(text, " and {more} more").discard("writing to a string cannot fail");
         }
         Self::Transient(why.waited(&text))
     }

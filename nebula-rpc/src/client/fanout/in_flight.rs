@@ -254,7 +254,7 @@ impl InFlight {
             }
             Poll::Ready(())
         });
-        let _ = unconstrained(collect).poll_unpin(cx);
+        let (Poll::Ready(()) | Poll::Pending) = unconstrained(collect).poll_unpin(cx);
         let now = Instant::now();
         if self.earliest.take_if(|at| *at <= now).is_none() {
             return;

@@ -6,6 +6,7 @@
 
 use std::fmt::Write;
 
+use nebula_util::discard::Discard as _;
 use macula::text::is_hidden;
 
 use super::{Route, RouteNode, Routes};
@@ -66,8 +67,7 @@ fn string(value: &str) -> String {
             '"' | '\\' => out.extend(['\\', c]),
             c if is_hidden(c) => {
                 for unit in c.encode_utf16(&mut [0; 2]) {
-                    // Writing to a string cannot fail.
-                    let _ = write!(out, "\\u{unit:04x}");
+                    write!(out, "\\u{unit:04x}").discard("writing to a string cannot fail");
                 }
             }
             c => out.push(c),

@@ -12,6 +12,7 @@
 mod headers;
 mod tracestate;
 
+use nebula_util::discard::Discard as _;
 use macula::rpc::Headers;
 use macula::rpc::admission::PRIORITY_HEADER;
 use tracing::level_filters::LevelFilter;
@@ -136,12 +137,11 @@ pub(crate) fn propagate(
 #[cold]
 pub(crate) fn inherited(headers: &Headers, span: &TraceContext) -> Headers {
     let mut inherited_headers = Headers::new();
-    // These two headers always fit.
-    let _ = inherited_headers.insert(TRACEPARENT_HEADER, &span.to_string());
+    inherited_headers.insert(TRACEPARENT_HEADER, &span.to_string()).discard("these two headers always fit");
     if parent_span(headers).is_some()
         && let Some(state) = valid_tracestate(headers)
     {
-        let _ = inherited_headers.insert(TRACESTATE_HEADER, state);
+        inherited_headers.insert(TRACESTATE_HEADER, state).discard("these two headers always fit");
     }
     for key in [KEY_HEADER, TURNS_HEADER, VIA_HEADER, PRIORITY_HEADER] {
         if let Some(value) = headers.get(key) {

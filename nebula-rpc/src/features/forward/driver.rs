@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 
+use nebula_util::discard::Discard as _;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use macula::rpc::{Answer, Executed, NO_CRASH, Progress, REASON_HEADER, RpcError};
@@ -232,8 +233,7 @@ impl<'a> Driver<'a> {
             // The lost node may have run the method, whatever the others have said.
             (_, Some((why, has_crashed)), _) => {
                 if !has_crashed {
-                    // Without the header, the caller merely counts a crash.
-                    let _ = self.call.incoming.lease.reply_header(REASON_HEADER, NO_CRASH);
+                    self.call.incoming.lease.reply_header(REASON_HEADER, NO_CRASH).discard("the caller then counts a crash");
                 }
                 RpcError::OutcomeUnknown(why)
             }

@@ -13,6 +13,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use macula::rpc::Headers;
 use macula::text::Safe;
@@ -207,7 +208,7 @@ impl<T: Send + 'static> Drop for Activation<T> {
         let waiters =
             self.actors.with_table(|table| Some(table.entry(id)?.mailbox.take()?.take_all()));
         for waiter in waiters.into_iter().flatten() {
-            let _ = waiter.sender.send(Err(refusal.clone()));
+            waiter.sender.send(Err(refusal.clone())).discard("the receiver may be gone");
         }
     }
 }

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use macula::identity::NodeId;
@@ -50,7 +51,7 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
         }
         let keep_querying = async {
             loop {
-                let _ = timeout(CLAIM_RESTART_TIMEOUT, self.rejected()).await;
+                timeout(CLAIM_RESTART_TIMEOUT, self.rejected()).await.discard("either restarts the claim");
                 self.actors.with_table(|table| table.begin_claim(self.id));
                 if let Err(refusal) = self.query_peers(false).await {
                     return refusal;

@@ -13,6 +13,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, ready};
 
+use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::rpc::admission::Permit;
@@ -141,8 +142,7 @@ impl<T: Send + 'static> KeyedHandler<T> {
         if let Some(reason) = refusal.activation_failure() {
             let reason = Safe(reason).to_string();
             let reason = &reason[..reason.floor_char_boundary(MAX_REASON_BYTES)];
-            // Without the header, the caller retries as it does for a node that is draining.
-            let _ = self.cx.control().reply_header(REASON_HEADER, reason);
+            self.cx.control().reply_header(REASON_HEADER, reason).discard("the caller then retries");
         }
         Failure::refused(refusal, false)
     }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use nebula_util::discard::Discard as _;
 use tokio::time::Instant;
 
 use super::Key;
@@ -131,7 +132,7 @@ impl<T: Send + 'static> Drop for Turn<T> {
             Some(NextTurn::Grant(waiter, actor, run_time)) => {
                 // If the call was just cancelled, dropping the guard admits the next waiter.
                 let turn = Self::new(actors, self.id, Some(actor));
-                let _ = waiter.sender.send(Ok((turn, run_time)));
+                waiter.sender.send(Ok((turn, run_time))).discard("dropping the turn passes it on");
             }
             Some(NextTurn::Activate(request)) => Self::new(actors, self.id, None).activate(request),
         }

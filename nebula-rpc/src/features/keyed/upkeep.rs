@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
@@ -280,7 +281,7 @@ impl<T: Send + 'static> MaintenanceTask<T> {
                     .is_some_and(|local_record| lists_service(&local_record, claim_service_name))
             };
             while !is_listed() {
-                let _ = timeout(TICK, changes.changed()).await;
+                timeout(TICK, changes.changed()).await.discard("the loop checks again");
             }
             mesh.refresh(REFRESH_TIMEOUT).await;
             self.read_directory();

@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use macula::rpc::admission::{Gate, Permit};
 use macula::rpc::{CallControl, Headers};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -66,8 +67,7 @@ impl WaitingCast {
         let used = timeout.saturating_sub(remaining);
         // Each extension costs a message, which a short wait is not worth.
         if used > timeout / 16 {
-            // If the extensions are spent, the method still has half of its timeout.
-            let _ = self.control.extend(used);
+            self.control.extend(used).discard("half of the timeout is left");
         }
         self.control.limit_extensions(timeout.saturating_mul(extensions), extensions);
     }

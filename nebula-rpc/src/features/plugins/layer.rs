@@ -13,6 +13,7 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::task::{self, Poll};
 
+use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -214,8 +215,7 @@ where
             };
             let inner_result =
                 inner_result.map(|()| TowerReply::FromBelow { is_error: call.is_error() });
-            // If the receiver was dropped, the layer's own result is used.
-            let _ = sender.send(inner_result);
+            sender.send(inner_result).discard("the layer has its own result");
         };
         match result.map_err(|error| (self.map_error)(error.into()))? {
             TowerReply::FromBelow { .. } => Ok(()),

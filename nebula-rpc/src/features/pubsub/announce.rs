@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use macula::identity::NodeId;
@@ -111,7 +112,7 @@ pub(super) async fn announce_worker(node: &Node, worker: &ServiceHandle) {
         }
     };
     let announcement = join_all(others_serving(node, PUBLISHER).into_iter().map(notify));
-    let _ = timeout(ANNOUNCE_TIMEOUT, announcement).await;
+    timeout(ANNOUNCE_TIMEOUT, announcement).await.discard("the record announces it too");
 }
 
 /// Announces this node's interests to publishers that join or rejoin, and forgets departed

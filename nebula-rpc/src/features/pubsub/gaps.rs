@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use macula::identity::NodeId;
@@ -180,8 +181,7 @@ pub(super) async fn report_backlog(topic: Arc<Topic>, node: &Node) {
         open(client, peer, session, &[]).await?;
         open(client, peer, SendSession { start: end, ..session }, &[]).await
     });
-    // The loss has been logged on this node, which can do no more for an unreachable receiver.
-    let _ = timeout(REPORT_TIMEOUT, join_all(reports)).await;
+    timeout(REPORT_TIMEOUT, join_all(reports)).await.discard("the loss is logged here");
 }
 
 async fn open(

@@ -7,6 +7,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -300,8 +301,7 @@ impl WorkerService {
                 result = &mut handler => break result,
                 () = sleep(DEADLINE_CHECK_INTERVAL) => {
                     if cx.remaining() <= LEGACY_HANDLER_TIMEOUT {
-                        // After the last extension, the call times out at its deadline.
-                        let _ = cx.extend(LEGACY_HANDLER_TIMEOUT);
+                        cx.extend(LEGACY_HANDLER_TIMEOUT).discard("the call then times out");
                     }
                 }
             }

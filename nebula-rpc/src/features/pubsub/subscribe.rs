@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
@@ -252,7 +253,7 @@ pub(super) fn register(
         } else {
             let publishers = others_serving(node, PUBLISHER).into_iter();
             let announcements = join_all(publishers.map(|it| registration.announce_to(it)));
-            let _ = timeout(ANNOUNCE_TIMEOUT, announcements).await;
+            timeout(ANNOUNCE_TIMEOUT, announcements).await.discard("a late announcement reports its gap");
             registration.subscriber.skip_past_losses();
         }
         topic.timeline.subscribed_at.lock().get_or_insert_with(Instant::now);
@@ -267,7 +268,7 @@ async fn wait_for_directory(node: &Node) {
     let complete = async {
         while !node.mesh().view().is_complete() && view_changes.changed().await.is_ok() {}
     };
-    let _ = timeout(DIRECTORY_TIMEOUT, complete).await;
+    timeout(DIRECTORY_TIMEOUT, complete).await.discard("later publishers report their gap");
 }
 
 impl<'n, E: Event, Keys> IntoFuture for Subscribe<'n, E, Keys> {
@@ -344,7 +345,7 @@ impl SubscriptionGuard {
         let deadline = Instant::now() + ANNOUNCE_TIMEOUT;
         let client = EventSourceClient::new(&self.node);
         let fetch = async |publisher: NodeRef| {
-            let _ = self.announce_to(publisher.clone()).await;
+            self.announce_to(publisher.clone()).await.discard("the next call fails too");
             let has_same_key_type =
                 self.topic.publisher_state(publisher.id).has_same_key_type.load(Ordering::SeqCst);
             let key_selection =

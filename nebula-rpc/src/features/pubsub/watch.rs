@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
+use nebula_util::discard::Discard as _;
 use futures_util::{FutureExt as _, StreamExt as _};
 use macula::identity::NodeId;
 use macula::trust::access::Permission;
@@ -199,8 +200,7 @@ async fn tap_publishers(
                     let is_denied = matches!(result, Err(CallError::Denied(_)));
                     match result {
                         Err(error) if is_denied && !was_denied => {
-                            // Sending fails only if the reader is gone.
-                            let _ = events.send(TapItem::Denied(error)).await;
+                            events.send(TapItem::Denied(error)).await.discard("the receiver may be gone");
                         }
                         Err(error) => tracing::debug!(
                             target: "nebula::diagnostics::event_watch",
@@ -262,7 +262,7 @@ async fn tap_publisher(
     };
     // Sending fails only if the reader is gone, which aborts this task.
     if starts_with_gap {
-        let _ = events.send(TapItem::Gap).await;
+        events.send(TapItem::Gap).await.discard("the receiver may be gone");
     }
     let result = loop {
         let TimedEvent { event: copy, time } = match copies.next().await {
@@ -281,8 +281,8 @@ async fn tap_publisher(
             published: time.map(|time| SystemTime::UNIX_EPOCH + Duration::from_nanos(time)),
             missed: copy.missed,
         };
-        let _ = events.send(TapItem::Event(event)).await;
+        events.send(TapItem::Event(event)).await.discard("the receiver may be gone");
     };
-    let _ = events.send(TapItem::Gap).await;
+    events.send(TapItem::Gap).await.discard("the receiver may be gone");
     result
 }

@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::identity::NodeId;
@@ -118,8 +119,7 @@ impl WorkerSlots {
 
     /// Waits until all in-flight events have finished.
     pub(super) async fn drained(&self) {
-        // The semaphore is never closed.
-        let _ = self.semaphore.acquire_many(self.count).await;
+        self.semaphore.acquire_many(self.count).await.discard("the semaphore is never closed");
     }
 
     fn record_progress(&self) {

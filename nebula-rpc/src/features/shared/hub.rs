@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use macula::identity::NodeId;
 use macula::sync::Mutex;
 use nebula_util::backoff::Backoff;
@@ -57,7 +58,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
         let closed = OnceLock::new();
         let stopping = CancellationToken::new();
         if node.mesh().is_draining() {
-            let _ = closed.set(SharedError::NodeStopped);
+            closed.set(SharedError::NodeStopped).discard("set only here");
         }
         let state = Mutex::new(state);
         let metrics = SharedMetrics::new(node.name(), kind);
@@ -120,7 +121,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
             if is_done() {
                 return Ok(());
             }
-            let _ = progress.changed().await;
+            progress.changed().await.discard("the sender outlives this wait");
         }
     }
 
@@ -170,7 +171,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
                 if deadline <= Instant::now() {
                     return Err(SharedError::NotSynced(missing));
                 }
-                let _ = timeout_at(deadline, progress.changed()).await;
+                timeout_at(deadline, progress.changed()).await.discard("the loop checks again");
             }
         };
         run_in_task(node, wait).await
@@ -178,7 +179,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
 
     /// Stops replication. Reads still work.
     pub(super) fn close(&self, reason: SharedError) {
-        let _ = self.closed.set(reason);
+        self.closed.set(reason).discard("the first reason counts");
         self.stopping.cancel();
         self.with(|state| state.objects().wake_all());
         self.notify_changed();
@@ -295,7 +296,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
             let message = match next {
                 SendDecision::Left => return,
                 SendDecision::Idle => {
-                    let _ = changed.changed().await;
+                    changed.changed().await.discard("the sender outlives this wait");
                     continue;
                 }
                 SendDecision::Send(message) => message,

@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use macula_macros::plugin;
 use tokio::runtime::Handle;
@@ -81,8 +82,7 @@ pub(crate) fn since_epoch(time: SystemTime) -> Duration {
 pub(crate) async fn application_services_stopped(node: &Node) {
     let mut changes = node.watch_local_services();
     while node.local_services().iter().any(|service| is_application_service(service.name())) {
-        // `node` holds the sender, so the channel stays open.
-        let _ = changes.changed().await;
+        changes.changed().await.discard("the sender outlives this wait");
     }
 }
 

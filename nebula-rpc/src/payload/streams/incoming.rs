@@ -11,6 +11,7 @@ use std::task::{Context as TaskContext, Poll, ready};
 use std::time::Duration;
 use std::{fmt, io};
 
+use nebula_util::discard::Discard as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::task::AtomicWaker;
@@ -330,8 +331,7 @@ impl<T> Incoming<T> {
         running.for_each(|call| call.progress.end(result.clone()));
         self.result = Some(result);
         let items = self.items.take();
-        // A panic in `drop` is ignored: all items of the stream have arrived.
-        let _ = catch_unwind(AssertUnwindSafe(|| drop(items)));
+        catch_unwind(AssertUnwindSafe(|| drop(items))).discard("all items have arrived");
     }
 }
 

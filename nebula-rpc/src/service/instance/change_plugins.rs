@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use futures_util::future::join;
 use nebula_config::{
     ConfigChange, LayerValues, Patch, SectionDefinition, SectionDefinitions, SectionId,
@@ -219,8 +220,7 @@ impl Instance {
     /// change lock: the lifecycle task may need the lock first.
     async fn recheck_readiness(&self) {
         let needs_readiness_check = self.needs_readiness_check.swap(false, SeqCst);
-        // No hooks are called if the lifecycle task has exited.
-        let _ = self.lifecycle().refresh(needs_readiness_check).await;
+        self.lifecycle().refresh(needs_readiness_check).await.discard("the service has stopped");
     }
 
     /// Checks readiness again if there are plugins whose readiness is unknown.

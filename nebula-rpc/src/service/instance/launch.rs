@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
+use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::sync::Mutex;
@@ -41,8 +42,7 @@ impl Service {
                     match handle.started().await {
                         Ok(()) => Ok(handle),
                         Err(error) => {
-                            // The caller receives the start error, so a stop error is ignored.
-                            let _ = handle.stop().await;
+                            handle.stop().await.discard("the start error is returned");
                             Err(error.without_retry())
                         }
                     }
@@ -158,8 +158,7 @@ impl Service {
         let entries: Vec<_> = plugins.iter().map(|plugin| instance.new_entry(plugin)).collect();
         *instance.plugin_set.lock() =
             PluginSet { requested, entries: entries.clone(), reporter: None };
-        // Cannot fail, because `core` is only set here.
-        let _ = instance.core.set(Arc::clone(&core));
+        instance.core.set(Arc::clone(&core)).discard("set only here");
         if !already_served {
             core.close();
             if info.is_global() {

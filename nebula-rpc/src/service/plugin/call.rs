@@ -4,6 +4,7 @@ use std::any::type_name;
 use std::fmt;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 
 use super::host::Host;
@@ -319,8 +320,7 @@ impl HookProgress {
     /// Restores the original arguments, if a plugin has accessed them.
     pub(super) fn restore_args(&mut self, values: &mut dyn TypedPayload) {
         if let Some((codec, bytes)) = self.original_args.take() {
-            // Cannot fail, because this node encoded the bytes.
-            let _ = codec.read_args(&bytes, values);
+            codec.read_args(&bytes, values).discard("this node encoded the bytes");
         }
     }
 }

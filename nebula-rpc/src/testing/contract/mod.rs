@@ -9,6 +9,7 @@ mod tree;
 use std::fmt::Write as _;
 use std::path::Path;
 
+use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use nebula_codec::shape::samples_of;
 
@@ -162,7 +163,7 @@ fn check(
     }
     let mut report = format!("service `{name}` is incompatible with the release in {file}:\n");
     for reason in incompatibilities {
-        let _ = writeln!(report, "  - {reason}");
+        writeln!(report, "  - {reason}").discard("writing to a string cannot fail");
     }
     report.push_str(
         "Give new fields a default (`#[serde(default)]`), keep the fields that the old \

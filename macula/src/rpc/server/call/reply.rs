@@ -1,5 +1,6 @@
 //! Sends the reply of an incoming request.
 
+use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use tokio::time::Instant;
@@ -188,7 +189,6 @@ impl IncomingCall {
     pub(super) fn reply_on_lane(&mut self, status: ReplyStatus, answer: Answer, tail: Vec<Bytes>) {
         self.has_replied = true;
         let message = answer.reply(self.id, self.load_without_self(), status);
-        // If the link has closed, the caller sees the disconnect instead.
-        let _ = self.channel.link.lane.push_vectored(&message, tail);
+        self.channel.link.lane.push_vectored(&message, tail).discard("the caller sees the disconnect");
     }
 }

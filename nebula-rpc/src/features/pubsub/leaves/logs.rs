@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use macula::identity::NodeId;
 use macula::rpc::{HandlerError, RpcError};
 use macula::sync::Mutex;
@@ -110,8 +111,7 @@ impl SharedLog {
         let result = change(log, &mut fired);
         let fired = fired.into_iter().flat_map(|it| triggers.range((it, 0)..=(it, u64::MAX)));
         for reader in fired.filter_map(|(_, id)| waiting.remove(id)) {
-            // The subscription may have ended.
-            let _ = reader.send(Arc::clone(&head));
+            reader.send(Arc::clone(&head)).discard("the receiver may be gone");
         }
         result
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use macula::fleet::Leaf;
 use macula::identity::NodeId;
 use macula::rpc::HandlerError;
@@ -163,7 +164,7 @@ impl Pusher {
         loop {
             let reported = reader.cursor.clone();
             let until = async {
-                let _ = timeout(POSITION_INTERVAL, self.shared.handover.notified()).await;
+                timeout(POSITION_INTERVAL, self.shared.handover.notified()).await.discard("either sends a position");
             };
             let (parts, changed) =
                 log.read(&self.node, &mut reader, open_runs.as_deref(), until).await;

@@ -17,6 +17,7 @@
 
 use std::cell::Cell;
 
+use nebula_util::discard::Discard as _;
 use bytes::{Buf, BufMut, Bytes};
 use nebula_codec::Format;
 
@@ -102,8 +103,7 @@ impl EncodedEvent {
         }
         let frame = Bytes::copy_from_slice(&out);
         if out.capacity() <= MAX_REUSED_BUFFER_BYTES {
-            // This fails only while the thread is being destroyed.
-            let _ = BUFFER.try_with(|buffer| buffer.set(out));
+            BUFFER.try_with(|buffer| buffer.set(out)).discard("fails only while the thread exits");
         }
         Ok(Self(frame))
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use nebula_util::discard::Discard as _;
 use macula::sync::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -58,7 +59,7 @@ pub(crate) fn receipt() -> (ReceiptSender, Receipt) {
 impl ReceiptSender {
     /// Reports the outcome at a hub, which has relayed the event to these groups.
     pub(crate) fn report_relayed(self, delivery: DeliveryOutcome, groups: Groups) {
-        let _ = self.sender.send((delivery, groups));
+        self.sender.send((delivery, groups)).discard("the receiver may be gone");
     }
 
     /// Marks the event as sent. Returns `false` if the publisher has withdrawn it.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use macula::IncidentKind;
 use macula::identity::NodeId;
 use tokio::time::timeout;
@@ -30,7 +31,7 @@ const ABANDONED_IDS_THRESHOLD: usize = 256;
 impl ReplicatedHub {
     /// Waits until local changes may leave this node, or the node has stopped.
     pub(super) async fn buffering_stopped(&self) {
-        let _ = self.wait_until(|| !self.with(|state| state.is_buffering())).await;
+        self.wait_until(|| !self.with(|state| state.is_buffering())).await.discard("a stopped node buffers nothing");
     }
 
     /// Continues a spare id if possible, and lets local changes leave this node.
@@ -116,7 +117,7 @@ fn log_failure(error: &impl std::fmt::Display) {
 
 /// Limits the buffering time, and then keeps the metadata of the replica small until the node stops.
 pub(super) async fn run_maintenance(hub: Arc<ReplicatedHub>, node: Node) {
-    let _ = timeout(BUFFERING_TIMEOUT, hub.buffering_stopped()).await;
+    timeout(BUFFERING_TIMEOUT, hub.buffering_stopped()).await.discard("the id is then provisional");
     hub.stop_buffering();
     while timeout(MAINTENANCE_INTERVAL, hub.closed()).await.is_err() {
         hub.with(|state| state.replica.trim_removals());

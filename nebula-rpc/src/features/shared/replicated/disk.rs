@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::discard::Discard as _;
 use nebula_util::backoff::Backoff;
 use nebula_util::log_throttle::LogThrottle;
 use tokio::sync::Mutex;
@@ -192,7 +193,7 @@ impl DiskCopy {
     }
 
     async fn save_periodically(self: Arc<Self>) {
-        let _ = timeout(BUFFERING_TIMEOUT, self.hub.buffering_stopped()).await;
+        timeout(BUFFERING_TIMEOUT, self.hub.buffering_stopped()).await.discard("a save ends the buffering");
         let mut backoff = Backoff::new(2 * SAVE_INTERVAL, MAX_BACKOFF);
         // Set while saves fail.
         let mut failure_log: Option<LogThrottle> = None;

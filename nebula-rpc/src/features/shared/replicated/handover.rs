@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use nebula_util::discard::Discard as _;
 use futures_util::future::BoxFuture;
 use macula::directory::NodeStatus;
 use tokio::time::{Instant, timeout};
@@ -91,7 +92,7 @@ fn warn_if_last_replica(hub: &ReplicatedHub, node: &Node) {
 /// Returns the peers that were unresponsive.
 async fn wait_for_peers(hub: &ReplicatedHub, node: &Node, is_push_only: bool) -> Vec<NodeRef> {
     hub.buffering_stopped().await;
-    let _ = hub.wait_until(|| !hub.with(|state| state.has_pending_removals())).await;
+    hub.wait_until(|| !hub.with(|state| state.has_pending_removals())).await.discard("the loop checks again");
     if hub.check_open().is_err() {
         return Vec::new();
     }
@@ -129,7 +130,7 @@ async fn wait_for_peers(hub: &ReplicatedHub, node: &Node, is_push_only: bool) ->
             lagging_peers.extend(unresponsive);
             return lagging_peers;
         }
-        let _ = timeout(TIMEOUT_CHECK_INTERVAL, progress.changed()).await;
+        timeout(TIMEOUT_CHECK_INTERVAL, progress.changed()).await.discard("the loop checks again");
     }
 }
 
