@@ -311,13 +311,14 @@ pub(crate) fn idle_requires_stream(method: &ApiMethod, errors: &mut CompileError
     }
 }
 
+pub(crate) const COMPLETION_EXCLUDES_STREAM: &str = "`run_to_completion` is not possible with a \
+    stream, which ends with its caller; remove it, and spawn a task for the work that must finish";
+
 /// Checks that no streaming method runs to completion, as far as the syntax reveals.
 pub(crate) fn completion_excludes_stream(method: &ApiMethod, errors: &mut CompileErrors) {
     let has_stream = method.input().is_some() || method.reply.is_stream() == Some(true);
     if method.options.run_to_completion && has_stream {
-        let message = "`run_to_completion` is not possible with a stream, which ends with its caller; \
-                       remove it, and spawn a task for the work that must finish";
-        errors.at(&method.ident, message);
+        errors.at(&method.ident, COMPLETION_EXCLUDES_STREAM);
     }
 }
 

@@ -8,7 +8,7 @@ use syn::spanned::Spanned as _;
 use super::bounds::{self, BoundChecks, TONIC_WRAPPER};
 use super::info::{method_info, service_info};
 use crate::attributes::is_doc_hidden;
-use crate::check::IDLE_NEEDS_STREAM;
+use crate::check::{COMPLETION_EXCLUDES_STREAM, IDLE_NEEDS_STREAM};
 use crate::model::{ApiMethod, ServiceTrait};
 use crate::recover::{generated_span, span_range};
 
@@ -98,12 +98,17 @@ fn reply_kind_alias(method: &ApiMethod, checks: &mut BoundChecks) -> Option<Toke
         quote!({ __nebula::code(|| <__nebula::ItemProbe<#wire_type>>::NEW.nebula_items().nebula_code()) })
     });
     let needs_stream = method.options.idle_timeout_ms.is_some() && method.input().is_none();
-    let idle_timeout_assertion = (needs_stream && reply.is_stream().is_none()).then(|| {
+    // A type alias hides from the macro whether the reply is a stream.
+    let assert_stream = |is_stream: bool, message: &str| {
+        let negation = (!is_stream).then(|| quote!(!));
         let assertion = quote_spanned! {method.marker.span()=>
-            const _: () = ::core::assert!(#reply_kind::IS_STREAM, #IDLE_NEEDS_STREAM);
+            const _: () = ::core::assert!(#negation #reply_kind::IS_STREAM, #message);
         };
-        quote!(#(#cfgs)* #assertion)
-    });
+        reply.is_stream().is_none().then(|| quote!(#(#cfgs)* #assertion))
+    };
+    let idle_timeout_assertion = assert_stream(true, IDLE_NEEDS_STREAM).filter(|_| needs_stream);
+    let completion_assertion = assert_stream(false, COMPLETION_EXCLUDES_STREAM)
+        .filter(|_| method.options.run_to_completion);
     let keys = bounds::type_keys(&reply.canonical);
     let span = generated_span(reply.declared.span());
     let probed = format_ident!("__Probed{}", method.index, span = span);
@@ -118,6 +123,7 @@ fn reply_kind_alias(method: &ApiMethod, checks: &mut BoundChecks) -> Option<Toke
         #(#cfgs)* type #probed = __nebula::ReplyForm<#is_result, #error_code, #item_error_code>;
         #(#cfgs)* type #reply_kind = #checked;
         #idle_timeout_assertion
+        #completion_assertion
     })
 }
 
