@@ -67,8 +67,9 @@ async fn handled_of(mut cluster: Cluster, backlog: u64, grace: Duration, is_loca
     for number in 0..backlog {
         app.publish(Tick { number }).await.unwrap();
     }
-    cluster.shutdown(&app).await.unwrap();
+    let stopped = cluster.shutdown(&app).await;
     sleep(ms(5000)).await;
+    assert_eq!(stopped.is_ok(), handled() == backlog, "{stopped:?}");
     handled()
 }
 

@@ -76,7 +76,7 @@ fn last_replica_of_a_running_cluster_warns_when_it_stops() {
                 cluster.partition(&[&old], &[&new]);
                 cluster.settle().await;
             }
-            cluster.shutdown(&old).await.unwrap();
+            assert_eq!(cluster.shutdown(&old).await.is_err(), is_partitioned);
         });
         assert_eq!(log.lines("no node took over").len(), warnings);
     }
