@@ -161,6 +161,8 @@ named_enum! {
     HubIsolated = "hub_isolated",
     /// This node keeps failing to replicate the events for leaves to the named hub.
     HistoryNotReplicated = "history_not_replicated",
+    /// This node's initial sync of shared state has taken over 10 s. The detail is the cause.
+    SyncOverdue = "sync_overdue",
 }
 
 impl IncidentKind {

@@ -10,8 +10,8 @@ use std::io;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::FutureExt;
+use nebula_util::discard::Discard as _;
 use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::CancellationToken;
 

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use macula::discard::Discard as _;
 use clap::{CommandFactory as _, Parser as _};
 use clap_complete::env::Shells;
 use clap_complete::{CompleteEnv, CompletionCandidate, Shell};
+use macula::discard::Discard as _;
 use nebula::Node;
 use tokio::time::timeout;
 

@@ -94,7 +94,9 @@ async fn wait_for_cluster(
     let remaining = target.connect_timeout.saturating_sub(started.elapsed());
     let has_found_node = || !node.mesh().view().nodes().is_empty();
     if node.wait_for_nodes(1, remaining).await.is_ok() || has_found_node() {
-        timeout(ANNOUNCEMENT_TIMEOUT, wait_for_snapshot(&node)).await.discard("commands show missing data");
+        timeout(ANNOUNCEMENT_TIMEOUT, wait_for_snapshot(&node))
+            .await
+            .discard("commands show missing data");
         return Ok(node);
     }
     let attempts = node.mesh().joining().borrow().tried.clone();

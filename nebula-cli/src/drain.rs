@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
-use macula::discard::Discard as _;
 use futures_util::future::join_all;
+use macula::discard::Discard as _;
 use nebula::diagnostics::is_internal_service;
 use nebula::{CallError, Node, NodeInfo};
 use serde_json::json;

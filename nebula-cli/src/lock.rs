@@ -245,7 +245,7 @@ mod signals {
                 (None, Some(child)) => process::kill_process(child, signal),
                 (None, None) => Ok(()),
             };
-signalled.discard("the process may have exited");
+            signalled.discard("the process may have exited");
         }
 
         /// Windows has no graceful termination signal, so this kills the child and its descendants.
@@ -253,7 +253,10 @@ signalled.discard("the process may have exited");
         pub(super) fn send(self, child: &mut Child, _: Option<u32>) {
             if let Some(id) = child.id() {
                 let arguments = ["/F", "/T", "/PID", &id.to_string()];
-                std::process::Command::new("taskkill").args(arguments).output().discard("the process may have exited");
+                std::process::Command::new("taskkill")
+                    .args(arguments)
+                    .output()
+                    .discard("the process may have exited");
             }
             child.start_kill().discard("the process may have exited");
         }

@@ -57,8 +57,8 @@ mod work;
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
-use macula::discard::Discard as _;
 use clap::FromArgMatches as _;
+use macula::discard::Discard as _;
 use nebula::Node;
 
 use self::cli::{Cli, CliCommand};

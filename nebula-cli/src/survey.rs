@@ -5,10 +5,10 @@ use std::future::pending;
 use std::io::{self, IsTerminal as _};
 use std::time::{Duration, SystemTime};
 
-use macula::discard::Discard as _;
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use macula::discard::Discard as _;
 use nebula::diagnostics::{
     ClusterHistory, Departure, NodeReport, ServiceRoster, is_internal_service,
     machine_with_majority,
@@ -327,7 +327,9 @@ pub(crate) fn watch_departures(node: &Node) -> watch::Receiver<Vec<Departure>> {
             if history.witnesses > 0 {
                 sender.send_replace(history.departures);
             }
-            timeout(DEPARTURE_POLL_INTERVAL, changes.changed()).await.discard("either starts a poll");
+            timeout(DEPARTURE_POLL_INTERVAL, changes.changed())
+                .await
+                .discard("either starts a poll");
             // Debounce: other nodes may learn of a change slightly later, and changes come in
             // bursts.
             sleep(DEPARTURE_POLL_INTERVAL / 8).await;

@@ -4,11 +4,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 use macula::cancel::SpawnOnDrop;
 use nebula::{Node, NodeBuilder};
+use nebula_util::discard::Discard as _;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 

@@ -21,10 +21,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{fmt, thread};
 
-use nebula_util::discard::Discard as _;
 use macula::identity::NodeId;
 use macula::rpc::admission::Priority;
 use macula::rpc::{CallControl, DeadlineBudget, Headers};
+use nebula_util::discard::Discard as _;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -453,7 +453,9 @@ impl HandlerScope {
     /// no-op.
     #[inline(always)]
     fn swap(&mut self) {
-        CURRENT_CALL.try_with(|cell| std::mem::swap(&mut *cell.borrow_mut(), &mut self.0)).discard("fails only while the thread exits");
+        CURRENT_CALL
+            .try_with(|cell| std::mem::swap(&mut *cell.borrow_mut(), &mut self.0))
+            .discard("fails only while the thread exits");
     }
 
     /// Cancels the call after the handler was dropped. If the call has no control yet, a control

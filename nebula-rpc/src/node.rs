@@ -15,10 +15,10 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
-use nebula_util::discard::Discard as _;
 use futures_util::future::BoxFuture;
 use macula::Mesh;
 use macula::identity::NodeId;
+use nebula_util::discard::Discard as _;
 use nebula_util::opaque::Opaque;
 use tokio::sync::watch;
 

@@ -4,3 +4,4 @@ mod events;
 mod fleet;
 mod keyed;
 mod shared_state;
+mod shutdown;

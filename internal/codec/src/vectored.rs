@@ -5,8 +5,8 @@
 
 use std::cell::{Cell, RefCell};
 
-use nebula_util::discard::Discard as _;
 use bytes::Bytes;
+use nebula_util::discard::Discard as _;
 
 use crate::size_limit;
 use crate::wire::encode_to_bytes;
@@ -103,7 +103,9 @@ impl<'a> Scope<'a> {
 
     #[inline]
     fn swap(&mut self) {
-        OMITTED.try_with(|it| std::mem::swap(&mut *it.borrow_mut(), self.omitted)).discard("fails only while the thread exits");
+        OMITTED
+            .try_with(|it| std::mem::swap(&mut *it.borrow_mut(), self.omitted))
+            .discard("fails only while the thread exits");
     }
 }
 

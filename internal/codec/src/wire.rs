@@ -14,8 +14,8 @@ use std::any::Any;
 use std::cell::{Cell, RefCell};
 
 use crate::size_limit;
-use nebula_util::discard::Discard as _;
 use bytes::Bytes;
+use nebula_util::discard::Discard as _;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -165,7 +165,8 @@ fn freeze_and_pool(buffer: Vec<u8>) -> Bytes {
                 pool.remove(0);
             }
             pool.push(bytes.clone());
-        }).discard("fails only while the thread exits");
+        })
+        .discard("fails only while the thread exits");
     }
     bytes
 }

@@ -127,7 +127,9 @@ impl Position {
     ) -> Observations {
         let (root, proofs) = self.embed(sample);
         let mut observations = notes::record(&mut || {
-            SampleReader::new(&root).read(&root, |reader| read(reader, serialized.take())).discard("only the observations matter");
+            SampleReader::new(&root)
+                .read(&root, |reader| read(reader, serialized.take()))
+                .discard("only the observations matter");
         });
         let is_proof = |event: &TraceEvent| match event {
             TraceEvent::Duplicate(_) => proofs.contains(&AcceptanceProof::Duplicate),

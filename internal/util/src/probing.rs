@@ -140,7 +140,9 @@ struct ProbeHook {
 impl ProbeHook {
     fn on_panic(&self, panic: &PanicHookInfo<'_>) {
         if let Ok(Some(waiter)) = WAITER.try_with(|waiter| waiter.get().cloned()) {
-            waiter.send(Err(panic.payload_as_str().unwrap_or_default().to_owned())).discard("the receiver may be gone");
+            waiter
+                .send(Err(panic.payload_as_str().unwrap_or_default().to_owned()))
+                .discard("the receiver may be gone");
             loop {
                 thread::park();
             }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use nebula_util::discard::Discard as _;
 use nebula_util::wait::or_pending;
 use tokio::sync::{Notify, OnceCell};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -79,7 +79,9 @@ impl Dht {
                 return Err(self.not_replicated(node));
             }
             // A node that stops does not notify.
-            timeout_at(deadline.min(self.mesh.next_second()), progress).await.discard("the loop checks again");
+            timeout_at(deadline.min(self.mesh.next_second()), progress)
+                .await
+                .discard("the loop checks again");
         }
     }
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::stream::{self, StreamExt};
+use nebula_util::discard::Discard as _;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 

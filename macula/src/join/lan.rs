@@ -9,8 +9,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use nebula_util::discard::Discard as _;
 use mdns_sd::{ResolvedService, ServiceDaemon, ServiceEvent, ServiceInfo};
+use nebula_util::discard::Discard as _;
 
 use crate::sync::Mutex;
 use crate::trust::store::TrustStore;
@@ -108,7 +108,9 @@ impl LanDiscovery {
 impl Drop for LanDiscovery {
     fn drop(&mut self) {
         // The daemon sends an mDNS goodbye, unless it has already stopped.
-        self.daemon.unregister(&format!("{}.{SERVICE}", self.name)).discard("the daemon may have stopped");
+        self.daemon
+            .unregister(&format!("{}.{SERVICE}", self.name))
+            .discard("the daemon may have stopped");
         self.daemon.shutdown().discard("the daemon may have stopped");
     }
 }

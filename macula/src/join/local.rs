@@ -213,7 +213,8 @@ impl Drop for AddressFile {
     fn drop(&mut self) {
         // The lock is still held here. If the file cannot be removed, the next reader removes it.
         fs::remove_file(&self.path).discard("the next reader removes it");
-        fs::remove_file(self.path.with_extension(program_file::EXTENSION)).discard("the next reader removes it");
+        fs::remove_file(self.path.with_extension(program_file::EXTENSION))
+            .discard("the next reader removes it");
         // The last node removes the directory. A directory that is not empty remains.
         let _ = self.path.parent().map(fs::remove_dir);
     }
@@ -301,7 +302,8 @@ fn read_or_remove(path: &Path) -> Option<(NodeId, SocketAddr)> {
     match file.try_lock_shared() {
         Ok(()) => {
             fs::remove_file(path).discard("the next reader removes it");
-            fs::remove_file(path.with_extension(program_file::EXTENSION)).discard("the next reader removes it");
+            fs::remove_file(path.with_extension(program_file::EXTENSION))
+                .discard("the next reader removes it");
             return None;
         }
         Err(TryLockError::WouldBlock) if extension == "addr" => {}

@@ -11,9 +11,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
+use nebula_util::discard::Discard as _;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 

@@ -22,7 +22,8 @@ const HASH_DIGITS: usize = 16;
 /// Writes this program's name to a sibling of an address file. The name is only informational, so
 /// errors are ignored.
 pub(super) fn write_sibling(address: &Path) {
-    fs::write(address.with_extension(EXTENSION), current_program().unwrap_or_default()).discard("only a hint for diagnostics");
+    fs::write(address.with_extension(EXTENSION), current_program().unwrap_or_default())
+        .discard("only a hint for diagnostics");
 }
 
 /// Returns the name of this process's executable, without the build hash.

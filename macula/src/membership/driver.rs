@@ -1,5 +1,5 @@
-use nebula_util::discard::Discard as _;
 use futures_util::FutureExt;
+use nebula_util::discard::Discard as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 

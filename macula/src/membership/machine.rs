@@ -13,8 +13,8 @@ mod sweep;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use foca::{AccumulatingRuntime, Foca, OwnedNotification, PostcardCodec, Timer};
+use nebula_util::discard::Discard as _;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
@@ -302,7 +302,9 @@ impl MembershipMachine {
             MembershipInput::GetTable(answer) => {
                 let mut table: Vec<_> = self.foca.iter_members().cloned().collect();
                 table.push(foca::Member::alive(*self.foca.identity()));
-                answer.send(postcard::to_allocvec(&table).unwrap_or_default().into()).discard("the receiver may be gone");
+                answer
+                    .send(postcard::to_allocvec(&table).unwrap_or_default().into())
+                    .discard("the receiver may be gone");
                 return;
             }
             MembershipInput::Announce(hint) => self.foca.add_broadcast(&hint.encode()).map(drop),

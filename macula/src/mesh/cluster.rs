@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use arc_swap::{ArcSwap, Guard};
+use nebula_util::discard::Discard as _;
 use tokio::sync::{Notify, broadcast, watch};
 use tokio::time::Instant;
 

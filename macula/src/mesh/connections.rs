@@ -102,11 +102,7 @@ impl Connections {
     }
 
     /// Sends a message about the directory, and counts it. Anti-entropy repairs its loss.
-    pub(super) fn send_counted(
-        &self,
-        link: &Arc<PeerLink>,
-        message: Message,
-    ) {
+    pub(super) fn send_counted(&self, link: &Arc<PeerLink>, message: Message) {
         self.local.traffic.directory.add(HEADER_BYTES + message.body_len());
         link.send_if_open(message);
     }

@@ -9,9 +9,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use nebula_util::discard::Discard as _;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
@@ -136,7 +136,9 @@ pub(super) async fn wait_until_joined(core: &Core, max_wait: Duration) {
         );
     }
     let max_wait = max_wait - log_delay;
-    timeout(max_wait, joining.wait_for(|joining| joining.joined)).await.discard("the join continues");
+    timeout(max_wait, joining.wait_for(|joining| joining.joined))
+        .await
+        .discard("the join continues");
 }
 
 struct JoinTask {

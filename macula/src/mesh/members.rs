@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use nebula_util::discard::Discard as _;
 use bytes::Bytes;
+use nebula_util::discard::Discard as _;
 
 use super::cluster::Cluster;
 use super::components::Core;
@@ -118,7 +118,10 @@ impl MemberTracker {
                 self.local.tasks.spawn(async move {
                     // If the node is alive, which is rare, the new connection reports that to the
                     // membership task.
-                    this.dialler.channel_to(member.id, member.addr).await.discard("only success is news");
+                    this.dialler
+                        .channel_to(member.id, member.addr)
+                        .await
+                        .discard("only success is news");
                 });
             }
             MembershipOutput::Renewed(me) => {

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::cluster::Cluster;
@@ -157,7 +157,9 @@ impl RelayKeeper {
         let Some(socket) = &self.local.endpoint.relays else { return };
         let mut next_full_check = Instant::now() + REBINDING_CHECK_INTERVAL;
         loop {
-            timeout_at(next_full_check, socket.table_changed.notified()).await.discard("either starts a check");
+            timeout_at(next_full_check, socket.table_changed.notified())
+                .await
+                .discard("either starts a check");
             let is_full_check = Instant::now() >= next_full_check;
             if is_full_check {
                 next_full_check = Instant::now() + REBINDING_CHECK_INTERVAL;

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
+use nebula_util::discard::Discard as _;
 use nebula_util::wait::deadline_after;
 use rand::RngExt;
 use tokio::sync::Mutex;
@@ -64,7 +64,9 @@ impl Mesh {
     /// This method is cancel safe.
     #[doc(hidden)]
     pub async fn sync_directory(&self, deadline: Instant, is_wanted: fn(&str) -> bool) {
-        timeout_at(deadline, self.0.refresher.sync_boxed(is_wanted)).await.discard("anti-entropy brings the rest");
+        timeout_at(deadline, self.0.refresher.sync_boxed(is_wanted))
+            .await
+            .discard("anti-entropy brings the rest");
         self.0.core.cluster.publish();
     }
 }

@@ -5,9 +5,9 @@ use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::future::BoxFuture;
 use nebula_util::cancel::SpawnOnDrop;
+use nebula_util::discard::Discard as _;
 use nebula_util::wait::deadline_after;
 use tokio::runtime::Handle;
 
@@ -149,7 +149,9 @@ impl Shutdown {
         if let Some(thread) = self.local.tasks.io_thread() {
             let endpoint = self.local.endpoint.clone();
             thread.quit_after(async move {
-                tokio::time::timeout(LAST_PACKETS_TIMEOUT, endpoint.drained()).await.discard("the peers time out instead");
+                tokio::time::timeout(LAST_PACKETS_TIMEOUT, endpoint.drained())
+                    .await
+                    .discard("the peers time out instead");
             });
         }
     }
@@ -175,8 +177,12 @@ impl Shutdown {
         self.local.endpoint.close();
         // The peers have received the goodbye message. This waits for connections that were still
         // being established.
-        tokio::time::timeout(LAST_PACKETS_TIMEOUT, self.local.endpoint.drained()).await.discard("the peers time out instead");
-        tokio::time::timeout(max_wait, self.local.tasks.wait()).await.discard("a blocked thread cannot be stopped");
+        tokio::time::timeout(LAST_PACKETS_TIMEOUT, self.local.endpoint.drained())
+            .await
+            .discard("the peers time out instead");
+        tokio::time::timeout(max_wait, self.local.tasks.wait())
+            .await
+            .discard("a blocked thread cannot be stopped");
         if let Some(thread) = self.local.tasks.io_thread() {
             thread.shutdown(max_wait).await;
         }

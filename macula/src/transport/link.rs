@@ -19,9 +19,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use futures_util::FutureExt;
+use nebula_util::discard::Discard as _;
 use quinn::{Connection, RecvStream, SendStream};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -156,7 +156,9 @@ impl PeerLink {
         is_udp: bool,
     ) -> (Arc<Self>, LaneStream) {
         let mut token = [0; 8];
-        connection.export_keying_material(&mut token, TOKEN_LABEL, b"").discard("only a tie-breaker");
+        connection
+            .export_keying_material(&mut token, TOKEN_LABEL, b"")
+            .discard("only a tie-breaker");
         let accepts_port_probes = is_udp
             && is_advertised_port(&admitted.introduction.member, connection.remote_address());
         let link = Arc::new(Self {

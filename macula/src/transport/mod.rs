@@ -25,7 +25,6 @@ use quinn::VarInt;
 
 use self::admission::AdmissionError;
 use crate::text::Safe;
-pub(crate) use lane::LaneClosed;
 pub use memory::{Faults, MemoryNetwork, NatMapping};
 pub use socket::Transport;
 

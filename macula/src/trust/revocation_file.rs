@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use nebula_util::discard::Discard as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use nebula_util::discard::Discard as _;
 
 use super::folder::{invalid, read_text};
 use super::revocation::{EncodedEntry, MAX_ENTRY_BYTES, MAX_REVOCATIONS};
@@ -26,7 +26,8 @@ pub(crate) fn encode(entries: &[Bytes]) -> String {
     for bytes in entries {
         let Some(entry) = EncodedEntry::decode(bytes) else { continue };
         let issued_until = Utc(system_time(entry.issued_until));
-        writeln!(text, "# {}, issued up to {issued_until}\n{BEGIN}", entry.name).discard("writing to a string cannot fail");
+        writeln!(text, "# {}, issued up to {issued_until}\n{BEGIN}", entry.name)
+            .discard("writing to a string cannot fail");
         for line in bytes.chunks(48) {
             writeln!(text, "{}", STANDARD.encode(line)).discard("writing to a string cannot fail");
         }

@@ -164,6 +164,7 @@ finding_ids! {
         WriteFailed = "write-failed": "A node cannot write a file",
         AbandonedWriterIds = "abandoned-writer-ids": "Crashed nodes have left many writer ids",
         DhtNotReplicated = "dht-not-replicated": "A node cannot replicate its DHT records",
+        SyncOverdue = "sync-overdue": "A node has not received the shared state after 10 s",
     }
     "voters" {
         LocksUnavailable = "locks-unavailable": "The voters grant no locks",

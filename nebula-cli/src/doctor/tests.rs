@@ -80,6 +80,8 @@ fn warning_is_a_problem_while_ongoing_and_then_expires() {
         ("history_not_replicated", (60, 30), Some("! hubs: a cannot replicate events…`max_body`")),
         ("abandoned_writer_ids", (60, 10), Some("! storage: crashed nodes…`nebula reclaim`")),
         ("abandoned_writer_ids", (60, 20), None),
+        ("sync_overdue", (60, 1), Some("! storage: …has not synced…`synced()` fails")),
+        ("sync_overdue", (60, 20), None),
         ("dropped_field", (80_000, 80_000), Some("! contracts: `X` may have lost data…alias")),
         ("storage", (1, 1), Some("✗ storage")),
         ("denied", (1, 1), Some("! policy: denied by a: X: why")),

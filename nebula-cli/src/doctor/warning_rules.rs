@@ -103,6 +103,13 @@ pub(super) fn rule(kind: IncidentKind) -> Option<WarningRule> {
             RETENTION_SECONDS,
             "free disk space or repair the disk",
         ),
+        IncidentKind::SyncOverdue => (
+            FindingId::SyncOverdue,
+            None,
+            ONGOING_SECONDS,
+            "`synced()` fails on that node until the transfer completes; if it does not, check the \
+             links to the other replicas, and their disks",
+        ),
         // Recorded every 10 s.
         IncidentKind::AbandonedWriterIds => (
             FindingId::AbandonedWriterIds,

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use macula::discard::Discard as _;
 use futures_util::future::join_all;
 use futures_util::stream::{BoxStream, StreamExt as _};
+use macula::discard::Discard as _;
 use nebula::call::{Entry, NodeRef};
 use nebula::{CallError, Node};
 use serde_json::json;

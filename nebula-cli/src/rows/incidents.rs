@@ -124,7 +124,7 @@ fn is_ongoing(kind: IncidentKind) -> bool {
     use IncidentKind::{
         AbandonedWriterIds, CertificateExpiring, CertificateFlawed, DhtNotReplicated, HubIsolated,
         LoopbackAddress, MissingImport, NoRelay, NoSeed, PolicyFlawed, PolicyMissing, Provisional,
-        ReloadFailed, SameKey, ServiceFailed, SilentSeed, Storage, UnpublishedExport,
+        ReloadFailed, SameKey, ServiceFailed, SilentSeed, Storage, SyncOverdue, UnpublishedExport,
         UnscopedEvents, VoterStopped, VoterWaits,
     };
     matches!(
@@ -146,6 +146,7 @@ fn is_ongoing(kind: IncidentKind) -> bool {
             | ServiceFailed
             | SilentSeed
             | Storage
+            | SyncOverdue
             | UnpublishedExport
             | UnscopedEvents
             | VoterStopped
@@ -270,6 +271,7 @@ impl IncidentRow {
             IncidentKind::Distrusted => format!("{subject} disconnected {nodes}{times}: {detail}"),
             IncidentKind::ReloadFailed => format!("{nodes} cannot reload its {subject}: {detail}"),
             IncidentKind::Storage => format!("{nodes} cannot write {subject}: {detail}"),
+            IncidentKind::SyncOverdue => format!("{nodes} has not synced {subject}: {detail}"),
             IncidentKind::AbandonedWriterIds => {
                 format!("crashed nodes have left {detail} writer ids in {subject}")
             }

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::{Stream, StreamExt as _, stream};
 use macula::sync::Mutex;
 use nebula::bridging::{EventCursor, ObserverGuard, OpaqueBatch};
 use nebula::pubsub::{OpaqueEvent, OpaqueEvents};
 use nebula::{Context, Service};
+use nebula_util::discard::Discard as _;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::future::{join, join_all};
 use macula::sync::Mutex;
 use nebula::NodeId;
 use nebula::bridging::{Delivery, EventCursor, has_overload_protection, in_cluster};
 use nebula::pubsub::{OpaqueEvent, OpaqueEvents, PublishError};
 use nebula_util::backoff::Backoff;
+use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -58,7 +58,9 @@ pub(super) async fn run(
     // It commits during the takeover too, when it may have the only copy of the checkpoint.
     stop.run_until_cancelled(join(reader.read(), reader.commit_periodically())).await;
     if reader.has_taken_over.load(Ordering::Relaxed) {
-        timeout(HANDOVER_TIMEOUT, reader.confirm_delivery()).await.discard("the successor replays the rest");
+        timeout(HANDOVER_TIMEOUT, reader.confirm_delivery())
+            .await
+            .discard("the successor replays the rest");
         reader.update_progress(|checkpoint, _| checkpoint.next_epoch(id, None));
         drop(reader_lock);
         reader.commit().await;
@@ -158,7 +160,12 @@ impl Reader {
                 exporters.iter().filter(|it| it.node != source.node && it.is_responsive);
             other_exporters.any(|other| is_unresponsive || (other.has_log && !source.has_log))
         };
-        self.import.exporters.subscribe().wait_for(has_better).await.discard("the sender outlives this wait");
+        self.import
+            .exporters
+            .subscribe()
+            .wait_for(has_better)
+            .await
+            .discard("the sender outlives this wait");
     }
 
     async fn connect_with_retries(&self) -> Exporter {
@@ -166,7 +173,12 @@ impl Reader {
         loop {
             let is_reachable =
                 |exporters: &Vec<Exporter>| exporters.iter().any(|it| it.is_responsive);
-            self.import.exporters.subscribe().wait_for(is_reachable).await.discard("the sender outlives this wait");
+            self.import
+                .exporters
+                .subscribe()
+                .wait_for(is_reachable)
+                .await
+                .discard("the sender outlives this wait");
             match self
                 .connect(grace_deadline.is_some_and(|deadline| deadline <= Instant::now()))
                 .await

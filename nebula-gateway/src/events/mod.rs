@@ -12,7 +12,6 @@ use std::convert::Infallible;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::Arc;
 
-use nebula_util::discard::Discard as _;
 use axum::extract::{Query, State};
 use axum::http::header::ACCEPT;
 use axum::http::request::Parts;
@@ -24,6 +23,7 @@ use macula::sync::Mutex;
 use macula::trust::access::Permission;
 use nebula::bridging::{FeedItem, event_feed};
 use nebula::{Node, Status};
+use nebula_util::discard::Discard as _;
 use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::{Instant, interval};
@@ -140,7 +140,11 @@ impl ExposedEvents {
     async fn subscribe(self: &Arc<Self>, filter: Filter, last_id: Option<&str>) -> Subscription {
         let feed = self.get_or_start_feed();
         // If the node has stopped, the stream is empty. After an error, a browser would not reconnect.
-        feed.is_subscribed.clone().wait_for(|is_subscribed| *is_subscribed).await.discard("a stopped node has no events");
+        feed.is_subscribed
+            .clone()
+            .wait_for(|is_subscribed| *is_subscribed)
+            .await
+            .discard("a stopped node has no events");
         feed.join(filter, last_id)
     }
 

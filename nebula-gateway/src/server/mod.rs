@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use nebula_util::discard::Discard as _;
 use axum::Router;
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
@@ -25,6 +24,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use nebula::Status;
+use nebula_util::discard::Discard as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -229,7 +229,10 @@ impl ServerState {
 
     /// Waits until the server stops accepting connections.
     async fn until_stopping(mut self) {
-        self.0.wait_for(|phase| *phase >= ShutdownPhase::Stopping).await.discard("the server has stopped");
+        self.0
+            .wait_for(|phase| *phase >= ShutdownPhase::Stopping)
+            .await
+            .discard("the server has stopped");
     }
 
     /// Applies the server's guarantees to a response of the app.
@@ -292,7 +295,9 @@ async fn serve_connection(
     // Limit unsent data, or a slow client would have to read megabytes before a write makes
     // progress.
     #[cfg(target_os = "linux")]
-    socket2::SockRef::from(&stream).set_tcp_notsent_lowat(128 << 10).discard("only affects performance");
+    socket2::SockRef::from(&stream)
+        .set_tcp_notsent_lowat(128 << 10)
+        .discard("only affects performance");
     let (stream, connection) = ConnectionStream::new(stream);
     let timer = RequestTimer::new(&connection);
     let server = ServerState(phases.clone());

@@ -48,6 +48,15 @@ macro_rules! with_behavior_table {
                 nested_calls_inherit_longer_deadline: V0_1_4..,
                 /// A call with `balance_by` cannot be stored, instead of losing that option.
                 stored_calls_reject_score: V0_1_4..,
+                /// `among` on a client without a node also applies to `first()` and to a single name.
+                names_every_local_replica: V0_1_4..,
+                /// `shutdown` fails if a stop hook fails or times out, or if state or events are not
+                /// handed over.
+                shutdown_reports_unfinished_work: V0_1_4..,
+                /// `shutdown` aborts the hooks, child tasks and event handlers that outlast it.
+                shutdown_aborts_unfinished_work: V0_1_4..,
+                /// A new subscription reports a publisher that has not sent its retained events.
+                reports_unfetched_retained_events: V0_1_4..,
             }
 
             options {

@@ -11,3 +11,4 @@ mod monitor;
 pub(crate) mod roles;
 pub(crate) mod serve;
 mod shutdown;
+mod until_signal;

@@ -1,4 +1,4 @@
-//! Graceful shutdown of a node, on request or on a termination signal.
+//! Graceful shutdown of a node.
 //!
 //! Any handler may call any local service, so no service of the application closes before all
 //! admitted work has finished. Until then, those services accept only nested local calls.
@@ -7,21 +7,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use nebula_util::cancel::SpawnOnDrop;
+use nebula_util::discard::Discard as _;
 use nebula_util::wait::deadline_after;
-use tokio::select;
-use tokio::time::Instant;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout_at};
 
 use crate::client::calling_node::{CallingNode, in_runtime};
 use crate::contract::is_application_service;
 use crate::error::{Error, Result};
 use crate::node::feature::{FinalCheck, Stage};
-use crate::node::signals::nth_signal;
 use crate::node::{Node, SharedNodeState};
-use crate::service::instance::ServiceHandle;
+use crate::service::instance::{ServiceError, ServiceHandle};
 use crate::service::serving_node::ServingNode;
 
 /// The minimum time for flushing the replies of calls that have just finished.
@@ -32,6 +31,12 @@ const MIN_GRACE_LEFT: Duration = Duration::from_secs(2);
 
 /// The time that plugins have to stop after the grace period.
 const PLUGIN_STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// After that, the time for the services that have waited for the aborted code.
+const FINAL_HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long to wait for aborted code, which may block its thread and never exit.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Shuts the node down gracefully.
@@ -51,12 +56,22 @@ impl Node {
     /// `on_leave` can still make calls and publish events. Meanwhile, a hub hands its leaves over.
     ///
     /// If this node has shared state that other nodes lack, it first waits for that state to
-    /// replicate: at most a minute, or 5 seconds without progress.
+    /// replicate: at most a minute, or 5 seconds without progress. Once its services have stopped,
+    /// it rejects further writes, and hands over or saves the rest, for at most another minute.
+    ///
+    /// Actors and event handlers that remain 5 s after the grace period are aborted at their next
+    /// await, and hooks and child tasks 2 s later. So none runs after this method has returned,
+    /// unless it blocks its thread. Before [`V0_1_4`](crate::BehaviorVersion::V0_1_4), only actors
+    /// and the handlers of calls are aborted.
     ///
     /// # Errors
     ///
     /// Returns an error if calls are still running, or actors remain, at the end of the grace
     /// period. The node has stopped anyway.
+    ///
+    /// From `V0_1_4` on, the error also lists stop hooks that failed or timed out, cancelled
+    /// background calls, unsent events, and shared state that another replica or the disk should
+    /// have taken. Earlier versions only log them.
     ///
     /// # Cancel safety
     ///
@@ -76,7 +91,7 @@ impl Node {
     pub(super) fn shutdown_boxed(self) -> BoxFuture<'static, Result<()>> {
         Box::pin(in_runtime(Some(Arc::clone(self.calling_node())), async move {
             let SharedNodeState { calling_node, server, .. } = &**self.shared;
-            let ServingNode { services: managed, grace, .. } = &**server;
+            let ServingNode { services: managed, grace, unfinished, .. } = &**server;
             let CallingNode { mesh, slots, refresh_task, background, .. } = &**calling_node;
             let started_at = Instant::now();
             let mut checks = self.stop_features(Stage::HandOver { grace: *grace }).await;
@@ -99,15 +114,12 @@ impl Node {
                 }
             }
             // The plugins of a service stop once it is closed and its calls have finished.
-            let stopping = managed
-                .into_iter()
-                .map(|service| tokio::spawn(async move { service.stop().await }.boxed()));
-            let stopping: Vec<_> = stopping.collect();
-            let stopping = async {
-                for task in stopping {
-                    drop(task.await);
-                }
+            let stop = |service: &ServiceHandle| {
+                let owned = service.clone();
+                (service.clone(), tokio::spawn(async move { owned.stop().await }.boxed()))
             };
+            let mut stopping = Vec::from_iter(managed.iter().map(stop));
+            drop(managed);
             // The rest of the grace period is for the drain hooks of plugins.
             self.admitted_work_finished(grace_left / 10 * 9).await;
             services.iter().for_each(|served| served.close());
@@ -117,36 +129,81 @@ impl Node {
                 }
             };
             // Running handlers may still start background calls, so wait for the handlers first.
-            let drained = tokio::time::timeout_at(deadline, idle).await;
-            background.finish(deadline).await;
-            if tokio::time::timeout_at(deadline + PLUGIN_STOP_TIMEOUT, stopping).await.is_err() {
-                tracing::warn!(
-                    target: "nebula::node::shutdown",
-                    node = self.name(),
-                    "timed out waiting for a service's plugins to stop"
-                );
+            let drained = timeout_at(deadline, idle).await;
+            if let calls @ 1.. = background.finish(deadline).await {
+                unfinished.report(format!("cancelled {calls} casts or other background calls"));
             }
-            checks.extend(self.stop_features(Stage::Close).await);
-            let errors = Vec::from_iter(checks.into_iter().filter_map(|check| check()));
+            wait_until_stopped(&mut stopping, deadline + PLUGIN_STOP_TIMEOUT).await;
+            let mut errors = Vec::from_iter(checks.into_iter().filter_map(|check| check()));
+            self.abort_services(stopping).await;
+            let checks = self.stop_features(Stage::Close).await;
+            errors.extend(checks.into_iter().filter_map(|check| check()));
             let remaining = deadline.saturating_duration_since(Instant::now());
             mesh.shutdown(remaining.max(MIN_REPLY_FLUSH_TIME)).await;
+            unfinished.tasks.close();
+            let exited = async {
+                unfinished.tasks.wait().await;
+                join_all(services.iter().map(|served| served.idle())).await;
+            };
+            if tokio::time::timeout(ABORT_TIMEOUT, exited).await.is_err() {
+                unfinished
+                    .report("a handler blocks its thread, or its local caller does not poll it");
+            }
             calling_node.stopped.store(true, Ordering::SeqCst);
             refresh_task.abort();
             self.shared.registry.clear();
             self.shared.extensions.clear();
             server.events.close();
             server.service_changed();
-            if let Some(error) = errors.into_iter().next().filter(|_| drained.is_ok()) {
-                return Err(error);
-            }
-            drained.map_err(|_| {
-                Error::msg(format!(
+            if drained.is_err() {
+                let message = format!(
                     "calls on `{}` were still in flight after the grace period of {grace:?}; \
                      increase it with `.grace(..)`, or shorten the method timeouts",
                     self.name(),
-                ))
-            })
+                );
+                errors.insert(0, Error::msg(message));
+            }
+            self.shutdown_result(errors)
         }))
+    }
+
+    /// Aborts the application's code, and then the services that still do not stop.
+    async fn abort_services(&self, mut stopping: Vec<StoppingService>) {
+        let server = self.server();
+        server.unfinished.aborted.cancel();
+        let mut is_handing_over = true;
+        while is_handing_over && !stopping.is_empty() {
+            is_handing_over = !server.unfinished.handovers.is_empty();
+            wait_until_stopped(&mut stopping, deadline_after(FINAL_HANDOVER_TIMEOUT)).await;
+            is_handing_over |= !server.unfinished.handovers.is_empty();
+        }
+        for (service, _) in &stopping {
+            tracing::warn!(
+                target: "nebula::node::shutdown",
+                node = self.name(),
+                service = service.name(),
+                "timed out waiting for a service's plugins to stop"
+            );
+            server.unfinished.report(format!("timed out stopping `{}`", service.name()));
+        }
+        if self.behavior().shutdown_aborts_unfinished_work {
+            for (service, _) in &stopping {
+                service.abandon();
+                server.services.release(service.name());
+            }
+            wait_until_stopped(&mut stopping, deadline_after(ABORT_TIMEOUT)).await;
+        }
+    }
+
+    fn shutdown_result(&self, errors: Vec<Error>) -> Result<()> {
+        let failures = self.server().unfinished.failures();
+        let is_clean = failures.is_empty() && errors.len() <= 1;
+        if is_clean || !self.behavior().shutdown_reports_unfinished_work {
+            return errors.into_iter().next().map_or(Ok(()), Err);
+        }
+        let all = Vec::from_iter(errors.iter().map(ToString::to_string).chain(failures));
+        let name = self.name();
+        Err(Error::msg(format!("`{name}` stopped with unfinished work: {}", all.join(". Also: "))))
     }
 
     async fn stop_features(&self, stage: Stage) -> Vec<FinalCheck> {
@@ -183,7 +240,9 @@ impl Node {
                 tokio::task::coop::consume_budget().await;
             }
         };
-        tokio::time::timeout_at(deadline_after(limit), finished).await.discard("the shutdown reports what remains");
+        timeout_at(deadline_after(limit), finished)
+            .await
+            .discard("the shutdown reports what remains");
     }
 
     /// Simulates a crash: stops immediately, without leaving the cluster.
@@ -201,6 +260,7 @@ impl Node {
             }
         }
         background.stop();
+        server.unfinished.aborted.cancel();
         calling_node.stopped.store(true, Ordering::SeqCst);
         refresh_task.abort();
         // No stop hook runs, so the tasks that wait for the node to stop are woken here.
@@ -210,96 +270,20 @@ impl Node {
     }
 }
 
+type StoppingService = (ServiceHandle, JoinHandle<Result<(), ServiceError>>);
+
+/// Removes the services that stop before the deadline. Each reports its own failures.
+async fn wait_until_stopped(stopping: &mut Vec<StoppingService>, deadline: Instant) {
+    for (service, mut task) in std::mem::take(stopping) {
+        if timeout_at(deadline, &mut task).await.is_err() {
+            stopping.push((service, task));
+        }
+    }
+}
+
 /// Logs the error of a shutdown whose future was dropped.
 fn log_error(stopped: Result<()>) {
     if let Err(error) = stopped {
         tracing::warn!(target: "nebula::node::shutdown", %error, "shutdown was not graceful");
-    }
-}
-
-impl Node {
-    /// Runs until ctrl-c or SIGTERM, then [shuts down](Self::shutdown) gracefully, so that no call
-    /// fails.
-    ///
-    /// `docker stop`, Kubernetes and systemd send SIGTERM. A second signal exits the process
-    /// immediately, with status 130 (ctrl-c) or 143 (SIGTERM) and without running destructors. This
-    /// method also returns if the node is shut down by other means.
-    ///
-    /// A signal that arrives before this call terminates the process as usual. PID 1 in a container
-    /// is not terminated, so in that case the node buffers signals for this call from
-    /// [`start`](crate::NodeBuilder::start) onwards.
-    ///
-    /// On Windows, ctrl-break counts as ctrl-c. Closing the console counts as SIGTERM, but Windows
-    /// kills the process about 5 s later. The same applies to a system shutdown, which Windows does
-    /// not report to every program.
-    ///
-    /// ```no_run
-    /// # use nebula::prelude::*;
-    /// # #[service(global)]
-    /// # trait Clock { #[api] async fn ticks(&self) -> u8; }
-    /// # struct Wall;
-    /// # impl Clock for Wall { async fn ticks(&self) -> u8 { 7 } }
-    /// #[tokio::main]
-    /// async fn main() -> nebula::Result<()> {
-    ///     let node = Node::builder("clock").serve(Wall).start().await?;
-    ///     node.run_until_signal().await
-    /// }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if signals cannot be received, and the errors of
-    /// [`shutdown`](Self::shutdown).
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future before the signal has no effect. A shutdown that has begun continues.
-    pub async fn run_until_signal(&self) -> Result<()> {
-        self.until_signal().await?;
-        if self.has_stopped() { Ok(()) } else { self.shutdown().await }
-    }
-
-    /// Waits for ctrl-c or SIGTERM, or until the node is shut down by other means.
-    ///
-    /// Use it to stop something else first, such as an HTTP server whose requests still need the
-    /// node. Afterwards, a second signal exits the process immediately. Several tasks may wait, and
-    /// once the signal has arrived, this method returns immediately.
-    ///
-    /// This method is cancel safe.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if signals cannot be received.
-    pub async fn until_signal(&self) -> Result<()> {
-        let mut signals = self.shared.signals.watch()?;
-        let node = self.name();
-        select! {
-            Some((name, _)) = nth_signal(&mut signals, 0) => {
-                tracing::info!(
-                    target: "nebula::node::shutdown",
-                    node,
-                    "received {name}; shutting down gracefully (a second signal exits immediately)"
-                );
-            }
-            () = self.stopped() => return Ok(()),
-        }
-        let node = node.to_owned();
-        tokio::spawn(async move {
-            let Some((name, status)) = nth_signal(&mut signals, 1).await else { return };
-            tracing::warn!(
-                target: "nebula::node::shutdown",
-                node,
-                "received a second signal ({name}); aborting in-flight calls"
-            );
-            // Exit directly: a runtime shutdown would wait for handlers that block their threads.
-            std::process::exit(status)
-        });
-        Ok(())
-    }
-
-    /// Resolves when the node has been shut down.
-    async fn stopped(&self) {
-        let mut changes = self.watch_local_services();
-        while !self.has_stopped() && changes.changed().await.is_ok() {}
     }
 }

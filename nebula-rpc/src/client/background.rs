@@ -72,17 +72,20 @@ impl BackgroundCalls {
     }
 
     /// Waits for all calls to finish. Cancels calls that are still running at `deadline`, and any
-    /// added later.
-    pub(crate) async fn finish(&self, deadline: Instant) {
+    /// added later. Returns the number of calls that were still running.
+    pub(crate) async fn finish(&self, deadline: Instant) -> usize {
         self.tasks.close();
-        if timeout_at(deadline, self.tasks.wait()).await.is_err() {
+        let finished = timeout_at(deadline, self.tasks.wait()).await;
+        let calls = finished.map_or(self.tasks.len(), |()| 0);
+        if calls > 0 {
             tracing::warn!(
                 target: "nebula::client::background",
-                calls = self.tasks.len(),
+                calls,
                 "cancelling unfinished background calls"
             );
         }
         self.stopped.cancel();
+        calls
     }
 }
 

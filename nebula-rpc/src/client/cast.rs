@@ -7,10 +7,10 @@ use std::fmt;
 use std::future::poll_fn;
 use std::sync::Arc;
 
-use nebula_util::discard::Discard as _;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use macula::rpc::MAX_EXTENSIONS;
+use nebula_util::discard::Discard as _;
 use tokio::sync::oneshot;
 use tokio::task::coop::consume_budget;
 
@@ -274,14 +274,16 @@ async fn send(
         let result = result.await;
         drop(permits);
         let Some(started) = started else { return count_guard.finish(result) };
-        started.send(match result {
-            Err(error) if error.executed() == Executed::No => Err(error),
-            result => {
-                count_guard.start();
-                count_guard.finish(result);
-                Ok(())
-            }
-        }).discard("a cast outlives its caller");
+        started
+            .send(match result {
+                Err(error) if error.executed() == Executed::No => Err(error),
+                result => {
+                    count_guard.start();
+                    count_guard.finish(result);
+                    Ok(())
+                }
+            })
+            .discard("a cast outlives its caller");
     };
     match local_node {
         Some(local_node) => local_node.background.run(task),

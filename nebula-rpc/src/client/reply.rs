@@ -10,9 +10,9 @@ use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use macula::identity::NodeId;
 use macula::rpc::Headers;
+use nebula_util::discard::Discard as _;
 
 use self::late::{LateResults, ReplyDecoder};
 use crate::client::error::CallError;

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use nebula_util::discard::Discard as _;
 use arc_swap::ArcSwap;
 use macula::Mesh;
 use macula::directory::NodeRecord;
 use macula::fleet::Origin;
 use macula::identity::NodeId;
 use macula::rpc::HandlerError;
+use nebula_util::discard::Discard as _;
 
 use crate::context::Caller;
 

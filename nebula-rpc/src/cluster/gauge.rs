@@ -10,10 +10,10 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use macula::Mesh;
 use macula::sync::Mutex;
 use macula::text::Safe;
+use nebula_util::discard::Discard as _;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 

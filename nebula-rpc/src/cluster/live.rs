@@ -10,7 +10,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use arc_swap::ArcSwap;
 use macula::Mesh;
 use macula::directory::{NodeRecord, NodeStatus, View, standing};
@@ -18,6 +17,7 @@ use macula::identity::NodeId;
 use macula::sync::Mutex;
 use macula::text::Safe;
 use macula::trust::Role;
+use nebula_util::discard::Discard as _;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -124,7 +124,11 @@ impl LiveCluster {
     }
 
     pub(crate) async fn changed_since(&self, revision: u64) {
-        self.revision.subscribe().wait_for(|latest| *latest != revision).await.discard("the sender outlives this wait");
+        self.revision
+            .subscribe()
+            .wait_for(|latest| *latest != revision)
+            .await
+            .discard("the sender outlives this wait");
     }
 
     pub(crate) fn joined_at(&self) -> Option<Instant> {

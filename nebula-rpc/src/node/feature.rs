@@ -42,8 +42,8 @@ pub(crate) enum Stage {
     Close,
 }
 
-/// A feature's part in a stage. It may leave a check, which runs after the last stage and can fail
-/// the shutdown.
+/// A feature's part in a stage. It may leave a check, which can fail the shutdown. The check runs
+/// when the services have stopped or timed out, or else at the end of its stage.
 pub(crate) type Stopping<'a> = BoxFuture<'a, Option<FinalCheck>>;
 pub(crate) type FinalCheck = Box<dyn FnOnce() -> Option<Error> + Send>;
 
@@ -52,6 +52,19 @@ pub(crate) type PrepareElection = fn(Service) -> (Service, BeginElection);
 pub(crate) type BeginElection = Box<dyn FnOnce(&Node, &ServiceHandle) + Send>;
 
 /// One feature on one node. By default, each method does nothing.
+///
+/// Every feature keeps one order:
+///
+/// - **Start.** It vouches for nothing until all its sources have answered. Until then, a read waits,
+///   fails or says what is missing. A timeout ends such a wait, but does not replace the answer.
+/// - **Stop.** It first rejects new work, and only then hands over the rest. What remains goes to
+///   [`UnfinishedWork::report`], a [`FinalCheck`] or the error of a stop hook, and so to the caller
+///   of `shutdown`.
+/// - **Afterwards** none of the application's code runs, because a feature starts such code only in a
+///   call, a plugin's child task or [`UnfinishedWork::supervise`].
+///
+/// [`UnfinishedWork::report`]: crate::service::unfinished::UnfinishedWork::report
+/// [`UnfinishedWork::supervise`]: crate::service::unfinished::UnfinishedWork::supervise
 pub(crate) trait Feature: Any + Send + Sync {
     /// Called once the services of the node's builder have started.
     fn start(&self, _: &Node) {}

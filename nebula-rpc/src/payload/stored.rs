@@ -7,9 +7,9 @@
 
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use macula::rpc::{CallControl, Headers};
+use nebula_util::discard::Discard as _;
 use tokio::time::Instant;
 
 use super::codec::CallCodec;
@@ -28,7 +28,9 @@ pub(crate) fn admit(headers: &mut Headers, control: &CallControl) -> bool {
         let remaining = control.deadline().saturating_duration_since(Instant::now());
         // The extension is used even without a wait, so that the handler does not get an extra one.
         // If the deadline cannot be extended, the call runs in the time that it has left.
-        control.extend(timeout.saturating_sub(remaining).max(Duration::from_micros(1))).discard("the call has less time");
+        control
+            .extend(timeout.saturating_sub(remaining).max(Duration::from_micros(1)))
+            .discard("the call has less time");
     }
     headers.remove(STORED_HEADER)
 }

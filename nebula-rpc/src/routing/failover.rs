@@ -24,9 +24,9 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use macula::rpc::{Executed, Headers, NO_CRASH, REASON_HEADER, RpcError};
 use nebula_util::backoff::{Backoff, jitter};
+use nebula_util::discard::Discard as _;
 use rand::{Rng, RngExt};
 
 /// The maximum number of attempts of one call, including the first. Waits for capacity and the
@@ -347,7 +347,9 @@ impl RetryBudget {
     fn add(&self, amount: u32) {
         let add =
             |tokens: u32| (tokens < self.cap).then(|| tokens.saturating_add(amount).min(self.cap));
-        self.tokens.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).discard("the bucket is full");
+        self.tokens
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+            .discard("the bucket is full");
     }
 
     /// Takes one retry. Returns false if the budget is exhausted.

@@ -25,3 +25,4 @@ pub(crate) mod slot;
 mod span;
 pub(crate) mod stream_handler;
 pub(crate) mod stream_stop;
+pub(crate) mod unfinished;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, ready};
 use std::thread;
 
-use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use macula::rpc::{CallControl, Headers, RpcError};
+use nebula_util::discard::Discard as _;
 use tokio::time::Instant;
 
 use super::activity::{TrackedCall, record_failure, with_queueing};

@@ -14,6 +14,7 @@ use super::admitted::AdmittedWork;
 use super::instance::{ServiceError, ServiceHandle};
 use super::replica_count::ReplicaCount;
 use super::slot::ServiceSlots;
+use super::unfinished::UnfinishedWork;
 use crate::behavior::Behavior;
 use crate::cluster::callers::CallerDirectory;
 use crate::contract::by_name::ContractRegistry;
@@ -40,6 +41,7 @@ pub(crate) struct ServingNode {
     /// The callers of exported services.
     pub(crate) callers: CallerDirectory,
     pub(crate) admitted: AdmittedWork,
+    pub(crate) unfinished: UnfinishedWork,
     pub(crate) grace: Duration,
     /// The end of the grace period, once the shutdown has closed the services.
     pub(crate) grace_deadline: OnceLock<Instant>,

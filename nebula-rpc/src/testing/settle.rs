@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use futures_util::future::select_all;
 use macula::Mesh;
 use macula::identity::NodeId;
+use nebula_util::discard::Discard as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -113,7 +113,8 @@ fn format_mismatches(mismatches: &[(String, Vec<String>)]) -> String {
     let mut table =
         format!("the cluster did not settle within {SETTLE_TIMEOUT:?} of virtual time:\n");
     for (name, mismatches) in mismatches {
-        writeln!(table, "  {name:<20} {}", mismatches.join(", ")).discard("writing to a string cannot fail");
+        writeln!(table, "  {name:<20} {}", mismatches.join(", "))
+            .discard("writing to a string cannot fail");
     }
     table
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::page::{files, read};
 
-const CRATES: [&str; 12] = [
+pub(crate) const CRATES: [&str; 12] = [
     "internal/codec",
     "internal/config",
     "internal/schema",

@@ -3,6 +3,7 @@
 
 mod behavior;
 mod contents;
+mod discarded;
 mod layers;
 mod links;
 mod log_targets;

@@ -334,3 +334,17 @@ async fn methods_for_feeds_and_claims_keep_their_wire_format() {
         ]
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn slow_publisher_of_retained_events_is_reported() {
+    let mut cluster = Cluster::new(9);
+    let publisher = cluster.node("a").start().await;
+    let subscriber = cluster.node("b").start().await;
+    publisher.publish(Reading { sensor: 0, value: 1 }).await.unwrap();
+    let _earlier = subscriber.subscribe::<Reading>().await.unwrap();
+    cluster.settle().await;
+    cluster.everywhere().delay(nebula::testing::ms(700));
+    let mut readings = subscriber.subscribe::<Reading>().await.unwrap();
+    let missed = next(&mut readings).await.unwrap_err();
+    assert_eq!((missed.reason, missed.publisher.id), (MissedReason::NotFetched, publisher.id()));
+}

@@ -8,6 +8,7 @@ mod persist;
 mod presence;
 mod replicated;
 mod restarts;
+mod unfinished;
 mod writer_ids;
 
 use std::time::Duration;

@@ -6,10 +6,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use nebula_util::discard::Discard as _;
 use nebula_util::panics::panicked;
 use nebula_util::text::Safe;
 use nebula_util::wait::{deadline_after, or_pending};

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::SystemTime;
 
-use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use nebula_util::discard::Discard as _;
 use nebula_util::wait::or_pending;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
@@ -117,11 +117,13 @@ impl LifecycleDriver {
         // callers resume.
         drop(self);
         for LifecycleRequest { command, reply } in waiters {
-            reply.send(match command {
-                LifecycleCommand::Shutdown(_)
-                | LifecycleCommand::SetDesired(DesiredState::Inactive, _) => Ok(()),
-                _ => Err(LifecycleError::Stopped),
-            }).discard("the receiver may be gone");
+            reply
+                .send(match command {
+                    LifecycleCommand::Shutdown(_)
+                    | LifecycleCommand::SetDesired(DesiredState::Inactive, _) => Ok(()),
+                    _ => Err(LifecycleError::Stopped),
+                })
+                .discard("the receiver may be gone");
         }
     }
 
@@ -130,7 +132,10 @@ impl LifecycleDriver {
             LifecycleCommand::Start | LifecycleCommand::SetDesired(..)
                 if self.machine.is_shutting_down() =>
             {
-                request.reply.send(Err(LifecycleError::Stopped)).discard("the receiver may be gone");
+                request
+                    .reply
+                    .send(Err(LifecycleError::Stopped))
+                    .discard("the receiver may be gone");
                 return;
             }
             LifecycleCommand::Start => {

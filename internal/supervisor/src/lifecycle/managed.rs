@@ -13,10 +13,10 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use arc_swap::ArcSwap;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use nebula_util::discard::Discard as _;
 use nebula_util::panics::{panic_message, panicked};
 use nebula_util::text::Safe;
 use tokio::sync::{mpsc, watch};

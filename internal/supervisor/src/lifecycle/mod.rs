@@ -17,8 +17,8 @@ mod status;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
-use nebula_util::discard::Discard as _;
 use futures_util::future::BoxFuture;
+use nebula_util::discard::Discard as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 
@@ -61,7 +61,9 @@ impl LifecycleHandle {
     /// that the start is the first command.
     pub fn begin(&self) {
         let (reply, _) = oneshot::channel();
-        self.commands.try_send(LifecycleRequest { command: LifecycleCommand::Start, reply }).discard("the channel is empty");
+        self.commands
+            .try_send(LifecycleRequest { command: LifecycleCommand::Start, reply })
+            .discard("the channel is empty");
     }
 
     /// Aborts the driver in any state. No hooks are called. The caller must stop what the service

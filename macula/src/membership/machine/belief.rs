@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use foca::{Message, Runtime, Timer};
+use nebula_util::discard::Discard as _;
 use tokio::time::Instant;
 
 use super::{LEFT_INCARNATION, MembershipMachine};
@@ -185,8 +185,12 @@ impl MembershipMachine {
         let Some(known) = known else { return };
         // This incarnation overrides all claims of other nodes about that generation.
         let down = foca::Member::new(known, u16::MAX, foca::State::Down);
-        self.foca.apply_many([down].into_iter(), false, &mut self.outputs).discard("nothing is encoded or sent");
-        self.foca.handle_timer(Timer::RemoveDown(known), &mut self.outputs).discard("nothing is encoded or sent");
+        self.foca
+            .apply_many([down].into_iter(), false, &mut self.outputs)
+            .discard("nothing is encoded or sent");
+        self.foca
+            .handle_timer(Timer::RemoveDown(known), &mut self.outputs)
+            .discard("nothing is encoded or sent");
     }
 
     /// Adds a member whose new record has arrived. The record overrides an earlier verdict that

@@ -9,8 +9,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use foca::{Runtime, State, Timer, TimerToken};
+use nebula_util::discard::Discard as _;
 use rand::seq::SliceRandom;
 use tokio::time::Instant;
 
@@ -95,7 +95,9 @@ impl MembershipMachine {
             return;
         };
         let suspicion = MemberClaim::new(member, incarnation, State::Suspect);
-        self.foca.apply_many([suspicion].into_iter(), true, &mut self.outputs).discard("encoding into memory cannot fail");
+        self.foca
+            .apply_many([suspicion].into_iter(), true, &mut self.outputs)
+            .discard("encoding into memory cannot fail");
         let timer = Timer::ChangeSuspectToDown { member_id: member, incarnation, token };
         self.outputs.submit_after(timer, config_for(self.configured_size).suspect_to_down_after);
     }

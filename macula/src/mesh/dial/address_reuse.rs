@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::future::join_all;
+use nebula_util::discard::Discard as _;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -88,7 +88,9 @@ impl Dialler {
         let announced = join_all(
             other_members.into_iter().take(self.local.limits.kept_connections).map(announce),
         );
-        timeout(ANNOUNCEMENT_TIMEOUT, announced).await.discard("gossip reaches the remaining members");
+        timeout(ANNOUNCEMENT_TIMEOUT, announced)
+            .await
+            .discard("gossip reaches the remaining members");
     }
 
     /// Describes a failed dial of `node` at `addr` for the error of a call.

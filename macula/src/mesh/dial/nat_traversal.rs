@@ -5,10 +5,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use nebula_util::backoff::Backoff;
+use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -110,7 +110,9 @@ impl Dialler {
             if direct_failed.is_cancelled() {
                 return None;
             }
-            timeout(backoff.next_delay(), direct_failed.cancelled()).await.discard("either ends the delay");
+            timeout(backoff.next_delay(), direct_failed.cancelled())
+                .await
+                .discard("either ends the delay");
         }
     }
 

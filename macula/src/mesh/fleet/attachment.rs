@@ -8,8 +8,8 @@ mod keep_alive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use bytes::Bytes;
+use nebula_util::discard::Discard as _;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -68,7 +68,8 @@ impl Mesh {
         (channel.link.peer.id, async move {
             states
                 .wait_for(|it| it.channel.as_ref().is_none_or(|it| !Arc::ptr_eq(it, &channel)))
-                .await.discard("the sender outlives this wait");
+                .await
+                .discard("the sender outlives this wait");
         })
     }
 

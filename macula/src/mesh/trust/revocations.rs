@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
-use nebula_util::discard::Discard as _;
 use bytes::Bytes;
+use nebula_util::discard::Discard as _;
 use rand::seq::IteratorRandom as _;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};

@@ -74,7 +74,9 @@ impl Channel {
         if until < self.link.age_ms() {
             // The compare-exchange fails if another request was concurrently left unanswered.
             let unanswered = &self.go_away.unanswered_until_ms;
-            unanswered.compare_exchange(until, 0, Ordering::SeqCst, Ordering::SeqCst).discard("a later request is unanswered");
+            unanswered
+                .compare_exchange(until, 0, Ordering::SeqCst, Ordering::SeqCst)
+                .discard("a later request is unanswered");
         }
     }
 

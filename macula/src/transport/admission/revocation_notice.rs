@@ -8,8 +8,8 @@
 
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
+use nebula_util::discard::Discard as _;
 use quinn::{Connection, VarInt};
 use tokio::time::timeout;
 

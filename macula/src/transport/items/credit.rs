@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::task::AtomicWaker;
+use nebula_util::discard::Discard as _;
 use tokio::time::Instant;
 
 use super::ItemsError;

@@ -3,10 +3,10 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use nebula_util::discard::Discard as _;
 use quinn::SendStream;
 
 use super::credit::SendCredit;

@@ -5,8 +5,8 @@
 
 use std::collections::VecDeque;
 
-use nebula_util::discard::Discard as _;
 use bytes::Bytes;
+use nebula_util::discard::Discard as _;
 use tokio::sync::oneshot;
 
 use crate::limits::{BODY_SLOTS, MAX_FRAGMENT_BYTES};

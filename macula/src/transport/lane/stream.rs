@@ -10,8 +10,8 @@ use std::pin::{Pin, pin};
 use std::task::Context;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use bytes::Bytes;
+use nebula_util::discard::Discard as _;
 use quinn::{Connection, SendStream, WriteError};
 use tokio::time::{Instant, Sleep, timeout};
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use futures_util::FutureExt;
+use nebula_util::discard::Discard as _;
 use quinn::{RecvStream, SendStream, VarInt, WriteError};
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, timeout};

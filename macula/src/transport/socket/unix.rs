@@ -51,7 +51,9 @@ impl UnixSocket {
             return Err(io::Error::new(ErrorKind::PermissionDenied, "peer runs as another user"));
         }
         let writer = stream.into_std()?;
-        SockRef::from(&writer).set_send_buffer_size(SEND_BUFFER).discard("only affects performance");
+        SockRef::from(&writer)
+            .set_send_buffer_size(SEND_BUFFER)
+            .discard("only affects performance");
         let reader = pipe::Receiver::from_owned_fd_unchecked(writer.try_clone()?.into())?;
         Ok(Self { reader, writer, writable_watcher: None })
     }

@@ -39,7 +39,9 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 pub(super) fn for_datagrams(stream: TcpStream) -> Box<dyn ByteStream> {
     stream.set_nodelay(true).discard("only affects performance");
     #[cfg(target_os = "linux")]
-    socket2::SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_IN_KERNEL).discard("only affects performance");
+    socket2::SockRef::from(&stream)
+        .set_tcp_notsent_lowat(MAX_UNSENT_IN_KERNEL)
+        .discard("only affects performance");
     Box::new(NoSigpipe(stream))
 }
 

@@ -6,12 +6,12 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::rpc::Headers;
 use macula::sync::Mutex;
 use nebula_util::cancel::SpawnOnDrop;
+use nebula_util::discard::Discard as _;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -287,6 +287,7 @@ impl NodeBuilder {
                 grace: settings.grace,
                 grace_deadline: OnceLock::new(),
                 admitted: Default::default(),
+                unfinished: Default::default(),
                 has_overload_protection: settings.overload_protection,
                 behavior,
                 replicas,

@@ -13,9 +13,9 @@ mod round_trip;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use nebula_util::discard::Discard as _;
 use macula::identity::NodeId;
 use macula::rpc::{Headers, Progress};
+use nebula_util::discard::Discard as _;
 
 use self::local::{LocalAttempt, LocalStart};
 use self::remote::{AttemptOptions, RemoteAttempt};
@@ -57,7 +57,8 @@ impl RunningAttempt {
         if let Some(served) = local.filter(|_| local_node.is_none_or(|it| node.id == it.id())) {
             if options.retains_args {
                 // Arguments that cannot be encoded fail only an attempt on another node.
-                args.encode(payload, NegotiatedEncoding::initial(plan.types_key).codec(), true).discard("only a remote attempt then fails");
+                args.encode(payload, NegotiatedEncoding::initial(plan.types_key).codec(), true)
+                    .discard("only a remote attempt then fails");
             }
             let served = Arc::clone(served);
             let start = LocalStart::New(args.retained_if_consumed(payload));

@@ -8,12 +8,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::rpc::{
     self, DeadlineBudget, DeadlineExtension, Phase, Progress, ResponseFuture, SentFlag,
 };
+use nebula_util::discard::Discard as _;
 use tokio::time::Instant;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
@@ -194,7 +194,8 @@ impl RemoteAttempt {
         let mut time_budget = self.request.time_budget;
         if let Some(deadline) = self.response_future.deadline() {
             time_budget
-                .extend(deadline.saturating_duration_since(time_budget.deadline()), self.began).discard("the handler did not extend it");
+                .extend(deadline.saturating_duration_since(time_budget.deadline()), self.began)
+                .discard("the handler did not extend it");
         }
         time_budget
     }

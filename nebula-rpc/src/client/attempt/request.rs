@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::task::Waker;
 
-use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use macula::rpc::STREAM_LIMIT_HEADER;
 use macula::rpc::{DeadlineBudget, DeadlineExtension, Request, ResponseFuture, SentFlag};
 use nebula_codec::size_limit::with_size_limit;
+use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, timeout_at};
 
 use crate::client::calling_node::{CallingNode, in_runtime};
@@ -143,7 +143,9 @@ impl RemoteRequest {
         let target = self.target.id;
         let deadline = self.time_budget.deadline();
         Box::pin(in_runtime(Some(Arc::clone(&local_node)), async move {
-            timeout_at(deadline, local_node.mesh.flush(target)).await.discard("the request reports the timeout");
+            timeout_at(deadline, local_node.mesh.flush(target))
+                .await
+                .discard("the request reports the timeout");
         }))
     }
 }

@@ -25,7 +25,9 @@ impl Candidates {
             let found = Self::find(local_node, plan).await;
             let due_at = Self::members_due_at(&found, local_node, plan).map(|at| at.min(limit));
             let Some(until) = due_at.filter(|at| *at > Instant::now()) else { return found };
-            timeout_at(until, local_node.live.changed_since(revision)).await.discard("the loop checks again");
+            timeout_at(until, local_node.live.changed_since(revision))
+                .await
+                .discard("the loop checks again");
         }
     }
 

@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 use std::pin::pin;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use macula::directory::View;
 use macula::text::Safe;
+use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, sleep_until};
 
 use super::{Candidates, NoCandidates, cancelled};

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
+use crate::behavior::Behavior;
 use crate::client::calling_node::CallingNode;
 use crate::client::candidates::names::{one_per_name, without_predecessors};
 use crate::client::candidates::{Candidates, NoCandidates, cancelled};
@@ -60,10 +61,13 @@ impl Targets {
     }
 
     /// The targets of a client without a node, whose service stands in for each member of a replica set.
-    pub(super) fn in_process(targets: &TargetFilter) -> Self {
-        let TargetFilter::Among(replicas) = targets else {
-            return Self::exactly([NodeRef::in_process()].into());
-        };
+    pub(super) fn in_process(targets: &TargetFilter, kind: &FanoutKind) -> Self {
+        let single = || Self::exactly([NodeRef::in_process()].into());
+        let TargetFilter::Among(replicas) = targets else { return single() };
+        let needs_one_reply = replicas.names.len() == 1 || matches!(kind, FanoutKind::First);
+        if needs_one_reply && !Behavior::for_caller(None).names_every_local_replica {
+            return single();
+        }
         let members =
             (1..).zip(&replicas.names).map(|(number, name)| NodeRef::stand_in(number, name));
         Self::members(replicas, &Vec::from_iter(members))

@@ -6,8 +6,8 @@
 
 use std::fmt::Write;
 
-use nebula_util::discard::Discard as _;
 use macula::text::is_hidden;
+use nebula_util::discard::Discard as _;
 
 use super::{Route, RouteNode, Routes};
 

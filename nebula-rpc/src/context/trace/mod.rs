@@ -12,9 +12,9 @@
 mod headers;
 mod tracestate;
 
-use nebula_util::discard::Discard as _;
 use macula::rpc::Headers;
 use macula::rpc::admission::PRIORITY_HEADER;
+use nebula_util::discard::Discard as _;
 use tracing::level_filters::LevelFilter;
 
 use crate::contract::bridges::VIA_HEADER;
@@ -137,7 +137,9 @@ pub(crate) fn propagate(
 #[cold]
 pub(crate) fn inherited(headers: &Headers, span: &TraceContext) -> Headers {
     let mut inherited_headers = Headers::new();
-    inherited_headers.insert(TRACEPARENT_HEADER, &span.to_string()).discard("these two headers always fit");
+    inherited_headers
+        .insert(TRACEPARENT_HEADER, &span.to_string())
+        .discard("these two headers always fit");
     if parent_span(headers).is_some()
         && let Some(state) = valid_tracestate(headers)
     {

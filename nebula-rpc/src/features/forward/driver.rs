@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 
-use nebula_util::discard::Discard as _;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use macula::rpc::{Answer, Executed, NO_CRASH, Progress, REASON_HEADER, RpcError};
 use macula::sync::Mutex;
+use nebula_util::discard::Discard as _;
 use tokio::time::Instant;
 
 use super::attempt::AttemptResult;
@@ -233,7 +233,11 @@ impl<'a> Driver<'a> {
             // The lost node may have run the method, whatever the others have said.
             (_, Some((why, has_crashed)), _) => {
                 if !has_crashed {
-                    self.call.incoming.lease.reply_header(REASON_HEADER, NO_CRASH).discard("the caller then counts a crash");
+                    self.call
+                        .incoming
+                        .lease
+                        .reply_header(REASON_HEADER, NO_CRASH)
+                        .discard("the caller then counts a crash");
                 }
                 RpcError::OutcomeUnknown(why)
             }

@@ -13,12 +13,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use macula::rpc::Headers;
 use macula::text::Safe;
 use macula::{IncidentCause, IncidentKind};
 use nebula_util::backoff::Backoff;
+use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Key;

@@ -9,12 +9,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use macula::identity::NodeId;
 use macula::rpc::RpcError;
 use nebula_util::backoff::Backoff;
+use nebula_util::discard::Discard as _;
 use tokio::time::{sleep, timeout};
 
 use super::actors::{Actors, not_hosted_here};
@@ -51,7 +51,9 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
         }
         let keep_querying = async {
             loop {
-                timeout(CLAIM_RESTART_TIMEOUT, self.rejected()).await.discard("either restarts the claim");
+                timeout(CLAIM_RESTART_TIMEOUT, self.rejected())
+                    .await
+                    .discard("either restarts the claim");
                 self.actors.with_table(|table| table.begin_claim(self.id));
                 if let Err(refusal) = self.query_peers(false).await {
                     return refusal;

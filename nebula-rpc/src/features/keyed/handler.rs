@@ -13,16 +13,16 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, ready};
 
-use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::rpc::admission::Permit;
 use macula::rpc::{REASON_HEADER, RpcError, StopReason, run_blocking_method};
 use macula::text::Safe;
+use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, sleep_until};
 
 use super::actors::{Actors, CallAdmission};
-use super::supervise::{in_scope, lock_lost};
+use super::supervise::{Interruption, in_scope, lock_lost};
 use super::turn::Turn;
 use crate::context::trace::KEY_HEADER;
 use crate::context::{Context, outlive_caller};
@@ -142,7 +142,10 @@ impl<T: Send + 'static> KeyedHandler<T> {
         if let Some(reason) = refusal.activation_failure() {
             let reason = Safe(reason).to_string();
             let reason = &reason[..reason.floor_char_boundary(MAX_REASON_BYTES)];
-            self.cx.control().reply_header(REASON_HEADER, reason).discard("the caller then retries");
+            self.cx
+                .control()
+                .reply_header(REASON_HEADER, reason)
+                .discard("the caller then retries");
         }
         Failure::refused(refusal, false)
     }
@@ -169,7 +172,7 @@ impl<T: Send + 'static> KeyedHandler<T> {
         let task = async move {
             let method = poll_fn(|cx| running.poll(&actors, cx, &mut *values));
             let method = tokio::time::timeout_at(control.deadline(), in_scope(scope, method));
-            if let Ok(Err(failure)) = method.await {
+            if let Err(failure) = method.await.unwrap_or(Err(Interruption::TimedOut)) {
                 let key = Safe(&key);
                 let method = info.map(|info| info.method_name());
                 tracing::error!(

@@ -43,7 +43,10 @@ impl<T: Send + 'static> Actors<T> {
         match self.host_context() {
             Some(host_context) => {
                 let work = host_context.stopped.clone().run_until_cancelled_owned(work);
-                host_context.runtime.spawn(work.map(drop).boxed());
+                host_context
+                    .unfinished
+                    .tasks
+                    .spawn_on(work.map(drop).boxed(), &host_context.runtime);
             }
             None if self.is_single_actor => crate::client::calling_node::spawn(work),
             None => drop(work),

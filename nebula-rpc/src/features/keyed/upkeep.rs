@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
@@ -20,6 +19,7 @@ use macula::trust::access::Denial;
 use macula_macros::plugin;
 use nebula_supervisor::children::{Children, Restart};
 use nebula_supervisor::lifecycle::{DesiredState, ServiceState, ServiceStatus};
+use nebula_util::discard::Discard as _;
 use nebula_util::log_throttle::LogThrottle;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -42,6 +42,7 @@ use crate::contract::sticky_key::StickyKey;
 use crate::error::Error;
 use crate::features::lock::Lock;
 use crate::service::plugin::{Host, KEYED_PLUGIN, Plugin};
+use crate::service::unfinished::UnfinishedWork;
 
 /// Timeout of `on_leave`.
 const ON_LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -69,6 +70,7 @@ pub(super) struct HostContext {
     pub(super) runtime: Handle,
     /// Aborts the code of all actors.
     pub(super) stopped: CancellationToken,
+    pub(super) unfinished: UnfinishedWork,
     /// Throttles the log lines about failed activations.
     pub(super) failure_log: Mutex<LogThrottle>,
     pub(super) reactivations: Arc<Semaphore>,
@@ -124,7 +126,8 @@ impl<T: Send + 'static> Plugin for KeyedPlugin<T> {
             let maintenance = maintenance.lock().take();
             async move {
                 if let Some(maintenance) = maintenance {
-                    stop.run_until_cancelled(maintenance.run()).await;
+                    let run = maintenance.host_context.unfinished.supervise(maintenance.run());
+                    stop.run_until_cancelled(run).await;
                 }
             }
         }))
@@ -179,7 +182,8 @@ impl<T: Send + 'static> KeyedPlugin<T> {
             settings,
             info: node.served(name).map_or(self.actors.info, |served| served.info()),
             runtime: node.runtime().clone(),
-            stopped: CancellationToken::new(),
+            stopped: node.server().unfinished.aborted.child_token(),
+            unfinished: node.server().unfinished.clone(),
             failure_log: Mutex::new(LogThrottle::new(1, FAILURE_LOG_INTERVAL)),
             reactivations: Arc::new(Semaphore::new(MAX_REACTIVATIONS)),
             is_global: self.actors.info.is_global(),

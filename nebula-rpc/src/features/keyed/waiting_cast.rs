@@ -4,9 +4,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use macula::rpc::admission::{Gate, Permit};
 use macula::rpc::{CallControl, Headers};
+use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::actors::acquire_slot;

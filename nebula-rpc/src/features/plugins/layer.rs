@@ -13,12 +13,12 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::task::{self, Poll};
 
-use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use macula::identity::NodeId;
 use macula::sync::Mutex;
+use nebula_util::discard::Discard as _;
 use tokio::sync::{mpsc, oneshot};
 use tower_layer::Layer;
 use tower_service::Service;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use macula::identity::NodeId;
 use nebula_util::backoff::Backoff;
+use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, timeout};
 
 use super::contract::EventSourceClient;

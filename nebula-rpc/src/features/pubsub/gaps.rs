@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use macula::identity::NodeId;
 use macula::sync::Mutex;
+use nebula_util::discard::Discard as _;
 use nebula_util::fnv::method_id;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -7,12 +7,12 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use nebula_codec::Format;
 use nebula_util::cancel::SpawnOnDrop;
+use nebula_util::discard::Discard as _;
 use nebula_util::panics::panicked;
 use tokio::time::{Instant, sleep};
 use tracing::Instrument as _;
@@ -111,6 +111,8 @@ impl<'n, E: Event> JoinGroup<'n, E> {
         let handle = Arc::new(handle);
         let dropped_fields = Arc::clone(&self.node.server().dropped_fields);
         let admitted = self.node.server().admitted.clone();
+        let is_aborted = self.node.behavior().shutdown_aborts_unfinished_work;
+        let unfinished = is_aborted.then(|| self.node.server().unfinished.clone());
         let worker = WorkerService {
             slots: WorkerSlots::new(self.max_concurrent),
             event: E::INFO,
@@ -125,7 +127,10 @@ impl<'n, E: Event> JoinGroup<'n, E> {
                 let cluster = cx.header(CLUSTER_HEADER).map(Arc::from);
                 let event = Received::new(Arc::new(event), Arc::new(publisher), trace, cluster);
                 let handle = Arc::clone(&handle);
-                Ok(Box::pin(admitted.track(async move { handle(event).await.into_result() })))
+                let handler = admitted.track(async move { handle(event).await.into_result() });
+                let Some(unfinished) = &unfinished else { return Ok(handler.boxed()) };
+                let aborted = || Err("the handler was aborted by a shutdown".to_owned());
+                Ok(unfinished.supervise(handler).map(move |it| it.unwrap_or_else(aborted)).boxed())
             }),
         };
         let name = group_service(&E::INFO.service(), &self.group);

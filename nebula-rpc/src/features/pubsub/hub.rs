@@ -306,6 +306,8 @@ pub(crate) async fn close(node: &Node) -> Option<Error> {
                 dropped,
                 "node stopped with unsent events"
             );
+            let failure = format!("cannot send {dropped} events `{}`", topic.info.name);
+            node.server().unfinished.report(failure);
         }
     }
     super::leaves::replicate::hand_over(node).await;

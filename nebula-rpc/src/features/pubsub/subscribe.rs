@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use macula::trust::access::Permission;
 use nebula_codec::Format;
+use nebula_util::discard::Discard as _;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
@@ -248,12 +248,17 @@ pub(super) fn register(
         }
         // Announcements to slower publishers finish in the background.
         if keep_last {
-            let retained = registration.fetch_retained_events(excludes_local).await;
-            registration.seed_retained(retained);
+            let (retained, unanswered) = registration.fetch_retained_events(excludes_local).await;
+            // A new session begins with the retained events anyway, however late.
+            let is_reported =
+                !started_receiver && node.behavior().reports_unfetched_retained_events;
+            registration.seed_retained(retained, if is_reported { &unanswered } else { &[] });
         } else {
             let publishers = others_serving(node, PUBLISHER).into_iter();
             let announcements = join_all(publishers.map(|it| registration.announce_to(it)));
-            timeout(ANNOUNCE_TIMEOUT, announcements).await.discard("a late announcement reports its gap");
+            timeout(ANNOUNCE_TIMEOUT, announcements)
+                .await
+                .discard("a late announcement reports its gap");
             registration.subscriber.skip_past_losses();
         }
         topic.timeline.subscribed_at.lock().get_or_insert_with(Instant::now);
@@ -339,9 +344,12 @@ impl SubscriptionGuard {
         acknowledged
     }
 
-    /// Announces the subscription to each publisher, and fetches its retained events. Publishers
-    /// that do not reply in time are skipped.
-    async fn fetch_retained_events(&self, excludes_local: bool) -> Vec<(NodeRef, KeptEvents)> {
+    /// Announces the subscription to each publisher, and fetches its retained events. Also returns
+    /// the publishers that did not reply in time.
+    async fn fetch_retained_events(
+        &self,
+        excludes_local: bool,
+    ) -> (Vec<(NodeRef, KeptEvents)>, Vec<NodeRef>) {
         let deadline = Instant::now() + ANNOUNCE_TIMEOUT;
         let client = EventSourceClient::new(&self.node);
         let fetch = async |publisher: NodeRef| {
@@ -353,9 +361,10 @@ impl SubscriptionGuard {
             let call = client.last_events(self.topic.service.clone(), key_selection);
             match call.to(publisher.id).no_wait().await {
                 Ok(retained) => {
-                    let retained = retained?;
                     let needed = Permission::Publish(self.topic.info.name);
-                    self.node.mesh().authorize(publisher.id, needed).ok()?;
+                    let is_allowed =
+                        |_: &_| self.node.mesh().authorize(publisher.id, needed).is_ok();
+                    let retained = retained.filter(is_allowed);
                     Some((publisher, retained))
                 }
                 Err(error) => {
@@ -368,22 +377,31 @@ impl SubscriptionGuard {
                 }
             }
         };
-        let mut fetches: FuturesUnordered<_> =
-            others_serving(&self.node, PUBLISHER).into_iter().map(fetch).collect();
+        let mut unanswered = others_serving(&self.node, PUBLISHER);
+        let mut fetches = FuturesUnordered::from_iter(unanswered.clone().into_iter().map(fetch));
         let mut retained_by_publisher = Vec::new();
-        while let Ok(Some(retained)) = timeout_at(deadline, fetches.next()).await {
-            retained_by_publisher.extend(retained);
+        while let Ok(Some(reply)) = timeout_at(deadline, fetches.next()).await {
+            let Some((publisher, retained)) = reply else { continue };
+            unanswered.retain(|it| it.id != publisher.id);
+            retained_by_publisher.extend(retained.map(|retained| (publisher, retained)));
         }
+        // A publisher that has left took its retained events with it.
+        let remaining = others_serving(&self.node, PUBLISHER);
+        unanswered.retain(|it| remaining.contains(it));
         if self.topic.is_published() && !excludes_local {
             let retained =
                 self.topic.retained_events(self.subscriber.key_selection.interests(), true, true);
             retained_by_publisher.push((NodeRef::clone(&self.topic.this_node), retained));
         }
-        retained_by_publisher
+        (retained_by_publisher, unanswered)
     }
 
     /// Seeds the subscription with the newest retained event of each key across all publishers.
-    fn seed_retained(&self, retained_by_publisher: Vec<(NodeRef, KeptEvents)>) {
+    fn seed_retained(
+        &self,
+        retained_by_publisher: Vec<(NodeRef, KeptEvents)>,
+        unanswered: &[NodeRef],
+    ) {
         let mut start_positions = BTreeMap::new();
         let mut evictions = Vec::new();
         let mut retained_events = Vec::new();
@@ -428,6 +446,8 @@ impl SubscriptionGuard {
             retained_events.into_iter().map(|((time, _), _, _, event)| (time, event)).collect();
         let forgotten = evictions.iter().map(|missed| missed.count).sum();
         self.topic.metrics.missed(MissedReason::NotKept, forgotten);
+        self.topic.metrics.missed(MissedReason::NotFetched, unanswered.len() as u64);
+        evictions.extend(unanswered.iter().map(|it| Missed::new(it, 1, MissedReason::NotFetched)));
         self.subscriber.seed_retained(start_positions, retained_events, evictions);
     }
 }

@@ -73,7 +73,7 @@ struct TopicCounters {
 }
 
 /// The reasons for missed events, each with its `reason` label value.
-const REASONS: [(MissedReason, &str); 7] = [
+const REASONS: [(MissedReason, &str); 8] = [
     (MissedReason::SlowSubscriber, "slow_subscriber"),
     (MissedReason::SlowConnection, "slow_connection"),
     (MissedReason::Disconnected, "disconnected"),
@@ -81,6 +81,7 @@ const REASONS: [(MissedReason, &str); 7] = [
     (MissedReason::NotKept, "not_kept"),
     (MissedReason::Denied, "denied"),
     (MissedReason::HistoryLost, "history_lost"),
+    (MissedReason::NotFetched, "not_fetched"),
 ];
 
 #[cfg(feature = "metrics")]

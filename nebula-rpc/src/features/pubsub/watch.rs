@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-use nebula_util::discard::Discard as _;
 use futures_util::{FutureExt as _, StreamExt as _};
 use macula::identity::NodeId;
 use macula::trust::access::Permission;
 use nebula_codec::Format;
+use nebula_util::discard::Discard as _;
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -200,7 +200,10 @@ async fn tap_publishers(
                     let is_denied = matches!(result, Err(CallError::Denied(_)));
                     match result {
                         Err(error) if is_denied && !was_denied => {
-                            events.send(TapItem::Denied(error)).await.discard("the receiver may be gone");
+                            events
+                                .send(TapItem::Denied(error))
+                                .await
+                                .discard("the receiver may be gone");
                         }
                         Err(error) => tracing::debug!(
                             target: "nebula::diagnostics::event_watch",

@@ -9,11 +9,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::identity::NodeId;
 use macula::sync::Mutex;
+use nebula_util::discard::Discard as _;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout};

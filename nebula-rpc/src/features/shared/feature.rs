@@ -3,7 +3,7 @@
 use futures_util::FutureExt as _;
 use macula::IncidentKind;
 
-use super::replicated::{hand_over, storage_error};
+use super::replicated::{hand_over, storage_error, sync_delay};
 use crate::node::Node;
 use crate::node::feature::{Feature, Stage, Stopping};
 use crate::node::report::NodeReport;
@@ -18,6 +18,9 @@ impl Feature for SharedState {
     fn note_incidents(&self, node: &Node) {
         if let Some(error) = storage_error(node) {
             node.mesh().note_incident(IncidentKind::Storage, "the copy of shared state", &error);
+        }
+        if let Some(cause) = sync_delay(node) {
+            node.mesh().note_incident(IncidentKind::SyncOverdue, "shared state", &cause);
         }
     }
 

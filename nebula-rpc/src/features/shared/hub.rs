@@ -4,14 +4,15 @@
 use std::any::TypeId;
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use macula::identity::NodeId;
 use macula::sync::Mutex;
 use nebula_util::backoff::Backoff;
+use nebula_util::discard::Discard as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -46,6 +47,8 @@ pub(super) struct ObjectHub<S: ExchangeProtocol> {
     progress: watch::Sender<()>,
     /// Why this node is not replicating, if it failed to start or has stopped.
     closed: OnceLock<SharedError>,
+    /// Set before the final handover.
+    rejects_writes: AtomicBool,
     /// Cancelled after `closed` is set.
     stopping: CancellationToken,
     metrics: SharedMetrics,
@@ -62,7 +65,8 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
         }
         let state = Mutex::new(state);
         let metrics = SharedMetrics::new(node.name(), kind);
-        Self { state, keys: Mutex::default(), changed, progress, closed, stopping, metrics }
+        let (keys, rejects_writes) = Default::default();
+        Self { state, keys, changed, progress, closed, rejects_writes, stopping, metrics }
     }
 
     /// Calls `work` with the locked state. `work` must not run application code.
@@ -83,7 +87,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
         work: impl FnOnce(&mut S) -> Result<R, SharedError>,
     ) -> Result<R, SharedError> {
         // Checked under the lock, so that nothing is changed after `close` has returned.
-        let result = self.with(|state| self.check_open().and_then(|()| work(state)))?;
+        let result = self.with(|state| self.check_writable().and_then(|()| work(state)))?;
         self.notify_changed();
         Ok(result)
     }
@@ -91,6 +95,21 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
     /// Fails if this node is not replicating, or has stopped.
     pub(super) fn check_open(&self) -> Result<(), SharedError> {
         self.closed.get().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Like [`check_open`](Self::check_open), but also fails during the final handover.
+    pub(super) fn check_writable(&self) -> Result<(), SharedError> {
+        self.check_open()?;
+        if self.rejects_writes.load(Ordering::SeqCst) {
+            Err(SharedError::NodeStopped)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Rejects all further writes. Replication continues.
+    pub(super) fn reject_writes(&self) {
+        self.rejects_writes.store(true, Ordering::SeqCst);
     }
 
     /// Waits until this node stops replicating.

@@ -132,6 +132,11 @@ impl<P: Default> ExchangePeers<P> {
         self.get(node.id).is_some_and(|peer| Arc::ptr_eq(&peer.node, node))
     }
 
+    /// Makes each peer report its position again.
+    pub(super) fn forget_acks(&mut self) {
+        self.all.values_mut().for_each(|peer| peer.acked = None);
+    }
+
     /// The number of peers that have acknowledged all changes up to this sequence number.
     pub(super) fn count_acked(&self, sequence: u64) -> usize {
         self.all.values().filter(|peer| peer.acked >= Some(sequence)).count()

@@ -8,9 +8,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use macula_macros::plugin;
+use nebula_util::discard::Discard as _;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
@@ -78,12 +78,15 @@ pub(crate) fn since_epoch(time: SystemTime) -> Duration {
     time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }
 
-/// Waits until all services of the application have stopped, while the node shuts down.
+/// Waits until all services of the application have stopped, or the shutdown gives up on them.
 pub(crate) async fn application_services_stopped(node: &Node) {
     let mut changes = node.watch_local_services();
-    while node.local_services().iter().any(|service| is_application_service(service.name())) {
-        changes.changed().await.discard("the sender outlives this wait");
-    }
+    let stopped = async {
+        while node.local_services().iter().any(|service| is_application_service(service.name())) {
+            changes.changed().await.discard("`node` holds the sender");
+        }
+    };
+    node.server().unfinished.aborted.run_until_cancelled(stopped).await;
 }
 
 /// A plugin that calls a function when its service stops.

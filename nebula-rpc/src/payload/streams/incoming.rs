@@ -11,13 +11,13 @@ use std::task::{Context as TaskContext, Poll, ready};
 use std::time::Duration;
 use std::{fmt, io};
 
-use nebula_util::discard::Discard as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::task::AtomicWaker;
 use futures_util::{FutureExt, Stream, StreamExt};
 use macula::rpc::{CallControl, ItemBuffer, ItemReader, ItemsError};
 use nebula_codec::wire::Wire;
+use nebula_util::discard::Discard as _;
 use nebula_util::panics::{catch_panic, panic_message};
 use tokio::runtime::Handle;
 use tokio::task::coop::poll_proceed;

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use futures_util::future::join;
 use nebula_config::{
     ConfigChange, LayerValues, Patch, SectionDefinition, SectionDefinitions, SectionId,
 };
 use nebula_supervisor::lifecycle::LifecycleError;
 use nebula_supervisor::lifecycle::managed::FailureReporter;
+use nebula_util::discard::Discard as _;
 use tokio::sync::MutexGuard;
 
 use super::installed_plugin::InstalledPlugin;

@@ -80,22 +80,22 @@ impl InstalledPlugin {
     }
 
     /// Stops the plugin and then its children, if it is started. The hook has a timeout of `timeout`;
-    /// each child then has its own grace period.
-    pub(super) async fn stop(&self, hook_scope: HookScope, timeout: Duration) {
+    /// each child then has its own grace period. Returns the failure of the hook, which is logged.
+    pub(super) async fn stop(&self, hook_scope: HookScope, timeout: Duration) -> Option<String> {
         // Taken before the first await, so that the plugin is stopped only once.
-        let Some(children) = self.take_children() else { return };
-        self.stop_plugin(hook_scope, timeout).await;
+        let children = self.take_children()?;
+        let failure = self.stop_plugin(hook_scope, timeout).await;
         children.stop(timeout).await;
+        failure
     }
 
-    async fn stop_plugin(&self, hook_scope: HookScope, timeout: Duration) {
+    async fn stop_plugin(&self, hook_scope: HookScope, timeout: Duration) -> Option<String> {
         let HostedPlugin { plugin, host } = &self.hosted;
         if !self.has(Hooks::STOP) {
-            return;
+            return None;
         }
-        // An error is only logged, so that the other plugins are stopped as well.
         let reason = match hook_scope.call(timeout, async { plugin.stop(host).await }).await {
-            Ok(Ok(())) => return,
+            Ok(Ok(())) => return None,
             Ok(Err(error)) => format!("{error:#}"),
             Err(why) => why,
         };
@@ -106,6 +106,7 @@ impl InstalledPlugin {
             %reason,
             "plugin did not stop cleanly"
         );
+        Some(reason)
     }
 
     pub(super) fn is_started(&self) -> bool {

@@ -5,7 +5,6 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
-use nebula_util::discard::Discard as _;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::sync::Mutex;
@@ -16,6 +15,7 @@ use nebula_supervisor::lifecycle::managed::StatusCell;
 use nebula_supervisor::lifecycle::{
     DesiredState, HookRunner, LifecycleError, LifecycleHandle, ServiceStatus,
 };
+use nebula_util::discard::Discard as _;
 use nebula_util::panics::panic_message;
 use tokio::runtime::Handle;
 

@@ -251,7 +251,12 @@ impl ManagedService for Instance {
             let _guard = self.change_lock.lock().await;
             self.plugin_set.lock().reporter = None;
             for entry in self.entries() {
-                entry.stop(self.hook_scope(), timeout).await;
+                // After a failure, the other plugins are stopped as well.
+                if let Some(reason) = entry.stop(self.hook_scope(), timeout).await
+                    && let Some(node) = self.node.upgrade().filter(|it| it.services.is_closed())
+                {
+                    node.unfinished.report(format!("cannot stop `{}`: {reason}", self.name));
+                }
             }
         }
         .boxed()

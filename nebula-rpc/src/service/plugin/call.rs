@@ -4,8 +4,8 @@ use std::any::type_name;
 use std::fmt;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use bytes::Bytes;
+use nebula_util::discard::Discard as _;
 
 use super::host::Host;
 use super::refusal::Refusal;

@@ -9,9 +9,9 @@ mod tree;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use nebula_codec::shape::samples_of;
+use nebula_util::discard::Discard as _;
 
 use self::file::{ContractFile, MethodFile, from_hex};
 use self::losses::FieldChangeRules;

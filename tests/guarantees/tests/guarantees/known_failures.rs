@@ -22,37 +22,11 @@ pub(crate) enum Witness {
     Cells(&'static str),
     Script(&'static str),
     /// Any step of this sweep. Which one it is changes with the product.
+    #[allow(dead_code, reason = "unused while no sweep has a known failure")]
     Sweep(&'static str),
 }
 
 pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
-    // Shared state.
-    KnownFailure {
-        fault: "`synced()` succeeds when the first transfer times out",
-        rules: &[SyncedMeansWhole],
-        witness: Script("large_shared/remote/stop_one@before+slow_link@-500+start_all"),
-        cells: &["large_shared/remote/slow_link"],
-    },
-    KnownFailure {
-        fault: "`synced()` succeeds with a partial replica after 10 s if a peer has just crashed",
-        rules: &[SyncedMeansWhole],
-        witness: Cells("shared/remote/replacement"),
-        cells: &["shared/*/replacement,restart,crash_loop"],
-    },
-    KnownFailure {
-        fault: "`synced()` succeeds while the only replica with the state is still reading its disk",
-        rules: &[SyncedMeansWhole],
-        witness: Script(
-            "persisted/remote/stop_all@before+slow_disk@-500+start_near+start_far@3000",
-        ),
-        cells: &["persisted/remote/slow_disk+stop_all"],
-    },
-    KnownFailure {
-        fault: "a replica accepts writes after it has fixed the target of its handover",
-        rules: &[LateWritesSurvive],
-        witness: Sweep("busy_shared/remote/stop_one"),
-        cells: &["*shared,persisted/*/stop_*,shrink,restart_each,*shutdown,redeploy,scale_*"],
-    },
     // Actors.
     KnownFailure {
         fault: "a draining node rejects the nested calls to a shard whose lock it holds",

@@ -1,8 +1,8 @@
 //! Sends the reply of an incoming request.
 
-use nebula_util::discard::Discard as _;
 use bytes::Bytes;
 use futures_util::FutureExt;
+use nebula_util::discard::Discard as _;
 use tokio::time::Instant;
 
 use super::IncomingCall;
@@ -189,6 +189,10 @@ impl IncomingCall {
     pub(super) fn reply_on_lane(&mut self, status: ReplyStatus, answer: Answer, tail: Vec<Bytes>) {
         self.has_replied = true;
         let message = answer.reply(self.id, self.load_without_self(), status);
-        self.channel.link.lane.push_vectored(&message, tail).discard("the caller sees the disconnect");
+        self.channel
+            .link
+            .lane
+            .push_vectored(&message, tail)
+            .discard("the caller sees the disconnect");
     }
 }

@@ -250,7 +250,10 @@ pub(in crate::features::pubsub) async fn flush(node: &Node, within: Duration) {
             }
         }
         for (group, queue) in &mut *topic.held.0.lock() {
-            report_loss(&topic, group, queue.clear() + queue.in_flight, "the node has stopped");
+            let count @ 1.. = queue.clear() + queue.in_flight else { continue };
+            report_loss(&topic, group, count, "the node has stopped");
+            let failure = format!("cannot send {count} events to the group `{}`", Safe(group));
+            node.server().unfinished.report(failure);
         }
     }
 }

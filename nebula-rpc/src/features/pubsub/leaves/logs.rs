@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use macula::identity::NodeId;
 use macula::rpc::{HandlerError, RpcError};
 use macula::sync::Mutex;
 use macula::trust::access::Permission;
+use nebula_util::discard::Discard as _;
 use tokio::sync::oneshot;
 
 use super::replicate::backfill;

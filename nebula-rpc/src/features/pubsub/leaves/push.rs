@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use macula::fleet::Leaf;
 use macula::identity::NodeId;
 use macula::rpc::HandlerError;
 use macula::sync::Mutex;
 use macula::text::Safe;
 use macula::trust::access::Permission;
+use nebula_util::discard::Discard as _;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -164,7 +164,9 @@ impl Pusher {
         loop {
             let reported = reader.cursor.clone();
             let until = async {
-                timeout(POSITION_INTERVAL, self.shared.handover.notified()).await.discard("either sends a position");
+                timeout(POSITION_INTERVAL, self.shared.handover.notified())
+                    .await
+                    .discard("either sends a position");
             };
             let (parts, changed) =
                 log.read(&self.node, &mut reader, open_runs.as_deref(), until).await;

@@ -198,5 +198,6 @@ pub(in crate::features::pubsub) async fn hand_over(node: &Node) {
     let results = join_all(hubs.map(|hub| timeout(limit, sync(node, hub.node)))).await;
     if !results.is_empty() && !results.iter().any(|it| matches!(it, Ok(Ok(())))) {
         tracing::warn!(target: "nebula::pubsub::transfer", ?results, "cannot hand events over to another hub");
+        node.server().unfinished.report("cannot hand the events for leaves over to another hub");
     }
 }

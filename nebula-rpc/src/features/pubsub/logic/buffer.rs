@@ -229,6 +229,10 @@ pub enum MissedReason {
     /// all hubs and a publisher have restarted. Any number of events may be lost, including none. The
     /// `publisher` is the hub, and the `count` is 1.
     HistoryLost,
+    /// The publisher did not send its retained events within a second, so this new subscription to
+    /// events with `keep_last` may lack any number of them. The `count` is 1. Reported from
+    /// [`V0_1_4`](crate::BehaviorVersion::V0_1_4) on.
+    NotFetched,
 }
 
 impl MissedReason {
@@ -239,6 +243,7 @@ impl MissedReason {
             Self::Disconnected => "the node was temporarily unreachable",
             Self::Denied => "the access policy did not let this node subscribe",
             Self::HistoryLost => "the hub has no history of the time that this leaf was offline",
+            Self::NotFetched => "the node did not send its retained events in time",
             Self::Unreadable => "this program has an incompatible event type",
             Self::NotKept => "the node has too many keys to retain the last event of each",
         }
@@ -261,7 +266,7 @@ impl fmt::Display for Missed {
         let events = if self.count == 1 { "event" } else { "events" };
         let were = if self.count == 1 { "was" } else { "were" };
         let reason = self.reason.explanation();
-        if self.reason == MissedReason::HistoryLost {
+        if matches!(self.reason, MissedReason::HistoryLost | MissedReason::NotFetched) {
             return write!(f, "events may have been missed at {}: {reason}", self.publisher);
         }
         write!(f, "{} {events} of {} {were} missed: {reason}", self.count, self.publisher)

@@ -17,9 +17,9 @@
 
 use std::cell::Cell;
 
-use nebula_util::discard::Discard as _;
 use bytes::{Buf, BufMut, Bytes};
 use nebula_codec::Format;
+use nebula_util::discard::Discard as _;
 
 use crate::context::trace::TraceContext;
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use nebula_util::discard::Discard as _;
 use macula::sync::Mutex;
+use nebula_util::discard::Discard as _;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 

@@ -49,8 +49,8 @@ impl Counter {
     ///
     /// The node has stopped.
     pub fn add(&self, number: i64) -> Result<ReplicatedWrite<'_>, SharedError> {
-        self.object.hub.check_open()?;
-        if self.cell.add(number) {
+        self.object.hub.check_writable()?;
+        if self.cell.add(number).ok_or(SharedError::NodeStopped)? {
             self.object.hub.counter_changed.notify_one();
         }
         Ok(ReplicatedWrite(&self.object))

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use macula::IncidentKind;
 use macula::identity::NodeId;
+use nebula_util::discard::Discard as _;
 use tokio::time::timeout;
 
 use super::logic::exchange::ReplicatedState;
@@ -31,7 +31,9 @@ const ABANDONED_IDS_THRESHOLD: usize = 256;
 impl ReplicatedHub {
     /// Waits until local changes may leave this node, or the node has stopped.
     pub(super) async fn buffering_stopped(&self) {
-        self.wait_until(|| !self.with(|state| state.is_buffering())).await.discard("a stopped node buffers nothing");
+        self.wait_until(|| !self.with(|state| state.is_buffering()))
+            .await
+            .discard("a stopped node buffers nothing");
     }
 
     /// Continues a spare id if possible, and lets local changes leave this node.
@@ -121,6 +123,10 @@ pub(super) async fn run_maintenance(hub: Arc<ReplicatedHub>, node: Node) {
     hub.stop_buffering();
     while timeout(MAINTENANCE_INTERVAL, hub.closed()).await.is_err() {
         hub.with(|state| state.replica.trim_removals());
+        hub.transfers.expire_idle();
+        if !hub.with(|state| state.initial_sync.is_complete()) {
+            continue;
+        }
         let Some(&custodian) = nodes_by_age(&node).first() else { continue };
         if custodian == node.id() {
             let abandoned = hub.with(|state| state.count_abandoned_ids());

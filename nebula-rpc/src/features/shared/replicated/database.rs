@@ -5,7 +5,7 @@
 //! in `values` are encoded with field names. Each transaction moves the file from one state of the
 //! node to a later one, so a crash leaves one of those states.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};
@@ -80,6 +80,11 @@ impl DatabaseFile {
         matches!(dir.join(FILE_NAME).try_exists(), Ok(false))
     }
 
+    /// Whether `dir` is known to have a database file.
+    pub(super) fn exists(dir: &Path) -> bool {
+        dir.join(FILE_NAME).exists()
+    }
+
     /// Reads the stored state.
     pub(super) fn read(&self) -> Result<Delta, SharedError> {
         read(&self.database).map_err(|reason| self.error(corruption_error(reason)))
@@ -95,15 +100,15 @@ impl DatabaseFile {
     }
 
     /// Writes changes in one transaction. The first write must include all values, and replaces the
-    /// whole content.
+    /// whole content. It skips equal values, so that it needs no space for a second copy.
     pub(super) fn write(&self, changes: &UnsavedChanges) -> Result<(), SharedError> {
         self.try_write(changes).map_err(|reason| self.error(reason))
     }
 
     fn try_write(&self, changes: &UnsavedChanges) -> Result<(), DatabaseFailure> {
         let transaction = self.database.begin_write()?;
-        if !self.is_current.load(Ordering::Relaxed) {
-            transaction.delete_table(VALUES)?;
+        let is_first = !self.is_current.load(Ordering::Relaxed);
+        if is_first {
             transaction.delete_table(VERSION_VECTOR)?;
         }
         transaction.open_table(FORMAT)?.insert((), FORMAT_VERSION)?;
@@ -113,18 +118,30 @@ impl DatabaseFile {
         }
         drop(seen);
         let mut values = transaction.open_table(VALUES)?;
+        let mut stale = BTreeSet::new();
+        if is_first {
+            for entry in values.iter()? {
+                stale.insert(entry?.0.value().to_vec());
+            }
+        }
         for (location, versions) in &changes.values {
             let key = codec::encode(
                 &(ObjectId::clone(&location.object), location.key.clone()),
                 Format::Cbor,
             )?;
+            let was_stored = stale.remove(&*key);
             if versions.is_empty() {
                 values.remove(&*key)?;
-            } else {
-                let mut bytes = Vec::new();
-                codec::encode_into(versions, Format::Cbor, &mut bytes)?;
+                continue;
+            }
+            let mut bytes = Vec::new();
+            codec::encode_into(versions, Format::Cbor, &mut bytes)?;
+            if !was_stored || values.get(&*key)?.is_none_or(|stored| stored.value() != bytes) {
                 values.insert(&*key, &*bytes)?;
             }
+        }
+        for key in stale {
+            values.remove(&*key)?;
         }
         drop(values);
         transaction.commit()?;

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula_util::discard::Discard as _;
 use nebula_util::backoff::Backoff;
+use nebula_util::discard::Discard as _;
 use nebula_util::log_throttle::LogThrottle;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
@@ -13,11 +13,13 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::database::{DatabaseFile, KeyVersions, UnsavedChanges, storage_error};
 use super::handover::finish;
+use super::initial_sync::DiskSource;
 use super::logic::exchange::ReplicatedState;
 use super::logic::merge::MergeError;
 use super::logic::versions::Seen;
 use super::service::{ReplicatedHub, SERVICE};
 use super::steps::{VALUES_PER_STEP, run_steps};
+use crate::error::Error;
 use crate::features::shared::SharedError;
 use crate::features::shared::protocol::ExchangeProtocol as _;
 use crate::features::support::{StopHook, run_in_task, spawn};
@@ -38,23 +40,21 @@ pub(in super::super) async fn persist(node: &Node, dir: PathBuf) -> Result<(), S
 }
 
 async fn start_persistence(node: Node, dir: PathBuf) -> Result<(), SharedError> {
-    let hub = ReplicatedHub::for_node(&node);
+    // Before replication starts, so that no peer takes the empty replica for complete.
+    let hub = ReplicatedHub::prepare(&node, |state| state.initial_sync.disk = DiskSource::Loading);
     // Locked until persistence has started, so that a node never keeps two copies.
     let mut is_persisted = hub.is_persisted.lock().await;
-    if *is_persisted {
-        return Err(storage_error(&dir, "this node already has an on-disk copy"));
-    }
-    let path = dir.clone();
-    let opened = spawn_blocking(move || {
-        let file = DatabaseFile::open(&path)?;
-        let stored = file.read()?;
-        Ok::<_, SharedError>((file, stored))
-    });
-    // The database may panic when it reads a damaged file.
-    let (file, stored) = opened.await.map_err(|_| DatabaseFile::corruption_error(&dir))??;
-    hub.merge(stored, true).await.map_err(|error: MergeError| {
-        file.error(format_args!("cannot load the file's content: {error:?}"))
-    })?;
+    let loaded = if *is_persisted {
+        Err(storage_error(&dir, "this node already has an on-disk copy"))
+    } else {
+        hub.with(|state| state.initial_sync.disk = DiskSource::Loading);
+        load(&hub, dir.clone()).await
+    };
+    let is_unreadable = loaded.is_err() && !*is_persisted && DatabaseFile::exists(&dir);
+    let disk = if is_unreadable { DiskSource::Unreadable } else { DiskSource::Merged };
+    hub.with(|state| state.initial_sync.disk = disk);
+    hub.notify_progress();
+    let file = loaded?;
     // The service is started together with the hub.
     hub.wait_until(|| node.service(SERVICE).is_some()).await?;
     let copy = Arc::new(DiskCopy {
@@ -62,13 +62,28 @@ async fn start_persistence(node: Node, dir: PathBuf) -> Result<(), SharedError> 
         dir,
         saved: Mutex::new(Some(SavedFile { file: Some(file), ..SavedFile::default() })),
     });
-    copy.save().await?;
+    copy.save().await.discard("the periodic save retries, and reports the error");
     if let Some(service) = node.service(SERVICE) {
         service.add_plugin(StopHook::new("SaveOnStop", &copy, flush_on_shutdown)).await?;
     }
     spawn(&node, copy.save_periodically());
     *is_persisted = true;
     Ok(())
+}
+
+async fn load(hub: &ReplicatedHub, dir: PathBuf) -> Result<DatabaseFile, SharedError> {
+    // The database may panic when it reads a damaged file.
+    let panicked = DatabaseFile::corruption_error(&dir);
+    let opened = spawn_blocking(move || {
+        let file = DatabaseFile::open(&dir)?;
+        let stored = file.read()?;
+        Ok::<_, SharedError>((file, stored))
+    });
+    let (file, stored) = opened.await.map_err(|_| panicked)??;
+    hub.merge(stored, true).await.map_err(|error: MergeError| {
+        file.error(format_args!("cannot load the file's content: {error:?}"))
+    })?;
+    Ok(file)
 }
 
 /// A node's on-disk copy.
@@ -193,7 +208,9 @@ impl DiskCopy {
     }
 
     async fn save_periodically(self: Arc<Self>) {
-        timeout(BUFFERING_TIMEOUT, self.hub.buffering_stopped()).await.discard("a save ends the buffering");
+        timeout(BUFFERING_TIMEOUT, self.hub.buffering_stopped())
+            .await
+            .discard("a save ends the buffering");
         let mut backoff = Backoff::new(2 * SAVE_INTERVAL, MAX_BACKOFF);
         // Set while saves fail.
         let mut failure_log: Option<LogThrottle> = None;
@@ -238,7 +255,10 @@ impl DiskCopy {
 
 /// Flushes the remaining changes before the node stops.
 async fn flush_on_shutdown(copy: Arc<DiskCopy>, node: Option<Node>) -> crate::error::Result<()> {
+    let _handover = node.as_ref().map(|node| node.server().unfinished.handovers.token());
     // The CRDTs reject writes after this, so the final flush is complete.
     finish(Arc::clone(&copy.hub), node).await?;
-    Ok(copy.finish().await?)
+    copy.finish().await?;
+    // The periodic task may have made the final save.
+    copy.hub.with(|state| state.storage_error.clone()).map_or(Ok(()), |it| Err(Error::msg(it)))
 }

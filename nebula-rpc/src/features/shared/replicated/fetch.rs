@@ -1,30 +1,27 @@
-//! Anti-entropy: pulls missing state at startup, when a peer turns out to be ahead, and in periodic
-//! comparisons.
+//! Anti-entropy: pulls missing state when a peer turns out to be ahead, and in periodic comparisons.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula::directory::NodeStatus;
 use macula::identity::NodeId;
 use macula::sync::Mutex;
 use nebula_codec::Format;
+use nebula_util::backoff::Backoff;
 use rand::seq::SliceRandom as _;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::custody::borrow_id;
-use super::isolation::is_isolated;
+use super::initial_sync::run_initial_sync;
 use super::logic::exchange::Answer;
 use super::logic::merge::MergeError;
 use super::logic::versions::{Delta, Seen};
 use super::service::{FirstPiece, ReplicaContractClient, ReplicatedHub, SERVICE};
 use crate::client::error::CallError;
-use crate::client::reply::NodeRef;
 use crate::codec::{self, CodecError};
 use crate::features::shared::MAX_RECEIVED_BYTES;
-use crate::features::support::{DIRECTORY_TIMEOUT, others_serving};
+use crate::features::support::others_serving;
 use crate::node::Node;
 
 /// The anti-entropy interval. It has ±25% jitter, so that nodes which started together do not all
@@ -32,17 +29,18 @@ use crate::node::Node;
 const ANTI_ENTROPY_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum number of peers tried in turn until one replies.
 const MAX_COMPARED_PEERS: usize = 3;
-/// The retry delay during startup, after a round in which some peer did not reply.
+/// The delay after a failed fetch.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// After this time, a starting node proceeds without the unresponsive peers.
-const START_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout of a first chunk. It starts short, so that another peer gets its turn, and doubles
+/// with each timeout, so that a slow link or peer succeeds in the end.
+const FIRST_CHUNK_TIMEOUT: Backoff = Backoff::new(Duration::from_secs(10), CHUNK_TIMEOUT);
 
 /// The size of one chunk of a transfer.
 const CHUNK_BYTES: usize = 256 << 10;
 /// The maximum size of an encoded delta.
 const MAX_DELTA_BYTES: u64 = 2 * MAX_RECEIVED_BYTES as u64;
-/// Idle timeout between two chunks of a transfer.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout of each further chunk, for both nodes. It allows for 2 kB/s.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(160);
 
 /// Why a fetch failed.
 #[derive(Debug, thiserror::Error)]
@@ -53,7 +51,7 @@ pub(super) enum FetchError {
     Interrupted(CallError),
     #[error(transparent)]
     Encoding(#[from] CodecError),
-    #[error("the peer aborted the transfer")]
+    #[error("the peer has aborted the transfer, or has not loaded its on-disk copy")]
     Aborted,
     #[error("delta too large: {0} bytes, but the limit is {MAX_DELTA_BYTES}")]
     TooLong(u64),
@@ -63,33 +61,16 @@ pub(super) enum FetchError {
 
 /// Keeps a node in sync with its peers until it stops.
 pub(super) async fn run_anti_entropy(hub: Arc<ReplicatedHub>, node: Node) {
-    let client = ReplicaContractClient::new(&node);
-    let fetched = timeout(START_TIMEOUT, fetch_at_start(&hub, &node, &client)).await;
-    let has_synced_alone = is_isolated(&node);
-    if fetched.is_err() || has_synced_alone {
-        tracing::warn!(
-            target: "nebula::shared::replicated::fetch",
-            "starting without the shared state of peers: no peer sent it"
-        );
+    if run_initial_sync(&hub, &node).await.is_err() {
+        return;
     }
-    // A merge keeps running after the timeout.
-    let merge_lock = hub.merge_lock.lock().await;
-    hub.repeat_early_removals();
-    hub.with(|state| {
-        state.is_synced = true;
-        state.has_synced_alone = has_synced_alone;
-        state.replica.remove_overwritten();
-    });
-    drop(merge_lock);
-    hub.notify_changed();
-    hub.notify_progress();
+    let client = ReplicaContractClient::new(&node);
     loop {
         let interval = ANTI_ENTROPY_INTERVAL.mul_f64(rand::random_range(0.75..1.25));
         let peer_is_ahead = hub.wait_until(|| hub.with(|state| state.peer_ahead.is_some()));
         if let Ok(Err(_)) = timeout(interval, peer_is_ahead).await {
             return;
         }
-        hub.transfers.expire_idle();
         let result = match hub.with(|state| state.peer_ahead.take()) {
             Some(peer_ahead) => fetch(&hub, &client, peer_ahead).await.map(drop),
             None => compare(&hub, &node, &client).await,
@@ -102,58 +83,6 @@ pub(super) async fn run_anti_entropy(hub: Arc<ReplicatedHub>, node: Node) {
             );
             sleep(RETRY_DELAY).await;
         }
-    }
-}
-
-/// The participating peers that are shutting down.
-fn nodes_leaving(node: &Node) -> Vec<NodeRef> {
-    let view = node.mesh().view();
-    let records = view.nodes().iter().filter_map(|other| other.record.as_deref());
-    let leaving = records.filter(|record| {
-        record.status == NodeStatus::Draining
-            && record.node != node.id()
-            && record.services.iter().any(|service| service.name == SERVICE)
-    });
-    leaving.map(|record| NodeRef { id: record.node, name: record.name.as_str().into() }).collect()
-}
-
-/// Fetches the full state from a peer that is itself synced. If there is none, fetches from every
-/// peer.
-async fn fetch_at_start(hub: &ReplicatedHub, node: &Node, client: &ReplicaContractClient) {
-    // A node may leave meanwhile.
-    let mut leaving = nodes_leaving(node);
-    let unresponsive = node.cluster().refresh(DIRECTORY_TIMEOUT).await;
-    leaving.extend(nodes_leaving(node));
-    hub.with(|state| leaving.into_iter().for_each(|peer| state.sources.add(peer, true)));
-    let lender = borrow_id(hub, node, &unresponsive).await;
-    while hub.check_open().is_ok() {
-        let mut peers = others_serving(node, SERVICE);
-        peers.shuffle(&mut rand::rng());
-        // Another peer may hold its changes until it has fetched from this node.
-        peers.sort_by_key(|peer| Some(peer.id) != lender);
-        let mut has_failed = false;
-        for peer in peers {
-            let fetched = fetch(hub, client, peer.id).await;
-            hub.finalize_writer_id().await;
-            match fetched {
-                Ok(true) => return,
-                Ok(false) => {}
-                Err(error) => {
-                    tracing::debug!(
-                        target: "nebula::shared::replicated::fetch",
-                        %error,
-                        "cannot fetch shared state"
-                    );
-                    has_failed = true;
-                    let has_unfetched = !matches!(error, FetchError::Call(_));
-                    hub.with(|state| state.sources.add(peer, has_unfetched));
-                }
-            }
-        }
-        if !has_failed {
-            return;
-        }
-        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -200,32 +129,48 @@ pub(super) async fn fetch(
     client: &ReplicaContractClient,
     from: NodeId,
 ) -> Result<bool, FetchError> {
-    let since = hub.with(|state| state.replica.seen().clone());
-    let first = client.fetch(since).to(from).no_wait().await?;
+    let result = fetch_and_merge(hub, client, from).await;
+    hub.with(|state| match &result {
+        Ok(is_synced) => state.mark_fetched(from, *is_synced),
+        Err(error) => {
+            let is_timeout = matches!(error, FetchError::Call(CallError::Deadline(_)));
+            state.fetch_timeouts = state.fetch_timeouts.saturating_add(is_timeout.into());
+            state.fetch_error = Some(error.to_string());
+        }
+    });
+    hub.notify_progress();
+    result
+}
+
+async fn fetch_and_merge(
+    hub: &ReplicatedHub,
+    client: &ReplicaContractClient,
+    from: NodeId,
+) -> Result<bool, FetchError> {
+    let (since, timeouts) = hub.with(|state| (state.replica.seen().clone(), state.fetch_timeouts));
+    let first = client.fetch(since).timeout(FIRST_CHUNK_TIMEOUT.delay(timeouts));
+    let first = first.to(from).no_wait().await?;
     let FirstPiece { is_synced, transfer, length, bytes } = first;
     if length > MAX_DELTA_BYTES {
         return Err(FetchError::TooLong(length));
     }
     if length == 0 {
-        hub.with(|state| state.mark_fetched(from, is_synced));
-        hub.notify_progress();
         return Ok(is_synced);
     }
     let mut encoded = Vec::from(bytes);
     while (encoded.len() as u64) < length {
-        let next = client.fetch_more(transfer, encoded.len() as u64).to(from).no_wait().await;
-        let next = next.map_err(FetchError::Interrupted)?;
+        let next = client.fetch_more(transfer, encoded.len() as u64).timeout(CHUNK_TIMEOUT);
+        let next = next.to(from).no_wait().await.map_err(FetchError::Interrupted)?;
         let chunk = next.filter(|chunk| !chunk.is_empty()).ok_or(FetchError::Aborted)?;
         encoded.extend_from_slice(&chunk);
+        hub.with(|state| state.fetches += u64::from(!state.initial_sync.is_complete()));
     }
     // The delta may be large.
     let decoded = spawn_blocking(move || codec::decode::<Delta>(&encoded, Format::Cbor)).await;
     let delta = decoded.map_err(|_| FetchError::Aborted)??;
     // Until its initial sync is done, a node makes no guarantee about what reads return.
-    let is_starting = hub.with(|state| !state.is_synced);
+    let is_starting = hub.with(|state| !state.initial_sync.is_complete());
     hub.merge(delta, is_starting).await.map_err(FetchError::Merge)?;
-    hub.with(|state| state.mark_fetched(from, is_synced));
-    hub.notify_progress();
     Ok(is_synced)
 }
 
@@ -266,14 +211,14 @@ impl OutgoingTransfers {
     }
 
     /// Expires idle transfers.
-    fn expire_idle(&self) {
-        self.0.lock().retain(|_, transfer| transfer.last_used.elapsed() < TRANSFER_TIMEOUT);
+    pub(super) fn expire_idle(&self) {
+        self.0.lock().retain(|_, transfer| transfer.last_used.elapsed() < CHUNK_TIMEOUT);
     }
 }
 
 /// The first chunk of the delta after `since`, for a peer.
 pub(super) async fn first_chunk(hub: &ReplicatedHub, to: NodeId, since: &Seen) -> FirstPiece {
-    let Some((is_synced, delta)) = hub.copy(since).await else { return FirstPiece::default() };
+    let Some((is_synced, delta)) = hub.copy(since).await else { return FirstPiece::aborted() };
     let Some(delta) = delta else { return FirstPiece { is_synced, ..FirstPiece::default() } };
     // The delta may be large.
     let encoded = spawn_blocking(move || {
@@ -286,7 +231,7 @@ pub(super) async fn first_chunk(hub: &ReplicatedHub, to: NodeId, since: &Seen) -
             target: "nebula::shared::replicated::fetch",
             "cannot encode shared state"
         );
-        return FirstPiece::default();
+        return FirstPiece::aborted();
     };
     let length = bytes.len() as u64;
     let (transfer, bytes) = hub.transfers.begin(to, bytes);

@@ -1,20 +1,23 @@
 //! Handover on graceful shutdown: transfers to the peers the state that must outlive this node.
 //!
 //! Handover runs twice: first while the node still serves calls, so that peers can fetch whatever
-//! they lack, and again after the application has stopped, for the writes made in between.
+//! they lack, and again after the application has stopped, for the writes made in between. The
+//! replica rejects writes before the second run, so each write that has succeeded is handed over, or
+//! the shutdown reports it.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use nebula_util::discard::Discard as _;
 use futures_util::future::BoxFuture;
 use macula::directory::NodeStatus;
+use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, timeout};
 
 use super::custody::retire_ids;
 use super::isolation::is_isolated;
 use super::service::{ReplicatedHub, SERVICE};
 use crate::client::reply::NodeRef;
+use crate::error::Error;
 use crate::features::shared::SharedError;
 use crate::features::shared::protocol::ExchangeProtocol as _;
 use crate::features::support::{DIRECTORY_TIMEOUT, application_services_stopped, since_epoch};
@@ -56,19 +59,29 @@ pub(super) async fn finish(
         hub.close(SharedError::NodeStopped);
         return Ok(());
     };
+    let _handover = node.server().unfinished.handovers.token();
     application_services_stopped(&node).await;
+    if hub.check_open().is_err() {
+        return Ok(());
+    }
+    hub.reject_writes();
+    hub.with(|state| state.counters.close());
     let unresponsive = wait_for_peers(&hub, &node, true).await;
-    warn_if_last_replica(&hub, &node);
+    let result = check_handed_over(&hub, &node);
     hub.close(SharedError::NodeStopped);
     retire_ids(&hub, &node, &unresponsive).await;
-    Ok(())
+    result
 }
 
-/// Warns if the cluster outlives state that only this node is known to have.
-fn warn_if_last_replica(hub: &ReplicatedHub, node: &Node) {
+/// Warns if the cluster outlives state that only this node is known to have. Fails if another
+/// replica should have taken it.
+fn check_handed_over(hub: &ReplicatedHub, node: &Node) -> crate::error::Result<()> {
+    if hub.with(|state| state.has_pending_removals()) {
+        return Err(Error::msg("cannot hand over removals from before the initial sync"));
+    }
     #[cfg(feature = "persist")]
     if hub.is_persisted.try_lock().is_ok_and(|is_persisted| *is_persisted) {
-        return;
+        return Ok(());
     }
     let view = node.mesh().view();
     let records = view.nodes().iter().filter_map(|other| other.record.as_deref());
@@ -86,13 +99,21 @@ fn warn_if_last_replica(hub: &ReplicatedHub, node: &Node) {
              only while it is reachable, and after its first `node.shared(..)` call"
         );
     }
+    let has_replica = survivors.iter().flat_map(|it| &it.services).any(|it| it.name == SERVICE);
+    let has_stranded_changes = is_isolated(node) && hub.with(|state| state.has_unacked_changes());
+    if is_last && (has_replica || has_stranded_changes) {
+        return Err(Error::msg("cannot hand over shared state: no other replica has confirmed it"));
+    }
+    Ok(())
 }
 
 /// Waits until all peers have the state that must outlive this node, as long as there is progress.
 /// Returns the peers that were unresponsive.
 async fn wait_for_peers(hub: &ReplicatedHub, node: &Node, is_push_only: bool) -> Vec<NodeRef> {
     hub.buffering_stopped().await;
-    hub.wait_until(|| !hub.with(|state| state.has_pending_removals())).await.discard("the loop checks again");
+    // Removals from before the initial sync become changes only when that sync completes.
+    wait_while_progressing(hub, node, || hub.with(|state| state.has_pending_removals().into()))
+        .await;
     if hub.check_open().is_err() {
         return Vec::new();
     }
@@ -105,30 +126,46 @@ async fn wait_for_peers(hub: &ReplicatedHub, node: &Node, is_push_only: bool) ->
     }
     let unresponsive = node.cluster().refresh(DIRECTORY_TIMEOUT).await;
     hub.notify_changed();
+    let lagging = || {
+        let mut peers = lagging_peers(hub, node, has_values);
+        peers.retain(|peer| !unresponsive.contains(peer));
+        peers
+    };
+    if wait_while_progressing(hub, node, || lagging().len()).await {
+        return unresponsive;
+    }
+    let lagging = lagging();
+    let nodes: Vec<_> = lagging.iter().map(ToString::to_string).collect();
+    tracing::warn!(
+        target: "nebula::shared::replicated::service",
+        ?nodes,
+        "shared state handover to these nodes is incomplete"
+    );
+    [lagging, unresponsive].concat()
+}
+
+/// Waits until no work remains, or the hub has closed. Returns `false` after a timeout.
+async fn wait_while_progressing(
+    hub: &ReplicatedHub,
+    node: &Node,
+    remaining: impl Fn() -> usize,
+) -> bool {
     let mut progress = hub.watch_progress(node);
     let started_at = Instant::now();
     let mut previous = None;
     let mut last_progress = started_at;
     loop {
-        let mut lagging_peers = lagging_peers(hub, node, has_values);
-        lagging_peers.retain(|peer| !unresponsive.contains(peer));
-        if lagging_peers.is_empty() || hub.check_open().is_err() {
-            return unresponsive;
+        let remaining = remaining();
+        if remaining == 0 || hub.check_open().is_err() {
+            return true;
         }
-        let current = Some((lagging_peers.len(), hub.with(|state| state.fetches)));
+        let current = Some((remaining, hub.with(|state| state.fetches)));
         if current != previous {
             previous = current;
             last_progress = Instant::now();
         }
         if last_progress.elapsed() > STALL_TIMEOUT || started_at.elapsed() > PHASE_TIMEOUT {
-            let nodes: Vec<_> = lagging_peers.iter().map(ToString::to_string).collect();
-            tracing::warn!(
-                target: "nebula::shared::replicated::service",
-                ?nodes,
-                "shared state handover to these nodes is incomplete"
-            );
-            lagging_peers.extend(unresponsive);
-            return lagging_peers;
+            return false;
         }
         timeout(TIMEOUT_CHECK_INTERVAL, progress.changed()).await.discard("the loop checks again");
     }

@@ -6,7 +6,7 @@
 //! | `logic/` | the replica, and the merge and replication rules |
 //! | `service.rs` | the replication service |
 //! | `handover.rs` | the handover before a node stops |
-//! | `fetch.rs` | anti-entropy: fetching missing state |
+//! | `initial_sync.rs`, `fetch.rs` | fetching missing state, at the start and in anti-entropy |
 //! | `custody.rs`, `reclaim.rs` | reuse of the writer ids of stopped and of crashed nodes |
 //! | `steps.rs` | incremental copies and merges that keep readers responsive |
 //! | `disk.rs` | persistence |
@@ -21,6 +21,7 @@ mod disk;
 mod early_removals;
 mod fetch;
 mod handover;
+mod initial_sync;
 mod isolation;
 mod logic;
 mod object;
@@ -48,6 +49,11 @@ pub(crate) fn storage_error(node: &Node) -> Option<String> {
         return None;
     }
     node.extensions().get::<service::ReplicatedHub>()?.with(|state| state.storage_error.clone())
+}
+
+/// Why the initial sync of a node is overdue.
+pub(crate) fn sync_delay(node: &Node) -> Option<String> {
+    node.extensions().get::<service::SyncDelayHook>()?.0(node)
 }
 
 /// Starts replication with other nodes, unless already started.

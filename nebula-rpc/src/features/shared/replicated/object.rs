@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, ready};
 use std::time::SystemTime;
 
+use super::initial_sync::DiskSource;
 use super::isolation::is_isolated;
 use super::logic::exchange::ReplicatedState;
 use super::logic::versions::{Kind, ObjectId, ValueLocation};
 use super::service::{ReplicatedHub, SERVICE};
+use crate::client::reply::NodeRef;
 use crate::features::shared::SharedError;
 use crate::features::shared::encoded::Encoded;
 use crate::features::shared::handle::{KeyChange, ObjectHandle, WatchedObject};
@@ -45,7 +47,7 @@ impl ReplicatedObject {
         self.handle.check_key(&key)?;
         let now = since_epoch(SystemTime::now()).as_millis() as u64;
         self.handle.with_key_lookup(|state, keys| {
-            self.hub.check_open()?;
+            self.hub.check_writable()?;
             // An existing key keeps its stored encoding, so that the program that wrote it still
             // finds it.
             let stored = self.stored_locations(state, keys, &key);
@@ -64,7 +66,7 @@ impl ReplicatedObject {
     pub(super) fn remove(&self, key: Encoded) -> Result<ReplicatedWrite<'_>, SharedError> {
         let now = since_epoch(SystemTime::now()).as_millis() as u64;
         self.handle.with_key_lookup(|state, keys| {
-            self.hub.check_open()?;
+            self.hub.check_writable()?;
             state.early_removals.record(self.location(&key), now, self.handle.decoder)?;
             for location in self.stored_locations(state, keys, &key) {
                 state.replica.remove(&location);
@@ -132,7 +134,9 @@ impl ReplicatedObject {
             hub.with(|state| {
                 state.has_synced_alone &= !is_only_replica;
                 let needs_peer = state.has_synced_alone && node.behavior().synced_requires_peer;
-                if state.is_synced && !needs_peer {
+                if state.initial_sync.disk == DiskSource::Loading {
+                    Some(vec![NodeRef { id: node.id(), name: node.name().into() }])
+                } else if state.initial_sync.is_complete() && !needs_peer {
                     let mut missing = state.sources.live(is_present);
                     // Another node may have a copy of the lost state.
                     let lost =

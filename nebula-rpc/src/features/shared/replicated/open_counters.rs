@@ -1,9 +1,11 @@
-//! The open counters of this node. An addition only updates two atomics, and is flushed to the
+//! The open counters of this node. An addition only updates its own counter, and is flushed to the
 //! replica in a batch soon afterwards.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+
+use macula::sync::RwLock;
 
 use super::logic::replica::Replica;
 use super::logic::store::decode_i64;
@@ -17,6 +19,8 @@ pub(super) struct AtomicCounter {
     sum: AtomicI64,
     /// Local additions that are not yet flushed to the replica.
     unflushed: AtomicI64,
+    /// Read-locked during an addition, so that the last flush misses none that has succeeded.
+    is_closed: RwLock<bool>,
 }
 
 impl AtomicCounter {
@@ -24,10 +28,15 @@ impl AtomicCounter {
         self.sum.load(Ordering::Relaxed)
     }
 
-    /// Adds `number`. Returns `true` if there was no unflushed delta before.
-    pub(super) fn add(&self, number: i64) -> bool {
+    /// Adds `number`. Returns `true` if there was no unflushed delta before, and `None` if the
+    /// counter is closed.
+    pub(super) fn add(&self, number: i64) -> Option<bool> {
+        let is_closed = self.is_closed.read();
+        if *is_closed {
+            return None;
+        }
         self.sum.fetch_add(number, Ordering::Relaxed);
-        self.unflushed.fetch_add(number, Ordering::AcqRel) == 0
+        Some(self.unflushed.fetch_add(number, Ordering::AcqRel) == 0)
     }
 }
 
@@ -65,6 +74,11 @@ impl OpenCounters {
             OpenCounter { cell: Arc::new(cell), local, remote: sum.wrapping_sub(local) }
         });
         Arc::clone(&counter.cell)
+    }
+
+    /// Rejects further additions, and waits for those in progress.
+    pub(super) fn close(&self) {
+        self.all.values().for_each(|counter| *counter.cell.is_closed.write() = true);
     }
 
     /// Continues from the totals of the replica's new writer id.

@@ -29,6 +29,9 @@ use crate::service::instance::Service;
 
 /// The batching interval for counter additions.
 const COUNTER_FLUSH_INTERVAL: Duration = Duration::from_millis(10);
+/// The timeout of a push grows with its size, or a slow link would repeat it forever.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+const MIN_BYTES_PER_SECOND: usize = 8 << 10;
 
 /// A node's replica, with the state of its replication tasks.
 pub(super) struct ReplicatedHub {
@@ -50,8 +53,14 @@ pub(super) struct ReplicatedHub {
 impl ReplicatedHub {
     /// The hub of a node. The first call starts replication.
     pub(super) fn for_node(node: &Node) -> Arc<Self> {
+        Self::prepare(node, |state| state.initial_sync.is_in_use = true)
+    }
+
+    /// Like [`for_node`](Self::for_node). `prepare` runs before a new hub answers any peer.
+    pub(super) fn prepare(node: &Node, prepare: impl FnOnce(&mut ReplicatedState)) -> Arc<Self> {
         node.extensions()
             .get_or_insert_with(|| HandOverHook(|node| hand_over_replica(node).boxed()));
+        node.extensions().get_or_insert_with(|| SyncDelayHook(describe_overdue_sync));
         let mut is_new = false;
         let hub = node.extensions().get_or_insert_with(|| {
             is_new = true;
@@ -68,6 +77,7 @@ impl ReplicatedHub {
                 is_persisted: Mutex::default(),
             }
         });
+        hub.with(prepare);
         if is_new {
             let stop = StopHook::new("CloseOnStop", &hub, finish);
             let service =
@@ -96,6 +106,14 @@ impl ReplicatedHub {
     }
 }
 
+/// An indirection for the same reason as [`HandOverHook`].
+pub(super) struct SyncDelayHook(pub(super) fn(&Node) -> Option<String>);
+
+fn describe_overdue_sync(node: &Node) -> Option<String> {
+    let hub = node.extensions().get::<ReplicatedHub>()?;
+    hub.with(|state| state.initial_sync.is_overdue().then(|| state.describe_sync_delay()))
+}
+
 impl Deref for ReplicatedHub {
     type Target = Arc<ObjectHub<ReplicatedState>>;
 
@@ -106,7 +124,8 @@ impl Deref for ReplicatedHub {
 
 impl PeerClient<ReplicatedState> for ReplicaContractClient {
     async fn send(&self, peer: NodeId, message: Message) -> Result<Answer, CallError> {
-        self.exchange(message).to(peer).no_wait().await
+        let transfer_time = Duration::from_secs((message.bytes() / MIN_BYTES_PER_SECOND) as u64);
+        self.exchange(message).timeout(EXCHANGE_TIMEOUT + transfer_time).to(peer).no_wait().await
     }
 }
 
@@ -124,7 +143,7 @@ impl ReplicaContract for ReplicaService {
     }
 
     async fn fetch(&self, cx: &Context, since: Seen) -> FirstPiece {
-        let Some(caller) = cx.caller() else { return FirstPiece::default() };
+        let Some(caller) = cx.caller() else { return FirstPiece::aborted() };
         self.0.with(|state| state.record_fetch(caller.id, Some(&since)));
         self.0.buffering_stopped().await;
         first_chunk(&self.0, caller.id, &since).await
@@ -202,4 +221,12 @@ pub(super) struct FirstPiece {
     /// The total length of all chunks; 0 if there is nothing new.
     pub(super) length: u64,
     pub(super) bytes: Bytes,
+}
+
+impl FirstPiece {
+    /// A transfer whose next chunk does not exist, so that nodes of all releases retry. The default
+    /// would tell them that there is nothing to fetch.
+    pub(super) fn aborted() -> Self {
+        Self { length: 1, ..Self::default() }
+    }
 }

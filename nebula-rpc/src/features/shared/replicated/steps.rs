@@ -36,12 +36,14 @@ pub(super) fn run_steps(
 
 impl ReplicatedHub {
     /// Returns whether this node is fully synced, and the delta after `since`. `None` if the
-    /// runtime is shutting down.
+    /// disk has further state, or the runtime is shutting down.
     pub(super) async fn copy(&self, since: &Seen) -> Option<(bool, Option<Delta>)> {
         let copy_lock = Arc::clone(&self.copy_lock).lock_owned().await;
         let merge_lock = self.merge_lock.lock().await;
-        let (is_fully_synced, copy) =
-            self.with(|state| (state.is_fully_synced(), state.replica.begin_copy(since)));
+        let (is_fully_synced, copy) = self.with(|state| {
+            let is_loaded = !state.initial_sync.awaits_disk();
+            is_loaded.then(|| (state.is_fully_synced(), state.replica.begin_copy(since)))
+        })?;
         drop(merge_lock);
         let Some(mut copy) = copy else { return Some((is_fully_synced, None)) };
         if !self.with(|state| state.replica.copy_more(&mut copy, VALUES_PER_STEP)) {

@@ -25,6 +25,7 @@ use crate::features::shared::protocol::{
     DirectoryPeers, ExchangePeer, ExchangePeers, ExchangeProtocol, SendDecision,
 };
 use crate::features::shared::replicated::early_removals::EarlyRemovals;
+use crate::features::shared::replicated::initial_sync::InitialSync;
 use crate::features::shared::replicated::open_counters::{AtomicCounter, OpenCounters};
 
 /// A node's replica, and the state of each peer.
@@ -34,8 +35,7 @@ pub(crate) struct ReplicatedState {
     pub(crate) counters: OpenCounters,
     pub(super) writer_ids: WriterIds,
     pub(super) peers: ExchangePeers<HandOverProgress>,
-    /// Whether this node has completed its initial sync.
-    pub(crate) is_synced: bool,
+    pub(crate) initial_sync: InitialSync,
     /// Whether the node was isolated during that sync, and has fetched from no peer since.
     pub(crate) has_synced_alone: bool,
     pub(crate) early_removals: EarlyRemovals,
@@ -44,8 +44,14 @@ pub(crate) struct ReplicatedState {
     pub(crate) peer_ahead: Option<NodeId>,
     /// Set when this node stops.
     hand_over: Option<HandOverState>,
-    /// How many fetches peers have made.
+    /// Counts the fetches of peers, and the chunks of the initial sync, to measure progress.
     pub(crate) fetches: u64,
+    /// The number of fetches that have timed out since the last success.
+    pub(crate) fetch_timeouts: u32,
+    /// Why the last fetch failed.
+    pub(crate) fetch_error: Option<String>,
+    /// The last local change that any peer has acknowledged.
+    last_acked: u64,
     /// The error that prevents the on-disk copy from being updated.
     pub(crate) storage_error: Option<String>,
     sent: u64,
@@ -58,6 +64,13 @@ pub(crate) struct Message {
     /// The sender's writer id.
     run: u64,
     pub(crate) content: Content,
+}
+
+impl Message {
+    /// The approximate encoded size.
+    pub(crate) fn bytes(&self) -> usize {
+        if let Content::Changes(delta) = &self.content { delta.bytes() } else { 0 }
+    }
 }
 
 /// The content of a [`Message`].
@@ -91,13 +104,16 @@ impl ReplicatedState {
             counters: OpenCounters::default(),
             writer_ids: WriterIds::default(),
             peers: ExchangePeers::default(),
-            is_synced: false,
+            initial_sync: InitialSync::default(),
             has_synced_alone: false,
             early_removals: EarlyRemovals::default(),
             sources: SyncSources::default(),
             peer_ahead: None,
             hand_over: None,
             fetches: 0,
+            fetch_timeouts: 0,
+            fetch_error: None,
+            last_acked: 0,
             storage_error: None,
             sent: 0,
             received: 0,
@@ -106,7 +122,7 @@ impl ReplicatedState {
 
     /// Handles a message from a peer.
     pub(crate) fn receive(&mut self, from: NodeId, message: Message) -> Answer {
-        if !self.is_synced {
+        if !self.initial_sync.accepts_changes() {
             return Answer::Behind;
         }
         let Message { run, content } = message;
@@ -184,13 +200,27 @@ impl ReplicatedState {
     /// Whether this node is fully synced: as far as it can tell, it has the state that its peers
     /// had when it started.
     pub(crate) fn is_fully_synced(&self) -> bool {
-        self.is_synced && !self.sources.any_unfetched()
+        self.initial_sync.is_complete() && !self.sources.any_unfetched()
     }
 
     /// Records a complete fetch: see [`SyncSources::mark_fetched`].
     pub(crate) fn mark_fetched(&mut self, from: NodeId, is_fully_synced: bool) {
         self.has_synced_alone = false;
+        self.fetch_timeouts = 0;
+        if is_fully_synced {
+            self.initial_sync.on_synced_peer();
+        }
         self.sources.mark_fetched(from, is_fully_synced);
+    }
+
+    /// Why the initial sync has not completed.
+    pub(crate) fn describe_sync_delay(&self) -> String {
+        self.fetch_error.clone().unwrap_or_else(|| "a transfer or the disk is slow".to_owned())
+    }
+
+    /// Whether some local changes have not reached any peer.
+    pub(crate) fn has_unacked_changes(&self) -> bool {
+        self.last_acked < self.replica.last_seq()
     }
 
     /// Opens a counter.
@@ -278,7 +308,7 @@ impl ExchangeProtocol for ReplicatedState {
     }
 
     fn has_pending_removals(&self) -> bool {
-        !self.is_synced && self.early_removals.any_recorded()
+        !self.initial_sync.is_complete() && self.early_removals.any_recorded()
     }
 
     fn last_change(&self) -> u64 {
@@ -297,7 +327,13 @@ impl ExchangeProtocol for ReplicatedState {
         let Some(acked) = acked.filter(|acked| *acked <= last) else {
             return SendDecision::Send(self.message(Content::Ask));
         };
-        let local = if acked < last { replica.local_changes(acked) } else { None };
+        // Only a comparison shows that the peer has the changes of other writers, so a node that
+        // keeps writing would never finish its handover if pushes came first.
+        let must_compare = |target: &HandOverState| {
+            !target.is_push_only && acked >= target.last && !state.has_reached(target)
+        };
+        let has_push = acked < last && !hand_over.as_ref().is_some_and(must_compare);
+        let local = if has_push { replica.local_changes(acked) } else { None };
         let delta = local.or_else(|| state.final_delta(hand_over.as_ref()?, replica, acked));
         let Some(delta) = delta else {
             if acked == last && hand_over.as_ref().is_none_or(|target| state.has_reached(target)) {
@@ -316,7 +352,12 @@ impl ExchangeProtocol for ReplicatedState {
         };
         state.on_reply(answer);
         match answer {
-            Some(Answer::Seen(number)) => acked.replace(number) != Some(number),
+            Some(Answer::Seen(number)) => {
+                let is_progress = acked.replace(number) != Some(number);
+                self.last_acked = self.last_acked.max(number);
+                self.switch_to_borrowed_id();
+                is_progress
+            }
             // The next message asks for the peer's position, since there may be new changes.
             Some(Answer::Same) => acked.take().is_some(),
             Some(Answer::Different) => {

@@ -81,11 +81,12 @@ impl Replica {
         self.seen.add(last.writer, last.number + count);
     }
 
-    /// Switches to the unused id `fresh`. Returns the last change under the former id.
-    pub(crate) fn retire(&mut self, fresh: u64) -> Option<ChangeId> {
+    /// Makes further changes follow `inherited`, whose number is 0 for an unused id. Returns the last
+    /// change under the former id.
+    pub(crate) fn continue_writer_id(&mut self, inherited: ChangeId) -> Option<ChangeId> {
         let last = ChangeId { writer: self.writer, number: self.last_seq() };
-        self.writer = fresh;
-        self.last_inherited_seq = 0;
+        self.writer = inherited.writer;
+        self.last_inherited_seq = inherited.number;
         (last.number > 0).then_some(last)
     }
 

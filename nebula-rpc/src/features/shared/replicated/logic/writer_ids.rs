@@ -8,7 +8,8 @@
 //! has seen exactly that change. A token in doubt is dropped, which costs memory but no safety.
 //!
 //! A starting node writes under a provisional id, and *holds* these changes until it has inherited
-//! an id and renumbered them. Once a change may have left the node, its id is final.
+//! an id and renumbered them. Once a change may have left the node, it keeps its id. The node then
+//! switches to the inherited id later, so that it adds no entry to the counters that it updates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +21,8 @@ use super::versions::{ChangeId, Seen};
 pub(crate) struct WriterIds {
     /// Whether local changes must not be sent or saved yet.
     pub(super) is_buffering: bool,
+    /// Whether the node has borrowed an id, and does not write under it yet.
+    has_borrowed: bool,
     /// Whether the node has stopped, and accepts no more ids.
     is_retired: bool,
     /// The unused ids that this node owns, each with the number of its last change.
@@ -56,23 +59,48 @@ impl ReplicatedState {
             return;
         }
         if let Some(last) = self.take_spare_id() {
+            self.writer_ids.has_borrowed = false;
             self.replica.adopt_writer_id(last);
             self.counters.change_writer(&self.replica);
         }
     }
 
-    /// Gives up a spare id whose changes this node has all seen.
+    /// Swaps the provisional id for the borrowed one, if the sync was too slow to inherit that.
+    ///
+    /// Acknowledgements name no writer. So all peers must have all local changes, which also means
+    /// that no push is in flight, and the sequence number must not fall.
+    pub(crate) fn switch_to_borrowed_id(&mut self) {
+        if !self.writer_ids.has_borrowed || !self.initial_sync.is_complete() || self.is_stopping() {
+            return;
+        }
+        let last_seq = self.replica.last_seq();
+        if self.replica.is_merging || self.peers.count_acked(last_seq) < self.peers.len().max(1) {
+            return;
+        }
+        self.writer_ids.has_borrowed = false;
+        let Some(mut spare) = self.take_spare_id() else { return };
+        if spare.number >= last_seq {
+            let Some(provisional) = self.replica.continue_writer_id(spare) else { return };
+            self.counters.change_writer(&self.replica);
+            self.peers.forget_acks();
+            spare = provisional;
+        }
+        self.writer_ids.spare.insert(spare.writer, spare.number);
+    }
+
+    /// Gives up a spare id whose changes this node has all seen. The most used id comes first,
+    /// because most counters already have an entry for it.
     pub(crate) fn take_spare_id(&mut self) -> Option<ChangeId> {
         let seen = self.replica.seen();
-        let mut usable =
-            self.writer_ids.spare.iter().map(to_change_id).filter(|it| is_last(seen, *it));
-        let last = usable.next()?;
+        let usable = self.writer_ids.spare.iter().map(to_change_id).filter(|it| is_last(seen, *it));
+        let last = usable.max_by_key(|it| it.number)?;
         self.writer_ids.spare.remove(&last.writer);
         Some(last)
     }
 
     /// Takes ownership of an id whose changes this node has yet to fetch.
     pub(crate) fn add_unfetched_id(&mut self, last: ChangeId) {
+        self.writer_ids.has_borrowed = true;
         self.writer_ids.spare.insert(last.writer, last.number);
     }
 
@@ -99,7 +127,7 @@ impl ReplicatedState {
         if std::mem::replace(&mut self.writer_ids.is_retired, true) {
             return Vec::new();
         }
-        let local = self.replica.retire(new_writer_id);
+        let local = self.replica.continue_writer_id(ChangeId { writer: new_writer_id, number: 0 });
         self.counters.change_writer(&self.replica);
         self.take_spare_ids().into_iter().chain(local).collect()
     }
@@ -108,7 +136,7 @@ impl ReplicatedState {
     /// in flight then.
     pub(crate) fn owned_ids(&self) -> Option<Vec<u64>> {
         let ids = self.writer_ids.spare.keys().copied().chain([self.replica.writer()]);
-        (self.is_synced && !self.is_stopping()).then(|| ids.collect())
+        (self.initial_sync.is_complete() && !self.is_stopping()).then(|| ids.collect())
     }
 
     /// Estimates how many ids no node owns, given that this node has all the spare ones.

@@ -9,6 +9,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::client::reply::NodeRef;
 use crate::features::shared::protocol::{ExchangeProtocol as _, SendDecision};
+use crate::features::shared::replicated::initial_sync::InitialSync;
 use crate::features::shared::replicated::logic::exchange::{Answer, Message, ReplicatedState};
 use crate::features::shared::replicated::logic::replica::Replica;
 use crate::features::shared::replicated::logic::versions::{Kind, ObjectId, ValueLocation};
@@ -43,7 +44,7 @@ impl World {
         world.nodes = (0..nodes).map(|_| world.start()).collect();
         for at in 0..nodes {
             world.refresh_view(at);
-            world.nodes[at].is_synced = true;
+            world.nodes[at].initial_sync = InitialSync::completed();
         }
         world
     }
@@ -128,7 +129,7 @@ impl World {
         self.nodes[from].record_fetch(node_ref(at).id, Some(&seen));
         let delta = self.nodes[from].replica.delta(&seen);
         delta.into_iter().for_each(|delta| self.nodes[at].merge(delta).unwrap());
-        self.nodes[at].is_synced = true;
+        self.nodes[at].initial_sync = InitialSync::completed();
     }
 
     /// A node stops gracefully, while its application still writes.
@@ -152,7 +153,7 @@ impl World {
                 let peer_ahead = self.nodes[from].peer_ahead.take();
                 let peer_ahead =
                     self.others(from).find(|&other| Some(node_ref(other).id) == peer_ahead);
-                let starts = !self.nodes[from].is_synced;
+                let starts = !self.nodes[from].initial_sync.is_complete();
                 if let Some(source) = peer_ahead.or(starts.then_some(to))
                     && !(is_push_only && source == at)
                 {

@@ -7,6 +7,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::features::shared::protocol::ExchangeProtocol as _;
+use crate::features::shared::replicated::initial_sync::InitialSync;
 use crate::features::shared::replicated::logic::exchange::ReplicatedState;
 use crate::features::shared::replicated::logic::replica::Replica;
 use crate::features::shared::replicated::logic::versions::{
@@ -19,7 +20,7 @@ fn hits() -> Arc<ObjectId> {
 
 fn started(writer: u64) -> ReplicatedState {
     let mut node = ReplicatedState::new(Replica::new(writer));
-    node.is_synced = true;
+    node.initial_sync = InitialSync::completed();
     node
 }
 

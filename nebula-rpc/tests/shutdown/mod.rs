@@ -1,0 +1,161 @@
+//! Work that outlasts a shutdown is aborted and reported.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use nebula::plugin::{Host, Plugin};
+use nebula::prelude::*;
+use nebula::pubsub::Received;
+use nebula::server::{Children, Restart};
+use nebula::shared::{Counter, Key};
+use nebula::testing::{Cluster, ms};
+use nebula::{BehaviorVersion, Service};
+use tokio::time::sleep;
+
+#[nebula::event]
+#[derive(Debug, serde::Deserialize, serde::Serialize)]
+struct Tick {
+    number: u64,
+}
+
+const HITS: Key<Counter> = Key::new("hits");
+
+/// Counts the steps of code that never finishes.
+#[derive(Clone, Default)]
+struct Endless(Arc<AtomicU32>);
+
+impl Endless {
+    async fn run(self) {
+        loop {
+            self.0.fetch_add(1, SeqCst);
+            sleep(ms(100)).await;
+        }
+    }
+
+    async fn is_running(&self) -> bool {
+        let before = self.0.load(SeqCst);
+        assert!(before > 0);
+        sleep(ms(1000)).await;
+        self.0.load(SeqCst) > before
+    }
+}
+
+#[service(global)]
+trait Idle {
+    #[api]
+    async fn ping(&self);
+}
+
+struct Ping;
+
+impl Idle for Ping {
+    async fn ping(&self) {}
+}
+
+#[service(global, keyed, timeout = "300s")]
+trait Actor {
+    #[api]
+    async fn work(&mut self);
+}
+
+impl Actor for Endless {
+    async fn work(&mut self) {
+        self.clone().run().await;
+    }
+}
+
+/// Its child ignores the request to stop, and its hook hangs or fails.
+struct Stubborn {
+    code: Endless,
+    fails: bool,
+}
+
+#[nebula::plugin]
+impl Plugin for Stubborn {
+    async fn start(&self, _: &Host) -> nebula::Result<Children> {
+        let code = self.code.clone();
+        let child = move |_| code.clone().run();
+        Ok(Children::new().grace(ms(100)).child("endless", Restart::Never, child))
+    }
+
+    async fn stop(&self, _: &Host) -> nebula::Result<()> {
+        if !self.fails {
+            self.code.clone().run().await;
+        }
+        Err(nebula::Error::msg("the disk is full"))
+    }
+}
+
+fn clusters() -> [(Cluster, bool); 2] {
+    [(BehaviorVersion::V0_1_3, false), (BehaviorVersion::V0_1_4, true)].map(|(version, is_new)| {
+        let mut cluster = Cluster::new(1);
+        cluster.behavior_version(version);
+        (cluster, is_new)
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_stop_hook_is_reported() {
+    for (mut cluster, is_new) in clusters() {
+        let node = cluster.node("app").start().await;
+        let plugin = Stubborn { code: Endless::default(), fails: true };
+        node.serve(Service::new(Ping).plugin(plugin)).await.unwrap();
+        let error = cluster.shutdown(&node).await.err().map(|error| error.to_string());
+        assert_eq!(error.is_some_and(|it| it.contains("`Idle`: the disk is full")), is_new);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hung_stop_hook_is_aborted_and_does_not_prevent_the_handover() {
+    for (mut cluster, is_new) in clusters() {
+        let peer = cluster.node("peer").start().await;
+        peer.shared(HITS).synced().await.unwrap();
+        let node = cluster.node("app").start().await;
+        let code = Endless::default();
+        let plugin = Stubborn { code: code.clone(), fails: false };
+        node.serve(Service::new(Ping).plugin(plugin)).await.unwrap();
+        let hits = node.shared(HITS);
+        hits.add(1).unwrap();
+        let error = cluster.shutdown(&node).await.err().map(|error| error.to_string());
+        assert_eq!(error.is_some_and(|it| it.contains("timed out stopping `Idle`")), is_new);
+        assert!(hits.add(1).is_err());
+        assert_eq!((peer.shared(HITS).get(), code.is_running().await), (1, !is_new));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn event_handler_is_aborted() {
+    for (mut cluster, is_new) in clusters() {
+        let worker = cluster.node("worker").start().await;
+        let publisher = cluster.node("publisher").start().await;
+        let code = Endless::default();
+        let handler = code.clone();
+        let handle = move |_: Received<Tick>| handler.clone().run();
+        worker.subscribe::<Tick>().group("workers").each(handle).await.unwrap();
+        publisher.publish(Tick { number: 1 }).await.unwrap();
+        sleep(ms(500)).await;
+        cluster.shutdown(&worker).await.unwrap_err();
+        assert_eq!(code.is_running().await, !is_new);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn actor_method_is_aborted_under_every_version() {
+    for (mut cluster, _) in clusters() {
+        let code = Endless::default();
+        let actor = code.clone();
+        let load = move |_: String| std::future::ready(nebula::Result::<_>::Ok(actor.clone()));
+        let host = cluster.node("host").start().await;
+        host.serve(Service::keyed(load)).await.unwrap();
+        let caller = cluster.node("caller").start().await;
+        let client = ActorClient::new(&caller).key("one");
+        let shutdown = async {
+            sleep(Duration::from_secs(1)).await;
+            cluster.shutdown(&host).await.unwrap_err();
+            assert!(!code.is_running().await);
+        };
+        tokio::join!(client.work(), shutdown).0.unwrap_err();
+    }
+}
