@@ -75,11 +75,16 @@ async fn record(
     response
 }
 
+/// The status of a failure that the client gets as a success.
+#[derive(Clone, Copy)]
+pub(crate) struct HiddenStatus(pub(crate) axum::http::StatusCode);
+
 fn outcome(response: &Response) -> (WorkOutcome, &dyn Display) {
     if let Some(ApplicationError(error)) = response.extensions().get() {
         return (WorkOutcome::from_error(None, &error[..error.floor_char_boundary(512)]), error);
     }
-    let outcome = match response.status().as_u16() {
+    let status = response.extensions().get().map_or(response.status(), |HiddenStatus(it)| *it);
+    let outcome = match status.as_u16() {
         ..400 => WorkOutcome::Succeeded,
         // Here it means that the client was slow.
         408 => WorkOutcome::ClientError,

@@ -32,11 +32,14 @@ use self::fanout::{Cursor, Fanout, IDLE_TIMEOUT};
 use self::filter::{EventKey, Filter};
 use self::log::Message;
 use crate::access::AccessControl;
+use crate::recording::HiddenStatus;
 use crate::response::{CallFailure, disable_proxy_buffering};
 use crate::scope::Scope;
 
 /// The header in which a reconnecting browser sends the id of the last event it received.
 const LAST_EVENT_ID_HEADER: &str = "last-event-id";
+/// An SSE id that belongs to no feed.
+const UNRESUMABLE_ID: &str = "none";
 
 /// The route of one event type, identified by name.
 pub(crate) struct ExposedEvents {
@@ -120,8 +123,15 @@ fn retry_if_transient(error: Response, request: &Parts) -> Response {
     if !is_transient || request.headers.get(ACCEPT).is_none_or(|it| it != "text/event-stream") {
         return error;
     }
-    let comment = Event::default().comment(status.to_string());
-    Sse::new(stream::iter([Ok::<_, Infallible>(comment)])).into_response()
+    let mut comment = Event::default().comment(status.to_string());
+    // The page sees an open stream, so its next connection must report the gap.
+    if last_id(request).is_none() {
+        comment = comment.id(UNRESUMABLE_ID);
+    }
+    let mut response = Sse::new(stream::iter([Ok::<_, Infallible>(comment)])).into_response();
+    *response.extensions_mut() = error.into_parts().0.extensions;
+    response.extensions_mut().insert(HiddenStatus(status));
+    response
 }
 
 impl ExposedEvents {

@@ -16,7 +16,7 @@ use nebula::Status;
 use serde_json::json;
 
 use super::log::Message;
-use super::{ExposedEvents, forbidden, last_id, respond, retry_if_transient};
+use super::{ExposedEvents, last_id, respond, retry_if_transient};
 use crate::access::AccessControl;
 use crate::response::CallFailure;
 
@@ -44,7 +44,14 @@ pub(crate) async fn handle(
     }
     let mut subscriptions = Vec::new();
     for (index, (name, key)) in requested.iter().enumerate() {
-        let feed = route.feeds.get(name).ok_or_else(forbidden)?;
+        // One error for both, so that a client cannot list the exposed types.
+        let feed = route.feeds.get(name).filter(|_| scope.event_keys(name).is_some());
+        let feed = feed.ok_or_else(|| {
+            Status::forbidden(format!(
+                "the query parameter {name:?} is no event type that this client may read; \
+                 `/events` takes no other parameters"
+            ))
+        })?;
         let filter = feed.authorize(&scope, (!key.is_empty()).then_some(key.as_str()))?;
         let id =
             last_id(&request).map(|ids| ids.split(ID_SEPARATOR).nth(index).unwrap_or_default());

@@ -350,6 +350,33 @@ async fn transient_error_of_the_caller_function_lets_a_browser_reconnect_from_0_
 }
 
 #[tokio::test(start_paused = true)]
+async fn stream_that_hides_an_error_makes_the_next_one_report_a_gap() {
+    let mut cluster = Cluster::new(1);
+    let node = cluster.node("gateway").start().await;
+    let gateway = || Gateway::new(&node).expose_public_events("Said").multiplex_events(true);
+    let user_of = |_| async { Err::<nebula::Headers, _>(nebula::Status::new("down", 503, "")) };
+    let (down, up) = (gateway().caller(user_of).router(), gateway().router());
+    let first_chunk = async |app: &axum::Router, path, last_id: Option<&str>| {
+        let mut request = Request::get(path).header("accept", "text/event-stream");
+        if let Some(id) = last_id {
+            request = request.header("last-event-id", id);
+        }
+        let response = app.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
+        let mut chunks = response.into_body().into_data_stream();
+        let chunk = futures_util::StreamExt::next(&mut chunks).await.unwrap().unwrap();
+        String::from_utf8(chunk.to_vec()).unwrap()
+    };
+    for path in ["/events/Said", "/events?Said"] {
+        let hidden = first_chunk(&down, path, None).await;
+        let id = hidden.lines().find_map(|line| line.strip_prefix("id: ")).unwrap();
+        assert!(first_chunk(&up, path, Some(id)).await.contains("event: missed"));
+        // A client that has a position keeps it.
+        assert!(!first_chunk(&down, path, Some("7-7")).await.contains("id:"));
+    }
+    assert!(first_chunk(&up, "/events?Said&token=1", None).await.contains("token"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn multiplexed_stream_filters_retains_and_resumes_each_type() {
     let mut cluster = Cluster::new(14);
     let (hall, gateway, _) = start(&mut cluster).await;
