@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use macula::rpc::admission::Gate;
 use macula::rpc::{Handled, Handler, HandlerError, HandlerFuture, Incoming, Method, Service};
 use nebula::bridging::{
     CLUSTERS_METADATA, Hop, KNOWN_CLUSTERS_METADATA, Target, VERSION_HEADER, VERSIONS_METADATA,
-    VIA_HEADER, method_id,
+    VIA_HEADER, method_id, ordered_key,
 };
 use nebula::call::TURNS_HEADER;
 use nebula::{Status, VersionRequirement};
@@ -18,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::audience::{self, AUDIENCE_METADATA};
 use crate::names::{CallPath, routing_loop_message};
 use crate::offers::Offer;
-use crate::quota::{Flow, Permit};
+use crate::quota::{ActorCall, Flow, Permit, Usage};
 use crate::route::Route;
 use crate::state::{BridgeState, Direction};
 
@@ -64,7 +65,7 @@ impl Route {
         let via = CallPath::from_header(headers.get(VIA_HEADER));
         let version = headers.get(VERSION_HEADER).map(str::parse::<VersionRequirement>).transpose();
         let version = version.map_err(|error| HandlerError::Malformed(error.to_string()))?;
-        let mut quota_permit = None;
+        let mut quota = None;
         match self.direction {
             Direction::Import => {
                 if let Some(visited) = self.clusters.first()
@@ -88,10 +89,13 @@ impl Route {
                 });
                 let cluster_usage = cluster_usage.ok_or(HandlerError::Draining)?.map_err(denied)?;
                 let id = self.method_ids(*method).next().map_or(0, |(_, id)| id);
-                let permit = cluster_usage.admit(Flow::Calls(id), body.len(), now);
-                let permit =
-                    permit.map_err(|retry_after| HandlerError::Overloaded { retry_after })?;
-                quota_permit = Some((permit, id));
+                let share = match ordered_key(headers) {
+                    Some(key) => cluster_usage.enqueue(id, key, body.len()).map(Share::Actor),
+                    None => cluster_usage.admit(Flow::Calls(id), body.len(), now).map(Share::Slot),
+                };
+                let share =
+                    share.map_err(|retry_after| HandlerError::Overloaded { retry_after })?;
+                quota = Some((cluster_usage, id, share));
                 headers.remove(VERSION_HEADER);
                 // This header names actors of the caller's cluster, whose keys may collide with
                 // those of local actors.
@@ -100,7 +104,7 @@ impl Route {
         }
         let via = CallPath::from_header(headers.get(VIA_HEADER));
         let targets = self.targets(*method, key, via, version.as_ref());
-        Ok(BridgedCall { route: Arc::clone(self), method: *method, targets, quota_permit })
+        Ok(BridgedCall { route: Arc::clone(self), method: *method, targets, quota })
     }
 }
 
@@ -115,7 +119,13 @@ struct BridgedCall {
     method: usize,
     targets: Vec<Target>,
     /// The quota that the call uses and the id of its method, if it comes from another cluster.
-    quota_permit: Option<(Permit, u64)>,
+    quota: Option<(Arc<Usage>, u64, Share)>,
+}
+
+/// What a call holds of its cluster's quota.
+enum Share {
+    Slot(#[expect(dead_code, reason = "released on drop")] Permit),
+    Actor(ActorCall),
 }
 
 impl Hop for BridgedCall {
@@ -133,15 +143,22 @@ impl Hop for BridgedCall {
         }
     }
 
+    fn admit(&self, may_wait: bool) -> BoxFuture<'_, Result<(), Duration>> {
+        Box::pin(async move {
+            let Some((.., Share::Actor(call))) = &self.quota else { return Ok(()) };
+            call.admit(may_wait).await
+        })
+    }
+
     fn charge(&self, bytes: usize) {
-        if let Some((permit, id)) = &self.quota_permit {
-            permit.usage.charge(Flow::Calls(*id), bytes);
+        if let Some((usage, id, _)) = &self.quota {
+            usage.charge(Flow::Calls(*id), bytes);
         }
     }
 
     fn pace(&self, bytes: usize) -> Duration {
-        let Some((permit, id)) = &self.quota_permit else { return Duration::ZERO };
-        permit.usage.charge(Flow::Items(*id), bytes)
+        let Some((usage, id, _)) = &self.quota else { return Duration::ZERO };
+        usage.charge(Flow::Items(*id), bytes)
     }
 
     fn stopping(&self) -> &CancellationToken {
@@ -170,6 +187,15 @@ impl Handler for RouteHandler {
             Poll::Ready(result) => Handled::Done(result),
             Poll::Pending => Handled::Running(running),
         }
+    }
+
+    fn keeps_order(&self) -> bool {
+        true
+    }
+
+    /// A call takes its place in the first poll, which runs no application code.
+    fn prepare(&self, call: Incoming, key: [u8; 8]) -> Handled {
+        self.start(call, key)
     }
 
     fn passes_calls_on(&self) -> bool {

@@ -1,5 +1,6 @@
 //! Concurrency and bandwidth limits for each remote cluster.
 
+mod actors;
 mod bandwidth;
 
 use std::collections::BTreeMap;
@@ -10,6 +11,8 @@ use macula::sync::Mutex;
 use nebula::bridging::method_id;
 use tokio::time::{Instant, sleep};
 
+pub(crate) use self::actors::ActorCall;
+use self::actors::ActorQueues;
 use self::bandwidth::BandwidthLimiter;
 
 /// Dynamic threshold: a flow gets another slot only while it has fewer than this many per free slot.
@@ -33,7 +36,9 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 pub struct Quota {
     /// Maximum number of concurrent calls, including streams. Defaults to 1024. Zero allows none.
     ///
-    /// One method gets at most eight ninths, rounded up, of the slots that the others leave.
+    /// One method gets at most eight ninths, rounded up, of the slots that the others leave. One
+    /// actor gets an eighth of the quota, and its further calls wait at the bridge. Casts with
+    /// backpressure wait for a slot too. At most 4,096 calls or 64 MiB wait, and 1,024 per actor.
     pub calls: u32,
     /// Maximum bytes per second of arguments, results, stream items and events. Defaults to 100
     /// MiB.
@@ -72,6 +77,7 @@ pub(crate) struct Usage {
     is_fair: bool,
     slots: Mutex<Slots>,
     bandwidth: Mutex<BandwidthLimiter>,
+    actors: Mutex<ActorQueues>,
 }
 
 #[derive(Debug)]
@@ -83,7 +89,7 @@ struct Slots {
 /// A call's slot, which is freed on drop.
 #[derive(Debug)]
 pub(crate) struct Permit {
-    pub(crate) usage: Arc<Usage>,
+    usage: Arc<Usage>,
     flow: Flow,
 }
 
@@ -99,6 +105,7 @@ impl Usage {
     fn new(quota: Quota, is_fair: bool, now: Instant) -> Self {
         Self {
             is_fair,
+            actors: Mutex::new(ActorQueues::new(quota.calls, is_fair)),
             slots: Mutex::new(Slots { free: quota.calls, used: BTreeMap::new() }),
             bandwidth: Mutex::new(BandwidthLimiter::new(quota.bytes_per_second, is_fair, now)),
         }

@@ -22,7 +22,7 @@ pub use crate::contract::hints::CallHints;
 pub use crate::features::bridges::drain_guard::DrainGuard;
 #[cfg(feature = "bridges")]
 #[doc(hidden)]
-pub use crate::features::forward::{Forwarder, Hop, Target};
+pub use crate::features::forward::{Forwarder, Hop, Target, ordered_key};
 #[cfg(feature = "events")]
 pub use crate::features::pubsub::bridging::{Delivery, EventCursor, ObserverGuard, OpaqueBatch};
 #[cfg(all(feature = "events", feature = "json"))]

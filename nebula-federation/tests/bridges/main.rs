@@ -1,5 +1,6 @@
 //! Clusters and their bridges on an in-memory network, in virtual time.
 
+mod actor_queues;
 mod audiences;
 mod calls;
 mod diagnosis;

@@ -52,6 +52,8 @@ pub(crate) struct CallDriver {
     repick: Option<Box<RepeatedPick>>,
     /// Makes later calls to the same actor wait.
     sequencer_ticket: Option<Box<Ticket>>,
+    /// Whether the next round first waits until the earlier calls to that actor have ended.
+    awaits_earlier_replies: bool,
     args: EncodedArgs,
     /// The caller's stream, which a local attempt takes out of the payload.
     input: Option<Arc<dyn InputSlot>>,
@@ -90,6 +92,7 @@ impl CallDriver {
             lookup: None,
             repick: None,
             sequencer_ticket: None,
+            awaits_earlier_replies: false,
             args: EncodedArgs::default(),
             input: None,
             log: AttemptLog::default(),
@@ -147,6 +150,9 @@ impl CallDriver {
             let Some(local_node) = self.local_node.clone() else {
                 return Err(CallError::Disconnected(self.end_attempts()));
             };
+            if std::mem::take(&mut self.awaits_earlier_replies) {
+                self.wait_for_turn(true).await?;
+            }
             if let Some(backoff) = backoff {
                 let token = self.plan.cancellation.clone();
                 tokio::select! {
@@ -214,13 +220,17 @@ impl CallDriver {
         let mut has_started = false;
         loop {
             let result = self.poll_attempts(payload, cx);
-            if std::mem::take(&mut has_started) && self.plan.policy.is_keyed() {
-                self.keep_order();
+            if self.plan.policy.is_keyed() {
+                self.keep_order(std::mem::take(&mut has_started));
             }
             let next = match result {
                 Some(Ok(())) => Some(self.succeed(payload)),
                 Some(Err(error)) => self.handle_failure(*error, payload),
                 None => match ready!(self.poll_race(payload, cx)) {
+                    Step::Start { index, .. } if self.would_overtake(index, cx) => {
+                        self.awaits_earlier_replies = true;
+                        Some(NextStep::NewRound(None))
+                    }
                     Step::Start { index, replaces } => {
                         if replaces && self.hedged.take().is_none() {
                             self.running = None;

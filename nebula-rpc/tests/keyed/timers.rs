@@ -164,3 +164,30 @@ fn late_timer_does_not_restart_the_idle_timeout() {
         assert!(cluster.nodes_with_object("Clock", "ada").is_empty());
     });
 }
+
+#[test]
+fn timers_continue_if_several_nodes_stop_together() {
+    for gap in [0, 3] {
+        run(7, async |mut cluster, _| {
+            let ticks = Ticks::default();
+            let mut nodes = Vec::new();
+            for name in ["a", "b", "c", "d"] {
+                nodes.push(start(&mut cluster, name, &ticks, Service::reactivate_after_move).await);
+            }
+            cluster.everywhere().delay(ms(2));
+            cluster.settle().await;
+            for key in 0..60 {
+                ClockClient::new(&nodes[0]).key(key).hold(0).await.unwrap();
+            }
+            let stop = async |(index, node)| {
+                sleep(ms(gap * index)).await;
+                cluster.shutdown(node).await.unwrap();
+            };
+            futures_util::future::join_all((0..).zip(&nodes[1..]).map(stop)).await;
+            sleep(ms(2500)).await;
+            ticks.lock().unwrap().clear();
+            sleep(SECOND).await;
+            assert_eq!(ticks.lock().unwrap().len(), 60);
+        });
+    }
+}

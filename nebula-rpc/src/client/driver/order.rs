@@ -2,20 +2,25 @@
 //!
 //! Requests on a connection's lane arrive in order. A call that cannot use the lane immediately,
 //! because it needs a connection or a stream of its own, holds a ticket until it ends. So does a call
-//! of a node that is still joining, because the next call may know a better candidate.
+//! of a node that is still joining, because the next call may know a better candidate, and a call
+//! through a bridge or a hub, because the next call may take another one.
 
 use std::future::poll_fn;
+use std::task::Context;
 
 use futures_util::FutureExt as _;
-use tokio::time::timeout_at;
+use macula::rpc::MAX_EXTENSIONS;
+use tokio::time::{Instant, timeout_at};
 
 use super::{CallDriver, CandidateSearch};
 use crate::client::attempt::RunningAttempt;
 use crate::client::calling_node::in_runtime;
 use crate::client::error::CallError;
+use crate::context::cast_terms::{CAST_HEADER, CastTerms};
+use crate::contract::limits::CallTimeLimits;
 use crate::contract::policy::Policy;
 use crate::contract::sticky_key::StickyKey;
-use crate::service::sequencer::Sequencer;
+use crate::service::sequencer::{Position, Sequencer};
 
 impl CallDriver {
     /// Identifies the actor of a keyed call.
@@ -48,14 +53,7 @@ impl CallDriver {
         self.take_ticket();
         let node = self.local_node.clone();
         let wait = async move {
-            if let Some(ticket) = &self.sequencer_ticket {
-                let until_oldest = poll_fn(|cx| ticket.poll_oldest(cx));
-                if timeout_at(self.plan.time_budget.deadline(), until_oldest).await.is_err() {
-                    let result = Err(CallError::Deadline(self.end_attempts()));
-                    self.record_failure(&result);
-                    return result.map(|()| self);
-                }
-            }
+            self.wait_for_turn(false).await?;
             if let Some(local_node) = &self.local_node {
                 self.plan.local = local_node.local_service_for(&self.plan.method);
             }
@@ -64,8 +62,59 @@ impl CallDriver {
         in_runtime(node, wait).boxed()
     }
 
+    /// Waits until the earlier calls of the key have been sent or, with `needs_replies`, have ended.
+    pub(super) async fn wait_for_turn(&mut self, needs_replies: bool) -> Result<(), CallError> {
+        let Some(ticket) = &self.sequencer_ticket else { return Ok(()) };
+        let turn = poll_fn(|cx| {
+            if needs_replies { ticket.poll_oldest(cx) } else { ticket.poll_previous_sent(cx) }
+        });
+        if let Some(terms) = self.plan.headers.get(CAST_HEADER).and_then(CastTerms::parse) {
+            // The timeout of a cast with backpressure does not run in any queue.
+            turn.await;
+            let limits = CallTimeLimits::new(terms.timeout, MAX_EXTENSIONS);
+            if self.log.attempts().is_empty() {
+                self.plan.time_budget = limits.budget(Instant::now(), None);
+            }
+        } else if timeout_at(self.plan.time_budget.deadline(), turn).await.is_err() {
+            let result = Err(CallError::Deadline(self.end_attempts()));
+            self.record_failure(&result);
+            return result;
+        }
+        Ok(())
+    }
+
+    /// Whether a first attempt on this candidate could overtake an earlier call of the key.
+    pub(super) fn would_overtake(&self, index: Option<usize>, cx: &Context<'_>) -> bool {
+        let Some(ticket) = self.sequencer_ticket.as_ref().filter(|_| self.is_proxied()) else {
+            return false;
+        };
+        let node = index.and_then(|index| self.candidates.nodes.get(index));
+        self.running.is_none()
+            && node.is_some_and(|it| ticket.poll_may_send(it.id, cx).is_pending())
+    }
+
+    /// Streams are excluded, because a later call must not wait for their end.
+    fn is_proxied(&self) -> bool {
+        (self.candidates.route.is_some() || self.plan.via.is_exclusive())
+            && self.plan.streams.is_none()
+    }
+
     /// Call after the first poll of an attempt of a keyed call.
-    pub(super) fn keep_order(&mut self) {
+    pub(super) fn keep_order(&mut self, has_started: bool) {
+        if self.is_proxied() {
+            self.take_ticket();
+            let position = match &self.running {
+                Some(attempt @ RunningAttempt::Remote(remote)) => {
+                    Position::new(attempt.node().id, remote.is_on_lane(), attempt.progress().1)
+                }
+                _ => Position::Unordered,
+            };
+            self.sequencer_ticket.as_ref().inspect(|ticket| ticket.set_position(position));
+            return;
+        }
+        if !has_started {
+            return;
+        }
         let is_joining =
             || self.local_node.as_ref().is_some_and(|it| !it.live.has_synced(&it.mesh));
         match self.hedged.as_deref().or(self.running.as_ref()) {

@@ -141,6 +141,18 @@ impl Handler for HubService {
         }
     }
 
+    fn keeps_order(&self) -> bool {
+        true
+    }
+
+    /// A forwarded call takes its place in the first poll, which does not block.
+    fn prepare(&self, call: Incoming, key: [u8; 8]) -> Handled {
+        if METHODS.get(call.method).is_some_and(|it| it.1 == FORWARD) {
+            return self.start_with_waker(call, key, Waker::noop());
+        }
+        Handled::Running(self.handle(call))
+    }
+
     fn passes_calls_on(&self) -> bool {
         true
     }

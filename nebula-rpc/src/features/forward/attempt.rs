@@ -3,13 +3,15 @@
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use macula::rpc::{
-    Answer, DeadlineExtension, Progress, Request, Response, ResponseFuture, RpcError,
+    Answer, DeadlineExtension, Progress, REASON_HEADER, Request, Response, ResponseFuture, RpcError,
 };
 use macula::sync::Mutex;
+use nebula_util::discard::Discard as _;
 use tokio::time::Instant;
 
 use super::replies::{ReturnTypeInfo, resembles_error};
@@ -21,6 +23,7 @@ use crate::payload::load_report::WITH_LOAD;
 use crate::routing::failover::rules_out_crash;
 use crate::routing::health::Ticket;
 use crate::routing::outcome::Outcome;
+use crate::service::sequencer::Position;
 
 /// An error comes with whether its node may have crashed.
 pub(super) type AttemptResult = Result<(Answer, Outcome), (RpcError, bool)>;
@@ -119,10 +122,23 @@ impl ForwardedAttempt<'_> {
     pub(super) async fn response(&self, future: &mut ResponseFuture) -> Response {
         let response = poll_fn(|cx| {
             let polled = future.poll_unpin(cx);
-            *self.progress.lock() = future.progress();
+            let progress = future.progress();
+            *self.progress.lock() = progress;
+            if let Some(ticket) = &self.call.ticket {
+                // After a rejection, the call may be sent again.
+                let is_on_lane = polled.is_pending() && future.is_sent();
+                ticket.set_position(Position::new(self.target.node, is_on_lane, progress));
+            }
             polled
         })
         .await;
+        if let (Err(RpcError::Draining), Some(reason)) =
+            (&response.result, response.headers.get(REASON_HEADER))
+        {
+            self.call.has_failed_activation.store(true, Relaxed);
+            let passed_on = self.call.incoming.lease.reply_header(REASON_HEADER, reason);
+            passed_on.discard("the caller then retries");
+        }
         *self.response.lock() = (response.load.is_some(), rules_out_crash(&response.headers));
         response
     }

@@ -59,6 +59,9 @@ struct Driver<'a> {
 
 impl ForwardedCall<'_> {
     pub(super) async fn run(&self) -> Result<Answer, RpcError> {
+        if self.ticket.is_some() {
+            Box::pin(self.admit()).await?;
+        }
         let mut driver = Driver {
             call: self,
             route: Route::new(self.hints.is_idempotent),
@@ -160,6 +163,13 @@ impl<'a> Driver<'a> {
         if call.hints.can_use_names && is_busier_than_skipped {
             return false;
         }
+        if self.attempts.is_empty()
+            && call.ticket.is_some()
+            && let Err(expired) = Box::pin(call.wait_for_turn(target.node)).await
+        {
+            self.rejection = Some(expired);
+            return false;
+        }
         let began = Instant::now();
         let progress = Arc::new(Mutex::new(Progress::Unsent));
         let result = call.attempt(target, began, Arc::clone(&progress)).boxed();
@@ -204,6 +214,10 @@ impl<'a> Driver<'a> {
             error if error.executed() != Executed::No => _ = self.verdict.get_or_insert(error),
             // Stream items prove that the method started, whatever the node reports afterwards.
             _ if has_items => self.verdict = Some(RpcError::Aborted),
+            RpcError::Draining if call.has_failed_activation.load(Relaxed) => {
+                self.rejection = Some(error);
+                return false;
+            }
             RpcError::Unreachable(_)
             | RpcError::Parted { .. }
             | RpcError::Draining

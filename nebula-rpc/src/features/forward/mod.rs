@@ -8,10 +8,14 @@
 //! another node only if the method has not run. A call that the caller marked as idempotent also
 //! [races](crate::routing::race) another node while its own is unresponsive. If there is none, the
 //! caller is notified, so that it can race another proxy.
+//!
+//! Guarantee: one caller's calls to an actor leave in the order of their arrival, unless a node is
+//! unresponsive. See [`Sequencer`](crate::service::sequencer::Sequencer).
 
 mod attempt;
 mod driver;
 mod node_types;
+mod order;
 mod replies;
 mod streams;
 
@@ -19,8 +23,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use macula::identity::NodeId;
-use macula::rpc::{Answer, HandlerError, Incoming, StopReason};
+use macula::rpc::{Answer, HandlerError, Headers, Incoming, StopReason};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -35,6 +40,7 @@ use crate::contract::policy::Policy;
 use crate::contract::sticky_key::StickyKey;
 use crate::routing::candidate::{Candidate, Providers};
 use crate::routing::router::Router;
+use crate::service::sequencer::Ticket;
 
 /// A node to which a call can be forwarded.
 #[derive(Clone, Copy, Debug)]
@@ -55,6 +61,15 @@ pub trait Hop: Send + Sync {
     fn targets(&self) -> &[Target];
     /// Says where a lost target was, such as "in cluster `hq`".
     fn location(&self, target: &Target) -> String;
+    /// Waits for the capacity to forward a call to an actor, after the earlier calls to that actor.
+    /// Without `may_wait`, it waits only for capacity that those calls hold.
+    ///
+    /// # Errors
+    ///
+    /// Returns the delay after which the caller may retry.
+    fn admit(&self, _may_wait: bool) -> BoxFuture<'_, Result<(), Duration>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
     /// Charges bytes that cannot be delayed: a reply, or the items that open a stream.
     fn charge(&self, bytes: usize);
     /// Charges bytes of later stream items, and returns the delay before the next item.
@@ -63,10 +78,17 @@ pub trait Hop: Send + Sync {
     fn stopping(&self) -> &CancellationToken;
 }
 
+/// The actor key of a call that a [`Forwarder`] keeps in order, and for which it calls [`Hop::admit`].
+/// A call with streams has none, because later calls must not wait for their end.
+pub fn ordered_key(headers: &Headers) -> Option<&str> {
+    headers.get(KEY_HEADER).filter(|_| !CallHints::read(headers.get(HINTS_HEADER)).has_streams)
+}
+
 /// Forwards the calls of one service.
 #[derive(Debug)]
 pub struct Forwarder {
     local_node: Arc<CallingNode>,
+    service_hash: u64,
     /// The name and the router of each method, by its index in incoming calls.
     methods: Vec<(String, Arc<Router>)>,
     /// Whether the targets run the calls, and do not forward them again.
@@ -86,6 +108,7 @@ impl Forwarder {
             |name: &&str| (name.to_string(), local_node.histories.routers.get(service, name));
         Self {
             local_node: Arc::clone(local_node),
+            service_hash: StickyKey::of(service).as_u64(),
             methods: methods.iter().map(method).collect(),
             is_last_hop,
             types: NodeTypes::default(),
@@ -111,6 +134,7 @@ impl Forwarder {
     ) -> Result<Answer, HandlerError> {
         let (name, router) = self.methods.get(call.method).ok_or(HandlerError::Draining)?;
         let hints = CallHints::read(call.headers.get(HINTS_HEADER));
+        let ordered = ordered_key(&call.headers).map(StickyKey::of);
         let mut readable_types = None;
         if self.is_last_hop {
             readable_types = call.headers.get(READABLE_TYPES_HEADER).map(parse_keys);
@@ -121,7 +145,13 @@ impl Forwarder {
         let policy = actor.map_or(Policy::LeastLoaded, |(key, Target { node, method, .. })| {
             Policy::Keyed(peers::placement_key(&self.local_node.mesh, node, *method, key))
         });
+        let ticket = ordered.map(|key| {
+            // Not the hash under which this node orders its own calls.
+            self.local_node.sequencer.ticket(key.weight(&call.caller.node) ^ self.service_hash)
+        });
         let call = ForwardedCall {
+            ticket,
+            has_failed_activation: AtomicBool::new(false),
             forwarder: self,
             hop,
             name,
@@ -153,6 +183,10 @@ struct ForwardedCall<'a> {
     readable_types: Option<Vec<[u8; 8]>>,
     /// Stream items have started to flow, so the call can no longer fail over.
     has_items: AtomicBool,
+    /// The place of a call to an actor.
+    ticket: Option<Ticket>,
+    /// The actor's loader has failed, and would fail on another node too.
+    has_failed_activation: AtomicBool,
 }
 
 impl ForwardedCall<'_> {

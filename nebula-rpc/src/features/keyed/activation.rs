@@ -17,17 +17,15 @@ use futures_util::FutureExt as _;
 use macula::rpc::Headers;
 use macula::text::Safe;
 use macula::{IncidentCause, IncidentKind};
-use nebula_util::backoff::Backoff;
 use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Key;
-use super::actors::{
-    ActorTable, Actors, MailboxWaiter, WaitingCall, acquire_slot, not_hosted_here, placement_hash,
-};
+use super::actors::{Actors, MailboxWaiter, WaitingCall, acquire_slot, not_hosted_here};
 use super::claim::KeyClaim;
 use super::supervise::{Interruption, supervise};
 use super::turn::{ActiveActor, ActorKey, Turn};
+use super::waiting_cast::MIN_RETRY_DELAY;
 use crate::contract::limits::TIMEOUT_MAX;
 use crate::service::plugin::Refusal;
 use crate::service::plugin::refusal::ACTIVATION_FAILED;
@@ -41,17 +39,14 @@ const JOB_HEADER: &str = "nebula-job";
 /// The minimum interval between two log lines about failed activations of one service.
 pub(super) const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The maximum number of concurrent reactivations. A move must not flood the database.
-pub(super) const MAX_REACTIVATIONS: usize = 32;
-const REACTIVATION_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(32));
-const MAX_REACTIVATION_RETRIES: u32 = 6;
-
 /// What an activation takes from the calls that wait for it.
 #[derive(Default)]
 pub(super) struct ActivationRequest {
     /// The trace and the call chain of the first call.
     headers: Headers,
     latest_deadline: Option<Instant>,
+    /// Whether the first call is a cast that must wait for a loader's slot.
+    has_backpressure: bool,
 }
 
 impl ActivationRequest {
@@ -60,7 +55,8 @@ impl ActivationRequest {
     ) -> Self {
         let mut calls = waiters.filter_map(MailboxWaiter::call).peekable();
         let headers = calls.peek().map(|first| first.headers.clone()).unwrap_or_default();
-        Self { headers, latest_deadline: calls.map(activation_deadline).max() }
+        let has_backpressure = calls.peek().is_some_and(|first| first.has_backpressure);
+        Self { headers, has_backpressure, latest_deadline: calls.map(activation_deadline).max() }
     }
 }
 
@@ -89,35 +85,10 @@ impl<T: Send + 'static> Turn<T> {
         let Some(actors) = self.actors.clone() else { return };
         actors.spawn(Activation::new(self, &actors).run(request).map(drop).boxed());
     }
-}
 
-impl<T: Send + 'static> Actors<T> {
-    /// Activates the actor of a moved key without a call, unless it exists.
-    pub(super) fn reactivate(self: &Arc<Self>, key: &str) {
-        let Some(host_context) = self.host_context() else { return };
-        // Each pending reactivation holds one reference.
-        if Arc::strong_count(&host_context.reactivations) > host_context.settings.max_objects {
-            return;
-        }
-        let actors = Arc::clone(self);
-        let key = key.to_owned();
-        let permits = host_context.reactivations.clone();
-        let reactivate = async move {
-            let mut backoff = REACTIVATION_BACKOFF;
-            for retry in 0..=MAX_REACTIVATION_RETRIES {
-                sleep(if retry == 0 { Duration::ZERO } else { backoff.next_delay() }).await;
-                let _permit = permits.acquire().await;
-                let reserve = |table: &mut ActorTable<T>| {
-                    table.reserve(&key, placement_hash(&key, table.settings()))
-                };
-                let Some(id) = actors.with_table(reserve) else { return };
-                let turn = Turn::new(Arc::clone(&actors), id, None);
-                if !Activation::new(turn, &actors).run(ActivationRequest::default()).await {
-                    return;
-                }
-            }
-        };
-        self.spawn(reactivate.boxed());
+    /// Activates the actor without a call. Returns whether that has failed for a transient reason.
+    pub(super) async fn activate_without_call(self, actors: &Arc<Actors<T>>) -> bool {
+        Activation::new(self, actors).run(ActivationRequest::default()).await
     }
 }
 
@@ -137,7 +108,7 @@ impl<T: Send + 'static> Activation<T> {
             Some(timeout) => now + timeout.min(TIMEOUT_MAX),
             None => request.latest_deadline.unwrap_or(now).max(now + MIN_DEFAULT_TIMEOUT),
         };
-        let load = load(&actors, (id, &key), deadline, request.headers).boxed();
+        let load = load(&actors, (id, &key), deadline, request).boxed();
         self.rejection = match timeout_at(deadline, load).await {
             Ok(Ok(actor)) => {
                 self.turn.actor = Some(Box::new(actor));
@@ -166,10 +137,17 @@ async fn load<T: Send + 'static>(
     actors: &Arc<Actors<T>>,
     (id, key_text): (u32, &Arc<str>),
     deadline: Instant,
-    headers: Headers,
+    ActivationRequest { headers, has_backpressure, .. }: ActivationRequest,
 ) -> Result<ActiveActor<T>, Refusal> {
     let lock = KeyClaim { actors, id, key: key_text }.acquire().await?;
-    let _slot = acquire_slot(&actors.loader_gate, &headers, deadline).await?;
+    let _slot = loop {
+        match acquire_slot(&actors.loader_gate, &headers, deadline).await {
+            Err(Refusal::Overloaded { retry_after }) if has_backpressure => {
+                sleep(retry_after.max(MIN_RETRY_DELAY)).await;
+            }
+            slot => break slot?,
+        }
+    };
     let token = lock.as_ref().map(|lock| lock.token());
     let key = ActorKey(Key::for_actor(Arc::clone(key_text), token, actors));
     let scope = actors.scope(key_text, deadline, headers);

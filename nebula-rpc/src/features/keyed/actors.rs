@@ -75,7 +75,7 @@ pub(super) struct WaitingCall {
     pub(super) deadline: Instant,
     /// The headers that nested calls inherit.
     pub(super) headers: Headers,
-    has_backpressure: bool,
+    pub(super) has_backpressure: bool,
 }
 
 impl WaitingCall {

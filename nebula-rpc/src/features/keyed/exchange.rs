@@ -116,7 +116,9 @@ impl<T: Send + 'static> ClaimHandler<T> {
                 &actors.with_table(|table| table.on_misplaced_report(from, &keys)),
             ),
             Message::Activate(key) => {
-                actors.reactivate(check_key(Some(key)).map_err(|_| malformed("invalid key"))?);
+                if !actors.reactivate(check_key(Some(key)).map_err(|_| malformed("invalid key"))?) {
+                    return Err(HandlerError::Draining);
+                }
                 Ok(Vec::new())
             }
         };

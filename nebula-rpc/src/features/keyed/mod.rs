@@ -132,6 +132,7 @@ mod handler;
 mod key;
 pub(crate) mod logic;
 pub(crate) mod node;
+mod reactivation;
 pub(crate) mod report;
 mod supervise;
 mod timer;

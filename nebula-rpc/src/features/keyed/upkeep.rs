@@ -27,11 +27,12 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::LeaveReason;
-use super::activation::{FAILURE_LOG_INTERVAL, MAX_REACTIVATIONS};
+use super::activation::FAILURE_LOG_INTERVAL;
 use super::actors::Actors;
 use super::exchange::{self, CLAIM_SERVICE_PREFIX, Message};
 use super::logic::peers::DirectoryEntry;
 use super::logic::table::{Availability, Settings, TICK};
+use super::reactivation::MAX_REACTIVATIONS;
 use super::report::ActorList;
 use super::supervise::supervise;
 use super::turn::Turn;
@@ -135,7 +136,8 @@ impl<T: Send + 'static> Plugin for KeyedPlugin<T> {
 
     async fn drained(&self, _: &Host) -> Result<(), String> {
         self.actors.with_table(|table| table.set_availability(Availability::Stopped));
-        match self.actors.with_table(|table| table.len()) {
+        let pending = self.actors.host_context().map_or(0, |it| it.pending_reactivations());
+        match pending + self.actors.with_table(|table| table.len()) {
             0 => Ok(()),
             count => Err(format!("actors that are still deactivating: {count}")),
         }
@@ -417,25 +419,9 @@ impl<T: Send + 'static> MaintenanceTask<T> {
     /// request, so that a drain waits for it.
     async fn reactivate(&self, mut turn: Turn<T>, key: &str) {
         turn.drop_actor();
-        let successor = self.actors.table.lock().successor(turn.id);
-        match successor {
-            None => {}
-            Some(node) if node == self.host_context.mesh.id() => {
-                drop(turn);
-                self.actors.reactivate(key);
-            }
-            Some(node) => {
-                if let Err(error) = self.host_context.send::<()>(node, Message::Activate(key)).await
-                {
-                    let service = self.host_context.host.service();
-                    let key = Safe(key);
-                    tracing::warn!(
-                        target: "nebula::keyed::upkeep",
-                        service, %key, %node, %error,
-                        "cannot reactivate a moved actor; its next call will activate it"
-                    );
-                }
-            }
+        if !self.actors.hand_on_reactivation(&self.host_context, key).await {
+            drop(turn);
+            self.actors.reactivate(key);
         }
     }
 }

@@ -1,20 +1,20 @@
 //! Keeps a cast with backpressure alive until its method starts, by extending its deadline.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use macula::rpc::admission::{Gate, Permit};
 use macula::rpc::{CallControl, Headers};
 use nebula_util::discard::Discard as _;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use super::actors::acquire_slot;
 use crate::context::Context;
 use crate::context::cast_terms::CastTerms;
+use crate::features::support::keep_cast_alive;
 use crate::service::plugin::Refusal;
 
-const MIN_RETRY_DELAY: Duration = Duration::from_millis(10);
+pub(super) const MIN_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 pub(super) struct WaitingCast {
     control: CallControl,
@@ -29,16 +29,7 @@ impl WaitingCast {
 
     /// Awaits `event`. Fails once the sender allows no further extension.
     pub(super) async fn wait_for<T>(&self, event: impl Future<Output = T>) -> Result<T, Refusal> {
-        let mut event = pin!(event);
-        // The sender must learn of an extension before its own timer expires.
-        let step = self.terms.timeout / 2;
-        loop {
-            let extend_at = self.control.deadline().checked_sub(step).unwrap_or_else(Instant::now);
-            if let Ok(output) = timeout_at(extend_at, &mut event).await {
-                return Ok(output);
-            }
-            self.control.extend(step).map_err(|_| Refusal::Expired)?;
-        }
+        keep_cast_alive(&self.control, self.terms, event).await.ok_or(Refusal::Expired)
     }
 
     /// Waits for a slot of the service. The cast has its actor's turn, so retries keep the order.

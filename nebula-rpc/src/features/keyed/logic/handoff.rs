@@ -154,10 +154,10 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         pinned
     }
 
-    /// The serving node that ranks first for this entry, which may be this node.
-    pub(crate) fn successor(&self, id: u32) -> Option<N> {
-        let key_hash = self.slots.get(id as usize)?.as_ref()?.key_hash;
+    /// The serving node that ranks first for this key, which may be this node.
+    pub(crate) fn successor(&self, key_hash: N::KeyHash, excluded: &[N]) -> Option<N> {
         let peers = self.peers.0.iter().filter(|peer| peer.serves).map(|peer| peer.id);
+        let peers = peers.filter(|id| !excluded.contains(id));
         let nodes = peers.chain(self.serves().then_some(self.local_node.0));
         nodes.reduce(|best, node| if node.outranks(best, key_hash) { node } else { best })
     }

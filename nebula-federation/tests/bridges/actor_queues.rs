@@ -1,0 +1,125 @@
+//! Order, backpressure and failures of calls to actors, across bridges.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::SeqCst;
+
+use futures_util::future::join_all;
+use macula::sync::Mutex;
+use nebula::Service;
+use nebula::prelude::*;
+use nebula::testing::ms;
+use nebula_federation::{Bridge, Quota};
+use tokio::time::sleep;
+
+use crate::fixture::{SECOND, World, offered};
+
+#[service(global, keyed, timeout = "30s")]
+trait Journal {
+    #[api]
+    async fn append(&mut self, number: u32, millis: u64);
+}
+
+type Entries = Arc<Mutex<BTreeMap<String, Vec<u32>>>>;
+
+struct Page(String, Entries);
+
+impl Journal for Page {
+    async fn append(&mut self, number: u32, millis: u64) {
+        self.1.lock().entry(self.0.clone()).or_default().push(number);
+        sleep(ms(millis)).await;
+    }
+}
+
+struct Clusters {
+    world: World,
+    bridges: Vec<Bridge>,
+    _host: Node,
+    journals: JournalClient,
+    entries: Entries,
+    failed_loads: Arc<AtomicU32>,
+}
+
+/// The loader fails for the key `broken`.
+async fn start(calls: u32) -> Clusters {
+    let (mut world, entries, failed_loads) = (World::new(), Entries::default(), Arc::default());
+    let (pages, failures): (_, Arc<AtomicU32>) = (Arc::clone(&entries), Arc::clone(&failed_loads));
+    let service = Service::keyed(move |key: String| {
+        failures.fetch_add(u32::from(key == "broken"), SeqCst);
+        let page = (key != "broken").then(|| Page(key, Arc::clone(&pages)));
+        std::future::ready(page.ok_or("the database is down"))
+    });
+    let host = world.node("hq", "host").serve(service).start().await.unwrap();
+    let caller = world.start("shop", "caller").await;
+    let mut quota = Quota::default();
+    quota.calls = calls;
+    let hq = world.bridge("hq", "hq-1").export(["Journal"]).quota(quota).start().await.unwrap();
+    let shop = world.bridge("shop", "shop-1").import(["Journal@hq"]).start().await.unwrap();
+    offered(&caller, "Journal@hq", 1).await;
+    let journals = JournalClient::named(&caller, "Journal@hq").unwrap();
+    Clusters { world, bridges: vec![hq, shop], _host: host, journals, entries, failed_loads }
+}
+
+#[tokio::test(start_paused = true)]
+async fn casts_wait_for_the_quota() {
+    let Clusters { journals, entries, bridges: _bridges, _host, .. } = start(16).await;
+    for number in 0..3 {
+        for key in 0..40 {
+            journals.key(key).append(number, 300).cast().await.unwrap();
+        }
+    }
+    sleep(10 * SECOND).await;
+    assert_eq!(Vec::from_iter(entries.lock().values().cloned()), [[0, 1, 2]; 40]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hot_key_leaves_the_quota_to_other_keys() {
+    let clusters = start(16).await;
+    let hot = clusters.journals.key("hot");
+    let hot_calls = join_all((0..25).map(|number| hot.append(number, 100).into_future()));
+    let other_calls = async {
+        for key in 0..10 {
+            sleep(ms(100)).await;
+            clusters.journals.key(key).append(0, 0).await.unwrap();
+        }
+    };
+    assert!(tokio::join!(hot_calls, other_calls).0.iter().all(Result::is_ok));
+    assert_eq!(clusters.entries.lock()["hot"], Vec::from_iter(0..25));
+}
+
+#[tokio::test(start_paused = true)]
+async fn casts_keep_their_order_while_bridges_join_and_leave() {
+    let Clusters { mut world, bridges, journals, entries, _host, .. } = start(1024).await;
+    // A request through another bridge would overtake those in flight.
+    world.network.delay(ms(5));
+    world.network.faults(|faults| faults.jitter(ms(10)));
+    let send = async {
+        for number in 0..400 {
+            for key in 0..4 {
+                journals.key(key).append(number, 0).cast().await.unwrap();
+            }
+            sleep(ms(5)).await;
+        }
+    };
+    let replace_bridges = async {
+        let hq = world.bridge("hq", "hq-2").export(["Journal"]).start().await.unwrap();
+        let shop = world.bridge("shop", "shop-2").import(["Journal@hq"]).start().await.unwrap();
+        sleep(SECOND).await;
+        for bridge in &bridges {
+            bridge.shutdown().await.unwrap();
+        }
+        [hq, shop]
+    };
+    let _bridges = tokio::join!(send, replace_bridges);
+    sleep(2 * SECOND).await;
+    assert_eq!(Vec::from_iter(entries.lock().values().cloned()), vec![Vec::from_iter(0..400); 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failure_of_a_loader_reaches_the_caller_without_a_retry() {
+    let clusters = start(1024).await;
+    let error = clusters.journals.key("broken").append(0, 0).await.unwrap_err();
+    assert!(format!("{error:#}").contains("the database is down"), "{error:#}");
+    assert_eq!((error.executed(), clusters.failed_loads.load(SeqCst)), (Executed::No, 1));
+}

@@ -1,0 +1,43 @@
+//! The waits of a forwarded call to an actor: for the earlier calls of its key, and for capacity.
+
+use std::future::poll_fn;
+
+use macula::identity::NodeId;
+use macula::rpc::{Phase, RpcError};
+use tokio::time::timeout_at;
+
+use super::ForwardedCall;
+use crate::context::cast_terms::{CAST_HEADER, CastTerms};
+use crate::features::support::keep_cast_alive;
+
+impl ForwardedCall<'_> {
+    /// Waits until the previous call of the key has left, and the hop has admitted this one.
+    pub(super) async fn admit(&self) -> Result<(), RpcError> {
+        let Some(ticket) = &self.ticket else { return Ok(()) };
+        let admit = async {
+            poll_fn(|cx| ticket.poll_previous_sent(cx)).await;
+            self.hop.admit(self.cast_terms().is_some()).await
+        };
+        self.wait_in_queue(admit).await?.map_err(|retry_after| RpcError::Overloaded { retry_after })
+    }
+
+    /// Waits until a request to `node` cannot overtake an earlier call of the key.
+    pub(super) async fn wait_for_turn(&self, node: NodeId) -> Result<(), RpcError> {
+        let Some(ticket) = &self.ticket else { return Ok(()) };
+        self.wait_in_queue(poll_fn(|cx| ticket.poll_may_send(node, cx))).await
+    }
+
+    fn cast_terms(&self) -> Option<CastTerms> {
+        CastTerms::parse(self.incoming.headers.get(CAST_HEADER)?)
+    }
+
+    /// The timeout of a cast with backpressure does not run meanwhile.
+    async fn wait_in_queue<T>(&self, event: impl Future<Output = T>) -> Result<T, RpcError> {
+        let lease = &self.incoming.lease;
+        let output = match self.cast_terms() {
+            Some(terms) => keep_cast_alive(lease, terms, event).await,
+            None => timeout_at(lease.deadline(), event).await.ok(),
+        };
+        output.ok_or(RpcError::Deadline { phase: Phase::Queue })
+    }
+}

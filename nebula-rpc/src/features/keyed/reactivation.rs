@@ -1,0 +1,105 @@
+//! Activates a moved actor on its new node without a call, so that its timers continue.
+//!
+//! Guarantee: a node that has accepted a reactivation either runs it or hands it on, and its drain
+//! waits for that. A node that does not serve rejects it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use macula::rpc::RpcError;
+use macula::text::Safe;
+use nebula_util::backoff::Backoff;
+use tokio::time::{Instant, sleep};
+
+use super::actors::{ActorTable, Actors, placement_hash};
+use super::exchange::Message;
+use super::logic::table::TICK;
+use super::turn::Turn;
+use super::upkeep::HostContext;
+
+/// The maximum number of concurrent reactivations. A move must not flood the database.
+pub(super) const MAX_REACTIVATIONS: usize = 32;
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(32));
+const MAX_RETRIES: u32 = 6;
+
+impl HostContext {
+    /// Each pending reactivation holds one reference.
+    pub(super) fn pending_reactivations(&self) -> usize {
+        Arc::strong_count(&self.reactivations) - 1
+    }
+}
+
+impl<T: Send + 'static> Actors<T> {
+    /// Starts to activate the actor of a moved key, unless it exists. Returns `false` if this node
+    /// does not serve, or has no capacity.
+    pub(super) fn reactivate(self: &Arc<Self>, key: &str) -> bool {
+        let Some(host_context) = self.host_context() else { return false };
+        // Counted before the check, so that a drain which begins now cannot miss it.
+        let permits = Arc::clone(&host_context.reactivations);
+        if !self.serves()
+            || host_context.pending_reactivations() > host_context.settings.max_objects
+        {
+            return false;
+        }
+        let actors = Arc::clone(self);
+        let key = key.to_owned();
+        let reactivate = async move {
+            for retry in 0..=MAX_RETRIES {
+                let permit = permits.acquire().await;
+                let reserve = |table: &mut ActorTable<T>| {
+                    table.reserve(&key, placement_hash(&key, table.settings()))
+                };
+                let Some(id) = actors.with_table(reserve) else { break };
+                if !Turn::new(Arc::clone(&actors), id, None).activate_without_call(&actors).await {
+                    break;
+                }
+                drop(permit);
+                let retry_at = Instant::now() + BACKOFF.delay(retry);
+                while retry < MAX_RETRIES && Instant::now() < retry_at && actors.serves() {
+                    sleep(TICK).await;
+                }
+            }
+            // An existing actor is handed on when it is deactivated.
+            if actors.table.lock().find(&key).is_none() {
+                let _permit = permits.acquire().await;
+                actors.hand_on_reactivation(&host_context, &key).await;
+            }
+        };
+        self.spawn(reactivate.boxed());
+        true
+    }
+
+    /// Asks the best remote node that serves to activate the actor. Returns `false` if this node
+    /// ranks higher.
+    pub(super) async fn hand_on_reactivation(&self, host_context: &HostContext, key: &str) -> bool {
+        let key_hash = placement_hash(key, host_context.settings);
+        let mut rejected_by = Vec::new();
+        loop {
+            let Some(node) = self.table.lock().successor(key_hash, &rejected_by) else {
+                return true;
+            };
+            if node == host_context.mesh.id() {
+                return false;
+            }
+            match host_context.send::<()>(node, Message::Activate(key)).await {
+                Ok(()) => return true,
+                Err(RpcError::Draining | RpcError::UnknownMethod) => rejected_by.push(node),
+                Err(error) => {
+                    let service = host_context.host.service();
+                    let key = Safe(key);
+                    tracing::warn!(
+                        target: "nebula::keyed::upkeep",
+                        service, %key, %node, %error,
+                        "cannot reactivate a moved actor; its next call will activate it"
+                    );
+                    return true;
+                }
+            }
+        }
+    }
+
+    fn serves(&self) -> bool {
+        self.table.lock().serves()
+    }
+}
