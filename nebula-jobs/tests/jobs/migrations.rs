@@ -458,7 +458,7 @@ async fn table_of_format_3_works_while_it_waits_for_the_columns_of_format_4() {
 
 #[tokio::test]
 async fn running_node_migrates_again_after_a_restore() {
-    let table = OldTable::new(shared_server(), "restored", 0);
+    let table = OldTable::new(shared_server(), "remigrated", 0);
     let site = table.connect().await;
     table.until_migrated().await;
     let backup = include_str!("../stored/jobs-2.sql");
