@@ -69,7 +69,9 @@ impl Jobs {
     /// background for as long as the queue exists. Meanwhile, jobs are added and run.
     ///
     /// Connecting adopts a schema-only copy of the tables, and repairs a schema that was renamed.
-    /// After a restore to an older format, running nodes migrate again.
+    /// It waits while the tables are being restored, or lack their primary keys, and logs why.
+    /// During a restore under a running node, operations fail with [`JobsError::Refused`], and runners
+    /// wait. After a restore to an older format, running nodes migrate again.
     ///
     /// # Errors
     ///

@@ -13,6 +13,8 @@
 //! | `metrics` | counts and timings, recorded through the `metrics` crate |
 //! | `testing` | the module `testing`, with a store in memory |
 
+#![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
+
 #[cfg(feature = "postgres")]
 mod add;
 pub mod admin;

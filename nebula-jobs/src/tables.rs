@@ -4,6 +4,9 @@
 use nebula::{api, service};
 use serde::{Deserialize, Serialize};
 
+/// Begins [`TableReport::migration`] while a node waits for a restore, or for the repair of a table.
+pub const INCOMPLETE_PREFIX: &str = "the jobs table may be incomplete: ";
+
 /// Served by each node that has connected to Postgres, since release 0.1.2.
 #[service(global, name = "nebula.job-tables", max_concurrent = 2, queue = 16)]
 pub trait JobTables {

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::error::JobsError;
-use crate::postgres::insert::Insert;
+use crate::postgres::insert::Executor;
 use crate::store::{Inserted, NewJob, Store, TransactionId};
 
 /// An application's database transaction, for [`AddJob::within`](crate::AddJob::within).
@@ -31,11 +31,11 @@ impl Transaction<'_> {
     ) -> Result<(Vec<Inserted>, TransactionId), JobsError> {
         match (store, self.0) {
             (Store::Postgres(store), Driver::TokioPostgres(client)) => {
-                Insert::new(store, jobs, None).execute_on_client(client).await
+                store.insert_on(Executor::Client(client), jobs, None).await
             }
             #[cfg(feature = "sqlx")]
             (Store::Postgres(store), Driver::Sqlx(connection)) => {
-                Insert::new(store, jobs, None).execute_on_sqlx(connection).await
+                store.insert_on(Executor::Sqlx(connection), jobs, None).await
             }
             #[cfg(feature = "testing")]
             (Store::Memory(store), Driver::Memory(transaction))

@@ -18,6 +18,7 @@ use futures_util::future::join_all;
 use macula::sync::Mutex;
 use nebula::{Node, event};
 use nebula_util::backoff::Backoff;
+use nebula_util::discard::Discard as _;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -137,8 +138,8 @@ impl Writer {
             if poll_guard.is_none()
                 && let Some(done) = self.polled_keys.poller_done_token(jobs)
             {
-                // After a timeout, the last try returns the database's error.
-                let _ = timeout_at(deadline, done.cancelled()).await;
+                let polled = timeout_at(deadline, done.cancelled()).await;
+                polled.discard("the last try returns the database's error");
             }
             let inserted = self.send(kind, Arc::clone(jobs)).await;
             if !is_lock_not_available(&inserted) || Instant::now() >= deadline {
@@ -233,8 +234,7 @@ impl Shared {
         }
         for Request { jobs, reply, .. } in batch {
             let result = inserted.as_mut().map(|all| all.take(jobs.len()).collect());
-            // The caller may have dropped its future.
-            drop(reply.send(result.map_err(|error| error.clone())));
+            reply.send(result.map_err(|error| error.clone())).discard("the caller has left");
         }
         unaffected
     }

@@ -145,6 +145,9 @@ impl PostgresStore {
         change: Change,
         ids: &[JobId],
     ) -> Result<Vec<JobId>, JobsError> {
+        if change == Change::Repeat {
+            self.repair_turns_of(ids).await?;
+        }
         let revoke = if self.has_cron_columns().await? { "revoked = token," } else { "" };
         let statement = match change {
             Change::Hold => "update @.nebula_jobs set held = true from locked where",

@@ -16,10 +16,11 @@ use crate::store::{
 };
 
 /// The row without a method says that some jobs with ordering keys have not been examined.
-const QUEUE_HEADS_SQL: &str = "
+const QUEUE_HEADS_SQL: &str = "select * from (
     select method, priority, extract(epoch from due - now())::float8 from @.nebula_jobs_heads()
     union all
-    (select null, null, null from @.nebula_jobs where has_turn is null order by id limit 1)";
+    (select null, null, null from @.nebula_jobs where has_turn is null order by id limit 1)
+) as heads";
 
 /// Locked rows are skipped, because waiting could deadlock with a statement that stores results.
 const RENEW_LEASES_SQL: &str = "
@@ -42,9 +43,14 @@ fn column<'a, R, T>(rows: &'a [R], value: impl Fn(&'a R) -> T) -> Vec<T> {
 }
 
 impl PostgresStore {
+    /// Makes a `select` do nothing unless the table is the verified one.
+    fn fenced(&self, select: &str) -> String {
+        format!("{} where {}", self.qualify(select), self.migrator.fence())
+    }
+
     pub(crate) async fn peek_heads(&self) -> Result<QueueHeads, JobsError> {
-        let order_by_key = self.qualify("select @.nebula_jobs_give_turns()");
-        let heads = self.qualify(QUEUE_HEADS_SQL);
+        let order_by_key = self.fenced("select @.nebula_jobs_give_turns()");
+        let heads = self.fenced(QUEUE_HEADS_SQL);
         // Two transactions in one round trip, so that the key-ordering lock is not held while rows
         // are sent to a runner that may not read them.
         let (ordered, rows) = tokio::join!(
@@ -53,6 +59,11 @@ impl PostgresStore {
             self.claims.query(&heads, &[]),
         );
         let rows = rows?;
+        if ordered.as_ref().is_ok_and(Vec::is_empty) {
+            self.migrator.verify(&self.claims).await?;
+            // The new table's keys have not been examined.
+            return Ok(QueueHeads { heads: Vec::new(), is_partial: true });
+        }
         // Jobs without ordering keys must run even while the others cannot.
         self.claims.record("order jobs by key", &ordered);
         if ordered.is_err_and(|error| !error.has_code(LOCK_NOT_AVAILABLE)) {
@@ -89,7 +100,7 @@ impl PostgresStore {
             (&millis(claim.initial_backoff), Type::INT8),
         ];
         let sql = "select * from @.nebula_jobs_claim($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
-        Ok(self.claims.query(&self.qualify(sql), params).await?.iter().map(claimed_job).collect())
+        Ok(self.claims.query(&self.fenced(sql), params).await?.iter().map(claimed_job).collect())
     }
 
     pub(crate) async fn renew(

@@ -12,6 +12,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::sync::Mutex;
 use nebula::Node;
+use nebula_util::discard::Discard as _;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 use tokio_postgres::error::SqlState;
@@ -34,6 +35,7 @@ const SESSION_SHARING_DURATION: Duration = Duration::from_secs(30);
 /// An index build may wait for a backup.
 const INDEX_TIMEOUT: Duration = Duration::from_secs(86_400);
 const OPEN_ALL_ACTIVITY: &str = "open all database connections";
+const CANCEL_IS_OPTIONAL: &str = "the caller is told that the statement may have been applied";
 
 /// The parameters of a statement.
 pub(crate) type Params<'a> = [(&'a (dyn ToSql + Sync), Type)];
@@ -64,7 +66,7 @@ where
 
     fn cancel(&self, token: CancelToken) -> BoxFuture<'static, ()> {
         let tls = self.clone();
-        Box::pin(async move { drop(token.cancel_query(tls).await) })
+        Box::pin(async move { token.cancel_query(tls).await.discard(CANCEL_IS_OPTIONAL) })
     }
 }
 
@@ -224,7 +226,7 @@ struct SessionHandle {
 }
 
 /// A single connection. Concurrent statements are pipelined.
-pub(super) struct Connection {
+pub(crate) struct Connection {
     database: Arc<Database>,
     handle: tokio::sync::Mutex<Option<SessionHandle>>,
     is_dedicated: bool,
@@ -356,7 +358,8 @@ impl Connection {
                 // Cancel the statement: if it is blocked on a lock, it would otherwise tie up its
                 // server connection.
                 let cancel = session.transport.cancel(session.client.cancel_token());
-                let cancel = timeout(OPERATION_TIMEOUT, cancel).map(drop);
+                let cancel =
+                    timeout(OPERATION_TIMEOUT, cancel).map(|it| it.discard(CANCEL_IS_OPTIONAL));
                 self.database.node.runtime().spawn(cancel.boxed());
                 JobsError::Unconfirmed(format!("timed out after {limit:.0?}"))
             }
@@ -365,7 +368,7 @@ impl Connection {
         let missing =
             [SqlState::UNDEFINED_TABLE, SqlState::UNDEFINED_COLUMN, SqlState::UNDEFINED_FUNCTION];
         if missing.into_iter().any(|state| error.has_code(state.code())) {
-            self.database.object_missing.notify_one();
+            self.notify_object_missing();
         }
         // After a failover, the former primary is read-only. A serialization failure means that the
         // default isolation level has changed.
@@ -383,6 +386,14 @@ impl Connection {
     /// Resolves when a statement on any connection has named an object that does not exist.
     pub(super) async fn object_missing(&self) {
         self.database.object_missing.notified().await;
+    }
+
+    pub(super) fn notify_object_missing(&self) {
+        self.database.object_missing.notify_one();
+    }
+
+    pub(super) fn node(&self) -> &Node {
+        &self.database.node
     }
 
     fn count_error(&self) {

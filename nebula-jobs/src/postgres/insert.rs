@@ -2,24 +2,60 @@
 
 use std::time::{Duration, SystemTime};
 
+use futures_util::FutureExt as _;
+use tokio_postgres::Client;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{Client, Row};
 
+use super::connection::Connection;
 use super::{PostgresStore, millis};
 use crate::JobId;
 use crate::error::JobsError;
 use crate::store::{Inserted, NewJob, TransactionId};
 
-const INSERT_SQL: &str =
-    "select *, true from @.nebula_jobs_add($1, $2, $3, $4, $5, $6, $7, $8) order by id";
+/// An insert gets this much more time for each job.
+const INSERT_TIME_PER_JOB: Duration = Duration::from_micros(500);
+
+const INSERT_SQL: &str = "select *, true from @.nebula_jobs_add($1, $2, $3, $4, $5, $6, $7, $8)";
 const INSERT_UNIQUE_SQL: &str =
     "select * from @.nebula_jobs_add_unique($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
 const INSERT_FLOWS_SQL: &str = "select * from @.nebula_jobs_enqueue(
     $1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14)";
 
+/// The job's id, the transaction's id, and whether the job is new.
+type InsertedRow = (Option<JobId>, TransactionId, bool);
+
+/// Where an insert runs.
+pub(crate) enum Executor<'a> {
+    Own(&'a Connection),
+    Client(&'a Client),
+    #[cfg(feature = "sqlx")]
+    Sqlx(&'a mut sqlx::PgConnection),
+}
+
+impl PostgresStore {
+    /// `lock_timeout` limits the wait for a unique key that an open transaction holds.
+    pub(crate) async fn insert_on(
+        &self,
+        mut executor: Executor<'_>,
+        jobs: &[&NewJob],
+        lock_timeout: Option<Duration>,
+    ) -> Result<(Vec<Inserted>, TransactionId), JobsError> {
+        // The fence skips the insert instead of failing, which would abort a caller's transaction.
+        let fenced = Insert::new(self, jobs, lock_timeout, &self.migrator.fence());
+        let mut rows = fenced.execute(&mut executor).await?;
+        if rows.is_empty() {
+            self.migrator.verify(&self.inserts).boxed().await?;
+            // Without the fence, because the caller's transaction may be in another database.
+            let insert = Insert::new(self, jobs, lock_timeout, "true");
+            rows = insert.execute(&mut executor).boxed().await?;
+        }
+        to_inserted(rows, jobs.len())
+    }
+}
+
 /// The statement and its parameters: one array per column.
-pub(crate) struct Insert<'a> {
-    pub(super) sql: String,
+struct Insert<'a> {
+    sql: String,
     method: Vec<&'a str>,
     call: Vec<&'a [u8]>,
     timeout_ms: Vec<i64>,
@@ -46,11 +82,11 @@ struct UniqueKeys<'a> {
 }
 
 impl<'a> Insert<'a> {
-    /// `lock_timeout` limits the wait for a unique key that an open transaction holds.
-    pub(crate) fn new(
+    fn new(
         store: &PostgresStore,
         jobs: &[&'a NewJob],
         lock_timeout: Option<Duration>,
+        condition: &str,
     ) -> Self {
         let all = || jobs.iter().copied();
         let has_flows =
@@ -71,12 +107,13 @@ impl<'a> Insert<'a> {
             });
         let since_epoch =
             |at: SystemTime| millis(at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default());
+        let (select, order) = match (&flows, &unique) {
+            (Some(_), _) => (INSERT_FLOWS_SQL, ""),
+            (None, Some(_)) => (INSERT_UNIQUE_SQL, ""),
+            (None, None) => (INSERT_SQL, "order by id"),
+        };
         Self {
-            sql: store.qualify(match (&flows, &unique) {
-                (Some(_), _) => INSERT_FLOWS_SQL,
-                (None, Some(_)) => INSERT_UNIQUE_SQL,
-                (None, None) => INSERT_SQL,
-            }),
+            sql: format!("{} where {condition} {order}", store.qualify(select)),
             method: all().map(|job| job.method.as_str()).collect(),
             call: all().map(|job| job.call.as_slice()).collect(),
             timeout_ms: all().map(|job| millis(job.timeout)).collect(),
@@ -90,7 +127,7 @@ impl<'a> Insert<'a> {
         }
     }
 
-    pub(super) fn params(&self) -> Vec<(&(dyn ToSql + Sync), Type)> {
+    fn params(&self) -> Vec<(&(dyn ToSql + Sync), Type)> {
         let mut params: Vec<(&(dyn ToSql + Sync), Type)> = vec![
             (&self.method, Type::TEXT_ARRAY),
             (&self.call, Type::BYTEA_ARRAY),
@@ -114,20 +151,29 @@ impl<'a> Insert<'a> {
         params
     }
 
-    pub(crate) async fn execute_on_client(
-        self,
-        client: &Client,
-    ) -> Result<(Vec<Inserted>, TransactionId), JobsError> {
-        let rows = client.query_typed(&self.sql, &self.params()).await;
-        parse_rows(&rows.map_err(|error| JobsError::from_statement_error(&error))?, self.call.len())
+    async fn execute(self, executor: &mut Executor<'_>) -> Result<Vec<InsertedRow>, JobsError> {
+        let rows = match executor {
+            Executor::Own(connection) => {
+                let extra_timeout = INSERT_TIME_PER_JOB * self.call.len() as u32;
+                connection
+                    .query_with_extra_timeout(&self.sql, &self.params(), extra_timeout)
+                    .await?
+            }
+            Executor::Client(client) => {
+                let rows = client.query_typed(&self.sql, &self.params()).await;
+                rows.map_err(|error| JobsError::from_statement_error(&error))?
+            }
+            #[cfg(feature = "sqlx")]
+            Executor::Sqlx(connection) => return self.execute_on_sqlx(connection).await,
+        };
+        Ok(rows.iter().map(|row| (row.get(0), row.get(1), row.get(2))).collect())
     }
 
     #[cfg(feature = "sqlx")]
-    pub(crate) async fn execute_on_sqlx(
+    async fn execute_on_sqlx(
         self,
         connection: &mut sqlx::PgConnection,
-    ) -> Result<(Vec<Inserted>, TransactionId), JobsError> {
-        let count = self.call.len();
+    ) -> Result<Vec<InsertedRow>, JobsError> {
         // A persistent statement has a name, which is session state. The schema name is quoted.
         let mut query = sqlx::query_as(sqlx::AssertSqlSafe(self.sql))
             .persistent(false)
@@ -145,20 +191,13 @@ impl<'a> Insert<'a> {
         if let Some(flows) = self.flows {
             query = query.bind(flows.keys).bind(flows.actors).bind(flows.is_debounced);
         }
-        to_inserted(query.fetch_all(connection).await.map_err(|error| sqlx_error(&error))?, count)
+        query.fetch_all(connection).await.map_err(|error| sqlx_error(&error))
     }
-}
-
-pub(super) fn parse_rows(
-    rows: &[Row],
-    count: usize,
-) -> Result<(Vec<Inserted>, TransactionId), JobsError> {
-    to_inserted(rows.iter().map(|row| (row.get(0), row.get(1), row.get(2))).collect(), count)
 }
 
 /// Ids are matched to jobs by position, so each of the `count` jobs must have one.
 fn to_inserted(
-    rows: Vec<(Option<JobId>, TransactionId, bool)>,
+    rows: Vec<InsertedRow>,
     count: usize,
 ) -> Result<(Vec<Inserted>, TransactionId), JobsError> {
     let transaction = rows.first().map_or(0, |row| row.1);

@@ -1,7 +1,10 @@
 //! Drives the [migration](crate::migration): while connecting as far as that needs no waiting, and
 //! then in the background.
 //!
-//! Each transaction is one message, so a node that stalls or crashes holds no lock.
+//! Each transaction is one message, so a node that stalls or crashes holds no lock. Tables
+//! that may be [incomplete](super::integrity) are not migrated.
+
+mod progress;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -11,16 +14,15 @@ use macula::sync::Mutex;
 use nebula_util::backoff::{Backoff, jitter};
 use tokio::time::{sleep, timeout};
 use tokio_postgres::error::SqlState;
-use tokio_postgres::types::Type;
+use tokio_postgres::types::{Oid, Type};
 
 use super::connection::Connection;
+use super::integrity::{self, incomplete_message};
 use super::single_row;
 use crate::error::JobsError;
-use crate::migration::catalog::{
-    self, CLAIM_SOURCE, HAS_CRON_COLUMNS, HAS_FAIR_COLUMNS, NEXT_INDEX_STATEMENT,
-};
-use crate::migration::{CURRENT_FORMAT, Mode, step_sql};
+use crate::migration::{Mode, catalog, step_sql};
 use crate::store::LOCK_NOT_AVAILABLE;
+use crate::tables::INCOMPLETE_PREFIX;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
@@ -49,6 +51,8 @@ struct Progress {
     next: Option<Step>,
     /// Why this node must not take the next step.
     obstacle: Option<&'static str>,
+    /// Why the table must not be migrated, although it can be used.
+    doubt: Option<JobsError>,
 }
 
 const NOT_OWNER: &str =
@@ -64,13 +68,15 @@ pub(super) struct Migrator {
     /// Shared with inserts, so after the start it only reads the catalog.
     connection: Arc<Connection>,
     stage: Mutex<Stage>,
+    /// The table that this node may use. `None` only during the start.
+    verified_table: Mutex<Option<Oid>>,
     /// What an unfinished migration is doing, or why its last step failed.
     status: Mutex<Option<Result<String, JobsError>>>,
 }
 
 impl Migrator {
-    /// Makes the table usable. The caller must then [`run`](Self::run) the migrator.
-    /// A table of the current or a newer format needs no DDL privileges.
+    /// Makes the table usable, or waits for its restore. The caller must then [`run`](Self::run) the
+    /// migrator. A table of the current or a newer format needs no DDL privileges.
     pub(super) async fn start(
         connection: Arc<Connection>,
         schema: &str,
@@ -82,13 +88,25 @@ impl Migrator {
             is_automatic,
             connection,
             stage,
+            verified_table: Mutex::default(),
             status: Mutex::default(),
         };
         let mut last_applied_mode = None;
         loop {
-            let Progress { stage, next, obstacle } = migrator.progress().await?;
+            let Progress { stage, next, obstacle, doubt } = match migrator.progress().await {
+                Err(error) if incomplete_message(&error).is_some() => {
+                    migrator.set_status(Some(Err(error)));
+                    sleep(POLL_INTERVAL).await;
+                    continue;
+                }
+                progress => progress?,
+            };
             let may_migrate = obstacle.is_none();
             let mode = match next {
+                _ if doubt.is_some() => {
+                    migrator.set_status(doubt.map(Err));
+                    return Ok(migrator);
+                }
                 None => {
                     migrator.set_status(None);
                     return Ok(migrator);
@@ -142,9 +160,11 @@ impl Migrator {
             self.finish().await;
             self.connection.object_missing().await;
             match self.progress().await {
+                Ok(Progress { doubt: Some(error), .. }) | Err(error) => {
+                    self.set_status(Some(Err(error)));
+                }
                 Ok(Progress { next: None, .. }) => sleep(POLL_INTERVAL).await,
                 Ok(_) => self.set_status(Some(Ok("the table has an older format again".into()))),
-                Err(error) => self.set_status(Some(Err(error))),
             }
         }
     }
@@ -166,8 +186,9 @@ impl Migrator {
                 }
             };
             let delay = result.unwrap_or_else(|error| {
+                let is_waiting = incomplete_message(&error).is_some();
                 self.set_status(Some(Err(error)));
-                backoff.next_delay()
+                if is_waiting { POLL_INTERVAL } else { backoff.next_delay() }
             });
             sleep(jitter(delay, 0.5, rand::random())).await;
         }
@@ -175,13 +196,13 @@ impl Migrator {
 
     /// Attempts the next step, and returns how long to wait.
     async fn advance(&self, dedicated: &Connection) -> Result<Duration, JobsError> {
-        let Progress { stage, next, obstacle } = self.progress().await?;
+        let Progress { stage, next, obstacle, doubt } = self.progress().await?;
+        doubt.map_or(Ok(()), Err)?;
         match next {
             None => {
                 self.set_status(None);
                 return Ok(Duration::ZERO);
             }
-            // A table that is dropped under a running node is not created again.
             Some(_) if obstacle.is_some() => {}
             Some(Step::Prepare) => self.apply(dedicated, Mode::Prepare).await?,
             Some(Step::AddColumns) => self.apply(dedicated, Mode::TryAddColumns).await?,
@@ -220,19 +241,21 @@ impl Migrator {
         let is_free: bool =
             single_row(&dedicated.query(&sql, &[(&self.schema, Type::TEXT)]).await?)?.get(0);
         Ok(is_free
-            && matches!(self.progress().await?.next, Some(Step::Index(next)) if next == statement))
+            && matches!(self.progress().await?,
+                Progress { next: Some(Step::Index(next)), doubt: None, .. } if next == statement))
     }
 
     async fn apply(&self, connection: &Connection, mode: Mode) -> Result<(), JobsError> {
-        let literal = self.schema.replace('\\', "\\\\").replace('\'', "''");
+        let literal = integrity::literal(&self.schema);
         let script = format!(
             "set transaction isolation level read committed;
             set local statement_timeout = 0;
             set local lock_timeout = '5s';
             select set_config('search_path',
-                concat_ws(', ', E'{literal}', nullif(current_setting('search_path'), '')), true);
-            {}",
-            step_sql(mode)
+                concat_ws(', ', {literal}, nullif(current_setting('search_path'), '')), true);
+            {}{}",
+            step_sql(mode),
+            integrity::assertion()
         );
         connection.script(&script).await.map_err(|error| match error {
             JobsError::Refused { code, message } => self.migration_error(&code, &message),
@@ -252,59 +275,6 @@ impl Migrator {
         JobsError::Refused { code: code.to_owned(), message }
     }
 
-    async fn progress(&self) -> Result<Progress, JobsError> {
-        let schema = &self.schema;
-        let sql = format!(
-            "select {HAS_CRON_COLUMNS} as has_columns, {CLAIM_SOURCE} is not null as has_functions,
-                {HAS_FAIR_COLUMNS} as has_fair_columns, {} as is_current, {NEXT_INDEX_STATEMENT} as index_step,
-                to_regclass(target || '.nebula_jobs_format') is not null as has_formats,
-                (pg_class.oid = to_regclass('nebula_jobs')) is true as is_on_path,
-                pg_has_role(relowner, 'usage') is true as is_owner,
-                exists (select from pg_replication_slots where plugin = 'pgoutput' and database = current_database())
-                    and exists (select from pg_publication_tables
-                        where tablename = relname and quote_ident(schemaname) = relnamespace::regnamespace::text) as is_replicated
-            from concat($1) as target left join pg_class on oid = to_regclass(target || '.nebula_jobs')",
-            catalog::has_current_functions()
-        );
-        let rows = self.connection.query(&sql, &[(schema, Type::TEXT)]).await?;
-        let row = single_row(&rows)?;
-        let flag = |name: &str| row.get::<_, bool>(name);
-        let version: i32 = if flag("has_formats") {
-            let sql = format!("select coalesce(max(version), 0) from {schema}.nebula_jobs_format");
-            single_row(&self.connection.query(&sql, &[]).await?)?.get(0)
-        } else {
-            0
-        };
-        let stage = match (version, flag("has_functions"), flag("has_columns")) {
-            _ if version > CURRENT_FORMAT => Stage::Full,
-            (1.., true, true) if flag("has_fair_columns") => Stage::Full,
-            (1.., true, true) => Stage::HasCronColumns,
-            (1.., true, false) => Stage::HasFunctions,
-            // The functions of format 1 look for the table on their caller's path.
-            (1.., false, false) if flag("is_on_path") => Stage::AddOnly,
-            _ => Stage::Unusable,
-        };
-        let next = match stage {
-            _ if version > CURRENT_FORMAT => None,
-            Stage::HasFunctions | Stage::HasCronColumns if flag("is_current") => {
-                Some(Step::AddColumns)
-            }
-            Stage::Full if flag("is_current") && version == CURRENT_FORMAT => {
-                row.get::<_, Option<String>>("index_step").map(Step::Index)
-            }
-            _ => Some(Step::Prepare),
-        };
-        *self.stage.lock() = stage;
-        let obstacle = match stage {
-            _ if !self.is_automatic => Some(NOT_AUTOMATIC),
-            _ if !flag("is_owner") => Some(NOT_OWNER),
-            // Functions and indexes are not replicated.
-            Stage::Full => None,
-            _ => flag("is_replicated").then_some(REPLICATED),
-        };
-        Ok(Progress { stage, next, obstacle })
-    }
-
     async fn describe_progress(&self, obstacle: Option<&str>) -> Result<String, JobsError> {
         let sql = format!("select {} from concat($1) as target", catalog::blocking_transaction());
         let rows = self.connection.query(&sql, &[(&self.schema, Type::TEXT)]).await?;
@@ -318,11 +288,22 @@ impl Migrator {
 
     /// Logs each change of the status.
     fn set_status(&self, status: Option<Result<String, JobsError>>) {
-        if std::mem::replace(&mut *self.status.lock(), status.clone()) == status {
-            return;
-        }
+        let status = status.map(|status| {
+            status.or_else(|error| incomplete_message(&error).map(str::to_owned).ok_or(error))
+        });
+        let previous = std::mem::replace(&mut *self.status.lock(), status.clone());
         let schema = &self.schema;
         match status {
+            _ if status == previous => {}
+            Some(Ok(status)) if status.starts_with(INCOMPLETE_PREFIX) => tracing::warn!(
+                target: "nebula_jobs::database",
+                schema,
+                status,
+                "waiting for a restore or repair of the jobs table"
+            ),
+            None if matches!(previous, Some(Ok(it)) if it.starts_with(INCOMPLETE_PREFIX)) => {
+                tracing::info!(target: "nebula_jobs::database", schema, "the jobs table is complete");
+            }
             None => {
                 tracing::info!(target: "nebula_jobs::database", schema, "migrated the jobs table");
             }

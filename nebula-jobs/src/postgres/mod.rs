@@ -4,6 +4,7 @@ mod admin;
 mod claims;
 pub(crate) mod connection;
 pub(crate) mod insert;
+mod integrity;
 mod migrator;
 mod password;
 pub(crate) mod report;
@@ -11,6 +12,7 @@ mod schema;
 mod target;
 #[cfg(feature = "tls")]
 mod tls;
+mod turns;
 mod url;
 
 use std::sync::Arc;
@@ -23,7 +25,7 @@ use tokio_postgres::types::Type;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::connection::{Connection, Database, Params};
-use self::insert::Insert;
+use self::insert::Executor;
 use self::migrator::{Migrator, Stage};
 pub(crate) use self::password::PasswordSource;
 pub(crate) use self::schema::Table;
@@ -33,8 +35,6 @@ use crate::error::JobsError;
 use crate::schedule::{Rule, ScheduleUpdate};
 use crate::store::{InsertKind, Inserted, NewJob, TransactionId};
 
-/// An insert gets this much more time for each job.
-const INSERT_TIME_PER_JOB: Duration = Duration::from_micros(500);
 const PURGE_BATCH: usize = 10_000;
 
 /// Each activity has its own connection, so that a slow statement delays no other activity.
@@ -110,6 +110,7 @@ impl PostgresStore {
     }
 
     async fn admin_query(&self, sql: &str, params: &Params<'_>) -> Result<Vec<Row>, JobsError> {
+        self.migrator.verify(&self.admin).await?;
         self.admin.query(&self.qualify(sql), params).await
     }
 
@@ -125,12 +126,8 @@ impl PostgresStore {
             InsertKind::Isolated | InsertKind::Retry => (&*self.inserts, 1),
             InsertKind::Bulk => (&self.bulk_inserts, 50),
         };
-        let insert = Insert::new(self, jobs, Some(Duration::from_millis(lock_timeout_ms)));
-        let extra_timeout = INSERT_TIME_PER_JOB * jobs.len() as u32;
-        let rows = connection
-            .query_with_extra_timeout(&insert.sql, &insert.params(), extra_timeout)
-            .await?;
-        Ok(insert::parse_rows(&rows, jobs.len())?.0)
+        let lock_timeout = Some(Duration::from_millis(lock_timeout_ms));
+        Ok(self.insert_on(Executor::Own(connection), jobs, lock_timeout).await?.0)
     }
 
     pub(crate) async fn finished_transactions(

@@ -3,6 +3,7 @@
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
+use futures_util::TryFutureExt as _;
 use futures_util::future::join_all;
 use macula::sync::Mutex;
 use nebula::NodeId;
@@ -63,14 +64,17 @@ impl PostgresStore {
         let mut reports = Vec::new();
         let mut has_jobs = Err("the database did not respond in time".to_owned());
         let read = async {
-            let report = self.inspect(&self.schema).await;
+            let verified = self.migrator.verify(&self.admin);
+            let report = verified.and_then(|()| self.inspect(&self.schema)).await;
             has_jobs = report.map_err(|error| error.to_string()).and_then(|report| report.has_jobs);
             for row in self.admin.query(OTHER_SCHEMAS_SQL, &[(&self.schema, Type::TEXT)]).await? {
                 reports.push(self.inspect(row.get(0)).await?);
             }
             Ok::<_, JobsError>(())
         };
-        if let Ok(Err(error)) = timeout(QUERY_TIMEOUT, read).await {
+        let timed_out =
+            |_| Err(JobsError::Unconfirmed(format!("timed out after {QUERY_TIMEOUT:?}")));
+        if let Err(error) = timeout(QUERY_TIMEOUT, read).await.unwrap_or_else(timed_out) {
             tracing::debug!(target: "nebula_jobs::database", %error, "cannot read other jobs tables");
         }
         reports.push(TableReport {

@@ -12,6 +12,7 @@ use nebula::call::StoredCall;
 use nebula::codec::{self, Format};
 use nebula::diagnostics::recording::{WorkOutcome, WorkStart};
 use nebula::{CallError, Node, TraceContext};
+use nebula_util::discard::Discard as _;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
@@ -101,8 +102,8 @@ impl Attempt {
             verdict: job.history.verdict(outcome, is_recurring, &queue.settings, rand::random()),
             next_run: job.schedule.as_ref().map(|schedule| next_run(queue, &job, schedule)),
         };
-        // The process's panic hook has already reported any panic.
-        let _ = catch_unwind(AssertUnwindSafe(|| report(queue, &slot.method, &result)));
+        catch_unwind(AssertUnwindSafe(|| report(queue, &slot.method, &result)))
+            .discard("the panic hook has reported it");
         FinishedAttempt { result, slot, finished_at: Instant::now() }
     }
 
@@ -135,6 +136,10 @@ impl Attempt {
                 Some(Err(loss)) => return lease_lost(loss),
                 None => return released(),
             }
+        }
+        // The claim or the renewal may have been slow, and the grace period may be over.
+        if runner.is_stopping() {
+            return (Outcome::Released, "the runner stopped before the call".to_owned());
         }
 
         let job_header = format!("{id} {} {}", history.attempts, history.max_attempts);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use nebula::Node;
 use nebula::call::ConcurrencyLimits;
+use nebula_util::discard::Discard as _;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -14,7 +15,7 @@ use super::attempt::Attempt;
 use super::logic::lease_for;
 use super::results::FinishedAttempt;
 use super::scheduler::{CONTENDED_DELAY, Providers};
-use super::{RETRY_DELAY, Runner};
+use super::{RETRY_DELAY, Runner, resume_panic};
 use crate::error::JobsError;
 use crate::store::{Claim, QueueHeads, Quota};
 
@@ -61,8 +62,8 @@ impl Claimer {
     pub(super) async fn run(mut self) {
         let runner = Arc::clone(&self.runner);
         let Runner { queue, stop, has_capacity, has_work, .. } = &*runner;
-        while !stop.is_cancelled() && !queue.node.mesh().is_draining() {
-            while self.attempts.try_join_next().is_some() {}
+        while !runner.is_stopping() {
+            std::iter::from_fn(|| self.attempts.try_join_next()).for_each(resume_panic);
             if queue.node.is_excluded() {
                 stop.run_until_cancelled(sleep(RETRY_DELAY)).await;
                 continue;
@@ -89,7 +90,9 @@ impl Claimer {
             }
             queue.health.record(&queue.name, "claim jobs", &idle_time);
         }
-        while self.attempts.join_next().await.is_some() {}
+        while let Some(joined) = self.attempts.join_next().await {
+            resume_panic(joined);
+        }
     }
 
     /// Makes at most one claim. Returns how long to wait if there is nothing to claim.
@@ -177,8 +180,11 @@ impl Claimer {
         for attempt in attempts {
             let runner = Arc::clone(&self.runner);
             let result_sender = self.result_sender.clone();
-            self.attempts
-                .spawn(async move { drop(result_sender.send(attempt.run(&runner).await)) }.boxed());
+            let run = async move {
+                let sent = result_sender.send(attempt.run(&runner).await);
+                sent.discard("the runner was aborted, and reports its leases when it is dropped");
+            };
+            self.attempts.spawn(run.boxed());
         }
         Ok(counts)
     }

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use macula::sync::Mutex;
+use nebula_util::discard::Discard as _;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -61,7 +62,9 @@ impl Lease {
             if Instant::now() >= deadline {
                 return LeaseLoss::Expired;
             }
-            let _ = timeout_at(deadline, self.changed.notified()).await;
+            timeout_at(deadline, self.changed.notified())
+                .await
+                .discard("the loop checks the clock");
         }
     }
 
@@ -99,6 +102,10 @@ impl Leases {
     pub(super) fn remove(&self, tokens: impl Iterator<Item = Token>) {
         let mut held = self.held.lock();
         tokens.for_each(|token| drop(held.remove(&token)));
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.held.lock().len()
     }
 
     /// Renews all leases now, which also finds those that are revoked.

@@ -23,6 +23,7 @@ use nebula::plugin::{Host, Plugin};
 use nebula::pubsub::KeyedEvent;
 use nebula::{Children, Restart, plugin};
 use tokio::sync::{Notify, mpsc};
+use tokio::task::JoinError;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -42,10 +43,12 @@ const MAX_RELEASE_TIME: Duration = Duration::from_secs(1);
 const STOP_MARGIN: Duration = Duration::from_secs(5);
 /// The shortest interval for counting the jobs.
 const MIN_COUNT_INTERVAL: Duration = Duration::from_secs(10);
-/// Counting a large table takes at most one part in this many of a connection's time.
-const COUNT_PAUSE_FACTOR: u32 = 100;
+/// Scanning a large table takes at most one part in this many of a connection's time.
+const SCAN_PAUSE_FACTOR: u32 = 100;
 /// Interval for deleting expired unique keys.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(30);
+/// Interval for checking that no ordering key is stranded.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs jobs for the lifetime of its service.
 pub(crate) struct RunnerPlugin(pub(crate) Jobs);
@@ -104,6 +107,7 @@ async fn run(queue: Arc<Queue>, stop: CancellationToken) {
             runner.listen::<JobsCancelled>(|| runner.leases.renew_now()),
             runner.cancel_calls_after_grace(),
             runner.maintain(),
+            runner.repair_turns(),
             runner.count_jobs(),
         )
     };
@@ -116,16 +120,37 @@ async fn run(queue: Arc<Queue>, stop: CancellationToken) {
         biased;
         _ = work => {}
         _ = background => {}
-        // The supervisor restarts the runner after a panic.
-        Err(error) = AbortOnDropHandle::new(renewer) => {
-            if let Ok(panic) = error.try_into_panic() {
-                std::panic::resume_unwind(panic);
-            }
+        joined = AbortOnDropHandle::new(renewer) => resume_panic(joined),
+    }
+}
+
+/// Makes the supervisor restart the runner. The lease of an attempt that has no result would
+/// otherwise be renewed forever.
+fn resume_panic(joined: Result<(), JoinError>) {
+    if let Err(Ok(panic)) = joined.map_err(JoinError::try_into_panic) {
+        std::panic::resume_unwind(panic);
+    }
+}
+
+impl Drop for Runner {
+    fn drop(&mut self) {
+        let jobs = self.leases.count();
+        if jobs > 0 {
+            tracing::warn!(
+                target: "nebula_jobs::runner::ends",
+                queue = self.queue.name,
+                jobs,
+                "runner stopped without storing all results; the jobs run again when their leases expire"
+            );
         }
     }
 }
 
 impl Runner {
+    fn is_stopping(&self) -> bool {
+        self.stop.is_cancelled() || self.queue.node.mesh().is_draining()
+    }
+
     /// Calls `notify` once subscribed, and then for each event of this queue. Never returns.
     async fn listen<E: KeyedEvent<Key = String>>(&self, notify: impl Fn()) {
         let Queue { node, name, .. } = &*self.queue;
@@ -185,8 +210,39 @@ impl Runner {
             let started = Instant::now();
             backlogs = metrics::report_counts(&self.queue).await;
             self.queue.health.record(&self.queue.name, "count jobs", &backlogs);
-            sleep((started.elapsed() * COUNT_PAUSE_FACTOR).clamp(MIN_COUNT_INTERVAL, max_interval))
+            sleep((started.elapsed() * SCAN_PAUSE_FACTOR).clamp(MIN_COUNT_INTERVAL, max_interval))
                 .await;
+        }
+    }
+
+    /// Gives a turn to each ordering key that has lost it. The store in memory cannot lose one.
+    async fn repair_turns(&self) {
+        let Queue { name, store, health, .. } = &*self.queue;
+        let Some(store) = store.postgres() else { return };
+        let mut cursor = None;
+        loop {
+            let started = Instant::now();
+            let scan = store.repair_turns(cursor.as_deref().unwrap_or_default()).await;
+            health.record(name, "repair blocked ordering keys", &scan);
+            let Ok(scan) = scan else {
+                sleep(10 * RETRY_DELAY).await;
+                continue;
+            };
+            if scan.repaired_keys > 0 {
+                tracing::warn!(
+                    target: "nebula_jobs::runner",
+                    queue = name,
+                    keys = scan.repaired_keys,
+                    "unblocked ordering keys whose jobs were waiting for a deleted job"
+                );
+                self.has_work.notify_one();
+            }
+            cursor = scan.cursor;
+            if cursor.is_none() {
+                sleep(REPAIR_INTERVAL).await;
+            } else if scan.repaired_keys == 0 {
+                sleep(REPAIR_INTERVAL.min(started.elapsed() * SCAN_PAUSE_FACTOR)).await;
+            }
         }
     }
 

@@ -10,7 +10,7 @@ use rustls::pki_types::CertificateDer;
 use test_support::postgres::Postgres;
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use crate::fixture::{HOUR, TEST_TIMEOUT, TestQueue, eventually, outcomes, shared_server};
+use crate::fixture::{HOUR, TEST_TIMEOUT, TestQueue, client, eventually, outcomes, shared_server};
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
@@ -248,5 +248,25 @@ async fn job_fails_without_running_when_its_last_attempt_was_lost() {
     let failed = site.job_in(id, JobState::Failed).await;
     assert_eq!((failed.job.attempts, outcomes(&failed)), (1, vec!["refused", "lost"]));
     assert_eq!(failed.log[1].runner, "gone");
+    assert!(!site.runs.has_next().await);
+}
+
+#[tokio::test]
+#[ignore = "needs Postgres"]
+async fn job_is_released_without_running_when_its_claim_outlasts_the_start_of_a_shutdown() {
+    let site = TestQueue::new("slow_claim").await;
+    let id = site.add("a").await.unwrap();
+    let db = client(&site.url).await;
+    db.batch_execute("begin; lock table nebula_jobs in share mode").await.unwrap();
+    site.jobs.run().await.unwrap();
+    let waiter = "select from pg_locks where relation = 'nebula_jobs'::regclass and not granted";
+    eventually("the claim", async || db.query(waiter, &[]).await.unwrap().pop()).await;
+    let unlock = async {
+        eventually("the shutdown", async || site.node.mesh().is_draining().then_some(())).await;
+        db.batch_execute("commit").await.unwrap();
+    };
+    tokio::join!(site.node.shutdown(), unlock).0.unwrap();
+    let released = site.jobs.show(id).await.unwrap().unwrap();
+    assert_eq!((released.job.attempts, outcomes(&released)), (0, vec!["released"]));
     assert!(!site.runs.has_next().await);
 }

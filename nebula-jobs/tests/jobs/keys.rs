@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use nebula_jobs::Jobs;
-use nebula_jobs::admin::JobState;
+use nebula_jobs::admin::{Change, JobState};
 
 use crate::fixture::{HOUR, TestQueue, client, node_in, shared_server};
 
@@ -38,6 +38,33 @@ async fn job_without_a_key_runs_while_an_open_transaction_deletes_a_job_with_one
     site.runs.expect("without").await.succeed();
     by_hand.commit().await.unwrap();
     site.runs.expect("with a key").await.succeed();
+}
+
+#[tokio::test]
+#[ignore = "needs Postgres"]
+async fn key_that_lost_its_turn_is_repaired_by_a_retry_or_a_runner() {
+    let site = TestQueue::new("key_repair").await;
+    let sql = |sql| shared_server().sql("key_repair", sql);
+    // More healthy keys than one scan checks.
+    let jobs = (0..2400).map(|n| site.add("healthy").key(format!("a{}", n / 2)).after(HOUR));
+    site.jobs.add_all(jobs).await.unwrap();
+    let mut ids = Vec::new();
+    for key in ["retried", "scanned"] {
+        for name in ["deleted", "first", "second"] {
+            ids.push(site.add(&format!("{key} {name}")).key(key).await.unwrap());
+        }
+    }
+    sql("select nebula_jobs_give_turns() from generate_series(1, 3);
+        set session_replication_role = replica; delete from nebula_jobs where has_turn and key > 'b'");
+    assert_eq!(site.count(JobState::Due).await, 0);
+
+    assert_eq!(site.jobs.change(Change::Repeat, &[ids[2]]).await, Ok(vec![ids[2]]));
+    site.job_in(ids[1], JobState::Due).await;
+    site.jobs.change(Change::Hold, &[ids[1]]).await.unwrap();
+    site.jobs.run().await.unwrap();
+    site.runs.expect("scanned first").await.succeed();
+    site.runs.expect("scanned second").await.succeed();
+    assert_eq!(site.count(JobState::Blocked).await, 1201);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

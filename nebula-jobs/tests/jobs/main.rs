@@ -14,6 +14,7 @@ mod migrations;
 mod objects;
 mod processes;
 mod releases;
+mod restores;
 mod schemas;
 mod simulated;
 mod transactions;

@@ -101,11 +101,11 @@ impl<'a> OldTable<'a> {
     }
 }
 
-async fn status(site: &TestQueue) -> Option<String> {
+pub(crate) async fn status(site: &TestQueue) -> Option<String> {
     JobTablesClient::new(&site.node).tables().await.unwrap().pop().unwrap().migration
 }
 
-async fn until_status(site: &TestQueue, text: &str) {
+pub(crate) async fn until_status(site: &TestQueue, text: &str) {
     eventually(text, async || status(site).await.filter(|it| it.contains(text))).await;
 }
 

@@ -46,6 +46,9 @@ macro_rules! with_behavior_table {
                 /// A nested call without a timeout of its own has its handler's deadline, even if that
                 /// is later than the default timeout.
                 nested_calls_inherit_longer_deadline: V0_1_4..,
+                /// If the jobs tables are replaced by a schema-only copy, a running node waits for their
+                /// rows instead of adopting the copy.
+                waits_for_restored_jobs: V0_1_4..,
                 /// A call with `balance_by` cannot be stored, instead of losing that option.
                 stored_calls_reject_score: V0_1_4..,
                 /// `among` on a client without a node also applies to `first()` and to a single name.
