@@ -225,7 +225,7 @@ finding_ids! {
         RecurringJobFailing = "recurring-job-failing": "A recurring job keeps failing",
         JobsPaused = "jobs-paused": "The jobs of a method are paused",
         JobsFailed = "jobs-failed": "Jobs have failed permanently",
-        JobsBlocked = "jobs-blocked": "A failed job blocks later jobs with its key",
+        JobsBlocked = "jobs-blocked": "Jobs are blocked by a failed or missing job with their key",
         JobsWithoutRunner = "jobs-without-runner": "A jobs table has no runner in this cluster",
         JobsMigrating = "jobs-migrating": "The migration of a jobs table is unfinished",
     }

@@ -7,17 +7,19 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use nebula::Node;
 use nebula_jobs::admin::{self, JobCount, JobFilter, JobState, KnownQueue, MAX_ROWS};
-use nebula_jobs::tables::{self, JobTablesClient, TableReport};
+use nebula_jobs::tables::{self, INCOMPLETE_PREFIX, JobTablesClient, TableReport};
 
 use super::finding::{Finding, notice, passed, problem};
 use super::ids::FindingId;
-use crate::jobs::{fetch_counts, paused_methods};
+use crate::jobs::{STRANDED_REMEDY, fetch_counts, is_stranded, paused_methods};
 use crate::output::{age, join_limited, pluralize};
 
 /// A job that has been due for this many seconds is a problem.
 const OVERDUE_SECONDS: u64 = 300;
 /// Other checks report the nodes that do not respond.
 const RUNNER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How many blocked keys are examined. Each may cost a scan of the table.
+const MAX_EXAMINED_KEYS: usize = 4;
 
 pub(super) async fn check_jobs(node: &Node) -> Vec<Finding> {
     let queues = admin::queues(node);
@@ -66,7 +68,12 @@ async fn check_tables(node: &Node, queues: &[KnownQueue]) -> Vec<Finding> {
             findings.extend(check_table_without_runner(location, &reports, queues));
         }
         let statuses = BTreeSet::from_iter(reports.iter().filter_map(|it| it.1.migration.as_ref()));
-        if !statuses.is_empty() {
+        if let Some(reason) = statuses.iter().find_map(|it| it.strip_prefix(INCOMPLETE_PREFIX)) {
+            let text = format!("the jobs table in `{location}` may be incomplete: {reason}");
+            let remedy = "let the restore finish; if none is running, repeat it or create what is \
+                          missing, as in `nebula jobs migration`";
+            findings.push(notice(FindingId::JobsMigrating, text, remedy));
+        } else if !statuses.is_empty() {
             let statuses = join_limited(&Vec::from_iter(statuses), 3);
             let text = format!(
                 "the migration of the jobs table in `{location}` is unfinished: {statuses}"
@@ -137,6 +144,9 @@ async fn check_queue(node: &Node, queue: &KnownQueue) -> Result<Vec<Finding>, St
     let name = &queue.name;
     let counts = counts?;
     let mut findings = Vec::from_iter(check_failed(node, queue, &counts).await?);
+    if counts.iter().any(|count| count.state == JobState::Blocked) {
+        findings.extend(check_stranded(node, queue).await?);
+    }
 
     let due_counts = counts.iter().filter(|count| count.state == JobState::Due && !count.is_paused);
     let oldest = due_counts.max_by_key(|count| count.late_ms);
@@ -207,7 +217,9 @@ async fn check_failed(
     if jobs_in(JobState::Blocked) > 0 {
         let failed = keys_in_state(node, queue, JobState::Failed).await?;
         let blocked = keys_in_state(node, queue, JobState::Blocked).await?;
-        keys.extend(failed.intersection(&blocked).map(|key| format!("`{key}`")));
+        keys.extend(
+            failed.iter().filter(|key| blocked.contains(key)).map(|key| format!("`{key}`")),
+        );
     }
     if keys.is_empty() {
         return Ok(Some(notice(FindingId::JobsFailed, text, remedy)));
@@ -217,13 +229,31 @@ async fn check_failed(
     Ok(Some(problem(FindingId::JobsBlocked, text, remedy)))
 }
 
-/// The keys of the oldest jobs in this state.
+/// Stranded jobs never run, so they become the oldest blocked jobs.
+async fn check_stranded(node: &Node, queue: &KnownQueue) -> Result<Option<Finding>, String> {
+    let runners = queue.client(node)?;
+    let mut keys = Vec::new();
+    for key in keys_in_state(node, queue, JobState::Blocked).await?.iter().take(MAX_EXAMINED_KEYS) {
+        if is_stranded(&runners, key).await.map_err(|error| error.to_string())? {
+            keys.push(format!("`{key}`"));
+        }
+    }
+    let text = format!(
+        "in queue `{}`, jobs with these keys wait for a job that no longer exists: {}",
+        queue.name,
+        keys.join(", ")
+    );
+    Ok((!keys.is_empty()).then(|| problem(FindingId::JobsBlocked, text, STRANDED_REMEDY)))
+}
+
+/// The keys of the oldest jobs in this state, oldest first and without duplicates.
 async fn keys_in_state(
     node: &Node,
     queue: &KnownQueue,
     state: JobState,
-) -> Result<BTreeSet<String>, String> {
+) -> Result<Vec<String>, String> {
     let filter = JobFilter { state: Some(state), limit: MAX_ROWS, ..JobFilter::default() };
     let jobs = queue.client(node)?.list(filter).await.map_err(|error| error.to_string())?;
-    Ok(jobs.into_iter().filter_map(|job| job.key).collect())
+    let mut seen = BTreeSet::new();
+    Ok(jobs.into_iter().filter_map(|job| job.key).filter(|key| seen.insert(key.clone())).collect())
 }

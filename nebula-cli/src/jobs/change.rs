@@ -10,7 +10,7 @@ use nebula_jobs::JobId;
 use nebula_jobs::admin::{Change, Job, JobAdminClient, JobState, MAX_ROWS};
 use serde_json::json;
 
-use super::{Filter, find_blocker, query_error};
+use super::{Filter, STRANDED_REMEDY, find_blocker, is_stranded, query_error};
 use crate::confirm::confirm;
 use crate::error::{CommandError, CommandResult};
 use crate::output::{self, Output, join_limited, pluralize};
@@ -262,17 +262,29 @@ fn check_all_changed(
     )))
 }
 
-/// Fails if a job in `ids`, which must be sorted, is blocked by a job that is not running.
+/// Fails if a job in `ids`, which must be sorted, is blocked by a job that is not running, or by none.
 async fn check_not_blocked(runners: &JobAdminClient, ids: &[JobId]) -> CommandResult {
     let Some(first) = ids.first() else { return Ok(()) };
     let filter = Filter { state: Some(JobState::Blocked), method: None, key: None };
-    // Ignore a failure of this query, because the change has already been applied.
+    // A failed query is no failure of the command, because the change has already been applied.
+    let warn = |error: &CallError<String>| {
+        eprintln!("nebula: warning: cannot check for blocked jobs: {}", Safe(&error.to_string()));
+    };
     let blocked = runners.list(filter.page(first.saturating_sub(1), MAX_ROWS)).await;
-    let mut blocked = blocked.unwrap_or_default();
+    let mut blocked = blocked.inspect_err(warn).unwrap_or_default();
     let mut keys = BTreeSet::new();
     blocked.retain(|job| ids.binary_search(&job.id).is_ok() && keys.insert(job.key.clone()));
     for job in blocked.iter().take(MAX_BLOCKED_KEYS) {
-        let Some(Job { id, state, .. }) = find_blocker(runners, job).await else { continue };
+        let Some(Job { id, state, .. }) = find_blocker(runners, job).await else {
+            let key = job.key.as_deref().unwrap_or_default();
+            if is_stranded(runners, key).await.inspect_err(warn).unwrap_or_default() {
+                return Err(CommandError::Failed(format!(
+                    "job {} is still blocked, like all jobs with its ordering key; {STRANDED_REMEDY}",
+                    job.id
+                )));
+            }
+            continue;
+        };
         if !matches!(state, JobState::Due | JobState::Running) {
             return Err(CommandError::Failed(format!(
                 "job {} is still blocked by job {id} ({state}), which has the same ordering key; \

@@ -18,6 +18,10 @@ use self::change::{CANCEL, DELETE, HOLD, RETRY, Selection};
 use crate::error::{CommandError, CommandResult};
 use crate::output::{self, Output, age, join_limited};
 
+/// What to do about a key for which [`is_stranded`] holds.
+pub(crate) const STRANDED_REMEDY: &str =
+    "start a runner of release 0.1.4 or later, which repairs that, or add a job with the same key";
+
 #[derive(Args, Debug)]
 pub(crate) struct JobsCommand {
     /// Queue name, if the cluster has several; a queue is named after its database by default
@@ -295,6 +299,16 @@ async fn find_blocker(runners: &JobAdminClient, job: &Job) -> Option<Job> {
     let key = job.key.clone().filter(|_| job.state == JobState::Blocked)?;
     let jobs = runners.list(JobFilter { key: Some(key), ..JobFilter::default() }).await.ok()?;
     jobs.into_iter().find(|other| other.state != JobState::Blocked && other.id != job.id)
+}
+
+/// Whether all jobs with this ordering key are blocked, so that none of them will ever unblock it.
+pub(crate) async fn is_stranded(
+    runners: &JobAdminClient,
+    key: &str,
+) -> Result<bool, CallError<String>> {
+    let filter = JobFilter { key: Some(key.to_owned()), limit: MAX_ROWS, ..JobFilter::default() };
+    let jobs = runners.list(filter).await?;
+    Ok(!jobs.is_empty() && jobs.iter().all(|job| job.state == JobState::Blocked))
 }
 
 fn show(details: &JobDetails, blocker: Option<&Job>, output: Output) -> CommandResult {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use nebula_jobs::JobId;
 use nebula_jobs::admin::{Change, Job, JobAdmin, JobCount, JobDetails, JobFilter};
-use nebula_jobs::tables::{JobTables, TableReport};
+use nebula_jobs::tables::{INCOMPLETE_PREFIX, JobTables, TableReport};
 use serde_json::{from_value, json};
 
 use crate::common::runner::serve_queue;
@@ -111,6 +111,38 @@ async fn cli_reports_why_jobs_do_not_run() {
     }
 }
 
+/// A runner that does not repair the key of job 4, whose predecessor is gone.
+struct StrandedKey;
+
+impl JobAdmin for StrandedKey {
+    async fn counts(&self) -> Result<Vec<JobCount>, String> {
+        let count = json!({ "method": "Mail.send", "state": "blocked", "jobs": 1, "late_ms": 0 });
+        Ok(vec![from_value(count).unwrap()])
+    }
+
+    async fn list(&self, filter: JobFilter) -> Result<Vec<Job>, String> {
+        BlockedKey { is_database_down: Arc::default() }.list(JobFilter { after: 3, ..filter }).await
+    }
+
+    async fn show(&self, _: JobId) -> Result<Option<JobDetails>, String> {
+        Ok(None)
+    }
+
+    async fn change(&self, _: Change, ids: Vec<JobId>) -> Result<Vec<JobId>, String> {
+        Ok(ids)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retry_and_doctor_fail_for_a_key_whose_jobs_are_all_blocked() {
+    let cluster = TestCluster::start(&format!("cli-stranded-{}", std::process::id())).await;
+    cluster.node.serve(nebula::Service::new(StrandedKey).name("nebula.jobs.shop")).await.unwrap();
+    assert_output(&run(&cluster, &["jobs", "retry", "4"]).await, 1, "job 4 is still blocked");
+    let doctor = run(&cluster, &["doctor"]).await;
+    assert!(text(&doctor.stdout).contains("no longer exists: `ada`"), "{doctor:?}");
+    assert_eq!(doctor.status.code(), Some(1));
+}
+
 /// A runner with a late job, a failing recurring job and a rejected connection.
 #[derive(Default)]
 struct Struggling {
@@ -204,6 +236,10 @@ async fn doctor_reports_unfinished_migrations_and_tables_without_a_runner() {
         table("shop", "shop.web", true),
         table("batch", "batch.public", true),
         table("idle", "idle.public", false),
+        TableReport {
+            migration: Some(format!("{INCOMPLETE_PREFIX}an index is missing")),
+            ..table("restored", "restored.public", false)
+        },
     ]);
     cluster.node.serve(tables).await.unwrap();
     let runner = nebula::Service::new(BlockedKey { is_database_down: Arc::default() });
@@ -221,6 +257,7 @@ async fn doctor_reports_unfinished_migrations_and_tables_without_a_runner() {
         ("`shop.web` has jobs, but no runner", Some(true)),
         ("`batch.public` has jobs, but no runner", Some(false)),
         ("idle.public", None),
+        ("`restored.public` may be incomplete: an index is missing", Some(false)),
     ] {
         let finding = findings.iter().find(|it| it["text"].as_str().unwrap().contains(text));
         assert_eq!(
