@@ -59,7 +59,8 @@ pub enum SharedError {
         /// The number of acknowledgements requested.
         wanted: usize,
     },
-    /// Timed out waiting for the entries of some nodes. The list is empty on an isolated node.
+    /// Timed out waiting for the entries of some nodes. The transfer continues. The list is empty
+    /// on an isolated node, and has only this node while it loads its on-disk copy.
     #[error("timed out waiting for shared state from these nodes: {}", names(.0))]
     NotSynced(Vec<NodeRef>),
     /// The initial state transfer is missing or incomplete, because the source node left.
@@ -79,7 +80,7 @@ pub enum SharedError {
     /// The node cannot replicate, because its service for shared objects failed to start.
     #[error("cannot replicate shared state: {0}")]
     Service(Box<str>),
-    /// The node has stopped.
+    /// The node has stopped, or is handing over its last writes.
     #[error("the node has stopped")]
     NodeStopped,
     /// [Reclaiming writer ids](crate::Node::reclaim_writer_ids) failed. It is safe to retry.

@@ -60,7 +60,8 @@ impl Node {
     /// it. A node that shuts down hands its id to the next node that starts, which is safe with
     /// replicas of any age because nothing is deleted. Obtaining an id takes at most two seconds.
     /// Until then, a node does not replicate its writes, and a counter's `watch()` does not show
-    /// them. Once synced, it drops the older values of the keys that it has written by then.
+    /// them. Once synced, it drops the older values of the keys that it has written by then. A node
+    /// that writes during a longer sync adds an id, and switches to the older one after the sync.
     ///
     /// An id is abandoned if its node crashes, or if no node is left to take it. `nebula doctor`
     /// suggests reclaiming from 256 abandoned ids on. The state does not shrink, but does not grow
@@ -80,6 +81,9 @@ impl Node {
     /// Call this before the first [`shared`](Self::shared). The loaded state is merged with that of
     /// the other nodes. Changes are flushed four times a second, and at shutdown.
     ///
+    /// No node syncs from this one while it loads. If an existing file fails to load, that lasts until
+    /// a retry succeeds, this node opens an object, or it has fetched from a synced peer.
+    ///
     /// If the file is corrupt, the error names it: delete it, and the node resyncs from the others.
     /// While the disk is full or failing, the node keeps running, logs the error once a minute and
     /// sets `nebula_shared_storage_failing` to 1. It flushes everything once the disk recovers.
@@ -93,7 +97,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`SharedError::Storage`]: the directory cannot be used, or another node uses it.
+    /// [`SharedError::Storage`]: the file cannot be opened or read, or another node uses it. A failed
+    /// write is retried instead.
     ///
     /// # Cancel safety
     ///
