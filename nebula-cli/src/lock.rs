@@ -160,6 +160,7 @@ impl ProcessTree {
 mod signals {
     use std::io;
 
+    use macula::discard::Discard as _;
     use tokio::process::Child;
 
     #[derive(Clone, Copy, Eq, PartialEq)]

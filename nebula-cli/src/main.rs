@@ -10,7 +10,8 @@
 macro_rules! eprintln {
     ($($arg:tt)*) => {{
         use std::io::Write as _;
-        writeln!(std::io::stderr(), $($arg)*).discard("there is nowhere to report it");
+        let written = writeln!(std::io::stderr(), $($arg)*);
+        macula::discard::Discard::discard(written, "there is nowhere to report it");
     }};
 }
 

@@ -90,7 +90,11 @@ impl Route {
                 let cluster_usage = cluster_usage.ok_or(HandlerError::Draining)?.map_err(denied)?;
                 let id = self.method_ids(*method).next().map_or(0, |(_, id)| id);
                 let share = match ordered_key(headers) {
-                    Some(key) => cluster_usage.enqueue(id, key, body.len()).map(Share::Actor),
+                    Some(key) => {
+                        let key =
+                            format!("{}/{key}", self.services.first().map_or("", String::as_str));
+                        cluster_usage.enqueue(id, &key, body.len()).map(Share::Actor)
+                    }
                     None => cluster_usage.admit(Flow::Calls(id), body.len(), now).map(Share::Slot),
                 };
                 let share =

@@ -21,7 +21,7 @@ pub(crate) struct Route {
     pub(crate) audience: Audience,
     pub(crate) forwarder: Forwarder,
     /// The names under which the providers serve the service.
-    services: Vec<String>,
+    pub(crate) services: Vec<String>,
     /// For each method, its wire id in each of the clusters.
     method_ids: Vec<Vec<u64>>,
     /// A route is dropped once its offer is withdrawn and its last call has finished.

@@ -50,6 +50,7 @@ pub(crate) struct ActorCall {
     usage: Arc<Usage>,
     flow: Flow,
     bytes: usize,
+    may_wait: bool,
     key: String,
     /// `None` only during the drop.
     key_slots: Option<Arc<Semaphore>>,
@@ -57,7 +58,8 @@ pub(crate) struct ActorCall {
 }
 
 impl Usage {
-    /// Lets a call with `bytes` of arguments wait for a slot, or returns the retry delay.
+    /// Lets a call with `bytes` of arguments wait for a slot, or returns the retry delay. `key`
+    /// includes the service.
     pub(crate) fn enqueue(
         self: &Arc<Self>,
         method: u64,
@@ -70,10 +72,11 @@ impl Usage {
         let waiting_for_key = queues.keys.get(key).map_or(0, |it| {
             (Arc::strong_count(it) - 1).saturating_sub(2 * (slots - it.available_permits()))
         });
-        if waiting_for_key >= MAX_WAITING_PER_KEY
-            || queues.waiting >= MAX_WAITING
-            || queues.waiting_bytes >= MAX_WAITING_BYTES
-        {
+        let has_key_slot = queues.keys.get(key).is_none_or(|it| it.available_permits() > 0);
+        // A full queue does not reject a call that needs no place in it.
+        let may_wait = queues.waiting < MAX_WAITING && queues.waiting_bytes < MAX_WAITING_BYTES;
+        let must_wait = waiting_for_key > 0 || !has_key_slot;
+        if waiting_for_key >= MAX_WAITING_PER_KEY || must_wait && !may_wait {
             return Err(RETRY_AFTER);
         }
         queues.waiting += 1;
@@ -81,7 +84,7 @@ impl Usage {
         let new = || Arc::new(Semaphore::new(slots));
         let key_slots = Some(Arc::clone(queues.keys.entry(key.to_owned()).or_insert_with(new)));
         let (usage, flow, key) = (Arc::clone(self), Flow::Calls(method), key.to_owned());
-        Ok(ActorCall { usage, flow, bytes, key, key_slots, permits: OnceLock::new() })
+        Ok(ActorCall { usage, flow, bytes, may_wait, key, key_slots, permits: OnceLock::new() })
     }
 }
 
@@ -93,7 +96,7 @@ impl ActorCall {
         let key_slot = key_slots.acquire_owned().await.map_err(|_| RETRY_AFTER)?;
         let permit = loop {
             match self.usage.admit(self.flow, self.bytes, Instant::now()) {
-                Err(delay) if may_wait => sleep(delay).await,
+                Err(delay) if may_wait && self.may_wait => sleep(delay).await,
                 result => break result?,
             }
         };

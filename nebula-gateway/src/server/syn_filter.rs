@@ -1,5 +1,6 @@
 //! A socket filter that drops SYN packets for a listener that is about to close.
 
+#[cfg(target_os = "linux")]
 use nebula_util::discard::Discard as _;
 use tokio::net::TcpListener;
 

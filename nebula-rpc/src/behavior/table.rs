@@ -58,6 +58,8 @@ macro_rules! with_behavior_table {
                 shutdown_reports_unfinished_work: V0_1_4..,
                 /// `shutdown` aborts the hooks, child tasks and event handlers that outlast it.
                 shutdown_aborts_unfinished_work: V0_1_4..,
+                /// No node syncs from one whose file of shared state has failed to load.
+                unreadable_copy_blocks_sync: V0_1_4..,
                 /// A new subscription reports a publisher that has not sent its retained events.
                 reports_unfetched_retained_events: V0_1_4..,
             }

@@ -210,3 +210,31 @@ async fn write_during_a_slow_sync_adds_no_entry_to_other_counters() {
     assert!(sync_sizes[3] < sync_sizes[1] + 15_000, "{sync_sizes:?}");
     assert_eq!((old.shared(HITS).get(), old.shared(Key::<Counter>::new("9")).get()), (4, 4));
 }
+
+#[tokio::test(start_paused = true)]
+async fn source_that_leaves_during_the_first_chunk_is_reported() {
+    let mut cluster = Cluster::new(8);
+    let _member = cluster.node("member").start().await;
+    let old = start_with_pages(&mut cluster, 25).await;
+    let new = cluster.node("new").start().await;
+    cluster.link(&old, &new).bandwidth(8_000);
+    let pages = new.shared(PAGES);
+    pages.synced().await.unwrap_err();
+    sleep(ms(2000)).await;
+    cluster.kill(&old);
+    sleep(Duration::from_secs(30)).await;
+    assert!(matches!(pages.synced().await, Err(SharedError::SourceLeft(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_reports_a_removal_that_is_stranded_with_another_member() {
+    let mut cluster = Cluster::new(9);
+    let old = start_with_pages(&mut cluster, 1).await;
+    let (new, member) = (cluster.node("new").start().await, cluster.node("member").start().await);
+    new.shared(PAGES).synced().await.unwrap();
+    cluster.settle().await;
+    cluster.partition(&[&old], &[&new, &member]);
+    cluster.settle().await;
+    new.shared(PAGES).remove(0_u32).unwrap();
+    cluster.shutdown(&new).await.unwrap_err();
+}

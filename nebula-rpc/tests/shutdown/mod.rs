@@ -126,6 +126,27 @@ async fn hung_stop_hook_is_aborted_and_does_not_prevent_the_handover() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn handler_writes_for_a_grace_period_that_exceeds_the_timeout_of_a_hook() {
+    let mut cluster = Cluster::new(2);
+    let peer = cluster.node("peer").start().await;
+    peer.shared(HITS).synced().await.unwrap();
+    let worker = cluster.node("worker").with(|it| it.grace(Duration::from_secs(120))).start().await;
+    let hits = worker.shared(HITS);
+    let handle = move |_: Received<Tick>| {
+        let hits = hits.clone();
+        async move {
+            sleep(Duration::from_secs(90)).await;
+            hits.add(1).map(drop)
+        }
+    };
+    worker.subscribe::<Tick>().group("workers").each(handle).await.unwrap();
+    peer.publish(Tick { number: 1 }).await.unwrap();
+    sleep(ms(500)).await;
+    cluster.shutdown(&worker).await.unwrap();
+    assert_eq!(peer.shared(HITS).get(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn event_handler_is_aborted() {
     for (mut cluster, is_new) in clusters() {
         let worker = cluster.node("worker").start().await;

@@ -330,11 +330,15 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
                     )
                 })
                 .ok();
-            let (is_progress, is_caught_up, peers) = self.with(|state| {
+            let (is_progress, acked, peers) = self.with(|state| {
                 let is_progress = state.peers().has(&peer) && state.on_reply(peer.id, answer);
                 let acked = state.peers().get(peer.id).and_then(|peer| peer.acked);
-                (is_progress, acked >= Some(last_change), state.peers().len())
+                (is_progress, acked, state.peers().len())
             });
+            if is_progress && acked.is_none() {
+                // After a change of the writer id, all peers must report their positions again.
+                self.notify_changed();
+            }
             // A reply that acknowledges nothing new may still complete a handover.
             self.notify_progress();
             if !is_progress {
@@ -342,7 +346,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
                 continue;
             }
             backoff.reset();
-            if is_caught_up {
+            if acked >= Some(last_change) {
                 sleep(BATCH_INTERVAL * (peers / PEERS_PER_INTERVAL).max(1) as u32).await;
             }
         }

@@ -81,8 +81,9 @@ impl Node {
     /// Call this before the first [`shared`](Self::shared). The loaded state is merged with that of
     /// the other nodes. Changes are flushed four times a second, and at shutdown.
     ///
-    /// No node syncs from this one while it loads. If an existing file fails to load, that lasts until
-    /// a retry succeeds, this node opens an object, or it has fetched from a synced peer.
+    /// No node syncs from this one while it loads. From
+    /// [`V0_1_4`](crate::BehaviorVersion::V0_1_4) on, that also holds after an existing file has failed to
+    /// load, until a retry succeeds, this node opens an object, or it has fetched from a synced peer.
     ///
     /// If the file is corrupt, the error names it: delete it, and the node resyncs from the others.
     /// While the disk is full or failing, the node keeps running, logs the error once a minute and

@@ -250,6 +250,10 @@ impl ManagedService for Instance {
             }
             let _guard = self.change_lock.lock().await;
             self.plugin_set.lock().reporter = None;
+            // During a shutdown, nebula's own hooks first wait for the application.
+            let node =
+                self.node.upgrade().filter(|it| it.services.is_closed() && self.is_internal());
+            let timeout = timeout.saturating_add(node.map_or(Duration::ZERO, |it| it.grace));
             for entry in self.entries() {
                 // After a failure, the other plugins are stopped as well.
                 if let Some(reason) = entry.stop(self.hook_scope(), timeout).await

@@ -59,6 +59,13 @@ pub(super) enum FetchError {
     Merge(MergeError),
 }
 
+impl FetchError {
+    /// Whether the first chunk timed out, although the peer was not declared dead.
+    pub(super) fn is_timeout(&self) -> bool {
+        matches!(self, Self::Call(CallError::Deadline(_)))
+    }
+}
+
 /// Keeps a node in sync with its peers until it stops.
 pub(super) async fn run_anti_entropy(hub: Arc<ReplicatedHub>, node: Node) {
     if run_initial_sync(&hub, &node).await.is_err() {
@@ -133,8 +140,7 @@ pub(super) async fn fetch(
     hub.with(|state| match &result {
         Ok(is_synced) => state.mark_fetched(from, *is_synced),
         Err(error) => {
-            let is_timeout = matches!(error, FetchError::Call(CallError::Deadline(_)));
-            state.fetch_timeouts = state.fetch_timeouts.saturating_add(is_timeout.into());
+            state.fetch_timeouts = state.fetch_timeouts.saturating_add(error.is_timeout().into());
             state.fetch_error = Some(error.to_string());
         }
     });

@@ -14,7 +14,7 @@ use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, timeout};
 
 use super::custody::retire_ids;
-use super::isolation::is_isolated;
+use super::isolation::{has_lost_member, is_isolated};
 use super::service::{ReplicatedHub, SERVICE};
 use crate::client::reply::NodeRef;
 use crate::error::Error;
@@ -100,8 +100,10 @@ fn check_handed_over(hub: &ReplicatedHub, node: &Node) -> crate::error::Result<(
         );
     }
     let has_replica = survivors.iter().flat_map(|it| &it.services).any(|it| it.name == SERVICE);
-    let has_stranded_changes = is_isolated(node) && hub.with(|state| state.has_unacked_changes());
-    if is_last && (has_replica || has_stranded_changes) {
+    let (has_unacked, has_had_peer) = hub.with(|it| (it.has_unacked_changes(), it.has_had_peer()));
+    let may_have_replica =
+        has_replica || is_isolated(node) || has_had_peer && has_lost_member(node);
+    if is_last && has_replica || has_unacked && may_have_replica {
         return Err(Error::msg("cannot hand over shared state: no other replica has confirmed it"));
     }
     Ok(())

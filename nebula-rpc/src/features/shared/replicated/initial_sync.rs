@@ -162,7 +162,7 @@ async fn fetch_round(
             Ok(false) => {}
             Err(error) => {
                 is_complete = false;
-                let has_unfetched = !matches!(error, FetchError::Call(_));
+                let has_unfetched = error.is_timeout() || !matches!(error, FetchError::Call(_));
                 hub.with(|state| state.sources.add(peer, has_unfetched));
             }
         }

@@ -50,8 +50,8 @@ pub(crate) struct ReplicatedState {
     pub(crate) fetch_timeouts: u32,
     /// Why the last fetch failed.
     pub(crate) fetch_error: Option<String>,
-    /// The last local change that any peer has acknowledged.
-    last_acked: u64,
+    /// The last local change that any peer has acknowledged. `None` until a peer has answered.
+    last_acked: Option<u64>,
     /// The error that prevents the on-disk copy from being updated.
     pub(crate) storage_error: Option<String>,
     sent: u64,
@@ -113,7 +113,7 @@ impl ReplicatedState {
             fetches: 0,
             fetch_timeouts: 0,
             fetch_error: None,
-            last_acked: 0,
+            last_acked: None,
             storage_error: None,
             sent: 0,
             received: 0,
@@ -220,7 +220,11 @@ impl ReplicatedState {
 
     /// Whether some local changes have not reached any peer.
     pub(crate) fn has_unacked_changes(&self) -> bool {
-        self.last_acked < self.replica.last_seq()
+        self.last_acked.unwrap_or(0) < self.replica.last_seq()
+    }
+
+    pub(crate) fn has_had_peer(&self) -> bool {
+        self.last_acked.is_some()
     }
 
     /// Opens a counter.
@@ -354,7 +358,7 @@ impl ExchangeProtocol for ReplicatedState {
         match answer {
             Some(Answer::Seen(number)) => {
                 let is_progress = acked.replace(number) != Some(number);
-                self.last_acked = self.last_acked.max(number);
+                self.last_acked = self.last_acked.max(Some(number));
                 self.switch_to_borrowed_id();
                 is_progress
             }

@@ -78,14 +78,14 @@ impl ReplicatedState {
             return;
         }
         self.writer_ids.has_borrowed = false;
-        let Some(mut spare) = self.take_spare_id() else { return };
-        if spare.number >= last_seq {
-            let Some(provisional) = self.replica.continue_writer_id(spare) else { return };
+        let Some(borrowed) = self.take_spare_id() else { return };
+        let mut spare = Some(borrowed);
+        if borrowed.number >= last_seq {
+            spare = self.replica.continue_writer_id(borrowed);
             self.counters.change_writer(&self.replica);
             self.peers.forget_acks();
-            spare = provisional;
         }
-        self.writer_ids.spare.insert(spare.writer, spare.number);
+        self.writer_ids.spare.extend(spare.map(|it| (it.writer, it.number)));
     }
 
     /// Gives up a spare id whose changes this node has all seen. The most used id comes first,

@@ -147,7 +147,10 @@ impl World {
 
     /// A node stops, and its successor writes before it continues the sequence of that node.
     fn restart_with_same_id(&mut self, at: usize, other: usize) {
-        let Some(last) = self.nodes[at].1.retire(0) else { return self.restart(at, false) };
+        let Some(last) = self.nodes[at].1.continue_writer_id(ChangeId { writer: 0, number: 0 })
+        else {
+            return self.restart(at, false);
+        };
         let all = |node: &Replica| node.delta(&Seen::default());
         let deltas = [all(&self.nodes[other].1), all(&self.nodes[at].1)];
         self.restart(at, false);
