@@ -62,6 +62,9 @@ macro_rules! with_behavior_table {
                 unreadable_copy_blocks_sync: V0_1_4..,
                 /// A new subscription reports a publisher that has not sent its retained events.
                 reports_unfetched_retained_events: V0_1_4..,
+                /// `held_locks` fails on an isolated node, and a leader watch reports no leader
+                /// while the voters are unavailable.
+                reports_unknown_lock_holders: V0_1_4..,
             }
 
             options {

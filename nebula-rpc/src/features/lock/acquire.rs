@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use macula::discard::Discard as _;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -224,8 +225,7 @@ async fn open_session(
             SessionState::Failed(error, _) => return Err(error.clone()),
             SessionState::Open(_) | SessionState::None => {}
         }
-        // The sender lives as long as the manager.
-        let _ = state.changed().await;
+        state.changed().await.discard("the manager owns the sender");
     }
 }
 
@@ -268,8 +268,7 @@ impl ClaimGuard {
     /// Releases the lock. Returns when the voters confirm, or after 4.5 s without a reply.
     pub(super) async fn release(mut self) {
         if let Some(released) = self.begin_release() {
-            // An error means that the runtime has stopped.
-            let _ = released.await;
+            released.await.discard("the runtime has stopped, so the session expires");
         }
     }
 

@@ -1,7 +1,7 @@
 //! The lock guard ([`Lock`]), and queries for the holders of locks ([`Leader`]).
 
 use std::fmt;
-use std::future::{Future, poll_fn};
+use std::future::{Future, pending, poll_fn};
 use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::acquire::ClaimGuard;
-use super::contract::{Claim, LockHolder, SERVICE};
+use super::contract::{Claim, LEASE_DURATION, LockHolder, SERVICE};
 use super::session::LockManager;
 use super::{LockError, LockLost};
 use crate::features::support::{run_in_task, spawn};
@@ -197,6 +197,10 @@ pub struct HeldLock {
 /// All locks that are currently held.
 pub(super) async fn held_locks(node: &Node) -> Result<Vec<HeldLock>, LockError> {
     if !node.cluster().services().iter().any(|service| service == SERVICE) {
+        if may_have_unreachable_voters(node) {
+            let reason = format!("no voter is reachable from {}", node.name());
+            return Err(LockError::Unavailable { reason });
+        }
         // The query would otherwise block until a voter appears.
         return Ok(Vec::new());
     }
@@ -214,6 +218,14 @@ pub(super) async fn held_locks(node: &Node) -> Result<Vec<HeldLock>, LockError> 
         waiting_nodes: lock.waiting_nodes,
     });
     Ok(locks.collect())
+}
+
+/// Whether voters that the service directory lacks may be running behind a partition.
+fn may_have_unreachable_voters(node: &Node) -> bool {
+    let mesh = node.mesh();
+    let sees_cluster = mesh.has_joined() && !mesh.is_isolated();
+    (node.behavior().reports_unknown_lock_holders && !sees_cluster)
+        || node.history().departures().iter().any(|it| it.was_voter && it.may_still_run())
 }
 
 /// The current holder of a lock.
@@ -234,7 +246,8 @@ pub(super) async fn leader(node: &Node, name: String) -> Result<Option<Leader>, 
 /// [`ClusterHandle::watch_leader`](nebula::ClusterHandle::watch_leader).
 #[derive(Debug)]
 pub struct LeaderWatch {
-    leader: watch::Receiver<Option<Leader>>,
+    /// The outer `None` means that the leader is unknown.
+    leader: watch::Receiver<Option<Option<Leader>>>,
 }
 
 impl LeaderWatch {
@@ -248,29 +261,48 @@ impl LeaderWatch {
     ///
     /// `Some(None)` means that there is currently no leader, and `None` that the node has stopped.
     /// A slow reader may skip leaders, but always sees the latest. This method is cancel safe.
+    ///
+    /// A leader that the voters no longer confirm also yields `Some(None)`: see
+    /// [`is_known`](Self::is_known). Before [`V0_1_4`](crate::BehaviorVersion::V0_1_4), that
+    /// applies only if the leader was this node.
     pub async fn changed(&mut self) -> Option<Option<Leader>> {
         self.leader.changed().await.ok()?;
-        Some(self.leader.borrow_and_update().clone())
+        Some(self.leader.borrow_and_update().clone().flatten())
+    }
+
+    /// Tells a lock that is free from one whose holder is unknown: returns `false` before the
+    /// first response of the voters, and while the watch reports no leader for lack of one.
+    pub fn is_known(&self) -> bool {
+        self.leader.borrow().is_some()
     }
 }
 
 /// Long-polls the voters for changes, until the watch is dropped or the node stops.
-async fn watch_holder(node: Node, name: String, leader: watch::Sender<Option<Leader>>) {
+async fn watch_holder(node: Node, name: String, leader: watch::Sender<Option<Option<Leader>>>) {
     let manager = LockManager::for_node(&node);
     let changes = async {
-        // A sentinel that matches no token, so that the first long poll returns immediately.
-        let mut known_token = Some(u64::MAX);
         loop {
-            let changed = manager.voters.call_leader(VOTER_TIMEOUT, |voters, target| {
-                voters.changed_holder(name.clone(), known_token).to(target).no_wait()
+            let known = leader.borrow().clone();
+            let is_local = known.iter().flatten().any(|leader| leader.node == node.name());
+            // The sentinel matches no token, so that the long poll returns immediately.
+            let token = known.map_or(Some(u64::MAX), |leader| Some(leader?.token.get()));
+            let changed = manager.voters.call_leader(LEASE_DURATION, |voters, target| {
+                voters.changed_holder(name.clone(), token).to(target).no_wait()
             });
-            match changed.await {
+            let lost_locally = async {
+                match manager.session().filter(|_| is_local) {
+                    Some(session) => session.closed.cancelled().await,
+                    None => pending().await,
+                }
+            };
+            let holder = tokio::select! {
+                changed = changed => changed,
+                () = lost_locally => Err(manager.unavailable()),
+            };
+            match holder {
                 Ok(holder) => {
-                    let token = holder.as_ref().map(|holder| holder.token);
-                    if token != known_token {
-                        known_token = token;
-                        leader.send_replace(holder.map(Leader::new));
-                    }
+                    let new = Some(holder.map(Leader::new));
+                    leader.send_if_modified(|old| std::mem::replace(old, new.clone()) != new);
                 }
                 Err(error) => {
                     tracing::debug!(
@@ -279,6 +311,9 @@ async fn watch_holder(node: Node, name: String, leader: watch::Sender<Option<Lea
                         lock = name,
                         "cannot look up the lock holder"
                     );
+                    if is_local || node.behavior().reports_unknown_lock_holders {
+                        leader.send_if_modified(|leader| leader.take().is_some());
+                    }
                     sleep(RETRY_DELAY).await;
                 }
             }

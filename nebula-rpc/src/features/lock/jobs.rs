@@ -65,7 +65,10 @@ where
     let meter = node.work().meter(WorkKind::Periodic, &name);
     meter.set_period(period);
     let admitted = &node.server().admitted;
-    let is_stopping = || node.mesh().is_draining() || admitted.is_closed();
+    let manager = LockManager::for_node(&node);
+    let is_stopping = || {
+        manager.stopping_jobs.is_cancelled() || node.mesh().is_draining() || admitted.is_closed()
+    };
     while !is_stopping() {
         if node.is_excluded() {
             sleep(RETRY_DELAY).await;
@@ -97,11 +100,13 @@ where
             "running periodic job on this node"
         );
         node.mesh().note_incident(macula::IncidentKind::Moved, &name, "");
-        let manager = LockManager::for_node(&node);
         let is_running = AtomicBool::new(false);
         let runs = async {
             let _job = manager.running_jobs.token();
-            let mut last = last_runs.find(&manager, &name).await;
+            let find = last_runs.find(&node, &manager, &name);
+            let Some(mut last) = manager.stopping_jobs.run_until_cancelled(find).await else {
+                return;
+            };
             loop {
                 let wait =
                     last.map_or(Duration::ZERO, |last| period.saturating_sub(last.elapsed()));

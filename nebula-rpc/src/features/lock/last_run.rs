@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Lock;
 use super::contract::{JobRun, LEASE_DURATION, time_of_day};
@@ -16,8 +16,10 @@ use crate::node::Node;
 
 /// Start time of each job's last finished run, in milliseconds since the Unix epoch.
 const LAST_RUNS: Key<Map<String, u64>> = Key::new("nebula.jobs");
-/// How long a node that has just started waits for the shared state of others.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval between the warnings of a job that waits for the shared state of other nodes.
+const SYNC_WARNING_INTERVAL: Duration = Duration::from_secs(5);
+/// Retry delay after the voters did not respond.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The last finished run of a job.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -51,19 +53,28 @@ impl LastRunStore {
         Self { shared: node.shared(LAST_RUNS) }
     }
 
-    /// The last run of a job, if it has ever run.
-    pub(super) async fn find(&self, manager: &LockManager, name: &str) -> Option<LastRun> {
-        let recorded = if manager.voters.all_support("keep_run") {
-            let recorded = manager.voters.call_leader(LEASE_DURATION, |voters, target| {
-                voters.last_run(name.to_owned()).to(target).no_wait()
-            });
-            recorded.await.ok().flatten()
-        } else {
-            None
-        };
-        if recorded.is_none() {
-            // Without this sync, the job would run at every start of its node.
-            let _ = timeout(SYNC_TIMEOUT, self.shared.synced()).await;
+    /// The last run of a job, if it has ever run. Waits until that is known, because the job would
+    /// otherwise run early.
+    pub(super) async fn find(
+        &self,
+        node: &Node,
+        manager: &LockManager,
+        name: &str,
+    ) -> Option<LastRun> {
+        let recorded = recorded_run(manager, name).await;
+        // An error of `synced` means that no more state will arrive. A node that is isolated or
+        // alone may never sync, and must still run its jobs.
+        while recorded.is_none()
+            && timeout(SYNC_WARNING_INTERVAL, self.shared.synced()).await.is_err()
+            && self.shared.get(name).is_none()
+            && !node.mesh().is_isolated()
+            && node.mesh().view().nodes().len() > 1
+        {
+            tracing::warn!(
+                target: "nebula::lock::jobs",
+                job = name,
+                "periodic job is waiting for the shared state that may have its last run"
+            );
         }
         let (started_at_ms, age_ms) = latest(recorded, self.shared.get(name), now_ms())?;
         Some(LastRun {
@@ -75,6 +86,15 @@ impl LastRunStore {
 
     /// Records a run of the job that holds this lock.
     pub(super) async fn record(&self, manager: &LockManager, lock: &Lock, run: &LastRun) {
+        // First, because the lease may expire during the call to the voters.
+        if let Err(error) = self.shared.insert(lock.name(), run.started_at_ms) {
+            tracing::debug!(
+                target: "nebula::lock::jobs",
+                job = lock.name(),
+                %error,
+                "cannot record the last run in shared state"
+            );
+        }
         if let Some(claim) = lock.claim().filter(|_| manager.voters.all_support("keep_run")) {
             let recorded = manager.voters.call_leader(LEASE_DURATION, |voters, target| {
                 let ago = u64::try_from(run.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -90,15 +110,27 @@ impl LastRunStore {
                 );
             }
         }
-        if let Err(error) = self.shared.insert(lock.name(), run.started_at_ms) {
-            tracing::debug!(
-                target: "nebula::lock::jobs",
-                job = lock.name(),
-                %error,
-                "cannot record the last run in shared state"
-            );
-        }
     }
+}
+
+/// The last run according to the voters. Retries until they respond.
+async fn recorded_run(manager: &LockManager, name: &str) -> Option<JobRun> {
+    while manager.voters.all_support("keep_run") {
+        let recorded = manager.voters.call_leader(LEASE_DURATION, |voters, target| {
+            voters.last_run(name.to_owned()).to(target).no_wait()
+        });
+        match recorded.await {
+            Ok(recorded) => return recorded,
+            Err(error) => tracing::debug!(
+                target: "nebula::lock::jobs",
+                job = name,
+                %error,
+                "cannot look up the last run; retrying"
+            ),
+        }
+        sleep(RETRY_DELAY).await;
+    }
+    None
 }
 
 /// Returns the later of the runs recorded by the voters and in shared state, with its age in

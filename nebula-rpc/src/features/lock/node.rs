@@ -93,7 +93,8 @@ impl ClusterHandle<'_> {
     ///
     /// # Errors
     ///
-    /// Fails if the voters are unavailable, or run a release without this method.
+    /// Fails if the voters are unavailable, as after a crash or in a partition, or run a release
+    /// without this method.
     pub async fn held_locks(self) -> Result<Vec<HeldLock>, LockError> {
         holder::held_locks(self.0).await
     }

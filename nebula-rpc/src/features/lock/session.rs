@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use macula::discard::Discard as _;
 use macula::sync::Mutex;
 use macula_macros::{api, service};
 use tokio::sync::watch;
@@ -32,7 +33,7 @@ use crate::service::instance::{Service, ServiceError};
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Idle timeout of a session without locks.
 const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Retry delay for opening a session.
+/// Retry delay for opening or renewing a session.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Timeout for closing an open session, including at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -151,6 +152,22 @@ impl LockManager {
         lease.remaining(self.clock.now())
     }
 
+    /// Waits until the session's lease has expired.
+    async fn lease_expired(&self, session: &VoterSession) {
+        // Rechecks periodically, because timers do not count the time of a suspend.
+        while !self.remaining(session).is_zero() {
+            sleep(self.remaining(session).min(RENEWAL_INTERVAL)).await;
+        }
+    }
+
+    /// The session, if one is open.
+    pub(super) fn session(&self) -> Option<Arc<VoterSession>> {
+        match &*self.state.borrow() {
+            SessionState::Open(session) => Some(Arc::clone(session)),
+            _ => None,
+        }
+    }
+
     pub(super) fn watch(&self) -> watch::Receiver<SessionState> {
         self.state.subscribe()
     }
@@ -234,8 +251,7 @@ impl LockManager {
                     let closed =
                         tokio::spawn(Arc::clone(&self).close_session(session.id, max_wait).boxed());
                     if is_open {
-                        // An error means that the runtime has stopped.
-                        let _ = closed.await;
+                        closed.await.discard("the runtime has stopped, so the session expires");
                     }
                 }
                 Err(error) => {
@@ -251,7 +267,7 @@ impl LockManager {
         let closed = self
             .voters
             .call_leader(max_wait, |voters, target| voters.close(session).to(target).no_wait());
-        let _ = timeout(max_wait, closed).await;
+        timeout(max_wait, closed).await.discard("the voters expire a session that stays open");
     }
 
     async fn open(&self) -> Result<Arc<VoterSession>, LockError> {
@@ -278,40 +294,55 @@ impl LockManager {
 
     /// Renews a session. Returns `true` if it is still open but no longer needed.
     async fn keep_renewing(self: &Arc<Self>, session: &VoterSession) -> bool {
+        let is_open = tokio::select! {
+            biased;
+            () = session.closed.cancelled() => return false,
+            () = self.closing.cancelled() => return true,
+            () = self.lease_expired(session) => false,
+            is_open = self.renew_until_idle(session) => is_open,
+        };
+        if !is_open {
+            let claims = self.claims.borrow();
+            let locks: Vec<_> = claims.values().map(|claim| &claim.name).collect();
+            tracing::info!(
+                target: "nebula::lock::session",
+                ?locks,
+                "lock session expired; these locks were held or requested in it"
+            );
+        }
+        is_open
+    }
+
+    /// Returns `false` if the voters have expired the session.
+    async fn renew_until_idle(self: &Arc<Self>, session: &VoterSession) -> bool {
         let mut last_used = Instant::now();
+        let mut latency = Duration::ZERO;
         loop {
-            let remaining = self.remaining(session);
-            tokio::select! {
-                () = session.closed.cancelled() => return false,
-                () = self.closing.cancelled() => return true,
-                // A new lease may be nearly expired, because it starts at the first attempt to open
-                // the session.
-                () = sleep(RENEWAL_INTERVAL.min(remaining / 4)) => {}
-            }
+            // Distant voters need more of the lease for an election, so it is renewed earlier.
+            let interval = RENEWAL_INTERVAL.saturating_sub(2 * latency);
+            // A new lease may be nearly expired, because it starts at the first attempt to open the
+            // session.
+            sleep(interval.min(self.remaining(session) / 4)).await;
             if !self.claims.borrow().is_empty() {
                 last_used = Instant::now();
             } else if last_used.elapsed() >= SESSION_IDLE_TIMEOUT {
                 return true;
             }
-            match timeout(self.remaining(session), self.renew(session)).await {
-                Ok(Ok(Some(claims))) => {
+            let started_at = Instant::now();
+            match self.renew(session).await {
+                Ok(Some(claims)) => {
+                    latency = started_at.elapsed();
                     self.standby.wake_claimed(&claims);
                     self.release_stale_claims(session, claims);
                 }
-                Ok(Err(error)) => tracing::debug!(
-                    target: "nebula::lock::session",
-                    %error,
-                    "cannot renew the lock session"
-                ),
-                Ok(Ok(None)) | Err(_) => {
-                    let claims = self.claims.borrow();
-                    let locks: Vec<_> = claims.values().map(|claim| &claim.name).collect();
-                    tracing::info!(
+                Ok(None) => return false,
+                Err(error) => {
+                    tracing::debug!(
                         target: "nebula::lock::session",
-                        ?locks,
-                        "lock session expired; these locks were held or requested in it"
+                        %error,
+                        "cannot renew the lock session"
                     );
-                    return false;
+                    sleep(RETRY_DELAY).await;
                 }
             }
         }
@@ -367,8 +398,8 @@ impl LockManager {
 
     /// Waits until the node no longer acquires locks.
     pub(super) async fn closed(&self) {
-        // The sender lives as long as this call.
-        let _ = self.watch().wait_for(|state| matches!(state, SessionState::Closed(_))).await;
+        let is_closed = |state: &SessionState| matches!(state, SessionState::Closed(_));
+        self.watch().wait_for(is_closed).await.discard("the manager owns the sender");
     }
 
     /// Permanently fails all lock operations.

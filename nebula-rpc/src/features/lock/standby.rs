@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula::discard::Discard as _;
 use macula::sync::Mutex;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
 use tokio::time::sleep;
@@ -124,8 +125,7 @@ impl Standby {
     ) {
         let mut unqueued = self.unqueued.lock();
         for sender in names.into_iter().filter_map(|name| unqueued.remove(&**name)).flatten() {
-            // The job may have obtained a permit, or been stopped.
-            let _ = sender.send(mode());
+            sender.send(mode()).discard("the job has obtained a permit, or was stopped");
         }
     }
 }

@@ -1,10 +1,11 @@
 //! Routes requests to the Raft leader: [`VoterClient`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::IntoFuture;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use macula::discard::Discard as _;
 use macula::identity::NodeId;
 use macula::text::Safe;
 use tokio::sync::watch;
@@ -18,6 +19,9 @@ use crate::node::Node;
 
 /// Retry delay after all voters have failed.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long a request skips a voter that has timed out, provided that other voters respond and do
+/// not name it as the leader. Waiting for a crashed leader again would use up the lease.
+const UNRESPONSIVE_BACKOFF: Duration = Duration::from_millis(1500);
 
 /// Discovers and caches the Raft leader.
 pub(super) struct VoterClient {
@@ -59,17 +63,21 @@ impl VoterClient {
         let mut failing_since = None;
         // Voters that failed. They are retried only after all other voters have been tried.
         let mut tried = BTreeSet::new();
+        let mut timed_out_at = BTreeMap::<NodeId, Instant>::new();
+        let mut has_response = false;
         loop {
             let cached = *self.leader.borrow();
             let Some(target) = cached
                 .filter(|cached| !tried.contains(cached))
-                .or_else(|| self.next_untried(&tried))
+                .or_else(|| self.next_untried(&tried, &timed_out_at))
             else {
                 let since = *failing_since.get_or_insert_with(Instant::now);
                 if tried.is_empty() {
                     self.wait_for_voters(since, max_wait).await?;
                 }
-                tried.clear();
+                let is_skipped = |at: &Instant| has_response && at.elapsed() < UNRESPONSIVE_BACKOFF;
+                tried.retain(|voter| timed_out_at.get(voter).is_some_and(is_skipped));
+                has_response = false;
                 sleep(RETRY_DELAY).await;
                 continue;
             };
@@ -90,9 +98,19 @@ impl VoterClient {
                     }
                     let leader = self.find_by_name(rejection.leader.as_deref());
                     self.set_leader(leader.filter(|leader| !tried.contains(leader)));
-                    rejection.to_string()
+                    has_response = true;
+                    timed_out_at.remove(&target);
+                    let has_timed_out = leader.and_then(|it| timed_out_at.remove(&it)).is_some();
+                    if rejection.leader.is_some() && (leader.is_none() || has_timed_out) {
+                        format!("{rejection}, which {} cannot reach", self.node.name())
+                    } else {
+                        rejection.to_string()
+                    }
                 }
                 Err(error) => {
+                    if matches!(error, CallError::Deadline(_)) {
+                        timed_out_at.insert(target, Instant::now());
+                    }
                     self.leader
                         .send_if_modified(|leader| leader.take_if(|it| *it == target).is_some());
                     self.describe_failure(target, &error)
@@ -122,10 +140,14 @@ impl VoterClient {
         }
     }
 
-    /// A voter that has not been tried yet.
-    fn next_untried(&self, tried: &BTreeSet<NodeId>) -> Option<NodeId> {
+    /// A voter that has not been tried yet. Those that timed out earlier come last.
+    fn next_untried(
+        &self,
+        tried: &BTreeSet<NodeId>,
+        timed_out_at: &BTreeMap<NodeId, Instant>,
+    ) -> Option<NodeId> {
         let voters = self.node.cluster().instances(SERVICE).into_iter().map(|voter| voter.node);
-        voters.into_iter().find(|voter| !tried.contains(voter))
+        voters.filter(|voter| !tried.contains(voter)).min_by_key(|voter| timed_out_at.get(voter))
     }
 
     /// Finds a voter by node name.
@@ -171,7 +193,6 @@ impl VoterClient {
         let is_new = |leader: &Option<NodeId>| {
             leader.is_some_and(|leader| leader != target && !tried.contains(&leader))
         };
-        // The sender lives as long as this call.
-        let _ = self.leader.subscribe().wait_for(is_new).await;
+        self.leader.subscribe().wait_for(is_new).await.discard("the client owns the sender");
     }
 }
