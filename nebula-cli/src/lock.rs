@@ -150,10 +150,10 @@ impl ProcessTree {
 
     async fn stop(&mut self) {
         Signal::Terminate.send(&mut self.child, self.group);
-        timeout(STOP_GRACE_PERIOD, self.child.wait()).await.discard("it is killed next");
+        timeout(STOP_GRACE_PERIOD, self.child.wait()).await.discard("the child is killed next");
         // Also kills processes that the child left behind.
         Signal::Kill.send(&mut self.child, self.group);
-        self.child.wait().await.discard("only reaps the child");
+        self.child.wait().await.discard("an error means that the child is gone");
     }
 }
 
@@ -241,12 +241,12 @@ mod signals {
                 Self::Kill => process::Signal::KILL,
             };
             let pid = |id: Option<u32>| Pid::from_raw(i32::try_from(id?).ok()?);
-            let signalled = match (pid(group), pid(child.id())) {
+            let sent = match (pid(group), pid(child.id())) {
                 (Some(group), _) => process::kill_process_group(group, signal),
                 (None, Some(child)) => process::kill_process(child, signal),
                 (None, None) => Ok(()),
             };
-            signalled.discard("the process may have exited");
+            sent.discard("the target has exited, or the caller keeps waiting for it");
         }
 
         /// Windows has no graceful termination signal, so this kills the child and its descendants.
@@ -254,12 +254,10 @@ mod signals {
         pub(super) fn send(self, child: &mut Child, _: Option<u32>) {
             if let Some(id) = child.id() {
                 let arguments = ["/F", "/T", "/PID", &id.to_string()];
-                std::process::Command::new("taskkill")
-                    .args(arguments)
-                    .output()
-                    .discard("the process may have exited");
+                let killed = std::process::Command::new("taskkill").args(arguments).output();
+                killed.discard("the child itself is killed next");
             }
-            child.start_kill().discard("the process may have exited");
+            child.start_kill().discard("the child has exited");
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The `voters` and `locks` commands, which show and change the Raft voters and list their locks.
 
+use macula::discard::Discard as _;
 use nebula::Node;
 use nebula_voter::{VoterError, VoterState, Voters};
 use serde_json::json;
@@ -97,7 +98,7 @@ async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
         (VotersCommand::Recover { force: true }, _) => {
             recover(node).await.map_err(command_error)?;
             // This call returns once the voters have a leader.
-            let _ = node.cluster().held_locks().await;
+            node.cluster().held_locks().await.discard("the status that follows shows the outcome");
             Ok(())
         }
         (_, Some(reason)) => Err(CommandError::NotRun(format!(
@@ -119,17 +120,11 @@ async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
                 );
                 return Err(CommandError::NotRun(text));
             }
-            let remaining =
-                Vec::from_iter(members.filter(|voter| !nodes.contains(&voter.name)).cloned());
-            if remaining.is_empty() {
+            names.retain(|name| !nodes.contains(name));
+            if names.is_empty() {
                 return Err(CommandError::NotRun("cannot remove the last voter".to_owned()));
             }
-            if let Some(reason) = VoterRow::no_majority_reason(&remaining) {
-                return Err(CommandError::NotRun(format!(
-                    "cannot remove the voters: the rest would have no majority: {reason}"
-                )));
-            }
-            voters.set(remaining.into_iter().map(|voter| voter.name)).await.map_err(command_error)
+            voters.set(names).await.map_err(command_error)
         }
     }
 }

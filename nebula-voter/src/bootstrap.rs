@@ -2,22 +2,30 @@
 //!
 //! A mistyped name, or two processes with the same name, therefore cause a clear error instead of a
 //! split brain with two independent Raft groups. If two groups form anyway, the younger group
-//! detects that here and stops.
+//! [yields](crate::older_group).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use macula::discard::Discard as _;
 use nebula::Node;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::directory::describe_voters;
+use crate::disqualification::{Disqualification, is_expelled_by};
 use crate::engine::VoterEngine;
-use crate::exchange::{SERVICE, VoterExchangeClient, VoterInfo};
+use crate::exchange::{SERVICE, VoterInfo};
+use crate::older_group::OlderGroup;
+use crate::writer::JournalWriter;
 
 /// How often to poll the other voters: before bootstrap, and (`WATCH_INTERVAL`) after it.
 const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const WATCH_INTERVAL: Duration = Duration::from_secs(5);
+/// How often to poll while a voter of another group runs, which may elect a leader at any time.
+const FOREIGN_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum wait for the node to join a cluster, because it may be the cluster's first node.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before logging what blocks the bootstrap.
@@ -25,30 +33,39 @@ const LOG_DELAY: Duration = Duration::from_secs(5);
 
 /// Initializes the log, or waits until another voter has done so. Then watches for voters of
 /// another Raft group.
-pub(crate) async fn bootstrap_and_watch(engine: Arc<VoterEngine>, node: Node, among: Vec<String>) {
-    let client = VoterExchangeClient::new(&node);
+pub(crate) async fn bootstrap_and_watch(
+    engine: Arc<VoterEngine>,
+    among: Vec<String>,
+    writer: JournalWriter,
+) {
+    let node = engine.node.clone();
     let started_at = Instant::now();
     let mut logged_reason = None;
     let mut has_checked_names = false;
-    let mut is_expelled = false;
+    let mut older_group = OlderGroup::default();
     let mut voter_nodes = node.cluster().watch(|cluster| {
         cluster.instances(SERVICE).iter().map(|voter| voter.node).collect::<Vec<_>>()
     });
     // Other voters, if any, are unknown until the node has joined.
-    let _ = timeout(JOIN_TIMEOUT, wait_until_joined(&node)).await;
+    timeout(JOIN_TIMEOUT, wait_until_joined(&node))
+        .await
+        .discard("a bootstrap needs all listed voters, and a second group yields later");
     while !engine.stopped.is_cancelled() && engine.failure.get().is_none() {
         let Ok(is_initialized) = engine.raft.is_initialized().await else { return };
-        let other_voters = query_other_voters(&node, &client, &among).await;
+        let other_voters = query_other_voters(&node, &among).await;
         let infos = other_voters.values().flatten().flatten();
-        infos.clone().for_each(|info| engine.adopt_membership(info));
-        is_expelled |= infos.clone().any(|info| info.expelled.contains(&engine.id));
-        let failures = infos.filter_map(|info| {
+        let infos = Vec::from_iter(infos.filter(|info| !info.is_duplicate));
+        infos.iter().for_each(|info| engine.adopt_membership(info));
+        let failures = infos.iter().filter_map(|info| {
             let health = info.health.as_ref().filter(|health| health.has_stopped)?;
             Some((info.id, health.problem.clone()?))
         });
         engine.peer_failures.send_replace(failures.collect());
         let local =
             VoterInfo { among: among.clone(), voters: engine.voters(), ..engine.describe() };
+        if let Some(info) = infos.iter().find(|info| is_expelled_by(&local, info)) {
+            return engine.disqualify(Disqualification::Expelled(info.expelled.clone()), &writer);
+        }
         // A voter that is being added has a term before it has received the membership.
         if is_initialized && !has_checked_names && !local.voters.is_empty() {
             has_checked_names = true;
@@ -62,16 +79,10 @@ pub(crate) async fn bootstrap_and_watch(engine: Arc<VoterEngine>, node: Node, am
                 );
             }
         }
-        let is_spare = !is_expelled && is_spare(node.name(), &local, &other_voters);
+        let is_spare = is_spare(node.name(), &local, &other_voters);
         engine.is_spare.store(is_spare, Ordering::Release);
-        let unavailable_reason = if is_initialized && is_expelled {
-            Some(format!(
-                "{0} was expelled in a recovery; stop it, delete its data directory, restart \
-                 it, and run `nebula voters add {0}`",
-                node.name()
-            ))
-        } else if is_initialized {
-            detect_older_group(&local, &other_voters)
+        let unavailable_reason = if is_initialized {
+            older_group.update(&local, &infos, started_at.elapsed())
         } else {
             match initial_voters(node.name(), &local, &other_voters) {
                 Ok(voters) => {
@@ -105,8 +116,15 @@ pub(crate) async fn bootstrap_and_watch(engine: Arc<VoterEngine>, node: Node, am
             engine.unavailable_reason.send_if_modified(replace);
             engine.was_initialized.store(is_initialized, Ordering::Release);
         }
+        let interval = if !is_initialized {
+            BOOTSTRAP_POLL_INTERVAL
+        } else if unavailable_reason.is_some() || infos.iter().any(|it| it.is_foreign_to(&local)) {
+            FOREIGN_POLL_INTERVAL
+        } else {
+            WATCH_INTERVAL
+        };
         tokio::select! {
-            () = sleep(if is_initialized { WATCH_INTERVAL } else { BOOTSTRAP_POLL_INTERVAL }) => {}
+            () = sleep(interval) => {}
             // A newly listed voter may belong to another group.
             Some(_) = voter_nodes.changed(), if is_initialized => {}
         }
@@ -117,42 +135,22 @@ pub(crate) async fn bootstrap_and_watch(engine: Arc<VoterEngine>, node: Node, am
 async fn wait_until_joined(node: &Node) {
     let mut joining = node.mesh().joining();
     let mut views = node.mesh().watch_view();
-    let _ = joining.wait_for(|joining| joining.joined && !node.mesh().is_standalone()).await;
+    joining
+        .wait_for(|joining| joining.joined && !node.mesh().is_standalone())
+        .await
+        .discard("the node has stopped");
     while !node.mesh().view().is_complete() && views.changed().await.is_ok() {}
 }
 
 /// The voters found under each node name. `None` stands for an unresponsive voter.
 type FoundVoters = BTreeMap<String, Vec<Option<VoterInfo>>>;
 
-async fn query_other_voters(
-    node: &Node,
-    client: &VoterExchangeClient,
-    among: &[String],
-) -> FoundVoters {
+async fn query_other_voters(node: &Node, among: &[String]) -> FoundVoters {
     let mut found: FoundVoters = among.iter().map(|name| (name.clone(), Vec::new())).collect();
-    for voter in node.cluster().instances(SERVICE).into_iter().filter(|voter| !voter.local) {
-        let info = client.describe().to(voter.node).no_wait().await.ok();
-        found.entry(voter.node_name.to_string()).or_default().push(info);
+    for (voter, info) in describe_voters(node, QUERY_TIMEOUT, |voter| !voter.local).await {
+        found.entry(voter.node_name).or_default().push(info);
     }
     found
-}
-
-/// Detects an older Raft group that excludes this voter. Both groups would grant the same locks, so
-/// the younger group stops.
-fn detect_older_group(local: &VoterInfo, other_voters: &FoundVoters) -> Option<String> {
-    let infos = other_voters.values().flatten().flatten();
-    let older = infos
-        // Ignore a group that includes this voter: after a recovery, a survivor learns the earlier
-        // creation timestamp (`began`) only when it receives the log.
-        .filter(|info| {
-            local.began > info.began && info.began > 0 && !info.voters.contains_key(&local.id)
-        })
-        .min_by_key(|info| info.began)?;
-    Some(format!(
-        "the cluster has an older Raft group with the voters {}; stop this voter, delete \
-         its data directory, and add it with `nebula voters add` or `set_voters`",
-        format_voter_names(older)
-    ))
 }
 
 /// Whether a membership is known, and none includes this node. A voter that has lost its data is
@@ -164,7 +162,7 @@ fn is_spare(name: &str, local: &VoterInfo, other_voters: &FoundVoters) -> bool {
 }
 
 /// Formats the voter names in `info`.
-fn format_voter_names(info: &VoterInfo) -> String {
+pub(crate) fn format_voter_names(info: &VoterInfo) -> String {
     let names: BTreeSet<_> = info.voters.values().map(String::as_str).collect();
     Vec::from_iter(names).join(", ")
 }
@@ -211,11 +209,21 @@ fn initial_voters(
             missing.join(", ")
         ));
     }
+    // An unresponsive voter may have a log, even if it is not listed.
+    let is_unresponsive = |found: &[Option<VoterInfo>]| found.iter().any(Option::is_none);
+    if let Some((other, _)) = other_voters.iter().find(|it| it.0 != name && is_unresponsive(it.1)) {
+        return Err(format!("{other} is not responding to {name}"));
+    }
     let mut voters = BTreeMap::from([(local.id, name.to_owned())]);
     for other in local.among.iter().filter(|other| *other != name) {
         match other_voters.get(other).map_or(&[][..], |found| found) {
             [Some(info)] if info.among == local.among => {
-                drop(voters.insert(info.id, other.clone()))
+                if let Some(first) = voters.insert(info.id, other.clone()) {
+                    return Err(format!(
+                        "{first} and {other} have copies of one data directory; give each voter \
+                         an empty directory"
+                    ));
+                }
             }
             [Some(info)] => {
                 return Err(format!(
@@ -225,7 +233,6 @@ fn initial_voters(
                     info.among.join(", ")
                 ));
             }
-            [None] => return Err(format!("{other} is not responding to {name}")),
             _ => return Err(format!("several nodes are named {other}; give each a unique name")),
         }
     }
@@ -244,23 +251,7 @@ mod tests {
     fn info(id: u64, among: &[&str], voters: &[(u64, &str)]) -> VoterInfo {
         let among = among.iter().map(ToString::to_string).collect();
         let voters = voters.iter().map(|(id, name)| (*id, name.to_string())).collect();
-        VoterInfo { id, among, voters, began: 0, changed: 0, expelled: Vec::new(), health: None }
-    }
-
-    #[test]
-    fn younger_raft_group_stops() {
-        let group = |began| VoterInfo { began, ..info(1, &["a"], &[(1, "a")]) };
-        let other = |began| VoterInfo { began, ..info(2, &["b"], &[(2, "b")]) };
-        let others = |began| FoundVoters::from([("b".to_owned(), vec![None, Some(other(began))])]);
-        for (local, other, stops) in
-            [(7, 5, true), (5, 7, false), (5, 5, false), (0, 5, false), (5, 0, false)]
-        {
-            assert_eq!(
-                detect_older_group(&group(local), &others(other)).is_some(),
-                stops,
-                "{local} {other}"
-            );
-        }
+        VoterInfo { id, among, voters, ..VoterInfo::default() }
     }
 
     #[test]
@@ -298,6 +289,16 @@ mod tests {
                 "a lists the voters a, b, c, but b lists a, b; use the same names on all voters",
             ),
             ("a", vec![("b", vec![None]), ("c", vec![new(3)])], "b is not responding to a"),
+            (
+                "a",
+                vec![("b", vec![new(2)]), ("c", vec![new(3)]), ("d", vec![None])],
+                "d is not responding to a",
+            ),
+            (
+                "a",
+                vec![("b", vec![new(2)]), ("c", vec![new(2)])],
+                "b and c have copies of one data directory; give each voter an empty directory",
+            ),
             (
                 "a",
                 vec![("b", vec![Some(info(2, &names, &[(2, "b"), (5, "a")]))])],

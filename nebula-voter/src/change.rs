@@ -1,7 +1,8 @@
 //! Online Raft membership changes, applied completely or not at all.
 //!
 //! `openraft` uses joint consensus: between its two steps, it needs a majority of both the old and
-//! the new voters. A new voter therefore first catches up on the whole log as a learner, and is
+//! the new voters, and cannot turn back without them. The leader therefore first proves that a
+//! majority of the new voters is live. A new voter catches up on the whole log as a learner, and is
 //! removed again if that takes too long. If the leader is lost between the steps, the next leader
 //! [rolls back](VoterEngine::reconcile_periodically) to the old voters, and the caller retries the
 //! change on that leader.
@@ -10,20 +11,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula::discard::Discard as _;
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, RaftMetrics};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use crate::engine::VoterEngine;
-use crate::exchange::{
-    ChangeRefused, EARLY_REJECTION_WINDOW, VoterChange, discovered_voters, supports_new_commands,
-    voter_id_on_node,
+use crate::directory::{
+    announced_id, describe_voters, discovered_voters, supports_new_commands, voter_id_on_node,
 };
+use crate::engine::VoterEngine;
+use crate::exchange::{ChangeRefused, EARLY_REJECTION_WINDOW, VoterChange};
+use crate::pre_vote::is_majority;
 
 /// Timeout for new voters to catch up on the log.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 /// A voter counts as live if it was fully caught up within this time.
 const LIVENESS_WINDOW: Duration = Duration::from_secs(1);
+/// How often the leader tries to prove that a majority of the new voters is live.
+const LIVENESS_ATTEMPTS: usize = 3;
+/// Rejections that leave open whether an earlier attempt takes effect.
+pub(crate) const IN_PROGRESS: &str = "another membership change is in progress";
+pub(crate) const UNRESPONSIVE: &str = "a majority of the voters is unresponsive";
 /// Timeout for a membership correction, which is retried later.
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the leader checks whether the membership needs correcting.
@@ -62,7 +70,7 @@ impl VoterEngine {
     async fn change(&self, change: &VoterChange) -> Result<(), ChangeRefused> {
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         let Ok(_membership_guard) = timeout_at(deadline, self.membership_lock.lock()).await else {
-            return Err(failed("another membership change is in progress"));
+            return Err(failed(IN_PROGRESS));
         };
         self.reconcile_membership().await?;
         let current = self.voters();
@@ -75,12 +83,14 @@ impl VoterEngine {
         if new.keys().eq(current.keys()) {
             return Ok(());
         }
+        let added: VoterNames =
+            new.clone().into_iter().filter(|(id, _)| !current.contains_key(id)).collect();
+        // Checked before the transfer too, so that a rejected change disturbs no leader.
+        self.prove_majority(&new, &added).await?;
         let is_leaving = !new.contains_key(&self.id);
         if is_leaving && self.transfer_leadership(|id| new.contains_key(&id)).await {
             return Err(ChangeRefused::NotLeading);
         }
-        let added: VoterNames =
-            new.clone().into_iter().filter(|(id, _)| !current.contains_key(id)).collect();
         let expelled = self.state.borrow().table.expelled().to_vec();
         if let Some((_, name)) = added.iter().find(|(id, _)| expelled.contains(id)) {
             return Err(failed(format!(
@@ -101,9 +111,12 @@ impl VoterEngine {
                     "{names} did not catch up on the log within {CATCH_UP_TIMEOUT:?}"
                 )))
             });
-        if let Err(rejection) = caught_up {
-            // If this fails, the leader retries later.
-            let _ = self.reconcile_membership().await;
+        let is_safe = match caught_up {
+            Ok(()) if !added.is_empty() => self.prove_majority(&new, &VoterNames::new()).await,
+            caught_up => caught_up,
+        };
+        if let Err(rejection) = is_safe {
+            self.reconcile_membership().await.discard("the leader removes the learners later");
             return Err(rejection);
         }
         let changed = self.raft.change_membership(new.into_keys().collect::<BTreeSet<_>>(), false);
@@ -114,29 +127,77 @@ impl VoterEngine {
         Ok(())
     }
 
+    /// Fails unless a majority of `new` is live, counting `assumed`.
+    async fn prove_majority(
+        &self,
+        new: &VoterNames,
+        assumed: &VoterNames,
+    ) -> Result<(), ChangeRefused> {
+        let ids = new.keys().copied().collect();
+        let assumed = assumed.keys().copied().collect();
+        let is_enough = |live: &BTreeSet<u64>| is_majority(&(live | &assumed), &ids);
+        let mut live = BTreeSet::new();
+        for _ in 0..LIVENESS_ATTEMPTS {
+            live = self.live_voters(is_enough).await?;
+            if is_enough(&live) {
+                return Ok(());
+            }
+        }
+        let absent = new.iter().filter(|(id, _)| !live.contains(id) && !assumed.contains(id));
+        Err(failed(format!(
+            "the new voters would have no majority without {}; start or remove those first",
+            Vec::from_iter(absent.map(|(_, name)| name.as_str())).join(", ")
+        )))
+    }
+
+    /// Writes a no-op entry, and returns the voters and learners that have replicated it once they
+    /// are enough, or after [`LIVENESS_WINDOW`].
+    async fn live_voters(
+        &self,
+        is_enough: impl Fn(&BTreeSet<u64>) -> bool,
+    ) -> Result<BTreeSet<u64>, ChangeRefused> {
+        let entry = self.raft.client_write(Vec::new()).await.map_err(to_rejection)?;
+        let live = |metrics: &RaftMetrics<u64, String>| -> BTreeSet<u64> {
+            let matched = metrics.replication.iter().flatten();
+            let has_entry = matched.filter(|(_, last)| **last >= Some(entry.log_id));
+            has_entry.map(|(id, _)| *id).chain([self.id]).collect()
+        };
+        let mut metrics = self.raft.metrics();
+        timeout(LIVENESS_WINDOW, metrics.wait_for(|metrics| is_enough(&live(metrics))))
+            .await
+            .discard("the caller checks the voters that have responded");
+        Ok(live(&metrics.borrow()))
+    }
+
     /// Adds the new voters as learners, and returns when all of them are caught up at the same
     /// time.
     async fn catch_up_learners(&self, added: &VoterNames) -> Result<(), ChangeRefused> {
         for (id, name) in added {
+            self.reject_foreign_log(*id, name).await?;
             let learner = self.raft.add_learner(*id, name.clone(), false);
             learner.await.map_err(to_rejection)?;
         }
-        let mut metrics = self.raft.metrics();
-        while !added.is_empty() {
-            // Write a no-op entry: only learners that are live now will replicate it.
-            let entry = self.raft.client_write(Vec::new()).await.map_err(to_rejection)?;
-            let all_caught_up = |metrics: &RaftMetrics<u64, String>| {
-                let is_caught_up = |id| {
-                    let matched = metrics.replication.as_ref().and_then(|all| all.get(id));
-                    matched.is_some_and(|last| *last >= Some(entry.log_id))
-                };
-                added.keys().all(is_caught_up)
-            };
-            if timeout(LIVENESS_WINDOW, metrics.wait_for(all_caught_up)).await.is_ok() {
-                break;
+        let has_all = |live: &BTreeSet<u64>| added.keys().all(|id| live.contains(id));
+        while !added.is_empty() && !has_all(&self.live_voters(has_all).await?) {}
+        Ok(())
+    }
+
+    /// Fails if the voter belongs to another group, because Raft would mix the two histories.
+    async fn reject_foreign_log(&self, id: u64, name: &str) -> Result<(), ChangeRefused> {
+        loop {
+            let found =
+                describe_voters(&self.node, RECONCILE_TIMEOUT, |it| announced_id(it) == Some(id));
+            match found.await.into_iter().find_map(|(_, info)| info) {
+                Some(info) if info.is_foreign_to(&self.describe()) => {
+                    return Err(failed(format!(
+                        "{name} has the log of another Raft group; if that group is obsolete, \
+                         start {name} with an empty data directory"
+                    )));
+                }
+                Some(_) => return Ok(()),
+                None => sleep(RECONCILE_INTERVAL).await,
             }
         }
-        Ok(())
     }
 
     /// While this voter is the leader, rolls back unfinished membership changes and updates the
@@ -192,7 +253,7 @@ impl VoterEngine {
         for correction in corrections {
             match timeout(RECONCILE_TIMEOUT, self.raft.change_membership(correction, false)).await {
                 Ok(corrected) => drop(corrected.map_err(to_rejection)?),
-                Err(_) => return Err(failed("a majority of the voters is unresponsive")),
+                Err(_) => return Err(failed(UNRESPONSIVE)),
             }
         }
         if is_changing {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use macula::discard::Discard as _;
 use macula::sync::Mutex;
 use nebula::Node;
 pub(crate) use nebula::lock::contract::time_of_day;
@@ -13,9 +14,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::exchange::{
-    DiskUsage, VoterHealth, VoterInfo, discovered_voters, supports_new_commands,
-};
+use crate::directory::{discovered_voters, supports_new_commands};
+use crate::disqualification::Disqualification;
+use crate::exchange::{DiskUsage, VoterInfo};
 use crate::pre_vote::LastLeaderContact;
 use crate::role::VoterRole;
 use crate::session_times::SessionTimes;
@@ -59,6 +60,15 @@ pub(crate) struct VoterEngine {
     pub(crate) is_spare: AtomicBool,
     /// Why this voter has stopped voting while its node keeps running.
     pub(crate) failure: OnceLock<String>,
+    pub(crate) disqualification: OnceLock<Disqualification>,
+    /// Whether this voter has yet to check that no other node uses its id.
+    pub(crate) is_starting: AtomicBool,
+    /// Whether the node is shutting down.
+    pub(crate) is_stopping: AtomicBool,
+    /// When a node last asked this voter to delay its shutdown.
+    pub(crate) delay_requested_at: Mutex<Instant>,
+    /// See [`VoterInfo::logged_began`].
+    pub(crate) logged_began: u64,
     /// Why other voters have stopped voting, by voter id.
     pub(crate) peer_failures: watch::Sender<BTreeMap<u64, String>>,
     pub(crate) disk_usage: watch::Sender<DiskUsage>,
@@ -68,6 +78,8 @@ pub(crate) struct VoterEngine {
     reported_membership: Mutex<Option<VoterInfo>>,
     /// Cancelled when the voter stops.
     pub(crate) stopped: CancellationToken,
+    /// Cancelled when Raft stops, which a failed voter outlives in order to report its failure.
+    pub(crate) halted: CancellationToken,
 }
 
 /// The queues that [`VoterEngine::run`] serves.
@@ -87,6 +99,8 @@ impl VoterEngine {
     ) -> (Arc<Self>, EngineQueues) {
         let (commands, command_queue) = mpsc::channel(QUEUE_CAPACITY);
         let (reads, read_queue) = mpsc::channel(QUEUE_CAPACITY);
+        let logged_began = log.table_with_uncommitted(&state.borrow()).token_base();
+        let stopped = CancellationToken::new();
         let engine = Self {
             id,
             raft,
@@ -105,12 +119,18 @@ impl VoterEngine {
             was_initialized: AtomicBool::new(false),
             is_spare: AtomicBool::new(false),
             failure: OnceLock::new(),
+            disqualification: OnceLock::new(),
+            is_starting: AtomicBool::new(true),
+            is_stopping: AtomicBool::new(false),
+            delay_requested_at: Mutex::new(Instant::now()),
+            logged_began,
             peer_failures: watch::Sender::default(),
             disk_usage: watch::Sender::default(),
             started_at: Instant::now(),
             session_times: Mutex::default(),
             reported_membership: Mutex::default(),
-            stopped: CancellationToken::new(),
+            halted: stopped.child_token(),
+            stopped,
         };
         (Arc::new(engine), EngineQueues { commands: command_queue, reads: read_queue })
     }
@@ -123,8 +143,9 @@ impl VoterEngine {
             () = self.track_role() => {}
             () = self.run_elections() => {}
             () = self.reconcile_periodically() => {}
-            () = self.stopped.cancelled() => {}
+            () = self.halted.cancelled() => {}
         }
+        self.halted.cancel();
         self.role.send_replace(VoterRole::NoLeader);
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(
@@ -133,6 +154,11 @@ impl VoterEngine {
                 "cannot shut down Raft gracefully"
             );
         }
+    }
+
+    /// Whether this voter takes part in elections and replication.
+    pub(crate) fn may_vote(&self) -> bool {
+        self.failure.get().is_none() && !self.is_starting.load(Ordering::Acquire)
     }
 
     /// Appends a command to the log, and returns its outcome once it is replicated to a majority.
@@ -210,8 +236,8 @@ impl VoterEngine {
 
     /// Waits until this voter is no longer the leader, or is the leader of another term.
     pub(crate) async fn lost_leadership(&self, leader: LeaderId) {
-        // The sender lives as long as this call.
-        let _ = self.role.subscribe().wait_for(|role| *role != VoterRole::Leader(leader)).await;
+        let is_lost = |role: &VoterRole| *role != VoterRole::Leader(leader);
+        self.role.subscribe().wait_for(is_lost).await.discard("the engine owns the sender");
     }
 
     /// Builds the error that names the leader, or explains why there is none.
@@ -275,87 +301,6 @@ impl VoterEngine {
             && (were_supported || discovered.values().all(supports_new_commands))
     }
 
-    /// Returns this voter's `VoterInfo`, without the bootstrap voter list.
-    pub(crate) fn describe(&self) -> VoterInfo {
-        let (group_created_at, expelled, committed) = {
-            let state = self.state.borrow();
-            (state.table.token_base(), state.table.expelled().to_vec(), *state.membership.log_id())
-        };
-        let membership = self.raft.metrics().borrow().membership_config.clone();
-        let changed = committed.filter(|committed| Some(*committed) == *membership.log_id());
-        let membership_index = changed.map_or(0, |entry| entry.index);
-        let among = Vec::new();
-        let voters = voter_names(&membership);
-        let health = Some(self.health());
-        VoterInfo {
-            id: self.id,
-            among,
-            voters,
-            began: group_created_at,
-            changed: membership_index,
-            expelled,
-            health,
-        }
-    }
-
-    pub(crate) fn health(&self) -> VoterHealth {
-        let last_entry = self.raft.data_metrics().borrow().last_log;
-        let is_just_initialized =
-            !self.was_initialized.load(Ordering::Acquire) && last_entry.is_some();
-        let unavailable_reason =
-            self.unavailable_reason.borrow().clone().filter(|_| !is_just_initialized);
-        let role = self.role.borrow().clone();
-        VoterHealth {
-            leads: matches!(role, VoterRole::Leader(_)) && unavailable_reason.is_none(),
-            follows: matches!(role, VoterRole::Follower(_)) && self.has_leader_contact(),
-            has_stopped: self.failure.get().is_some(),
-            problem: self.failure.get().cloned().or(unavailable_reason),
-            last_entry: last_entry.map_or((0, 0), |entry| (entry.leader_id.term, entry.index)),
-            disk: *self.disk_usage.borrow(),
-        }
-    }
-
-    /// Returns the `voters` that are not voting, by name. The value is the failure reason for a
-    /// stopped voter, and `None` for a voter that is missing from the service directory.
-    pub(crate) fn absent_voters<'v>(
-        &self,
-        voters: &'v BTreeMap<u64, String>,
-    ) -> BTreeMap<&'v str, Option<String>> {
-        let discovered = discovered_voters(&self.node);
-        let mut failures = self.peer_failures.borrow().clone();
-        failures.extend(self.failure.get().map(|reason| (self.id, reason.clone())));
-        let absent = voters.iter().filter_map(|(id, name)| {
-            if discovered.contains_key(id) {
-                Some((name.as_str(), Some(failures.remove(id)?)))
-            } else {
-                Some((name.as_str(), None))
-            }
-        });
-        absent.collect()
-    }
-
-    /// Describes which voters are not voting.
-    fn describe_missing_voters(&self) -> String {
-        let voters = self.voters();
-        let absent = self.absent_voters(&voters);
-        let majority = voters.len() / 2 + 1;
-        if voters.len() - absent.len() >= majority {
-            return "a leader election is in progress".to_owned();
-        }
-        let mut message =
-            format!("a majority of {majority} of {} voters must be connected", voters.len());
-        let unreachable =
-            absent.iter().filter(|(_, reason)| reason.is_none()).map(|(name, _)| *name);
-        let unreachable = Vec::from_iter(unreachable).join(", ");
-        if !unreachable.is_empty() {
-            message += &format!(", but {} cannot reach {unreachable}", self.node.name());
-        }
-        for (name, reason) in absent {
-            message.extend(reason.map(|reason| format!("; {name} is not voting: {reason}")));
-        }
-        message
-    }
-
     /// Writes commands to the log. Commands that arrive during a write are batched into the next
     /// entry.
     async fn write_commands(&self, mut queue: mpsc::Receiver<PendingCommand>) {
@@ -376,8 +321,7 @@ impl VoterEngine {
             match written {
                 Ok(written) => {
                     for (sender, outcome) in senders.into_iter().zip(written.data) {
-                        // The caller may have been cancelled.
-                        let _ = sender.send(outcome);
+                        sender.send(outcome).discard("the caller was cancelled");
                     }
                 }
                 Err(error) => tracing::debug!(
@@ -403,8 +347,7 @@ impl VoterEngine {
                 () = self.lost_leadership(leader) => false,
             };
             for sender in batch.drain(..).filter(|_| confirmed) {
-                // The caller may have been cancelled.
-                let _ = sender.send(());
+                sender.send(()).discard("the caller was cancelled");
             }
         }
     }
@@ -432,7 +375,7 @@ impl VoterEngine {
 }
 
 /// Returns the names of the voters in `membership`, by id.
-fn voter_names(membership: &StoredMembership<u64, String>) -> BTreeMap<u64, String> {
+pub(crate) fn voter_names(membership: &StoredMembership<u64, String>) -> BTreeMap<u64, String> {
     let membership = membership.membership();
     let name = |id| membership.get_node(&id).cloned().unwrap_or_default();
     membership.voter_ids().map(|id| (id, name(id))).collect()

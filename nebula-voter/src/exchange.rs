@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula::sync::Mutex;
-use nebula::nodes::ServiceInstance;
 use nebula::{Node, NodeId, api, service};
 use openraft::error::{
     Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
@@ -19,7 +18,9 @@ use openraft::{LogId, Raft, Snapshot, SnapshotMeta, Vote};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::directory::discovered_voters;
 use crate::engine::VoterEngine;
+use crate::pre_vote::is_majority;
 use crate::store::VoterTypes;
 use crate::table::LockTable;
 use crate::writer::UnsyncedEntries;
@@ -81,12 +82,47 @@ pub(crate) struct VoterInfo {
     pub(crate) expelled: Vec<u64>,
     #[serde(default)]
     pub(crate) health: Option<VoterHealth>,
+    /// The old and the new voters during joint consensus, and otherwise empty. Voters up to 0.1.3
+    /// omit this field and the following ones.
+    #[serde(default)]
+    pub(crate) joint: Vec<BTreeSet<u64>>,
+    /// The value of `began` in the log at the voter's start, which is known before any election.
+    #[serde(default)]
+    pub(crate) logged_began: u64,
+    /// Whether the voter has yet to check that no other node uses its id.
+    #[serde(default)]
+    pub(crate) is_starting: bool,
+    /// Whether the voter has stopped because another node uses its id.
+    #[serde(default)]
+    pub(crate) is_duplicate: bool,
+    /// Whether the voter's node is shutting down.
+    #[serde(default)]
+    pub(crate) is_stopping: bool,
 }
 
 impl VoterInfo {
     /// The term and index of the voter's last log entry.
     pub(crate) fn last_entry(&self) -> Option<(u64, u64)> {
         Some(self.health.as_ref()?.last_entry)
+    }
+
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.health.as_ref().is_some_and(|health| health.has_stopped)
+    }
+
+    /// Whether the two voters are known to have the logs of different Raft groups.
+    pub(crate) fn is_foreign_to(&self, other: &Self) -> bool {
+        let [one, two] =
+            [self, other].map(|it| if it.began == 0 { it.logged_began } else { it.began });
+        // Each recovery backdates its group by one.
+        let max_recoveries = self.expelled.len().max(other.expelled.len()) as u64;
+        one != 0 && two != 0 && one.abs_diff(two) > max_recoveries
+    }
+
+    /// Whether `infos` include a majority of the voters that this voter knows.
+    pub(crate) fn has_majority_in<'i>(&self, infos: impl Iterator<Item = &'i Self>) -> bool {
+        let ids = infos.filter(|info| !info.has_stopped()).map(|info| info.id).collect();
+        is_majority(&ids, &self.voters.keys().copied().collect())
     }
 }
 
@@ -158,7 +194,7 @@ fn is_successor(raft: &Raft<VoterTypes>, vote: &Vote<u64>) -> bool {
 }
 
 /// Passes another voter's message to `openraft`. Returns `None` if the message cannot be decoded or
-/// this voter has stopped.
+/// this voter is not voting.
 pub(crate) async fn receive(engine: &VoterEngine, message: &[u8]) -> Option<Bytes> {
     let VoterEngine { raft, leader_contact, .. } = engine;
     let request = postcard::from_bytes(message).ok()?;
@@ -167,7 +203,7 @@ pub(crate) async fn receive(engine: &VoterEngine, message: &[u8]) -> Option<Byte
     | RaftRequest::Snapshot(vote, ..)) = &request;
     let is_expelled = engine.state.borrow().table.expelled().contains(&vote.leader_id.node_id);
     // After a failure, `openraft` would log an error for each message.
-    if is_expelled || engine.failure.get().is_some() {
+    if is_expelled || !engine.may_vote() {
         return None;
     }
     let response = match request {
@@ -334,42 +370,4 @@ impl RaftNetwork<VoterTypes> for VoterPeer {
     fn backoff(&self) -> Backoff {
         Backoff::new(std::iter::repeat(RETRY_DELAY))
     }
-}
-
-/// Service metadata key for the voter id, in hexadecimal.
-const ID_METADATA: &str = "voter";
-
-/// Service metadata key present if the voter supports the commands added after 0.1.0-beta.
-const COMMANDS_METADATA: &str = "commands";
-
-/// The metadata that announces a voter.
-pub(crate) fn metadata(id: u64) -> [(&'static str, String); 2] {
-    [(ID_METADATA, format!("{id:x}")), (COMMANDS_METADATA, "2".to_owned())]
-}
-
-/// Whether a voter supports the commands added after 0.1.0-beta.
-pub(crate) fn supports_new_commands(voter: &ServiceInstance) -> bool {
-    voter.metadata.contains_key(COMMANDS_METADATA)
-}
-
-/// Returns the voters in the service directory, by id. Just after a restart, a voter's old node may
-/// still be listed; the newer node wins.
-pub(crate) fn discovered_voters(node: &Node) -> BTreeMap<u64, ServiceInstance> {
-    let mut voters = BTreeMap::<_, ServiceInstance>::new();
-    for instance in node.cluster().instances(SERVICE) {
-        let id = instance.metadata.get(ID_METADATA).and_then(|id| u64::from_str_radix(id, 16).ok());
-        let Some(id) = id else { continue };
-        if voters.get(&id).is_none_or(|other| other.started < instance.started) {
-            voters.insert(id, instance);
-        }
-    }
-    voters
-}
-
-/// Returns the id of the voter on the node called `name`. If several nodes have that name, the
-/// newest wins.
-pub(crate) fn voter_id_on_node(node: &Node, name: &str) -> Option<u64> {
-    let voters =
-        discovered_voters(node).into_iter().filter(|(_, instance)| *instance.node_name == *name);
-    voters.max_by_key(|(_, instance)| instance.started).map(|(id, _)| id)
 }

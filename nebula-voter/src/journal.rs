@@ -21,7 +21,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use self::format::Corruption;
+pub(crate) use self::format::Corruption;
 use crate::disk::{DiskFile, JournalDisk};
 
 /// Smaller files are compacted only when they are opened.

@@ -12,13 +12,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula::discard::Discard as _;
 use nebula::nodes::ServiceInstance;
 use openraft::{RaftMetrics, Vote};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::directory::{discovered_voters, supports_new_commands};
 use crate::engine::VoterEngine;
-use crate::exchange::{self, VoterExchangeClient, discovered_voters, supports_new_commands};
+use crate::exchange::{self, VoterExchangeClient};
 
 /// Timeout for each step: finishing in-flight writes, and waiting for the other voters' responses.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -47,7 +49,9 @@ impl VoterEngine {
         let is_caught_up = |metrics: &RaftMetrics<u64, String>| {
             find_successor(metrics).is_none_or(|(last, _)| last >= metrics.last_log_index)
         };
-        let _ = timeout(STEP_TIMEOUT, metrics.wait_for(is_caught_up)).await;
+        timeout(STEP_TIMEOUT, metrics.wait_for(is_caught_up))
+            .await
+            .discard("a successor that lags loses the election, and a normal election follows");
         let (successor, term, voters) = {
             let metrics = metrics.borrow();
             let voters: BTreeSet<_> = metrics.membership_config.voter_ids().collect();

@@ -37,6 +37,7 @@
 //!
 //! If the voters' clocks are correct, fencing tokens keep increasing even after all logs are lost.
 //! If a data directory moves to another node, the voter adopts that node's name within a second.
+//! If it is copied, and both voters run, the copy stops voting permanently.
 
 // Control flow: `engine.rs` appends commands for the state machine `table.rs` to `openraft`'s log,
 // and confirms its leadership before answering a renewal. A leader replicates entries in parallel
@@ -44,17 +45,23 @@
 // sequential ones. `journal.rs` is the write-ahead log, `role.rs` expires sessions, and
 // `bootstrap.rs` initializes the log.
 
+#![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
+
 mod bootstrap;
 mod change;
+mod directory;
 mod disk;
+mod disqualification;
 mod engine;
 mod error;
 mod exchange;
 mod grants;
+mod health;
 mod journal;
 mod leadership_transfer;
 mod locks;
 mod monitor;
+mod older_group;
 mod pre_vote;
 mod readiness;
 mod recovery;
@@ -62,6 +69,7 @@ mod role;
 mod runs;
 mod runtime;
 mod session_times;
+mod shutdown;
 mod status;
 mod store;
 mod table;

@@ -195,6 +195,10 @@ impl LockVoters for LockService {
         )))
     }
 
+    async fn delay_shutdown(&self) {
+        *self.engine.delay_requested_at.lock() = Instant::now();
+    }
+
     async fn changed_holder(
         &self,
         name: String,

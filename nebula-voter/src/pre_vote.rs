@@ -8,13 +8,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use macula::discard::Discard as _;
 use macula::sync::Mutex;
 use openraft::LogId;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use crate::directory::{discovered_voters, supports_new_commands};
 use crate::engine::VoterEngine;
-use crate::exchange::{VoterExchangeClient, discovered_voters, supports_new_commands};
+use crate::exchange::VoterExchangeClient;
 
 /// A follower considers the leader lost after this long without contact. `openraft` rejects other
 /// candidates for the same duration.
@@ -49,19 +51,18 @@ impl VoterEngine {
     /// Whether this voter would vote for a candidate whose log ends with `last_entry`.
     pub(crate) fn would_elect(&self, last_entry: Option<LogId<u64>>) -> bool {
         let local_last_entry = self.raft.data_metrics().borrow().last_log;
-        let may_vote = self.failure.get().is_none() && !self.has_leader_contact();
-        may_vote && local_last_entry <= last_entry
+        self.may_vote() && !self.has_leader_contact() && local_last_entry <= last_entry
     }
 
     /// Starts an election whenever this voter has no contact with a leader and wins the pre-vote.
     pub(crate) async fn run_elections(&self) {
         loop {
             sleep(PRE_VOTE_INTERVAL).await;
-            let would_win = !self.has_leader_contact() && self.majority_would_elect().await;
+            let would_win =
+                self.may_vote() && !self.has_leader_contact() && self.majority_would_elect().await;
             // This voter may have voted for another candidate in the meantime.
             if would_win && !self.has_leader_contact() {
-                // An error means that `openraft` has stopped.
-                let _ = self.raft.trigger().elect().await;
+                self.raft.trigger().elect().await.discard("`track_role` reports that Raft stopped");
                 sleep(rand::random_range(ELECTION_TIMEOUT..2 * ELECTION_TIMEOUT)).await;
             }
         }
@@ -102,7 +103,7 @@ impl VoterEngine {
     }
 }
 
-fn is_majority(votes: &BTreeSet<u64>, voters: &BTreeSet<u64>) -> bool {
+pub(crate) fn is_majority(votes: &BTreeSet<u64>, voters: &BTreeSet<u64>) -> bool {
     votes.intersection(voters).count() > voters.len() / 2
 }
 

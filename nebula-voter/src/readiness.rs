@@ -16,8 +16,9 @@ use nebula::plugin::{Host, Plugin};
 use nebula::{Node, Service, ServiceError, api, plugin, service};
 use tokio::time::Instant;
 
+use crate::directory::discovered_voters;
 use crate::engine::VoterEngine;
-use crate::exchange::{SERVICE, VoterExchangeClient, discovered_voters};
+use crate::exchange::{SERVICE, VoterExchangeClient};
 use crate::writer::WriteBacklog;
 
 /// How long a voter with an empty log looks for an existing Raft group before it becomes ready.
@@ -141,9 +142,9 @@ impl ReadinessGate {
     fn check_starting(&self) -> Result<(), String> {
         let engine = &self.engine;
         let voters = engine.voters();
-        if !voters.contains_key(&engine.id) {
-            // This voter is waiting for the other voters or for `set_voters`, which may be waiting
-            // for this node.
+        if !voters.contains_key(&engine.id) || engine.disqualification.get().is_some() {
+            // This voter never votes, or is waiting for the other voters or for `set_voters`, which
+            // may be waiting for this node.
             return Ok(());
         }
         if engine.node.mesh().view().is_complete() {

@@ -3,7 +3,7 @@
 //! One survivor installs a snapshot that lists only the survivors as voters, with a later term and
 //! an index far ahead of all logs. The survivors elect that voter, which sends them the snapshot.
 //! The snapshot's lock table marks the other voters as expelled: their messages are rejected, and
-//! they stop granting locks when they learn of the expulsion.
+//! they [stop permanently](crate::disqualification) when they learn of the expulsion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,6 +14,7 @@ use openraft::{
 };
 use tokio::time::{Instant, sleep};
 
+use crate::change::IN_PROGRESS;
 use crate::engine::{VoterEngine, time_of_day};
 use crate::exchange::ChangeRefused;
 
@@ -29,7 +30,7 @@ impl VoterEngine {
     pub(crate) async fn recover(&self, survivors: &BTreeSet<u64>) -> Result<(), ChangeRefused> {
         let reject = |reason: &str| Err(ChangeRefused::Failed(reason.to_owned()));
         let Ok(_membership_guard) = self.membership_lock.try_lock() else {
-            return reject("another membership change is in progress");
+            return reject(IN_PROGRESS);
         };
         // By this deadline, the leases of all locks that these voters know of have expired.
         let deadline = Instant::now() + EXPIRES_AFTER;
@@ -38,6 +39,9 @@ impl VoterEngine {
                 return reject("the voters have a leader; remove or replace voters as usual");
             }
             sleep(LEADER_CHECK_INTERVAL).await;
+        }
+        if self.is_quorum(survivors) {
+            return reject("a majority of the voters is available; check that they are connected");
         }
         let (survivors, lost): (BTreeMap<_, _>, BTreeMap<_, _>) =
             self.voters().into_iter().partition(|(id, _)| survivors.contains(id));

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use macula::discard::Discard as _;
 use nebula::lock::contract::EXPIRES_AFTER;
 use openraft::ServerState;
 use tokio::sync::oneshot;
@@ -100,8 +101,7 @@ impl VoterEngine {
                 let reason = if error.contains(DISK_FULL) { DISK_FULL } else { &error };
                 self.unavailable_reason
                     .send_replace(Some(format!("{name} has stopped voting: {reason}")));
-                // Only this task sets `failure`, and it exits now.
-                let _ = self.failure.set(reason.to_owned());
+                self.failure.set(reason.to_owned()).discard("the first failure is reported");
                 return;
             }
         }
@@ -114,6 +114,11 @@ impl VoterEngine {
         // The current time exceeds all earlier fencing tokens, even if the voters that issued them
         // have lost all or part of their files.
         let token = u64::try_from(now.as_micros()).unwrap_or(u64::MAX / 2);
+        // One entry suffices if the group has begun, which shortens a failover by a round trip.
+        let has_begun = self.state.borrow().table.token_base() != 0;
+        if has_begun && self.all_support_new_commands() {
+            return self.commit_initial(Command::RaiseToken { above: token }).await;
+        }
         if !self.commit_initial(Command::Begin { token }).await {
             return false;
         }
@@ -165,8 +170,8 @@ impl VoterEngine {
         };
         for session in expired {
             let command = Command::Expire { session, by: leader };
-            // If the queue is full, the next check retries.
-            let _ = self.commands.try_send((command, oneshot::channel().0));
+            let queued = self.commands.try_send((command, oneshot::channel().0));
+            queued.discard("the next check retries");
         }
     }
 }

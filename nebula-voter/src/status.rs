@@ -5,6 +5,7 @@
 use std::cmp::Reverse;
 use std::fmt;
 
+use crate::disqualification::{Disqualification, is_expelled_by};
 use crate::exchange::VoterInfo;
 
 /// The status of a voter or prospective voter: see [`Voters::status`](crate::Voters::status).
@@ -26,6 +27,11 @@ pub struct VoterStatus {
     pub free_bytes: Option<u64>,
     /// A human-readable reason why the voter has stopped or grants no locks.
     pub problem: Option<String>,
+    /// Whether an unfinished membership change adds this voter. The group then needs a majority
+    /// both of the voters that are not joining and of those that are not leaving.
+    pub is_joining: bool,
+    /// Whether an unfinished membership change removes this voter.
+    pub is_leaving: bool,
 }
 
 /// The Raft role of a voter, or why it is not voting. `Display` prints one to three words.
@@ -51,12 +57,14 @@ pub enum VoterState {
     LostDirectory,
     /// Running, but not yet or no longer a member of the Raft group.
     NoVote,
+    /// Running on a copy of another voter's data directory. The voter is not a member.
+    Duplicate,
 }
 
 impl VoterState {
     /// Whether the voter is a member of the Raft group, and so counts towards the quorum size.
     pub fn has_vote(self) -> bool {
-        self != Self::NoVote
+        !matches!(self, Self::NoVote | Self::Duplicate)
     }
 
     /// Whether the voter is currently voting.
@@ -77,6 +85,7 @@ impl fmt::Display for VoterState {
             Self::Stopped => "stopped",
             Self::LostDirectory => "lost its directory",
             Self::NoVote => "no vote",
+            Self::Duplicate => "duplicate",
         })
     }
 }
@@ -90,32 +99,47 @@ pub(crate) struct DiscoveredVoter {
     pub(crate) info: Option<VoterInfo>,
 }
 
-/// Returns the most authoritative view of the membership: from the oldest group, and within it the
-/// latest change.
+/// Returns the most authoritative view of the membership: from the oldest group that has a
+/// majority, or else the oldest group, and within it the latest change.
 pub(crate) fn most_authoritative(discovered: &[DiscoveredVoter]) -> Option<&VoterInfo> {
     let infos = discovered.iter().filter_map(|voter| voter.info.as_ref());
-    let is_expelled = |id| infos.clone().any(|info| info.expelled.contains(&id));
-    let members = infos.clone().filter(|info| !info.voters.is_empty() && !is_expelled(info.id));
-    // After a restart, a voter does not know its Raft group's creation timestamp.
-    members
-        .max_by_key(|info| (info.began != 0, Reverse(info.began), info.changed, info.last_entry()))
+    let is_expelled = |voter| infos.clone().any(|info| is_expelled_by(voter, info));
+    let members =
+        infos.clone().filter(|it| !it.voters.is_empty() && !it.is_duplicate && !is_expelled(it));
+    let has_majority =
+        |began| members.clone().any(|it| it.began == began && it.has_majority_in(infos.clone()));
+    members.clone().max_by_key(|info| {
+        // After a restart, a voter does not know its Raft group's creation timestamp.
+        let group = (info.began != 0, has_majority(info.began), Reverse(info.began));
+        (group, info.changed, info.last_entry())
+    })
 }
 
-/// Returns the status of all voters, sorted by name.
+/// Returns the status of all voters, sorted by name. Of several voters with one id, all but the
+/// first are duplicates.
 pub(crate) fn summarize(discovered: &[DiscoveredVoter]) -> Vec<VoterStatus> {
-    let voters = most_authoritative(discovered).map(|info| info.voters.clone()).unwrap_or_default();
+    let group = most_authoritative(discovered).cloned().unwrap_or_default();
+    let voters = &group.voters;
+    let is_outside = |half: usize, id| {
+        voters.contains_key(id) && group.joint.get(half).is_some_and(|ids| !ids.contains(id))
+    };
+    let is_copy = |voter: &DiscoveredVoter| voter.info.as_ref().is_some_and(|it| it.is_duplicate);
     let members = discovered.iter().filter(|voter| voters.contains_key(&voter.id));
     let latest_entry = members.filter_map(|voter| voter.info.as_ref()?.last_entry()).max();
-    let is_discovered = |id: &u64| discovered.iter().any(|voter| voter.id == *id);
-    let mut absent: Vec<_> =
-        voters.iter().filter(|(id, _)| !is_discovered(id)).map(|(_, name)| name).collect();
+    let is_discovered =
+        |id: &u64| discovered.iter().any(|voter| voter.id == *id && !is_copy(voter));
+    let mut absent: Vec<_> = voters.iter().filter(|(id, _)| !is_discovered(id)).collect();
     let mut statuses = Vec::new();
-    for DiscoveredVoter { id, name, info } in discovered {
+    for (index, voter) in discovered.iter().enumerate() {
+        let DiscoveredVoter { id, name, info } = voter;
+        let original = discovered.iter().take(index).find(|it| it.id == *id && !is_copy(it));
+        let lost = absent.iter().position(|(_, absent)| *absent == name);
         let health = info.as_ref().and_then(|info| info.health.as_ref());
         let is_new = info.as_ref().is_some_and(|info| info.voters.is_empty());
         let state = match (info, health) {
+            _ if is_copy(voter) || original.is_some() => VoterState::Duplicate,
             (None, _) if voters.is_empty() || voters.contains_key(id) => VoterState::Silent,
-            _ if is_new && absent.contains(&name) => VoterState::LostDirectory,
+            _ if is_new && lost.is_some() => VoterState::LostDirectory,
             _ if !voters.contains_key(id) => VoterState::NoVote,
             (_, None) => VoterState::Votes,
             (_, Some(health)) if health.has_stopped => VoterState::Stopped,
@@ -123,11 +147,21 @@ pub(crate) fn summarize(discovered: &[DiscoveredVoter]) -> Vec<VoterStatus> {
             (_, Some(health)) if health.follows => VoterState::Follows,
             (_, Some(_)) => VoterState::NoLeader,
         };
-        if state == VoterState::LostDirectory {
-            absent.retain(|absent| *absent != name);
-        }
-        let last_entry =
-            info.as_ref().filter(|_| voters.contains_key(id)).and_then(VoterInfo::last_entry);
+        let lost = lost.filter(|_| state == VoterState::LostDirectory);
+        let member_id = lost.map_or(id, |lost| absent.remove(lost).0);
+        let is_member = voters.contains_key(id) && state.has_vote();
+        let last_entry = info.as_ref().filter(|_| is_member).and_then(VoterInfo::last_entry);
+        let observed_problem = if let Some(original) = original {
+            Some(Disqualification::DuplicateOf(original.name.clone()).message(name))
+        } else {
+            let is_foreign = !is_member && info.as_ref().is_some_and(|it| it.is_foreign_to(&group));
+            is_foreign.then(|| {
+                format!(
+                    "{name} has the log of another Raft group; if that group is obsolete, \
+                     stop {name}"
+                )
+            })
+        };
         statuses.push(VoterStatus {
             name: name.clone(),
             state,
@@ -136,16 +170,20 @@ pub(crate) fn summarize(discovered: &[DiscoveredVoter]) -> Vec<VoterStatus> {
                 .map(|((_, latest_index), (_, index))| latest_index.saturating_sub(index)),
             file_bytes: health.and_then(|health| health.disk.file_bytes),
             free_bytes: health.and_then(|health| health.disk.free_bytes),
-            problem: health.and_then(|health| health.problem.clone()),
+            problem: health.and_then(|health| health.problem.clone()).or(observed_problem),
+            is_joining: is_outside(0, member_id),
+            is_leaving: is_outside(1, member_id),
         });
     }
-    statuses.extend(absent.into_iter().map(|name| VoterStatus {
+    statuses.extend(absent.into_iter().map(|(id, name)| VoterStatus {
         name: name.clone(),
         state: VoterState::Missing,
         behind: None,
         file_bytes: None,
         free_bytes: None,
         problem: None,
+        is_joining: is_outside(0, id),
+        is_leaving: is_outside(1, id),
     }));
     statuses.sort_by(|a, b| a.name.cmp(&b.name));
     statuses
@@ -196,6 +234,20 @@ mod tests {
         old.info.iter_mut().for_each(|info| info.health = None);
         silent.info = None;
         assert_eq!(summary(&[leader, old, silent]), "a leads Some(0), b votes None, c silent None");
+    }
+
+    #[test]
+    fn voters_of_a_joint_configuration_are_joining_or_leaving() {
+        let leader = voter(1, "a", |info, _| info.joint = vec![[1, 2].into(), [1, 3].into()]);
+        let changes = summarize(&[leader]).into_iter().map(|it| (it.is_joining, it.is_leaving));
+        assert_eq!(Vec::from_iter(changes), [(false, false), (false, true), (true, false)]);
+    }
+
+    #[test]
+    fn second_voter_with_an_id_is_a_duplicate_even_if_it_does_not_know() {
+        let discovered = [voter(1, "a", |_, _| ()), voter(1, "d", |_, _| ())];
+        let expected = "a no leader Some(0), b missing None, c missing None, d duplicate None";
+        assert_eq!(summary(&discovered), expected);
     }
 
     #[test]

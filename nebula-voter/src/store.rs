@@ -23,6 +23,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::disk::JournalDisk;
+use crate::disqualification::{self, Disqualification};
 use crate::journal::{Change, Journal};
 use crate::runs::RunTimes;
 use crate::runtime::QuietRuntime;
@@ -63,7 +64,9 @@ pub(crate) struct VoterLogStore {
     id: u64,
     memory: Arc<Mutex<InMemoryLog>>,
     pub(crate) unsynced: Arc<UnsyncedEntries>,
-    writer: JournalWriter,
+    pub(crate) writer: JournalWriter,
+    /// Why the voter had stopped permanently before this start.
+    pub(crate) disqualification: Option<Disqualification>,
 }
 
 #[derive(Debug, Default)]
@@ -143,8 +146,9 @@ pub(crate) fn read<D: JournalDisk>(
         snapshot = Some(Snapshot { meta, snapshot: Box::new(table) });
     }
     let memory = InMemoryLog { entries, purged, vote };
+    let disqualification = value(disqualification::KEY).map(|cause| decode(cause)).transpose()?;
     let (log, table) = stores(id, memory, state, snapshot, start_writer(journal));
-    Ok((id, log, table))
+    Ok((id, VoterLogStore { disqualification, ..log }, table))
 }
 
 /// Creates the stores of a voter that persists nothing.
@@ -165,6 +169,7 @@ fn stores(
         memory: Arc::new(Mutex::new(memory)),
         unsynced: Arc::clone(&unsynced),
         writer: writer.clone(),
+        disqualification: None,
     };
     let state = Arc::new(watch::Sender::new(state));
     let snapshot = Arc::new(Mutex::new(snapshot));

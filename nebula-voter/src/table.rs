@@ -229,7 +229,6 @@ impl LockTable {
     }
 
     /// The numbers of held locks and of waiting claims.
-    #[allow(dead_code, reason = "used only by the `metrics` feature")]
     pub(crate) fn counts(&self) -> (usize, usize) {
         (self.locks.len(), self.locks.values().map(|lock| lock.waiting.len()).sum())
     }

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use macula::cancel::SpawnOnDrop;
@@ -16,13 +17,16 @@ use tracing::subscriber::NoSubscriber;
 
 use crate::bootstrap::bootstrap_and_watch;
 use crate::change::change_voters;
+use crate::directory;
+use crate::disqualification::watch_for_duplicates;
 use crate::engine::VoterEngine;
 use crate::error::VoterError;
 use crate::exchange::{self, ChangeRefused, VoterChange, VoterExchange, VoterInfo, VoterNetwork};
-use crate::journal::{Journal, OpenError};
+use crate::journal::{Corruption, Journal, OpenError};
 use crate::locks::LockService;
 use crate::monitor::monitor;
 use crate::readiness::serve_readiness_gate;
+use crate::shutdown;
 use crate::store::{self, TableStore, VoterLogStore};
 use crate::voters::{RunningVoter, check_names};
 use crate::writer::JournalWriter;
@@ -70,7 +74,7 @@ impl Voter {
     /// Creates a voter that stores its Raft state in `dir`.
     ///
     /// The directory is created if it does not exist. It must survive restarts, and no other node
-    /// may use it.
+    /// may use it or a copy of it.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self::with_storage(VoterStorage::Directory(dir.into()))
     }
@@ -107,7 +111,8 @@ impl Voter {
     /// [`RunningVoter::ready`].
     ///
     /// A leader that shuts down transfers its leadership, so lock requests wait only for a fraction
-    /// of a second.
+    /// of a second. If the remaining voters are no majority, the shutdown first waits for the
+    /// periodic jobs of the nodes that are shutting down too, within the grace period.
     ///
     /// # Errors
     ///
@@ -173,6 +178,8 @@ impl Voter {
         let waiters = Arc::clone(&table.waiters);
         let unsynced = Arc::clone(&log.unsynced);
         let (view, backlog) = (log.view(), log.backlog());
+        let writer = log.writer.clone();
+        let disqualification = log.disqualification.clone();
         let network = VoterNetwork::new(node, Arc::clone(&unsynced));
         let raft = Raft::new(id, Arc::new(self.config), network, log, table);
         let raft = raft
@@ -180,22 +187,31 @@ impl Voter {
             .await
             .map_err(|error| VoterError::Service(error.to_string()))?;
         let (engine, queues) = VoterEngine::new(id, (raft, view), state, waiters, unsynced, node);
+        // A new id has no duplicate.
+        engine.is_starting.store(id != new_id, Ordering::Release);
+        if let Some(cause) = disqualification {
+            engine.stop_voting(cause);
+        }
         let exchange = VoterService { engine: Arc::clone(&engine), among: among.clone() };
-        let exchange = exchange::metadata(id)
+        let service = directory::metadata(id)
             .into_iter()
             .take(if is_old_release { 1 } else { 2 })
-            .fold(Service::new(exchange), |service, (key, value)| service.metadata(key, value));
-        let exchange = node.serve(exchange.plugin(StopVoting(Arc::clone(&engine)))).await?;
+            .filter(|_| !engine.is_duplicate())
+            .fold(Service::new(exchange.clone()), |it, (key, value)| it.metadata(key, value));
+        let service = node.serve(service.plugin(StopVoting(Arc::clone(&engine)))).await?;
+        shutdown::install_hook(&engine);
         tracing::info!(
             target: "nebula_voter::voter",
             voters = among.join(", "),
             "Raft voter started"
         );
         node.runtime().spawn(Arc::clone(&engine).run(queues));
-        node.runtime().spawn(stop_with_service(exchange, Arc::clone(&engine)));
-        // The task holds the node, and thereby its port, so it must not outlive the voter.
-        let watch = bootstrap_and_watch(Arc::clone(&engine), node.clone(), among);
-        node.runtime().spawn(engine.stopped.clone().run_until_cancelled_owned(watch));
+        node.runtime().spawn(stop_with_service(service, exchange));
+        // These tasks hold the node's port and the voter's file, so they must not outlive Raft.
+        let watch = watch_for_duplicates(Arc::clone(&engine), writer.clone());
+        node.runtime().spawn(engine.halted.clone().run_until_cancelled_owned(watch));
+        let watch = bootstrap_and_watch(Arc::clone(&engine), among, writer);
+        node.runtime().spawn(engine.halted.clone().run_until_cancelled_owned(watch));
         node.runtime().spawn(monitor(Arc::clone(&engine), file));
         node.serve(Service::new(LockService::new(Arc::clone(&engine)))).await?;
         serve_readiness_gate(&engine, backlog, node).await?;
@@ -214,9 +230,15 @@ async fn open(
         let journal = Journal::open(&dir.join(JOURNAL_FILE)).map_err(|error| match error {
             OpenError::Io(error) => error.to_string(),
             OpenError::Corrupt(corruption) => format!(
-                "{corruption}, so acknowledged votes may be lost; delete the file `{JOURNAL_FILE}` (do not \
-                 restore a backup), wait ten seconds and start the voter again; then, unless it \
-                 is the only voter, run `nebula voters replace {node} {node}`"
+                "{corruption}, so acknowledged votes may be lost; {}delete the file \
+                 `{JOURNAL_FILE}` (do not restore a backup), wait ten seconds and start the voter \
+                 again; then, unless it is the only voter, run \
+                 `nebula voters replace {node} {node}`",
+                if corruption == Corruption::Magic {
+                    "if a newer release or another program wrote it, keep it; otherwise "
+                } else {
+                    ""
+                }
             ),
         })?;
         store::read(journal, new_id, JournalWriter::start).map_err(|error| error.to_string())
@@ -243,11 +265,25 @@ fn config() -> Config {
     }
 }
 
-/// Stops the voter if its node crashes, because a crash runs no hooks.
-async fn stop_with_service(service: ServiceHandle, engine: Arc<VoterEngine>) {
-    // An error means that the service is gone.
-    let _ = service.watch().wait_for(|status| status.has_ended()).await;
-    engine.stopped.cancel();
+/// Stops the voter if its node crashes, because a crash runs no hooks. Announces a duplicate again
+/// without its id, so that voters of all releases call the original.
+async fn stop_with_service(service: ServiceHandle, exchange: VoterService) {
+    let engine = Arc::clone(&exchange.engine);
+    let mut status = service.watch();
+    tokio::select! {
+        // An error means that the service is gone.
+        _ = status.wait_for(|status| status.has_ended()) => engine.stopped.cancel(),
+        () = engine.stopped.cancelled() => {}
+    }
+    let announce = async {
+        service.stop().await?;
+        engine.node.serve(Service::new(exchange)).await
+    };
+    if engine.is_duplicate()
+        && let Err(error) = announce.await
+    {
+        tracing::warn!(target: "nebula_voter::voter", %error, "cannot announce a duplicate voter");
+    }
 }
 
 /// Stops the voter when its node starts to shut down. A leader transfers leadership immediately.
@@ -263,6 +299,7 @@ impl Plugin for StopVoting {
 }
 
 /// The service that the other voters call.
+#[derive(Clone)]
 struct VoterService {
     engine: Arc<VoterEngine>,
     among: Vec<String>,

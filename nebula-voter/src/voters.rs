@@ -1,6 +1,7 @@
 //! Voter status and membership changes, from any node ([`Voters`]) or from a voter
 //! ([`RunningVoter`]).
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
@@ -8,14 +9,14 @@ use std::time::Duration;
 
 use macula::trust::access::Permission;
 use nebula::{CallError, Executed, Node};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use crate::change::{IN_PROGRESS, UNRESPONSIVE};
+use crate::directory::{announced_id, describe_voters, discovered_voters};
 use crate::engine::VoterEngine;
 use crate::error::VoterError;
 use crate::exchange::{
     ChangeRefused, EARLY_REJECTION_WINDOW, SERVICE, VoterChange, VoterExchangeClient, VoterInfo,
-    discovered_voters,
 };
 use crate::status::{DiscoveredVoter, VoterState, VoterStatus, most_authoritative, summarize};
 
@@ -33,9 +34,9 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Admin handle for the Raft voters of a cluster, as used by the `nebula voters` command. The node
 /// need not be a voter, and may be hidden.
 ///
-/// Membership changes are atomic. New voters are promoted once all of them have caught up, and the
-/// change fails if that takes more than 30 s. If the leader is lost meanwhile, the change is rolled
-/// back and retried.
+/// Membership changes are atomic, and are rejected unless a majority of the new set is live. New
+/// voters are promoted once all of them have caught up, and the change fails if that takes more
+/// than 30 s. If the leader is lost meanwhile, the change is rolled back and retried.
 ///
 /// ```no_run
 /// use nebula_voter::{VoterState, Voters};
@@ -110,7 +111,7 @@ impl Voters {
     }
 
     /// Lets the surviving voters continue alone after a majority is **permanently lost**, and
-    /// returns their names. Takes about six seconds.
+    /// returns their sorted names. Takes about six seconds.
     ///
     /// Afterwards, all locks are free, and fencing tokens keep increasing if the recovering
     /// machine's clock is correct. A periodic job may repeat its last run. The lost voters can
@@ -122,8 +123,9 @@ impl Voters {
     ///
     /// # Errors
     ///
-    /// Returns [`VoterError::NotChanged`] if there is a leader, or if no surviving voter runs a
-    /// release newer than 0.1.0-beta. Returns [`VoterError::Unconfirmed`] if the response is lost.
+    /// Returns [`VoterError::NotChanged`] if there is a leader or a majority, or if no surviving
+    /// voter runs a release newer than 0.1.0-beta. Returns [`VoterError::Unconfirmed`] if the
+    /// response is lost.
     ///
     /// # Cancel safety
     ///
@@ -138,10 +140,7 @@ impl Voters {
         }
         let voters =
             most_authoritative(&discovered).map(|info| info.voters.clone()).unwrap_or_default();
-        let is_survivor = |info: &&VoterInfo| {
-            let has_stopped = info.health.as_ref().is_some_and(|health| health.has_stopped);
-            voters.contains_key(&info.id) && !has_stopped
-        };
+        let is_survivor = |info: &&VoterInfo| voters.contains_key(&info.id) && !info.has_stopped();
         let survivors: Vec<_> =
             discovered.iter().filter_map(|it| it.info.as_ref()).filter(is_survivor).collect();
         let most_up_to_date =
@@ -156,7 +155,12 @@ impl Voters {
         let survivor_ids: BTreeSet<_> = survivors.iter().map(|info| info.id).collect();
         let client = VoterExchangeClient::new(&self.node);
         match client.recover(survivor_ids.clone()).to(target.node).no_wait().await {
-            Ok(()) => Ok(survivor_ids.iter().filter_map(|id| voters.get(id).cloned()).collect()),
+            Ok(()) => {
+                let mut names =
+                    Vec::from_iter(survivor_ids.iter().filter_map(|id| voters.get(id).cloned()));
+                names.sort();
+                Ok(names)
+            }
             Err(error)
                 if matches!(error, CallError::App(_)) || error.executed() == Executed::No =>
             {
@@ -180,18 +184,22 @@ impl Voters {
         authorized.map_err(|denial| VoterError::NotChanged(denial.to_string()))
     }
 
+    /// Of several nodes with one id, the one that votes comes first.
     async fn query_all(&self) -> Vec<DiscoveredVoter> {
-        let client = VoterExchangeClient::new(&self.node);
-        let mut responses = JoinSet::new();
-        for (id, voter) in discovered_voters(&self.node) {
-            let client = client.clone();
-            let query = async move {
-                let info = client.describe().to(voter.node).no_wait().timeout(STATUS_TIMEOUT);
-                DiscoveredVoter { id, name: voter.node_name, info: info.await.ok() }
-            };
-            responses.spawn_on(query, self.node.runtime());
-        }
-        responses.join_all().await
+        let mut found = describe_voters(&self.node, STATUS_TIMEOUT, |_| true).await;
+        found.sort_by_key(|(voter, info)| match info {
+            Some(info) => (false, info.has_stopped(), Some(voter.started), None),
+            None => (true, false, None, Some(Reverse(voter.started))),
+        });
+        let mut ids = BTreeSet::new();
+        let discovered = found.into_iter().filter_map(|(voter, info)| {
+            let id = info.as_ref().map(|info| info.id).or_else(|| announced_id(&voter))?;
+            // Just after a restart, a voter's old node may still be listed.
+            let is_duplicate = info.as_ref().is_some_and(|info| info.is_duplicate);
+            let is_relevant = is_duplicate || ids.insert(id) || info.is_some();
+            is_relevant.then_some(DiscoveredVoter { id, name: voter.node_name, info })
+        });
+        discovered.collect()
     }
 
     /// Changes the membership, and returns the leader's resulting view if the leader reports one.
@@ -223,6 +231,11 @@ impl Voters {
                             leaderless_since = Instant::now();
                             may_have_run = true;
                         }
+                    }
+                    Err(CallError::App(ChangeRefused::Failed(reason)))
+                        if may_have_run && [IN_PROGRESS, UNRESPONSIVE].contains(&&*reason) =>
+                    {
+                        return Err(VoterError::Unconfirmed(reason));
                     }
                     Err(CallError::App(rejection)) => {
                         return Err(VoterError::NotChanged(rejection.to_string()));
@@ -287,6 +300,9 @@ impl RunningVoter {
             let unavailable_reason = self.engine.unavailable_reason.borrow().clone();
             let reason = match unavailable_reason {
                 Some(reason) => reason,
+                None if !self.engine.may_vote() => {
+                    "the voter is checking that no other node uses its id".to_owned()
+                }
                 None => {
                     let remaining = timeout.saturating_sub(started_at.elapsed());
                     // Any name works, because the lookup makes the leader confirm its leadership.

@@ -7,6 +7,7 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula::discard::Discard as _;
 use macula::sync::Mutex;
 use openraft::LogId;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -115,7 +116,10 @@ impl JournalWriter {
         changes: Vec<Change>,
     ) -> impl Future<Output = io::Result<()>> + Send + use<> {
         let (sender, written) = oneshot::channel();
-        self.write(changes, Box::new(|result| drop(sender.send(result))));
+        self.write(
+            changes,
+            Box::new(|result| sender.send(result).discard("the caller was cancelled")),
+        );
         async { written.await.unwrap_or_else(|error| Err(io::Error::other(error))) }
     }
 }

@@ -313,6 +313,7 @@ fn unavailable_voter_is_reported_with_a_remedy() {
         ([Leads, Follows, Follows], 0, &["✗ voters: the disk of v3 is full"]),
         ([Leads, Follows, LostDirectory], 1 << 30, &["✗…`nebula voters replace v3 v3`"]),
         ([Leads, Follows, Stopped], 0, &["✗ voters: v3 has stopped voting: disk full…restart v3"]),
+        ([Leads, Follows, VoterState::Duplicate], 1 << 30, &["✗ voters: v3…never copy"]),
         ([NoVote; 3], 1 << 30, &["✗ voters: locks are unavailable…to bootstrap the group"]),
         ([NoLeader, Missing, Stopped], 0, &["v3", "✗…2 of 3 voters are needed…recover"]),
     ] {
@@ -386,6 +387,23 @@ fn unreachable_relay_is_a_problem_unless_it_has_just_started() {
         snapshot.nodes[1].metrics.get_or_insert_default().uptime_seconds = uptime;
         assert_found(&snapshot, &[expected]);
     }
+}
+
+#[test]
+fn unfinished_change_needs_a_majority_of_the_new_voters() {
+    use VoterState::{Missing, NoLeader};
+    let voter = |name, state, is_leaving| VoterRow {
+        state,
+        is_outside: [false, is_leaving],
+        ..VoterRow::missing(name)
+    };
+    let mut snapshot = snapshot(json!({}), Vec::new());
+    snapshot.voters = vec![
+        voter("v1", NoLeader, false),
+        voter("v2", NoLeader, true),
+        voter("v3", Missing, false),
+    ];
+    assert_found(&snapshot, &["✗…2 of 2 voters are needed…v3 is missing…recover"]);
 }
 
 #[test]

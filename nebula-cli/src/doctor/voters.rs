@@ -115,10 +115,16 @@ fn check_voter(voter: &VoterRow, voters: &[VoterRow], displaced: &[&str]) -> Opt
         VoterState::Silent => "check its process and its machine".to_owned(),
         VoterState::Stopped => format!("free disk space or repair the disk, then restart {name}"),
         VoterState::LostDirectory => format!("run `nebula voters replace {name} {name}`"),
+        VoterState::Duplicate => "never copy or restore a voter's data directory".to_owned(),
+        // The name alone would send the operator to the healthy voter's directory.
+        VoterState::NoVote if voters.iter().any(|it| it.name == *name && it.state.votes()) => {
+            format!("two nodes are named {name}; stop the one whose voter is not a member")
+        }
         VoterState::NoVote if voters.iter().any(|it| it.name == *name && it.state.has_vote()) => {
             format!(
-                "its data directory is stale: stop the node, delete the directory, start \
-                 the node, and run `nebula voters replace {name} {name}`"
+                "its data directory is not the member's: restart the node with the right \
+                 directory or, if that is lost, with an empty one and run \
+                 `nebula voters replace {name} {name}`"
             )
         }
         VoterState::NoVote => {

@@ -51,6 +51,9 @@ pub(crate) struct VoterRow {
     pub(crate) file_bytes: Option<u64>,
     pub(crate) free_bytes: Option<u64>,
     pub(crate) problem: Option<String>,
+    /// Whether the voter is missing from the old, and from the new set of an unfinished change.
+    #[serde(skip)]
+    pub(crate) is_outside: [bool; 2],
 }
 
 fn serialize_display<S: Serializer>(state: &VoterState, serializer: S) -> Result<S::Ok, S::Error> {
@@ -67,6 +70,7 @@ pub(crate) async fn voter_rows(node: &Node) -> Vec<VoterRow> {
         file_bytes: voter.file_bytes,
         free_bytes: voter.free_bytes,
         problem: voter.problem,
+        is_outside: [voter.is_joining, voter.is_leaving],
     });
     rows.collect()
 }
@@ -75,12 +79,25 @@ impl VoterRow {
     pub(crate) fn missing(name: &str) -> Self {
         let name = name.to_owned();
         let state = VoterState::Missing;
-        Self { name, state, behind: None, file_bytes: None, free_bytes: None, problem: None }
+        Self {
+            name,
+            state,
+            behind: None,
+            file_bytes: None,
+            free_bytes: None,
+            problem: None,
+            is_outside: [false; 2],
+        }
     }
 
-    /// Explains why the voters have no majority, if too few are voting.
+    /// Explains why the voters have no majority, if too few are voting. An unfinished membership
+    /// change needs a majority of both the old and the new voters.
     pub(crate) fn no_majority_reason(voters: &[Self]) -> Option<String> {
-        let members = voters.iter().filter(|voter| voter.state.has_vote());
+        (0..2).find_map(|half| Self::no_majority_in(voters, half))
+    }
+
+    fn no_majority_in(voters: &[Self], half: usize) -> Option<String> {
+        let members = voters.iter().filter(|it| it.state.has_vote() && !it.is_outside[half]);
         let count = members.clone().count();
         let voting = members.clone().filter(|it| it.state.votes()).count();
         let needed = count / 2 + 1;

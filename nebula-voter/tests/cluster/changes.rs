@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::fixture::{NAMES, SECOND, run, start_voters};
+use crate::fixture::{NAMES, SECOND, leader_of, run, start_voters};
 use nebula::testing::{Cluster, TestNode, ms};
-use nebula_voter::{RunningVoter, Voter, VoterError};
+use nebula_voter::{RunningVoter, Voter, VoterError, Voters};
 use tokio::time::{Instant, sleep};
 
 const FIVE: [&str; 5] = ["db-1", "db-2", "db-3", "db-4", "db-5"];
@@ -233,5 +233,59 @@ fn empty_list_starts_a_single_voter_but_cannot_replace_the_voters() {
         assert_eq!(voter.set_voters([] as [&str; 0]).await.unwrap_err(), VoterError::NoNames);
         voter.ready(Duration::from_secs(30)).await.unwrap();
         node.lock("mail").await.unwrap().release().await;
+    });
+}
+
+/// One voter has just crashed, so it is still listed. The change would keep it, and remove the
+/// leader or the other follower.
+#[test]
+fn change_without_a_live_majority_of_the_new_voters_is_rejected() {
+    for (seed, kept, adds) in [(70, 0, false), (71, 2, false), (72, 0, true)] {
+        run(seed, async |mut cluster| {
+            let voters = start_voters(&mut cluster).await;
+            let spare = start(&mut cluster, "db-4", &FIVE).await.0;
+            let lock = spare.lock("invoices").await.unwrap();
+            let leader = leader_of(&voters);
+            let (down, kept) = ((leader + 1) % 3, (leader + kept) % 3);
+            cluster.kill(&voters[down].0);
+            let new = [NAMES[down], if adds { "db-4" } else { NAMES[kept] }];
+            let error = voters[leader].1.set_voters(new).await.unwrap_err();
+            let expected = format!("no majority without {}", NAMES[down]);
+            assert!(
+                matches!(&error, VoterError::NotChanged(why) if why.contains(&expected)),
+                "{error}"
+            );
+            sleep(6 * SECOND).await;
+            assert!(lock.is_held() && voters[leader].1.leads());
+            assert_eq!(voters_of_leader(&voters), NAMES);
+        });
+    }
+}
+
+/// The new voter crashes between the two steps of the change.
+#[test]
+fn stuck_change_names_the_missing_voter_and_is_recovered() {
+    run(73, async |mut cluster| {
+        let (node, first) = start(&mut cluster, "db-1", &["db-1"]).await;
+        first.ready(30 * SECOND).await.unwrap();
+        let second = start(&mut cluster, "db-2", &["db-1", "db-2"]).await.0;
+        let third = start(&mut cluster, "db-3", &NAMES).await.0;
+        cluster.settle().await;
+        first.set_voters(["db-1", "db-2"]).await.unwrap();
+        cluster.everywhere().delay(ms(20));
+        let leader = first.clone();
+        let change = tokio::spawn(async move { leader.set_voters(["db-1", "db-3"]).await });
+        while first.voters() != NAMES {
+            sleep(ms(1)).await;
+        }
+        cluster.kill(&third);
+        assert!(matches!(change.await.unwrap(), Err(VoterError::Unconfirmed(_))));
+        let error = second.lock("invoices").await.unwrap_err().to_string();
+        assert!(error.contains("2 of 2 voters") && error.contains("cannot reach db-3"), "{error}");
+        let status = Voters::of(&node).status().await;
+        let changes = Vec::from_iter(status.iter().map(|it| (it.is_joining, it.is_leaving)));
+        assert_eq!(changes, [(false, false), (false, true), (true, false)]);
+        assert_eq!(Voters::of(&node).recover().await.unwrap(), ["db-1", "db-2"]);
+        grants_locks(&node).await;
     });
 }

@@ -1,12 +1,16 @@
 //! Locks and singletons of a cluster, in virtual time except for `restart_from_disk`.
 
 mod changes;
+mod copies;
+mod failover;
 mod fixture;
+mod groups;
 mod jobs;
 mod keyed;
 mod locks;
 mod repairs;
 mod restart_from_disk;
+mod shutdown;
 mod singleton;
 mod standalone;
 mod standby;

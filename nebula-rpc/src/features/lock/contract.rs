@@ -4,6 +4,7 @@
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
+use futures_util::future::BoxFuture;
 use macula_macros::{api, service};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -33,6 +34,15 @@ pub const MAX_WAIT: Duration = Duration::from_secs(20);
 pub const LEASE_DURATION: Duration = Duration::from_millis(4500);
 /// The Raft leader expires a session after this long without contact.
 pub const EXPIRES_AFTER: Duration = Duration::from_millis(5500);
+
+/// An extension of a voter's node, which its shutdown awaits before the node drains.
+pub struct BeforeDrain(pub Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>);
+
+impl fmt::Debug for BeforeDrain {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("BeforeDrain")
+    }
+}
 
 /// Wall-clock time since the Unix epoch. Tests in virtual time can advance it with tokio's clock.
 pub fn time_of_day() -> Duration {
@@ -177,6 +187,11 @@ pub trait LockVoters {
     /// Returns the last run of a periodic job.
     #[api(idempotent, timeout = "2s")]
     async fn last_run(&self, name: String) -> Result<Option<JobRun>, NotLeading>;
+
+    /// Asks this voter to delay its shutdown, because the caller is shutting down too and has yet
+    /// to record a run. Not supported up to 0.1.3.
+    #[api(idempotent, timeout = "500ms")]
+    async fn delay_shutdown(&self);
 
     /// Long-polls until the holder's fencing token differs from `known`, for at most [`MAX_WAIT`].
     #[api(idempotent, timeout = "25s", max_concurrent = 12_000)]

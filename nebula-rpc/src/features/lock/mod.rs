@@ -44,6 +44,7 @@ pub mod lease;
 mod limits;
 mod node;
 mod session;
+mod shutdown;
 pub(crate) mod singleton;
 mod standby;
 mod voters;

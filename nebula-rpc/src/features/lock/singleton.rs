@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::IncidentKind;
+use macula::discard::Discard as _;
 use macula_macros::plugin;
 use nebula_supervisor::children::Children;
 use nebula_supervisor::lifecycle::{DesiredState, ServiceStatus};
@@ -11,11 +12,11 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::session::LockPurpose;
-use super::{Acquire, Lock, LockError};
+use super::{Acquire, Lock, LockError, shutdown};
 use crate::error::Error;
 use crate::features::support::spawn;
 use crate::node::Node;
-use crate::node::feature::{Feature, PrepareElection};
+use crate::node::feature::{Feature, PrepareElection, Stage, Stopping};
 use crate::service::instance::election::Elected;
 use crate::service::instance::{Service, ServiceHandle};
 use crate::service::plugin::{Around, Host, Plugin, Refusal};
@@ -36,6 +37,13 @@ impl Feature for Singletons {
             let (election, service) = Election::prepare(service, is_paused);
             (service, Box::new(|node, handle| election.begin(node, handle)))
         })
+    }
+
+    fn stop<'a>(&'a self, node: &'a Node, stage: Stage) -> Option<Stopping<'a>> {
+        Some(Box::pin(async move {
+            shutdown::stop(node, stage).await;
+            None
+        }))
     }
 }
 
@@ -75,8 +83,7 @@ impl Election {
 
     async fn run(self, node: Node, service: ServiceHandle) {
         if self.starts_paused {
-            // An error means that the service was stopped, which is handled below.
-            let _ = service.deactivate("starts paused").await;
+            service.deactivate("starts paused").await.discard("the loop handles a stopped service");
         }
         let mut status = service.watch();
         let mut logged_error = None;
@@ -95,7 +102,9 @@ impl Election {
                     let is_candidate =
                         |status: &Arc<ServiceStatus>| status.admin != DesiredState::Inactive;
                     // Removing a service does not change its status, so poll for it.
-                    let _ = timeout(RETRY_DELAY, status.wait_for(is_candidate)).await;
+                    timeout(RETRY_DELAY, status.wait_for(is_candidate))
+                        .await
+                        .discard("polls again");
                     continue;
                 }
             }
@@ -156,12 +165,11 @@ impl Election {
     }
 }
 
-/// Puts the service on standby until this node is elected. Errors mean that it was stopped
-/// permanently or that an operator intervened, which is handled afterwards.
+/// Puts the service on standby until this node is elected.
 async fn enter_standby(service: &ServiceHandle) {
-    let _ = service.deactivate(STANDBY_REASON).await;
+    service.deactivate(STANDBY_REASON).await.discard("the election rereads the service's state");
     if *service.status().reason == *STANDBY_REASON {
-        let _ = service.pause(STANDBY_REASON).await;
+        service.pause(STANDBY_REASON).await.discard("the election rereads the service's state");
     }
 }
 

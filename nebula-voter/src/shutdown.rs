@@ -1,0 +1,56 @@
+//! Delays the shutdown of a voter while periodic jobs need it to record their runs.
+//!
+//! A node that shuts down during a run asks the voters to wait. A voter does so only if the voters
+//! that keep running are no majority, so a rolling restart never waits. Each voter sets its own
+//! flag before it reads the others', so voters that stop concurrently cannot count on each other.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use nebula::lock::contract::BeforeDrain;
+use tokio::time::{Instant, sleep};
+
+use crate::directory::describe_voters;
+use crate::engine::VoterEngine;
+
+/// How long a voter waits for the first or the next request to delay its shutdown.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Makes the node's shutdown wait for this voter.
+pub(crate) fn install_hook(engine: &Arc<VoterEngine>) {
+    // Weak, because the engine holds the node.
+    let weak = Arc::downgrade(engine);
+    engine.node.extensions().insert(BeforeDrain(Box::new(move || {
+        let engine = weak.upgrade();
+        Box::pin(async move {
+            if let Some(engine) = engine {
+                engine.wait_for_runs().await;
+            }
+        })
+    })));
+}
+
+impl VoterEngine {
+    async fn wait_for_runs(&self) {
+        self.is_stopping.store(true, Ordering::SeqCst);
+        *self.delay_requested_at.lock() = Instant::now();
+        while self.may_have_runs() && !self.others_have_quorum().await {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn may_have_runs(&self) -> bool {
+        let (held_locks, _) = self.state.borrow().table.counts();
+        let is_requested = self.delay_requested_at.lock().elapsed() < REQUEST_TIMEOUT;
+        self.may_vote() && held_locks > 0 && is_requested
+    }
+
+    async fn others_have_quorum(&self) -> bool {
+        let others = describe_voters(&self.node, REQUEST_TIMEOUT, |voter| !voter.local).await;
+        let infos = others.into_iter().filter_map(|(_, info)| info);
+        let staying = infos.filter(|info| !info.is_stopping && !info.has_stopped());
+        self.is_quorum(&staying.map(|info| info.id).collect())
+    }
+}

@@ -1,0 +1,103 @@
+//! Voters that run on a copy of another voter's data directory, in virtual time.
+
+use std::path::Path;
+
+use nebula::testing::{Cluster, TestNode};
+use nebula_voter::{RunningVoter, Voter, VoterState, Voters};
+use tokio::time::sleep;
+
+use crate::fixture::{NAMES, SECOND, leader_of, restart_voter, run, start_group, voting};
+
+async fn start_copy(node: &TestNode, original: &str, data: &Path, dir: &str) -> RunningVoter {
+    std::fs::create_dir(data.join(dir)).unwrap();
+    std::fs::copy(data.join(original).join("votes"), data.join(dir).join("votes")).unwrap();
+    Voter::new(data.join(dir)).start_on(node).await.unwrap()
+}
+
+async fn duplicates(node: &TestNode) -> Vec<String> {
+    let status = Voters::of(node).status().await.into_iter();
+    status.filter(|voter| voter.state == VoterState::Duplicate).map(|voter| voter.name).collect()
+}
+
+async fn start_with_follower(cluster: &mut Cluster, data: &Path) -> [TestNode; 3] {
+    let voters = start_group(cluster, &NAMES, Some(data)).await;
+    let leader = leader_of(&voters);
+    [0, 1, 2].map(|offset| voters[(leader + offset) % 3].0.clone())
+}
+
+#[test]
+fn copy_never_votes_even_after_a_restart_away_from_the_original() {
+    let data = tempfile::tempdir().unwrap();
+    run(1, async |mut cluster| {
+        let [leader, original, other] = start_with_follower(&mut cluster, data.path()).await;
+        let node = cluster.node("copy").start().await;
+        let copy = start_copy(&node, original.name(), data.path(), "copy").await;
+        let error = copy.ready(3 * SECOND).await.unwrap_err().to_string();
+        assert!(error.contains(&format!("data directory of {}", original.name())), "{error}");
+        assert_eq!(duplicates(&leader).await, ["copy"]);
+        assert_eq!(voting(&leader).await, NAMES);
+
+        cluster.partition(&[&leader, &original], &[&other, &node]);
+        restart_voter(&cluster, &node, data.path()).await;
+        assert!(other.lock("invoices").timeout(20 * SECOND).await.is_err());
+        assert!(leader.lock("invoices").await.is_ok());
+    });
+}
+
+/// The copy has the name of the original, and an earlier start time.
+#[test]
+fn original_is_reelected_next_to_a_namesake_whose_clock_is_behind() {
+    let data = tempfile::tempdir().unwrap();
+    run(2, async |mut cluster| {
+        let [leader, original, other] = start_with_follower(&mut cluster, data.path()).await;
+        let node = cluster.node(original.name()).start().await;
+        cluster.clock_behind(&node, 3600 * SECOND);
+        let copy = start_copy(&node, original.name(), data.path(), "copy").await;
+        assert!(copy.ready(3 * SECOND).await.is_err());
+        cluster.kill(&leader);
+        assert!(other.lock("invoices").await.is_ok());
+        assert_eq!(duplicates(&other).await, [original.name()]);
+    });
+}
+
+#[test]
+fn copy_of_the_only_voter_stops_when_it_meets_the_original() {
+    for (seed, is_partitioned) in [(3, false), (4, true)] {
+        let data = tempfile::tempdir().unwrap();
+        run(seed, async |mut cluster| {
+            let (db, original) =
+                start_group(&mut cluster, &["db"], Some(data.path())).await.remove(0);
+            let node = cluster.node("copy").start().await;
+            if is_partitioned {
+                cluster.partition(&[&db], &[&node]);
+                sleep(15 * SECOND).await;
+            }
+            let copy = start_copy(&node, "db", data.path(), "copy").await;
+            assert_eq!(copy.ready(5 * SECOND).await.is_ok(), is_partitioned);
+            cluster.heal();
+            while duplicates(&db).await.is_empty() || copy.leads() {
+                sleep(SECOND).await;
+            }
+            assert!(original.leads());
+        });
+    }
+}
+
+#[test]
+fn directory_that_moves_after_a_crash_is_no_copy() {
+    let data = tempfile::tempdir().unwrap();
+    run(5, async |mut cluster| {
+        let [leader, original, _] = start_with_follower(&mut cluster, data.path()).await;
+        let node = cluster.node("moved").start().await;
+        cluster.kill(&original);
+        start_copy(&node, original.name(), data.path(), "moved").await;
+        sleep(20 * SECOND).await;
+        cluster.kill(&leader);
+        assert!(node.lock("invoices").await.is_ok());
+
+        // The old machine returns with its stale directory.
+        restart_voter(&cluster, &original, data.path()).await;
+        sleep(3 * SECOND).await;
+        assert_eq!(duplicates(&node).await, [original.name()]);
+    });
+}

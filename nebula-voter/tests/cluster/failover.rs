@@ -1,0 +1,86 @@
+//! The bounds of a failover, and what a partitioned node reports, in virtual time.
+
+use nebula::BehaviorVersion::{V0_1_3, V0_1_4};
+use nebula::lock::LockError;
+use nebula::testing::ms;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::fixture::{SECOND, leader_of, run, start_group, start_voters};
+
+/// The trials crash the leader at different times between two renewals.
+#[test]
+fn holder_keeps_its_lock_when_a_distant_leader_crashes() {
+    for trial in 0..7 {
+        run(trial, async |mut cluster| {
+            let voters = start_voters(&mut cluster).await;
+            let web = cluster.node("web").start().await;
+            cluster.everywhere().delay(ms(115));
+            let lock = web.lock("invoices").timeout(30 * SECOND).await.unwrap();
+            sleep(3 * SECOND + ms(80 * trial)).await;
+            cluster.kill(&voters[leader_of(&voters)].0);
+            assert!(timeout(6 * SECOND, lock.lost()).await.is_err(), "trial {trial}");
+        });
+    }
+}
+
+/// The leader crashes just before it would expire the holder's session.
+#[test]
+fn failover_takes_at_most_14_seconds_when_the_leader_is_lost_too() {
+    run(10, async |mut cluster| {
+        let voters = start_voters(&mut cluster).await;
+        let (web, job) = (cluster.node("web").start().await, cluster.node("job").start().await);
+        let _lock = web.lock("invoices").await.unwrap();
+        cluster.kill(&web);
+        let crash = async {
+            sleep(ms(5300)).await;
+            cluster.kill(&voters[leader_of(&voters)].0);
+        };
+        tokio::join!(job.lock("invoices").timeout(14 * SECOND), crash).0.unwrap().release().await;
+    });
+}
+
+#[test]
+fn partitioned_node_reports_that_holders_are_unknown() {
+    for version in [V0_1_3, V0_1_4] {
+        run(11, async |mut cluster| {
+            cluster.behavior_version(version);
+            let db = start_group(&mut cluster, &["db"], None).await.remove(0).0;
+            let web = cluster.node("web").start().await;
+            let (local, _remote) =
+                (web.lock("local").await.unwrap(), db.lock("remote").await.unwrap());
+            let mut watches = ["local", "remote"].map(|name| web.cluster().watch_leader(name));
+            for watch in &mut watches {
+                assert!(watch.changed().await.unwrap().is_some() && watch.is_known());
+            }
+            let [local_watch, remote_watch] = &mut watches;
+
+            cluster.partition(&[&web], &[&db]);
+            local.lost().await;
+            let lost_at = Instant::now();
+            assert_eq!(local_watch.changed().await, Some(None));
+            assert!(lost_at.elapsed() < ms(100) && !local_watch.is_known());
+            let change = timeout(30 * SECOND, remote_watch.changed()).await.ok();
+            assert_eq!(change, (version == V0_1_4).then_some(Some(None)));
+            let held = web.cluster().held_locks().await;
+            assert!(matches!(held, Err(LockError::Unavailable { .. })), "{held:?}");
+
+            cluster.heal();
+            assert_eq!(local_watch.changed().await, Some(None));
+            assert!(local_watch.is_known());
+        });
+    }
+}
+
+#[test]
+fn error_names_the_leader_that_only_this_node_cannot_reach() {
+    run(12, async |mut cluster| {
+        let voters = start_voters(&mut cluster).await;
+        let web = cluster.node("web").start().await;
+        cluster.settle().await;
+        let leader = &voters[leader_of(&voters)].0;
+        cluster.partition(&[&web], &[leader]);
+        let error = web.lock("invoices").await.unwrap_err().to_string();
+        assert!(error.contains(leader.name()), "{error}");
+        assert!(error.contains("web cannot reach") || error.contains("unresponsive"), "{error}");
+    });
+}
