@@ -179,11 +179,11 @@ fn timers_continue_if_several_nodes_stop_together() {
             for key in 0..60 {
                 ClockClient::new(&nodes[0]).key(key).hold(0).await.unwrap();
             }
-            let stop = async |(index, node)| {
+            let stop = async |(index, node): (u64, _)| {
                 sleep(ms(gap * index)).await;
                 cluster.shutdown(node).await.unwrap();
             };
-            futures_util::future::join_all((0..).zip(&nodes[1..]).map(stop)).await;
+            futures_util::future::join_all((0_u64..).zip(&nodes[1..]).map(stop)).await;
             sleep(ms(2500)).await;
             ticks.lock().unwrap().clear();
             sleep(SECOND).await;
