@@ -43,7 +43,7 @@ async fn full_lossless_subscription_reports_what_stopping_publishers_drop() {
             publisher.publish(Tick { number }).await.unwrap();
             sleep(ms(100)).await;
         }
-        cluster.shutdown(&publisher).await.unwrap();
+        cluster.shutdown(&publisher).await.unwrap_err();
     }
     for expected in [Ok(0), Ok(1), Err(8), Err(10)] {
         assert_eq!(next(&mut ticks).await.map(|it| it.number).map_err(|it| it.count), expected);
@@ -125,6 +125,8 @@ async fn key_added_during_a_short_partition_reports_its_filtered_events() {
         }
         cluster.heal();
         sleep(ms(5000)).await;
+        let unfetched = next(&mut levels).await.unwrap_err().reason;
+        assert_eq!(unfetched, nebula::pubsub::MissedReason::NotFetched);
         if lost > 0 {
             assert_eq!(next(&mut alarms).await.unwrap_err().count, lost);
             assert_eq!(next(&mut levels).await.unwrap_err().count, lost);

@@ -89,7 +89,7 @@ fn run_that_outlasts_the_grace_period_is_dropped_before_the_shutdown_returns() {
         let steps = Arc::default();
         start_job(&web, 1000, &steps);
         wait_for_run(&steps).await;
-        web.shutdown().await.unwrap();
+        web.shutdown().await.unwrap_err();
         let counted = steps.load(SeqCst);
         // The test and the job's closure hold the counter, but no run does.
         assert!(Arc::strong_count(&steps) <= 2);
