@@ -290,7 +290,7 @@ mod tests {
             certificate-rejected certificate-expiring certificate-flawed node-distrusted ca-untrusted \
             ca-unused ca-has-revocations revocations-volatile revocations-differ revocations-not-stored \
             reload-failed no-relay proxy-failed write-failed abandoned-writer-ids dht-not-replicated \
-            locks-unavailable voter-unhealthy voter-not-member voter-disk-low \
+            sync-overdue locks-unavailable voter-unhealthy voter-not-member voter-disk-low \
             no-provider service-failed activation-failed method-overloaded slow-errors \
             thread-blocked node-stalled calls-not-finishing calls-failing error-outlier \
             single-bridge missing-import unpublished-export unscoped-events queue-unreadable \

@@ -76,7 +76,7 @@ macro_rules! args {
                         return Err(error);
                     }
                 )*
-                let _ = (&mut names, before);
+                let _unused_without_arguments = (&mut names, before);
                 Ok(())
             }
 

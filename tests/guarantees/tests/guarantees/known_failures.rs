@@ -36,24 +36,6 @@ pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
     },
     // Bridges and hubs.
     KnownFailure {
-        fault: "after a slow poll, a bridge forwards each call in its own task",
-        rules: &[ActorOrder],
-        witness: Script("ordered_casts/bridged/short_blocks"),
-        cells: &["pipelined,ordered_casts/bridged/*_blocks"],
-    },
-    KnownFailure {
-        fault: "on real threads, a hub reorders the calls of a leaf to an actor",
-        rules: &[ActorOrder],
-        witness: Script("ordered_casts/from_leaf/short_blocks"),
-        cells: &["pipelined,ordered_casts/from_leaf/*_blocks"],
-    },
-    KnownFailure {
-        fault: "the quota of a bridge rejects casts that are within their sender's window",
-        rules: &[PathIsTransparent, Availability],
-        witness: Script("bulk_casts/bridged/calm"),
-        cells: &["bulk_casts/bridged/*"],
-    },
-    KnownFailure {
         fault: "after a stall between bridges, calls fail for lack of a provider with time left",
         rules: &[PathIsTransparent],
         witness: Script("unary/bridged/link_stall_2s"),

@@ -67,7 +67,7 @@ async fn upload_queue(node: Node, topic: Arc<Topic>, wake: Arc<Notify>) {
     let mut confirmations = JoinSet::new();
     loop {
         // While the leaf is offline, events stay in the queue, where they can be withdrawn.
-        let _ = mesh.attachment().await;
+        let (_hub, _) = mesh.attachment().await;
         let next = with_queue(&topic, |queue| Some((queue.next_batch()?, queue.take_receipts())));
         let Some((batch, receipts)) = next.flatten() else {
             wake.notified().await;

@@ -143,7 +143,10 @@ impl ReplicatedState {
                 Answer::Same
             }
             Content::Compare(_) => {
-                self.sources.record_comparison(from);
+                // While the sync is overdue, the comparison is mere anti-entropy.
+                if self.initial_sync.is_complete() {
+                    self.sources.record_comparison(from);
+                }
                 self.peer_ahead = Some(from);
                 Answer::Different
             }
