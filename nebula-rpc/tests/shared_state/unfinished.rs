@@ -238,3 +238,19 @@ async fn shutdown_reports_a_removal_that_is_stranded_with_another_member() {
     new.shared(PAGES).remove(0_u32).unwrap();
     cluster.shutdown(&new).await.unwrap_err();
 }
+
+#[tokio::test(start_paused = true)]
+async fn handover_outlasts_a_stall_of_the_only_peer() {
+    let mut cluster = Cluster::new(10);
+    let old = start_with_pages(&mut cluster, 1).await;
+    let new = cluster.node("new").start().await;
+    new.shared(HITS).synced().await.unwrap();
+    cluster.pause(&old);
+    new.shared(HITS).add(1).unwrap();
+    let resume = async {
+        sleep(ms(2500)).await;
+        cluster.resume(&old);
+    };
+    tokio::join!(cluster.shutdown(&new), resume).0.unwrap();
+    assert_eq!(old.shared(HITS).get(), 1);
+}

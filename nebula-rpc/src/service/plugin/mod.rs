@@ -137,11 +137,13 @@ pub trait Plugin: Send + Sync + 'static {
     /// Stops the plugin, before the plugins that it depends on.
     ///
     /// Called once for each successful start. The children of the plugin are stopped afterwards.
-    /// After a timeout of 60 s the future is dropped, and the plugin counts as stopped.
+    /// After a timeout of 60 s the future is dropped, and the plugin counts as stopped. A
+    /// [shutdown](crate::Node::shutdown) of the node waits only until 7 s after its grace period.
     ///
     /// # Errors
     ///
-    /// An error is logged, and the plugin counts as stopped.
+    /// An error is logged, and the plugin counts as stopped. From
+    /// [`V0_1_4`](crate::BehaviorVersion::V0_1_4) on, it also fails a shutdown of the node.
     fn stop(&self, host: &Host) -> impl Future<Output = Result<()>> + Send {
         let _ = host;
         async { Ok(()) }

@@ -56,8 +56,9 @@ impl UnsavedChanges {
 
 /// The error for corrupt content.
 fn corruption_error(reason: impl Display) -> DatabaseFailure {
-    format!("{reason}; if the file is corrupt, delete it, and the node resyncs from its peers")
-        .into()
+    let advice = "if the file is corrupt, keep a copy and delete it; the node then resyncs from its \
+                  peers, or starts empty if none has the state";
+    format!("{reason}; {advice}").into()
 }
 
 /// A database error or a plain error message.

@@ -104,7 +104,10 @@ fn check_handed_over(hub: &ReplicatedHub, node: &Node) -> crate::error::Result<(
     let may_have_replica =
         has_replica || is_isolated(node) || has_had_peer && has_lost_member(node);
     if is_last && has_replica || has_unacked && may_have_replica {
-        return Err(Error::msg("cannot hand over shared state: no other replica has confirmed it"));
+        return Err(Error::msg(
+            "cannot hand over shared state: no other replica has confirmed this node's last writes, \
+             which may be lost; `persist_shared` would keep them",
+        ));
     }
     Ok(())
 }
@@ -130,7 +133,10 @@ async fn wait_for_peers(hub: &ReplicatedHub, node: &Node, is_push_only: bool) ->
     hub.notify_changed();
     let lagging = || {
         let mut peers = lagging_peers(hub, node, has_values);
-        peers.retain(|peer| !unresponsive.contains(peer));
+        // An unresponsive peer may only be slow, and is worth a wait for changes that no peer has.
+        if !is_push_only || !hub.with(|state| state.has_unacked_changes()) {
+            peers.retain(|peer| !unresponsive.contains(peer));
+        }
         peers
     };
     if wait_while_progressing(hub, node, || lagging().len()).await {

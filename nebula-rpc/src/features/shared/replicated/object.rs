@@ -30,6 +30,7 @@ impl ReplicatedObject {
     pub(super) fn open(node: &Node, kind: Kind, name: &str, decoder: EntryDecoder) -> Arc<Self> {
         let id = Arc::new(ObjectId { kind, name: name.to_owned() });
         let hub = ReplicatedHub::for_node(node);
+        hub.with(|state| state.has_application_objects |= !name.starts_with("nebula."));
         let handle = ObjectHandle { hub: Arc::clone(&hub.hub), id, decoder };
         Arc::new(Self { node: node.clone(), hub, handle })
     }

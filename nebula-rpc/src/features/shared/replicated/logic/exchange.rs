@@ -50,6 +50,8 @@ pub(crate) struct ReplicatedState {
     pub(crate) fetch_timeouts: u32,
     /// Why the last fetch failed.
     pub(crate) fetch_error: Option<String>,
+    /// Whether an object other than nebula's own was opened.
+    pub(crate) has_application_objects: bool,
     /// The last local change that any peer has acknowledged. `None` until a peer has answered.
     last_acked: Option<u64>,
     /// The error that prevents the on-disk copy from being updated.
@@ -113,6 +115,7 @@ impl ReplicatedState {
             fetches: 0,
             fetch_timeouts: 0,
             fetch_error: None,
+            has_application_objects: false,
             last_acked: None,
             storage_error: None,
             sent: 0,
@@ -221,9 +224,9 @@ impl ReplicatedState {
         self.fetch_error.clone().unwrap_or_else(|| "a transfer or the disk is slow".to_owned())
     }
 
-    /// Whether some local changes have not reached any peer.
+    /// Whether some local changes, which may be the application's, have not reached any peer.
     pub(crate) fn has_unacked_changes(&self) -> bool {
-        self.last_acked.unwrap_or(0) < self.replica.last_seq()
+        self.has_application_objects && self.last_acked.unwrap_or(0) < self.replica.last_seq()
     }
 
     pub(crate) fn has_had_peer(&self) -> bool {
