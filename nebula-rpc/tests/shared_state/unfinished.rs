@@ -240,17 +240,20 @@ async fn shutdown_reports_a_removal_that_is_stranded_with_another_member() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn handover_outlasts_a_stall_of_the_only_peer() {
-    let mut cluster = Cluster::new(10);
-    let old = start_with_pages(&mut cluster, 1).await;
-    let new = cluster.node("new").start().await;
-    new.shared(HITS).synced().await.unwrap();
-    cluster.pause(&old);
-    new.shared(HITS).add(1).unwrap();
-    let resume = async {
-        sleep(ms(2500)).await;
-        cluster.resume(&old);
-    };
-    tokio::join!(cluster.shutdown(&new), resume).0.unwrap();
-    assert_eq!(old.shared(HITS).get(), 1);
+async fn handover_outlasts_a_short_stall_of_the_only_peer_and_reports_a_long_one() {
+    for (stall, is_handed_over) in [(800, true), (2500, true), (20_000, false)] {
+        let mut cluster = Cluster::new(10);
+        let old = start_with_pages(&mut cluster, 1).await;
+        let new = cluster.node("new").start().await;
+        new.shared(HITS).synced().await.unwrap();
+        cluster.pause(&old);
+        new.shared(HITS).add(1).unwrap();
+        let resume = async {
+            sleep(ms(stall)).await;
+            cluster.resume(&old);
+        };
+        let (stopped, ()) = tokio::join!(cluster.shutdown(&new), resume);
+        assert_eq!(stopped.is_ok(), is_handed_over, "{stall}: {stopped:?}");
+        assert_eq!(old.shared(HITS).get(), i64::from(is_handed_over));
+    }
 }

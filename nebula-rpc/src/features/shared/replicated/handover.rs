@@ -20,7 +20,9 @@ use crate::client::reply::NodeRef;
 use crate::error::Error;
 use crate::features::shared::SharedError;
 use crate::features::shared::protocol::ExchangeProtocol as _;
-use crate::features::support::{DIRECTORY_TIMEOUT, application_services_stopped, since_epoch};
+use crate::features::support::{
+    DIRECTORY_TIMEOUT, application_services_stopped, others_serving, since_epoch,
+};
 use crate::node::Node;
 
 /// A node that started this recently may be about to join replication.
@@ -67,7 +69,7 @@ pub(super) async fn finish(
     hub.reject_writes();
     hub.with(|state| state.counters.close());
     let unresponsive = wait_for_peers(&hub, &node, true).await;
-    let result = check_handed_over(&hub, &node);
+    let result = check_handed_over(&hub, &node, &unresponsive);
     hub.close(SharedError::NodeStopped);
     retire_ids(&hub, &node, &unresponsive).await;
     result
@@ -75,7 +77,11 @@ pub(super) async fn finish(
 
 /// Warns if the cluster outlives state that only this node is known to have. Fails if another
 /// replica should have taken it.
-fn check_handed_over(hub: &ReplicatedHub, node: &Node) -> crate::error::Result<()> {
+fn check_handed_over(
+    hub: &ReplicatedHub,
+    node: &Node,
+    unresponsive: &[NodeRef],
+) -> crate::error::Result<()> {
     if hub.with(|state| state.has_pending_removals()) {
         return Err(Error::msg("cannot hand over removals from before the initial sync"));
     }
@@ -101,8 +107,9 @@ fn check_handed_over(hub: &ReplicatedHub, node: &Node) -> crate::error::Result<(
     }
     let has_replica = survivors.iter().flat_map(|it| &it.services).any(|it| it.name == SERVICE);
     let (has_unacked, has_had_peer) = hub.with(|it| (it.has_unacked_changes(), it.has_had_peer()));
-    let may_have_replica =
-        has_replica || is_isolated(node) || has_had_peer && has_lost_member(node);
+    // A peer that was just declared dead may not be among the departures yet.
+    let may_have_lost_peer = has_had_peer && (!unresponsive.is_empty() || has_lost_member(node));
+    let may_have_replica = has_replica || is_isolated(node) || may_have_lost_peer;
     if is_last && has_replica || has_unacked && may_have_replica {
         return Err(Error::msg(
             "cannot hand over shared state: no other replica has confirmed this node's last writes, \
@@ -133,8 +140,10 @@ async fn wait_for_peers(hub: &ReplicatedHub, node: &Node, is_push_only: bool) ->
     hub.notify_changed();
     let lagging = || {
         let mut peers = lagging_peers(hub, node, has_values);
-        // An unresponsive peer may only be slow, and is worth a wait for changes that no peer has.
-        if !is_push_only || !hub.with(|state| state.has_unacked_changes()) {
+        // An unresponsive peer may only be slow, and is worth a wait while no other has the state.
+        let has_taken_over = |peer: &NodeRef| hub.with(|state| state.has_handed_over(peer.id));
+        if !is_push_only || !has_values || others_serving(node, SERVICE).iter().any(has_taken_over)
+        {
             peers.retain(|peer| !unresponsive.contains(peer));
         }
         peers
