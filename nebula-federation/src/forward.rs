@@ -197,7 +197,7 @@ impl Handler for RouteHandler {
         true
     }
 
-    /// A call takes its place in the first poll, which runs no application code.
+    /// A call takes its ticket in the first poll, which runs no application code.
     fn prepare(&self, call: Incoming, key: [u8; 8]) -> Handled {
         self.start(call, key)
     }

@@ -73,7 +73,7 @@ impl Usage {
             (Arc::strong_count(it) - 1).saturating_sub(2 * (slots - it.available_permits()))
         });
         let has_key_slot = queues.keys.get(key).is_none_or(|it| it.available_permits() > 0);
-        // A full queue does not reject a call that needs no place in it.
+        // A full queue does not reject a call that need not wait.
         let may_wait = queues.waiting < MAX_WAITING && queues.waiting_bytes < MAX_WAITING_BYTES;
         let must_wait = waiting_for_key > 0 || !has_key_slot;
         if waiting_for_key >= MAX_WAITING_PER_KEY || must_wait && !may_wait {

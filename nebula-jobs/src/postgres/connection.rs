@@ -35,7 +35,7 @@ const SESSION_SHARING_DURATION: Duration = Duration::from_secs(30);
 /// An index build may wait for a backup.
 const INDEX_TIMEOUT: Duration = Duration::from_secs(86_400);
 const OPEN_ALL_ACTIVITY: &str = "open all database connections";
-const CANCEL_IS_OPTIONAL: &str = "the caller is told that the statement may have been applied";
+const CANCEL_IS_OPTIONAL: &str = "the error says that the statement may have been applied";
 
 /// The parameters of a statement.
 pub(crate) type Params<'a> = [(&'a (dyn ToSql + Sync), Type)];

@@ -145,7 +145,7 @@ impl Handler for HubService {
         true
     }
 
-    /// A forwarded call takes its place in the first poll, which does not block.
+    /// A forwarded call is sent in its first poll, which does not block.
     fn prepare(&self, call: Incoming, key: [u8; 8]) -> Handled {
         if METHODS.get(call.method).is_some_and(|it| it.1 == FORWARD) {
             return self.start_with_waker(call, key, Waker::noop());
