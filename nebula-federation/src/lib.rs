@@ -59,7 +59,7 @@
 //! | A node behind a bridge is lost. | The bridge retries on one other node if that is safe, and otherwise replies that the method may have run. |
 //! | A call crashes the node that serves it. | The caller and each bridge retry once, so the call can crash more than the usual two nodes. |
 //! | A remote service is gone or partitioned. | The bridge withdraws it within 3 s, and calls fail as not run. |
-//! | A call would loop, or exceed four hops between clusters. | It is denied. Nested calls inherit the list of visited clusters; background jobs do not. |
+//! | A call would loop, or exceed four hops between clusters. | It is denied. Nested calls inherit the list of visited clusters; casts and background jobs do not. |
 //!
 //! # Events
 //!

@@ -1,6 +1,6 @@
 //! Repairs the invariant that each ordering key with jobs has exactly one job whose turn it is.
 //!
-//! A unique index prevents a second turn. A trigger passes the turn on, so a key is stranded if its
+//! A unique index prevents a second turn. A trigger unblocks the next job, so a key is stranded if its
 //! job is deleted while that trigger is missing or disabled, as during a restore or on a subscriber.
 
 use tokio_postgres::types::Type;

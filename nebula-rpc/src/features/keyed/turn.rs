@@ -132,7 +132,7 @@ impl<T: Send + 'static> Drop for Turn<T> {
             Some(NextTurn::Grant(waiter, actor, run_time)) => {
                 // If the call was just cancelled, dropping the guard admits the next waiter.
                 let turn = Self::new(actors, self.id, Some(actor));
-                waiter.sender.send(Ok((turn, run_time))).discard("dropping the turn passes it on");
+                waiter.sender.send(Ok((turn, run_time))).discard("the call was cancelled");
             }
             Some(NextTurn::Activate(request)) => Self::new(actors, self.id, None).activate(request),
         }
