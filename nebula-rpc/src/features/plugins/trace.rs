@@ -27,7 +27,7 @@ use crate::service::plugin::{Around, Ended, Finished, Host, Inbound, Plugin, Ref
 /// | `error` | the reason, if a plugin rejected the call |
 ///
 /// Even without a plugin, a node emits a `debug` span for each call, which links the call to the
-/// caller's span (`nebula.serve`, in the guide on traces). This plugin applies to one service, has
+/// caller's span ([`nebula.serve`](crate::guide::metrics)). This plugin applies to one service, has
 /// a level that can be changed at run time, and records more about the outcome: how long the call
 /// ran, which plugin rejection ended it, and whether the reply is an application error. If both are
 /// enabled, this span is nested in `nebula.serve` and carries its ids.
