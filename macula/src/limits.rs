@@ -19,7 +19,7 @@ pub struct Limits {
     ///
     /// It also applies to each received stream item, but as at least 4 MiB. An oversized item of an
     /// input stream is a protocol error. Encoding stops at the limit, so an oversized value takes
-    /// less than twice the limit in memory.
+    /// less than twice the limit in memory. A limit is capped at just under 4 GiB.
     pub max_body: usize,
     /// Timeout for a peer to prove that it belongs to the realm, counted from its first packet: 5
     /// s. For the sake of slow links, a hub gives six times as long to peers over TCP, and to up to
@@ -119,7 +119,7 @@ impl Limits {
         // QUIC reads zero as no timeout, but keep-alive pings need an interval.
         let idle_timeout = if self.idle_timeout.is_zero() { MAX_WAIT } else { self.idle_timeout };
         Self {
-            max_body: self.max_body.min(isize::MAX.unsigned_abs()),
+            max_body: self.max_body.min(MAX_BODY_BYTES).min(isize::MAX.unsigned_abs()),
             admission_timeout: self.admission_timeout.min(MAX_WAIT),
             max_admissions: self.max_admissions.min(Semaphore::MAX_PERMITS),
             dial_timeout: self.dial_timeout.min(MAX_WAIT),
@@ -171,6 +171,8 @@ pub(crate) const MAX_LANE_BODY_BYTES: usize = 96 << 10;
 pub(crate) const MAX_LANE_FRAME_BYTES: usize = 128 << 10;
 /// Maximum bytes of a frame beyond its body, for headers and a few fields.
 pub(crate) const FRAME_OVERHEAD: usize = 20 << 10;
+/// The largest body whose frame length fits into its 32-bit field.
+const MAX_BODY_BYTES: usize = u32::MAX as usize - FRAME_OVERHEAD;
 const _: () = assert!(MAX_LANE_BODY_BYTES + FRAME_OVERHEAD <= MAX_LANE_FRAME_BYTES);
 /// Maximum bytes of a body or of items in one fragment on a lane: 96 KiB.
 pub(crate) const MAX_FRAGMENT_BYTES: usize = MAX_LANE_BODY_BYTES;
@@ -231,3 +233,14 @@ pub(crate) const MAX_SEED_FILE_BYTES: u64 = 256 << 10;
 pub(crate) const MAX_SEED_ADDRS: usize = 64;
 /// Maximum number of seeds and local nodes dialled concurrently: 64.
 pub(crate) const MAX_CONCURRENT_ATTEMPTS: usize = 64;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn largest_frame_fits_its_length_field() {
+        let limits = Limits { max_body: usize::MAX, ..Limits::default() }.checked();
+        assert!(u32::try_from(limits.max_frame()).is_ok());
+    }
+}

@@ -44,6 +44,8 @@ impl Context {
     /// ([`ReplyHeaderError::Over`]); the plugins' headers are still sent. Calls without reply
     /// headers have no overhead.
     ///
+    /// A reply stream sends its headers at its start, so it does not carry those added later.
+    ///
     /// # Errors
     ///
     /// [`ReplyHeaderError`] says which limit was exceeded, or why the header cannot be sent. The
