@@ -124,6 +124,14 @@ async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
             if names.is_empty() {
                 return Err(CommandError::NotRun("cannot remove the last voter".to_owned()));
             }
+            // A leader up to 0.1.3 would begin such a change, and could not finish or undo it.
+            let remaining = members.filter(|voter| names.contains(&voter.name));
+            let remaining = remaining.map(|it| VoterRow { is_outside: [false; 2], ..it.clone() });
+            if let Some(reason) = VoterRow::no_majority_reason(&Vec::from_iter(remaining)) {
+                return Err(CommandError::NotRun(format!(
+                    "cannot remove the voters: the rest would have no majority: {reason}"
+                )));
+            }
             voters.set(names).await.map_err(command_error)
         }
     }

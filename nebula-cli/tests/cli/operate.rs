@@ -138,6 +138,25 @@ async fn voters_are_added_and_removed() {
     cluster.node.lock("mail").await.unwrap().release().await;
 }
 
+/// A leader of release 0.1.3 would begin this change, and could neither finish nor undo it.
+#[tokio::test(flavor = "multi_thread")]
+async fn cli_itself_rejects_a_removal_that_leaves_no_majority() {
+    let cluster = TestCluster::start(&format!("cli-removal-{}", std::process::id())).await;
+    let mut nodes = Vec::new();
+    for name in ["db-2", "db-3"] {
+        let node = cluster.join(name).await;
+        Voter::in_memory().among(["db-1", "db-2", "db-3"]).start_on(&node).await.unwrap();
+        let advice = format!("`nebula voters add {name}`");
+        expect_soon(&cluster, &["voters", "--table"], 0, &advice).await;
+        nodes.push(node);
+    }
+    assert_output(&run(&cluster, &["voters", "add", "db-2", "db-3"]).await, 0, "");
+    nodes[1].shutdown().await.unwrap();
+    let removed = run(&cluster, &["voters", "remove", "db-2"]).await;
+    assert_output(&removed, 4, "the rest would have no majority: 2 of 2 voters are needed");
+    assert_output(&run(&cluster, &["voters", "remove", "db-3"]).await, 0, "");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn tables_fit_and_have_no_colours_when_the_terminal_is_plain() {
     let cluster = TestCluster::start(&format!("cli-narrow-{}", std::process::id())).await;
