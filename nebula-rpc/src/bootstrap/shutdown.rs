@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::{BoxFuture, Shared, WeakShared, join_all};
 use macula::sync::Mutex;
 use nebula_util::cancel::SpawnOnDrop;
 use nebula_util::discard::Discard as _;
@@ -23,6 +23,7 @@ use crate::node::feature::{FinalCheck, Stage};
 use crate::node::{Node, SharedNodeState};
 use crate::service::instance::{ServiceError, ServiceHandle};
 use crate::service::serving_node::ServingNode;
+use crate::service::unfinished::ShutdownResult;
 
 /// The minimum time for flushing the replies of calls that have just finished.
 const MIN_REPLY_FLUSH_TIME: Duration = Duration::from_millis(200);
@@ -101,21 +102,34 @@ impl Node {
 
     /// False for a node that a simulated crash has stopped.
     pub(super) fn has_shut_down(&self) -> bool {
-        self.has_stopped() && self.server().unfinished.shutdown.get().is_some()
+        self.has_stopped() && self.server().unfinished.shutdown.lock().is_some()
     }
 
     /// Begins the shutdown unless it has begun, and returns its result.
     pub(super) async fn shutdown_once(&self) -> Result<()> {
-        let begin = || {
-            let shutdown = self.clone().stop_gracefully();
-            shutdown.map(|result| result.map_err(Mutex::new).map_err(Arc::new)).boxed().shared()
-        };
-        self.server().unfinished.shutdown.get_or_init(begin).clone().await.map_err(|error| {
+        self.shared_shutdown().await.map_err(|error| {
             // The first waiter gets the error with its source, and the others its text.
             let mut error = error.lock();
             let copy = Error::from_display(&*error);
             std::mem::replace(&mut *error, copy)
         })
+    }
+
+    fn shared_shutdown(&self) -> Shared<BoxFuture<'static, ShutdownResult>> {
+        let node = self.clone();
+        let run = async move {
+            let stored = &node.server().unfinished.shutdown_result;
+            if let Some(result) = stored.get() {
+                return result.clone();
+            }
+            let result = node.clone().stop_gracefully().await;
+            stored.get_or_init(|| result.map_err(Mutex::new).map_err(Arc::new)).clone()
+        };
+        let mut running = self.server().unfinished.shutdown.lock();
+        let shutdown = running.as_ref().and_then(WeakShared::upgrade);
+        let shutdown = shutdown.unwrap_or_else(|| run.boxed().shared());
+        *running = shutdown.downgrade();
+        shutdown
     }
 
     fn stop_gracefully(self) -> BoxFuture<'static, Result<()>> {

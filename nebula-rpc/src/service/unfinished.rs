@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-use futures_util::future::{BoxFuture, Shared};
+use futures_util::future::{BoxFuture, WeakShared};
 use macula::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::error::Error;
 
-type ShutdownResult = Result<(), Arc<Mutex<Error>>>;
+pub(crate) type ShutdownResult = Result<(), Arc<Mutex<Error>>>;
+type RunningShutdown = WeakShared<BoxFuture<'static, ShutdownResult>>;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct UnfinishedWork {
@@ -20,8 +21,10 @@ pub(crate) struct UnfinishedWork {
     pub(crate) tasks: TaskTracker,
     /// Stop hooks that save data and have a timeout of their own, for which the shutdown waits.
     pub(crate) handovers: TaskTracker,
-    /// The shutdown, once it has begun. Any task that waits for it drives it.
-    pub(crate) shutdown: Arc<OnceLock<Shared<BoxFuture<'static, ShutdownResult>>>>,
+    /// The shutdown, once it has begun. Any task that waits for it drives it. Weak, because it
+    /// owns the node, which would leak if the runtime were dropped first.
+    pub(crate) shutdown: Arc<Mutex<Option<RunningShutdown>>>,
+    pub(crate) shutdown_result: Arc<OnceLock<ShutdownResult>>,
     failures: Arc<Mutex<BTreeSet<String>>>,
 }
 

@@ -5,12 +5,13 @@ use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use macula::MemoryNetwork;
 use nebula::plugin::{Host, Plugin};
 use nebula::prelude::*;
 use nebula::pubsub::Received;
 use nebula::server::{Children, Restart};
 use nebula::shared::{Counter, Key};
-use nebula::testing::{Cluster, ms};
+use nebula::testing::{Cluster, TestRealm, ms};
 use nebula::{BehaviorVersion, Service};
 use tokio::time::{sleep, timeout};
 
@@ -161,6 +162,23 @@ async fn second_shutdown_finishes_while_the_first_is_not_polled() {
     timeout(Duration::from_secs(1), &mut first).await.unwrap_err();
     timeout(Duration::from_secs(60), node.shutdown()).await.unwrap().unwrap_err();
     first.await.unwrap_err();
+}
+
+#[test]
+fn runtime_that_is_dropped_during_a_shutdown_frees_the_node() {
+    let (realm, dir) = (TestRealm::new(), tempfile::tempdir().unwrap());
+    // The second start needs the lock on the key file.
+    for _ in 0..2 {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        runtime.enable_all().start_paused(true).build().unwrap().block_on(async {
+            let node = realm.node("app").memory(MemoryNetwork::new(1), ([10, 0, 0, 1], 1).into());
+            let node = node.identity(dir.path().join("key")).serve(Spinner).start().await.unwrap();
+            let client = BusyClient::new(&node);
+            tokio::spawn(async move { client.spin().await });
+            sleep(ms(100)).await;
+            timeout(ms(1000), node.shutdown()).await.unwrap_err();
+        });
+    }
 }
 
 #[tokio::test(start_paused = true)]
