@@ -3,13 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use nebula::Node;
 use nebula::call::Replies;
 use nebula_jobs::admin::{self, JobCount, JobFilter, JobState, KnownQueue, MAX_ROWS};
 use nebula_jobs::tables::{self, INCOMPLETE_PREFIX, JobTablesClient, TableReport};
+use tokio::time::Instant;
 
 use super::causes::Subject;
 use super::finding::{Finding, notice, passed, problem};
