@@ -207,9 +207,7 @@ async fn dispatch(
         CliCommand::Top if output == Output::Table => top::top(node).await,
         // A single snapshot, for scripts.
         CliCommand::Top => inspect::nodes(node, ListScope::LiveAndLost, output).await,
-        CliCommand::Dashboard(dashboard) => {
-            dashboard::dashboard(node, &target.realm, dashboard).await
-        }
+        CliCommand::Dashboard(dashboard) => dashboard::dashboard(node, target, dashboard).await,
         // Already handled by the caller.
         CliCommand::Doctor { .. }
         | CliCommand::Lock(_)

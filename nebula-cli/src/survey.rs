@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::io::{self, IsTerminal as _};
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
@@ -27,6 +28,7 @@ use crate::rows::{
     IncidentRow, NamedReport, NodeRow, ServiceRow, VoterRow, incident_rows, node_rows,
     remote_nodes, served_rows, service_rows, voter_rows,
 };
+use crate::trust::issuers::read_issuers;
 
 /// Maximum number of nodes queried concurrently.
 pub(crate) const MAX_CONCURRENT_QUERIES: usize = 32;
@@ -94,6 +96,8 @@ pub(crate) struct CliTrust {
     pub(crate) id: NodeId,
     pub(crate) status: TrustStatus,
     pub(crate) revocations: Vec<Revocation>,
+    /// The trusted CAs that another trusted CA has issued, each with that issuer.
+    pub(crate) issuers: BTreeMap<String, String>,
 }
 
 /// A machine that holds a majority of a service.
@@ -150,6 +154,7 @@ impl ClusterSnapshot {
             id: node.id(),
             status: node.mesh().trust_status(),
             revocations: node.mesh().revocations(),
+            issuers: BTreeMap::new(),
         };
         // The listing fails only if there is no hub.
         let leaves = leaves.unwrap_or_default().with_lost_hubs(&snapshot.departures);
@@ -169,6 +174,14 @@ impl ClusterSnapshot {
             rejected_work_is_problem: node.behavior().rejected_work_is_problem,
             ..snapshot
         }
+    }
+
+    /// Adds what only the CLI's certificate directory tells.
+    pub(crate) fn with_issuers(mut self, certs: Option<&Path>) -> Self {
+        if let Some((cli, dir)) = self.cli.as_mut().zip(certs) {
+            cli.issuers = read_issuers(dir, &cli.status.authorities).unwrap_or_default();
+        }
+        self
     }
 
     pub(crate) fn new(

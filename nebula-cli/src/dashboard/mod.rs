@@ -31,6 +31,7 @@ use self::jobs::JobsCache;
 use self::summary::{JobChecks, SnapshotCache};
 use crate::cli;
 use crate::error::{CommandError, CommandResult};
+use crate::locate::TargetCluster;
 use crate::rows::{node_rows, served_rows};
 use crate::serve::bind;
 use crate::survey::{reports, watch_departures};
@@ -64,7 +65,7 @@ struct Dashboard {
 
 pub(crate) async fn dashboard(
     node: &Node,
-    realm: &str,
+    target: &TargetCluster,
     options: &cli::DashboardCommand,
 ) -> CommandResult {
     let listener = bind(options.listen).await?;
@@ -74,16 +75,16 @@ pub(crate) async fn dashboard(
     if address.ip().is_unspecified() {
         eprintln!("nebula: from other machines, replace `localhost` with this machine's name");
     }
-    let served = axum::serve(listener, router(node, realm, access)).await;
+    let served = axum::serve(listener, router(node, target, access)).await;
     served.map_err(|error| CommandError::NotRun(format!("cannot serve the dashboard: {error}")))
 }
 
-fn router(node: &Node, realm: &str, access: AccessRules) -> Router {
+fn router(node: &Node, target: &TargetCluster, access: AccessRules) -> Router {
     let dashboard = Arc::new(Dashboard {
         node: node.clone(),
-        realm: realm.to_owned(),
+        realm: target.realm.clone(),
         departures: watch_departures(node),
-        snapshot: SnapshotCache::default(),
+        snapshot: SnapshotCache::new(target.certs.as_ref().map(|it| it.dir.clone())),
         job_checks: Default::default(),
         metrics: ClusterMetrics::default(),
         jobs: JobsCache::default(),

@@ -2,6 +2,7 @@
 //! events and locks.
 
 use std::panic::resume_unwind;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,19 +30,26 @@ const MAX_INCIDENTS: usize = 500;
 const MAX_WORK_ROWS: usize = 300;
 
 /// Caches the latest snapshot.
-#[derive(Default)]
-pub(super) struct SnapshotCache(Mutex<Option<(Instant, Arc<ClusterSnapshot>)>>);
+pub(super) struct SnapshotCache {
+    certs: Option<PathBuf>,
+    latest: Mutex<Option<(Instant, Arc<ClusterSnapshot>)>>,
+}
 
 impl SnapshotCache {
+    pub(super) fn new(certs: Option<PathBuf>) -> Self {
+        Self { certs, latest: Mutex::default() }
+    }
+
     pub(super) async fn get(&self, node: &Node) -> Arc<ClusterSnapshot> {
         // Concurrent requests wait for the same snapshot.
-        let mut cached = self.0.lock().await;
+        let mut cached = self.latest.lock().await;
         if let Some((_, snapshot)) =
             cached.as_ref().filter(|(fetched_at, _)| fetched_at.elapsed() < CACHE_TTL)
         {
             return Arc::clone(snapshot);
         }
-        let snapshot = Arc::new(ClusterSnapshot::take(node, Attempts::One).await);
+        let snapshot = ClusterSnapshot::take(node, Attempts::One).await;
+        let snapshot = Arc::new(snapshot.with_issuers(self.certs.as_deref()));
         *cached = Some((Instant::now(), Arc::clone(&snapshot)));
         snapshot
     }

@@ -67,6 +67,7 @@ pub(crate) async fn doctor(
             wait_for_metrics(&node).await;
             let (snapshot, jobs) =
                 tokio::join!(ClusterSnapshot::take(&node, Attempts::Two), check_jobs(&node));
+            let snapshot = snapshot.with_issuers(target.certs.as_ref().map(|it| &*it.dir));
             findings.push(passed("cluster", describe_cluster(&target, &snapshot)));
             findings.extend(diagnose(&node, &snapshot, jobs));
             examined = Some(snapshot);

@@ -3,6 +3,7 @@
 mod authority;
 mod holders;
 pub(crate) mod issue;
+pub(crate) mod issuers;
 mod request;
 pub(crate) mod revoke;
 

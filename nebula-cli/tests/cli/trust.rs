@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use nebula::prelude::*;
 use tempfile::TempDir;
+use test_support::{TestCa, write_private};
 
 use crate::common::{Message, Store, UsersClient, visits};
 use crate::{assert_output, output, text};
@@ -223,6 +224,32 @@ async fn revoke_counts_leaves_and_doctor_guards_the_revocation() {
 
     let script = "nebula cert renew ops --ca next; nebula --certs ops doctor --table";
     ops.expect(script, 1, &format!("would drop the revocations of `{key}`, `till-7`")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_knows_the_root_of_a_trusted_intermediate() {
+    let ops = Workstation::new();
+    let root = TestCa::new();
+    let [old, new] = [(); 2].map(|()| root.intermediate_with(|_| ()));
+    let issue = |ca: &TestCa, name: &str, id: &str| {
+        let dir = ops.0.path().join(name);
+        write_private(&dir.join("ca.crt"), format!("{}{}", old.intermediates, root.root));
+        ca.issue(&dir, id);
+    };
+    issue(&old, "ops", "shop/admin/ops");
+    issue(&old, "db-1", "shop/member/db-1/db");
+    let db = ops.start("db-1", "db").await;
+    let doctor = "nebula --certs ops doctor --table --verbose";
+    let report = ops.shell(doctor).await;
+    assert!(!text(&report.stdout).contains("[ca-unused]"), "{report:?}");
+    assert!(text(&report.stdout).contains("the issuer of the trusted CA"), "{report:?}");
+
+    ops.expect("nebula --certs ops revoke printer --yes", 0, "").await;
+    db.shutdown().await.unwrap();
+    issue(&new, "ops", "shop/admin/ops");
+    issue(&new, "db-1", "shop/member/db-1/db");
+    let _db = ops.start("db-1", "db").await;
+    ops.expect(doctor, 1, "of `printer`, unless that CA was in their admin's `tls.crt`").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

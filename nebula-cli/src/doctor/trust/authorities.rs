@@ -27,7 +27,7 @@ pub(super) fn check_authorities(members: &Members<'_>, cli: Option<&CliTrust>) -
     let mut nodes = members.clone();
     nodes.live.extend(cli.map(|cli| ("this CLI", Some(&cli.status))));
     let check = |authority: &String| {
-        let short_id: String = authority.chars().take(8).collect();
+        let short_id = shorten(authority);
         let is_holder = |it: &Certificate| it.authority == *authority;
         let holders = nodes.names(|it| it.certificate.as_ref().is_some_and(is_holder));
         let hidden_holders =
@@ -69,15 +69,23 @@ fn check_unused(
     let revocations = cli.iter().flat_map(|cli| &cli.revocations);
     let signed = revocations.filter(|it| it.authority == authority);
     let revoked = Vec::from_iter(signed.map(|it| format!("`{}`", it.name)));
+    let mut issuers = cli.iter().flat_map(|cli| &cli.issuers);
     if !revoked.is_empty() {
-        return problem(
-            FindingId::CaHasRevocations,
-            format!(
-                "removing CA {short_id} would drop the revocations of {}",
-                join_limited(&revoked, 8)
-            ),
-            "first repeat those that cover a certificate of another CA, as an admin of that CA",
-        );
+        let revoked = join_limited(&revoked, 8);
+        let mut text = format!("removing CA {short_id} would drop the revocations of {revoked}");
+        // Nodes keep a revocation whose chain leads to the root, but the CLI cannot see that chain.
+        if issuers.any(|(intermediate, _)| intermediate == authority) {
+            text += ", unless that CA was in their admin's `tls.crt`";
+        }
+        let remedy =
+            "first repeat those that cover a certificate of another CA, as an admin of that CA";
+        return problem(FindingId::CaHasRevocations, text, remedy);
+    }
+    // The intermediate has a finding of its own.
+    if let Some((intermediate, _)) = issuers.find(|(_, issuer)| *issuer == authority) {
+        let issued = shorten(intermediate);
+        let text = format!("all nodes trust CA {short_id}, the issuer of the trusted CA {issued}");
+        return passed(CHECK, text);
     }
     let known_hash = cli.map_or(0, |cli| cli.status.revocations_hash);
     let remedy = if let Some(names) =
@@ -97,6 +105,10 @@ fn check_unused(
     };
     let text = format!("all nodes trust CA {short_id}, which has certified none of them");
     notice(FindingId::CaUnused, text, members.unless_lost(&remedy))
+}
+
+fn shorten(authority: &str) -> String {
+    authority.chars().take(8).collect()
 }
 
 /// The names in the certificates of hidden nodes, if there are any.
