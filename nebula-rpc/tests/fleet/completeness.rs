@@ -3,6 +3,7 @@
 use nebula::BehaviorVersion::{V0_1_3, V0_1_4};
 use nebula::nodes::{Selector, node};
 use nebula::prelude::*;
+use nebula::testing::ms;
 use tokio::time::{Instant, sleep};
 
 use crate::fleet::fixture::*;
@@ -54,6 +55,25 @@ async fn call_of_a_leaf_misses_a_member_that_only_the_topology_of_the_providers_
     let sales = SalesClient::new(&fleet.leaves[0]);
     assert_eq!(sales.caller().on(sel!(&db)).all().await.unwrap().missing(), ["db-2"]);
     assert!(sales.caller().on(sel!(&db)).failover_if(|_| true).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_of_a_leaf_is_incomplete_while_its_hub_fetches_the_topology() {
+    let mut fleet = Fleet::new(1);
+    fleet.start(1, 1).await;
+    let topology = Topology::new().node("db-1", ["db"]).unwrap().node("db-2", ["db"]).unwrap();
+    let db = fleet.node("member", "db-1", "db").with(|it| it.topology(topology)).start().await;
+    db.serve(nebula::Service::new(Ledger).open_to_leaves()).await.unwrap();
+    fleet.cluster.settle().await;
+    let sales = SalesClient::new(&fleet.leaves[0]);
+    // The hub reads the member's clock now, but needs no topology.
+    sales.caller().to(db.id()).await.unwrap();
+    fleet.cluster.link(&fleet.hubs[0], &db).delay(ms(600));
+    sleep(10 * SECOND).await;
+    for missing in ["(unknown replica 1)", "db-2"] {
+        let replies = sales.caller().on(sel!(&db)).all().await.unwrap();
+        assert!(replies.all_ok() && replies.missing() == [missing], "{replies:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -199,7 +199,7 @@ impl Hub {
                     (&lookup.filter, lookup.limit > SAMPLE_SIZE)
                 {
                     let roster = settled_roster(node.calling_node(), &method.service, selector);
-                    timeout_at(halfway, roster).await.discard("the known members must do");
+                    timeout_at(halfway, roster).await.discard("the listing is then incomplete");
                 }
                 let mut listing = members.list(mesh, &lookup, method).await;
                 if let (Filter::Selector(selector), false) = (&lookup.filter, listing.is_truncated)
@@ -273,10 +273,13 @@ fn add_missing_members(
         listing.nodes.iter().map(|it| NodeRef { id: it.id, name: it.name.as_str().into() }),
     );
     let revision = node.live.revision();
-    let roster =
-        CallRoster::for_service(node, (&method.service, selector), &listed, revision).nodes;
-    listing.missing.extend(roster.missing.iter().cloned());
-    listing.unlisted.unnamed_replicas = roster.unnamed_for(node.mesh.is_isolated()) as u64;
+    let roster = CallRoster::for_service(node, (&method.service, selector), &listed, revision);
+    // A topology that has not arrived may declare further members.
+    let is_pending = roster.fetching_since.is_some() && roster.topology.is_none();
+    let at_least = usize::from(is_pending && node.behavior.reports_unlisted_nodes);
+    let unnamed = roster.nodes.unnamed_for(node.mesh.is_isolated()).max(at_least);
+    listing.missing.extend(roster.nodes.missing.iter().cloned());
+    listing.unlisted.unnamed_replicas = unnamed as u64;
     for node in listed.iter() {
         listing.missing.remove(&*node.name);
     }
