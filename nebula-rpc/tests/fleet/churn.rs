@@ -76,6 +76,28 @@ async fn drained_hub_has_no_leaves_until_it_is_resumed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn unresponsive_leaf_is_not_handed_over_until_it_moves_or_disconnects() {
+    for (recovers, counts) in [(true, [0, 2]), (false, [0, 1])] {
+        let mut fleet = Fleet::new(1);
+        let (web, till) = fleet.start(1, 2).await;
+        fleet.add_hub(|hub| hub).await;
+        fleet.cluster.settle().await;
+        let drain = |within| web.cluster().drain(fleet.hubs[0].id(), within);
+        fleet.cluster.pause(&fleet.leaves[0]);
+        let busy = drain(5 * SECOND).await.unwrap();
+        sleep(SECOND).await;
+        assert!(!till.name().all().await.unwrap().is_complete());
+        assert_eq!(busy, ["nebula.hub"]);
+        if recovers {
+            fleet.cluster.resume(&fleet.leaves[0]);
+        }
+        assert_eq!(drain(40 * SECOND).await.unwrap(), [""; 0]);
+        assert_eq!(fleet.counts(), counts);
+        assert!(till.name().all().await.unwrap().is_complete());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn leaf_that_has_just_attached_after_a_long_backoff_is_handed_over() {
     let mut fleet = Fleet::new(1);
     let (web, _) = fleet.start(2, 0).await;

@@ -324,8 +324,9 @@ pub(crate) async fn hand_over(node: &Node, within: Duration) -> bool {
     let deadline = deadline_after(within);
     events::report_positions(node);
     let has_other_hub = mesh.redirect_leaves(within / 2);
-    // A leaf that is offline does not answer its redirect.
-    let has_leaves = || mesh.leaves().iter().any(|leaf| leaf.round_trip().is_some());
+    // An unresponsive leaf may only be slow. If it is offline, its connection times out.
+    let counts_all = node.behavior().reports_unlisted_nodes;
+    let has_leaves = || mesh.leaves().iter().any(|leaf| counts_all || leaf.round_trip().is_some());
     while has_other_hub && has_leaves() && Instant::now() < deadline && !mesh.accepts_leaves() {
         sleep(HANDOVER_POLL_INTERVAL).await;
     }
