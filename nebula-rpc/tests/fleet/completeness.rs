@@ -100,6 +100,29 @@ async fn lost_hub_may_hide_a_leaf_from_a_name_without_host_and_from_failover_if(
 }
 
 #[tokio::test(start_paused = true)]
+async fn name_without_host_finds_a_leaf_that_the_dht_lacks() {
+    for far in 1..4 {
+        let mut fleet = Fleet::new(1);
+        let (web, till) = fleet.start(4, 0).await;
+        let _near = fleet.start_at_hub("till@a", 1, 0).await;
+        let leaf = fleet.start_at_hub("caller", 2, 0).await;
+        let hub = &fleet.hubs[far];
+        for other in fleet.hubs.iter().chain([&web]).filter(|it| it.id() != hub.id()) {
+            fleet.cluster.link(hub, other).delay(ms(200));
+        }
+        sleep(10 * SECOND).await;
+        let _far = fleet.start_at_hub("till@b", 3, far).await;
+        sleep(ms(10)).await;
+        let from_leaf = TillClient::new(&leaf);
+        let (found, replies) = tokio::join!(
+            async { till.name().on(node("till")).failover_if(|name| name != "till@b").await },
+            async { from_leaf.name().on(node("till")).all().await.unwrap() },
+        );
+        assert_eq!((&*found.unwrap(), replies.ok().count()), ("till@b", 2), "{replies:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn failover_if_asks_more_leaves_than_a_sample() {
     let mut fleet = Fleet::new(1);
     let (_, till) = fleet.start(1, 20).await;

@@ -175,7 +175,8 @@ impl Fleet {
         let device = Node::builder(name).realm("testing").cookie("of a cluster in a test");
         let device = device.memory(self.cluster.network().clone(), ([10, 9, 0, host], 7000).into());
         let device = device.seed(self.hubs[hub].local_addr().to_string());
-        device.serve(Device { name: name.into(), ..Device::default() }).start().await.unwrap()
+        let service = Service::new(Device { name: name.into(), ..Device::default() });
+        device.serve(service.open_to_leaves()).start().await.unwrap()
     }
 
     pub(crate) fn hub_of(&self, leaf: &Node) -> TestNode {

@@ -187,6 +187,8 @@ impl Hub {
             decode_request::<Lookup>(&call.body).map_err(|it| invalid(&it.to_string()))?;
         if is_from_leaf {
             lookup.is_for_leaf = true;
+            // The request does not say whether any of the matching leaves will do.
+            lookup.awaits_slow_hubs = true;
             lookup.limit = lookup.limit.min(MAX_LISTED_FOR_LEAF as u32);
         }
         let now = Instant::now();

@@ -185,7 +185,12 @@ async fn ask_owners(
     {
         listing.merge(part);
     }
-    listing.nodes.iter().any(|node| node.round_trip.is_some()).then_some(listing)
+    let responsive = || listing.nodes.iter().filter(|it| it.round_trip.is_some());
+    responsive().next()?;
+    // The DHT may lag or lack a hub, so it cannot show that no further leaf matches.
+    let is_enough =
+        !lookup.awaits_slow_hubs || lookup.filter.is_exhausted_by(responsive().map(|it| &*it.name));
+    is_enough.then_some(listing)
 }
 
 async fn ask(
