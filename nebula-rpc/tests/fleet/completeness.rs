@@ -135,6 +135,27 @@ async fn failover_if_asks_more_leaves_than_a_sample() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn failover_if_of_a_leaf_asks_a_member_that_has_just_joined() {
+    struct Fixed(&'static str);
+
+    impl Sales for Fixed {
+        async fn caller(&self, _: &Context) -> String {
+            self.0.into()
+        }
+    }
+
+    let mut fleet = Fleet::new(1);
+    fleet.start(1, 1).await;
+    let sales = SalesClient::new(&fleet.leaves[0]);
+    for name in ["db-1", "db-2"] {
+        let db = fleet.node("member", name, "db").start().await;
+        db.serve(nebula::Service::new(Fixed(name)).open_to_leaves()).await.unwrap();
+        sleep(2 * SECOND).await;
+        assert_eq!(sales.caller().failover_if(|it| it != "db-2").await.unwrap(), name);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn list_of_leaves_misses_a_lost_hub_for_as_long_as_calls_do() {
     let mut fleet = Fleet::new(1);
     let (web, till) = fleet.start(2, 1).await;

@@ -92,6 +92,7 @@ impl<'a> HubQuery<'a> {
             is_for_leaf,
             pings,
             awaits_slow_hubs,
+            tries_all,
         };
         Ok(Self { local_node, plan, locations, lookup, began: Instant::now(), backoff: BACKOFF })
     }

@@ -121,6 +121,7 @@ impl ClusterHandle<'_> {
                 is_for_leaf: false,
                 pings: false,
                 awaits_slow_hubs: false,
+                tries_all: false,
             };
             let roster = &node.feature::<super::Fleets>().locations.roster;
             let found = look_up(node.mesh(), roster, &lookup, true, deadline_after(TIMEOUT)).await;

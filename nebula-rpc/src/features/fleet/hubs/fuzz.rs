@@ -100,6 +100,7 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
             is_for_leaf: true,
             pings: true,
             awaits_slow_hubs: false,
+            tries_all: false,
         })
     };
     let reply = |format| {

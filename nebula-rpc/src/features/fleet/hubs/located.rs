@@ -65,8 +65,11 @@ impl Located {
             listing.missing.iter().all(|it| !listing.reasons.contains_key(it))
                 && locations.iter().all(|it| it.round_trip.is_some())
         };
+        let is_exhausted = lookup.filter.is_exhausted_by(nodes.iter().map(|it| &*it.name));
         let ttl = match lookup.kind {
             _ if nodes.is_empty() || lookup.pings => Duration::ZERO,
+            // A member that joins may have what the others lack.
+            _ if lookup.tries_all && !is_exhausted => TTL,
             NodeKind::Members if is_settled() => MEMBERS_TTL,
             _ => TTL,
         };
@@ -78,8 +81,7 @@ impl Located {
         };
         listing.hubs.clear();
         Self {
-            may_match_more: lookup.kind == NodeKind::Leaves
-                && !lookup.filter.is_exhausted_by(nodes.iter().map(|it| &*it.name)),
+            may_match_more: lookup.kind == NodeKind::Leaves && !is_exhausted,
             nodes: nodes.into(),
             locations,
             summary: listing,

@@ -38,6 +38,9 @@ pub(crate) struct Lookup {
     /// The result of a unicast call depends on which nodes are listed, so the first will not do.
     #[serde(skip)]
     pub(crate) awaits_slow_hubs: bool,
+    /// The call's result may say that every provider has declined.
+    #[serde(skip)]
+    pub(crate) tries_all: bool,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
