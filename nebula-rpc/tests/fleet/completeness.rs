@@ -167,6 +167,23 @@ async fn list_of_leaves_misses_a_lost_hub_for_as_long_as_calls_do() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn hub_that_is_too_slow_for_a_unicast_call_is_not_taken_for_empty() {
+    let mut fleet = Fleet::new(1);
+    let (web, till) = fleet.start(2, 0).await;
+    let _devices = [fleet.start_at_hub("near", 1, 0).await, fleet.start_at_hub("far", 2, 1).await];
+    fleet.cluster.link(&web, &fleet.hubs[1]).delay(ms(600));
+    sleep(10 * SECOND).await;
+    let among = || till.name().among(["far", "near"]);
+    assert_eq!(&*among().reply().await.unwrap().node.name, "near");
+    for call in
+        [among(), till.name().on(node("far") | node("near")), till.name().on(Selector::any())]
+    {
+        assert!(call.failover_if(|name| name != "far").await.is_err());
+    }
+    assert_eq!(Vec::from_iter(among().all().await.unwrap().ok()), ["far", "near"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn lost_hub_stays_missing_through_a_fast_rolling_restart() {
     let mut fleet = Fleet::new(1);
     let (mut web, _) = fleet.start(2, 1).await;
