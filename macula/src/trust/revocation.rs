@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use nebula_util::discard::Discard as _;
 use serde::{Deserialize, Serialize};
 
 use super::folder::CertFolder;
@@ -173,6 +174,9 @@ pub(crate) fn check_own(certs: &CertFolder, entries: &[Bytes]) -> Result<(), Cer
 #[derive(Debug, Default)]
 pub(crate) struct RevocationSet {
     entries: BTreeMap<String, Entry>,
+    /// By name and CA, the latest entry that an admin of another CA has superseded. It is not
+    /// replicated, and returns if that other CA is removed.
+    superseded: BTreeMap<(String, String), Entry>,
     /// Entries that this node enforces, but neither lists nor replicates. Those in the files of a
     /// hidden node are private, so that merely connecting never changes a cluster.
     private: BTreeMap<String, Entry>,
@@ -220,6 +224,7 @@ impl RevocationSet {
     pub(crate) fn insert(&mut self, entry: Entry) -> Result<bool, RevokeError> {
         match self.entries.get(&entry.revocation.name) {
             Some(known) if known.revocation.issued_until >= entry.revocation.issued_until => {
+                self.keep_superseded(entry);
                 return Ok(false);
             }
             Some(known) => self.set_hash ^= known.statement_hash(),
@@ -227,8 +232,21 @@ impl RevocationSet {
             None => {}
         }
         self.set_hash ^= entry.statement_hash();
-        self.entries.insert(entry.revocation.name.clone(), entry);
+        if let Some(earlier) = self.entries.insert(entry.revocation.name.clone(), entry) {
+            self.keep_superseded(earlier);
+        }
         Ok(true)
+    }
+
+    fn keep_superseded(&mut self, entry: Entry) {
+        let Revocation { name, authority, issued_until, .. } = &entry.revocation;
+        let key = (name.clone(), authority.clone());
+        let covers = |Entry { revocation: it, .. }: &Entry| {
+            it.authority == *authority && it.issued_until >= *issued_until
+        };
+        if !self.entries.get(name).into_iter().chain(self.superseded.get(&key)).any(covers) {
+            self.superseded.insert(key, entry);
+        }
     }
 
     pub(crate) fn reject(&mut self, bytes: &[u8]) {
@@ -253,9 +271,10 @@ impl RevocationSet {
         }
     }
 
-    /// The encoded entries, including the private ones, whose signer's CA is not among these.
+    /// The encoded entries of all kinds whose signer's CA is not among these.
     pub(crate) fn under_other_cas(&self, authorities: &[String]) -> Vec<Bytes> {
-        let all = self.entries.values().chain(self.private.values());
+        let all =
+            self.entries.values().chain(self.private.values()).chain(self.superseded.values());
         let others = all.filter(|it| !authorities.contains(&it.revocation.authority));
         others.map(|entry| entry.bytes.clone()).collect()
     }
@@ -264,7 +283,9 @@ impl RevocationSet {
     pub(crate) fn update_authority(&mut self, verified: &Entry) {
         let Revocation { name, authority, .. } = &verified.revocation;
         let known = self.entries.get_mut(name).into_iter().chain(self.private.get_mut(name));
-        for entry in known.filter(|it| it.encoding_id == verified.encoding_id) {
+        let superseded = self.superseded.range_mut((name.clone(), String::new())..);
+        let superseded = superseded.map_while(|(key, entry)| (key.0 == *name).then_some(entry));
+        for entry in known.chain(superseded).filter(|it| it.encoding_id == verified.encoding_id) {
             entry.revocation.authority.clone_from(authority);
         }
     }
@@ -289,6 +310,9 @@ impl RevocationSet {
         let dropped = self.entries.extract_if(.., |_, entry| !is_trusted(entry));
         let dropped = dropped.map(|(_, entry)| entry.revocation).collect();
         self.set_hash = self.entries.values().fold(0, |all, entry| all ^ entry.statement_hash());
+        for entry in std::mem::take(&mut self.superseded).into_values().filter(is_trusted) {
+            self.insert(entry).discard("its name had a slot");
+        }
         self.rejected.clear();
         dropped
     }
@@ -318,6 +342,12 @@ impl RevocationSet {
     /// The encoded entries, sorted by name.
     pub(crate) fn encoded(&self) -> Vec<Bytes> {
         self.missing_in(&[])
+    }
+
+    /// The [encoded](Self::encoded) entries, followed by the superseded ones.
+    pub(crate) fn to_store(&self) -> Vec<Bytes> {
+        let superseded = self.superseded.values().map(|entry| entry.bytes.clone());
+        self.encoded().into_iter().chain(superseded).collect()
     }
 
     /// The revocations, sorted by name.

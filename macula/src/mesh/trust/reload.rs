@@ -67,7 +67,8 @@ impl LoadedTrust {
                 if builder.hidden || certificate.is_leaf() {
                     let entry = Entry::verify(&bytes, verifier);
                     log_ignored(entry.and_then(|entry| revocations.insert_private(entry)).err());
-                } else if revocations.wants(&bytes) {
+                } else if verifier.authorities.len() > 1 || revocations.wants(&bytes) {
+                    // With several CAs, a superseded entry may outlast its successor.
                     let entry = Entry::verify(&bytes, verifier);
                     log_ignored(entry.and_then(|entry| revocations.insert(entry)).err());
                 }

@@ -59,8 +59,9 @@ impl Mesh {
     /// - A certificate counts as issued at the start of its validity. If the issuer's clock is
     ///   ahead, that is in the future. `nebula revoke` allows for this only for connected nodes:
     ///   for an offline node, set `--before` to the time that `nebula cert show` prints.
-    /// - Only the latest revocation of a name is kept. To replace it, as during a change of the CA,
-    ///   give a time that is at least one second later.
+    /// - Only the latest revocation of a name spreads. To replace it, as during a change of the CA,
+    ///   give a time that is at least one second later. If its CA is removed, nodes return to an
+    ///   earlier one of another CA that they had received.
     /// - A node that is partitioned, or starts without its `.revoked` file, admits the holder until
     ///   it connects to a node that has the revocation. `nebula doctor` warns if no node can write
     ///   that file.
@@ -198,7 +199,7 @@ impl TrustEnforcer {
                 let summary = revocations.set_hash();
                 let is_stored = summary == self.local.trust.stored.load(Ordering::Relaxed);
                 (!is_stored && !revocations.is_unconfirmed)
-                    .then(|| (summary, revocations.encoded()))
+                    .then(|| (summary, revocations.to_store()))
             };
             if let Some((summary, entries)) = unstored {
                 let sources = Arc::clone(&sources);

@@ -218,6 +218,44 @@ async fn renewed_admin_carries_only_its_own_revocations_over_to_the_new_ca() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn revocation_outlasts_a_later_one_whose_ca_is_removed() {
+    for restarts in [false, true] {
+        let (hosts, next) = (Hosts::new(), TestCa::new());
+        for host in [1, ADMIN, ADMIN + 1] {
+            hosts.write(host, "ca.crt", &(hosts.ca.root.clone() + &next.root));
+        }
+        next.issue(&hosts.dir(1), "shop/member/n1");
+        next.issue(&hosts.dir(2), "shop/member/n2");
+        next.issue(&hosts.dir(ADMIN), "shop/admin/new");
+        // Without a configuration directory, no file could restore the revocation.
+        let diskless = Mesh::builder("n1").realm("shop").certs(hosts.dir(1));
+        let diskless = diskless.memory(hosts.network.clone(), addr(1));
+        let mut member = if restarts { hosts.server(1) } else { diskless }.start().await.unwrap();
+        let new = hosts.builder(ADMIN, "new").certs(hosts.dir(ADMIN)).hidden(true);
+        let admins = [new.start().await.unwrap(), hosts.hidden(ADMIN + 1, "admin", "old").await];
+        for (admin, ahead) in admins.iter().zip([0, 60]) {
+            admin.revoke("n2", SystemTime::now() + ahead * SECOND).unwrap();
+            sleep(LIMIT).await;
+            admin.abort();
+            assert_eq!(member.revocations()[0].signer, admin.name());
+        }
+        if restarts {
+            member.shutdown(Duration::ZERO).await;
+            hosts.network.unplug(addr(1));
+            // The exported file is read first, and has only the later entry.
+            hosts.write(1, "revoked.pem", &member.export_revocations());
+            member = hosts.server(1).start().await.unwrap();
+            sleep(LIMIT).await;
+        }
+
+        hosts.write(1, "ca.crt", &next.root);
+        sleep(RELOAD_TIME).await;
+        let holder = hosts.server(2).start().await.unwrap();
+        assert!(rejection(&holder, &[member]).await.contains("`n2` is revoked"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn revocation_outlasts_the_replacement_of_an_intermediate_by_its_root() {
     let hosts = Hosts::new();
     let issuer = hosts.trust_intermediate([1, ADMIN]);
