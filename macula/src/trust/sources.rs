@@ -244,10 +244,8 @@ impl TrustSources {
         invalid(&load::path_in(&self.certs.clone().unwrap_or_default()), reason)
     }
 
-    /// The error for CAs that would reject all other members.
-    pub(crate) fn isolating_authorities(&self) -> TrustError {
-        let reason = "its CAs have certified none of the other members; keep the previous CA in \
-            the file until they are renewed, or restart the node";
+    /// The error for valid CAs that this node cannot adopt.
+    pub(crate) fn unusable_authorities(&self, reason: &str) -> TrustError {
         invalid(&self.certs.clone().unwrap_or_default().join(CA_FILE), reason)
     }
 

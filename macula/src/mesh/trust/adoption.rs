@@ -46,19 +46,31 @@ impl Candidates {
 
 impl TrustEnforcer {
     /// Updates `policy`, and returns the subjects and errors of the parts that it has not adopted.
+    /// `revocations` is `None` if their files are invalid.
     pub(super) fn adopt(
         &self,
         policy: &mut TrustPolicy,
         sources: &TrustSources,
         candidates: Candidates,
-        revocations: &[Bytes],
+        revocations: Option<&[Bytes]>,
     ) -> Vec<(&'static str, String)> {
         let adopt_certs = |policy: &mut TrustPolicy, certs: ReadCerts| {
             let Some(certs) = certs? else { return Ok(()) };
-            let renewed = self.renew(policy, certs, revocations);
+            let current = policy.certs.iter().flat_map(|it| &it.verifier.authorities);
+            let is_new = |authority| current.clone().all(|it| it != authority);
+            if revocations.is_none() && certs.verifier.authorities.iter().any(is_new) {
+                return Err(sources.unusable_authorities(
+                    "its new CA would admit revoked nodes, because the revocations cannot be \
+                     read; correct their file",
+                ));
+            }
+            let renewed = self.renew(policy, certs, revocations.unwrap_or_default());
             let renewed = renewed.map_err(|error| sources.certificate_error(error))?;
             if self.would_isolate(policy, &renewed) {
-                return Err(sources.isolating_authorities());
+                return Err(sources.unusable_authorities(
+                    "its CAs have certified none of the other members; keep the previous CA in \
+                     the file until they are renewed, or restart the node",
+                ));
             }
             *policy = renewed;
             Ok(())

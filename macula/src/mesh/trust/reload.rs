@@ -261,7 +261,7 @@ impl TrustEnforcer {
             Ok(cookies) => policy.cookies = cookies,
             Err(error) => errors.push(("cluster secret", error)),
         }
-        let in_files = reloaded.revocations.as_deref().unwrap_or_default();
+        let in_files = reloaded.revocations.as_deref().ok();
         errors.extend(self.adopt(&mut policy, sources, reloaded.candidates, in_files));
         if let Some(certs) = &policy.certs {
             self.sign_revocations_again(certs).await;

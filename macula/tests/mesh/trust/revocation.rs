@@ -185,6 +185,27 @@ async fn revocation_by_the_admin_of_another_ca_is_ignored() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn invalid_file_of_revocations_delays_a_new_ca_but_not_a_removal() {
+    let (hosts, other) = (Hosts::new(), Hosts::new());
+    let members = hosts.start(1).await;
+    let _member = other.start(1).await;
+    let exported = revoke(&other, "n2").await.export_revocations();
+    let (truncated, both) = (&exported[..200], hosts.ca.root.clone() + &other.ca.root);
+    hosts.write(2, "ca.crt", &both);
+    other.ca.issue(&hosts.dir(2), "shop/member/n2");
+    let holder = hosts.server(2).start().await.unwrap();
+    for (revoked, trusted, authorities) in
+        [(truncated, &both, 1), (&*exported, &both, 2), (truncated, &hosts.ca.root, 1)]
+    {
+        hosts.write(1, "revoked.pem", revoked);
+        hosts.write(1, "ca.crt", trusted);
+        sleep(RELOAD_TIME).await;
+        rejection(&holder, &members).await;
+        assert_eq!(members[0].trust_status().authorities.len(), authorities);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn renewed_admin_carries_only_its_own_revocations_over_to_the_new_ca() {
     let (hosts, next) = (Hosts::new(), TestCa::new());
     (1..=3).for_each(|host| hosts.write(host, "ca.crt", &(hosts.ca.root.clone() + &next.root)));
