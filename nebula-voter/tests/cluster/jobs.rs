@@ -11,7 +11,7 @@ use nebula::{Children, Service, plugin};
 use nebula_voter::{RunningVoter, Voter};
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::{SECOND, run};
+use crate::fixture::{SECOND, run, start_group};
 
 const NAMES: [&str; 3] = ["one", "two", "three"];
 const PERIOD: u32 = 20;
@@ -187,4 +187,24 @@ fn job_does_not_run_again_because_its_node_is_restarted() {
         let count = count_runs(seed, has_voter, crashes);
         assert_eq!(count, 1, "has_voter: {has_voter}, crashes: {crashes}");
     }
+}
+
+/// The initial sync cannot complete, because the only other replica has not loaded its file.
+#[test]
+fn job_waits_at_most_one_period_for_its_last_run() {
+    let data = tempfile::tempdir().unwrap();
+    std::fs::write(data.path().join("shared.redb"), "damaged").unwrap();
+    run(9, async |mut cluster| {
+        let store = start_group(&mut cluster, &["store"], None).await.remove(0).0;
+        store.persist_shared(data.path()).await.unwrap_err();
+        let web = cluster.node("web").start().await;
+        let (sender, mut runs) = tokio::sync::mpsc::unbounded_channel();
+        let began = Instant::now();
+        web.every("invoices", PERIOD * SECOND, move |_| {
+            sender.send(began.elapsed().as_secs() as u32).unwrap();
+            async {}
+        });
+        sleep((2 * PERIOD + 5) * SECOND).await;
+        assert_eq!([runs.try_recv(), runs.try_recv()], [Ok(PERIOD), Ok(2 * PERIOD)]);
+    });
 }

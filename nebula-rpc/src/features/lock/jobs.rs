@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use nebula_supervisor::children::Outcome;
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::last_run::{LastRun, LastRunStore};
 use super::session::{LockManager, LockPurpose};
@@ -103,10 +103,12 @@ where
         let is_running = AtomicBool::new(false);
         let runs = async {
             let _job = manager.running_jobs.token();
-            let find = last_runs.find(&node, &manager, &name);
-            let Some(mut last) = manager.stopping_jobs.run_until_cancelled(find).await else {
+            // After one period under this lock, a run is due regardless of the last one.
+            let find = timeout(period, last_runs.find(&node, &manager, &name));
+            let Some(found) = manager.stopping_jobs.run_until_cancelled(find).await else {
                 return;
             };
+            let mut last = found.unwrap_or(None);
             loop {
                 let wait =
                     last.map_or(Duration::ZERO, |last| period.saturating_sub(last.elapsed()));
