@@ -8,6 +8,7 @@ mod groups;
 mod jobs;
 mod keyed;
 mod keyed_drain;
+mod keyed_timers;
 mod locks;
 mod repairs;
 mod restart_from_disk;

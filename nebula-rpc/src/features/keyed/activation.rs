@@ -126,6 +126,8 @@ impl<T: Send + 'static> Activation<T> {
         };
         match &self.rejection {
             Some(Refusal::Overloaded { .. }) => true,
+            // The former owner keeps the key only while a long call pins its shard.
+            Some(refusal) if *refusal == not_hosted_here() => actors.ranks_first(&key),
             Some(refusal) => refusal.activation_failure().is_some(),
             None => self.turn.actor.is_none(),
         }

@@ -99,6 +99,14 @@ impl<T: Send + 'static> Actors<T> {
         }
     }
 
+    /// Whether this node serves, and outranks all peers that serve for this key.
+    pub(super) fn ranks_first(&self, key: &str) -> bool {
+        self.host_context().is_some_and(|host_context| {
+            let key_hash = placement_hash(key, host_context.settings);
+            self.table.lock().successor(key_hash, &[]) == Some(host_context.mesh.id())
+        })
+    }
+
     fn serves(&self) -> bool {
         self.table.lock().serves()
     }

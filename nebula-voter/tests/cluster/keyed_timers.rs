@@ -1,0 +1,78 @@
+//! The timers of an exclusive service's actors continue after a planned move.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use nebula::Service;
+use nebula::keyed::Key;
+use nebula::prelude::*;
+use nebula::testing::{Cluster, ms};
+use tokio::time::sleep;
+
+use crate::fixture::{SECOND, run, start_group};
+
+#[service(global, keyed, timeout = "15s")]
+trait Game {
+    #[api]
+    async fn play(&mut self, work: Duration);
+}
+
+/// The keys whose timers have fired.
+type Ticks = Arc<Mutex<BTreeSet<String>>>;
+
+struct Board(Key, Ticks);
+
+impl Game for Board {
+    async fn play(&mut self, work: Duration) {
+        sleep(work).await;
+    }
+}
+
+impl Board {
+    async fn tick(&mut self) {
+        self.1.lock().unwrap().insert(self.0.as_str().to_owned());
+    }
+}
+
+async fn start(cluster: &mut Cluster, name: &str, ticks: &Ticks) {
+    let ticks = Arc::clone(ticks);
+    let load = move |key: Key| {
+        key.every(SECOND, Board::tick);
+        std::future::ready(Ok::<_, String>(Board(key, Arc::clone(&ticks))))
+    };
+    let node = cluster.node(name).start().await;
+    node.serve(Service::keyed(load).reactivate_after_move().exclusive()).await.unwrap();
+}
+
+/// Some calls begin just before their shard moves, and pin it after its idle actors have left.
+#[test]
+fn idle_actors_are_reactivated_although_a_long_call_pins_their_shard() {
+    run(1, async |mut cluster| {
+        let db = start_group(&mut cluster, &["db"], None).await.remove(0).0;
+        cluster.everywhere().delay(ms(2));
+        let ticks = Ticks::default();
+        start(&mut cluster, "old", &ticks).await;
+        cluster.settle().await;
+        let games = GameClient::new(&db);
+        for key in 0..150 {
+            games.key(key).play(ms(0)).await.unwrap();
+        }
+        let load = (0..30).map(async |key: u64| {
+            sleep(ms(key * 40)).await;
+            for _ in 0..8 {
+                games.key(key).play(ms(700)).await.unwrap();
+            }
+        });
+        let join = async {
+            sleep(ms(600)).await;
+            start(&mut cluster, "new", &ticks).await;
+        };
+        tokio::join!(join_all(load), join);
+        sleep(10 * SECOND).await;
+        ticks.lock().unwrap().clear();
+        sleep(2 * SECOND).await;
+        assert_eq!(ticks.lock().unwrap().len(), 150);
+    });
+}
