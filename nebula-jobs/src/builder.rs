@@ -230,7 +230,8 @@ impl JobsBuilder {
     }
 
     /// Sets how long a job stays claimed after this runner last renewed its lease: at least 2 s, by
-    /// default 15 s plus the node's [`acceptable_pause`](nebula::Limits::acceptable_pause). A lease is never more than a second longer than the job's timeout.
+    /// default 15 s plus the node's [`acceptable_pause`](nebula::Limits::acceptable_pause). A lease
+    /// is never more than a second longer than the job's timeout.
     ///
     /// A short lease recovers sooner from a crash. A long lease lets calls survive a longer outage
     /// of the database.
