@@ -128,9 +128,9 @@ mod tests {
         assert_eq!((ends, decoded.next.index), (vec![(7, 3), (7, 2), (7, 8)], 5));
         assert_eq!(encode(&decoded, Format::Postcard).unwrap(), page[..]);
 
-        // The group `g` lacks the event 5 and two omitted ones, and has the worker 4.
+        // The group `g` lacks the event 5 and two omitted ones, and has the idempotent worker 4.
         let update = b"\x01\x07\x05\x01\x07\x06\x01\x03\x09\x00\
-            \x03\x09\x00\x02\x01\x07\x06\x01\x01g\x01\x07\x05\x06\x01\x04\x02\x01";
+            \x03\x09\x00\x02\x01\x07\x06\x01\x01g\x01\x07\x05\x06\x01\x04\x02\x01\x01";
         let decoded: CheckpointUpdate = decode(update, Format::Postcard).unwrap();
         let Checkpoint { delivered, published, reader, groups, .. } = &decoded.checkpoint;
         assert_eq!((delivered.get(7), published.get(7), reader.epoch), (Some(5), Some(6), 3));

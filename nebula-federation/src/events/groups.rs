@@ -109,7 +109,7 @@ pub(super) fn resolve(
     let workers = &replies.is_idempotent;
     let has_replied = |worker| workers.get(worker).is_some_and(Option::is_some);
     let is_known = is_recorded && backlog.workers.iter().chain(workers.keys()).all(has_replied);
-    let is_idempotent = workers.values().flatten().min() == Some(&true);
+    let is_idempotent = workers.values().flatten().copied().min().unwrap_or(backlog.is_idempotent);
     if is_idempotent {
         0
     } else if is_known {
@@ -128,7 +128,8 @@ mod tests {
     fn backlog_is_replayed_only_if_no_unknown_worker_can_have_it_or_it_is_idempotent() {
         let resolve = |workers: &[(u64, Option<bool>)], is_recorded| {
             let events = EventSet::from(vec![(7, 1, 11)]);
-            let mut backlog = GroupBacklog { events, workers: [1, 2].into(), omitted: 0 };
+            let mut backlog =
+                GroupBacklog { events, workers: [1, 2].into(), ..GroupBacklog::default() };
             let accepted = EventSet::from(vec![(7, 1, 3), (7, 5, 6)]);
             let is_idempotent = workers.iter().copied().collect();
             let replies = WorkerReplies { accepted, is_idempotent, ..WorkerReplies::default() };
@@ -175,7 +176,10 @@ mod tests {
         let events = EventSet::from(Vec::from_iter((0..2000).map(|run| (run, 1, 3))));
         let backlog = |group| {
             let workers = (1..=if group == 0 { MAX_ENTRIES as u64 } else { 2 }).collect();
-            (format!("{group}"), GroupBacklog { events: events.clone(), workers, omitted: 0 })
+            (
+                format!("{group}"),
+                GroupBacklog { events: events.clone(), workers, ..GroupBacklog::default() },
+            )
         };
         let mut recorded = GroupPositions::default();
         let backlogs = (0..10).map(backlog).collect();

@@ -370,3 +370,36 @@ async fn evicted_keys_are_reported_after_bridges_restart() {
         assert_eq!(count(&mut shelves).await, (1024, 176), "{publishers} publishers");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn idempotent_event_of_a_crashed_worker_goes_to_another_worker() {
+    let mut sites = Sites::start(1, 1).await;
+    let spare = sites.world.start("shop", "spare").await;
+    spare.subscribe::<Order>().group("books").each(|_| sleep(600 * SECOND)).await.unwrap();
+    spare.subscribe::<Receipt>().group("books").each(|_| sleep(600 * SECOND)).await.unwrap();
+    sites.publish([0]).await;
+    sleep(SECOND).await;
+    let (orders, receipts) = (Handled::default(), Handled::default());
+    work(&sites.till, &orders, |it: &Order| it.0).await;
+    work(&sites.till, &receipts, |it: &Receipt| it.0).await;
+    sites.world.kill(&spare);
+    sleep(60 * SECOND).await;
+    assert_eq!((sorted(&orders), sorted(&receipts)), (vec![], vec![0]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn idempotent_backlog_waits_for_the_only_worker_if_it_crashes_with_the_bridge() {
+    let mut sites = Sites::start(1, 2).await;
+    let handled = Handled::default();
+    work(&sites.till, &handled, |it: &Receipt| it.0).await;
+    sites.publish(0..100).await;
+    sleep(3 * SECOND).await;
+    sites.world.kill_bridge(&sites.importers.remove(0));
+    sites.world.kill(&sites.till);
+    sleep(45 * SECOND).await;
+    work(&sites.world.start("shop", "till").await, &handled, |it: &Receipt| it.0).await;
+    sleep(30 * SECOND).await;
+    let mut handled = sorted(&handled);
+    handled.dedup();
+    assert_eq!(handled, Vec::from_iter(0..100));
+}

@@ -13,7 +13,9 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::contract::{CLUSTER_HEADER, EventWorkerClient, HandleReply, ORIGIN_HEADER};
-use super::group_worker::{CAPACITY_PROBE, CONCURRENCY_METADATA, QUEUED_HEADER, group_meter};
+use super::group_worker::{
+    CAPACITY_PROBE, CONCURRENCY_METADATA, IDEMPOTENT_METADATA, QUEUED_HEADER, group_meter,
+};
 use super::leaves::receive::{LEAF_HEADER, leaf_header};
 use super::logic::balancer::{WorkerBalancer, WorkerId};
 use super::logic::group_queue::{DispatchFailure, GroupJob};
@@ -68,7 +70,7 @@ pub(super) async fn dispatch_to_workers(
     let mut probes = FuturesUnordered::new();
     let mut workers = WorkerBalancer::default();
     let mut health = WorkerHealth::new(&node, topic.info.name, &group);
-    // A relay lacks the event type, and so asks the workers.
+    // A relay or a bridge lacks the event type, and so asks the workers.
     let is_idempotent = AtomicBool::new(topic.info.idempotent);
     let start = |worker: WorkerId, job, workers: &mut WorkerBalancer, health: &WorkerHealth| {
         let tracked = health.track(&worker.node);
@@ -89,10 +91,14 @@ pub(super) async fn dispatch_to_workers(
         }
         if topic.is_relay() {
             found.retain(|it| it.metadata.contains_key(FROM_LEAVES_METADATA));
-            let allows_redelivery = |it: &ServiceInstance| {
-                it.metadata.get(FROM_LEAVES_METADATA).is_some_and(|it| it == IDEMPOTENT)
-            };
-            is_idempotent.store(found.iter().all(allows_redelivery), Relaxed);
+        }
+        if topic.is_opaque() && !found.is_empty() {
+            let allows_redelivery = found.iter().all(|it| {
+                it.metadata.contains_key(IDEMPOTENT_METADATA)
+                    || it.metadata.get(FROM_LEAVES_METADATA).is_some_and(|it| it == IDEMPOTENT)
+            });
+            is_idempotent.store(allows_redelivery, Relaxed);
+            queue.with(|group| group.is_idempotent = allows_redelivery);
         }
         workers
             .set(&found.iter().map(|instance| (id(instance), max_concurrent(instance))).collect());

@@ -44,6 +44,9 @@ use crate::work::report::WorkKind;
 /// The metadata key for a worker's concurrency. Workers of release 0.1.0-beta lack it, and do not
 /// immediately report that they are busy.
 pub(super) const CONCURRENCY_METADATA: &str = "concurrency";
+/// The metadata key by which a worker allows redelivery to a publisher that lacks the event type.
+/// Nodes up to 0.1.3 omit it.
+pub(super) const IDEMPOTENT_METADATA: &str = "idempotent";
 /// The probe sent in place of an event to ask whether a worker is free. It is invalid CBOR, so a
 /// 0.1.0-beta worker replies with a decode error as soon as it has a free slot.
 pub(super) const CAPACITY_PROBE: &[u8] = &[0xff];
@@ -206,9 +209,13 @@ impl<'n> IntoFuture for StartWorker<'n> {
                 slots.drained().await;
                 Ok(())
             });
-            let from_leaves = self.worker.event.from_leaves.then_some(self.worker.event.idempotent);
+            let from_leaves = self.worker.event.from_leaves;
+            let is_idempotent = self.worker.event.idempotent;
             let mut service = Service::new(self.worker).name(self.name);
-            if let Some(is_idempotent) = from_leaves {
+            if is_idempotent {
+                service = service.metadata(IDEMPOTENT_METADATA, "1");
+            }
+            if from_leaves {
                 super::leaves::session::start_keeper(self.node);
                 service = service
                     .metadata(FROM_LEAVES_METADATA, if is_idempotent { IDEMPOTENT } else { "1" });

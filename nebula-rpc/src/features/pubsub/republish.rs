@@ -37,6 +37,8 @@ pub struct GroupBacklog {
     pub workers: BTreeSet<u64>,
     /// How many further events did not fit into a checkpoint.
     pub omitted: u64,
+    /// Whether the workers allow redelivery, in case none of them survives to say so.
+    pub is_idempotent: bool,
 }
 
 /// What the workers of a queue group remember of imported events.
@@ -168,7 +170,9 @@ impl OpaqueEvents {
             let events = group.queue.unsettled.with_runs(runs);
             let workers = group.queue.imports_in_flight.keys();
             let workers = workers.map(|it| worker_hash(it.node, it.started)).collect();
-            backlogs.insert(name.clone(), GroupBacklog { events, workers, omitted: 0 });
+            let is_idempotent = group.is_idempotent;
+            backlogs
+                .insert(name.clone(), GroupBacklog { events, workers, omitted: 0, is_idempotent });
         }
         for (name, backlog) in &mut backlogs {
             let listed = self.workers(name);

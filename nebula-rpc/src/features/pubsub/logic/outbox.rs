@@ -86,6 +86,8 @@ pub(crate) struct WorkerGroup {
     pub(crate) has_workers: bool,
     /// On a hub: the queue only keeps its events until a worker joins, and takes no new ones.
     pub(crate) is_suspended: bool,
+    /// On a bridge: whether the latest workers allow redelivery.
+    pub(crate) is_idempotent: bool,
     /// Wakes the task that calls the workers.
     pub(crate) wake: Arc<Notify>,
 }
