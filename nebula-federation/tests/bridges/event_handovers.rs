@@ -403,3 +403,19 @@ async fn idempotent_backlog_waits_for_the_only_worker_if_it_crashes_with_the_bri
     handled.dedup();
     assert_eq!(handled, Vec::from_iter(0..100));
 }
+
+#[tokio::test(start_paused = true)]
+async fn bridge_reports_the_backlog_of_a_group() {
+    let sites = Sites::start(1, 1).await;
+    let handled = Handled::default();
+    work(&sites.till, &handled, |it: &Order| it.0).await;
+    sites.publish(0..300).await;
+    let mut backlogs = Vec::new();
+    for _ in 0..20 {
+        sleep(SECOND).await;
+        let report = sites.till.cluster().report(sites.importers[0].inner().id()).await.unwrap();
+        let mut work = report.work.unwrap().into_iter();
+        backlogs.push(work.find(|it| it.name == "Order@books").map_or(0, |it| it.backlog));
+    }
+    assert!(backlogs.iter().all(|backlog| *backlog > 30), "{backlogs:?}");
+}

@@ -226,11 +226,11 @@ impl WorkMeter {
 
     /// Returns `None` for idle work.
     pub(super) fn report(&self, now: Instant) -> Option<WorkReport> {
-        if self.running_count() == 0 && self.is_expired(now) {
+        let (backlog, oldest_waiting) = self.backlog(now);
+        if self.running_count() == 0 && backlog == 0 && self.is_expired(now) {
             return None;
         }
         let running = self.running.lock().summary(|unit| unit.times(now).1);
-        let (backlog, oldest_waiting) = self.backlog(now);
         let examples = self.examples(now);
         let state = self.state.lock();
         Some(WorkReport {
