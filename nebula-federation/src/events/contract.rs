@@ -83,14 +83,15 @@ pub(super) struct FeedState {
 #[service(global, name = "nebula.imports.logs")]
 pub(super) trait Exporter {
     /// Reads the log of an event from an offset, or else its head. Returns `None` if the bridge
-    /// does not export the event.
+    /// does not export the event, or the caller may not subscribe to it.
     #[api(idempotent, timeout = "3s")]
-    async fn read(&self, from: Option<LogOffset>, event: String) -> Option<LogChunk>;
+    async fn read(&self, cx: &Context, from: Option<LogOffset>, event: String) -> Option<LogChunk>;
 
     /// Returns some checkpoints with their cluster and age, for the clusters that sort `after` one.
     #[api(idempotent, timeout = "3s")]
     async fn checkpoints(
         &self,
+        cx: &Context,
         event: String,
         after: String,
     ) -> Vec<(String, Checkpoint, Duration)>;

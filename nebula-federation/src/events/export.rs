@@ -50,7 +50,8 @@ impl EventExports {
         let exports = exports?;
         if !exports.is_empty() {
             let feeds = exports.iter().map(|(name, feed, _)| (name.clone(), Arc::clone(feed)));
-            let service = Service::new(ExporterService(feeds.collect()));
+            let inner = bridge.inner.mesh().clone();
+            let service = Service::new(ExporterService { inner, feeds: feeds.collect() });
             bridge.inner.serve(service).await.map_err(BridgeError::node)?;
         }
         Ok(Self(exports))

@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula::Mesh;
+use macula::trust::access::Permission;
 use nebula::bridging::method_id;
-use nebula::{CallError, Node, NodeId};
+use nebula::{CallError, Context, Node, NodeId};
 use tokio::time::{Instant, sleep};
 
 use super::checkpoint::Checkpoint;
@@ -23,20 +25,33 @@ const OVERLAP_TIMEOUT: Duration = Duration::from_secs(1);
 const OVERLAP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const CHECKPOINTS_PER_CALL: usize = 8;
 
-/// The feeds of a bridge, by event.
-pub(super) struct ExporterService(pub(super) BTreeMap<String, Arc<Feed>>);
+pub(super) struct ExporterService {
+    pub(super) inner: Mesh,
+    /// By event.
+    pub(super) feeds: BTreeMap<String, Arc<Feed>>,
+}
+
+impl ExporterService {
+    /// The grant of a bridge does not cover the events that other bridges export.
+    fn granted_feed(&self, cx: &Context, event: &str) -> Option<&Feed> {
+        let feed = self.feeds.get(event)?;
+        self.inner.authorize(cx.caller()?.id, Permission::Subscribe(event)).ok()?;
+        Some(feed)
+    }
+}
 
 impl Exporter for ExporterService {
-    async fn read(&self, from: Option<LogOffset>, event: String) -> Option<LogChunk> {
-        Some(self.0.get(&event)?.log.lock().chunk(from, MAX_PAGE_BYTES, Instant::now()))
+    async fn read(&self, cx: &Context, from: Option<LogOffset>, event: String) -> Option<LogChunk> {
+        Some(self.granted_feed(cx, &event)?.log.lock().chunk(from, MAX_PAGE_BYTES, Instant::now()))
     }
 
     async fn checkpoints(
         &self,
+        cx: &Context,
         event: String,
         after: String,
     ) -> Vec<(String, Checkpoint, Duration)> {
-        let feed = self.0.get(&event);
+        let feed = self.granted_feed(cx, &event);
         feed.map(|feed| feed.checkpoints(&after, CHECKPOINTS_PER_CALL)).unwrap_or_default()
     }
 }

@@ -9,7 +9,7 @@ use nebula::{NodeBuilder, Service, event};
 use nebula_federation::{Bridge, BridgeBuilder, BridgeError};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
-use test_support::{CapturedLog, TestCa};
+use test_support::{CapturedLog, TestCa, write_private};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::fixture::{OUTER, SECOND, Shelf, StockClient, World, offered, with_id_of};
@@ -201,4 +201,36 @@ async fn subscribers_and_workers_see_the_cluster_of_an_event() {
     let mut retained = [next(&mut late).await, next(&mut late).await, next(&mut late).await];
     retained.sort();
     assert_eq!(retained[..], expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn bridge_copies_the_log_of_another_one_only_with_the_grant_to_subscribe() {
+    for is_granted in [true, false] {
+        let Certified { mut world, ca, dir } = Certified::new();
+        let subscriber = if is_granted { "*" } else { "@first" };
+        let rules = format!("publish = ['allow *']\nsubscribe = ['allow {subscriber}']");
+        let policy = format!("mode = 'deny'\nbridges = ['allow *']\n[events.Offer]\n{rules}");
+        let member = |world: &mut World, name: &str| {
+            let certs = dir.path().join(name);
+            ca.issue(&certs, &format!("hq/member/{name}"));
+            // A node would not subscribe against its own policy.
+            if name != "second" {
+                write_private(&certs.join("policy.toml"), &policy);
+            }
+            world.node("hq", name).certs(certs).allow_cookie(false)
+        };
+        let office = member(&mut world, "office").start().await.unwrap();
+        office.publish(Offer { item: 1 }).await.unwrap();
+        let mut exporters = Vec::new();
+        for name in ["first", "second"] {
+            let bridge = Bridge::builder("hq", member(&mut world, name), world.node(OUTER, name));
+            exporters.push(bridge.export_events(["Offer"]).start().await.unwrap());
+            sleep(3 * SECOND).await;
+        }
+        exporters[0].shutdown().await.unwrap();
+        let till = world.start("shop", "till").await;
+        let mut offers = till.subscribe::<Offer>().await.unwrap();
+        let _shop = world.bridge("shop", "shop").import_events(["Offer@hq"]).start().await.unwrap();
+        assert_eq!(timeout(30 * SECOND, offers.next()).await.is_ok(), is_granted);
+    }
 }
