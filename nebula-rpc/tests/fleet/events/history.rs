@@ -187,3 +187,61 @@ async fn failure_to_replicate_history_is_an_incident() {
     };
     within(60 * SECOND, || fleet.hubs[0].mesh().incidents().iter().any(is_reported)).await;
 }
+
+/// Returns a subscription that has missed the only event of a publisher, which has left since.
+async fn miss_departed_publisher(fleet: &mut Fleet, web: &TestNode) -> Subscription<Price> {
+    let prices = fleet.leaves[0].subscribe::<Price>().await.unwrap();
+    let publisher = fleet.node("member", "publisher", "ops").start().await;
+    fleet.cluster.settle().await;
+    disconnect_leaves(fleet, web);
+    sleep(UPTIME_ACCURACY).await;
+    publisher.publish(Price("tea".into(), 1)).await.unwrap();
+    fleet.cluster.shutdown(&publisher).await.unwrap();
+    sleep(UPTIME_ACCURACY).await;
+    prices
+}
+
+async fn first_item(prices: &mut Subscription<Price>) -> Option<Result<u64, MissedReason>> {
+    let first = timeout(SECOND, prices.next()).await.ok()??;
+    Some(first.map(|it| it.1).map_err(|it| it.reason))
+}
+
+#[tokio::test(start_paused = true)]
+async fn history_that_a_policy_withholds_is_reported_or_arrives_with_the_grant() {
+    for (denier, denied) in [("hub-1", "hub-0"), ("hub-0", "hub-1")] {
+        for is_granted_later in [false, true] {
+            let mut fleet = Fleet::certified(1);
+            let (web, _) = fleet.start(1, 1).await;
+            let mut prices = miss_departed_publisher(&mut fleet, &web).await;
+            let new = fleet.node("member", "hub-1", "nebula.hub");
+            let path = fleet.certs.as_ref().unwrap().1.path().join(denier).join("policy.toml");
+            let rules = format!("publish = ['allow *']\nsubscribe = ['deny @{denied}', 'allow *']");
+            write_private(&path, format!("mode = 'deny'\n[events.Price]\n{rules}"));
+            sleep(5 * SECOND).await;
+            let old = std::mem::replace(&mut fleet.hubs[0], new.start().await);
+            sleep(10 * SECOND).await;
+            let expected = if is_granted_later {
+                write_private(&path, "mode = 'audit'");
+                sleep(40 * SECOND).await;
+                fleet.cluster.kill(&old);
+                Ok(1)
+            } else {
+                assert_error(fleet.cluster.shutdown(&old).await, "over to another hub");
+                Err(MissedReason::HistoryLost)
+            };
+            reconnect_leaves(&fleet).await;
+            assert_eq!(first_item(&mut prices).await, Some(expected), "{denier}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn drained_hub_does_not_vouch_for_the_events_that_it_has_not_received() {
+    let mut fleet = Fleet::new(1);
+    let (web, _) = fleet.start(2, 1).await;
+    web.cluster().drain(fleet.hubs[0].id(), 10 * SECOND).await.unwrap();
+    let mut prices = miss_departed_publisher(&mut fleet, &web).await;
+    fleet.hubs[1] = redeploy(&fleet, &fleet.hubs[1]).await;
+    reconnect_leaves(&fleet).await;
+    assert_eq!(first_item(&mut prices).await, Some(Err(MissedReason::HistoryLost)));
+}

@@ -24,6 +24,8 @@ use crate::features::support::DIRECTORY_TIMEOUT;
 use crate::node::Node;
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(2);
+/// How often a history that a policy has withheld is offered again.
+const DENIED_SYNC_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_HANDOVER_TIME: Duration = Duration::from_secs(10);
 /// After this many failures, a hub that has crashed would have left the view.
 const FAILURES_BEFORE_WARNING: u32 = 8;
@@ -82,17 +84,19 @@ async fn send(node: &Node, hub: NodeId, request: Replicate) -> Result<ReplicaSta
     call(node.mesh(), hub, REPLICATE, &request).await
 }
 
-/// Brings a hub's replica of each run at least to the given number. Returns the hub's run.
+/// Brings a hub's replica of each run at least to the given number. Returns the hub's run, and
+/// whether its policy has accepted all runs.
 async fn transfer(
     node: &Node,
     hub: NodeId,
     event: &str,
     (heads, forgotten_at): (Vec<(Run, u64)>, Option<Millis>),
     segments: impl Fn(u64, u64) -> Option<Vec<Segment>>,
-) -> Result<u64, RpcError> {
+) -> Result<(u64, bool), RpcError> {
     let runs = heads.iter().map(|(run, _)| run.id).collect();
     let offer = Replicate::Offer { event: event.to_owned(), runs, forgotten_at };
     let ReplicaState { hub_run, next } = send(node, hub, offer).await?;
+    let mut is_granted = true;
     for ((run, head), from) in heads.into_iter().zip(next) {
         let lacking = if from < head { segments(run.id, from) } else { None };
         for segment in lacking.unwrap_or_default() {
@@ -100,13 +104,18 @@ async fn transfer(
                 Replicate::Segment { event: event.to_owned(), hub_run, run: run.clone(), segment };
             match send(node, hub, request).await {
                 Ok(state) if state.next.first() < Some(&head) => {}
-                // Another node may have been faster. A denial is in the hub's audit log.
-                Ok(_) | Err(RpcError::Denied(_)) => break,
+                // Another node may have been faster.
+                Ok(_) => break,
+                // The denial is in the hub's audit log.
+                Err(RpcError::Denied(_)) => {
+                    is_granted = false;
+                    break;
+                }
                 Err(error) => return Err(error),
             }
         }
     }
-    Ok(hub_run)
+    Ok((hub_run, is_granted))
 }
 
 /// Hubs of 0.1.2 lack the method.
@@ -150,21 +159,29 @@ pub(super) fn other_hubs(node: &Node) -> Vec<ListedFeed> {
     hubs
 }
 
-/// Sends another hub all logs, and then the time since which they are complete.
-async fn sync(node: &Node, hub: NodeId) -> Result<(), RpcError> {
+/// Sends another hub all logs, and then the time since which they are complete. Returns `false` if
+/// the policy of either hub has withheld events, so that the other's history is not extended.
+async fn sync(node: &Node, hub: NodeId) -> Result<bool, RpcError> {
     let logs = HubLogs::for_node(node);
-    let since = logs.complete_since();
-    let hub_run = transfer(node, hub, "", Default::default(), |_, _| None).await?;
+    // Publishers send nothing to a drained hub.
+    let since = (!node.is_drained()).then(|| logs.complete_since());
+    let (hub_run, mut is_granted) =
+        transfer(node, hub, "", Default::default(), |_, _| None).await?;
     for (event, shared) in logs.all() {
-        if node.mesh().is_granted(hub, Permission::Subscribe(&event)) {
-            let heads = shared.inspect(|log| {
-                (log.runs().map(|it| (it.run.clone(), it.next())).collect(), log.forgotten_at)
-            });
-            let segments = |run, from| shared.inspect(|log| Some(log.get(run)?.segments(from)));
-            transfer(node, hub, &event, heads, segments).await?;
+        if node.mesh().denial(hub, Permission::Subscribe(&event)).is_some() {
+            is_granted = false;
+            continue;
         }
+        let heads = shared.inspect(|log| {
+            (log.runs().map(|it| (it.run.clone(), it.next())).collect(), log.forgotten_at)
+        });
+        let segments = |run, from| shared.inspect(|log| Some(log.get(run)?.segments(from)));
+        is_granted &= transfer(node, hub, &event, heads, segments).await?.1;
     }
-    send(node, hub, Replicate::Complete { hub_run, since }).await.map(drop)
+    if is_granted && let Some(since) = since {
+        send(node, hub, Replicate::Complete { hub_run, since }).await?;
+    }
+    Ok(is_granted)
 }
 
 pub(super) async fn keep_in_sync(node: Node, hub: NodeId) {
@@ -172,8 +189,15 @@ pub(super) async fn keep_in_sync(node: Node, hub: NodeId) {
     loop {
         let version = logs.version();
         let mut backoff = BACKOFF;
+        let mut retry_at = None;
         for failures in 1.. {
-            let Err(error) = sync(&node, hub).await else { break };
+            let error = match sync(&node, hub).await {
+                Ok(is_granted) => {
+                    retry_at = (!is_granted).then(|| Instant::now() + DENIED_SYNC_INTERVAL);
+                    break;
+                }
+                Err(error) => error,
+            };
             if failures < FAILURES_BEFORE_WARNING {
                 tracing::debug!(target: "nebula::pubsub::transfer", %hub, %error, "cannot replicate events to hub; retrying");
             } else {
@@ -183,7 +207,7 @@ pub(super) async fn keep_in_sync(node: Node, hub: NodeId) {
             sleep(backoff.next_delay()).await;
         }
         sleep(SYNC_INTERVAL).await;
-        while logs.version() == version {
+        while logs.version() == version && retry_at.is_none_or(|at| Instant::now() < at) {
             sleep(SYNC_INTERVAL).await;
         }
     }
@@ -197,7 +221,7 @@ pub(in crate::features::pubsub) async fn discover_hubs(node: &Node) {
 }
 
 /// Retries while a hub that has just started lacks this node's record.
-async fn sync_once_known(node: &Node, hub: NodeId) -> Result<(), RpcError> {
+async fn sync_once_known(node: &Node, hub: NodeId) -> Result<bool, RpcError> {
     let mut backoff = BACKOFF;
     loop {
         match sync(node, hub).await {
@@ -219,7 +243,7 @@ pub(in crate::features::pubsub) async fn hand_over(node: &Node) {
     let hubs = other_hubs(node).into_iter();
     let hubs = hubs.filter(|hub| has_events || !node.mesh().peer(&hub.node).suspect);
     let results = join_all(hubs.map(|hub| timeout(limit, sync_once_known(node, hub.node)))).await;
-    if has_events && !results.is_empty() && !results.iter().any(|it| matches!(it, Ok(Ok(())))) {
+    if has_events && !results.is_empty() && !results.iter().any(|it| matches!(it, Ok(Ok(true)))) {
         tracing::warn!(target: "nebula::pubsub::transfer", ?results, "cannot hand events over to another hub");
         node.server().unfinished.report("cannot hand the events for leaves over to another hub");
     }
