@@ -236,3 +236,31 @@ fn leaf_counts_what_a_crashed_hub_had_queued() {
     }
     assert_eq!(reports().len(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn backlog_of_the_largest_events_outlives_its_hub() {
+    #[event(from_leaves)]
+    #[derive(Deserialize, Serialize)]
+    struct Scan(u64, String);
+
+    for hubs in [2, 1] {
+        let mut fleet = Fleet::new(1);
+        let (web, _) = fleet.start(hubs, 1).await;
+        let handled = Handled::default();
+        let log = handled.clone();
+        let worker = web.subscribe::<Scan>().group("archive").each(move |scan| {
+            log.0.lock().unwrap().push(scan.0);
+            sleep(30 * SECOND)
+        });
+        worker.await.unwrap();
+        let mut length = 1 << 20;
+        for number in 0..3 {
+            while fleet.leaves[0].publish(Scan(number, "x".repeat(length))).await.is_err() {
+                length -= 1;
+            }
+        }
+        sleep(10 * SECOND).await;
+        restart_hubs(&mut fleet).await;
+        handled.expect(3).await;
+    }
+}
