@@ -264,3 +264,19 @@ async fn backlog_of_the_largest_events_outlives_its_hub() {
         handled.expect(3).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn policy_that_only_audits_does_not_keep_a_backlog_from_another_hub() {
+    let mut fleet = Fleet::certified(1);
+    let (web, _) = fleet.start(2, 1).await;
+    let hub = fleet.hub_of(&fleet.leaves[0]);
+    let certs = fleet.certs.as_ref().unwrap().1.path().join(hub.name());
+    write_private(&certs.join("policy.toml"), "mode = 'audit'");
+    within(10 * SECOND, || hub.mesh().trust_status().policy.is_some()).await;
+    let handled = Handled::default();
+    handled.join(&web, "billing", 10 * SECOND).await;
+    sell(&fleet, 0..10).await;
+    fleet.cluster.kill(&fleet.leaves[0]);
+    fleet.cluster.shutdown(&hub).await.unwrap();
+    handled.expect(10).await;
+}

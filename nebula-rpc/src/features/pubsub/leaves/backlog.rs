@@ -201,7 +201,7 @@ impl<'a> HandoverQueue<'a> {
         let mesh = self.node.mesh();
         let mut hubs = other_hubs(self.node);
         let needed = || Permission::Publish(self.topic.info.name);
-        hubs.retain(|hub| !events.is_empty() && mesh.is_granted(hub.node, needed()));
+        hubs.retain(|hub| !events.is_empty() && mesh.denial(hub.node, needed()).is_none());
         // An unreachable hub must not cost a batch.
         let probe = self.empty_batch();
         let deadline = Instant::now() + PROBE_TIMEOUT;
