@@ -74,7 +74,8 @@ macro_rules! with_behavior_table {
                 /// while the voters are unavailable.
                 reports_unknown_lock_holders: V0_1_4..,
                 /// A node that the hubs may not have listed fails `failover_if`, and makes a call to
-                /// a leaf's name without its host incomplete.
+                /// a leaf's name without its host incomplete. So may a topology that has not
+                /// arrived. A hub waits for its unresponsive leaves in a handover.
                 reports_unlisted_nodes: V0_1_4..,
             }
 
