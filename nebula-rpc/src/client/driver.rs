@@ -326,8 +326,8 @@ impl CallDriver {
         if may_hedge && racer.poll_hedge(deadline, (route, &providers), cx) {
             counters::increment(counters::HEDGES, &local_node.name);
         }
-        let is_waiting =
-            is_stalled || !matches!(racer.race().state(), State::Starting | State::Running);
+        let is_waiting = !matches!(in_flight, InFlight::None | InFlight::Running)
+            || !matches!(racer.race().state(), State::Starting | State::Running);
         let _entered = is_waiting.then(|| enter(Some(local_node)));
         let step = racer.poll(
             (&local_node.mesh, deadline),

@@ -23,6 +23,8 @@ const PING_TIMEOUT: Duration = Duration::from_millis(500);
 const SLOW_ANSWER: Duration = Duration::from_millis(200);
 /// How long a stalled node has to answer after such a rival, in case both were behind one outage.
 const RECOVERY_TIMEOUT: Duration = Duration::from_millis(50);
+/// How often a call that waits for a full lane checks whether its node is responsive.
+const BLOCKED_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Describes a remote node, with the load of all its services.
 pub(crate) fn describe(mesh: &Mesh, index: usize, node: NodeId) -> Candidate {
@@ -147,6 +149,10 @@ fn begin_wait(
     match race.state() {
         State::Waiting { backoff, .. } => sleep(backoff).map(|()| None).boxed(),
         State::Dialling => race_dial(mesh, route.dial_alternatives().to_vec(), deadline).boxed(),
+        State::Blocked => {
+            let node = route.current().map(|it| it.node);
+            race_full_lane(mesh, node, route.alternatives().to_vec(), deadline).boxed()
+        }
         _ => {
             let rivals = Race::rivals(route, providers, in_flight);
             if providers.is_proxied() {
@@ -162,6 +168,24 @@ fn begin_wait(
 async fn race_dial(mesh: Mesh, alternatives: Vec<Candidate>, deadline: Instant) -> Option<usize> {
     sleep(mesh.dial_head_start()).await;
     first_to_answer(&mesh, &alternatives, deadline.saturating_duration_since(Instant::now())).await
+}
+
+/// Pings the alternatives once `node` is unresponsive. Until then, its full lane is backpressure.
+async fn race_full_lane(
+    mesh: Mesh,
+    node: Option<NodeId>,
+    alternatives: Vec<Candidate>,
+    deadline: Instant,
+) -> Option<usize> {
+    let node = node.filter(|_| !alternatives.is_empty())?;
+    loop {
+        sleep(BLOCKED_CHECK_INTERVAL).await;
+        let peer = mesh.peer(&node);
+        if peer.connected && peer.suspect {
+            let timeout = deadline.saturating_duration_since(Instant::now());
+            return first_to_answer(&mesh, &alternatives, timeout).await;
+        }
+    }
 }
 
 /// Returns the first rival that answers, unless it shows that an outage of this node has ended.

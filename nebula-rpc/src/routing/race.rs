@@ -94,6 +94,9 @@ pub(crate) enum State {
     Replacing,
     /// The newest attempt waits for a dial. If that is slow, its alternatives are pinged.
     Dialling,
+    /// The newest attempt waits for a full lane. If its node becomes unresponsive, its alternatives
+    /// are pinged.
+    Blocked,
     /// No further attempt is needed.
     #[default]
     Running,
@@ -131,6 +134,9 @@ pub(crate) struct Race {
     is_hedged: bool,
     /// Whether a node that has failed the call may accept it later.
     has_transient_failure: bool,
+    /// Whether the last step has started an attempt, which is then that of the route's current
+    /// candidate.
+    has_just_started: bool,
 }
 
 impl Race {
@@ -184,9 +190,16 @@ impl Race {
         (in_flight, can_be_resent): (InFlight, bool),
     ) -> Option<Step> {
         let may_race = can_be_resent && route.failover.may_race();
+        let has_just_started = std::mem::take(&mut self.has_just_started);
         match (self.state, in_flight) {
-            (State::Starting | State::Replacing, _) | (State::Dialling, InFlight::Unsent) => {}
-            (State::Running | State::Dialling, InFlight::Stalled { .. }) if may_race => {
+            (State::Starting | State::Replacing, _)
+            | (State::Dialling | State::Blocked, InFlight::Unsent) => {}
+            (State::Running, InFlight::Unsent) if has_just_started => {
+                self.on_blocked(route, providers);
+            }
+            (State::Running | State::Dialling | State::Blocked, InFlight::Stalled { .. })
+                if may_race =>
+            {
                 self.search(providers);
             }
             (_, InFlight::Stalled { .. }) if may_race => {}
@@ -202,11 +215,29 @@ impl Race {
                 let may_switch =
                     !route.dial_alternatives().is_empty() && !providers.policy().is_keyed();
                 let state = if may_switch { State::Dialling } else { State::Running };
-                *self = Self { state, failed_searches: 0, is_charged: false, ..*self };
+                *self = Self {
+                    state,
+                    failed_searches: 0,
+                    is_charged: false,
+                    has_just_started: true,
+                    ..*self
+                };
                 Some(step)
             }
             State::Refreshing { is_new_round } => Some(Step::Refresh { is_new_round }),
             _ => None,
+        }
+    }
+
+    /// An actor has one node, and the candidates of a proxy share the lane to that proxy.
+    #[cold]
+    fn on_blocked(&mut self, route: &mut Route, providers: &impl Providers) {
+        if route.has_next() && !providers.is_proxied() && !providers.policy().is_keyed() {
+            if route.current().is_none() {
+                // A call that has joined a batch has no ranking yet.
+                route.untried(providers);
+            }
+            self.state = State::Blocked;
         }
     }
 
@@ -240,7 +271,7 @@ impl Race {
     ) {
         let is_idle = in_flight == InFlight::None;
         self.state = match (self.state, winner) {
-            (State::Dialling, Some(index)) => {
+            (State::Dialling | State::Blocked, Some(index)) => {
                 route.switch_to(index);
                 State::Replacing
             }
@@ -282,8 +313,8 @@ impl Race {
 
     /// Adds an attempt alongside the only one, which is slow. Returns false if that is not possible.
     pub(crate) fn hedge(&mut self, route: &mut Route, providers: &impl Providers) -> bool {
-        let is_granted =
-            matches!(self.state, State::Running | State::Dialling) && route.hedge(providers);
+        let is_granted = matches!(self.state, State::Running | State::Dialling | State::Blocked)
+            && route.hedge(providers);
         if is_granted {
             self.is_hedged = true;
             self.state = State::Starting;
@@ -318,18 +349,20 @@ impl Race {
             self.state = State::Running;
             return RetryDecision::GiveUp;
         }
-        if let InFlight::Stalled { .. } = in_flight {
-            if self.has_transient_failure {
-                // The call has to wait anyway, so it does not fail fast on overload.
-                route.failover.allow_new_round();
-            }
-            if Self::rivals(route, providers, in_flight).is_empty() {
-                route.end_round();
-            }
+        let may_repeat =
+            self.has_transient_failure && matches!(in_flight, InFlight::Stalled { .. });
+        if may_repeat {
+            // The call has to wait anyway, so it does not fail fast on overload.
+            route.failover.allow_new_round();
         }
-        let decision =
-            route.after_failure(providers, failed, elapsed, deadline, in_flight.is_healthy());
-        let decision = decision.unwrap_or(RetryDecision::GiveUp);
+        let decision = if may_repeat && Self::rivals(route, providers, in_flight).is_empty() {
+            // Unresponsive candidates do not delay the next round, but stay in case they recover.
+            route.decide(providers, (failed, elapsed), deadline, false)
+        } else {
+            route
+                .after_failure(providers, failed, elapsed, deadline, in_flight.is_healthy())
+                .unwrap_or(RetryDecision::GiveUp)
+        };
         self.is_charged = decision != RetryDecision::GiveUp;
         match decision {
             RetryDecision::GiveUp => self.stop_retrying(),

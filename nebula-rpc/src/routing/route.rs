@@ -144,12 +144,6 @@ impl Route {
         self.taken < self.count
     }
 
-    /// Skips the untried candidates.
-    pub(super) fn end_round(&mut self) {
-        self.ranked.truncate(self.taken);
-        self.count = self.taken;
-    }
-
     /// Takes the index of the provider for the next attempt.
     pub(crate) fn next(&mut self, providers: &impl Providers) -> Option<usize> {
         let index = match (self.unranked_first, self.ranked.get(self.taken)) {
@@ -171,13 +165,16 @@ impl Route {
         &self.ranked[self.taken..]
     }
 
-    /// The candidates that may take the call instead of the current one, if that needs a dial and
-    /// the dial is slow. Slowness is no reason to exceed a share, or to call a failing node.
+    /// The [alternatives](Self::alternatives), if the current candidate needs a dial.
     pub(crate) fn dial_alternatives(&self) -> &[Candidate] {
-        let Some(current) = self.current().filter(|it| it.round_trip.is_none() && !it.is_local)
-        else {
-            return &[];
-        };
+        let needs_dial = self.current().is_some_and(|it| it.round_trip.is_none() && !it.is_local);
+        if needs_dial { self.alternatives() } else { &[] }
+    }
+
+    /// The candidates that may take the call instead of the current one, to which it cannot be sent
+    /// yet. Slowness is no reason to exceed a share, or to call a failing node.
+    pub(crate) fn alternatives(&self) -> &[Candidate] {
+        let Some(current) = self.current() else { return &[] };
         let is_alternative = |it: &&Candidate| it.exceeds_share == current.exceeds_share;
         let rest = &self.ranked[self.taken..];
         &rest[..rest.iter().take_while(|it| is_alternative(it) && !it.is_failing()).count()]
@@ -213,18 +210,27 @@ impl Route {
         deadline: Instant,
         has_other_attempt: bool,
     ) -> Option<RetryDecision> {
-        let router = providers.router();
-        let now = providers.now();
         let has_next = self.has_next();
         if has_other_attempt && !has_next {
             self.record_failure(providers, failed, elapsed);
             return None;
         }
-        let failed = self.assess(providers, failed, elapsed);
-        let remaining = deadline.saturating_duration_since(now);
-        let rng = &mut get_or_init_random(&mut self.random, providers).rng;
-        let decision = self.failover.on_failure(failed, has_next, remaining, router.retries(), rng);
+        let decision = self.decide(providers, (failed, elapsed), deadline, has_next);
         (decision != RetryDecision::GiveUp || !has_other_attempt).then_some(decision)
+    }
+
+    /// Applies the retry rules. `has_next` is whether an untried candidate can take the call now.
+    pub(super) fn decide(
+        &mut self,
+        providers: &impl Providers,
+        (failed, elapsed): (RetryInfo, Duration),
+        deadline: Instant,
+        has_next: bool,
+    ) -> RetryDecision {
+        let failed = self.assess(providers, failed, elapsed);
+        let remaining = deadline.saturating_duration_since(providers.now());
+        let rng = &mut get_or_init_random(&mut self.random, providers).rng;
+        self.failover.on_failure(failed, has_next, remaining, providers.router().retries(), rng)
     }
 
     /// Records a failure after which the call just waits for its other attempt.

@@ -1,5 +1,7 @@
 //! An idempotent call adds an attempt while its node is unresponsive, and keeps the first.
 
+use std::sync::atomic::Ordering::SeqCst;
+
 use futures_util::future::join_all;
 use nebula::prelude::*;
 use nebula::testing::{ms, run};
@@ -118,6 +120,71 @@ fn stalled_call_returns_to_a_node_that_was_overloaded() {
             assert!(began.elapsed() < 2 * SECOND, "{order:?}: {:?}", began.elapsed());
         });
     }
+}
+
+#[test]
+fn node_that_is_unresponsive_when_a_rival_fails_is_tried_once_it_recovers() {
+    for does_first_resume in [false, true] {
+        run(1, async |mut cluster| {
+            let site = Site::start(&mut cluster, Caller::Member).await;
+            cluster.pause(&site.servers[0].0);
+            cluster.pause(&site.servers[1].0);
+            site.servers[2].1.delay_ms.store(900, SeqCst);
+            let call = site.reports.read(0, Vec::new()).among(["db-0", "db-1", "db-2"]);
+            let call = call.failover_if(|name| name != "db-1").timeout(4 * SECOND);
+            let began = Instant::now();
+            let (reply, ()) = join!(call, async {
+                sleep(2 * SECOND).await;
+                if does_first_resume {
+                    cluster.resume(&site.servers[0].0);
+                }
+                cluster.resume(&site.servers[1].0);
+            });
+            assert_eq!(reply.as_deref(), Ok("db-1"), "{does_first_resume}");
+            assert!(began.elapsed() < 3 * SECOND, "{:?}", began.elapsed());
+        });
+    }
+}
+
+/// Sends more to `db-0` than its lane and the transport can buffer.
+fn fill_lane(site: &Site) {
+    for _ in 0..400 {
+        let reports = site.reports.clone();
+        tokio::spawn(async move { reports.read(0, vec![0; 30_000]).to("db-0").await });
+    }
+}
+
+#[test]
+fn call_that_waits_for_the_full_lane_of_an_unresponsive_node_goes_to_another() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, Caller::Member).await;
+        cluster.pause(&site.servers[0].0);
+        fill_lane(&site);
+        sleep(ms(50)).await;
+        let (began, order) = (Instant::now(), ["db-0", "db-1"]);
+        let (read, write, numbers) = join!(
+            site.reports.read(0, Vec::new()).among(order),
+            site.reports.write(0).among(order),
+            site.reports.count(0).among(order),
+        );
+        assert_eq!([read.as_deref(), write.as_deref()], [Ok("db-1"); 2]);
+        assert_eq!(numbers.unwrap().next().await, Some(Ok(0)));
+        assert!(began.elapsed() < SECOND, "{:?}", began.elapsed());
+    });
+}
+
+#[test]
+fn call_keeps_waiting_for_the_full_lane_of_a_responsive_node() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, Caller::Member).await;
+        cluster.link(&site.web, &site.servers[0].0).bandwidth(4_000_000);
+        fill_lane(&site);
+        sleep(ms(50)).await;
+        let began = Instant::now();
+        let reply = site.reports.write(0).among(["db-0", "db-1"]).timeout(60 * SECOND).await;
+        assert_eq!(reply.unwrap(), "db-0");
+        assert!(began.elapsed() > SECOND, "{:?}", began.elapsed());
+    });
 }
 
 #[test]
