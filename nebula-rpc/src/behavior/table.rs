@@ -77,6 +77,8 @@ macro_rules! with_behavior_table {
                 /// a leaf's name without its host incomplete. So may a topology that has not
                 /// arrived. A hub waits for its unresponsive leaves in a handover.
                 reports_unlisted_nodes: V0_1_4..,
+                /// On an isolated node, `failover_if` returns no declined reply of counted replicas.
+                isolation_fails_failover_if: V0_1_4..,
             }
 
             options {

@@ -159,9 +159,11 @@ impl CallRoster {
         self.topology.as_ref().is_some_and(|topology| topology.contains(name))
     }
 
-    /// Whether every member is a provider.
-    pub(crate) fn is_complete(&self) -> bool {
-        self.nodes.missing.is_empty() && self.nodes.unnamed == 0
+    /// Whether every member is a provider, which an isolated node cannot tell from a replica count.
+    pub(crate) fn is_complete(&self, local_node: &CallingNode) -> bool {
+        let is_isolated =
+            local_node.behavior.isolation_fails_failover_if && local_node.mesh.is_isolated();
+        self.nodes.missing.is_empty() && self.nodes.unnamed_for(is_isolated) == 0
     }
 
     /// The time until which the first fetch of the departures is worth waiting for.

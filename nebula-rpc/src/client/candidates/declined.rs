@@ -68,14 +68,14 @@ impl Candidates {
                 it.has_untried || it.has_missing || !it.tried.iter().copied().all(has_declined)
             }),
         };
-        let roster = || {
-            let local_node = local_node.filter(|_| self.route.is_none())?;
+        let has_all_members = |local_node| {
             CallRoster::for_unicast(local_node, plan, &self.nodes)
+                .is_none_or(|roster| roster.is_complete(local_node))
         };
         let is_strict = local_node.is_some_and(|it| it.behavior.reports_unlisted_nodes);
         !has_untried
             && self.nodes.iter().all(|node| has_declined(node.id))
-            && roster().is_none_or(|roster| roster.is_complete())
+            && local_node.filter(|_| self.route.is_none()).is_none_or(has_all_members)
             && self.route.as_ref().is_none_or(|route| !is_strict || route.is_complete(plan))
     }
 }

@@ -117,7 +117,7 @@ impl Candidates {
         let has_missing = plan.failover_if.is_some()
             && self.route.is_none()
             && CallRoster::for_unicast(local_node, plan, &self.nodes)
-                .is_some_and(|roster| !roster.is_complete());
+                .is_some_and(|roster| !roster.is_complete(local_node));
         self.pick_with(local_node, plan, |choices| match pick {
             NodePicker::Once(choose) => choose(one_shot_snapshot(choices)),
             NodePicker::Repeated(mut pick) => {

@@ -131,6 +131,11 @@ fn isolated_replicas_have_no_majority_and_no_complete_reply() {
             let error = store.put().quorum(majority()).await.unwrap_err().to_string();
             assert!(error.contains("most of its seeds"), "{error}");
             assert!(!store.put().all().await.unwrap().is_complete());
+            let picked = store.get().pick_with_failover(|nodes| nodes.iter().next());
+            let picked = picked.failover_if(Option::is_none).await;
+            for found in [store.get().failover_if(Option::is_none).await, picked] {
+                assert_eq!(found.is_err(), version == V0_1_4, "{version:?}: {found:?}");
+            }
         });
     }
 }
