@@ -130,8 +130,14 @@ fn cast(
         });
         let mut permits = Vec::new();
         if let Some(local_node) = spec.node() {
-            for (target, size) in windows(&spec, max_in_flight, has_backpressure) {
-                permits.push(local_node.cast_windows.acquire(target, size).await);
+            for window @ (target, size) in windows(&spec, max_in_flight, has_backpressure) {
+                // A shared reference would not be `Send`.
+                let spec = &mut spec;
+                let current_size = move || {
+                    let mut windows = windows(spec, max_in_flight, has_backpressure);
+                    windows.find(|it| it.0 == target).map_or(size, |it| it.1)
+                };
+                permits.push(local_node.cast_windows.acquire(window, current_size).await);
             }
         }
         let mut span = observe_call(&mut spec, &mut *payload, "cast");
@@ -159,7 +165,7 @@ fn windows(
 ) -> impl Iterator<Item = (u64, usize)> + use<> {
     let service = spec.method.names().0;
     let actor = if let Policy::Keyed(key) = spec.policy() { key.as_u64() } else { 0 };
-    let actor_window = |size| (StickyKey::of(&(service, actor)).as_u64(), size);
+    let actor_window = |size: usize| (StickyKey::of(&(service, actor, size.max(1))).as_u64(), size);
     let defaults = if !has_backpressure {
         [None, None]
     } else if !spec.policy().is_keyed() {
@@ -185,19 +191,22 @@ fn method_window(spec: &CallSpec<'_>) -> Option<(u64, usize)> {
         CallTarget::Among(replicas) => (None, Some(&replicas.names)),
         CallTarget::Unset | CallTarget::Pick(_) => (None, None),
     };
-    let target = StickyKey::of(&(spec.method.wire_id(), node, names, spec.selector()));
+    let providers = count_providers(spec);
+    let is_spread = providers.is_some();
+    let target = StickyKey::of(&(spec.method.wire_id(), node, names, spec.selector(), is_spread));
     let contract = spec.method.contract();
     let declared =
         contract.and_then(|(service, method)| method.concurrency().or(service.concurrency()));
     let size = declared.map_or(METHOD_WINDOW, |limit| limit as usize);
-    Some((target.as_u64(), size.saturating_mul(count_providers(spec)).min(MAX_METHOD_WINDOW)))
+    Some((target.as_u64(), size.saturating_mul(providers.unwrap_or(1)).min(MAX_METHOD_WINDOW)))
 }
 
-/// The number of nodes among which the casts of one window are spread; at least 1.
-fn count_providers(spec: &CallSpec<'_>) -> usize {
-    let Some(node) = spec.client_state.backend.node() else { return 1 };
+/// The number of nodes among which the casts of one window are spread; at least 1. `None` if one node
+/// gets them all.
+fn count_providers(spec: &CallSpec<'_>) -> Option<usize> {
+    let node = spec.client_state.backend.node()?;
     let is_spread = match spec.policy() {
-        Policy::Sticky(_) | Policy::Keyed(_) => return 1,
+        Policy::Sticky(_) | Policy::Keyed(_) => return None,
         Policy::RoundRobin | Policy::Random | Policy::LeastLoaded => true,
         Policy::LocalFirst => node.local_service_for(&spec.method).is_none(),
         Policy::StickyBounded(_) | Policy::Closest => false,
@@ -208,10 +217,11 @@ fn count_providers(spec: &CallSpec<'_>) -> usize {
     let queue = spec.method.contract().and_then(|(all, it)| it.queue_len().or(all.queue_len()));
     let is_shared = queue == Some(0) || (is_spread && !has_rules());
     if !is_shared || !matches!(spec.target, CallTarget::Unset) {
-        return 1;
+        return None;
     }
     let providers = node.live.nodes().serving(spec.method.names().0);
-    providers.filter(|it| spec.selector().is_none_or(|on| it.matches(on))).count().max(1)
+    let providers = providers.filter(|it| it.connected() && !it.draining());
+    Some(providers.filter(|it| spec.selector().is_none_or(|on| it.matches(on))).count().max(1))
 }
 
 /// Finds the call's candidates. The call is not cancelled when the calling handler exits, and its

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use nebula::BehaviorVersion::V0_1_3;
 use nebula::NodeBuilder;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode, ms};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 const CASTS: u32 = 3000;
 
@@ -106,6 +107,44 @@ async fn providers_that_get_no_casts_do_not_widen_the_window() {
         sleep(ms(10_000)).await;
         assert_eq!(counts.iter().map(|it| it.swap(0, SeqCst)).sum::<u32>(), 20, "{policy:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn window_grows_by_the_share_of_a_new_provider() {
+    let mut cluster = Cluster::new(1);
+    let web = cluster.node("web").start().await;
+    let audit = AuditClient::new(&web);
+    let cast = || audit.record(ms(100_000)).timeout(ms(200_000)).cast();
+    for name in ["first", "second"] {
+        start_server(&mut cluster, name).await;
+        cluster.settle().await;
+        let mut admitted = 0;
+        while timeout(ms(100), cast()).await.is_ok() {
+            admitted += 1;
+        }
+        assert_eq!(admitted, 32, "{name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn window_shrinks_for_waiting_casts_when_providers_leave() {
+    let mut cluster = Cluster::new(1);
+    let mut servers = Vec::new();
+    for name in ["a", "b", "c", "d"] {
+        servers.push(start_server(&mut cluster, name).await);
+    }
+    let web = cluster.node("web").start().await;
+    cluster.settle().await;
+    let audit = AuditClient::new(&web);
+    let cast = || audit.record_serially(ms(3000)).policy(Policy::RoundRobin).cast();
+    let scale_in = async {
+        sleep(ms(1000)).await;
+        join_all(servers[1..].iter().map(|(node, _)| cluster.shutdown(node))).await
+    };
+    let (casts, _) = tokio::join!(join_all((0..20).map(|_| cast().into_future())), scale_in);
+    assert!(casts.iter().all(Result::is_ok));
+    sleep(ms(10_000)).await;
+    assert_eq!(servers.iter().map(|(_, records)| records.load(SeqCst)).sum::<u32>(), 20);
 }
 
 #[tokio::test(start_paused = true)]
