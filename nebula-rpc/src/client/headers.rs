@@ -85,7 +85,7 @@ pub(crate) fn merge(
 pub(crate) fn add_missing(headers: &mut Headers, optional: &Headers) {
     for (key, value) in optional.iter() {
         if headers.get(key).is_none() {
-            headers.insert_optional(key, value);
+            trace::insert_propagated(headers, key, value);
         }
     }
 }

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
-use nebula::Service;
 use nebula::plugins::Cache;
 use nebula::prelude::*;
 use nebula::testing::Cluster;
+use nebula::{Service, TraceContext};
+use tokio::time::sleep;
 
 #[service(global)]
 trait Accounts {
@@ -23,7 +24,7 @@ struct Ledger(Arc<AtomicU32>);
 impl Accounts for Ledger {
     async fn header(&self, cx: &Context, key: String) -> Option<String> {
         self.0.fetch_add(1, SeqCst);
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        sleep(Duration::from_millis(10)).await;
         cx.header(&key).map(str::to_owned)
     }
 
@@ -69,6 +70,42 @@ async fn nested_call_inherits_only_the_listed_headers() {
         let started = cluster.node(key).with(|node| node.inherit_header(key)).try_start().await;
         assert!(started.unwrap_err().to_string().contains("inherit_header"));
     }
+}
+
+/// Returns a client whose calls make a nested call, which inherits the header `tenant`.
+async fn start_front(cluster: &mut Cluster) -> FrontClient {
+    cluster.node("db").serve(Ledger::default()).start().await;
+    let front = cluster.node("front").with(|node| node.inherit_header("tenant"));
+    front.serve_with(|node| Desk(AccountsClient::new(node))).start().await;
+    let web = cluster.node("web").start().await;
+    cluster.settle().await;
+    FrontClient::new(&web)
+}
+
+#[tokio::test(start_paused = true)]
+async fn nested_call_of_a_handler_with_a_span_inherits_a_long_header() {
+    let mut cluster = Cluster::new(1);
+    let front = start_front(&mut cluster).await;
+    let tenant = "t".repeat(2000);
+    let call = front.ask("tenant".into(), None).header("tenant", &tenant);
+    let seen = call.header("traceparent", TraceContext::recorded().to_string()).await;
+    assert_eq!(seen, Ok(Some(tenant)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn trace_header_that_is_too_long_to_propagate_is_logged_once() {
+    test_support::isolate!();
+    let log = test_support::CapturedLog::default();
+    tracing_subscriber::fmt().with_ansi(false).with_writer(log.clone()).init();
+    let mut cluster = Cluster::new(1);
+    let front = start_front(&mut cluster).await;
+    let state = Vec::from_iter((0..6).map(|at| format!("k{at}={}", "v".repeat(200)))).join(",");
+    for _ in 0..3 {
+        let call = front.ask("tracestate".into(), None).header("tracestate", &state);
+        let seen = call.header("traceparent", TraceContext::root(|| 7).to_string()).await;
+        assert_eq!(seen, Ok(None));
+    }
+    assert_eq!(log.lines("tracestate").len(), 1);
 }
 
 #[tokio::test(start_paused = true)]

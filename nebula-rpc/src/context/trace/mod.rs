@@ -15,9 +15,14 @@ pub(crate) mod otel;
 pub(crate) mod spans;
 mod tracestate;
 
+use std::time::Duration;
+
 use macula::rpc::Headers;
 use macula::rpc::admission::PRIORITY_HEADER;
+use macula::sync::Mutex;
 use nebula_util::discard::Discard as _;
+use nebula_util::log_throttle::LogThrottle;
+use tokio::time::Instant;
 
 use self::spans::spans_enabled;
 use crate::contract::bridges::VIA_HEADER;
@@ -117,7 +122,7 @@ pub(crate) fn propagate(
         && explicit.get(TRACESTATE_HEADER).is_none()
         && let Some(state) = valid_tracestate(inherited_headers)
     {
-        explicit.insert_optional(TRACESTATE_HEADER, state);
+        insert_propagated(&mut explicit, TRACESTATE_HEADER, state);
     }
     explicit
 }
@@ -126,27 +131,32 @@ pub(crate) fn propagate(
 /// inherit.
 #[cold]
 pub(crate) fn inherited(headers: &Headers, span: &TraceContext) -> Headers {
-    let mut inherited_headers = Headers::new();
+    // A nested or stored call sends the other headers only if its node lists them.
+    let mut inherited_headers = headers.clone();
+    if parent_span(headers).is_none() || valid_tracestate(headers).is_none() {
+        inherited_headers.remove(TRACESTATE_HEADER);
+    }
     inherited_headers
         .insert(TRACEPARENT_HEADER, &span.to_string())
-        .discard("these two headers always fit");
-    if parent_span(headers).is_some()
-        && let Some(state) = valid_tracestate(headers)
-    {
-        inherited_headers.insert(TRACESTATE_HEADER, state).discard("these two headers always fit");
-    }
-    for key in [KEY_HEADER, TURNS_HEADER, VIA_HEADER, PRIORITY_HEADER] {
-        if let Some(value) = headers.get(key) {
-            inherited_headers.insert_optional(key, value);
-        }
-    }
-    // A nested or stored call sends the other headers only if its node lists them.
-    for (key, value) in
-        headers.iter().filter(|(key, _)| ![TRACEPARENT_HEADER, TRACESTATE_HEADER].contains(key))
-    {
-        inherited_headers.insert_optional(key, value);
-    }
+        .discard("a trace does not displace the call's own headers");
     inherited_headers
+}
+
+/// Adds a header that accompanies a trace, or logs that it does not fit. It never makes the headers
+/// [long](Headers::is_long), because a call to the oldest releases would then fail.
+pub(crate) fn insert_propagated(headers: &mut Headers, key: &str, value: &str) {
+    static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new(1, Duration::from_secs(60)));
+    if headers.insert_optional(key, value) {
+        return;
+    }
+    let Some(left_out) = THROTTLE.lock().may_log(Instant::now()) else { return };
+    tracing::warn!(
+        target: "nebula::client",
+        key,
+        bytes = value.len(),
+        left_out,
+        "trace header is not propagated, because it exceeds 1 KiB or the call's headers are full"
+    );
 }
 
 fn valid_tracestate(headers: &Headers) -> Option<&str> {

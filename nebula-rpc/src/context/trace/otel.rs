@@ -13,7 +13,10 @@ use opentelemetry::{Context, ContextGuard, KeyValue, global};
 use tracing::Span;
 use tracing_opentelemetry::{OpenTelemetrySpanExt as _, SetParentError};
 
-use super::{TRACEPARENT_HEADER, TRACESTATE_HEADER, TraceContext, new_span, valid_tracestate};
+use super::{
+    TRACEPARENT_HEADER, TRACESTATE_HEADER, TraceContext, insert_propagated, new_span,
+    valid_tracestate,
+};
 
 /// The place of a span in a trace of OpenTelemetry.
 #[derive(Debug)]
@@ -155,7 +158,7 @@ impl Injector for HeaderWriter {
     fn set(&mut self, key: &str, value: String) {
         let key = key.to_ascii_lowercase();
         if key != TRACEPARENT_HEADER && !value.is_empty() {
-            self.0.insert_optional(&key, &value);
+            insert_propagated(&mut self.0, &key, &value);
         }
     }
 }
