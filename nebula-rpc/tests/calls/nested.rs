@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use nebula::plugins::Cache;
 use nebula::prelude::*;
-use nebula::testing::Cluster;
-use nebula::{Service, TraceContext};
-use tokio::time::sleep;
+use nebula::testing::{Cluster, ms};
+use nebula::{Executed, Service, TraceContext};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::time::{Instant, sleep, timeout};
 
 #[service(global)]
 trait Accounts {
@@ -106,6 +107,57 @@ async fn trace_header_that_is_too_long_to_propagate_is_logged_once() {
         assert_eq!(seen, Ok(None));
     }
     assert_eq!(log.lines("tracestate").len(), 1);
+}
+
+#[service(global, keyed)]
+trait Journal {
+    #[api]
+    async fn append(&mut self, millis: u64, padding: Vec<u8>);
+}
+
+struct Page;
+
+impl Journal for Page {
+    async fn append(&mut self, millis: u64, _: Vec<u8>) {
+        sleep(ms(millis)).await;
+    }
+}
+
+#[service]
+trait Office {
+    #[api]
+    async fn file(&self, cx: &Context);
+}
+
+/// Calls an actor from a task, and sends the result.
+struct Clerk(JournalClient, UnboundedSender<Result<(), CallError>>);
+
+impl Office for Clerk {
+    async fn file(&self, cx: &Context) {
+        let journal = self.0.key("a").within(cx);
+        let results = self.1.clone();
+        tokio::spawn(async move { results.send(journal.append(0, Vec::new()).await) });
+        std::future::pending().await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nested_call_is_cancelled_while_it_waits_for_an_earlier_call_to_its_actor() {
+    let mut cluster = Cluster::new(1);
+    let pages = || Service::keyed(|_: String| async { Ok::<_, String>(Page) });
+    cluster.node("db").serve_fresh(pages).start().await;
+    let front = cluster.node("front").start().await;
+    let (sender, mut results) = unbounded_channel();
+    front.serve(Clerk(JournalClient::new(&front), sender)).await.unwrap();
+    cluster.settle().await;
+    // Later calls wait for the end of one that is too large for the lane.
+    JournalClient::new(&front).key("a").append(3000, vec![0; 200_000]).cast().await.unwrap();
+    let began = Instant::now();
+    timeout(ms(100), OfficeClient::new(&front).file()).await.unwrap_err();
+    let error = results.recv().await.unwrap().unwrap_err();
+    assert!(matches!(error, CallError::Cancelled(_)), "{error}");
+    assert_eq!(error.executed(), Executed::No);
+    assert!(began.elapsed() < ms(1000), "{:?}", began.elapsed());
 }
 
 #[tokio::test(start_paused = true)]

@@ -11,11 +11,12 @@ use std::task::Context;
 use futures_util::FutureExt as _;
 use macula::identity::NodeId;
 use macula::rpc::DeadlineBudget;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 use super::{CallDriver, CandidateSearch};
 use crate::client::attempt::RunningAttempt;
 use crate::client::calling_node::in_runtime;
+use crate::client::candidates::cancelled;
 use crate::client::error::CallError;
 use crate::context::cast_terms::{CAST_HEADER, CastTerms};
 use crate::contract::policy::Policy;
@@ -76,12 +77,17 @@ impl CallDriver {
             let deadline = budget.deadline() + began.elapsed();
             self.plan.time_budget =
                 DeadlineBudget::new(deadline, budget.room(), budget.extensions());
-        } else if timeout_at(self.plan.time_budget.deadline(), turn).await.is_err() {
-            let result = Err(CallError::Deadline(self.end_attempts()));
-            self.record_failure(&result);
-            return result;
+            return Ok(());
         }
-        Ok(())
+        let error: fn(_) -> _ = tokio::select! {
+            biased;
+            () = cancelled(self.plan.cancellation.as_ref()) => CallError::Cancelled,
+            () = turn => return Ok(()),
+            () = sleep_until(self.plan.time_budget.deadline()) => CallError::Deadline,
+        };
+        let result = Err(error(self.end_attempts()));
+        self.record_failure(&result);
+        result
     }
 
     /// Whether a first attempt on this candidate could overtake an earlier call of the key.
