@@ -215,9 +215,11 @@ pub(super) async fn keep_in_sync(node: Node, hub: NodeId) {
 
 /// Makes a hub that stops find a successor whose join is still spreading.
 pub(in crate::features::pubsub) async fn discover_hubs(node: &Node) {
-    if node.extensions().get::<HubLogs>().is_some() {
-        node.mesh().sync_directory(Instant::now() + DIRECTORY_TIMEOUT, |name| name == HUB).await;
-    }
+    let Some(logs) = node.extensions().get::<HubLogs>() else { return };
+    // The search takes several round trips, so a distant hub needs longer to save its events.
+    let max_time = if logs.all().is_empty() { DIRECTORY_TIMEOUT } else { MAX_HANDOVER_TIME };
+    let limit = (node.remaining_grace() / 2).clamp(DIRECTORY_TIMEOUT, max_time);
+    node.mesh().sync_directory(Instant::now() + limit, |name| name == HUB).await;
 }
 
 /// Retries while a hub that has just started lacks this node's record.
