@@ -99,6 +99,14 @@ impl Caller {
         holder
     }
 
+    /// Records that a numbered cast of the request has returned `Ok`.
+    pub(crate) fn count_cast(&self, ticket: Ticket) {
+        self.workload.request(ticket, |request| {
+            request.casts += 1;
+            request.progressed = self.workload.now();
+        });
+    }
+
     /// Makes a request over the path of the run.
     pub(crate) async fn send(self, ticket: Ticket) -> Outcome {
         (self.world.path.send)(self, ticket).await

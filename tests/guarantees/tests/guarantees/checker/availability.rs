@@ -103,6 +103,25 @@ pub(super) fn clean_shutdown(history: &History) -> Verdict {
     Ok(())
 }
 
+/// Concurrent calls of `shutdown` on one node all fail, or all succeed.
+pub(super) fn shutdowns_agree(history: &History) -> Verdict {
+    for failed in &history.exits {
+        let Some(error) = &failed.error else { continue };
+        let mut others = history.exits.iter().filter(|it| it.provider == failed.provider);
+        if others.any(|it| {
+            it.is_graceful
+                && it.error.is_none()
+                && it.began < failed.ended
+                && failed.began < it.ended
+        }) {
+            let provider = failed.provider;
+            let summary = format!("a shutdown of p{provider} hid the failure of another: {error}");
+            return Err(Violation { summary, witnesses: Vec::new() });
+        }
+    }
+    Ok(())
+}
+
 /// A user keeps the success rate that it has in the same run without the neighbour.
 pub(super) fn isolation(history: &History) -> Verdict {
     // Other faults cost a different number of requests in each run, so their time is left out.

@@ -1,10 +1,10 @@
-//! Rules for subscriptions.
+//! Rules for subscriptions and queue groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::timeline::{has_exited, suffers};
-use super::{Verdict, Violation};
-use crate::history::{FaultKind, Gap, History, Publication};
+use super::{Verdict, Violation, forbid};
+use crate::history::{FaultKind, Gap, History, Publication, Request};
 
 /// A subscriber gets each event that is published after it has subscribed, or a notice of its loss.
 /// Only the last events may vanish: before the subscriber exits, or the publisher crashes, or it
@@ -91,6 +91,17 @@ pub(super) fn event_order(history: &History) -> Verdict {
         }
     }
     Ok(())
+}
+
+/// Without faults, a queue with one publisher and one worker is first in, first out.
+pub(super) fn queue_order(history: &History) -> Verdict {
+    if !history.contract.is_ordered || !history.faults.is_empty() {
+        return Ok(());
+    }
+    let start = |request: &Request| request.executions.first().map(|it| it.started);
+    forbid(history, "were overtaken in their queue", |request| {
+        history.requests[request.id..].iter().filter_map(start).any(|at| Some(at) < start(request))
+    })
 }
 
 /// The number of events that these notices report.

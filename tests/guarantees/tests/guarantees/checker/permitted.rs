@@ -2,9 +2,13 @@
 
 use super::Rule::{self, GracefulIsInvisible, OptionGivesMore, PathIsTransparent};
 use super::timeline::{end, overcome};
-use super::twins::Difference::{self, Failure, Loss, Reordering, Repetition, VaguerError};
+use super::twins::Difference::{
+    self, Diversion, Failure, Loss, Reordering, Repetition, VaguerError,
+};
 use super::twins::{Case, is_harmed};
-use crate::history::{Fault, FaultKind, History, PROPAGATION_TIME, PROVIDERS, Request, Targets};
+use crate::history::{
+    Completion, Fault, FaultKind, History, PROPAGATION_TIME, PROVIDERS, Request, Targets,
+};
 
 pub(super) struct Row {
     /// `None` if the row applies to every comparison.
@@ -54,6 +58,35 @@ pub(super) const PERMITTED: &[Row] = &[
         applies: |case| case.history.contract.is_idempotent,
     },
     Row {
+        rule: None,
+        differences: &[Diversion],
+        condition: "it overlaps a fault or a graceful operation",
+        applies: |case| {
+            case.history.faults.iter().any(|it| overlaps(case.history, it, case.request))
+        },
+    },
+    Row {
+        rule: Some(PathIsTransparent),
+        differences: &[Failure, Loss],
+        condition: "a fault of a bridge or a hub touched the request, and its caller awaits a reply",
+        applies: |case| {
+            case.history.contract.completion == Completion::Replied
+                && touching(case).any(|it| it.kind == FaultKind::Intermediary)
+        },
+    },
+    Row {
+        rule: Some(PathIsTransparent),
+        differences: &[Loss],
+        condition: "it is a leaf's event for a queue group, and its hub is lost for more than two \
+                    seconds",
+        applies: |case| {
+            let is_long = |it: &Fault| it.ended.is_none_or(|at| at > it.at + PROPAGATION_TIME);
+            case.history.setting.is_caller_leaf
+                && case.history.contract.targets == Targets::Listed
+                && touching(case).any(|it| it.kind == FaultKind::Intermediary && is_long(it))
+        },
+    },
+    Row {
         rule: Some(GracefulIsInvisible),
         differences: &[Loss],
         condition: "an event or a call to all nodes misses only the node that is stopped or drained",
@@ -75,15 +108,19 @@ fn touching<'a>(case: &Case<'a>) -> impl Iterator<Item = &'a Fault> + use<'a> {
     history.faults.iter().filter(move |fault| touches(history, fault, request))
 }
 
-/// Whether the request was in flight during the fault or before the nodes had to overcome it, and
-/// was not served entirely by other providers.
+/// Whether the request overlaps the fault, and was not served entirely by other providers.
 fn touches(history: &History, fault: &Fault, request: &Request) -> bool {
     let has_one_target = matches!(history.contract.targets, Targets::Any | Targets::Listed);
     let is_elsewhere = has_one_target
         && (1..PROVIDERS).contains(&fault.providers.len())
         && !request.executions.is_empty()
         && request.executions.iter().all(|it| !fault.providers.contains(&it.provider));
-    fault.at <= end(history, request) && request.started < overcome(history, fault) && !is_elsewhere
+    overlaps(history, fault, request) && !is_elsewhere
+}
+
+/// Whether the request was in flight during the fault, or before the nodes had to overcome it.
+fn overlaps(history: &History, fault: &Fault, request: &Request) -> bool {
+    fault.at <= end(history, request) && request.started < overcome(history, fault)
 }
 
 /// The table in `docs/guarantees.md`.
@@ -103,6 +140,7 @@ fn markdown() -> String {
             Reordering => "be reordered",
             Repetition => "run twice",
             VaguerError => "get a vaguer error",
+            Diversion => "go to another node of `among`",
         });
         table += &format!("| {change} | {} | {condition} |\n", Vec::from_iter(effects).join(", "));
     }

@@ -18,6 +18,8 @@ pub(super) enum Difference {
     Repetition,
     /// Both failed, but its error says less about whether the method ran.
     VaguerError,
+    /// The caller named the providers in an order, and another one served it.
+    Diversion,
 }
 
 /// A request that fared worse than its counterpart in the simpler run.
@@ -48,12 +50,18 @@ impl Case<'_> {
             (claim(counterpart), claim(request)),
             (Some(Some(_)), Some(None)) | (Some(Some(true)), Some(Some(false)))
         );
+        let contract = self.history.contract;
+        let server = |it: &Request| Some(it.success()?.receipts.first()?.provider);
+        let is_diverted = contract.has_replica_set
+            && contract.targets == Targets::Listed
+            && server(request).zip(server(counterpart)).is_some_and(|(a, b)| a != b);
         let differences = [
             (Difference::Failure, was_ok && !is_ok),
             (Difference::Loss, is_ok && (is_short || !self.omitted().is_empty())),
             (Difference::Reordering, counterpart.steps.is_sorted() && !request.steps.is_sorted()),
             (Difference::Repetition, is_repeated),
             (Difference::VaguerError, is_vaguer),
+            (Difference::Diversion, is_diverted),
         ];
         differences.into_iter().filter_map(|(it, exists)| exists.then_some(it)).collect()
     }

@@ -13,7 +13,7 @@ use crate::world::{FaultId, Running, World};
 
 /// The time for traffic to move to the other intermediary. The members need 10 s to detect the
 /// loss, and the leaves of a lost hub have 45 s to attach again.
-const REROUTE_TIME: Duration = Duration::from_secs(60);
+pub(super) const REROUTE_TIME: Duration = Duration::from_secs(60);
 /// So long that callers no longer expect the leaves of the lost hubs.
 const OUTAGE_TIME: Duration = Duration::from_secs(60);
 

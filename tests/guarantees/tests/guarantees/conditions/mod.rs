@@ -85,12 +85,17 @@ pub(crate) struct Condition {
     pub(crate) duration: Duration,
     /// The most requests per second of each operation.
     pub(crate) rate: f64,
+    pub(crate) needs_certificates: bool,
     pub(crate) inject: Inject,
 }
 
 impl Condition {
     const fn at(self, rate: f64) -> Self {
         Self { rate, ..self }
+    }
+
+    const fn with_certificates(self) -> Self {
+        Self { needs_certificates: true, ..self }
     }
 
     /// Whether it lasts too long to run at the rate of another condition.
@@ -110,7 +115,7 @@ pub(crate) enum Subject {
     Neighbour,
     /// An operator's action in a script, which its twin omits.
     Operator,
-    /// An operator stops so many providers that requests must fail.
+    /// An operator stops so many providers, or one so busy, that requests must fail.
     Downtime,
     /// Only a run on real threads can have the condition.
     Threads,
@@ -124,7 +129,8 @@ const fn condition(
 ) -> Condition {
     // Callers need samples to find a bad provider.
     let rate = if matches!(subject, Handlers) { FULL_RATE } else { LOW_RATE };
-    Condition { name, subject, duration: Duration::from_secs(seconds), rate, inject }
+    let duration = Duration::from_secs(seconds);
+    Condition { name, subject, duration, rate, needs_certificates: false, inject }
 }
 
 async fn spoil(world: Arc<World>, providers: Range<ProviderId>, behaviour: Behaviour) {

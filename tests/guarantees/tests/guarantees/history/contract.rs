@@ -13,6 +13,8 @@ pub(crate) struct Contract {
     pub(crate) has_replica_set: bool,
     pub(crate) completion: Completion,
     pub(crate) is_idempotent: bool,
+    /// Whether one queue feeds one handler, so that requests start in their order.
+    pub(crate) is_ordered: bool,
     /// The items that a stream carries, in either direction.
     pub(crate) items: &'static [u32],
     /// How long a request takes in a healthy cluster, without the network.
@@ -45,6 +47,7 @@ impl Contract {
         has_replica_set: false,
         completion: Completion::Replied,
         is_idempotent: false,
+        is_ordered: false,
         items: &[],
         latency: WORK_TIME,
         timeout: TIMEOUT,

@@ -73,6 +73,9 @@ pub(super) const LOOKUP: Operation = Operation {
     ..Operation::variant("lookup", |it, ticket| lookup(it, ticket).boxed())
 };
 
+/// The same through hubs. Most cells do not apply, because a device that is offline is no target.
+pub(super) const LEAF_LOOKUP: Operation = Operation { name: "leaf_lookup", ..LOOKUP };
+
 async fn unary(caller: Caller, ticket: Ticket) -> Outcome {
     with_client!(caller, |it| it.write(ticket).await).map_or_else(Outcome::from, Outcome::replied)
 }
@@ -117,7 +120,8 @@ async fn declined(caller: Caller, ticket: Ticket) -> Outcome {
 
 async fn lookup(caller: Caller, ticket: Ticket) -> Outcome {
     caller.place_item(ticket);
-    match client(&caller).find(ticket).failover_if(|reply| matches!(reply, Ok(None))).await {
+    match with_client!(caller, |it| it.find(ticket).failover_if(|it| matches!(it, Ok(None))).await)
+    {
         Ok(found) => found.map_or_else(Outcome::absent, Outcome::replied),
         Err(error) => error.into(),
     }

@@ -1,16 +1,19 @@
-//! Providers that compete for locks. The Raft voter has its own node, which never fails.
+//! Providers that compete for locks. Usually the Raft voter has its own node, which never fails.
+
+use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use nebula::Service;
 use nebula::lock::{Lock, LockError};
 use nebula::prelude::*;
 use nebula::testing::ms;
-use nebula_voter::Voter;
+use nebula_voter::{RunningVoter, Voter};
 use tokio::time::sleep;
 
 use super::Operation;
-use crate::history::{Contract, Outcome, Receipt, WORK_TIME};
+use crate::history::{Contract, Outcome, PROVIDERS, ProviderId, Receipt, WORK_TIME};
 use crate::workload::{Caller, Provider, Ticket};
+use crate::world::World;
 
 /// Two consecutive requests need the same lock, and the first still holds it when the second comes.
 /// Besides, all providers want to be the leader, which never resigns.
@@ -20,6 +23,17 @@ pub(super) const LOCK: Operation = Operation {
     prepare: |caller| start_voter(caller).boxed(),
     ..Operation::variant("lock", |it, ticket| call(it, ticket).boxed())
 };
+
+/// Each provider is a voter. The voters have no disk, so no provider may restart.
+pub(super) const REPLICATED_LOCK: Operation = Operation {
+    name: "replicated_lock",
+    prepare: |caller| start_voters_on_providers(caller).boxed(),
+    ..LOCK
+};
+
+/// The voter of each provider.
+#[derive(Clone)]
+struct ProviderVoters(Arc<[RunningVoter]>);
 
 #[service(global)]
 trait Rows {
@@ -88,6 +102,25 @@ pub(super) async fn start_voter(caller: Caller) {
     caller.world.set(HasVoter);
     let node = caller.world.launch(caller.world.member("voter")).await;
     Voter::in_memory().start_on(&node).await.unwrap();
+}
+
+async fn start_voters_on_providers(Caller { world, .. }: Caller) {
+    let nodes = Vec::from_iter((0..PROVIDERS).map(|id| world.provider(id)));
+    let names = Vec::from_iter(nodes.iter().map(|it| it.name().to_owned()));
+    let mut voters = Vec::new();
+    for node in &nodes {
+        voters.push(Voter::in_memory().among(names.clone()).start_on(node).await.unwrap());
+    }
+    for voter in &voters {
+        voter.ready(ms(30_000)).await.unwrap();
+    }
+    world.set(ProviderVoters(voters.into()));
+}
+
+/// The provider that is the Raft leader, if the providers are voters.
+pub(crate) fn raft_leader(world: &World) -> Option<ProviderId> {
+    let ProviderVoters(voters) = world.get()?;
+    voters.iter().position(RunningVoter::leads)
 }
 
 async fn call(caller: Caller, ticket: Ticket) -> Outcome {

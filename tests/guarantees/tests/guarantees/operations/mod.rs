@@ -1,11 +1,12 @@
 //! The first dimension: what a user does.
 
+mod backlogs;
 mod calls;
 mod dht;
 pub(crate) mod events;
 mod jobs;
 pub(crate) mod keyed;
-mod locks;
+pub(crate) mod locks;
 mod multicast;
 mod private;
 mod queue_groups;
@@ -64,10 +65,16 @@ pub(crate) const OPERATIONS: &[Operation] = &[
 pub(crate) const SCRIPTED_OPERATIONS: &[Operation] = &[
     calls::LONG_UNARY,
     calls::LONG_IDEMPOTENT,
+    calls::LEAF_LOOKUP,
     streams::LONG_UPLOAD,
     streams::STALLED_UPLOAD,
     wallets::ORDERED_CASTS,
     wallets::BULK_CASTS,
+    backlogs::SLOW_CASTS,
+    backlogs::MANY_SLOW_CASTS,
+    backlogs::SERIAL_CASTS,
+    queue_groups::LONE_GROUP,
+    locks::REPLICATED_LOCK,
     wallets::TRANSFER,
     wallets::EXCLUSIVE_TRANSFER,
     shared_state::BUSY_SHARED,

@@ -1,4 +1,4 @@
-//! Events for a queue group that has a worker on each provider.
+//! Events for a queue group, which usually has a worker on each provider.
 
 use std::time::Duration;
 
@@ -32,6 +32,17 @@ pub(super) const ACKED_GROUP: Operation = Operation {
     rate: GROUP.rate,
     serve: |node, provider| join(node, provider, |order: &Order| order.0).boxed(),
     ..Operation::new("acked_group", |it, ticket| publish_acknowledged(it, ticket).boxed())
+};
+
+/// The only worker is so slow that the volley waits in the queues of the publisher and of the path.
+pub(super) const LONE_GROUP: Operation = Operation {
+    // A busy worker gets one event per round trip.
+    contract: Contract { latency: ms(12_000), is_ordered: true, ..GROUP.contract },
+    rate: 1,
+    volley: 80,
+    work_time: ms(50),
+    serve: |node, provider| join_alone(node, provider).boxed(),
+    ..Operation::variant("lone_group", |it, ticket| publish_parcel(it, ticket).boxed())
 };
 
 /// Longer than the handlers of other operations, for which a shutdown would also wait.
@@ -68,9 +79,19 @@ struct Chore(Ticket);
 #[derive(Debug, Deserialize, Serialize)]
 struct Order(Ticket);
 
+#[event(from_leaves)]
+#[derive(Debug, Deserialize, Serialize)]
+struct Parcel(Ticket);
+
 async fn join<E: Event>(node: Node, provider: Provider, ticket: fn(&E) -> Ticket) {
     let handle = move |event: Received<E>| provider.begin(ticket(&event)).work().map_ok(|_| ());
     node.subscribe::<E>().group("workers").each(handle).await.unwrap();
+}
+
+async fn join_alone(node: Node, provider: Provider) {
+    if provider.id == 0 {
+        join(node, provider, |parcel: &Parcel| parcel.0).await;
+    }
 }
 
 async fn join_with_journal(node: Node, provider: Provider) {
@@ -91,6 +112,10 @@ async fn join_with_journal(node: Node, provider: Provider) {
 
 async fn publish_errand(caller: Caller, ticket: Ticket) -> Outcome {
     outcome(caller.node.publish(Errand(ticket)).await)
+}
+
+async fn publish_parcel(caller: Caller, ticket: Ticket) -> Outcome {
+    outcome(caller.node.publish(Parcel(ticket)).await)
 }
 
 async fn publish(caller: Caller, ticket: Ticket) -> Outcome {

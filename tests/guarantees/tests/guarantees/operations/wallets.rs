@@ -121,10 +121,7 @@ async fn cast(caller: Caller, ticket: Ticket, count: u32, actors: u32) -> Outcom
         if let Err(error) = wallet(number % actors).note(ticket, step).cast().await {
             return Outcome::failed(None, error);
         }
-        caller.workload.request(ticket, |request| {
-            request.casts += 1;
-            request.progressed = caller.workload.now();
-        });
+        caller.count_cast(ticket);
     }
     let closed = wallet(0).close(ticket).cast().await;
     closed.map_or_else(|error| Outcome::failed(None, error), |()| Outcome::ok())

@@ -115,6 +115,7 @@ fn event_to_providers(operation: &str) -> Option<&'static str> {
     match operation {
         "event" => Some("Notice"),
         "group" => Some("Chore"),
+        "lone_group" => Some("Parcel"),
         "nested_group" => Some("Errand"),
         _ => None,
     }

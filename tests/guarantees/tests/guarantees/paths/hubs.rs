@@ -18,6 +18,9 @@ pub(super) const TO_LEAF: Path = Path {
 pub(super) const FROM_LEAF: Path =
     Path { has_intermediaries: true, ..Path::new("from_leaf", |world| leaf_caller(world).boxed()) };
 
+/// The caller is a leaf, and only the providers have the topology.
+pub(super) const BARE_HUBS: Path = Path { name: "bare_hubs", shares_topology: false, ..FROM_LEAF };
+
 #[derive(Clone)]
 struct HubAddresses([SocketAddr; 2]);
 
@@ -63,7 +66,10 @@ async fn member_caller(world: Arc<World>) -> Node {
 
 async fn leaf_caller(world: Arc<World>) -> Node {
     start(&world).await;
-    world.record(|history, _| history.setting.has_event_log = true);
+    world.record(|history, _| {
+        history.setting.has_event_log = true;
+        history.setting.is_caller_leaf = true;
+    });
     let (node, _) = world.host(REALM, "leaf", "device");
     world.launch(seed(&world, node).via_hub(true)).await
 }

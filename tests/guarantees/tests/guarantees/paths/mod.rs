@@ -35,7 +35,7 @@ pub(crate) const PATHS: &[Path] = &[
 
 /// Only [scripts](crate::script) use these.
 pub(crate) const SCRIPTED_PATHS: &[Path] =
-    &[bridged::BRIDGED_TWICE, bridged::BRIDGED_TO_ONE, nested::COORDINATED];
+    &[bridged::BRIDGED_TWICE, bridged::BRIDGED_TO_ONE, hubs::BARE_HUBS, nested::COORDINATED];
 
 /// The path that all others should behave like.
 pub(crate) const DIRECT: &Path = &PATHS[1];
@@ -58,6 +58,8 @@ pub(crate) struct Path {
     pub(crate) needs_relays: bool,
     pub(crate) has_leaf_providers: bool,
     pub(crate) has_topology: bool,
+    /// Whether the nodes that are not providers have the topology too.
+    pub(crate) shares_topology: bool,
 }
 
 impl Path {
@@ -74,6 +76,7 @@ impl Path {
             needs_relays: false,
             has_leaf_providers: false,
             has_topology: true,
+            shares_topology: true,
         }
     }
 }

@@ -38,6 +38,8 @@ const SECOND: Duration = Duration::from_secs(1);
 const EVENTUALLY: Duration = Duration::from_secs(70);
 /// The longest time between two attempts of a leaf to hand its events to a hub.
 const MAX_LEAF_BACKOFF: Duration = Duration::from_secs(30);
+/// Of each link, in one direction, unless the scenario is random.
+pub(crate) const LATENCY: Duration = ms(1);
 
 #[derive(Clone)]
 pub(crate) struct Scenario {
@@ -48,6 +50,8 @@ pub(crate) struct Scenario {
     /// Of each link, in one direction.
     pub(crate) latency: Duration,
     pub(crate) version: BehaviorVersion,
+    /// Whether a condition needs them. A twin keeps them although it omits that condition.
+    pub(crate) has_certificates: bool,
     /// Only a script has one. Otherwise the load adapts to the faults.
     pub(crate) timetable: Option<Timetable>,
 }
@@ -76,8 +80,16 @@ impl Scenario {
         injections: Vec<Injection>,
         seed: u64,
     ) -> Self {
-        let version = BehaviorVersion::latest();
-        Self { seed, operations, path, injections, latency: ms(1), version, timetable: None }
+        Self {
+            seed,
+            operations,
+            path,
+            has_certificates: injections.iter().any(|it| it.condition.needs_certificates),
+            injections,
+            latency: LATENCY,
+            version: BehaviorVersion::latest(),
+            timetable: None,
+        }
     }
 
     /// Up to three operations on one path, under up to three overlapping conditions.
@@ -135,6 +147,7 @@ impl Scenario {
 
     async fn record(&self, mut platform: Platform, injections: &[Injection]) -> Vec<History> {
         platform.version = self.version;
+        platform.has_certificates = self.has_certificates;
         let workloads = Vec::from_iter(self.operations.iter().copied().map(Workload::new));
         let before_start = usage(&workloads);
         let world = World::start(platform, self.path, workloads.clone()).await;

@@ -17,6 +17,17 @@ pub(crate) const TWINS: &[&str] = &[
     "unary+idempotent+cast+stream+keyed+event+feed+group/bridged,gateway,*_leaf/calm,link_stall_0.7s,link_stall_2s,link_stall_8s,provider_stall_2s",
     "unary+stream+keyed/bridged,gateway,*_leaf/all_errors",
     "ordered_casts+bulk_casts/bridged,from_leaf/calm",
+    // A backlog, alone and while its path changes.
+    "serial_casts/local,remote,preferred,bridged,from_leaf/calm",
+    "lone_group+slow_casts/remote,from_leaf/calm",
+    "lone_group+many_slow_casts/bridged/calm",
+    "lone_group+slow_casts/bridged_twice,from_leaf/long_links@before+hop_restart_each@500",
+    "slow_casts/bridged_twice/long_links@before+hop_restart_near@500",
+    // One of two intermediaries is distant or stalls, or they know less than the providers.
+    "unary+among+leaf_lookup+all/*_leaf/hop_1_50ms_away",
+    "unary+leaf_lookup+all+event+feed+lone_group/*_leaf/hop_*_stall_2s@1000,hop_1_stall_35s@1000",
+    "unary+event+feed+lone_group/bridged_twice/hop_*_stall_35s@1000",
+    "leaf_lookup+all/bare_hubs/stop_far@before+calm",
     // A graceful operation, in a healthy cluster and during an outage.
     "unary+cast+stream+upload+quorum+keyed+pipelined+job+shared+event+feed+group/remote/restart_each,drain_one",
     "unary+stream+ordered_casts+transfer+exclusive_transfer+busy_shared+group/remote/shrink",
@@ -30,6 +41,13 @@ pub(crate) const TWINS: &[&str] = &[
     "event+feed+group/bridged_twice/link_stall_30s+hop_restart_each@3000,hop_restart_near@3000",
     "event+group/bridged_twice,*_leaf/provider_stall_12s+hop_restart_each@8000",
     "quorum/undeclared/isolated_rollout*",
+    "unary+long_upload+keyed+shared+event+feed+group/remote,bridged,*_leaf/ca_*",
+    // An operator does not wait.
+    "unary+keyed+event+feed+group/bridged_twice,*_leaf/long_links@before+hop_restart_hastily",
+    "feed/from_leaf/hop_2_250ms_away@before+link_stall_30s+restart_each+hop_restart_hastily@20000",
+    "unary+group/remote/provider_hangs@-500+stop_repeatedly",
+    // Reachability is not transitive.
+    "idempotent+quorum+replicated_lock/remote/partial_partition",
     // Slow links, disks and starts.
     "large_shared/remote/stop_one@before+slow_link@-500+start_all",
     "unary+quorum+lock+job+event/remote/slow_link",

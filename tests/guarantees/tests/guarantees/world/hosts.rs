@@ -2,9 +2,11 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use nebula::prelude::*;
 use nebula::{NodeBuilder, Reach};
+use test_support::{TestCa, write_private};
 
 use super::{REALM, World, topology};
 use crate::access::grant_all;
@@ -70,9 +72,10 @@ impl World {
         self.join_providers(self.host(REALM, "member", name).0)
     }
 
-    /// Gives the node the providers' addresses and their topology.
+    /// Gives the node the providers' addresses, and their topology if the path shares it.
     pub(crate) fn join_providers(&self, node: NodeBuilder) -> NodeBuilder {
-        self.with_topology(self.with_seeds(node))
+        let node = self.with_seeds(node);
+        if self.path.shares_topology { self.with_topology(node) } else { node }
     }
 
     pub(crate) fn with_seeds(&self, node: NodeBuilder) -> NodeBuilder {
@@ -111,6 +114,22 @@ impl World {
         self.state.lock().policy_files.iter().map(|(.., file)| file.clone()).collect()
     }
 
+    /// The CA that issues the certificates of new nodes.
+    pub(crate) fn issuer(&self) -> Arc<TestCa> {
+        self.authority.as_ref().expect("the nodes have certificates").0.lock().clone()
+    }
+
+    /// Gives all present and future nodes certificates of this CA.
+    pub(crate) fn renew_certificates(&self, issuer: Arc<TestCa>) {
+        self.state.lock().identities.iter().for_each(|(dir, id)| issuer.issue(dir, id));
+        *self.authority.as_ref().expect("the nodes have certificates").0.lock() = issuer;
+    }
+
+    /// Replaces the `ca.crt` of all present nodes.
+    pub(crate) fn trust(&self, pem: &str) {
+        self.state.lock().identities.keys().for_each(|dir| write_private(&dir.join("ca.crt"), pem));
+    }
+
     /// The settings that every node of the suite has.
     pub(super) fn configure(&self, node: NodeBuilder, realm: &str, identity: &str) -> NodeBuilder {
         let node = node.behavior_version(self.platform.version).constant_samples(true);
@@ -118,13 +137,15 @@ impl World {
         let node = node.realm(realm).cookie(format!("the secret of the realm {realm}"));
         // `Auto` is the default on a real network.
         let node = if self.path.needs_relays { node.reach(Reach::Auto) } else { node };
-        let Some((authority, dir)) = &self.authority else { return node };
+        let Some((_, dir)) = &self.authority else { return node };
         let dir = dir.path().join(identity);
-        authority.issue(&dir, &format!("{realm}/{identity}"));
+        let id = format!("{realm}/{identity}");
+        self.issuer().issue(&dir, &id);
         let name = identity.split('/').nth(1).unwrap();
         let file = dir.join("policy.toml");
         let mut state = self.state.lock();
         std::fs::write(&file, state.policy.as_deref().unwrap_or(&grant_all)(realm, name)).unwrap();
+        state.identities.insert(dir.clone(), id);
         state.policy_files.push((realm.to_owned(), name.to_owned(), file));
         // `strict_policy` also keeps a deleted policy, so it would mask a bug in `require_policy`.
         node.certs(dir).allow_cookie(false).require_policy(true).strict_policy(false)

@@ -51,7 +51,7 @@ pub(crate) struct World {
     pub(crate) is_stopping: [watch::Sender<bool>; 2 * PROVIDERS],
     pub(crate) next_block: Arc<Mutex<Option<Block>>>,
     pub(crate) platform: Platform,
-    authority: Option<(TestCa, TempDir)>,
+    authority: Option<(Mutex<Arc<TestCa>>, TempDir)>,
     state: Mutex<State>,
 }
 
@@ -76,6 +76,8 @@ struct State {
     policy: Option<PolicyFn>,
     /// The realm, the name and the policy file of each node with a certificate.
     policy_files: Vec<(String, String, PathBuf)>,
+    /// The identity in each directory of certificates.
+    identities: BTreeMap<PathBuf, String>,
     values: Extensions,
     tasks: JoinSet<()>,
     repairs: Vec<Task>,
@@ -88,6 +90,8 @@ impl World {
         path: &'static Path,
         workloads: Vec<Arc<Workload>>,
     ) -> Arc<Self> {
+        let authority = (path.needs_certificates || platform.has_certificates)
+            .then(|| (Mutex::new(Arc::new(TestCa::new())), TempDir::new().unwrap()));
         let world = Arc::new(Self {
             path,
             workloads,
@@ -97,7 +101,7 @@ impl World {
             is_stopping: Default::default(),
             next_block: Default::default(),
             platform,
-            authority: path.needs_certificates.then(|| (TestCa::new(), TempDir::new().unwrap())),
+            authority,
             state: Mutex::new(State { inventory: (0..PROVIDERS).collect(), ..State::default() }),
         });
         world.record(|history, _| history.setting.is_real_time = world.platform.is_real());

@@ -16,6 +16,8 @@ const LOOPBACK_PORT: u16 = 7919;
 
 pub(crate) struct Platform {
     pub(crate) version: BehaviorVersion,
+    /// Whether the nodes have certificates even if the path needs none.
+    pub(crate) has_certificates: bool,
     pub(super) seed: u64,
     /// On real sockets, no node uses it.
     pub(super) network: MemoryNetwork,
@@ -32,6 +34,7 @@ impl From<Cluster> for Platform {
     fn from(cluster: Cluster) -> Self {
         Self {
             version: BehaviorVersion::latest(),
+            has_certificates: false,
             seed: cluster.seed(),
             network: cluster.network().clone(),
             machines: Machines::Simulated(RwLock::new(cluster)),
@@ -43,6 +46,7 @@ impl Platform {
     pub(crate) fn loopback(seed: u64, providers: Vec<Handle>) -> Self {
         Self {
             version: BehaviorVersion::latest(),
+            has_certificates: false,
             seed,
             network: MemoryNetwork::new(seed),
             machines: Machines::Loopback(providers),

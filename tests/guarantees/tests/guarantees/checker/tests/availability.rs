@@ -90,3 +90,12 @@ fn call_to_a_canary_is_rejected_while_another_provider_is_reachable() {
     assert_rejects(Rule::CanaryShare, &valid, |it| it.faults[0].providers.truncate(3));
     assert_rejects(Rule::CanaryShare, &valid, |it| it.faults[0].kind = FaultKind::BadHandlers);
 }
+
+#[test]
+fn shutdown_that_hides_the_failure_of_a_concurrent_one_is_rejected() {
+    let exit =
+        |began, error| Exit { provider: 0, is_graceful: true, began, ended: 9 * WORK, error };
+    let mut valid = calls().under(FaultKind::BadHandlers);
+    valid.exits = vec![exit(WORK, Some("aborted".into())), exit(9 * WORK, None)];
+    assert_rejects(Rule::ShutdownsAgree, &valid, |it| it.exits[1].began = 2 * WORK);
+}

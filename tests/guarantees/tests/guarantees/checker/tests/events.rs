@@ -38,3 +38,9 @@ fn notice_in_another_place_than_the_loss_is_rejected() {
     assert_rejects(rule, &valid, |it| it.subscriptions[0].gaps[0].position = 6);
     assert_rejects(rule, &valid, |it| _ = it.subscriptions[0].received.remove(50));
 }
+
+#[test]
+fn overtaken_event_of_a_single_worker_is_rejected() {
+    let valid = served_by(&[1], Contract { is_ordered: true, ..CALL });
+    assert_rejects(Rule::QueueOrder, &valid, |it| it.requests[6].executions[0].started -= 2 * WORK);
+}

@@ -72,3 +72,43 @@ fn stopped_node_excuses_only_its_own_absence() {
     assert_eq!(worse(Rule::GracefulIsInvisible, &simpler, omit(0)), [0; 0]);
     assert_eq!(worse(Rule::GracefulIsInvisible, &simpler, omit(1)), [5]);
 }
+
+#[test]
+fn other_node_of_a_replica_set_is_rejected_without_a_fault() {
+    let mut simpler = scripted(calls());
+    assert_eq!(worse(RULE, &simpler, |it| it.move_to(5, 2)), [0; 0]);
+    simpler.contract.has_replica_set = true;
+    assert_eq!(worse(RULE, &simpler, |it| it.move_to(5, 2)), [5]);
+    let stopped = simpler.under(FaultKind::Shutdown);
+    assert_eq!(worse(RULE, &stopped, |it| it.move_to(5, 2)), [0; 0]);
+}
+
+#[test]
+fn fault_of_an_intermediary_excuses_a_call_but_no_queued_work() {
+    let mut simpler = scripted(calls());
+    let lose = |it: &mut History| {
+        *it = it.clone().beside(FaultKind::Intermediary);
+        it.fail([5]);
+    };
+    assert_eq!(worse(RULE, &simpler, lose), [0; 0]);
+    assert_eq!(worse(Rule::GracefulIsInvisible, &simpler, lose), [5]);
+    simpler.contract.completion = Completion::Queued;
+    assert_eq!(worse(RULE, &simpler, lose), [5]);
+}
+
+#[test]
+fn only_a_long_fault_of_a_hub_excuses_the_loss_of_queued_work() {
+    let mut simpler =
+        scripted(served_by(&[1], Contract { completion: Completion::Queued, ..CALL }));
+    let lose_after = |seconds| {
+        move |it: &mut History| {
+            *it = it.clone().beside(FaultKind::Intermediary);
+            it.faults[0].ended = Some(WORK + Duration::from_secs(seconds));
+            it.requests[5].executions.clear();
+        }
+    };
+    assert_eq!(worse(RULE, &simpler, lose_after(3)), [5], "a bridge");
+    simpler.setting.is_caller_leaf = true;
+    assert_eq!(worse(RULE, &simpler, lose_after(3)), [0; 0]);
+    assert_eq!(worse(RULE, &simpler, lose_after(2)), [5]);
+}

@@ -19,6 +19,16 @@ pub(super) async fn stop(world: Arc<World>, providers: Range<ProviderId>) {
     join_all(providers.map(|id| world.shut_down(id))).await;
 }
 
+/// Throughout the grace period, further tasks shut the same provider down.
+pub(super) async fn stop_repeatedly(world: Arc<World>, id: ProviderId) {
+    world.record_fault(FaultKind::Shutdown, [id]);
+    let stop_after = async |seconds| {
+        sleep(Duration::from_secs(seconds)).await;
+        world.shut_down(id).await;
+    };
+    join_all((0..10).map(stop_after)).await;
+}
+
 pub(super) async fn drain(world: Arc<World>, providers: Range<ProviderId>) {
     world.record_fault(FaultKind::Withdrawal, providers.clone());
     join_all(providers.map(|id| drain_node(&world, world.provider(id)))).await;
@@ -79,6 +89,17 @@ pub(super) async fn restart_hops(world: Arc<World>) {
     }
 }
 
+/// The same, but each stops as soon as the previous one has started, before all nodes know that.
+pub(super) async fn restart_hops_hastily(world: Arc<World>) {
+    maintain(&world, async {
+        for hop in world.intermediaries() {
+            world.shut_down_intermediary(hop).await;
+            world.restart_intermediaries().await;
+        }
+    })
+    .await;
+}
+
 /// Removes the first of two intermediaries until the repair.
 pub(super) async fn stop_hop(world: Arc<World>) {
     maintain(&world, world.shut_down_intermediary(world.intermediaries().remove(0))).await;
@@ -97,7 +118,7 @@ pub(super) async fn restart_near_bridges(world: Arc<World>) {
     }
 }
 
-async fn maintain(world: &World, action: impl Future<Output = ()>) {
+pub(super) async fn maintain(world: &World, action: impl Future<Output = ()>) {
     let fault = world.record_fault(handover_kind(world), []);
     action.await;
     world.amend(fault, |it, now| it.ended = Some(now));

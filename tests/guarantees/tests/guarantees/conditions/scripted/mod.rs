@@ -1,6 +1,7 @@
 //! The conditions of [scripts](crate::script). Unlike the others, they never wait for a request or
 //! add one, so they have the same timing in a run and its twin. Each ends by itself.
 
+mod certificates;
 mod graceful;
 mod rollout;
 mod slow;
@@ -23,6 +24,9 @@ pub(crate) const SCRIPTED_CONDITIONS: &[Condition] = &[
     condition("all_errors", Handlers, 1, |it, _| {
         spoil(it, 0..PROVIDERS, Behaviour::Errors).boxed()
     }),
+    condition("provider_hangs", Handlers, 1, |it, id| {
+        spoil(it, id..id + 1, Behaviour::Hangs).boxed()
+    }),
     // The lengths lie on both sides of suspicion, eviction, a call's timeout and a connection's.
     condition("caller_stall_0.3s", Nodes, 2, |it, _| stall(it, Place::Caller, 300).boxed()),
     condition("caller_stall_0.7s", Nodes, 2, |it, _| stall(it, Place::Caller, 700).boxed()),
@@ -41,6 +45,16 @@ pub(crate) const SCRIPTED_CONDITIONS: &[Condition] = &[
     condition("link_stall_2s", Nodes, 4, |it, _| stall(it, Place::Link, 2000).boxed()),
     condition("link_stall_8s", Nodes, 12, |it, _| stall(it, Place::Link, 8000).boxed()),
     condition("link_stall_30s", Nodes, 36, |it, _| stall(it, Place::Link, 30_000).boxed()).at(1.0),
+    // Either of two hubs or bridges may be the one that carries the work.
+    condition("hop_1_stall_2s", Nodes, 4, |it, _| slow::stall_hop(it, 0, 2000).boxed()),
+    condition("hop_2_stall_2s", Nodes, 4, |it, _| slow::stall_hop(it, 1, 2000).boxed()),
+    condition("hop_1_stall_35s", Nodes, 42, |it, _| slow::stall_hop(it, 0, 35_000).boxed()).at(1.0),
+    condition("hop_2_stall_35s", Nodes, 42, |it, _| slow::stall_hop(it, 1, 35_000).boxed()).at(1.0),
+    condition("partial_partition", Nodes, 24, |it, _| slow::partition_partly(it).boxed()).at(1.0),
+    // Distance is no fault, so it excuses nothing.
+    condition("long_links", Nodes, 1, |it, _| slow::lengthen_links(it).boxed()),
+    condition("hop_1_50ms_away", Nodes, 12, |it, _| slow::move_hop_away(it, 0, 50).boxed()),
+    condition("hop_2_250ms_away", Nodes, 12, |it, _| slow::move_hop_away(it, 1, 250).boxed()),
     // Redundant links return one after the other.
     condition("outage_first_returns", Nodes, 16, |it, _| slow::staggered_outage(it, 0).boxed()),
     condition("outage_second_returns", Nodes, 16, |it, _| slow::staggered_outage(it, 1).boxed()),
@@ -48,6 +62,7 @@ pub(crate) const SCRIPTED_CONDITIONS: &[Condition] = &[
     condition("slow_disk", Nodes, 24, |it, _| slow::slow_down_disks(it).boxed()).at(1.0),
     // An operator acts gracefully.
     condition("stop_one", Operator, 1, |it, id| graceful::stop(it, id..id + 1).boxed()),
+    condition("stop_repeatedly", Downtime, 1, |it, id| graceful::stop_repeatedly(it, id).boxed()),
     condition("stop_far", Downtime, 1, |it, _| graceful::stop(it, FAR_ZONE).boxed()),
     condition("stop_all", Downtime, 1, |it, _| graceful::stop(it, 0..PROVIDERS).boxed()),
     condition("drain_one", Operator, 1, |it, id| graceful::drain(it, id..id + 1).boxed()),
@@ -63,7 +78,14 @@ pub(crate) const SCRIPTED_CONDITIONS: &[Condition] = &[
     condition("hop_drain", Operator, 3, |it, _| graceful::drain_hop(it).boxed()),
     condition("hop_stop", Operator, 3, |it, _| graceful::stop_hop(it).boxed()),
     condition("hop_restart_each", Operator, 6, |it, _| graceful::restart_hops(it).boxed()),
+    condition("hop_restart_hastily", Operator, 6, |it, _| {
+        graceful::restart_hops_hastily(it).boxed()
+    }),
     condition("hop_restart_near", Operator, 6, |it, _| graceful::restart_near_bridges(it).boxed()),
+    condition("ca_root", Operator, 14, |it, _| certificates::replace_root(it).boxed())
+        .with_certificates(),
+    condition("ca_anchor", Operator, 14, |it, _| certificates::move_anchor(it).boxed())
+        .with_certificates(),
     // New providers start on machines that cannot reach the cluster.
     condition("isolated_rollout", Operator, 45, |it, _| rollout::run(it, Pods::Default).boxed())
         .at(1.0),

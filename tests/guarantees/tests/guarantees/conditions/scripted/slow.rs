@@ -1,16 +1,20 @@
-//! Parts that are slow or unresponsive for a while, but never dead.
+//! Parts that are distant, slow or unresponsive for a while, but never dead.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use nebula::Node;
 use nebula::testing::ms;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, advance, sleep, timeout};
 
+use crate::conditions::intermediaries::REROUTE_TIME;
 use crate::history::{FaultKind, PROVIDERS, ProviderId};
+use crate::operations::locks::raft_leader;
 use crate::paths::bridged::Shop;
+use crate::scenario::LATENCY;
 use crate::workload::Block;
 use crate::world::World;
 
@@ -20,6 +24,10 @@ const SLOW_BYTES_PER_SECOND: u64 = 10_000;
 const SLOW_DISK_LATENCY: Duration = Duration::from_secs(12);
 /// Callers suspect a provider after this time.
 const MIN_STALL: Duration = ms(500);
+/// Of a link between continents, in one direction.
+const LONG_LATENCY: Duration = ms(50);
+/// The manual's bound for the failover of a lock whose Raft leader is lost too.
+const LOCK_FAILOVER_TIME: Duration = Duration::from_secs(14);
 
 static IDLE: Notify = Notify::const_new();
 
@@ -51,6 +59,62 @@ pub(super) async fn stall(world: Arc<World>, place: Place, milliseconds: u64) {
         }
     })
     .await;
+}
+
+/// Stalls a hub, or a bridge of the providers' cluster. The direct twin has none.
+pub(super) async fn stall_hop(world: Arc<World>, index: usize, milliseconds: u64) {
+    let addrs = hop_addrs(&world, index);
+    if addrs.is_empty() {
+        return;
+    }
+    let fault = world.record_fault(FaultKind::Intermediary, []);
+    world.amend(fault, |it, now| it.detected = now + REROUTE_TIME);
+    addrs.iter().for_each(|it| world.network.pause(*it));
+    sleep(ms(milliseconds)).await;
+    addrs.iter().for_each(|it| world.network.resume(*it));
+    world.amend(fault, |it, now| it.ended = Some(now));
+}
+
+fn hop_addrs(world: &World, index: usize) -> Vec<SocketAddr> {
+    let hops = world.intermediaries();
+    hops.get(index).into_iter().flat_map(|it| &it.nodes).map(Node::local_addr).collect()
+}
+
+/// One provider is isolated. Another one, which is the Raft leader if there is any, reaches only one
+/// neighbour, for whom it is alive. The other three are a majority.
+pub(super) async fn partition_partly(world: Arc<World>) {
+    let first = raft_leader(&world).unwrap_or(0);
+    let [victim, neighbour, isolated] = [0, 1, 2].map(|it| (first + it) % PROVIDERS);
+    let addr = |id| world.provider(id).local_addr();
+    let fault = world.record_fault(FaultKind::Partition, [victim, isolated]);
+    world.amend(fault, |it, now| it.detected = now + LOCK_FAILOVER_TIME);
+    world.isolate(vec![addr(isolated)]);
+    let others =
+        world.addrs().into_iter().filter(|it| ![addr(victim), addr(neighbour)].contains(it));
+    others.for_each(|it| world.network.partition(addr(victim), it));
+}
+
+/// Until the repair, all nodes are far apart, so that more is in transit when something changes.
+pub(super) async fn lengthen_links(world: Arc<World>) {
+    world.network.delay(LONG_LATENCY);
+    shorten_links_on_repair(&world);
+}
+
+/// Until the repair, one hub or bridge hears and answers long after the other.
+pub(super) async fn move_hop_away(world: Arc<World>, index: usize, milliseconds: u64) {
+    let latency = ms(milliseconds);
+    for hop in hop_addrs(&world, index) {
+        for other in world.addrs() {
+            world.network.link_delay(hop, other, latency);
+            world.network.link_delay(other, hop, latency);
+        }
+    }
+    shorten_links_on_repair(&world);
+}
+
+fn shorten_links_on_repair(world: &World) {
+    let network = world.network.clone();
+    world.on_repair(async move { network.delay(LATENCY) });
 }
 
 /// The caller's site is offline for 6 s. If it has two uplinks, the other returns 6 s later.
