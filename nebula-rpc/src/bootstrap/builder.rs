@@ -395,7 +395,9 @@ impl NodeBuilder {
     /// A [`majority`](crate::call::majority) then counts at least this many members, so it needs no
     /// stable names, and callers need no setting. A lost member stops counting once the reachable
     /// members alone have filled the count for 10 s, or once a new replica has joined a majority of
-    /// the others. Callers up to 0.1.2 ignore the count.
+    /// the others. A crashed replica counts at least until it is declared dead, so replicas that
+    /// crash under new names every few seconds can block a majority. Callers up to 0.1.2 ignore the
+    /// count.
     ///
     /// Use a count for caches and cluster-wide operations. It cannot tell a replaced node from a
     /// partitioned one, so give replicated data stable names and a [`topology`](Self::topology).

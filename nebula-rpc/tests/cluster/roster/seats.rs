@@ -47,7 +47,8 @@ fn surge_replica_in_a_crash_loop_fails_no_write() {
     run(1, async |mut cluster| {
         let healthy = start_replicas(&mut cluster, &["a", "b", "c"], three).await;
         sleep(10 * SECOND).await;
-        let crashes = crash_loop(&mut cluster, 4 * SECOND, Duration::ZERO);
+        // A crashed pod counts until it is declared dead, and three of them would block a majority.
+        let crashes = crash_loop(&mut cluster, 7 * SECOND, Duration::ZERO);
         assert_writes_succeed_during(&healthy[0], crashes).await;
         assert_all_callers_get(&mut cluster, &healthy[0], Ok((2, 3)), &[]).await;
     });
