@@ -61,7 +61,7 @@ impl TrustEnforcer {
             if revocations.is_none() && certs.verifier.authorities.iter().any(is_new) {
                 return Err(sources.unusable_authorities(
                     "its new CA would admit revoked nodes, because the revocations cannot be \
-                     read; correct their file",
+                     read; the previous CAs and certificate stay in use until you correct their file",
                 ));
             }
             let renewed = self.renew(policy, certs, revocations.unwrap_or_default());

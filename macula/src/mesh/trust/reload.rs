@@ -266,6 +266,17 @@ impl TrustEnforcer {
         if let Some(certs) = &policy.certs {
             self.sign_revocations_again(certs).await;
             self.verify_revocations_again(certs).await;
+            // A new CA must not admit its revoked nodes even for a moment.
+            if old
+                .certs
+                .as_ref()
+                .is_some_and(|it| it.verifier.authorities != certs.verifier.authorities)
+            {
+                for bytes in in_files.unwrap_or_default() {
+                    log_ignored(self.verify_and_add(bytes, certs).err());
+                    tokio::task::coop::consume_budget().await;
+                }
+            }
         }
         self.replace_policy(&old, policy);
         match reloaded.revocations {
@@ -287,8 +298,16 @@ impl TrustEnforcer {
         }
         let policy = self.local.trust.policy.load();
         let certs = policy.certs.as_ref().ok_or(RevokeError::NoCertificate)?;
+        self.verify_and_add(bytes, certs)
+    }
+
+    fn verify_and_add(&self, bytes: &[u8], certs: &CertFolder) -> Result<(), RevokeError> {
         let entry = Entry::verify(bytes, &certs.verifier)?;
-        self.local.trust.revocations.lock().insert_private(entry)
+        if self.local.is_hidden {
+            self.local.trust.revocations.lock().insert_private(entry)
+        } else {
+            self.local.trust.insert_revocation(entry, false)
+        }
     }
 
     fn on_rules_changed(&self, certs: &CertFolder) {
