@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use nebula::Service;
 use nebula::keyed::Key;
 use nebula::prelude::*;
-use nebula::testing::{Cluster, ms};
+use nebula::testing::{Cluster, TestNode, ms};
 use tokio::time::sleep;
 
 use crate::fixture::{SECOND, run, start_group};
@@ -36,14 +36,16 @@ impl Board {
     }
 }
 
-async fn start(cluster: &mut Cluster, name: &str, ticks: &Ticks) {
+async fn start(cluster: &mut Cluster, name: &str, ticks: &Ticks) -> TestNode {
     let ticks = Arc::clone(ticks);
     let load = move |key: Key| {
         key.every(SECOND, Board::tick);
         std::future::ready(Ok::<_, String>(Board(key, Arc::clone(&ticks))))
     };
     let node = cluster.node(name).start().await;
-    node.serve(Service::keyed(load).reactivate_after_move().exclusive()).await.unwrap();
+    let service = Service::keyed(load).activation_timeout(60 * SECOND);
+    node.serve(service.reactivate_after_move().exclusive()).await.unwrap();
+    node
 }
 
 /// Some calls begin just before their shard moves, and pin it after its idle actors have left.
@@ -74,5 +76,35 @@ fn idle_actors_are_reactivated_although_a_long_call_pins_their_shard() {
         ticks.lock().unwrap().clear();
         sleep(2 * SECOND).await;
         assert_eq!(ticks.lock().unwrap().len(), 150);
+    });
+}
+
+#[test]
+fn idle_actors_are_reactivated_once_their_new_node_reaches_the_voters() {
+    run(1, async |mut cluster| {
+        let db = start_group(&mut cluster, &["db"], None).await.remove(0).0;
+        let ticks = Ticks::default();
+        let old = start(&mut cluster, "old", &ticks).await;
+        cluster.settle().await;
+        for key in 0..20 {
+            GameClient::new(&db).key(key).play(ms(0)).await.unwrap();
+        }
+        let new = start(&mut cluster, "new", &ticks).await;
+        cluster.settle().await;
+        sleep(10 * SECOND).await;
+        cluster.link(&new, &db).loss(1.0);
+        sleep(40 * SECOND).await;
+        // The new node has lost its locks, so only the actors of the old one still tick.
+        ticks.lock().unwrap().clear();
+        sleep(2 * SECOND).await;
+        let moved = ticks.lock().unwrap().clone();
+        assert!(!moved.is_empty());
+        cluster.shutdown(&old).await.unwrap();
+        sleep(20 * SECOND).await;
+        cluster.repair();
+        sleep(60 * SECOND).await;
+        ticks.lock().unwrap().clear();
+        sleep(2 * SECOND).await;
+        assert!(moved.is_subset(&ticks.lock().unwrap()));
     });
 }

@@ -126,9 +126,10 @@ impl<T: Send + 'static> Activation<T> {
         };
         match &self.rejection {
             Some(Refusal::Overloaded { .. }) => true,
-            // The former owner keeps the key only while a long call pins its shard.
-            Some(refusal) if *refusal == not_hosted_here() => actors.ranks_first(&key),
-            Some(refusal) => refusal.activation_failure().is_some(),
+            Some(refusal) if refusal.activation_failure().is_some() => true,
+            // A long call pins the shard on its former owner, or the voters are unavailable.
+            Some(Refusal::Unavailable(_)) => actors.ranks_first(&key),
+            Some(_) => false,
             None => self.turn.actor.is_none(),
         }
     }

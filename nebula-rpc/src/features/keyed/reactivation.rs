@@ -55,6 +55,13 @@ impl<T: Send + 'static> Actors<T> {
                     break;
                 }
                 drop(permit);
+                if retry == MAX_RETRIES {
+                    tracing::warn!(
+                        target: "nebula::keyed::upkeep",
+                        service = host_context.host.service(), key = %Safe(&key),
+                        "cannot reactivate a moved actor; its next call will activate it"
+                    );
+                }
                 let retry_at = Instant::now() + BACKOFF.delay(retry);
                 while retry < MAX_RETRIES && Instant::now() < retry_at && actors.serves() {
                     sleep(TICK).await;
