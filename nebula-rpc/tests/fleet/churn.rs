@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 
+use futures_util::future::join_all;
 use macula::IncidentKind;
 use nebula::nodes::node;
 use nebula::testing::ms;
@@ -9,6 +10,20 @@ use test_support::by_profile;
 use tokio::time::sleep;
 
 use crate::fleet::fixture::*;
+
+#[nebula::service(global)]
+trait Reports {
+    #[api]
+    async fn build(&self);
+}
+
+struct Report;
+
+impl Reports for Report {
+    async fn build(&self) {
+        sleep(3 * SECOND).await;
+    }
+}
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
@@ -94,6 +109,27 @@ async fn unresponsive_leaf_is_not_handed_over_until_it_moves_or_disconnects() {
         assert_eq!(drain(40 * SECOND).await.unwrap(), [""; 0]);
         assert_eq!(fleet.counts(), counts);
         assert!(till.name().all().await.unwrap().is_complete());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn offline_leaf_leaves_a_stopping_hub_time_for_its_own_calls() {
+    let mut fleet = Fleet::new(1);
+    let (web, _) = fleet.start(1, 1).await;
+    fleet.add_hub(|hub| hub).await;
+    fleet.hubs[0].serve(Report).await.unwrap();
+    fleet.cluster.settle().await;
+    fleet.cluster.pause(&fleet.leaves[0]);
+    let reports = ReportsClient::new(&web);
+    let calls = (0..10).map(async |second| {
+        sleep(second * SECOND + ms(900)).await;
+        reports.build().await
+    });
+    let (results, stopped) = tokio::join!(join_all(calls), fleet.cluster.shutdown(&fleet.hubs[0]));
+    stopped.unwrap();
+    assert!(results[0].is_ok());
+    for error in results.into_iter().filter_map(Result::err) {
+        assert_eq!(error.executed(), nebula::Executed::No, "{error}");
     }
 }
 

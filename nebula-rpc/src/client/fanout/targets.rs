@@ -185,7 +185,7 @@ impl Targets {
         };
         let missing = Arc::clone(&roster.nodes.missing);
         let is_isolated = roster.nodes.basis == Basis::Count && mesh.is_isolated();
-        let unnamed = roster.nodes.unnamed_for(is_isolated);
+        let unnamed = roster.unnamed(local_node, is_isolated);
         let mut total = (nodes.len() + missing.len() + unnamed).max(roster.nodes.replicas);
         let mut unknown_total = None;
         let mut absences = None;

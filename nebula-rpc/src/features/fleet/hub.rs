@@ -276,12 +276,8 @@ fn add_missing_members(
     );
     let revision = node.live.revision();
     let roster = CallRoster::for_service(node, (&method.service, selector), &listed, revision);
-    // A topology that has not arrived may declare further members.
-    let is_pending = roster.fetching_since.is_some() && roster.topology.is_none();
-    let at_least = usize::from(is_pending && node.behavior.reports_unlisted_nodes);
-    let unnamed = roster.nodes.unnamed_for(node.mesh.is_isolated()).max(at_least);
     listing.missing.extend(roster.nodes.missing.iter().cloned());
-    listing.unlisted.unnamed_replicas = unnamed as u64;
+    listing.unlisted.unnamed_replicas = roster.unnamed(node, node.mesh.is_isolated()) as u64;
     for node in listed.iter() {
         listing.missing.remove(&*node.name);
     }
@@ -319,8 +315,13 @@ impl Hop for SingleHop<'_> {
     }
 }
 
-/// Moves the leaves of a hub to the other hubs, and returns whether none is left.
-pub(crate) async fn hand_over(node: &Node, within: Duration) -> bool {
+/// Moves the leaves of a hub to the other hubs, and returns whether none is left. Unresponsive
+/// leaves alone delay it by at most `unresponsive_timeout`.
+pub(crate) async fn hand_over(
+    node: &Node,
+    within: Duration,
+    unresponsive_timeout: Duration,
+) -> bool {
     let Some(hub) = node.extensions().get::<Arc<Hub>>() else { return true };
     let mesh = &hub.mesh;
     let deadline = deadline_after(within);
@@ -328,17 +329,20 @@ pub(crate) async fn hand_over(node: &Node, within: Duration) -> bool {
     let has_other_hub = mesh.redirect_leaves(within / 2);
     // An unresponsive leaf may only be slow. If it is offline, its connection times out.
     let counts_all = node.behavior().reports_unlisted_nodes;
-    let has_leaves = || mesh.leaves().iter().any(|leaf| counts_all || leaf.round_trip().is_some());
-    while has_other_hub && has_leaves() && Instant::now() < deadline && !mesh.accepts_leaves() {
+    let has_leaves = |all| mesh.leaves().iter().any(|leaf| all || leaf.round_trip().is_some());
+    let unresponsive_deadline = deadline_after(unresponsive_timeout);
+    let must_wait = |now| now < deadline && has_leaves(counts_all && now < unresponsive_deadline);
+    while has_other_hub && must_wait(Instant::now()) && !mesh.accepts_leaves() {
         sleep(HANDOVER_POLL_INTERVAL).await;
     }
     // Otherwise the hub counts as lost once it stops, because its leaves must find another.
-    !has_leaves() && !mesh.accepts_leaves() && mesh.set_advertised(HUB, false).is_ok()
+    !has_leaves(counts_all) && !mesh.accepts_leaves() && mesh.set_advertised(HUB, false).is_ok()
 }
 
 /// Like [`hand_over`], and then aborts the streams that are idle.
 pub(crate) async fn stop(node: &Node, within: Duration) {
-    if !hand_over(node, within).await {
+    // The calls that the hub accepts meanwhile need the rest of the grace period.
+    if !hand_over(node, within, within / 2).await {
         let (leaves, _) = node.mesh().leaf_count();
         tracing::warn!(target: "nebula::node::shutdown", leaves, "leaves were not handed over to another hub");
     }

@@ -65,7 +65,8 @@ impl Feature for Fleets {
     }
 
     fn drain<'a>(&'a self, node: &'a Node, timeout: Duration) -> BoxFuture<'a, Option<String>> {
-        hub::hand_over(node, timeout).map(|is_done| (!is_done).then(|| HUB.to_owned())).boxed()
+        let handover = hub::hand_over(node, timeout, timeout);
+        handover.map(|is_done| (!is_done).then(|| HUB.to_owned())).boxed()
     }
 
     fn resume(&self, node: &Node) {

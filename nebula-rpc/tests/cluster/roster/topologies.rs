@@ -30,6 +30,29 @@ fn two_groups_with_their_own_topologies_get_no_majorities() {
 }
 
 #[test]
+fn call_is_incomplete_until_the_topology_of_the_providers_arrives() {
+    for (version, is_multicast) in [(V0_1_3, true), (V0_1_4, true), (V0_1_4, false)] {
+        run(1, async |mut cluster| {
+            let declare = |it: NodeBuilder| it.topology(topology(&["a", "b"]));
+            let nodes = start_replicas(&mut cluster, &["a"], declare).await;
+            let web =
+                cluster.node("web").with(move |it| it.behavior_version(version)).start().await;
+            cluster.settle().await;
+            let store = StoreClient::new(&web);
+            store.put().await.unwrap();
+            cluster.link(&web, &nodes[0]).delay(SECOND * 6 / 10);
+            tokio::time::sleep(10 * SECOND).await;
+            if is_multicast {
+                let replies = store.put().on(sel!(&store)).all().await.unwrap();
+                assert_eq!(replies.is_complete(), version == V0_1_3, "{replies:?}");
+            } else {
+                store.get().on(sel!(&store)).failover_if(Option::is_none).await.unwrap_err();
+            }
+        });
+    }
+}
+
+#[test]
 fn larger_of_two_topologies_counts_unless_they_differ_by_several_voters() {
     run(4, async |mut cluster| {
         let names = ["a", "b", "c", "d", "e"];
