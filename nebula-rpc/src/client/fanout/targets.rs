@@ -284,7 +284,11 @@ impl Targets {
             _ if kind.is_majority() && fetching_since.is_some() => return Some(deadline),
             // The lost members are no providers that it could wait for, but part of its result.
             (_, ProviderWaitLimit::NoWait) => {
-                return roster?.departures_due_at().map(|at| at.min(half_time));
+                let roster = roster?;
+                let needs_topology = local_node.behavior.reports_unlisted_nodes;
+                let until =
+                    if needs_topology { roster.settles_at() } else { roster.departures_due_at() };
+                return until.map(|at| at.min(half_time));
             }
             _ if matches!(plan.targets, TargetFilter::Node(_)) => return None,
             (FanoutKind::Quorum(threshold), ProviderWaitLimit::UntilDeadline)

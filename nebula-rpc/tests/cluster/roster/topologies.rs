@@ -53,6 +53,22 @@ fn call_is_incomplete_until_the_topology_of_the_providers_arrives() {
 }
 
 #[test]
+fn call_without_a_wait_for_providers_still_fetches_their_topology() {
+    run(1, async |mut cluster| {
+        let nodes = start_replicas(&mut cluster, &["a"], |it| it.topology(topology(&["a"]))).await;
+        let web = cluster.node("web").start().await;
+        cluster.settle().await;
+        let store = StoreClient::new(&web);
+        for names in [&["a"][..], &["a", "b"]] {
+            nodes[0].reload_topology(topology(names)).unwrap();
+            cluster.settle().await;
+            let replies = store.put().on(sel!(&store)).no_wait().all().await.unwrap();
+            assert_eq!(replies.missing(), &names[1..]);
+        }
+    });
+}
+
+#[test]
 fn larger_of_two_topologies_counts_unless_they_differ_by_several_voters() {
     run(4, async |mut cluster| {
         let names = ["a", "b", "c", "d", "e"];
