@@ -30,7 +30,7 @@ enum Faults {
     Restarts,
     /// Bridges are also killed, and during outages too. One exporter stays.
     Crashes,
-    /// Both exporters are replaced during outages, so their logs are lost.
+    /// Both exporters stop together during outages, so their logs are lost.
     CrashesOfAllExporters,
 }
 
@@ -97,15 +97,19 @@ impl Run {
 
     async fn replace_bridges(&mut self, faults: Faults) {
         if faults == Faults::CrashesOfAllExporters && self.cut_at.is_some() {
-            self.replace_bridge(faults, HQ, 0).await;
-            self.replace_bridge(faults, HQ, 0).await;
+            // If they were replaced in turn, each would copy the log of the other.
+            self.stop_bridge(faults, HQ, 0).await;
+            self.stop_bridge(faults, HQ, 0).await;
+            self.start_replacement(HQ).await;
+            self.start_replacement(HQ).await;
         }
         let side = self.random.random_range(HQ..=SHOP);
         let at = if side == HQ { 1 } else { self.random.random_range(0..2) };
-        self.replace_bridge(faults, side, at).await;
+        self.stop_bridge(faults, side, at).await;
+        self.start_replacement(side).await;
     }
 
-    async fn replace_bridge(&mut self, faults: Faults, side: usize, at: usize) {
+    async fn stop_bridge(&mut self, faults: Faults, side: usize, at: usize) {
         let bridge = self.bridges[side].remove(at);
         if faults != Faults::Restarts && self.random.random() {
             self.world.kill_bridge(&bridge);
@@ -124,6 +128,9 @@ impl Run {
             let history = &mut *self.history.lock().unwrap();
             history.exporter_stops.push(history.published);
         }
+    }
+
+    async fn start_replacement(&mut self, side: usize) {
         self.pause(3).await;
         self.start_bridge(side).await;
         // One checkpoint interval, so that the new bridge has a copy.
