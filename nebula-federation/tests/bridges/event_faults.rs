@@ -170,7 +170,8 @@ async fn collect(mut sales: Subscription<Sale>, history: &Mutex<History>) {
     }
 }
 
-async fn simulate(seed: u64, faults: Faults) {
+/// Returns the number of events that were reported as missed.
+async fn simulate(seed: u64, faults: Faults) -> u64 {
     let mut world = World::new();
     let offices = [world.start("hq", "office-1").await, world.start("hq", "office-2").await];
     let till = world.start("shop", "till").await;
@@ -206,7 +207,9 @@ async fn simulate(seed: u64, faults: Faults) {
         history.lock().unwrap().is_over = true;
     };
     tokio::join!(publish, inject, collect(sales, &history));
-    check(seed, faults, &history.lock().unwrap());
+    let history = history.lock().unwrap();
+    check(seed, faults, &history);
+    history.missed
 }
 
 fn check(seed: u64, faults: Faults, history: &History) {
@@ -245,8 +248,13 @@ fn check(seed: u64, faults: Faults, history: &History) {
 fn simulate_all(faults: Faults) {
     let seeds = env_number("SEED").map_or(0..by_profile(1, 1, 60), |seed| seed..seed + 1);
     for seed in seeds {
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        runtime.enable_all().start_paused(true).build().unwrap().block_on(simulate(seed, faults));
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().start_paused(true).build().unwrap();
+        let missed = runtime.block_on(simulate(seed, faults));
+        // The first schedule stops both exporters. Without a loss, its checks would prove nothing.
+        if seed == 0 && faults == Faults::CrashesOfAllExporters {
+            assert!(missed > 0, "the schedule lost no event");
+        }
     }
 }
 
