@@ -3,7 +3,6 @@
 use std::io::{self, Write};
 use std::process::{Command, Output};
 use std::sync::Mutex;
-use std::time::Duration;
 
 use nebula::prelude::*;
 use nebula::testing::Cluster;
@@ -150,6 +149,8 @@ async fn advice_after_a_timeout_knows_whether_the_method_is_idempotent() {
 #[cfg(unix)]
 #[tokio::test(start_paused = true)]
 async fn two_signals_within_a_second_are_one_request() {
+    use std::time::Duration;
+
     use test_support::process::{Signal, signal};
     use tokio::signal::unix::SignalKind;
 

@@ -285,24 +285,6 @@ impl Drop for RunningHandler {
     }
 }
 
-impl Outcome {
-    pub(crate) fn ok() -> Self {
-        Self::default()
-    }
-
-    pub(crate) fn replied(receipt: Receipt) -> Self {
-        Self { receipts: vec![receipt], ..Self::ok() }
-    }
-
-    pub(crate) fn absent() -> Self {
-        Self { is_absent: true, ..Self::ok() }
-    }
-
-    pub(crate) fn failed(executed: Option<bool>, error: impl Display) -> Self {
-        Self { error: Some(Failure { executed, message: error.to_string() }), ..Self::ok() }
-    }
-}
-
 impl<E: Display> From<CallError<E>> for Failure {
     fn from(error: CallError<E>) -> Self {
         let executed = error.executed();

@@ -188,6 +188,24 @@ pub(crate) struct Outcome {
     pub(crate) is_absent: bool,
 }
 
+impl Outcome {
+    pub(crate) fn ok() -> Self {
+        Self::default()
+    }
+
+    pub(crate) fn replied(receipt: Receipt) -> Self {
+        Self { receipts: vec![receipt], ..Self::ok() }
+    }
+
+    pub(crate) fn absent() -> Self {
+        Self { is_absent: true, ..Self::ok() }
+    }
+
+    pub(crate) fn failed(executed: Option<bool>, error: impl ToString) -> Self {
+        Self { error: Some(Failure { executed, message: error.to_string() }), ..Self::ok() }
+    }
+}
+
 /// The value that a handler returns for its work.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(crate) struct Receipt {
