@@ -12,7 +12,7 @@ use crate::conditions::Subject;
 use crate::known_failures::{KNOWN_FAILURES, KnownFailure};
 use crate::report::Report;
 use crate::scenario::Scenario;
-use crate::script::{self, SWEEPS, THREADS, TWINS, sweeps};
+use crate::script::{self, SWEEPS, TWINS, sweeps};
 use crate::selection::{PINNED_CELLS, ci_cells, rotate};
 
 /// Operations share a cluster, unless their neighbours would add up and exceed a node's limits.
@@ -62,7 +62,7 @@ fn rotating_sweeps() {
 #[cfg(target_os = "linux")]
 fn threads() {
     isolate!();
-    run_scripts(parse(THREADS, 1));
+    run_scripts(parse(script::THREADS, 1));
 }
 
 /// A witness on real threads may miss its race, so it must not fail CI.

@@ -15,7 +15,9 @@ mod twins;
 
 use nebula::testing::ms;
 
-pub(crate) use self::catalogue::{SWEEPS, THREADS, TWINS};
+#[cfg(target_os = "linux")]
+pub(crate) use self::catalogue::THREADS;
+pub(crate) use self::catalogue::{SWEEPS, TWINS};
 pub(crate) use self::twins::{Twin, twins};
 use crate::cells::{self, Cell, glob_matches};
 use crate::conditions::scripted::SCRIPTED_CONDITIONS;
