@@ -5,6 +5,8 @@
 mod absent;
 #[cfg(feature = "bridges")]
 pub(crate) mod bridges;
+#[cfg(any(feature = "actors", feature = "bridges", feature = "fleets"))]
+mod cast_deadline;
 #[cfg(feature = "dht")]
 pub mod dht;
 #[cfg(feature = "fleets")]

@@ -8,7 +8,7 @@ use tokio::time::timeout_at;
 
 use super::ForwardedCall;
 use crate::context::cast_terms::{CAST_HEADER, CastTerms};
-use crate::features::support::keep_cast_alive;
+use crate::features::cast_deadline::keep_cast_alive;
 
 impl ForwardedCall<'_> {
     /// Waits until the previous call of the key has left, and the hop has admitted this one.

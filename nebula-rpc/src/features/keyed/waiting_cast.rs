@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::actors::acquire_slot;
 use crate::context::Context;
 use crate::context::cast_terms::CastTerms;
-use crate::features::support::keep_cast_alive;
+use crate::features::cast_deadline::keep_cast_alive;
 use crate::service::plugin::Refusal;
 
 pub(super) const MIN_RETRY_DELAY: Duration = Duration::from_millis(10);

@@ -9,16 +9,13 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
-use macula::rpc::CallControl;
 use macula_macros::plugin;
 use nebula_util::discard::Discard as _;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout_at};
 
 use crate::client::reply::NodeRef;
 use crate::cluster::instances::{DiscoveryWatch, ServiceInstance};
-use crate::context::cast_terms::CastTerms;
 use crate::contract::is_application_service;
 use crate::node::Node;
 use crate::service::instance::ServiceError;
@@ -53,25 +50,6 @@ pub(crate) async fn in_runtime<T>(node: &Node, work: impl Future<Output = T>) ->
         work.as_mut().poll(cx)
     })
     .await
-}
-
-/// Awaits `event`, and extends the deadline of a cast meanwhile. Returns `None` once the sender
-/// allows no further extension.
-pub(crate) async fn keep_cast_alive<T>(
-    control: &CallControl,
-    terms: CastTerms,
-    event: impl Future<Output = T>,
-) -> Option<T> {
-    let mut event = pin!(event);
-    // The sender must learn of an extension before its own timer expires.
-    let step = terms.timeout / 2;
-    loop {
-        let extend_at = control.deadline().checked_sub(step).unwrap_or_else(Instant::now);
-        if let Ok(output) = timeout_at(extend_at, &mut event).await {
-            return Some(output);
-        }
-        control.extend(step).ok()?;
-    }
 }
 
 /// Watches which nodes serve a service.
