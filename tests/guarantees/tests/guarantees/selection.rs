@@ -12,6 +12,7 @@ use crate::conditions::CONDITIONS;
 /// Each runs alone, because sharing a cluster changes its history.
 pub(crate) const PINNED_CELLS: &[&str] = &[
     "unary,event/remote/dead_flow",
+    "unary/remote/crash_loop",
     "unary/gateway/dead_flow",
     "unary/local/hangs",
     "cast/remote,bridged/caller_shutdown",
