@@ -357,41 +357,4 @@ impl RevocationSet {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn unsigned(name: usize, issued_until: u64) -> Entry {
-        let issued_until = system_time(issued_until);
-        Entry {
-            revocation: Revocation {
-                name: name.to_string(),
-                issued_until,
-                signer: String::new(),
-                authority: String::new(),
-            },
-            bytes: Bytes::new(),
-            statement_id: EntryId::default(),
-            encoding_id: EntryId::default(),
-            is_own: false,
-            mapped_signer: None,
-        }
-    }
-
-    #[test]
-    fn full_set_accepts_only_known_names() {
-        let mut set = RevocationSet::default();
-        assert!((0..MAX_REVOCATIONS).all(|name| set.insert(unsigned(name, 1)) == Ok(true)));
-        assert_eq!(set.insert(unsigned(MAX_REVOCATIONS, 1)), Err(RevokeError::Full));
-        assert_eq!(set.insert(unsigned(0, 2)), Ok(true));
-    }
-
-    #[test]
-    fn private_entries_are_bounded_and_the_latest_wins() {
-        let mut set = RevocationSet::default();
-        assert!((0..MAX_REVOCATIONS).all(|name| set.insert_private(unsigned(name, 1)).is_ok()));
-        assert_eq!(set.insert_private(unsigned(MAX_REVOCATIONS, 1)), Err(RevokeError::Full));
-        assert!([3, 2].iter().all(|time| set.insert_private(unsigned(0, *time)).is_ok()));
-        let time = set.private.get("0").map(|it| it.revocation.issued_until);
-        assert_eq!(time, Some(system_time(3)));
-    }
-}
+mod tests;

@@ -33,6 +33,7 @@ struct Caller {
     router: Arc<Router>,
     nodes: Vec<Candidate>,
     policy: Policy,
+    is_proxied: bool,
     now: Instant,
     /// How many candidates the engine has asked for.
     described: Cell<usize>,
@@ -68,6 +69,10 @@ impl Providers for Caller {
         self.nodes.iter().any(|node| node.preference > 0 || node.exceeds_share)
     }
 
+    fn is_proxied(&self) -> bool {
+        self.is_proxied
+    }
+
     fn local(&self) -> Option<usize> {
         self.nodes.iter().position(|node| node.is_local)
     }
@@ -89,6 +94,7 @@ impl Caller {
             router,
             nodes: nodes.collect(),
             policy: Policy::LocalFirst,
+            is_proxied: false,
             now,
             described: Cell::new(0),
         };

@@ -1,5 +1,7 @@
 //! Drives a race with arbitrary events.
 
+mod transitions;
+
 use macula::rpc::Progress;
 
 use super::*;
@@ -41,7 +43,10 @@ struct Model {
 
 impl Model {
     fn new(count: u8, is_idempotent: bool) -> Self {
-        let caller = Caller::new(count);
+        Self::with(Caller::new(count), is_idempotent)
+    }
+
+    fn with(caller: Caller, is_idempotent: bool) -> Self {
         let (mut route, mut race) = (Route::new(is_idempotent), Race::default());
         race.begin_round(&mut route, &caller, caller.now);
         let mut model = Self { caller, route, race, attempts: Vec::new(), added: 0 };
