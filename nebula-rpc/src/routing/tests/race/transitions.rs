@@ -187,3 +187,21 @@ fn driver_can_skip_a_candidate_or_stop_the_retries() {
     model.race.stop_retrying();
     assert_eq!(model.state_after(&[Event::Progress(0, Unresponsive)]), State::Exhausted);
 }
+
+#[test]
+fn new_attempt_forgets_the_searches_before_it() {
+    let mut model = Model::stalled(Caller::new(3));
+    let events = [false, false, true].map(Event::Waited);
+    assert_eq!(model.state_after(&events), State::Dialling);
+    assert!(!model.race.has_searched_in_vain());
+}
+
+#[test]
+fn rival_of_a_retry_is_charged_too() {
+    let mut model = Model::with(connected(), true);
+    model.state_after(&[Event::Rejection(0), Event::Progress(0, Unresponsive)]);
+    let before = model.route.failover.charged();
+    model.apply(Event::Waited(true));
+    model.route.failover.credit_hedges();
+    assert_eq!((model.attempts.len(), model.route.failover.charged()), (2, before + 1));
+}
