@@ -98,8 +98,8 @@ async fn main() -> Result<(), Failure> {
         rows.push(delay_row(what, of_nebula::delays(&fresh(), samples, way).await?));
     }
     for (absent, what) in [
-        (100_000, "from `add`, beside 1000 slow jobs and 100,000 jobs that no node serves"),
-        (10_000, "the same beside 10,000 such jobs"),
+        (100_000, "from `add`, alongside 1000 slow jobs and 100,000 jobs that no node serves"),
+        (10_000, "the same alongside 10,000 such jobs"),
     ] {
         let delays = of_nebula::delays_beside(&fresh(), samples, absent).await?;
         rows.push(delay_row(what, delays));
