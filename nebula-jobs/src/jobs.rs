@@ -70,8 +70,15 @@ impl Jobs {
     ///
     /// Connecting adopts a schema-only copy of the tables, and repairs a schema that was renamed.
     /// It waits while the tables are being restored, or lack their primary keys, and logs why.
+    /// A restore of other tables delays it only if the jobs tables do not exist yet or are those of
+    /// release 0.1.0, because no node creates or migrates them while `pg_restore` is connected.
+    ///
     /// During a restore under a running node, operations fail with [`JobsError::Refused`], and runners
     /// wait. After a restore to an older format, running nodes migrate again.
+    ///
+    /// A node that starts after `pg_restore --data-only` has loaded the jobs waits for their ids
+    /// only if its role may read `nebula_jobs_id_seq`. Otherwise, until that restore ends, a new job
+    /// may be rejected, or overtake older ones with its ordering key.
     ///
     /// # Errors
     ///

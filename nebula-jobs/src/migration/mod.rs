@@ -91,7 +91,7 @@ fn header() -> String {
 -- If the program connects with another role, here `app`, it needs these grants:
 --
 --   grant usage on schema public to app;
---   grant select on nebula_jobs_format to app;
+--   grant select on nebula_jobs_format, nebula_jobs_id_seq to app;
 --   grant select, insert, update, delete on nebula_jobs, nebula_jobs_paused, nebula_jobs_unique to app;
 --   -- Only if `execute` is revoked from `public`:
 --   grant execute on all functions in schema public to app;

@@ -40,11 +40,16 @@ impl PostgresStore {
         jobs: &[&NewJob],
         lock_timeout: Option<Duration>,
     ) -> Result<(Vec<Inserted>, TransactionId), JobsError> {
+        let (fence, verifier) = match executor {
+            Executor::Own(connection) => (self.migrator.fence(), connection),
+            _ => (self.migrator.application_fence(), &*self.inserts),
+        };
+
         // The fence skips the insert instead of failing, which would abort a caller's transaction.
-        let fenced = Insert::new(self, jobs, lock_timeout, &self.migrator.fence());
+        let fenced = Insert::new(self, jobs, lock_timeout, &fence);
         let mut rows = fenced.execute(&mut executor).await?;
         if rows.is_empty() {
-            self.migrator.verify(&self.inserts).boxed().await?;
+            self.migrator.verify(verifier).boxed().await?;
             // Without the fence, because the caller's transaction may be in another database.
             let insert = Insert::new(self, jobs, lock_timeout, "true");
             rows = insert.execute(&mut executor).boxed().await?;

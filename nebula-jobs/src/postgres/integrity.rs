@@ -4,18 +4,18 @@
 //! node that wrote in between would take the ids of rows that are still to come, or create objects
 //! that the restore then fails to create.
 //!
-//! A restored table has a new OID, so that OID is a fencing token: a node uses only the table whose
-//! OID it has verified. The statements that add and claim jobs check the [`fence`] themselves, and
-//! the others check it in a query of its own.
+//! A node uses only the table that it has verified. The statements that add and claim jobs check
+//! that [`Fence`] themselves, and the others check it in a query of its own.
 //!
-//! A node that starts cannot tell an empty database or a schema-only copy from the beginning of a
-//! restore, unless `pg_restore` is connected.
+//! A session of `pg_restore` may be restoring other tables, so it stops a node only together with
+//! evidence about the jobs tables. What the role may not read is no evidence. Without such a
+//! session, a node that starts cannot tell an empty database or a schema-only copy from the
+//! beginning of a restore.
 
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{Oid, Type};
 
 use super::connection::Connection;
-use super::single_row;
 use crate::error::JobsError;
 use crate::tables::INCOMPLETE_PREFIX;
 
@@ -37,36 +37,118 @@ const MISSING_OBJECTS: &str = "
     select 'the trigger nebula_jobs_deleted', false
     where jobs is not null and not exists (select from pg_trigger where tgrelid = jobs and tgname = 'nebula_jobs_deleted')";
 
-/// What the catalog shows of an unfinished restore.
-pub(super) struct Integrity {
-    /// The first missing object.
-    missing: Option<String>,
-    /// Whether `pg_restore` is connected to the database, possibly for other tables.
-    has_restore_session: bool,
-    /// Whether rows, or the position of the sequence of ids, may be still to come.
-    pub(super) may_lack_rows: bool,
+/// A `from` clause: the sessions of this database.
+const SESSIONS: &str = "(select pid, application_name from pg_stat_activity where datname = current_database()) as sessions";
+
+/// An SQL expression that distinguishes runs of the server, even behind a pooler.
+pub(super) const SERVER_START: &str =
+    "(extract(epoch from pg_postmaster_start_time()) * 1000)::int8";
+
+/// The fencing token of a table. A restored table has a new OID, unless it is on another server,
+/// which may assign the same one. So a verification holds only for one run of one server.
+#[derive(Clone, Copy, Default, Eq, PartialEq)]
+pub(super) struct Fence {
+    /// The OID of `nebula_jobs`, if that table exists.
+    pub(super) table: Option<Oid>,
+    /// The value of [`SERVER_START`].
+    pub(super) server_start: i64,
 }
 
-impl Integrity {
+impl Fence {
+    /// An SQL condition: whether `nebula_jobs` is still this table. It reads only the catalog cache.
+    ///
+    /// An application's transaction also accepts a restarted server if the table has its primary
+    /// key, which follows the rows. A verification needs a second connection, and such transactions
+    /// may hold all those of a pooler.
+    pub(super) fn condition(self, schema: &str, is_application_transaction: bool) -> String {
+        let schema = literal(schema);
+        let mut is_trusted = format!("{SERVER_START} = {}", self.server_start);
+        if is_application_transaction {
+            is_trusted += &format!(" or to_regclass({schema} || '.nebula_jobs_pkey') is not null");
+        }
+
+        let table = self.table.unwrap_or(0);
+        format!("to_regclass({schema} || '.nebula_jobs') = {table}::oid and ({is_trusted})")
+    }
+}
+
+/// What the database shows of an unfinished restore.
+pub(super) struct Integrity<'a> {
+    connection: &'a Connection,
+    schema: &'a str,
+    /// The first missing object.
+    missing: Option<String>,
+    /// Whether its absence means that jobs or their state may be missing.
+    follows_rows: bool,
+    /// Whether `pg_restore` is connected to the database, possibly for other tables.
+    pub(super) has_restore_session: bool,
+}
+
+impl<'a> Integrity<'a> {
     pub(super) async fn read(
-        connection: &Connection,
-        schema: &str,
+        connection: &'a Connection,
+        schema: &'a str,
         table: Option<Oid>,
     ) -> Result<Self, JobsError> {
-        // Under `--data-only`, the keys precede the rows, and the sequence is set last. A sequence
-        // that the role may not read counts as not set.
         let sql = format!(
-            "select missing.object, restores is not null, missing.follows_rows is true or restores is not null and (
-                    exists (select from pg_locks where pid = any(restores) and relation = jobs)
-                    or not exists (select from pg_sequences where quote_ident(schemaname) = target
-                        and sequencename = 'nebula_jobs_id_seq' and last_value is not null))
-            from (select $1 as target, $2 as jobs, array_agg(pid) as restores from pg_stat_activity
-                where datname = current_database() and application_name = 'pg_restore') as it
-            left join lateral ({MISSING_OBJECTS} order by 2 desc, 1 limit 1) as missing on true"
+            "select missing.* from (select $1 as target, $2 as jobs) as it,
+                lateral ({MISSING_OBJECTS} order by 2 desc, 1 limit 1) as missing"
         );
         let rows = connection.query(&sql, &[(&schema, Type::TEXT), (&table, Type::OID)]).await?;
-        let row = single_row(&rows)?;
-        Ok(Self { missing: row.get(0), has_restore_session: row.get(1), may_lack_rows: row.get(2) })
+        let missing = rows.first().map(|row| row.get(0));
+        let follows_rows = rows.first().is_some_and(|row| row.get(1));
+
+        let sql = format!("select from {SESSIONS} where application_name = 'pg_restore'");
+        let has_restore_session = finds_evidence(connection, &sql).await?;
+        Ok(Self { connection, schema, missing, follows_rows, has_restore_session })
+    }
+
+    /// Whether rows, the position of the sequence of ids, or the role's grants may be still to
+    /// come. `version` is the result of reading `nebula_jobs_format`.
+    pub(super) async fn may_lack_rows(
+        &self,
+        version: &Result<i32, JobsError>,
+    ) -> Result<bool, JobsError> {
+        if !self.has_restore_session {
+            return Ok(self.follows_rows);
+        }
+        if self.missing.is_some() || *version == Ok(0) || version.as_ref().is_err_and(is_denied) {
+            return Ok(true);
+        }
+
+        // Under `--data-only`, all objects exist from the start, and the sequence is set last.
+        let schema = self.schema;
+        let target = literal(schema);
+        let is_loading = format!(
+            "select from {SESSIONS} join pg_locks using (pid) join pg_class on pg_class.oid = relation
+            where application_name = 'pg_restore' and mode <> 'AccessShareLock'
+                and relnamespace = to_regnamespace({target})
+                and relname in ('nebula_jobs', 'nebula_jobs_format', 'nebula_jobs_paused', 'nebula_jobs_unique')"
+        );
+        // `last_value` is null both before the first use, and if the role may not read it.
+        let is_sequence_behind = format!(
+            "select from pg_sequences
+            where quote_ident(schemaname) = {target} and sequencename = 'nebula_jobs_id_seq'
+                and has_sequence_privilege(to_regclass({target} || '.nebula_jobs_id_seq')::oid, 'select, usage')
+                and coalesce(last_value, 0) < (select max(id) from {schema}.nebula_jobs)"
+        );
+        Ok(finds_evidence(self.connection, &is_loading).await?
+            || finds_evidence(self.connection, &is_sequence_behind).await?)
+    }
+
+    /// Whether a restore has loaded other tables and ended, so that its backup had no rows of the
+    /// jobs tables. A restore creates functions before tables, so its tables have higher OIDs.
+    pub(super) async fn has_restored_other_rows(&self) -> Result<bool, JobsError> {
+        let sql = format!(
+            "select from pg_class
+            where case when relkind = 'r' and relpersistence <> 't' and relname !~ '^nebula_jobs'
+                    and oid > to_regproc({} || '.nebula_jobs_add')::oid
+                then pg_relation_size(oid) > 0 end
+                and not exists (select from {SESSIONS} where application_name in ('pg_restore', 'psql'))
+            limit 1",
+            literal(self.schema)
+        );
+        finds_evidence(self.connection, &sql).await
     }
 
     /// Why the tables may be incomplete. A parallel restore builds indexes in any order, so only
@@ -78,6 +160,18 @@ impl Integrity {
                 .then(|| incomplete("pg_restore is connected to its database")),
         }
     }
+}
+
+/// Whether the query returns a row. A role may be denied even the views of other sessions.
+async fn finds_evidence(connection: &Connection, sql: &str) -> Result<bool, JobsError> {
+    match connection.query(sql, &[]).await {
+        Err(error) if is_denied(&error) => Ok(false),
+        rows => Ok(!rows?.is_empty()),
+    }
+}
+
+fn is_denied(error: &JobsError) -> bool {
+    error.has_code(SqlState::INSUFFICIENT_PRIVILEGE.code())
 }
 
 pub(super) fn incomplete(reason: &str) -> JobsError {
@@ -95,11 +189,6 @@ pub(super) fn incomplete_message(error: &JobsError) -> Option<&str> {
         }
         _ => None,
     }
-}
-
-/// An SQL condition: whether `nebula_jobs` is still this table. It reads only the catalog cache.
-pub(super) fn fence(schema: &str, table: Option<Oid>) -> String {
-    format!("to_regclass({} || '.nebula_jobs') = {}::oid", literal(schema), table.unwrap_or(0))
 }
 
 /// A statement that rolls back a migration step during which a restore has begun.

@@ -14,10 +14,10 @@ use macula::sync::Mutex;
 use nebula_util::backoff::{Backoff, jitter};
 use tokio::time::{sleep, timeout};
 use tokio_postgres::error::SqlState;
-use tokio_postgres::types::{Oid, Type};
+use tokio_postgres::types::Type;
 
 use super::connection::Connection;
-use super::integrity::{self, incomplete_message};
+use super::integrity::{self, Fence, incomplete_message};
 use super::single_row;
 use crate::error::JobsError;
 use crate::migration::{Mode, catalog, step_sql};
@@ -69,7 +69,9 @@ pub(super) struct Migrator {
     connection: Arc<Connection>,
     stage: Mutex<Stage>,
     /// The table that this node may use. `None` only during the start.
-    verified_table: Mutex<Option<Oid>>,
+    verified: Mutex<Option<Fence>>,
+    /// Whether the node has evidence that the connected `pg_restore` is restoring the jobs tables.
+    awaits_restore: Mutex<bool>,
     /// What an unfinished migration is doing, or why its last step failed.
     status: Mutex<Option<Result<String, JobsError>>>,
 }
@@ -88,7 +90,8 @@ impl Migrator {
             is_automatic,
             connection,
             stage,
-            verified_table: Mutex::default(),
+            verified: Mutex::default(),
+            awaits_restore: Mutex::default(),
             status: Mutex::default(),
         };
         let mut last_applied_mode = None;

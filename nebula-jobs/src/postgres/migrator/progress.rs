@@ -1,7 +1,7 @@
 //! Reads from the catalog what the table supports, whether the node may use it, and which step of the
 //! migration is next.
 
-use tokio_postgres::types::{Oid, Type};
+use tokio_postgres::types::Type;
 
 use super::{Migrator, NOT_AUTOMATIC, NOT_OWNER, Progress, REPLICATED, Stage, Step};
 use crate::error::JobsError;
@@ -10,15 +10,23 @@ use crate::migration::catalog::{
     self, CLAIM_SOURCE, HAS_CRON_COLUMNS, HAS_FAIR_COLUMNS, NEXT_INDEX_STATEMENT,
 };
 use crate::postgres::connection::Connection;
-use crate::postgres::integrity::{self, Integrity, incomplete};
+use crate::postgres::integrity::{Fence, Integrity, SERVER_START, incomplete};
 use crate::postgres::single_row;
+
+const NO_ROWS: &str = "nebula_jobs_format has no rows; if no restore will load them, run the script \
+    of `nebula jobs migration`";
 
 impl Migrator {
     /// Fails if the table is too incomplete to be used.
     pub(super) async fn progress(&self) -> Result<Progress, JobsError> {
+        self.progress_on(&self.connection).await
+    }
+
+    async fn progress_on(&self, connection: &Connection) -> Result<Progress, JobsError> {
         let schema = &self.schema;
         let sql = format!(
-            "select oid, {HAS_CRON_COLUMNS} as has_columns, {CLAIM_SOURCE} is not null as has_functions,
+            "select oid, {SERVER_START} as server_start,
+                {HAS_CRON_COLUMNS} as has_columns, {CLAIM_SOURCE} is not null as has_functions,
                 {HAS_FAIR_COLUMNS} as has_fair_columns, {} as is_current, {NEXT_INDEX_STATEMENT} as index_step,
                 to_regclass(target || '.nebula_jobs_format') is not null as has_formats,
                 (pg_class.oid = to_regclass('nebula_jobs')) is true as is_on_path,
@@ -29,22 +37,27 @@ impl Migrator {
             from concat($1) as target left join pg_class on oid = to_regclass(target || '.nebula_jobs')",
             catalog::has_current_functions()
         );
-        let rows = self.connection.query(&sql, &[(schema, Type::TEXT)]).await?;
+        let rows = connection.query(&sql, &[(schema, Type::TEXT)]).await?;
         let row = single_row(&rows)?;
         let flag = |name: &str| row.get::<_, bool>(name);
-        let table: Option<Oid> = row.get("oid");
-        let version = if flag("has_formats") { self.version().await } else { Ok(0) };
+        let fence = Fence { table: row.get("oid"), server_start: row.get("server_start") };
+
+        let version = if flag("has_formats") { self.version(connection).await } else { Ok(0) };
         // After the version, because a restore that has loaded that row may still be running.
-        let integrity = Integrity::read(&self.connection, schema, table).await?;
-        let is_replaced = self.check_usable(table, &integrity, version == Ok(0))?;
+        let integrity = Integrity::read(connection, schema, fence.table).await?;
+        let is_running = self.verified.lock().is_some();
+        self.check_usable(fence, &integrity, &version).await?;
         let version = version?;
-        let stage = match (version, flag("has_functions"), flag("has_columns")) {
+
+        // A running node can do without the rows of `nebula_jobs_format`, which it may not write.
+        let is_initialized = version > 0 || is_running;
+        let stage = match (is_initialized, flag("has_functions"), flag("has_columns")) {
             _ if version > CURRENT_FORMAT => Stage::Full,
-            (1.., true, true) if flag("has_fair_columns") => Stage::Full,
-            (1.., true, true) => Stage::HasCronColumns,
-            (1.., true, false) => Stage::HasFunctions,
+            (true, true, true) if flag("has_fair_columns") => Stage::Full,
+            (true, true, true) => Stage::HasCronColumns,
+            (true, true, false) => Stage::HasFunctions,
             // The functions of format 1 look for the table on their caller's path.
-            (1.., false, false) if flag("is_on_path") => Stage::AddOnly,
+            (true, false, false) if flag("is_on_path") => Stage::AddOnly,
             _ => Stage::Unusable,
         };
         let next = match stage {
@@ -57,15 +70,17 @@ impl Migrator {
             }
             _ => Some(Step::Prepare),
         };
+
         // A newer format may have other objects.
         let doubt = integrity.doubt(next.is_none()).filter(|_| version <= CURRENT_FORMAT);
         if let Some(error) = doubt.clone().filter(|_| stage < Stage::HasFunctions) {
             return Err(error);
         }
         *self.stage.lock() = stage;
-        if is_replaced || stage > Stage::Unusable {
-            *self.verified_table.lock() = table;
+        if is_running || stage > Stage::Unusable {
+            *self.verified.lock() = Some(fence);
         }
+
         let obstacle = match stage {
             _ if !self.is_automatic => Some(NOT_AUTOMATIC),
             _ if !flag("is_owner") => Some(NOT_OWNER),
@@ -76,38 +91,61 @@ impl Migrator {
         Ok(Progress { stage, next, obstacle, doubt })
     }
 
-    async fn version(&self) -> Result<i32, JobsError> {
+    async fn version(&self, connection: &Connection) -> Result<i32, JobsError> {
         let sql =
             format!("select coalesce(max(version), 0) from {}.nebula_jobs_format", self.schema);
-        Ok(single_row(&self.connection.query(&sql, &[]).await?)?.get(0))
+        Ok(single_row(&connection.query(&sql, &[]).await?)?.get(0))
     }
 
-    /// Returns whether `table` has replaced the verified one. That proves a restore, so all of it
-    /// must have finished. A node that starts needs only the rows, so that neither old damage nor
-    /// the restore of other tables stops it.
-    fn check_usable(
+    /// Fails if the node must wait for a restore.
+    ///
+    /// A table that has replaced the verified one proves a restore, so all of it must have finished.
+    /// After a start of the node or of the server, only the rows are needed, so that neither old
+    /// damage nor the restore of other tables stops the node.
+    async fn check_usable(
         &self,
-        table: Option<Oid>,
-        integrity: &Integrity,
-        lacks_version: bool,
-    ) -> Result<bool, JobsError> {
-        let verified = *self.verified_table.lock();
-        let is_replaced = verified.is_some() && verified != table;
-        let must_be_complete = is_replaced || verified.is_none() && integrity.may_lack_rows;
-        let waits_for_rows = self.connection.node().behavior().waits_for_restored_jobs;
-        match integrity.doubt(false) {
-            Some(error) if must_be_complete => Err(error),
-            _ if is_replaced && table.is_none() => Err(incomplete("nebula_jobs does not exist")),
-            _ if is_replaced && lacks_version && waits_for_rows => {
-                Err(incomplete("nebula_jobs_format has no rows"))
-            }
-            _ => Ok(is_replaced),
+        fence: Fence,
+        integrity: &Integrity<'_>,
+        version: &Result<i32, JobsError>,
+    ) -> Result<(), JobsError> {
+        let verified = *self.verified.lock();
+        if verified.is_some() && fence.table.is_none() {
+            // The next table is a replacement, whatever its OID.
+            *self.verified.lock() = Some(fence);
+            return Err(incomplete("nebula_jobs does not exist"));
         }
+        if verified == Some(fence) {
+            return Ok(());
+        }
+
+        // A restore that was seen working on the tables may not be done with them until it ends.
+        let is_replaced = verified.is_some_and(|verified| verified.table != fence.table);
+        let is_same_restore = integrity.has_restore_session && *self.awaits_restore.lock();
+        let must_wait = is_replaced || is_same_restore || integrity.may_lack_rows(version).await?;
+        *self.awaits_restore.lock() = must_wait && integrity.has_restore_session;
+        if let Some(error) = integrity.doubt(false).filter(|_| must_wait) {
+            return Err(error);
+        }
+
+        // A restore of the data may follow that of the schema.
+        if verified.is_some()
+            && *version == Ok(0)
+            && self.connection.node().behavior().waits_for_restored_jobs
+            && !integrity.has_restored_other_rows().await?
+        {
+            return Err(incomplete(NO_ROWS));
+        }
+        Ok(())
     }
 
     /// An SQL condition: whether the table is still the verified one.
     pub(crate) fn fence(&self) -> String {
-        integrity::fence(&self.schema, *self.verified_table.lock())
+        self.verified.lock().unwrap_or_default().condition(&self.schema, false)
+    }
+
+    /// The [`fence`](Self::fence) for a transaction of the application.
+    pub(crate) fn application_fence(&self) -> String {
+        self.verified.lock().unwrap_or_default().condition(&self.schema, true)
     }
 
     /// Fails if the table was replaced by one that may be incomplete.
@@ -115,12 +153,17 @@ impl Migrator {
         if !connection.query(&format!("select where {}", self.fence()), &[]).await?.is_empty() {
             return Ok(());
         }
-        let progress = self.progress().await;
+
+        // After a failover, the migrator's own connection may still lead to the former primary.
+        let progress = self.progress_on(connection).await;
         if let Err(error) = &progress {
             self.set_status(Some(Err(error.clone())));
         }
+
         // The new table may have an older format.
-        self.connection.notify_object_missing();
+        if !matches!(progress, Ok(Progress { next: None, doubt: None, .. })) {
+            self.connection.notify_object_missing();
+        }
         progress.map(drop)
     }
 }
