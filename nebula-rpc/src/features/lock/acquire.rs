@@ -191,7 +191,10 @@ async fn acquire(
             }
         };
         match state {
-            ClaimState::Held(token) if manager.is_held(&session) => return Ok(Ok(token)),
+            ClaimState::Held(token) if manager.is_held(&session) => {
+                session.granted.lock().insert(ticket);
+                return Ok(Ok(token));
+            }
             ClaimState::Taken(_) if is_job => mode = None,
             ClaimState::Taken(holder) => return Ok(Err(holder)),
             ClaimState::Full => {

@@ -3,7 +3,7 @@
 //! One task opens the session on the first lock request, and renews it every second. The task
 //! closes the session when it has been unused for a while, and when the node stops.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -82,6 +82,8 @@ fn find_name_conflict(
 pub(super) struct VoterSession {
     pub(super) id: SessionId,
     lease: Mutex<Lease>,
+    /// The tickets of the locks granted in this session. A renewal removes the released ones.
+    pub(super) granted: Mutex<BTreeSet<u64>>,
     /// Cancelled when the session expires or closes. [`LockManager::is_held`] may detect that
     /// earlier.
     pub(super) closed: CancellationToken,
@@ -283,7 +285,12 @@ impl LockManager {
         });
         if opened.await? {
             let closed = CancellationToken::new();
-            Ok(Arc::new(VoterSession { id, lease: Mutex::new(lease), closed }))
+            Ok(Arc::new(VoterSession {
+                id,
+                lease: Mutex::new(lease),
+                granted: Mutex::default(),
+                closed,
+            }))
         } else {
             if self.rejections.may_log() {
                 LockLimit::Nodes.log();
@@ -313,7 +320,7 @@ impl LockManager {
         is_open
     }
 
-    /// Returns `false` if the voters have expired the session.
+    /// Returns `false` if the voters have expired the session, or have lost one of its locks.
     async fn renew_until_idle(self: &Arc<Self>, session: &VoterSession) -> bool {
         let mut last_used = Instant::now();
         let mut latency = Duration::ZERO;
@@ -328,8 +335,12 @@ impl LockManager {
             } else if last_used.elapsed() >= SESSION_IDLE_TIMEOUT {
                 return true;
             }
+
+            // The response need not list a lock that is granted while the renewal is in flight.
+            let granted = session.granted.lock().clone();
             let started_at = Instant::now();
             match self.renew(session).await {
+                Ok(Some(claims)) if self.has_lost_lock(session, granted, &claims) => return false,
                 Ok(Some(claims)) => {
                     latency = started_at.elapsed();
                     self.standby.wake_claimed(&claims);
@@ -363,6 +374,32 @@ impl LockManager {
             lease.renew(sent_at, self.clock.now());
         }
         Ok(claims)
+    }
+
+    /// Whether a renewal lacks a lock that was `granted` before it and is still held. The voters
+    /// may then grant that lock again.
+    fn has_lost_lock(
+        &self,
+        session: &VoterSession,
+        mut granted: BTreeSet<u64>,
+        claims: &[(String, u64)],
+    ) -> bool {
+        // A claim is removed locally before its release is sent.
+        let local_claims = self.claims.borrow();
+        session.granted.lock().retain(|ticket| local_claims.contains_key(ticket));
+        for (_, ticket) in claims {
+            granted.remove(ticket);
+        }
+
+        let Some(lost) = granted.iter().find_map(|ticket| local_claims.get(ticket)) else {
+            return false;
+        };
+        tracing::warn!(
+            target: "nebula::lock::session",
+            lock = &*lost.name,
+            "the Raft voters have lost the grant of a held lock; ending the session"
+        );
+        true
     }
 
     /// Releases stale claims: a request may have arrived after the release that was meant to cancel
