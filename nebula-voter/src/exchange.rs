@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula::discard::Discard as _;
 use macula::sync::Mutex;
+use nebula::nodes::ServiceInstance;
 use nebula::{Node, NodeId, api, service};
 use openraft::error::{
     Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
@@ -18,7 +20,7 @@ use openraft::{LogId, Raft, Snapshot, SnapshotMeta, Vote};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::directory::discovered_voters;
+use crate::directory::{announced_id, describe_voters, discovered_voters};
 use crate::engine::VoterEngine;
 use crate::pre_vote::is_majority;
 use crate::store::VoterTypes;
@@ -31,6 +33,8 @@ pub(crate) const SERVICE: &str = "nebula.votes";
 pub(crate) const EARLY_REJECTION_WINDOW: Duration = Duration::from_millis(500);
 /// Retry delay for an unreachable voter.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Timeout for a voter whose log has reverted to report its last index.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Raft RPCs between voters. Served by each voter.
 #[service(global, name = "nebula.votes")]
@@ -280,7 +284,7 @@ impl RaftNetworkFactory<VoterTypes> for VoterNetwork {
     type Network = VoterPeer;
 
     async fn new_client(&mut self, target: u64, name: &String) -> VoterPeer {
-        VoterPeer { network: self.clone(), id: target, name: name.clone() }
+        VoterPeer { network: self.clone(), id: target, name: name.clone(), acknowledged: None }
     }
 }
 
@@ -289,6 +293,8 @@ pub(crate) struct VoterPeer {
     network: VoterNetwork,
     id: u64,
     name: String,
+    /// The index up to which the voter has confirmed this leader's log.
+    acknowledged: Option<u64>,
 }
 
 type RaftRpcError<E = RaftError<u64>> = RPCError<u64, String, E>;
@@ -317,6 +323,27 @@ impl VoterPeer {
         network.voter_nodes.lock().insert(self.id, target);
         postcard::from_bytes(&response).map_err(|error| NetworkError::new(&error).into())
     }
+
+    /// Warns that the voter has lost entries that it had acknowledged. `openraft` resends them.
+    async fn report_reverted_log(&self, acknowledged_index: u64) {
+        let (node, id, voter) = (self.network.node.clone(), self.id, self.name.clone());
+        let report = async move {
+            let has_id = |instance: &ServiceInstance| announced_id(instance) == Some(id);
+            let responses = describe_voters(&node, DESCRIBE_TIMEOUT, has_id).await;
+            let last_entry = responses.iter().find_map(|(_, info)| info.as_ref()?.last_entry());
+            tracing::warn!(
+                target: "nebula_voter::voter",
+                voter,
+                acknowledged_index,
+                last_index = last_entry.map(|(_, index)| index),
+                "a voter's log has reverted, so a lock may have had two holders; never restore a \
+                 voter's directory, and check that its disk honours fsync"
+            );
+        };
+
+        // The tasks of `openraft` do not log. Waiting keeps the repair from hiding the last index.
+        self.network.node.runtime().spawn(report).await.discard("the runtime has stopped");
+    }
 }
 
 /// The error for a response that does not match the request.
@@ -331,10 +358,25 @@ impl RaftNetwork<VoterTypes> for VoterPeer {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RaftRpcError> {
         request.leader_commit = self.network.unsynced.cap_commit_index(request.leader_commit);
-        match self.send(&RaftRequest::Append(request), option.hard_ttl()).await? {
-            RaftAnswer::Append(response) => Ok(response),
-            _ => Err(mismatched_response()),
+        let previous = request.prev_log_id.map(|entry| entry.index);
+        let last = request.entries.last().map(|entry| entry.log_id.index).or(previous);
+        let RaftAnswer::Append(response) =
+            self.send(&RaftRequest::Append(request), option.hard_ttl()).await?
+        else {
+            return Err(mismatched_response());
+        };
+
+        // A peer lives for at most one term, in which a follower keeps what it has acknowledged.
+        match response {
+            AppendEntriesResponse::Success => self.acknowledged = self.acknowledged.max(last),
+            AppendEntriesResponse::Conflict if previous <= self.acknowledged => {
+                if let Some(index) = self.acknowledged.take() {
+                    self.report_reverted_log(index).await;
+                }
+            }
+            _ => {}
         }
+        Ok(response)
     }
 
     async fn vote(

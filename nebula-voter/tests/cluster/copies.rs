@@ -4,7 +4,8 @@ use std::path::Path;
 
 use nebula::testing::{Cluster, TestNode};
 use nebula_voter::{RunningVoter, Voter, VoterState, Voters};
-use tokio::time::sleep;
+use test_support::CapturedLog;
+use tokio::time::{sleep, timeout};
 
 use crate::fixture::{NAMES, SECOND, leader_of, restart_voter, run, start_group, voting};
 
@@ -124,4 +125,85 @@ fn leader_repairs_a_follower_that_restarts_on_an_outdated_copy() {
             leader.lock("invoices").await.unwrap().release().await;
         });
     }
+}
+
+#[test]
+fn leader_warns_only_of_a_follower_whose_log_has_reverted() {
+    test_support::isolate!();
+    let log = CapturedLog::default();
+    tracing_subscriber::fmt().with_ansi(false).with_writer(log.clone()).init();
+    let data = tempfile::tempdir().unwrap();
+    run(8, async |mut cluster| {
+        let [leader, follower, _] = start_with_follower(&mut cluster, data.path()).await;
+        let file = data.path().join(follower.name()).join("votes");
+        let _lock = leader.lock("held").await.unwrap();
+        let (follower, restarted) = restart_voter(&cluster, &follower, data.path()).await;
+        restarted.ready(20 * SECOND).await.unwrap();
+        sleep(SECOND).await;
+        assert_eq!(log.lines("has reverted"), [""; 0]);
+
+        // Two entries follow the backup.
+        let backup = std::fs::read(&file).unwrap();
+        leader.lock("invoices").await.unwrap().release().await;
+        sleep(SECOND).await;
+        cluster.kill(&follower);
+        sleep(SECOND).await;
+        std::fs::write(&file, backup).unwrap();
+        let (_, restored) = restart_voter(&cluster, &follower, data.path()).await;
+        restored.ready(20 * SECOND).await.unwrap();
+        sleep(5 * SECOND).await;
+
+        let [warning] = &log.lines("has reverted")[..] else { panic!("{:?}", log.lines("WARN")) };
+        let field = |name: &str| warning.split(' ').find_map(|it| it.strip_prefix(name)).unwrap();
+        let index = |name| field(name).parse::<u64>().unwrap();
+        assert!(warning.contains("WARN"), "{warning}");
+        assert_eq!(field("voter="), format!("{:?}", follower.name()));
+        assert_eq!(index("acknowledged_index="), index("last_index=") + 2);
+    });
+}
+
+/// Only the leader and the restored follower had the grant, and the leader is gone.
+#[test]
+fn holder_loses_a_lock_whose_grant_the_voters_have_lost() {
+    let data = tempfile::tempdir().unwrap();
+    run(9, async |mut cluster| {
+        let [leader, follower, lagging] = start_with_follower(&mut cluster, data.path()).await;
+        let holder = cluster.node("holder").start().await;
+        let _opens_session = holder.lock("earlier").await.unwrap();
+        sleep(SECOND).await;
+        let directory = data.path().join(follower.name());
+        let backup = std::fs::read(directory.join("votes")).unwrap();
+
+        cluster.partition(&[&leader], &[&lagging]);
+        let lock = holder.lock("invoices").await.unwrap();
+        cluster.kill(&leader);
+        cluster.kill(&follower);
+        // The voter closes its file a moment later, and the holder's lease must outlast the outage.
+        sleep(SECOND / 5).await;
+        std::fs::write(directory.join("votes"), backup).unwrap();
+        let node = cluster.restart(&follower).await;
+        Voter::new(directory).among(NAMES).start_on(&node).await.unwrap();
+
+        let successor = lagging.lock("invoices").timeout(20 * SECOND).await.unwrap();
+        timeout(2 * SECOND, lock.lost()).await.expect("two nodes hold the lock");
+        assert!(successor.is_held());
+    });
+}
+
+#[test]
+fn grants_and_releases_during_renewals_keep_the_session() {
+    run(10, async |mut cluster| {
+        let _voters = start_group(&mut cluster, &NAMES, None).await;
+        let node = cluster.node("holder").start().await;
+        let lock = node.lock("held").await.unwrap();
+        let churn = async |number: u32| {
+            for _ in 0..20 {
+                let lock = node.lock(format!("lock-{}", number % 4)).await.unwrap();
+                sleep(SECOND / 20 + SECOND / 1000 * number).await;
+                assert!(lock.is_held());
+            }
+        };
+        futures_util::future::join_all((0..12).map(churn)).await;
+        assert!(lock.is_held());
+    });
 }
