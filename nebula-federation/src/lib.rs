@@ -59,7 +59,7 @@
 //! | A node behind a bridge is lost. | The bridge retries on one other node if that is safe, and otherwise replies that the method may have run. |
 //! | A call crashes the node that serves it. | The caller and each bridge retry once, so the call can crash more than the usual two nodes. |
 //! | A remote service is gone or partitioned. | The bridge withdraws it within 3 s. Calls without another route wait until it returns, or fail as not run once its nodes are declared dead. |
-//! | A call would loop, or exceed four hops between clusters. | It is denied. Nested calls inherit the list of visited clusters; casts and background jobs do not. |
+//! | A call would loop, or exceed four hops between clusters. | It is denied. Nested calls inherit the list of visited clusters, and background jobs do not. A cast starts a new list, so that it can reply to its sender's cluster, but a chain of casts does that at most twice for each method. Continue a longer exchange from a job or a spawned task. |
 //!
 //! # Events
 //!

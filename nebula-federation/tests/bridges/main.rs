@@ -3,6 +3,7 @@
 mod actor_queues;
 mod audiences;
 mod calls;
+mod cast_loops;
 mod diagnosis;
 mod event_checkpoints;
 mod event_faults;

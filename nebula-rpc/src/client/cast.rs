@@ -31,9 +31,9 @@ use crate::client::observe::{in_span, observe_call, outcome};
 use crate::client::plan::CallPlan;
 use crate::client::routing::CallRouting;
 use crate::client::start::CallStart;
+use crate::client::via;
 use crate::context::cast_terms::CastTerms;
 use crate::context::current_service;
-use crate::contract::bridges::VIA_HEADER;
 use crate::contract::limits::CallTimeLimits;
 use crate::contract::policy::Policy;
 use crate::contract::sticky_key::StickyKey;
@@ -234,8 +234,7 @@ async fn begin(
     spec.is_cast = true;
     let (mut start, precheck) = CallStart::now(spec);
     precheck.inspect_err(|error| spec.record_failure(error))?;
-    // The sender waits for no reply, so a cast back to its cluster is no routing loop.
-    start.headers.remove(VIA_HEADER);
+    via::restart_for_cast(&mut start.headers, spec.method.names());
     if spec.policy().is_keyed() && spec.client_state.handler_context.is_none() {
         let defaults = spec.defaults().limits;
         let options = &spec.options;

@@ -66,3 +66,4 @@ pub(crate) mod strategy;
 pub(crate) mod streams;
 pub(crate) mod target;
 pub(crate) mod tracked;
+mod via;

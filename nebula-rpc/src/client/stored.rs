@@ -41,7 +41,7 @@ use crate::cluster::Selector;
 use crate::context::OuterCall;
 use crate::context::trace::{TRACEPARENT_HEADER, otel};
 use crate::contract::MethodInfo;
-use crate::contract::bridges::VIA_HEADER;
+use crate::contract::bridges::{CASTS_HEADER, VIA_HEADER};
 use crate::contract::limits::TIMEOUT_MAX;
 use crate::error::Error;
 use crate::payload::codec::CallCodec;
@@ -218,6 +218,7 @@ impl StoredCall {
         // A stored call starts with an empty bridge path, even if the enclosing call has crossed
         // bridges.
         inherited_headers.remove(VIA_HEADER);
+        inherited_headers.remove(CASTS_HEADER);
         // A stored call runs in the background, so it does not inherit the enclosing call's
         // priority.
         inherited_headers.remove(PRIORITY_HEADER);

@@ -35,6 +35,9 @@ pub const READABLE_TYPES_HEADER: &str = "nebula-reads";
 /// comma-separated. Nested calls made by a handler inherit it.
 pub const VIA_HEADER: &str = "nebula-via";
 
+/// The header with a hash of the method of each cast that has started a new [`VIA_HEADER`] list.
+pub(crate) const CASTS_HEADER: &str = "nebula-casts";
+
 /// The header with the [`CallHints`](super::hints::CallHints) of a call to a bridge.
 pub const HINTS_HEADER: &str = "nebula-bridge";
 

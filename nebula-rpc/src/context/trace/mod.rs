@@ -25,7 +25,7 @@ use nebula_util::log_throttle::LogThrottle;
 use tokio::time::Instant;
 
 use self::spans::spans_enabled;
-use crate::contract::bridges::VIA_HEADER;
+use crate::contract::bridges::{CASTS_HEADER, VIA_HEADER};
 pub use headers::{BadTraceContext, TraceContext};
 
 impl TraceContext {
@@ -103,8 +103,8 @@ pub(crate) fn propagate(
     inherited_headers: &Headers,
     span: Option<TraceContext>,
 ) -> Headers {
-    // Bridges use `VIA_HEADER` to detect loops, including loops through handlers.
-    for key in [VIA_HEADER, PRIORITY_HEADER] {
+    // The first two detect loops, including loops through handlers.
+    for key in [VIA_HEADER, CASTS_HEADER, PRIORITY_HEADER] {
         if let Some(value) = inherited_headers.get(key).filter(|_| explicit.get(key).is_none()) {
             explicit.insert_optional(key, value);
         }
