@@ -23,7 +23,7 @@ use std::{fmt, thread};
 
 use macula::identity::NodeId;
 use macula::rpc::admission::Priority;
-use macula::rpc::{CallControl, DeadlineBudget, Headers};
+use macula::rpc::{CallControl, DeadlineBudget, Headers, NotExtended};
 use nebula_util::discard::Discard as _;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -31,7 +31,9 @@ use tokio_util::sync::CancellationToken;
 use self::errors::ExtendError;
 use self::trace::TraceContext;
 use crate::contract::ServiceInfo;
-use crate::contract::limits::{CallTimeLimits, EXTENSIONS_DEFAULT};
+use crate::contract::limits::{
+    CallTimeLimits, EXTENSIONS_DEFAULT, INHERITED_DEADLINE_HEADER, TIMEOUT_DEFAULT,
+};
 use extras::ContextExtras;
 pub(crate) use extras::ReplyHeadersGuard;
 
@@ -178,6 +180,10 @@ impl Context {
     /// that made the call. Later nested calls inherit the new deadline; calls in flight keep
     /// theirs.
     ///
+    /// A nested call that has its handler's deadline instead of the default timeout has received all
+    /// extensions in advance. Its deadline does not move, and this method succeeds while `more`, or
+    /// at least 5 s, remain.
+    ///
     /// The extension applies on this node immediately, without a round trip: the caller allowed it
     /// in advance and is notified. If the caller's timer expires before the notification arrives,
     /// the handler is cancelled as usual.
@@ -187,10 +193,19 @@ impl Context {
     /// [`ExtendError`] says why the deadline is unchanged. A failure does not count as an
     /// extension.
     pub fn extend(&self, more: Duration) -> Result<Duration, ExtendError> {
-        match self.shared_control() {
-            Some(control) if !self.is_detached_clone => Ok(control.extend(more)?),
-            _ => Err(ExtendError::Elsewhere),
+        let control = self.shared_control().filter(|_| !self.is_detached_clone);
+        match control.ok_or(ExtendError::Elsewhere)?.extend(more) {
+            Err(NotExtended::Latest) => self.extension_in_advance(more).ok_or(ExtendError::Latest),
+            extended => Ok(extended?),
         }
+    }
+
+    /// The part of `more` that an inherited deadline already covers.
+    fn extension_in_advance(&self, more: Duration) -> Option<Duration> {
+        self.headers.get(INHERITED_DEADLINE_HEADER)?;
+        let remaining = self.remaining();
+        let granted = Duration::from_micros(more.min(remaining).as_micros() as u64);
+        (remaining >= more.min(TIMEOUT_DEFAULT)).then_some(granted)
     }
 
     /// Resolves when the call is cancelled or its deadline has passed.

@@ -15,7 +15,7 @@ use crate::client::error::candidate_report::CandidateReport;
 use crate::client::headers;
 use crate::context::{Context, OuterCall, current_service};
 use crate::contract::is_internal_service;
-use crate::contract::limits::TIMEOUT_MAX;
+use crate::contract::limits::{INHERITED_DEADLINE_HEADER, TIMEOUT_MAX};
 
 /// The start time, deadline and headers of a call.
 #[derive(Clone)]
@@ -56,11 +56,15 @@ impl CallStart {
             Some(handler_context) => handler_context.inherited_headers(),
             None => inherited.map_or_else(Headers::new, |inherited| inherited.inherited_headers),
         };
+        let inherits_deadline = timeout.is_some() && options.timeout.is_none();
         let is_plain = client_state.options.is_plain() && options.is_plain() && trace.is_empty();
-        if is_plain && !is_cancelled && time_budget.deadline() > started {
+        if is_plain && !inherits_deadline && !is_cancelled && time_budget.deadline() > started {
             return (Self { started, time_budget, headers: trace }, Ok(()));
         }
-        let (headers, header_check) = merge_headers(spec, &trace);
+        let (mut headers, header_check) = merge_headers(spec, &trace);
+        if inherits_deadline {
+            headers.insert_optional(INHERITED_DEADLINE_HEADER, "1");
+        }
         let precheck = if is_cancelled {
             Err(CallError::Cancelled(AttemptLog::default().take(&spec.method)))
         } else if time_budget.deadline() <= started {

@@ -20,6 +20,9 @@ trait Disk {
     async fn remaining_if_limited(&self, cx: &Context) -> Duration;
     #[api]
     async fn append(&self);
+    /// Works for `after` seconds, and returns the granted seconds of an extension by `more`.
+    #[api]
+    async fn extend(&self, cx: &Context, after: u32, more: u32) -> Option<u64>;
 }
 
 #[derive(Default)]
@@ -32,6 +35,11 @@ impl Disk for Rows {
 
     async fn remaining_if_limited(&self, cx: &Context) -> Duration {
         cx.remaining()
+    }
+
+    async fn extend(&self, cx: &Context, after: u32, more: u32) -> Option<u64> {
+        sleep(after * SECOND).await;
+        cx.extend(more * SECOND).ok().map(|granted| seconds(Ok(granted)))
     }
 
     async fn append(&self) {
@@ -47,6 +55,8 @@ trait Front {
     async fn timeouts(&self, cx: &Context) -> [u64; 5];
     #[api]
     async fn timeout_in_stream(&self) -> impl Stream<Item = u64>;
+    #[api]
+    async fn extend_nested(&self, after: u32, more: u32) -> Option<u64>;
     /// Appends three rows.
     #[api(run_to_completion)]
     async fn write(&self, cx: &Context);
@@ -80,6 +90,10 @@ impl Front for Coordinator {
             sleep(SECOND).await;
             seconds(self.0.remaining().await)
         })
+    }
+
+    async fn extend_nested(&self, after: u32, more: u32) -> Option<u64> {
+        self.0.extend(after, more).await.unwrap()
     }
 
     async fn write(&self, cx: &Context) {
@@ -124,6 +138,24 @@ fn nested_call_inherits_a_longer_deadline_unless_it_has_a_timeout() {
             }
         });
     }
+}
+
+#[test]
+fn nested_call_with_an_inherited_deadline_has_its_extensions_in_advance() {
+    run(1, async |mut cluster| {
+        let (_, web, _) = start(&mut cluster).await;
+        let without_node = FrontClient::local(Coordinator(DiskClient::local(Rows::default())));
+        for front in [FrontClient::new(&web), without_node] {
+            let extend = |after, more| front.extend_nested(after, more).timeout(60 * SECOND);
+            assert_eq!(extend(0, 10).await, Ok(Some(10)));
+            assert_eq!(extend(0, 600).await, Ok(Some(60)));
+            assert_eq!(extend(57, 2).await, Ok(Some(2)));
+            assert_eq!(extend(57, 10).await, Ok(None));
+
+            // A handler with less than the default timeout passes nothing on in advance.
+            assert_eq!(front.extend_nested(0, 1).timeout(4 * SECOND).await, Ok(None));
+        }
+    });
 }
 
 #[test]
