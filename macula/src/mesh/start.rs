@@ -42,6 +42,7 @@ use crate::rpc::logic::service_table::ServiceTable;
 use crate::rpc::server::RpcServer;
 use crate::rpc::signed::CallVerifier;
 use crate::transport::endpoint::{Endpoint, RelayConfig};
+use crate::transport::port::{TcpReservation, bind_with_free_tcp_port};
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::transport::socket::handshake::SocketConfig;
 use crate::transport::tunnel::TunnelListener;
@@ -111,11 +112,22 @@ pub(super) fn start(
             let _entered = io.as_ref().map(|thread| thread.handle().enter());
             Endpoint::bind(addr, builder.memory.as_ref(), &tls, &builder.limits, relays)
         };
-        let endpoint = bind(listen).or_else(|error| bind(without_ipv6(listen).ok_or(error)?))?;
-        let bound = endpoint.local_addr().map_err(|source| StartError::Bind {
-            addr: builder.listen.unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
-            source,
-        })?;
+        let bind_udp = || -> Result<_, StartError> {
+            let endpoint =
+                bind(listen).or_else(|error| bind(without_ipv6(listen).ok_or(error)?))?;
+            let bound = endpoint.local_addr().map_err(|source| StartError::Bind {
+                addr: builder.listen.unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
+                source,
+            })?;
+            Ok((endpoint, bound))
+        };
+        let accepts_tcp = !builder.hidden && (builder.tcp_links || builder.tcp_fallback);
+        let ((endpoint, bound), tcp_reservation) =
+            if accepts_tcp && listen.port() == 0 && builder.memory.is_none() {
+                bind_with_free_tcp_port(bind_udp, |endpoint| endpoint.close())?
+            } else {
+                (bind_udp()?, TcpReservation::default())
+            };
         let tunnels_at_own_port =
             builder.tcp_fallback && builder.relay_tcp.is_none() && !builder.hidden;
         let tcp_addr = builder.relay_tcp.or(tunnels_at_own_port.then_some(bound));
@@ -209,6 +221,11 @@ pub(super) fn start(
         let core = Core::new(local.clone(), reach, local_record, log, isolation);
         let inner = MeshInner::new(core, key, key_lock, sockets, address_files.clone());
         spawn_tasks(&inner, inputs);
+        // Tasks are dropped when the node stops, whereas its handles may live on.
+        local.tasks.spawn(async move {
+            let _held = tcp_reservation;
+            std::future::pending().await
+        });
         inner.enforcer.start_trust_tasks(trust_files);
         if let Some(listener) = listener {
             local.tasks.spawn(inner.dialler.clone().accept_tunnels(listener));

@@ -11,6 +11,7 @@ pub(crate) mod link;
 mod memory;
 mod no_sigpipe;
 mod plain_udp;
+pub(crate) mod port;
 pub(crate) mod relay;
 mod runtime;
 mod send_buffer;

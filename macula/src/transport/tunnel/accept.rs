@@ -133,6 +133,13 @@ impl Listener {
 }
 
 pub(crate) fn tcp_listener(addr: SocketAddr) -> io::Result<TcpListener> {
+    let socket = tcp_socket(addr)?;
+    socket.listen(BACKLOG)?;
+    TcpListener::from_std(socket.into())
+}
+
+/// Binds a TCP socket that does not listen yet.
+pub(crate) fn tcp_socket(addr: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, None)?;
     if addr.is_ipv6() && addr.ip().is_unspecified() {
         // `[::]` also accepts IPv4, where the system allows that.
@@ -143,8 +150,7 @@ pub(crate) fn tcp_listener(addr: SocketAddr) -> io::Result<TcpListener> {
     socket.set_reuse_address(!cfg!(windows))?;
     socket.set_nonblocking(true)?;
     socket.bind(&addr.into())?;
-    socket.listen(BACKLOG)?;
-    TcpListener::from_std(socket.into())
+    Ok(socket)
 }
 
 async fn upgrade(

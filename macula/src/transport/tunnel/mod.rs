@@ -20,7 +20,7 @@ mod websocket;
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
-pub(crate) use self::accept::{TunnelListener, tcp_listener};
+pub(crate) use self::accept::{TunnelListener, tcp_listener, tcp_socket};
 pub(crate) use self::dial::{ProxyFailure, TunnelTarget};
 pub(crate) use self::stream::ByteStream;
 

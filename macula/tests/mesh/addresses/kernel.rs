@@ -106,3 +106,28 @@ fn packets(counter: &str) -> u32 {
     let listed = String::from_utf8(listed.unwrap().stdout).unwrap();
     listed.split_whitespace().skip_while(|word| *word != "packets").nth(1).unwrap().parse().unwrap()
 }
+
+#[tokio::test]
+#[ignore = "needs root, iproute2 and nftables"]
+async fn port_0_gives_a_port_that_is_free_for_tcp_and_stays_so() {
+    use std::net::TcpListener;
+
+    if has_run_in_namespace() {
+        return;
+    }
+    sh("echo 40000 40063 >/proc/sys/net/ipv4/ip_local_port_range");
+    let taken = (40000..40032).map(|port| TcpListener::bind(("127.0.0.1", port)).unwrap());
+    let _taken = Vec::from_iter(taken);
+
+    for _ in 0..16 {
+        let node = Site::new().builder("node").local_discovery(false).start().await.unwrap();
+        let port = node.addr().port();
+        assert!(port >= 40032, "{port}");
+
+        let others = Vec::from_iter(std::iter::from_fn(|| TcpListener::bind("127.0.0.1:0").ok()));
+        assert!(others.iter().all(|other| other.local_addr().unwrap().port() != port));
+        // A link can still listen there.
+        TcpListener::bind(node.addr()).unwrap();
+        node.shutdown(SECOND).await;
+    }
+}
