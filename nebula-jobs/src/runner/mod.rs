@@ -148,7 +148,7 @@ impl Drop for Runner {
 
 impl Runner {
     fn is_stopping(&self) -> bool {
-        self.stop.is_cancelled() || self.queue.node.mesh().is_draining()
+        self.stop.is_cancelled() || self.queue.node.has_stopped_admitting()
     }
 
     /// Calls `notify` once subscribed, and then for each event of this queue. Never returns.

@@ -91,6 +91,12 @@ impl Node {
         grace_deadline.get().map_or(*grace, |end| end.saturating_duration_since(Instant::now()))
     }
 
+    /// Whether the shutdown rejects new work. With a voter, that starts before the mesh drains.
+    #[doc(hidden)]
+    pub fn has_stopped_admitting(&self) -> bool {
+        self.server().grace_deadline.get().is_some() || self.mesh().is_draining()
+    }
+
     // Boxed so that it is compiled once, in this crate, and not in each program that awaits it.
     pub(super) fn shutdown_boxed(self) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
@@ -142,10 +148,15 @@ impl Node {
             let grace_left =
                 grace.saturating_sub(started_at.elapsed()).max(MIN_GRACE_LEFT.min(*grace));
             checks.extend(self.stop_features(Stage::Replicate).await);
+
+            // The last tenth of the grace period is for the drain hooks of plugins.
             let deadline = deadline_after(grace_left);
+            let work_deadline = deadline_after(grace_left / 10 * 9);
             server.grace_deadline.get_or_init(|| deadline);
+            self.stop_features(Stage::DelayDrain { deadline: work_deadline }).await;
+
             mesh.drain();
-            mesh.limit_wait_for_lost_peers(grace_left);
+            mesh.limit_wait_for_lost_peers(self.remaining_grace());
             // The draining status covers all services, so their withdrawal is not announced one by
             // one.
             let _announcement_hold = mesh.hold_services();
@@ -164,8 +175,8 @@ impl Node {
             };
             let mut stopping = Vec::from_iter(managed.iter().map(stop));
             drop(managed);
-            // The rest of the grace period is for the drain hooks of plugins.
-            self.admitted_work_finished(grace_left / 10 * 9).await;
+            let work_time = work_deadline.saturating_duration_since(Instant::now());
+            self.admitted_work_finished(work_time).await;
             services.iter().for_each(|served| served.close());
             let idle = async {
                 for served in &services {
@@ -255,6 +266,17 @@ impl Node {
     async fn stop_features(&self, stage: Stage) -> Vec<FinalCheck> {
         let parts = Vec::from_iter(self.features().filter_map(|it| it.stop(self, stage)));
         join_all(parts).await.into_iter().flatten().collect()
+    }
+
+    /// Withdraws the application's services, while nebula's own keep serving.
+    pub(crate) fn stop_admitting(&self) {
+        self.restrict_to_nested_calls();
+        for served in self.calling_node().slots.all() {
+            let is_application = is_application_service(served.info().service_name());
+            if is_application && !served.is_restricted_to_nested() {
+                served.close();
+            }
+        }
     }
 
     pub(crate) fn restrict_to_nested_calls(&self) {

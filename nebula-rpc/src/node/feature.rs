@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use tokio::time::Instant;
 
 use crate::client::proxy::Proxy;
 use crate::error::Error;
@@ -36,6 +37,8 @@ pub(crate) enum Stage {
     HandOver { grace: Duration },
     /// Copy what only this node has to other nodes.
     Replicate,
+    /// Keep serving other nodes until the deadline at most, if they cannot stop without this one.
+    DelayDrain { deadline: Instant },
     /// Finish what the application's services have left to do. Repeated until they are idle.
     FinishWork,
     /// The services have stopped, and the connections are still open.

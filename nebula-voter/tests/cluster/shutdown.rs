@@ -65,6 +65,51 @@ fn run_is_not_repeated_when_all_nodes_shut_down_during_it() {
     }
 }
 
+#[nebula::service(global)]
+trait Render {
+    #[api(timeout = "20s")]
+    async fn invoice(&self);
+}
+
+struct Renderer;
+
+impl Render for Renderer {
+    async fn invoice(&self) {
+        sleep(4 * SECOND).await;
+    }
+}
+
+#[test]
+fn sole_voter_takes_no_calls_while_it_waits_for_a_run() {
+    run(13, async |mut cluster| {
+        let db = start_group(&mut cluster, &["db"], None).await.remove(0).0;
+        db.serve(nebula::Service::new(Renderer)).await.unwrap();
+        cluster.node("other").serve(Renderer).start().await;
+        let web = cluster.node("web").start().await;
+        cluster.settle().await;
+        let steps = Arc::default();
+        start_job(&db, 8, &steps);
+        wait_for_run(&steps).await;
+
+        // The first call is in flight when the shutdown begins.
+        let render = &RenderClient::new(&web);
+        let early = render.invoice().to(db.id()).into_future();
+        let shutdown = async {
+            sleep(ms(100)).await;
+            cluster.shutdown(&db).await
+        };
+        let late = join_all((1..30).map(|step| async move {
+            sleep(step * ms(250)).await;
+            render.invoice().reply().await.unwrap().node.name
+        }));
+        let (early, stopped, late) = tokio::join!(early, shutdown, late);
+
+        assert!(late.iter().all(|node| &**node == "other"), "{late:?}");
+        assert!(early.is_ok() && stopped.is_ok(), "{early:?}, {stopped:?}");
+        assert_eq!(steps.load(SeqCst), 8);
+    });
+}
+
 #[test]
 fn voter_does_not_wait_for_a_run_while_the_others_are_a_majority() {
     run(10, async |mut cluster| {

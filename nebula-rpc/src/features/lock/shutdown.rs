@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use macula::discard::Discard as _;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::LockError;
 use super::contract::{BeforeDrain, LockVotersClient, SERVICE};
@@ -25,28 +25,37 @@ const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn stop(node: &Node, stage: Stage) {
     let manager = node.extensions().get::<LockManager>();
-    if let Stage::HandOver { grace } = stage {
-        if let Some(manager) = manager {
+    match (stage, manager) {
+        (Stage::HandOver { .. }, Some(manager)) => {
             manager.stopping_jobs.cancel();
             spawn(node, delay_voters_until_jobs_stop(node.clone(), manager));
         }
-        if let Some(voter) = node.extensions().get::<BeforeDrain>()
-            && timeout(grace / 10 * 9, voter.0()).await.is_err()
-        {
-            tracing::warn!(
-                target: "nebula::lock::jobs",
-                "stopping the Raft voter during a run of a periodic job, which may run again"
-            );
+        (Stage::DelayDrain { deadline }, _) => wait_for_voter(node, deadline).await,
+        (Stage::Close, Some(manager)) => {
+            // The session is still open if its stop hook has timed out.
+            manager.set_closed(LockError::NodeStopped);
+            if timeout(ABORT_TIMEOUT, manager.stop_jobs()).await.is_err() {
+                tracing::warn!(
+                    target: "nebula::lock::jobs",
+                    "cannot abort a periodic job because it blocks its thread"
+                );
+            }
         }
-    } else if let (Stage::Close, Some(manager)) = (stage, manager) {
-        // The session is still open if its stop hook has timed out.
-        manager.set_closed(LockError::NodeStopped);
-        if timeout(ABORT_TIMEOUT, manager.stop_jobs()).await.is_err() {
-            tracing::warn!(
-                target: "nebula::lock::jobs",
-                "cannot abort a periodic job because it blocks its thread"
-            );
-        }
+        _ => {}
+    }
+}
+
+/// Keeps this node's voter running while the runs of stopping nodes need it.
+async fn wait_for_voter(node: &Node, deadline: Instant) {
+    let Some(voter) = node.extensions().get::<BeforeDrain>() else { return };
+
+    // A call that began during the wait would get only the rest of the grace period.
+    node.stop_admitting();
+    if timeout_at(deadline, voter.0()).await.is_err() {
+        tracing::warn!(
+            target: "nebula::lock::jobs",
+            "stopping the Raft voter during a run of a periodic job, which may run again"
+        );
     }
 }
 

@@ -26,7 +26,7 @@ impl Feature for Events {
             Stage::Close => {
                 Some(hub::close(node).map(|error| Some(Box::new(|| error) as FinalCheck)).boxed())
             }
-            Stage::HandOver { .. } | Stage::Replicate => None,
+            Stage::HandOver { .. } | Stage::Replicate | Stage::DelayDrain { .. } => None,
         }
     }
 
