@@ -266,6 +266,10 @@ impl Mesh {
     /// is never isolated, and a hidden node is isolated while all members that it knows are. On a
     /// member, [`joining`](Self::joining) signals the change.
     ///
+    /// Only a nebula node with the behaviour version 0.1.4 or later waits for the end of its
+    /// isolation. Any other node joins the first peer that it meets, and is no longer isolated once
+    /// it has joined a cluster that is not [provisional](Self::is_provisional).
+    ///
     /// ```
     /// # fn example(mesh: &macula::Mesh) {
     /// let is_ready = mesh.has_joined() && !mesh.is_isolated();

@@ -88,6 +88,10 @@ pub(crate) struct ClusterSnapshot {
     pub(crate) in_flight: CallsInFlight,
     /// Whether the behaviour version makes it a problem if all units of some work are rejected.
     pub(crate) rejected_work_is_problem: bool,
+    /// Whether it makes a problem of a surplus replica that outlasts a rollout.
+    pub(crate) lasting_surplus_is_problem: bool,
+    /// Whether it gives a lost node that was replaced a finding id of its own.
+    pub(crate) reports_replaced_nodes: bool,
 }
 
 /// What the CLI's own node proves and accepts, and the revocations that members have sent it.
@@ -172,6 +176,8 @@ impl ClusterSnapshot {
             cli: Some(cli),
             in_flight,
             rejected_work_is_problem: node.behavior().rejected_work_is_problem,
+            lasting_surplus_is_problem: node.behavior().unsafe_majority_is_problem,
+            reports_replaced_nodes: node.behavior().reports_departure_cause,
             ..snapshot
         }
     }
@@ -206,6 +212,8 @@ impl ClusterSnapshot {
             leaves: LeafList::default(),
             in_flight: CallsInFlight::new(),
             rejected_work_is_problem: false,
+            lasting_surplus_is_problem: false,
+            reports_replaced_nodes: false,
             nodes,
             responses,
         }
@@ -323,7 +331,7 @@ fn colocated_majorities(
     let (nodes, mut found) = (node.nodes(), BTreeSet::new());
     Vec::from_iter(reported.chain(declared).filter_map(|(service, members, sizes, is_in_use)| {
         let machine = machine_with_majority(&nodes, members, sizes)?;
-        let is_problem = is_in_use && node.behavior().colocated_majority_is_problem;
+        let is_problem = is_in_use && node.behavior().unsafe_majority_is_problem;
         let is_new = found.insert((service, machine.clone()));
         is_new.then(|| ColocatedMajority { service: service.clone(), machine, is_problem })
     }))

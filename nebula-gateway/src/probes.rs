@@ -16,7 +16,8 @@ use crate::server::ServerState;
 /// | `/ready` | the node has joined, is not drained, [excluded](Node::is_excluded) or shutting down, and all its services accept calls | 503: wait |
 ///
 /// A replica is not ready either while it is [isolated](macula::Mesh::is_isolated). That is a node
-/// with a replica count, and since behaviour version 0.1.4 also a member of its topology.
+/// with a replica count, or a member of its topology. Isolation applies from behaviour version 0.1.4
+/// on.
 ///
 /// `/ready?min_members=2` also fails while the node is isolated, or sees fewer live members, including
 /// itself, as after it has lost its cluster. An invalid number gives 400. Nodes that wait for each other in
@@ -67,7 +68,7 @@ async fn ready(
         return (StatusCode::BAD_REQUEST, "`min_members` must be a whole number\n".to_owned());
     };
     let mut reasons = Vec::new();
-    if node.mesh().is_draining() {
+    if node.has_stopped_admitting() {
         reasons.push("the node is shutting down".to_owned());
     } else if server.is_some_and(|server| server.is_shutting_down()) {
         reasons.push("the server is stopping".to_owned());
@@ -77,7 +78,7 @@ async fn ready(
         reasons.push("an operator has drained the node".to_owned());
     } else if !node.mesh().has_joined() {
         reasons.push("the node has not joined its cluster yet".to_owned());
-    } else if node.is_isolated_replica() || (min_members > 1 && node.mesh().is_isolated()) {
+    } else if node.is_isolated_replica() || (min_members > 1 && node.waits_for_seeds()) {
         reasons.push("the node has not reached most of its seeds".to_owned());
     } else if node.mesh().view().nodes().len() < min_members {
         reasons.push(format!("the node sees fewer than {min_members} members"));

@@ -16,7 +16,8 @@
 //! # Limits
 //! A firewall that rejects packets looks like a seed that is not running. Only a refusal over UDP
 //! counts, because one over TCP may come from a proxy. Nodes up to 0.1.3 and nodes without seeds are
-//! never isolated, and a node behind a NAT does not set the mark.
+//! never isolated, and a node behind a NAT does not set the mark. A node that does not wait for
+//! unresponsive seeds also ends its isolation by joining any cluster that is not provisional.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 

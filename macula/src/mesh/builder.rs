@@ -154,7 +154,7 @@ impl MeshBuilder {
         self
     }
 
-    /// Sets the address to listen on. Port 0 selects any free port.
+    /// Sets the address to listen on. Port 0 selects a port that is free for both UDP and TCP.
     ///
     /// By default the node listens on `127.0.0.1:0`, or on `[::1]:0` if all its seeds are IPv6
     /// addresses on this machine. It listens on all addresses if a seed is on another machine, or
@@ -267,8 +267,7 @@ impl MeshBuilder {
     /// dialling, and merges with the others when they respond. It keeps waiting while a seed rejects
     /// its credentials, so that a rollout with a wrong cluster secret stops at the first node. The
     /// nodes that join it are [provisional](crate::Mesh::is_provisional) until they have found more
-    /// than half of their seeds, for at most two minutes. An [isolated](crate::Mesh::is_isolated)
-    /// node waits as long before it joins peers that are isolated too.
+    /// than half of their seeds, for at most two minutes.
     ///
     /// ```
     /// let node = macula::Mesh::builder("db-1").bootstrap_timeout(std::time::Duration::MAX);
@@ -278,8 +277,8 @@ impl MeshBuilder {
         self
     }
 
-    /// Sets whether time alone never ends [isolation](crate::Mesh::is_isolated). An isolated node
-    /// then joins only after an explicit [`bootstrap_timeout`](Self::bootstrap_timeout).
+    /// Sets whether an [isolated](crate::Mesh::is_isolated) node waits for its seeds. It then joins
+    /// only after an explicit [`bootstrap_timeout`](Self::bootstrap_timeout).
     #[doc(hidden)]
     pub fn wait_for_unresponsive_seeds(mut self, on: bool) -> Self {
         self.waits_for_unresponsive_seeds = on;

@@ -61,7 +61,7 @@ pub(crate) struct DiscoverySources {
     pub(crate) file_errors: Vec<String>,
     /// How long a node that is one of its seeds waits for the others, unless the default applies.
     pub(crate) bootstrap_timeout: Option<Duration>,
-    /// Whether time alone never ends [isolation](crate::join::isolation).
+    /// Whether [isolation](crate::join::isolation) delays the join.
     pub(crate) waits_for_unresponsive_seeds: bool,
     pub(crate) resolver: Arc<dyn NameResolver>,
     pub(crate) local_peers: Option<LocalDiscovery>,

@@ -11,6 +11,9 @@ pub(crate) struct Finding {
     pub(super) check: &'static str,
     /// The id of the finding, or of the check if it passed.
     pub(super) id: &'static str,
+    /// The id under other behaviour versions, which `--ignore` accepts too.
+    #[serde(skip)]
+    pub(super) alias: Option<&'static str>,
     pub(crate) is_problem: bool,
     /// Whether `--ignore` applies. An ignored finding is never a problem.
     pub(super) is_ignored: bool,
@@ -28,10 +31,8 @@ impl Finding {
 
     /// Marks the finding as ignored if its id, or the id of its check, is among `ids`.
     pub(super) fn apply_ignore_list(&mut self, ids: &[String]) {
-        // Releases up to 0.1.3 report a replaced node as `node-exited`.
-        let former_id = if self.id == "node-replaced" { "node-exited" } else { self.id };
-        let is_listed =
-            ids.iter().any(|id| [self.id, former_id, check_id(self.check)].contains(&&**id));
+        let names = [self.id, self.alias.unwrap_or(self.id), check_id(self.check)];
+        let is_listed = ids.iter().any(|id| names.contains(&&**id));
         if is_listed && self.remedy.is_some() {
             self.is_ignored = true;
             self.is_problem = false;
@@ -43,6 +44,7 @@ pub(super) fn passed(check: &'static str, text: impl Into<String>) -> Finding {
     Finding {
         check,
         id: check_id(check),
+        alias: None,
         is_problem: false,
         is_ignored: false,
         text: text.into(),

@@ -151,20 +151,25 @@ fn unmissed_nodes(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     };
     let lost = snapshot.departures.iter().filter(is_recent_loss);
     let (replaced, short_lived): (Vec<_>, _) = lost.partition(|it| it.replaced_by.is_some());
+    let replaced_ids = if snapshot.reports_replaced_nodes {
+        (FindingId::NodeReplaced, Some(FindingId::NodeExited))
+    } else {
+        (FindingId::NodeExited, Some(FindingId::NodeReplaced))
+    };
     let kinds = [
         (
             replaced,
-            FindingId::NodeReplaced,
+            replaced_ids,
             "make sure that the process has ended: a partitioned node keeps serving its side",
         ),
         (
             short_lived,
-            FindingId::NodeExited,
+            (FindingId::NodeExited, None),
             "if it has crashed or was killed, restart it; a program that ends by itself must call \
              `node.shutdown().await` first",
         ),
     ];
-    let findings = kinds.into_iter().filter(|it| !it.0.is_empty()).map(|(lost, id, remedy)| {
+    let findings = kinds.into_iter().filter(|it| !it.0.is_empty()).map(|(lost, ids, remedy)| {
         let names = Vec::from_iter(lost.iter().map(|it| describe_unmissed(it, snapshot)));
         let text = format!(
             "{} stopped responding without a graceful shutdown, and may still run",
@@ -173,7 +178,9 @@ fn unmissed_nodes(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         let mut members = Vec::from_iter(lost.iter().map(|it| &it.name));
         members.retain(|name| !memberships(name, snapshot).is_empty());
         let subject = if members.is_empty() { Subject::Other } else { absent(members) };
-        notice(id, text, remedy).about(subject)
+        let (id, alias) = ids;
+        Finding { alias: alias.map(|alias| alias.names().1), ..notice(id, text, remedy) }
+            .about(subject)
     });
     findings.collect()
 }

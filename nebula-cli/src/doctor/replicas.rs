@@ -20,7 +20,8 @@ pub(super) fn check_replicas(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     for roster in &snapshot.rosters {
         // The callers know better whether the service gets quorum calls.
         let is_called = quorums.get(&*roster.service).is_some_and(QuorumRow::fails_calls);
-        for mut finding in check_roster(roster, has_recent_start(roster, snapshot)) {
+        let may_surge = !snapshot.lasting_surplus_is_problem || has_recent_start(roster, snapshot);
+        for mut finding in check_roster(roster, may_surge) {
             let is_majority = finding.id == FindingId::NoMajority.names().1;
             if is_majority && is_called && !finding.is_problem {
                 continue;
@@ -87,10 +88,10 @@ fn latest_to_leave(snapshot: &ClusterSnapshot, service: &str) -> String {
     if left.is_empty() { String::new() } else { format!(" ({})", join_limited(&left, 4)) }
 }
 
-fn check_roster(roster: &ServiceRoster, has_recent_start: bool) -> Vec<Finding> {
+fn check_roster(roster: &ServiceRoster, may_surge: bool) -> Vec<Finding> {
     let mut findings = Vec::from_iter(no_majority(roster));
     if roster.has_count() && !roster.has_topology {
-        findings.extend(too_many_replicas(roster, has_recent_start));
+        findings.extend(too_many_replicas(roster, may_surge));
         findings.extend(differing_counts(roster));
     }
     findings
@@ -128,7 +129,7 @@ fn running(roster: &ServiceRoster) -> impl Iterator<Item = (&str, u16)> {
     running.map(|(name, _, count)| (&**name, *count))
 }
 
-fn too_many_replicas(roster: &ServiceRoster, has_recent_start: bool) -> Option<Finding> {
+fn too_many_replicas(roster: &ServiceRoster, may_surge: bool) -> Option<Finding> {
     let smallest = running(roster).map(|(_, count)| count).filter(|count| *count > 0).min()?;
     let (service, replicas) = (subject(roster), running(roster).count());
     let text = format!("{service} runs {replicas} replicas, but declares {smallest}");
@@ -136,7 +137,7 @@ fn too_many_replicas(roster: &ServiceRoster, has_recent_start: bool) -> Option<F
         "stop the surplus replicas or raise `replicas`, and surge by at most one in a rollout";
     match replicas.saturating_sub(smallest.into()) {
         0 => None,
-        1 if has_recent_start => {
+        1 if may_surge => {
             Some(notice(FindingId::TooManyReplicas, format!("{text}, as in a rollout"), remedy))
         }
         _ => {

@@ -73,11 +73,11 @@ async fn calls_follow_a_deployment_that_changes_the_selector() {
 
 /// A new pod reaches none of the old ones, but a client that has not joined either reaches it.
 #[tokio::test(start_paused = true)]
-async fn pod_that_has_met_only_a_lost_client_is_not_ready() {
+async fn pod_that_has_met_only_a_lost_client_is_not_ready_from_version_0_1_4_on() {
     use nebula::BehaviorVersion::{V0_1_2, V0_1_3, V0_1_4};
 
     for (version, count, expected) in
-        [(V0_1_2, 3, 503), (V0_1_3, 3, 503), (V0_1_4, 3, 503), (V0_1_4, 0, 503), (V0_1_3, 0, 200)]
+        [(V0_1_2, 3, 200), (V0_1_3, 3, 200), (V0_1_4, 3, 503), (V0_1_4, 0, 503), (V0_1_3, 0, 200)]
     {
         let mut cluster = Cluster::new(1);
         let pod = |node: nebula::NodeBuilder| {
@@ -90,11 +90,30 @@ async fn pod_that_has_met_only_a_lost_client_is_not_ready() {
         let client = cluster.node("client").with(pod).start().await;
         tokio::time::sleep(std::time::Duration::from_secs(60)).await;
         assert_eq!(client.nodes().len(), 2);
-        for (path, expected) in [("/ready", expected), ("/ready?min_members=2", 503)] {
+        for path in ["/ready", "/ready?min_members=2"] {
             let request = Request::get(path).body(Body::empty()).unwrap();
             let status = probes(&new).oneshot(request).await.unwrap().status();
             assert_eq!(status, expected, "{version:?}, {count}, {path}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn replica_with_unresponsive_seeds_is_ready_before_version_0_1_4() {
+    use nebula::BehaviorVersion::{V0_1_2, V0_1_3, V0_1_4};
+
+    for (version, expected) in [(V0_1_2, 200), (V0_1_3, 200), (V0_1_4, 503)] {
+        let network = macula::MemoryNetwork::new(1);
+        let (own, retired) = ("10.0.0.1:7000", "10.0.0.2:7000");
+        network.unplug(retired.parse().unwrap());
+        let db = nebula::Node::builder("db").cookie("of this test");
+        let db = db.memory(network, own.parse().unwrap()).seed(own).seed(retired);
+        let db = db.behavior_version(version).replicas(1).start().await.unwrap();
+        tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+
+        let request = Request::get("/ready").body(Body::empty()).unwrap();
+        let status = probes(&db).oneshot(request).await.unwrap().status();
+        assert_eq!(status.as_u16(), expected, "{version:?}");
     }
 }
 

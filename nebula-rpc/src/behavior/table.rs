@@ -34,11 +34,12 @@ macro_rules! with_behavior_table {
                 tolerates_topology_step: V0_1_4..,
                 /// The file of the configuration key `topology` is reloaded when it changes.
                 reloads_topology_file: V0_1_4..,
-                /// Time alone never ends a node's isolation, and a member of a topology is not ready
-                /// while it is isolated.
+                /// An isolated node does not join. A replica is not ready meanwhile, and its counted
+                /// rosters are incomplete.
                 waits_for_unresponsive_seeds: V0_1_4..,
-                /// `nebula doctor` fails if one machine holds a majority.
-                colocated_majority_is_problem: V0_1_4..,
+                /// `nebula doctor` fails if one machine holds a majority, or for a lasting surplus
+                /// replica.
+                unsafe_majority_is_problem: V0_1_4..,
                 /// `nebula doctor` fails if work has stopped succeeding because it is denied, cannot
                 /// be decoded or returns only client errors.
                 rejected_work_is_problem: V0_1_4..,
@@ -52,14 +53,15 @@ macro_rules! with_behavior_table {
                 /// If the jobs tables are replaced by a schema-only copy, a running node waits for their
                 /// rows instead of adopting the copy.
                 waits_for_restored_jobs: V0_1_4..,
-                /// `NodeEvent::Left` or `Lost` follows each `Down`.
+                /// `NodeEvent::Left` or `Lost` follows each `Down`, and `nebula doctor` reports a lost
+                /// node that was replaced as `node-replaced` instead of `node-exited`.
                 reports_departure_cause: V0_1_4..,
                 /// A line break in the path `identity` or `runtime_dir` fails the start, and so does a
                 /// comment or an unclosed bracket in a list.
                 rejects_malformed_settings: V0_1_4..,
                 /// A call with `balance_by` cannot be stored, instead of losing that option.
                 stored_calls_reject_score: V0_1_4..,
-                /// `among` on a client without a node also applies to `first()` and to a single name.
+                /// `among` on a client without a node runs a multicast call once for each name.
                 names_every_local_replica: V0_1_4..,
                 /// `shutdown` fails if a stop hook fails or times out, or if state or events are not
                 /// handed over. `run_until_signal` returns the error of another task's shutdown.
@@ -68,17 +70,18 @@ macro_rules! with_behavior_table {
                 shutdown_aborts_unfinished_work: V0_1_4..,
                 /// No node syncs from one whose file of shared state has failed to load.
                 unreadable_copy_blocks_sync: V0_1_4..,
-                /// A new subscription reports a publisher that has not sent its retained events.
+                /// A new subscription reports a publisher that has not sent its retained events, and
+                /// a hub vouches for no history from which a policy has withheld an event type.
                 reports_unfetched_retained_events: V0_1_4..,
-                /// `held_locks` fails on an isolated node, and a leader watch reports no leader
-                /// while the voters are unavailable.
+                /// `held_locks` fails on an isolated node or after the loss of all voters, and a leader
+                /// watch reports no leader while the voters are unavailable.
                 reports_unknown_lock_holders: V0_1_4..,
                 /// A node that the hubs may not have listed fails `failover_if`, and makes a call to
                 /// a leaf's name without its host incomplete. So may a topology that has not
                 /// arrived. A hub waits for its unresponsive leaves in a handover.
                 reports_unlisted_nodes: V0_1_4..,
-                /// On an isolated node, `failover_if` returns no declined reply of counted replicas.
-                isolation_fails_failover_if: V0_1_4..,
+                /// Signals within a second count as one, instead of only those within 50 ms.
+                debounces_repeated_signals: V0_1_4..,
             }
 
             options {

@@ -130,7 +130,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Listens on this UDP address. Port 0 picks a free port.
+    /// Listens on this UDP address. Port 0 picks a port that is free for both UDP and TCP.
     ///
     /// By default, a node listens on a free port of the loopback interface. It listens on all
     /// interfaces if it has a seed on another machine or a seed file, uses `lan`, or is hidden.
@@ -402,8 +402,8 @@ impl NodeBuilder {
     /// Use a count for caches and cluster-wide operations. It cannot tell a replaced node from a
     /// partitioned one, so give replicated data stable names and a [`topology`](Self::topology).
     ///
-    /// A node with a count is not ready while it is [isolated](macula::Mesh::is_isolated). Since
-    /// [`BehaviorVersion::V0_1_4`](crate::BehaviorVersion::V0_1_4), the whole count applies even if
+    /// Since [`BehaviorVersion::V0_1_4`](crate::BehaviorVersion::V0_1_4), a node with a count is not
+    /// ready while it is [isolated](macula::Mesh::is_isolated), and the whole count applies even if
     /// the selector matches only some replicas, so declare such a part as a
     /// [group](Self::replica_group).
     ///

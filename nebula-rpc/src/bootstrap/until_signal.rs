@@ -4,7 +4,7 @@ use tokio::select;
 
 use crate::error::Result;
 use crate::node::Node;
-use crate::node::signals::nth_signal;
+use crate::node::signals::{first_signal, second_signal};
 
 impl Node {
     /// Runs until ctrl-c or SIGTERM, then [shuts down](Self::shutdown) gracefully, so that no call
@@ -12,8 +12,9 @@ impl Node {
     ///
     /// `docker stop`, Kubernetes and systemd send SIGTERM. A second signal exits the process
     /// immediately, with status 130 (ctrl-c) or 143 (SIGTERM) and without running destructors.
-    /// Signals within a second of the first count as one. This method also returns if the node is
-    /// shut down by other means.
+    /// Signals within a second of the first count as one, or within 50 ms before
+    /// [`V0_1_4`](crate::BehaviorVersion::V0_1_4). This method also returns if the node is shut down
+    /// by other means.
     ///
     /// A signal that arrives before this call terminates the process as usual. PID 1 in a container
     /// is not terminated, so in that case the node buffers signals for this call from
@@ -68,7 +69,7 @@ impl Node {
         let mut signals = self.shared.signals.watch()?;
         let node = self.name();
         select! {
-            Some((name, _)) = nth_signal(&mut signals, 0) => {
+            Some((name, _)) = first_signal(&mut signals) => {
                 tracing::info!(
                     target: "nebula::node::shutdown",
                     node,
@@ -78,8 +79,9 @@ impl Node {
             () = self.stopped() => return Ok(()),
         }
         let node = node.to_owned();
+        let behavior = self.behavior();
         tokio::spawn(async move {
-            let Some((name, status)) = nth_signal(&mut signals, 1).await else { return };
+            let Some((name, status)) = second_signal(&mut signals, behavior).await else { return };
             tracing::warn!(
                 target: "nebula::node::shutdown",
                 node,

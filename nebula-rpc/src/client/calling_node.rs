@@ -130,6 +130,12 @@ impl CallingNode {
         self.caller.id
     }
 
+    /// Whether this node is [isolated](macula::Mesh::is_isolated), under a behaviour version in
+    /// which that has any effect.
+    pub(crate) fn is_isolated(&self) -> bool {
+        self.behavior.waits_for_unresponsive_seeds && self.mesh.is_isolated()
+    }
+
     /// The reference to this node in replies and errors.
     pub(crate) fn node_ref(&self) -> NodeRef {
         NodeRef { id: self.id(), name: Arc::from(&*self.name) }

@@ -161,16 +161,14 @@ impl CallRoster {
 
     /// Whether every member is a provider, which an isolated node cannot tell from a replica count.
     pub(crate) fn is_complete(&self, local_node: &CallingNode) -> bool {
-        let is_isolated =
-            local_node.behavior.isolation_fails_failover_if && local_node.mesh.is_isolated();
-        self.nodes.missing.is_empty() && self.unnamed(local_node, is_isolated) == 0
+        self.nodes.missing.is_empty() && self.unnamed(local_node) == 0
     }
 
     /// The members without a known name. A topology that has not arrived may declare one.
-    pub(crate) fn unnamed(&self, local_node: &CallingNode, is_isolated: bool) -> usize {
+    pub(crate) fn unnamed(&self, local_node: &CallingNode) -> usize {
         let is_pending = self.fetching_since.is_some() && self.topology.is_none();
         let may_lack_member = is_pending && local_node.behavior.reports_unlisted_nodes;
-        self.nodes.unnamed_for(is_isolated).max(may_lack_member.into())
+        self.nodes.unnamed_for(local_node.is_isolated()).max(may_lack_member.into())
     }
 
     /// The time until which the first fetch of the departures is worth waiting for.

@@ -144,8 +144,15 @@ impl Node {
         self.calling_node().current_topology().map(|declared| Arc::clone(&declared.topology))
     }
 
-    /// Whether this node is [isolated](macula::Mesh::is_isolated), and declares a replica count or is
-    /// a member of its topology.
+    /// Whether this node is [isolated](macula::Mesh::is_isolated), and its behaviour version acts on
+    /// that.
+    #[doc(hidden)]
+    pub fn waits_for_seeds(&self) -> bool {
+        self.calling_node().is_isolated()
+    }
+
+    /// Whether this node [waits for its seeds](Self::waits_for_seeds), and declares a replica count or is a member
+    /// of its topology.
     #[doc(hidden)]
     pub fn is_isolated_replica(&self) -> bool {
         let is_named = || self.topology().is_some_and(|it| it.contains(self.name()));
@@ -153,8 +160,7 @@ impl Node {
             let record = self.mesh().record(&self.id());
             record.is_some_and(|it| standing::extract(&it).iter().any(|it| it.replicas > 0))
         };
-        self.mesh().is_isolated()
-            && (has_count() || (self.behavior().waits_for_unresponsive_seeds && is_named()))
+        self.waits_for_seeds() && (has_count() || is_named())
     }
 
     /// Replaces the topology, or sets the first one. Calls in flight keep the previous topology.

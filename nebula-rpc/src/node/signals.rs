@@ -9,18 +9,24 @@ use tokio::select;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::behavior::Behavior;
 use crate::error::{Error, Result};
 
 /// Signals within this time of the first are one request. `timeout` of coreutils, for example,
 /// signals its child and then its process group.
 const DUPLICATE_WINDOW: Duration = Duration::from_secs(1);
+/// Before the behaviour version 0.1.4, a script may force the exit with two signals in a second.
+const SHORT_DUPLICATE_WINDOW: Duration = Duration::from_millis(50);
 
 /// The name of a signal, and the exit status for it.
 type Signal = (&'static str, i32);
 
-/// The first two signals received since the node started watching.
+/// The latest signal, and its delay after the first.
+type Latest = Option<(Signal, Duration)>;
+
+/// The signals received since the node started watching.
 #[derive(Default)]
-pub(crate) struct ReceivedSignals(Mutex<Option<watch::Receiver<Vec<Signal>>>>);
+pub(crate) struct ReceivedSignals(Mutex<Option<watch::Receiver<Latest>>>);
 
 impl ReceivedSignals {
     /// Starts watching immediately if this is PID 1 of a container, for which the kernel discards
@@ -33,7 +39,7 @@ impl ReceivedSignals {
     }
 
     /// Starts the watch task, unless it is already running.
-    pub(crate) fn watch(&self) -> Result<watch::Receiver<Vec<Signal>>> {
+    pub(crate) fn watch(&self) -> Result<watch::Receiver<Latest>> {
         let mut watched = self.0.lock();
         // The task may have ended with its runtime.
         if let Some(received) = watched.as_ref().filter(|receiver| receiver.has_changed().is_ok()) {
@@ -42,32 +48,44 @@ impl ReceivedSignals {
         let mut signals = TerminationSignals::new().map_err(|error| {
             Error::msg(format!("cannot install signal handlers: {error}")).caused_by(error)
         })?;
-        let (sender, received) = watch::channel(Vec::new());
+        let (sender, received) = watch::channel(None);
         let receive = async move {
-            let mut first_at = None::<Instant>;
-            while sender.borrow().len() < 2 {
+            let mut first_at = None;
+            loop {
                 let signal = select! {
                     signal = signals.next() => signal,
                     () = sender.closed() => return,
                 };
-                if first_at.is_none_or(|at| at.elapsed() >= DUPLICATE_WINDOW) {
-                    first_at.get_or_insert_with(Instant::now);
-                    sender.send_modify(|all| all.push(signal));
-                }
+                let now = Instant::now();
+                sender.send_replace(Some((signal, now - *first_at.get_or_insert(now))));
             }
-            sender.closed().await;
         };
         tokio::spawn(receive.boxed());
         Ok(watched.insert(received).clone())
     }
 }
 
-/// Waits for the signal with this index.
-pub(crate) async fn nth_signal(
-    signals: &mut watch::Receiver<Vec<Signal>>,
-    index: usize,
+/// Waits until any signal has arrived.
+pub(crate) async fn first_signal(signals: &mut watch::Receiver<Latest>) -> Option<Signal> {
+    signal_after(signals, Duration::ZERO).await
+}
+
+/// Waits for a signal that is no duplicate of the first.
+pub(crate) async fn second_signal(
+    signals: &mut watch::Receiver<Latest>,
+    behavior: Behavior,
 ) -> Option<Signal> {
-    signals.wait_for(|all| all.len() > index).await.ok()?.get(index).copied()
+    let window =
+        if behavior.debounces_repeated_signals { DUPLICATE_WINDOW } else { SHORT_DUPLICATE_WINDOW };
+    signal_after(signals, window).await
+}
+
+async fn signal_after(
+    signals: &mut watch::Receiver<Latest>,
+    min_delay: Duration,
+) -> Option<Signal> {
+    let is_late = |latest: &Latest| latest.is_some_and(|(_, delay)| delay >= min_delay);
+    signals.wait_for(is_late).await.ok()?.map(|(signal, _)| signal)
 }
 
 /// The signals that terminate a process.

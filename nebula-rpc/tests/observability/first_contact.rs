@@ -174,6 +174,32 @@ async fn two_signals_within_a_second_are_one_request() {
     node.shutdown().await.unwrap();
 }
 
+#[cfg(unix)]
+#[tokio::test]
+async fn second_signal_within_a_second_exits_the_process_before_version_0_1_4() {
+    use std::time::Duration;
+
+    use test_support::process::{Signal, signal};
+
+    if std::env::var_os("GETS_SIGNALS").is_none() {
+        let [program, args @ ..] = test_support::rerun_args();
+        let output = Command::new(program).args(args).env("GETS_SIGNALS", "1").output().unwrap();
+        return assert_eq!(output.status.code(), Some(143), "{output:?}");
+    }
+
+    let node = Site::new().builder("oven").behavior_version(BehaviorVersion::V0_1_3);
+    let node = node.start().await.unwrap();
+    let mut first = std::pin::pin!(node.until_signal());
+    assert!(futures_util::poll!(&mut first).is_pending());
+    signal(std::process::id(), Signal::TERM);
+    first.await.unwrap();
+
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    signal(std::process::id(), Signal::TERM);
+    // Only a process that ignores the signal gets past this.
+    tokio::time::sleep(Duration::from_secs(30)).await;
+}
+
 /// Runs this test in a new process, which starts a node and prints its log, and its tags or error.
 fn start_with(variables: &[(&str, &str)]) -> String {
     let dir = tempfile::tempdir().unwrap();

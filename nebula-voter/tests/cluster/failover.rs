@@ -75,7 +75,11 @@ fn partitioned_node_reports_that_holders_are_unknown() {
             let change = timeout(30 * SECOND, remote_watch.changed()).await.ok();
             assert_eq!(change, (version == V0_1_4).then_some(Some(None)));
             let held = web.cluster().held_locks().await;
-            assert!(matches!(held, Err(LockError::Unavailable { .. })), "{held:?}");
+            if version == V0_1_4 {
+                assert!(matches!(held, Err(LockError::Unavailable { .. })), "{held:?}");
+            } else {
+                assert_eq!(held, Ok(Vec::new()));
+            }
 
             cluster.heal();
             assert_eq!(local_watch.changed().await, Some(None));

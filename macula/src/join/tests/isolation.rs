@@ -36,15 +36,14 @@ async fn minority_of_seeds_and_their_clients_stay_isolated_until_a_majority_meet
 }
 
 #[tokio::test(start_paused = true)]
-async fn isolated_peers_become_provisional_after_the_bootstrap_timeout() {
+async fn nodes_that_do_not_wait_for_seeds_join_each_other_immediately() {
     let site = pods();
-    let (first, second) = tokio::join!(site.start(1, &FIVE_SEEDS), site.start(2, &FIVE_SEEDS));
-    let nodes = [first, second];
-    assert!(!nodes.iter().any(Mesh::has_joined));
-    sleep(30 * SECOND).await;
-    assert!(nodes.iter().all(|it| it.has_joined() && it.is_isolated() && it.is_provisional()));
-    sleep(120 * SECOND).await;
-    assert!(nodes.iter().all(has_found_cluster));
+    let start = |host| {
+        let node = site.node(host).bootstrap_timeout(Duration::MAX);
+        FIVE_SEEDS.into_iter().fold(node, MeshBuilder::seed).start()
+    };
+    let (first, second) = tokio::try_join!(start(1), start(2)).unwrap();
+    assert!([first, second].iter().all(has_found_cluster));
 }
 
 #[tokio::test(start_paused = true)]

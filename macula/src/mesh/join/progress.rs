@@ -21,11 +21,14 @@ impl JoinTask {
         self.started_at.elapsed() >= timeout
     }
 
-    /// Whether the node has ended its isolation, or need not wait any longer for that.
+    /// Whether the node is isolated, and is configured to wait for the end of that.
+    fn waits_for_seeds(&self) -> bool {
+        self.sources.waits_for_unresponsive_seeds && self.join_status.is_isolated()
+    }
+
     fn may_join(&self) -> bool {
-        let has_timeout =
-            self.sources.bootstrap_timeout.is_some() || !self.sources.waits_for_unresponsive_seeds;
-        !self.join_status.is_isolated() || (has_timeout && self.is_bootstrap_due())
+        let has_timed_out = self.sources.bootstrap_timeout.is_some() && self.is_bootstrap_due();
+        !self.waits_for_seeds() || has_timed_out
     }
 
     /// Whether this node is one of its seeds, and has tried all others for long enough.
@@ -85,16 +88,23 @@ impl JoinTask {
         if self.join_status.is_confirmed() || self.join_status.has_met_confirmed_peer() {
             return false;
         }
+
         let peers = self.peers();
-        let is_isolated = self.join_status.is_isolated();
         let is_peer_confirmed = self.marked_peers.update(&peers);
+        if is_peer_confirmed {
+            return false;
+        }
+        // Time alone never ends isolation.
+        if self.waits_for_seeds() {
+            return true;
+        }
+
         let lacks_seeds = (self.join_status.is_provisional() || !self.marked_peers.is_empty())
             && !self.seed_census(known_members, &peers).knows_most();
-        let is_provisional = (is_isolated || lacks_seeds) && !is_peer_confirmed;
-        let has_timeout = !is_isolated || !self.sources.waits_for_unresponsive_seeds;
-        if !is_provisional || peers.is_empty() || !has_timeout {
-            return is_provisional;
+        if !lacks_seeds || peers.is_empty() {
+            return lacks_seeds;
         }
+
         let since = self.provisional_since.get_or_insert_with(Instant::now);
         if since.elapsed() < PROVISIONAL_TIMEOUT {
             return true;

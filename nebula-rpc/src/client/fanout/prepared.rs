@@ -69,7 +69,7 @@ impl PreparedCall {
             let targets = match &spec.client_state.backend {
                 ClientBackend::InProcess(served) => {
                     plan.local = Some(Arc::clone(served));
-                    Targets::in_process(&plan.targets, &kind)
+                    Targets::in_process(&plan.targets)
                 }
                 ClientBackend::Node { local_node, local } => {
                     plan.local = spec.method.find_in(local).map(|(served, _)| served.into_arc());

@@ -61,11 +61,10 @@ impl Targets {
     }
 
     /// The targets of a client without a node, whose service stands in for each member of a replica set.
-    pub(super) fn in_process(targets: &TargetFilter, kind: &FanoutKind) -> Self {
+    pub(super) fn in_process(targets: &TargetFilter) -> Self {
         let single = || Self::exactly([NodeRef::in_process()].into());
         let TargetFilter::Among(replicas) = targets else { return single() };
-        let needs_one_reply = replicas.names.len() == 1 || matches!(kind, FanoutKind::First);
-        if needs_one_reply && !Behavior::for_caller(None).names_every_local_replica {
+        if !Behavior::for_caller(None).names_every_local_replica {
             return single();
         }
         let members =
@@ -184,8 +183,8 @@ impl Targets {
             }),
         };
         let missing = Arc::clone(&roster.nodes.missing);
-        let is_isolated = roster.nodes.basis == Basis::Count && mesh.is_isolated();
-        let unnamed = roster.unnamed(local_node, is_isolated);
+        let is_isolated = roster.nodes.basis == Basis::Count && local_node.is_isolated();
+        let unnamed = roster.unnamed(local_node);
         let mut total = (nodes.len() + missing.len() + unnamed).max(roster.nodes.replicas);
         let mut unknown_total = None;
         let mut absences = None;

@@ -12,8 +12,8 @@
 /// service's [roster](crate::guide::multicast#the-roster). The total is then at least their
 /// [replica count](crate::NodeBuilder::replicas). For a majority of only some of the counted
 /// replicas, such as one zone, use names, a topology or a
-/// [replica group](crate::NodeBuilder::replica_group). A count gives no majority while the caller
-/// is [isolated](macula::Mesh::is_isolated).
+/// [replica group](crate::NodeBuilder::replica_group). From the behaviour version 0.1.4 on, a count
+/// gives no majority while the caller is [isolated](macula::Mesh::is_isolated).
 ///
 /// # When concurrent majorities overlap
 ///

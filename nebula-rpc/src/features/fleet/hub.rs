@@ -277,7 +277,7 @@ fn add_missing_members(
     let revision = node.live.revision();
     let roster = CallRoster::for_service(node, (&method.service, selector), &listed, revision);
     listing.missing.extend(roster.nodes.missing.iter().cloned());
-    listing.unlisted.unnamed_replicas = roster.unnamed(node, node.mesh.is_isolated()) as u64;
+    listing.unlisted.unnamed_replicas = roster.unnamed(node) as u64;
     for node in listed.iter() {
         listing.missing.remove(&*node.name);
     }

@@ -197,7 +197,7 @@ pub struct HeldLock {
 /// All locks that are currently held.
 pub(super) async fn held_locks(node: &Node) -> Result<Vec<HeldLock>, LockError> {
     if !node.cluster().services().iter().any(|service| service == SERVICE) {
-        if may_have_unreachable_voters(node) {
+        if node.behavior().reports_unknown_lock_holders && may_have_unreachable_voters(node) {
             let reason = format!("no voter is reachable from {}", node.name());
             return Err(LockError::Unavailable { reason });
         }
@@ -224,8 +224,7 @@ pub(super) async fn held_locks(node: &Node) -> Result<Vec<HeldLock>, LockError> 
 fn may_have_unreachable_voters(node: &Node) -> bool {
     let mesh = node.mesh();
     let sees_cluster = mesh.has_joined() && !mesh.is_isolated();
-    (node.behavior().reports_unknown_lock_holders && !sees_cluster)
-        || node.history().departures().iter().any(|it| it.was_voter && it.may_still_run())
+    !sees_cluster || node.history().departures().iter().any(|it| it.was_voter && it.may_still_run())
 }
 
 /// The current holder of a lock.

@@ -94,7 +94,8 @@ impl ClusterHandle<'_> {
     /// # Errors
     ///
     /// Fails if the voters are unavailable, as after a crash or in a partition, or run a release
-    /// without this method.
+    /// without this method. Before [`V0_1_4`](crate::BehaviorVersion::V0_1_4), the list is empty
+    /// instead if this node sees no voter at all.
     pub async fn held_locks(self) -> Result<Vec<HeldLock>, LockError> {
         holder::held_locks(self.0).await
     }

@@ -73,6 +73,22 @@ async fn client_without_a_node_calls_its_service_for_each_member() {
     assert_eq!((votes.successes().len(), calls.load(SeqCst)), (2, 2));
 }
 
+/// Only a variable gives such a client an older version, so this test starts itself.
+#[tokio::test(start_paused = true)]
+async fn client_without_a_node_calls_its_service_once_before_version_0_1_4() {
+    if std::env::var("NEBULA_DEFAULTS").as_deref() != Ok("0.1.3") {
+        let [program, args @ ..] = test_support::rerun_args();
+        let mut child = std::process::Command::new(program);
+        let output = child.args(args).env("NEBULA_DEFAULTS", "0.1.3").output().unwrap();
+        return test_support::assert_rerun_passed(&output);
+    }
+
+    let app = App::new(7, &Default::default());
+    let admin = AdminClient::local(app.clone());
+    assert!(admin.value().among(["b", "a", "c"]).all().await.unwrap().all_ok());
+    assert_eq!(app.calls.load(SeqCst), 1);
+}
+
 #[test]
 fn absent_members_count_and_have_entries() {
     run(1, async |mut cluster| {

@@ -117,7 +117,7 @@ fn crashed_replica_stays_missing_beside_another_shard() {
 }
 
 #[test]
-fn isolated_replicas_have_no_majority_and_no_complete_reply() {
+fn isolated_replicas_have_no_majority_and_no_complete_reply_from_version_0_1_4_on() {
     for version in VERSIONS {
         run(1, async |mut cluster| {
             let silent = ["10.9.9.1:7000", "10.9.9.2:7000", "10.9.9.3:7000"];
@@ -127,14 +127,19 @@ fn isolated_replicas_have_no_majority_and_no_complete_reply() {
             };
             let replica = cluster.node("db").with(declare).serve(Empty).start().await;
             sleep(20 * SECOND).await;
+            assert!(replica.mesh().is_isolated());
+
+            let applies = version >= V0_1_4;
             let store = StoreClient::new(&replica);
-            let error = store.put().quorum(majority()).await.unwrap_err().to_string();
-            assert!(error.contains("most of its seeds"), "{error}");
-            assert!(!store.put().all().await.unwrap().is_complete());
+            let error = store.put().quorum(majority()).await.err().map(|error| error.to_string());
+            let names_seeds = error.as_ref().map(|error| error.contains("most of its seeds"));
+            assert_eq!(names_seeds, applies.then_some(true), "{version:?}: {error:?}");
+            assert_eq!(store.put().all().await.unwrap().is_complete(), !applies);
+
             let picked = store.get().pick_with_failover(|nodes| nodes.iter().next());
             let picked = picked.failover_if(Option::is_none).await;
             for found in [store.get().failover_if(Option::is_none).await, picked] {
-                assert_eq!(found.is_err(), version == V0_1_4, "{version:?}: {found:?}");
+                assert_eq!(found.is_err(), applies, "{version:?}: {found:?}");
             }
         });
     }

@@ -236,6 +236,32 @@ async fn history_that_a_policy_withholds_is_reported_or_arrives_with_the_grant()
 }
 
 #[tokio::test(start_paused = true)]
+async fn withheld_type_does_not_shorten_the_history_of_others_before_version_0_1_4() {
+    let mut fleet = Fleet::certified(1);
+    fleet.cluster.behavior_version(nebula::BehaviorVersion::V0_1_3);
+    let (web, _) = fleet.start(1, 1).await;
+    let mut prices = miss_departed_publisher(&mut fleet, &web).await;
+    web.publish(Command("reboot".into(), 1)).await.unwrap();
+    let path = fleet.certs.as_ref().unwrap().1.path().join("hub-0").join("policy.toml");
+    let rules = |denied| format!("publish = ['allow *']\nsubscribe = [{denied}'allow *']");
+    let (price, command) = (rules(""), rules("'deny @hub-1', "));
+    write_private(
+        &path,
+        format!("mode = 'deny'\n[events.Price]\n{price}\n[events.Command]\n{command}"),
+    );
+    sleep(5 * SECOND).await;
+
+    let new = fleet.node("member", "hub-1", "nebula.hub").start().await;
+    let old = std::mem::replace(&mut fleet.hubs[0], new);
+    sleep(10 * SECOND).await;
+    fleet.cluster.shutdown(&old).await.unwrap();
+    reconnect_leaves(&fleet).await;
+
+    assert_eq!(first_item(&mut prices).await, Some(Ok(1)));
+    assert_eq!(first_item(&mut prices).await, None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn drained_hub_does_not_vouch_for_the_events_that_it_has_not_received() {
     let mut fleet = Fleet::new(1);
     let (web, _) = fleet.start(2, 1).await;

@@ -178,7 +178,8 @@ async fn sync(node: &Node, hub: NodeId) -> Result<bool, RpcError> {
         let segments = |run, from| shared.inspect(|log| Some(log.get(run)?.segments(from)));
         is_granted &= transfer(node, hub, &event, heads, segments).await?.1;
     }
-    if is_granted && let Some(since) = since {
+    let may_vouch = is_granted || !node.behavior().reports_unfetched_retained_events;
+    if may_vouch && let Some(since) = since {
         send(node, hub, Replicate::Complete { hub_run, since }).await?;
     }
     Ok(is_granted)
