@@ -44,6 +44,7 @@ mod transport;
 pub mod trust;
 mod util;
 mod wire;
+mod wire_keys;
 
 /// The parts from which `nebula` builds fleets. Not a stable API.
 #[doc(hidden)]

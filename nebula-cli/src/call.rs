@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use nebula::bridging::any_cluster;
-use nebula::call::{KEY_HEADER, RawCall};
+use nebula::call::{KEY_HEADER, RawCall, TRACEPARENT_HEADER};
 use nebula::codec::Wire;
 use nebula::nodes::{MethodDescription, ServiceDescription};
 use nebula::{CallError, Node};
@@ -54,7 +54,7 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
     if call.trace {
         let trace = nebula::TraceContext::recorded();
         output::note(&format!("see this call with `nebula trace {}`", trace.trace_hex()));
-        request = request.header("traceparent", trace.to_string());
+        request = request.header(TRACEPARENT_HEADER, trace.to_string());
     }
     if is_for_leaves {
         // A stolen device must not choose the targets, so the selector that it describes is ignored.

@@ -7,9 +7,7 @@ use std::collections::BTreeSet;
 use macula::directory::{MAX_METADATA_VALUE_BYTES, ServiceRecord};
 
 use crate::names::is_cluster_name;
-
-/// The metadata key of an export that is not for all clusters.
-pub(crate) const AUDIENCE_METADATA: &str = "nebula.audience";
+use crate::wire_keys::AUDIENCE_METADATA;
 
 /// Cluster names, and prefixes that end with `*`.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

@@ -15,9 +15,10 @@ use tokio_util::sync::CancellationToken;
 use crate::directory::DirectoryWatcher;
 use crate::error::BridgeError;
 use crate::names::{AllowList, cluster_tag, is_cluster_name};
-use crate::peering::{Exports, IMPORTS_METADATA, announced_imports};
+use crate::peering::{Exports, announced_imports};
 use crate::quota::{Quota, UsageTable};
 use crate::state::{BridgeState, bridge_marker};
+use crate::wire_keys::IMPORTS_METADATA;
 
 /// Default grace period for in-flight calls at shutdown.
 const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(10);

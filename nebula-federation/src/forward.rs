@@ -16,12 +16,13 @@ use nebula::{Status, VersionRequirement};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::audience::{self, AUDIENCE_METADATA};
+use crate::audience;
 use crate::names::{CallPath, routing_loop_message};
 use crate::offers::Offer;
 use crate::quota::{ActorCall, Flow, Permit, Usage};
 use crate::route::Route;
 use crate::state::{BridgeState, Direction};
+use crate::wire_keys::AUDIENCE_METADATA;
 
 /// Maximum number of in-flight calls per offered service.
 const MAX_CALLS: usize = 16_384;

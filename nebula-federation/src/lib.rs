@@ -128,6 +128,7 @@ mod peering;
 mod quota;
 mod route;
 mod state;
+mod wire_keys;
 
 pub use bridge::{Bridge, BridgeBuilder};
 pub use error::BridgeError;

@@ -11,9 +11,7 @@ use macula::directory::{MAX_METADATA_VALUE_BYTES, NodeRecord};
 use nebula::bridging::BRIDGE_METHOD;
 
 use crate::names::{AllowList, outer_cluster_of};
-
-/// The metadata entry of the bridge's marker service that lists its imports.
-pub(crate) const IMPORTS_METADATA: &str = "nebula.imports";
+use crate::wire_keys::IMPORTS_METADATA;
 
 /// Returns the comma-separated imports. If they exceed a metadata value, clusters or names are
 /// replaced with `*`, which only makes more exporters connect.

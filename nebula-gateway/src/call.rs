@@ -13,7 +13,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use nebula::call::KEY_HEADER;
+use nebula::call::{KEY_HEADER, TRACEPARENT_HEADER, TRACESTATE_HEADER};
 use nebula::nodes::{MethodDescription, ServiceDescription};
 use nebula::{Executed, Headers, Node, Status, TraceContext};
 use serde_json::value::RawValue;
@@ -26,10 +26,9 @@ use crate::recording::RequestTrace;
 use crate::redaction::Redactor;
 use crate::response::{CallFailure, ItemStream, json_response};
 use crate::scope::Scope;
+use crate::wire_keys::TIMEOUT_HEADER;
 use crate::{gzip, response};
 
-/// The header with the client's timeout, in seconds.
-const TIMEOUT_HEADER: &str = "nebula-timeout";
 /// Cap on the client's timeout while the method has no description.
 const MAX_UNDESCRIBED_TIMEOUT: Duration = Duration::from_secs(5);
 /// Cap on the client's timeout for the hooks, so that their deadline cannot overflow.
@@ -39,10 +38,6 @@ const MAX_HOOK_TIMEOUT: Duration = Duration::from_secs(86_400);
 const BODY_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Minimum number of bytes that count as progress.
 const MIN_PROGRESS_BYTES: usize = 16 << 10;
-/// The trace context header, which is propagated into the cluster.
-pub(crate) const TRACEPARENT_HEADER: &str = "traceparent";
-/// The header for vendor-specific trace data.
-pub(crate) const TRACESTATE_HEADER: &str = "tracestate";
 /// Maximum JSON nesting depth of a body. Every service rejects deeper nesting.
 const MAX_DEPTH: usize = 127;
 /// The UTF-8 BOM, which some Windows programs prepend to all text.

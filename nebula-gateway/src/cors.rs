@@ -13,7 +13,7 @@ use axum::http::{HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
-use crate::mcp;
+use crate::wire_keys::{EXPOSED_HEADERS, MCP_SESSION_HEADER};
 
 /// Normalizes an origin to the form that browsers send: lowercase, and without a path.
 pub(crate) fn normalize_origin(origin: &str) -> String {
@@ -48,14 +48,11 @@ pub(crate) async fn cors(
             headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, requested_headers);
         }
     } else {
-        let exposed_headers = HeaderValue::from_static(
-            "nebula-executed, retry-after, www-authenticate, nebula-trace-id",
-        );
-        headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, exposed_headers);
-        if headers.contains_key(mcp::SESSION_HEADER) {
+        headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED_HEADERS));
+        if headers.contains_key(MCP_SESSION_HEADER) {
             headers.append(
                 ACCESS_CONTROL_EXPOSE_HEADERS,
-                HeaderValue::from_static(mcp::SESSION_HEADER),
+                HeaderValue::from_static(MCP_SESSION_HEADER),
             );
         }
     }

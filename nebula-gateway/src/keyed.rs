@@ -14,8 +14,7 @@ use nebula::{Headers, Status};
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
-/// Carries any key as percent-encoded UTF-8. A `%` in [`KEY_HEADER`] stands for itself.
-const ENCODED_KEY_HEADER: &str = "nebula-key-encoded";
+use crate::wire_keys::ENCODED_KEY_HEADER;
 
 /// Adds a client's actor key to the headers of its call. `None` stands for a key that is not a
 /// string.

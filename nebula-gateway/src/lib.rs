@@ -53,6 +53,7 @@ mod redaction;
 mod response;
 mod scope;
 mod server;
+mod wire_keys;
 
 pub use gateway::Gateway;
 pub use login::Login;

@@ -8,16 +8,13 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use axum::routing::MethodRouter;
+use nebula::call::TRACEPARENT_HEADER;
 use nebula::diagnostics::WorkKind;
 use nebula::diagnostics::recording::{WorkMeter, WorkOutcome, WorkStart, meter, new_trace};
 use nebula::{Node, Status, TraceContext};
 use tracing::Instrument as _;
 
-use crate::call::TRACEPARENT_HEADER;
-
-/// The request header whose value `record` starts a recorded trace.
-const TRACE_HEADER: &str = "nebula-trace";
-const TRACE_ID_HEADER: &str = "nebula-trace-id";
+use crate::wire_keys::{TRACE_HEADER, TRACE_ID_HEADER};
 
 /// The span of a request, in its extensions.
 #[derive(Clone, Copy)]

@@ -19,9 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::recording::ApplicationError;
 use crate::server::ServerState;
-
-/// The header that reports whether the method ran: `no`, `yes` or `unknown`.
-const EXECUTED_HEADER: &str = "nebula-executed";
+use crate::wire_keys::{END_HEADER, EXECUTED_HEADER, PROXY_BUFFERING_HEADER};
 
 /// Prefix of the rejection message from a node without the `json` feature. The same in all
 /// releases.
@@ -202,8 +200,6 @@ impl IntoResponse for CallFailure {
     }
 }
 
-/// The header with which a client requests a final line that reports how the stream ended.
-const END_HEADER: &str = "nebula-end";
 /// How long the response head waits for the first item, so that an early error can set the HTTP
 /// status.
 const FIRST_ITEM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -286,7 +282,7 @@ fn line(json: &str) -> Bytes {
 /// compression.
 pub(crate) fn disable_proxy_buffering(mut response: Response) -> Response {
     let headers = response.headers_mut();
-    headers.insert(HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
+    headers.insert(HeaderName::from_static(PROXY_BUFFERING_HEADER), HeaderValue::from_static("no"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, no-transform"));
     response
 }

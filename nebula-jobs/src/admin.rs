@@ -20,11 +20,10 @@ use nebula::{Node, api, service};
 use serde::{Deserialize, Serialize};
 
 use crate::JobId;
+use crate::wire_keys::TABLE_ID_METADATA;
 
 /// A runner serves [`JobAdmin`] under this prefix followed by its queue name.
 pub(crate) const SERVICE_PREFIX: &str = "nebula.jobs.";
-/// The metadata key of the admin service whose value identifies the table.
-pub(crate) const TABLE_ID_METADATA_KEY: &str = "table";
 /// Maximum number of rows in a response.
 pub const MAX_ROWS: u32 = 1000;
 
@@ -105,7 +104,7 @@ pub fn queues(node: &Node) -> Vec<KnownQueue> {
     let queue = |service: String| {
         let name = service.strip_prefix(SERVICE_PREFIX)?.to_owned();
         let instances = node.cluster().instances(&service);
-        let tables = instances.iter().map(|instance| instance.metadata.get(TABLE_ID_METADATA_KEY));
+        let tables = instances.iter().map(|instance| instance.metadata.get(TABLE_ID_METADATA));
         let table_count = BTreeSet::from_iter(tables).len();
         let runners = instances.into_iter().map(|instance| instance.node_name).collect();
         Some(KnownQueue { name, runners, table_count })

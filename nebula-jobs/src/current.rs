@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
+use nebula::call::JOB_HEADER;
 use nebula::{Context, ReplyHeaderError};
 
 use crate::JobId;
 
-pub(crate) const JOB_HEADER: &str = "nebula-job";
 pub(crate) const DISCARD: &str = "discard";
 pub(crate) const SNOOZE_PREFIX: &str = "snooze ";
 

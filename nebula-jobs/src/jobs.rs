@@ -9,7 +9,7 @@ use nebula::call::{StoreError, StoredCall};
 use nebula::{Call, Idempotent, Node, Service, ServiceHandle};
 
 use crate::add::{AddJob, AddJobs, JobDraft, check_name, clamp_to_millis};
-use crate::admin::{SERVICE_PREFIX, TABLE_ID_METADATA_KEY};
+use crate::admin::SERVICE_PREFIX;
 use crate::builder::{Backend, JobsBuilder};
 use crate::error::JobsError;
 use crate::health::Health;
@@ -19,6 +19,7 @@ use crate::runner::RunnerPlugin;
 use crate::runner::logic::Settings;
 use crate::schedule::Rule;
 use crate::store::Store;
+use crate::wire_keys::TABLE_ID_METADATA;
 use crate::writer::Writer;
 
 /// A background job queue in Postgres. Clones are cheap and share their connections.
@@ -293,7 +294,7 @@ impl Jobs {
         let Queue { name, table_id, .. } = &*self.0;
         Service::new(AdminService(self.clone()))
             .name(format!("{SERVICE_PREFIX}{name}"))
-            .metadata(TABLE_ID_METADATA_KEY, table_id)
+            .metadata(TABLE_ID_METADATA, table_id)
             .plugin(RunnerPlugin(self.clone()))
     }
 

@@ -52,6 +52,7 @@ pub mod tables;
 pub mod testing;
 #[cfg(feature = "postgres")]
 mod transaction;
+mod wire_keys;
 #[cfg(feature = "postgres")]
 mod writer;
 

@@ -1,7 +1,7 @@
 //! Admin operations that inspect and change jobs.
 
 use nebula::TraceContext;
-use nebula::call::StoredCall;
+use nebula::call::{StoredCall, TRACEPARENT_HEADER};
 use nebula::codec::{self, Format};
 
 use crate::JobId;
@@ -35,7 +35,7 @@ impl Jobs {
         let Some((job, call, log)) = self.0.store.show(id).await? else { return Ok(None) };
         let call = codec::decode::<StoredCall>(&call, Format::Cbor);
         let headers = || call.iter().flat_map(StoredCall::headers);
-        let trace = headers().find(|(key, _)| *key == "traceparent");
+        let trace = headers().find(|(key, _)| *key == TRACEPARENT_HEADER);
         let trace = trace.and_then(|(_, value)| value.parse::<TraceContext>().ok());
         Ok(Some(JobDetails {
             job,

@@ -4,6 +4,8 @@
 use nebula::{api, service};
 use serde::{Deserialize, Serialize};
 
+use crate::wire_keys::TABLE_ID_METADATA;
+
 /// Begins [`TableReport::migration`] while a node waits for a restore, or for the repair of a table.
 pub const INCOMPLETE_PREFIX: &str = "the jobs table may be incomplete: ";
 
@@ -34,8 +36,6 @@ pub struct TableReport {
 pub fn runners(node: &nebula::Node, queue: &str) -> Vec<(nebula::NodeId, String)> {
     let instances = node.cluster().instances(&format!("{}{queue}", crate::admin::SERVICE_PREFIX));
     (instances.into_iter())
-        .filter_map(|mut it| {
-            Some((it.node, it.metadata.remove(crate::admin::TABLE_ID_METADATA_KEY)?))
-        })
+        .filter_map(|mut it| Some((it.node, it.metadata.remove(TABLE_ID_METADATA)?)))
         .collect()
 }

@@ -13,9 +13,8 @@
 //! ```
 
 pub use crate::contract::bridges::{
-    BRIDGE_METHOD, CLUSTERS_METADATA, HINTS_HEADER, IMPORTS_PREFIX, KNOWN_CLUSTERS_METADATA,
-    READABLE_TYPES_HEADER, UNRESPONSIVE_MARKER, VERSION_HEADER, VERSIONS_METADATA, VIA_HEADER,
-    any_cluster, in_cluster, method_id, versions_of,
+    BRIDGE_METHOD, IMPORTS_PREFIX, UNRESPONSIVE_MARKER, any_cluster, in_cluster, method_id,
+    versions_of,
 };
 pub use crate::contract::hints::CallHints;
 #[cfg(feature = "bridges")]
@@ -33,6 +32,10 @@ pub use crate::features::pubsub::feed::FeedItem;
 #[cfg(all(feature = "events", feature = "json"))]
 #[doc(hidden)]
 pub use crate::features::pubsub::gateway_feed::{EventFeed, event_feed};
+pub use crate::wire_keys::{
+    CLUSTERS_METADATA, HINTS_HEADER, KNOWN_CLUSTERS_METADATA, READABLE_TYPES_HEADER,
+    VERSION_HEADER, VERSIONS_METADATA, VIA_HEADER,
+};
 
 /// Creates a forwarder that sends calls of these methods from `node`. It `is_last_hop` if its
 /// targets run them. Not a stable API.

@@ -51,8 +51,6 @@ pub use crate::client::fanout::multicast::Multicast;
 pub use crate::client::fanout::quorum::{First, Quorum};
 pub use crate::client::fanout::rolling::{Rolling, RollingError};
 pub use crate::client::future::Unicast;
-#[doc(hidden)]
-pub use crate::client::key::EXCLUSIVE_METADATA;
 pub use crate::client::key::{ChoosesNodes, MAX_KEY_BYTES, NoKey, OneObject, WithKey, check_key};
 pub use crate::client::options::Options;
 #[cfg(feature = "json")]
@@ -69,10 +67,15 @@ pub use crate::client::strategy::threshold::{
 };
 pub use crate::client::target::ToNode;
 pub use crate::cluster::logic::snapshot::Path;
-pub use crate::context::trace::{BadTraceContext, KEY_HEADER, TURNS_HEADER, TraceContext};
+pub use crate::context::trace::{BadTraceContext, TraceContext};
 pub use crate::contract::Stragglers;
 pub use crate::contract::method::SignatureKey;
 pub use crate::payload::method::Idempotent;
+pub use crate::wire_keys::KEY_HEADER;
+#[doc(hidden)]
+pub use crate::wire_keys::{
+    EXCLUSIVE_METADATA, JOB_HEADER, TRACEPARENT_HEADER, TRACESTATE_HEADER, TURNS_HEADER,
+};
 
 /// The former name of [`AttemptLog`].
 #[doc(hidden)]

@@ -31,9 +31,8 @@ use tokio_util::sync::CancellationToken;
 use self::errors::ExtendError;
 use self::trace::TraceContext;
 use crate::contract::ServiceInfo;
-use crate::contract::limits::{
-    CallTimeLimits, EXTENSIONS_DEFAULT, INHERITED_DEADLINE_HEADER, TIMEOUT_DEFAULT,
-};
+use crate::contract::limits::{CallTimeLimits, EXTENSIONS_DEFAULT, TIMEOUT_DEFAULT};
+use crate::wire_keys::INHERITED_DEADLINE_HEADER;
 use extras::ContextExtras;
 pub(crate) use extras::ReplyHeadersGuard;
 

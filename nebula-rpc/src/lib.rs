@@ -127,6 +127,7 @@ pub mod status;
 pub mod stream;
 #[cfg(feature = "testing")]
 pub mod testing;
+mod wire_keys;
 mod work;
 
 #[doc(inline)]

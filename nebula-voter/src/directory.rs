@@ -8,12 +8,7 @@ use nebula::nodes::ServiceInstance;
 use tokio::task::JoinSet;
 
 use crate::exchange::{SERVICE, VoterExchangeClient, VoterInfo};
-
-/// Service metadata key for the voter id, in hexadecimal.
-const ID_METADATA: &str = "voter";
-
-/// Service metadata key present if the voter supports the commands added after 0.1.0-beta.
-const COMMANDS_METADATA: &str = "commands";
+use crate::wire_keys::{COMMANDS_METADATA, ID_METADATA};
 
 /// The metadata that announces a voter.
 pub(crate) fn metadata(id: u64) -> [(&'static str, String); 2] {

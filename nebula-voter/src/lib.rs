@@ -79,6 +79,7 @@ mod tests;
 mod voter;
 mod voters;
 mod waiters;
+mod wire_keys;
 mod writer;
 
 pub use error::VoterError;

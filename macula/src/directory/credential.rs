@@ -10,6 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use super::{MAX_METADATA, MAX_METADATA_VALUE_BYTES, NodeRecord, ServiceRecord};
+use crate::wire_keys::chunk_key;
 
 const SERVICE_NAMES: [&str; 2] = ["nebula.certificate", "nebula.certificate.2"];
 const BYTES_PER_VALUE: usize = MAX_METADATA_VALUE_BYTES / 4 * 3;
@@ -30,7 +31,7 @@ pub(crate) fn embed(credential: &[u8], policy: &str, services: &mut Vec<ServiceR
     for (name, part) in SERVICE_NAMES.iter().zip(credential.chunks(MAX_METADATA * BYTES_PER_VALUE))
     {
         let values = part.chunks(BYTES_PER_VALUE).enumerate();
-        let metadata = values.map(|(index, bytes)| (format!("{index:x}"), STANDARD.encode(bytes)));
+        let metadata = values.map(|(index, bytes)| (chunk_key(index), STANDARD.encode(bytes)));
         let name = (*name).to_owned();
         let (class, metadata) = (policy.to_owned(), metadata.collect());
         services.push(ServiceRecord { name, class, metadata, ..Default::default() });

@@ -45,6 +45,8 @@ pub(crate) mod replica;
 pub mod standing;
 mod view;
 
+#[doc(hidden)]
+pub use crate::wire_keys::FEED_EVENT_METADATA;
 pub use encoding::Metadata;
 pub use record::{
     Field, MAX_ADDRS, MAX_CLASS_BYTES, MAX_METADATA, MAX_METADATA_KEY_BYTES,

@@ -17,6 +17,7 @@ use base64::engine::general_purpose::STANDARD;
 use nebula_util::fnv::{FNV_OFFSET, fnv1a};
 
 use super::{MAX_METADATA, MAX_METADATA_VALUE_BYTES, NodeRecord, ServiceRecord};
+use crate::wire_keys::chunk_key;
 
 /// The name of the service with the entries. The access policy of 0.1.2 leaves this name open, and
 /// would report a new one as denied.
@@ -73,7 +74,7 @@ pub(crate) fn embed(standings: &[Standing], group: Option<&str>) -> Option<Servi
         bytes.push(state as u8);
     }
     let values = bytes.chunks(BYTES_PER_VALUE).take(MAX_METADATA).enumerate();
-    let metadata = values.map(|(index, bytes)| (format!("{index:x}"), STANDARD.encode(bytes)));
+    let metadata = values.map(|(index, bytes)| (chunk_key(index), STANDARD.encode(bytes)));
     (!bytes.is_empty()).then(|| ServiceRecord {
         name: RECORD_NAME.to_owned(),
         metadata: metadata.collect(),

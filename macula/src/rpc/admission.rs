@@ -35,7 +35,7 @@ use futures_util::FutureExt;
 use tokio::time::Instant;
 
 pub use self::decision::{Admission, Entry};
-pub use self::flow::{Flow, PRIORITY_HEADER, Priority};
+pub use self::flow::{Flow, Priority};
 use self::hold_time::MeanHoldTime;
 use self::method_limits::{LimiterOutcome, MethodLimits, Observation};
 pub use self::permit::{Pass, Permit};
@@ -43,6 +43,7 @@ use self::permit::{QueuedCall, ReservedSlot};
 use self::shedding::{QueueRequest, RETRY_MAX, RETRY_MIN};
 use self::slots::{CallSlots, QueueOutcome};
 use crate::sync::Mutex;
+pub use crate::wire_keys::PRIORITY_HEADER;
 
 /// Upper bound for a gate's concurrency limit.
 pub const MAX_CONCURRENT: usize = 1 << 20;

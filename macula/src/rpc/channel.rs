@@ -37,11 +37,12 @@ use super::RpcError;
 use super::server::RpcServer;
 use super::server::task_pool::TaskPool;
 use crate::limits::{BODY_TIMEOUT, FRAME_OVERHEAD};
-use crate::rpc::{Answer, Headers, NO_CRASH, REASON_HEADER};
+use crate::rpc::{Answer, Headers, NO_CRASH};
 use crate::sync::{Mutex, MutexGuard};
 use crate::transport::link::{LaneStream, LinkHandler, PeerLink, ProtocolViolation};
 use crate::util::log_throttle::{LogSubject, LogTopic};
 use crate::wire::{FrameDecoder, Message, ReplyStatus};
+use crate::wire_keys::REASON_HEADER;
 
 /// Multiplexes the calls of one connection.
 #[derive(Debug)]

@@ -37,6 +37,7 @@ pub use crate::wire::headers::{
     HeaderError, Headers, MAX_HEADER_KEY_BYTES, MAX_HEADER_VALUE_BYTES, MAX_HEADERS,
     MAX_HEADERS_BYTES, MAX_LONG_HEADER_VALUE_BYTES, MAX_LONG_HEADERS_BYTES,
 };
+pub use crate::wire_keys::{REASON_HEADER, STREAM_LIMIT_HEADER};
 pub use call_control::{CallControl, StopReason};
 #[doc(hidden)]
 pub use channel::CompletedCall;
@@ -55,9 +56,9 @@ pub use server::polls::threads::{run_blocking, run_blocking_method};
 pub use service::NO_CRASH;
 pub use service::{
     Answer, Caller, Handled, Handler, HandlerError, HandlerFuture, Incoming, LEAF_DENIAL, Method,
-    REASON_HEADER, Service,
+    Service,
 };
-pub use streaming_call::{CallInput, ReplyItems, STREAM_LIMIT_HEADER, StartInput};
+pub use streaming_call::{CallInput, ReplyItems, StartInput};
 
 /// The former name of [`DeadlineBudget`].
 #[deprecated(note = "use `DeadlineBudget` instead")]

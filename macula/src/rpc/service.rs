@@ -221,12 +221,8 @@ impl std::fmt::Debug for Handled {
     }
 }
 
-/// A reply header in which a handler explains why it has failed with [`HandlerError::Draining`].
-/// It is the only header that is sent with an error, and may also be [`NO_CRASH`].
-#[doc(hidden)]
-pub const REASON_HEADER: &str = "nebula-reason";
-/// The value of [`REASON_HEADER`] for a call that was lost with its connection, directly or behind a
-/// proxy, although its node has not crashed.
+/// The value of [`REASON_HEADER`](super::REASON_HEADER) for a call that was lost with its
+/// connection, directly or behind a proxy, although its node has not crashed.
 #[doc(hidden)]
 pub const NO_CRASH: &str = "no crash";
 

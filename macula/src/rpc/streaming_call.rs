@@ -36,14 +36,10 @@ use super::{Response, RpcError};
 use crate::identity::NodeId;
 use crate::transport::items::{ItemReader, ItemWriter, ItemsError, MethodLimit};
 use crate::wire::{ItemStreamId, Message};
+use crate::wire_keys::STREAM_LIMIT_HEADER;
 
 /// The retry delay when the stream limit for a node is reached.
 const STREAM_LIMIT_RETRY_AFTER: Duration = Duration::from_millis(50);
-
-/// The header with the number of streaming calls that the request's method accepts, if that is more
-/// than [`STREAMING_CALLS`](super::STREAMING_CALLS).
-#[doc(hidden)]
-pub const STREAM_LIMIT_HEADER: &str = "nebula-streams";
 
 /// Callback that receives a call's input stream once the request is sent.
 pub type StartInput = Box<dyn FnOnce(CallInput) + Send>;

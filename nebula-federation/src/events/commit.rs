@@ -12,8 +12,9 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::checkpoint::{Checkpoint, WINDOW};
-use super::contract::{FEED_PREFIX, GROUPS_METADATA};
+use super::contract::FEED_PREFIX;
 use super::reader::Reader;
+use crate::wire_keys::GROUPS_METADATA;
 
 pub(super) const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for storing a checkpoint on one bridge.

@@ -13,11 +13,6 @@ use super::log::{LogChunk, LogOffset, Page};
 
 /// Name prefix of the [`EventFeed`] of an exported event.
 pub(super) const FEED_PREFIX: &str = "nebula.events.";
-/// The header by which a reader accepts keys that are annotated with their CBOR form.
-pub(super) const ANNOTATED_KEYS_HEADER: &str = "nebula-annotated-keys";
-/// The metadata key by which an [`EventFeed`] or an [`Importer`] says that it stores the positions
-/// of queue groups.
-pub(super) const GROUPS_METADATA: &str = "groups";
 
 /// The event name, if `service` is the feed of an exported event.
 pub(crate) fn event_name<'v>(service: &'v str, _cluster: &str) -> Option<&'v str> {

@@ -16,14 +16,15 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::checkpoint::{Checkpoint, CheckpointUpdate};
-use super::contract::{ANNOTATED_KEYS_HEADER, EventFeed, FEED_PREFIX, FeedState, GROUPS_METADATA};
+use super::contract::{EventFeed, FEED_PREFIX, FeedState};
 use super::log::{Item, Log, LogOffset, Page};
 use super::log_copy::{self, ExporterService};
-use crate::audience::{self, AUDIENCE_METADATA, Audience};
+use crate::audience::{self, Audience};
 use crate::error::BridgeError;
 use crate::names::{AllowList, cluster_of};
 use crate::quota::{Flow, Usage};
 use crate::state::BridgeState;
+use crate::wire_keys::{ANNOTATED_KEYS_HEADER, AUDIENCE_METADATA, GROUPS_METADATA};
 
 /// How long `fetch` waits for an entry.
 const POLL_TIMEOUT: Duration = Duration::from_secs(15);

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::checkpoint::{Checkpoint, CheckpointUpdate};
-use super::contract::{GROUPS_METADATA, Importer};
+use super::contract::Importer;
 use super::election::{Markers, Winners};
 use super::export::CHECKPOINT_RETENTION;
 use super::{bootstrap, reader};
@@ -22,6 +22,7 @@ use crate::error::BridgeError;
 use crate::names::AllowList;
 use crate::offers::Source;
 use crate::state::BridgeState;
+use crate::wire_keys::GROUPS_METADATA;
 
 /// How long a bridge stays a candidate for a cluster that does not respond, so that a short outage
 /// does not move the import.

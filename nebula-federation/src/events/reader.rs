@@ -17,11 +17,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::checkpoint::Checkpoint;
 use super::commit::{StoredCopies, Window};
-use super::contract::{ANNOTATED_KEYS_HEADER, EventFeedClient, FEED_PREFIX, ImporterClient};
+use super::contract::{EventFeedClient, FEED_PREFIX, ImporterClient};
 use super::import::{Exporter, Import};
 use super::log::Item;
 use crate::quota::Flow;
 use crate::state::BridgeState;
+use crate::wire_keys::ANNOTATED_KEYS_HEADER;
 
 /// The backoff after a failure.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));

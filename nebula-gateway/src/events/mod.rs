@@ -35,9 +35,8 @@ use crate::access::AccessControl;
 use crate::recording::recorded_as;
 use crate::response::{CallFailure, disable_proxy_buffering};
 use crate::scope::Scope;
+use crate::wire_keys::LAST_EVENT_ID_HEADER;
 
-/// The header in which a reconnecting browser sends the id of the last event it received.
-const LAST_EVENT_ID_HEADER: &str = "last-event-id";
 /// An SSE id that belongs to no feed.
 const UNRESUMABLE_ID: &str = "none";
 

@@ -13,7 +13,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use tokio::sync::watch;
 
-pub(crate) const SESSION_HEADER: &str = "mcp-session-id";
+use crate::wire_keys::MCP_SESSION_HEADER;
 
 /// Unguessable, because it permits cancelling the session's requests.
 pub(super) fn new_session_id() -> String {
@@ -30,7 +30,7 @@ pub(super) struct RequestKey {
 impl RequestKey {
     /// Returns `None` for a client without a session.
     pub(super) fn new(headers: &HeaderMap, id: &RawValue) -> Option<Self> {
-        let session = headers.get(SESSION_HEADER).filter(|it| !it.is_empty())?.clone();
+        let session = headers.get(MCP_SESSION_HEADER).filter(|it| !it.is_empty())?.clone();
         Some(Self { session, id: serde_json::from_str::<Value>(id.get()).ok()?.to_string() })
     }
 }

@@ -14,6 +14,7 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use crate::response::json_response;
+use crate::wire_keys::{MCP_METHOD_HEADER, MCP_NAME_HEADER, MCP_VERSION_HEADER};
 
 /// The stateless protocol version, in which each request is self-contained.
 const STATELESS_VERSION: &str = "2026-07-28";
@@ -22,8 +23,6 @@ pub(super) const HANDSHAKE_VERSIONS: [&str; 3] = ["2025-11-25", "2025-06-18", "2
 
 const META_VERSION: &str = "io.modelcontextprotocol/protocolVersion";
 const META_CAPABILITIES: &str = "io.modelcontextprotocol/clientCapabilities";
-
-const NAME_HEADER: &str = "mcp-name";
 
 const PARSE_ERROR: i32 = -32700;
 const INVALID_REQUEST: i32 = -32600;
@@ -110,15 +109,14 @@ impl<'j> Message<'j> {
 
     /// Validates the protocol version of a request, and the requirements of that version.
     pub(super) fn protocol_family(&self, headers: &HeaderMap) -> Result<ProtocolFamily, RpcError> {
-        const VERSION_HEADER: &str = "mcp-protocol-version";
         let declared = self.meta.string(META_VERSION);
         if declared.is_some() {
-            check_header(headers, VERSION_HEADER, declared.as_deref())?;
+            check_header(headers, MCP_VERSION_HEADER, declared.as_deref())?;
         } else if self.method == "initialize" {
             return Ok(ProtocolFamily::Handshake);
         }
         // The oldest version has no such header.
-        let Some(version) = headers.get(VERSION_HEADER) else {
+        let Some(version) = headers.get(MCP_VERSION_HEADER) else {
             return Ok(ProtocolFamily::Handshake);
         };
         let version = String::from_utf8_lossy(version.as_bytes());
@@ -136,9 +134,9 @@ impl<'j> Message<'j> {
             let text = format!("`_meta` must contain `{META_VERSION}` and `{META_CAPABILITIES}`");
             return Err(RpcError::new(400, INVALID_PARAMS, text));
         }
-        check_header(headers, "mcp-method", Some(&self.method))?;
+        check_header(headers, MCP_METHOD_HEADER, Some(&self.method))?;
         if self.method == "tools/call" {
-            check_header(headers, NAME_HEADER, self.params.string("name").as_deref())?;
+            check_header(headers, MCP_NAME_HEADER, self.params.string("name").as_deref())?;
         }
         Ok(ProtocolFamily::Stateless)
     }
@@ -167,8 +165,8 @@ fn decode_header(value: &[u8]) -> Cow<'_, [u8]> {
 /// header.
 fn check_header(headers: &HeaderMap, name: &str, in_body: Option<&str>) -> Result<(), RpcError> {
     let values = headers.get_all(name).into_iter().map(|value| value.as_bytes());
-    let values =
-        values.map(|it| if name == NAME_HEADER { decode_header(it) } else { Cow::Borrowed(it) });
+    let values = values
+        .map(|it| if name == MCP_NAME_HEADER { decode_header(it) } else { Cow::Borrowed(it) });
     if values.eq(in_body.map(str::as_bytes)) {
         Ok(())
     } else {

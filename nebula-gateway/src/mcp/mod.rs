@@ -18,22 +18,21 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::future::join_all;
 use nebula::Status;
+use nebula::call::{TRACEPARENT_HEADER, TRACESTATE_HEADER};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use self::arguments::CheckedArguments;
-pub(crate) use self::cancellation::SESSION_HEADER;
 use self::cancellation::{RequestKey, RequestsInFlight, new_session_id};
 use self::message::{HANDSHAKE_VERSIONS, Message, ProtocolFamily, RpcError, versions};
 pub use self::options::Tool;
-use crate::call::{
-    AuthorizedRequest, ExposedMethod, RequestReader, TRACEPARENT_HEADER, TRACESTATE_HEADER,
-};
+use crate::call::{AuthorizedRequest, ExposedMethod, RequestReader};
 use crate::descriptions::MAX_AGE;
 use crate::gateway::ApiSettings;
 use crate::recording::recorded_as;
 use crate::response::{CallFailure, json_response};
+use crate::wire_keys::MCP_SESSION_HEADER;
 
 /// The tools of a gateway.
 pub(crate) struct McpServer {
@@ -97,7 +96,7 @@ pub(crate) async fn handle(
             let result = serde_json::to_string(&result).unwrap_or_default();
             let body = format!(r#"{{"jsonrpc":"2.0","id":{id},"result":{result}}}"#);
             let session = (server.settings.has_mcp_sessions && message.method == "initialize")
-                .then(|| [(SESSION_HEADER, new_session_id())]);
+                .then(|| [(MCP_SESSION_HEADER, new_session_id())]);
             let response = (session, json_response(200, body)).into_response();
             match failure {
                 Some(failure) => recorded_as(failure.into_response(), response),

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
 use macula::directory::NodeStatus;
-use nebula::call::StoredCall;
+use nebula::call::{JOB_HEADER, StoredCall, TRACEPARENT_HEADER};
 use nebula::codec::{self, Format};
 use nebula::diagnostics::recording::{WorkOutcome, WorkStart};
 use nebula::{CallError, Node, TraceContext};
@@ -22,13 +22,11 @@ use super::logic::{Outcome, sanitize_error};
 use super::results::FinishedAttempt;
 use super::scheduler::{Providers as _, Slot};
 use crate::admin::DENIED_PREFIX;
-use crate::current::JOB_HEADER;
 use crate::jobs::Queue;
 use crate::metrics;
 use crate::schedule::Schedule;
 use crate::store::{AttemptResult, ClaimedJob};
 
-const TRACEPARENT_HEADER: &str = "traceparent";
 /// Replaces a schedule that this runner cannot evaluate, such as one with a newer time zone.
 const UNKNOWN_SCHEDULE_DELAY: Duration = Duration::from_secs(3600);
 

@@ -19,11 +19,12 @@ use nebula_util::probing;
 use super::encoded_args::EncodedArgs;
 use crate::contract::MethodInfo;
 use crate::payload::args::omit_trailing_args;
-use crate::payload::codec::{CBOR, CallCodec, HEADER};
+use crate::payload::codec::{CBOR, CallCodec};
 use crate::payload::dropped_fields::rejection;
 use crate::payload::reply_samples::{self, SAMPLES};
-use crate::payload::types::{NO_KEY, TYPES_HEADER, TYPES_MISMATCH, TypesKey, key_text};
+use crate::payload::types::{NO_KEY, TYPES_MISMATCH, TypesKey, key_text};
 use crate::payload::values::CallPayload;
+use crate::wire_keys::{CODEC_HEADER, TYPES_HEADER};
 
 /// The encoding and wire key with which a node accepts calls of a method.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -142,8 +143,8 @@ impl NegotiatedEncoding {
     #[inline]
     pub(crate) fn add_headers(self, headers: &Headers) -> Result<Headers, String> {
         let (key, value) = match self {
-            Self::FieldNames(_) => (HEADER, CBOR.to_owned()),
-            Self::Samples(_) => (HEADER, SAMPLES.to_owned()),
+            Self::FieldNames(_) => (CODEC_HEADER, CBOR.to_owned()),
+            Self::Samples(_) => (CODEC_HEADER, SAMPLES.to_owned()),
             Self::Legacy(types) => (TYPES_HEADER, key_text(types)),
             _ => return Ok(headers.clone()),
         };

@@ -6,11 +6,12 @@ use macula::rpc::admission::{PRIORITY_HEADER, Priority};
 use macula::rpc::{HeaderError, Headers};
 
 use crate::context::trace::spans::HAS_OTEL;
-use crate::context::trace::{self, KEY_HEADER, TURNS_HEADER, TraceContext};
+use crate::context::trace::{self, TraceContext};
 use crate::context::with_current_call;
 use crate::contract::sticky_key::StickyKey;
 use crate::service::plugin::Refusal;
 use crate::status::Status;
+use crate::wire_keys::{KEY_HEADER, TURNS_HEADER};
 
 /// The maximum number of actors tracked in a call chain. The most recent are kept.
 const MAX_CALL_CHAIN: usize = 8;

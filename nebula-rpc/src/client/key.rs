@@ -8,12 +8,11 @@ use crate::client::call::Call;
 use crate::client::options::Options;
 use crate::client::strategy::threshold::{AnyTarget, Configured, PickedTarget};
 use crate::cluster::{NodeInfo, Nodes};
-use crate::context::trace::KEY_HEADER;
-pub use crate::contract::EXCLUSIVE_METADATA;
 use crate::contract::sticky_key::StickyKey;
 use crate::payload::method::Method;
 use crate::service::plugin::Refusal;
 use crate::status::Status;
+use crate::wire_keys::KEY_HEADER;
 
 /// The maximum length of an actor key, in bytes.
 pub const MAX_KEY_BYTES: usize = 256;

@@ -17,8 +17,9 @@ use crate::context::trace::spans::{
     HAS_OTEL, SPAN_LEVEL, innermost_span, is_background_call, qualified_method, record_ids,
     record_status, spans_enabled,
 };
-use crate::context::trace::{TRACEPARENT_HEADER, TraceContext, new_span, otel};
+use crate::context::trace::{TraceContext, new_span, otel};
 use crate::payload::values::CallPayload;
+use crate::wire_keys::TRACEPARENT_HEADER;
 
 const TARGET: &str = "nebula::client";
 const NAME: &str = "nebula.call";

@@ -13,12 +13,13 @@ use crate::client::replicas::FailoverPredicate;
 use crate::client::reply::ReplyMetadataSlot;
 use crate::cluster::routing::{Routing, Score, Share};
 use crate::cluster::{IntoSelector, Selector, VersionRequirement};
-use crate::context::trace::{KEY_HEADER, TraceContext};
+use crate::context::trace::TraceContext;
 use crate::contract::limits::TIMEOUT_MAX;
 use crate::contract::policy::Policy;
 use crate::contract::sticky_key::StickyKey;
 use crate::contract::{ProviderWaitLimit, Stragglers};
 use crate::service::plugin::Refusal;
+use crate::wire_keys::KEY_HEADER;
 
 /// The defaults of a client's calls: `users.with(|o| o.timeout(..).on(..))`.
 ///

@@ -12,11 +12,11 @@ use macula::identity::NodeId;
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-use crate::contract::EXCLUSIVE_METADATA;
 use crate::contract::sticky_key::StickyKey;
 use crate::routing::candidate::{Candidate, Providers};
 use crate::routing::race::{InFlight, Race, State, Step};
 use crate::routing::route::Route;
+use crate::wire_keys::EXCLUSIVE_METADATA;
 
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// A rival that answers this late has probably lost a ping.

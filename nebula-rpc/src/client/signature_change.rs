@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::contract::MethodInfo;
 use crate::contract::description::{DESCRIBE, MethodDescription, ServiceDescription};
 use crate::contract::method::SignatureKey;
-use crate::payload::codec::HEADER;
+use crate::wire_keys::CODEC_HEADER;
 
 /// How long a failing call waits for the description.
 const MAX_WAIT: Duration = Duration::from_millis(250);
@@ -97,7 +97,7 @@ async fn describe(
     deadline: Instant,
 ) -> Option<MethodDescription> {
     let mut headers = Headers::new();
-    headers.insert(HEADER, DESCRIBE).ok()?;
+    headers.insert(CODEC_HEADER, DESCRIBE).ok()?;
     let request = Request {
         method: ours.wire_id(),
         key: *theirs.as_bytes(),

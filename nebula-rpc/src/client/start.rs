@@ -15,7 +15,8 @@ use crate::client::error::candidate_report::CandidateReport;
 use crate::client::headers;
 use crate::context::{Context, OuterCall, current_service};
 use crate::contract::is_internal_service;
-use crate::contract::limits::{INHERITED_DEADLINE_HEADER, TIMEOUT_MAX};
+use crate::contract::limits::TIMEOUT_MAX;
+use crate::wire_keys::INHERITED_DEADLINE_HEADER;
 
 /// The start time, deadline and headers of a call.
 #[derive(Clone)]

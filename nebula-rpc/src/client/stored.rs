@@ -39,18 +39,17 @@ use crate::client::state::ClientState;
 use crate::client::stored_routing::StoredRouting;
 use crate::cluster::Selector;
 use crate::context::OuterCall;
-use crate::context::trace::{TRACEPARENT_HEADER, otel};
+use crate::context::trace::otel;
 use crate::contract::MethodInfo;
-use crate::contract::bridges::{CASTS_HEADER, VIA_HEADER};
 use crate::contract::limits::TIMEOUT_MAX;
 use crate::error::Error;
 use crate::payload::codec::CallCodec;
 use crate::payload::error_text::error_text;
 use crate::payload::method::{self, Idempotent};
-use crate::payload::stored::STORED_HEADER;
 use crate::payload::streams::SentToMany;
 use crate::payload::types::TypesKey;
 use crate::payload::values::{CallPayload, CallValues, TypedPayload};
+use crate::wire_keys::{CASTS_HEADER, STORED_HEADER, TRACEPARENT_HEADER, VIA_HEADER};
 
 /// A serializable call that can be stored, and made later by any node. The `nebula-jobs` crate
 /// keeps such calls in Postgres.

@@ -10,12 +10,13 @@ use tokio::time::Instant;
 
 use crate::client::calling_node::CallingNode;
 use crate::client::reply::NodeRef;
-use crate::payload::load_report::{self, LOAD_HEADER};
+use crate::payload::load_report;
 use crate::routing::health::{Cause, HealthChange, LoadReport, Ticket};
 use crate::routing::outcome::Outcome;
 use crate::routing::router::Router;
 use crate::service::failure::Failure;
 use crate::service::plugin::Refusal;
+use crate::wire_keys::LOAD_HEADER;
 
 /// An attempt that reports its outcome when it is dropped.
 pub(crate) struct TrackedAttempt {

@@ -9,7 +9,7 @@
 use macula::rpc::Headers;
 use nebula_util::fnv;
 
-use crate::contract::bridges::{CASTS_HEADER, VIA_HEADER};
+use crate::wire_keys::{CASTS_HEADER, VIA_HEADER};
 
 /// Enough for a request, its reply and an acknowledgement through one method. Each further restart
 /// multiplies the work of a loop that fans out.

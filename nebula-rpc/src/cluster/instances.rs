@@ -22,10 +22,10 @@ use nebula_supervisor::lifecycle::{ServiceState, ServiceStatus};
 use tokio::sync::watch;
 
 use crate::cluster::VersionRequirement;
-use crate::cluster::logic::contract_conflict::MODULE_METADATA;
 use crate::contract::ServiceInfo;
 use crate::contract::method::SignatureKey;
 use crate::error::Error;
+use crate::wire_keys::MODULE_METADATA;
 
 /// An instance of a service on one node, as announced by that node.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use macula::rpc::Headers;
 
-pub(crate) const CAST_HEADER: &str = "nebula-cast";
+use crate::wire_keys::CAST_HEADER;
 
 /// The limits of a waiting cast, which apply from the start of its method.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

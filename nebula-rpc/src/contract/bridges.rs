@@ -1,45 +1,13 @@
-//! Names and headers of the protocol between callers and bridges: see
-//! `nebula::bridging`.
+//! Service names of the protocol between callers and bridges: see `nebula::bridging`.
 
 use macula::directory::ServiceRecord;
 use nebula_util::fnv;
 
+use crate::wire_keys::VERSIONS_METADATA;
+
 /// The marker service and method that each node of a bridge advertises. It is never called. Its
 /// metadata has an entry for each missing import, such as `Stock@hq`, with the reason.
 pub const BRIDGE_METHOD: (&str, &str) = ("nebula.bridge", "cluster");
-
-/// Metadata key of a bridged service. The value is a comma-separated list of the clusters that
-/// serve it. For [`BRIDGE_METHOD`], it is the bridge's local cluster.
-pub const CLUSTERS_METADATA: &str = "nebula.clusters";
-
-/// Metadata key of a bridged service whose instances have different versions. The value is a
-/// comma-separated list of these versions.
-#[doc(hidden)]
-pub const VERSIONS_METADATA: &str = "nebula.versions";
-
-/// Metadata key of a service offered for [any cluster](any_cluster). The value is the number of
-/// clusters that the bridge knows to export it, including those that are unreachable now.
-#[doc(hidden)]
-pub const KNOWN_CLUSTERS_METADATA: &str = "nebula.known";
-
-/// The header with the caller's version requirement, by which bridges choose a node.
-#[doc(hidden)]
-pub const VERSION_HEADER: &str = "nebula-version";
-
-/// The header with the comma-separated hexadecimal types keys of the nodes that may get a call that
-/// is encoded with field names.
-#[doc(hidden)]
-pub const READABLE_TYPES_HEADER: &str = "nebula-reads";
-
-/// Header that lists the clusters that a call has been forwarded from, in order and
-/// comma-separated. Nested calls made by a handler inherit it.
-pub const VIA_HEADER: &str = "nebula-via";
-
-/// The header with a hash of the method of each cast that has started a new [`VIA_HEADER`] list.
-pub(crate) const CASTS_HEADER: &str = "nebula-casts";
-
-/// The header with the [`CallHints`](super::hints::CallHints) of a call to a bridge.
-pub const HINTS_HEADER: &str = "nebula-bridge";
 
 /// Name prefix of the marker service by which a bridge announces that it can import an event. The
 /// import, such as `Order@*`, follows, and each method is named after a reachable cluster.

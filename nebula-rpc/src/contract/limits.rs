@@ -11,10 +11,6 @@ pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// The default timeout of a call.
 pub(crate) const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 
-/// The header of a nested call that has its handler's deadline instead of the default timeout, and
-/// so all its extensions in advance.
-pub(crate) const INHERITED_DEADLINE_HEADER: &str = "nebula-inherited-deadline";
-
 /// The default number of times that a call may be extended.
 pub(crate) const EXTENSIONS_DEFAULT: u32 = 10;
 

@@ -400,11 +400,6 @@ pub(crate) fn is_application_service(name: &str) -> bool {
     name.contains('@') || !is_internal_service(name)
 }
 
-/// The metadata key that marks a keyed service as exclusive. Callers use it when they assign actor
-/// keys to nodes.
-#[doc(hidden)]
-pub const EXCLUSIVE_METADATA: &str = "nebula-exclusive";
-
 /// The name of the diagnostics service. Nodes of 0.1.0-alpha, the first release, do not serve it.
 pub(crate) const DIAGNOSTICS_SERVICE: &str = "nebula.node";
 

@@ -24,8 +24,9 @@ use crate::cluster::live::LiveCluster;
 use crate::cluster::logic::departures::Departure;
 use crate::codec::{self, Wire};
 use crate::node::history::{ClusterHistory, NodeHistory};
-use crate::payload::codec::{CBOR, HEADER};
+use crate::payload::codec::CBOR;
 use crate::payload::method::Service;
+use crate::wire_keys::CODEC_HEADER;
 
 /// How long the local table may differ from a peer's before the peer's table is fetched. Doubles
 /// while they keep differing.
@@ -205,7 +206,7 @@ async fn fetch<T: Wire>(mesh: &Mesh, peer: NodeId, method: &str) -> Result<T, St
     let mut methods = <NodeDiagnosticsClient as Service>::INFO.methods().iter();
     let info = methods.find(|info| info.method_name() == method).ok_or("unknown method")?;
     let mut headers = Headers::new();
-    headers.insert_optional(HEADER, CBOR);
+    headers.insert_optional(CODEC_HEADER, CBOR);
     let request = Request {
         method: info.wire_id(),
         key: info.key(),

@@ -32,16 +32,9 @@ use nebula_util::panics::catch_panic;
 
 use crate::payload::types::TypesKey;
 use crate::payload::values::{CallPayload, TypedPayload};
+use crate::wire_keys::{CODEC_HEADER, ERRORS_HEADER};
 
-/// The header that names the encoding.
-pub(crate) const HEADER: &str = "nebula-codec";
-/// The header that marks a JSON call whose caller expects a stream.
-pub(crate) const STREAM_HEADER: &str = "nebula-stream";
-/// In a request, asks for the run time of the method. In the reply, carries that time in
-/// microseconds.
-pub(crate) const RUN_TIME_HEADER: &str = "nebula-run-time";
-/// The name and value of the header that marks a JSON call whose result leaves the cluster.
-pub(crate) const ERRORS_HEADER: &str = "nebula-errors";
+/// The value of [`ERRORS_HEADER`].
 #[cfg(feature = "json")]
 pub(crate) const PUBLIC: &str = "public";
 /// The only key of a JSON application error that represents a status.
@@ -78,7 +71,7 @@ impl CallCodec {
     ///
     /// This node does not support the encoding. The method has not run.
     pub(crate) fn from_headers(headers: &Headers) -> Result<Self, HandlerError> {
-        match headers.get(HEADER) {
+        match headers.get(CODEC_HEADER) {
             None => Ok(Self::Postcard),
             Some(CBOR) => Ok(Self::Cbor),
             #[cfg(feature = "json")]
@@ -94,7 +87,7 @@ impl CallCodec {
     pub(crate) fn take_from(headers: &mut Headers) -> Result<Self, HandlerError> {
         let codec = Self::from_headers(headers)?;
         if codec != Self::Postcard {
-            headers.remove(HEADER);
+            headers.remove(CODEC_HEADER);
             headers.remove(ERRORS_HEADER);
         }
         Ok(codec)
@@ -211,7 +204,7 @@ mod tests {
 
     fn codec_named(name: &str) -> Result<CallCodec, HandlerError> {
         let mut headers = Headers::new();
-        headers.insert(HEADER, name).unwrap();
+        headers.insert(CODEC_HEADER, name).unwrap();
         CallCodec::from_headers(&headers)
     }
 

@@ -1,9 +1,5 @@
 //! The load of a method on a node, as a reply header.
 
-/// The reply header: the number of running and queued calls, followed by `!` if the method is
-/// congested. Release 0.1.1 reports both for the whole service.
-pub(crate) const LOAD_HEADER: &str = "nebula-load";
-
 /// Set as the value of the `nebula-run-time` header to request a load report as well. Release 0.1.0
 /// ignores the value.
 pub(crate) const WITH_LOAD: &str = "load";

@@ -14,8 +14,7 @@ use tokio::time::Instant;
 
 use super::codec::CallCodec;
 use super::values::TypedPayload;
-
-pub(crate) const STORED_HEADER: &str = "nebula-stored";
+use crate::wire_keys::STORED_HEADER;
 
 /// `Ok(())` in CBOR.
 const SUCCESS: &[u8] = b"\xa1\x62Ok\xf6";

@@ -50,16 +50,13 @@ impl TypesKey {
     }
 }
 
-/// The header that carries the types key of a positionally encoded call, when the target node's
-/// release may not support types keys.
-pub(crate) const TYPES_HEADER: &str = "nebula-types";
 /// The sentinel key for types that require the named encoding.
 pub(crate) const NO_KEY: [u8; 8] = [0; 8];
 /// The error message if the local types key differs from that of the call. Do not reword it:
 /// clients match on it across releases.
 pub(crate) const TYPES_MISMATCH: &str = "the types of the method are others here";
 
-/// Formats a key for [`TYPES_HEADER`].
+/// Formats a key for [`TYPES_HEADER`](crate::wire_keys::TYPES_HEADER).
 pub(crate) fn key_text(key: [u8; 8]) -> String {
     format!("{:016x}", u64::from_be_bytes(key))
 }

@@ -20,12 +20,13 @@ use crate::context::Context;
 use crate::contract::description::DESCRIBE;
 use crate::contract::{ServiceInfo, is_internal_service};
 use crate::payload::args::complete_args;
-use crate::payload::codec::{CallCodec, HEADER, RUN_TIME_HEADER, STREAM_HEADER};
-use crate::payload::load_report::{self, LOAD_HEADER, WITH_LOAD};
+use crate::payload::codec::CallCodec;
+use crate::payload::load_report::{self, WITH_LOAD};
 use crate::payload::reply_samples::{self, SAMPLES};
 use crate::payload::stored;
-use crate::payload::types::{NO_KEY, TYPES_HEADER, TYPES_MISMATCH, TypesKey, key_text};
+use crate::payload::types::{NO_KEY, TYPES_MISMATCH, TypesKey, key_text};
 use crate::payload::values::TypedPayload;
+use crate::wire_keys::{CODEC_HEADER, LOAD_HEADER, RUN_TIME_HEADER, STREAM_HEADER, TYPES_HEADER};
 
 /// Handles remote calls to the service in a slot. The plugins of the service may change at any
 /// time.
@@ -158,7 +159,7 @@ impl ExportedService {
         // The service may have been closed or replaced after this call was admitted.
         let served = self.accepting_service().ok_or(HandlerError::Draining)?;
         let method_index = self.indices.get(call.method).copied().unwrap_or(u16::MAX);
-        if let Some(request @ (SAMPLES | DESCRIBE)) = call.headers.get(HEADER) {
+        if let Some(request @ (SAMPLES | DESCRIBE)) = call.headers.get(CODEC_HEADER) {
             served.meter(method_index).ignore_reply();
             return Ok(match request {
                 SAMPLES => Handled::Done(self.reply_samples(call.method)),

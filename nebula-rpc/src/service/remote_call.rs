@@ -19,18 +19,20 @@ use super::stream_stop::StopWatcher;
 use crate::context::Context;
 use crate::context::trace::needs_server_span;
 use crate::contract::MethodInfo;
-use crate::payload::codec::{CBOR, CallCodec, HEADER};
+use crate::payload::codec::{CBOR, CallCodec};
 use crate::payload::stored;
-use crate::payload::streams::input::KEEP_DEADLINE_HEADER;
 use crate::payload::streams::item::ItemDecoder;
 use crate::payload::streams::item_errors::ItemErrors;
 use crate::payload::streams::output::HandlerOutput;
 use crate::payload::values::TypedPayload;
+use crate::wire_keys::{CODEC_HEADER, KEEP_DEADLINE_HEADER};
 use crate::work::running::Unit;
 
 /// Returns a reply with a body in the named encoding and the matching header.
 pub(super) fn cbor_reply(body: Bytes, mut headers: Headers) -> Result<rpc::Answer, HandlerError> {
-    headers.insert(HEADER, CBOR).map_err(|error| HandlerError::Unwritable(error.to_string()))?;
+    headers
+        .insert(CODEC_HEADER, CBOR)
+        .map_err(|error| HandlerError::Unwritable(error.to_string()))?;
     Ok(rpc::Answer { body, headers })
 }
 

@@ -21,10 +21,10 @@ use super::sequencer::{Sequencer, Ticket};
 use super::serve::Dispatch;
 use crate::behavior::Behavior;
 use crate::context::Context;
-use crate::context::trace::KEY_HEADER;
 use crate::contract::sticky_key::StickyKey;
 use crate::contract::{ServiceInfo, is_internal_service};
 use crate::payload::dropped_fields::DroppedFieldLog;
+use crate::wire_keys::KEY_HEADER;
 
 /// The grace period of a service that has no node.
 const DEFAULT_GRACE: Duration = Duration::from_secs(10);

@@ -16,6 +16,7 @@ use crate::context::trace::spans::{
 };
 use crate::context::trace::{self, TraceContext, new_span};
 use crate::contract::{DIAGNOSTICS_SERVICE, MethodInfo};
+use crate::wire_keys::KEY_HEADER;
 use crate::work::running::Unit;
 
 const TARGET: &str = "nebula::server";
@@ -118,7 +119,7 @@ fn span(method: &MethodInfo, cx: &Context, ids: TraceContext) -> Span {
         service,
         method,
         caller = cx.caller().map(|caller| &*caller.name),
-        key = cx.header(trace::KEY_HEADER),
+        key = cx.header(KEY_HEADER),
         trace_id = early_id(ids.trace_hex()),
         span_id = early_id(ids.span_hex()),
         parent_id = Empty,

@@ -9,8 +9,9 @@ use tracing::Span;
 
 use super::report::WorkKind;
 use crate::context::HandlerScope;
-use crate::context::trace::{KEY_HEADER, TraceContext, new_span, parent_span};
+use crate::context::trace::{TraceContext, new_span, parent_span};
 use crate::payload::error_text::ErrorSummary;
+use crate::wire_keys::KEY_HEADER;
 
 /// The age from which a unit counts as [long](RunningSummary::long_running).
 const LONG_RUNNING_THRESHOLD: Duration = Duration::from_secs(10);

@@ -3,10 +3,7 @@
 use std::fmt;
 
 use crate::wire::headers::Headers;
-
-/// The request header that carries a call's [`Priority`]. Releases up to 0.1.0 ignore it.
-#[doc(hidden)]
-pub const PRIORITY_HEADER: &str = "nebula-priority";
+use crate::wire_keys::PRIORITY_HEADER;
 
 /// How important a call is when a service sheds load. Calls with a lower priority are rejected
 /// first. Priority has no effect without overload.

@@ -11,10 +11,10 @@ use tokio::io::AsyncReadExt;
 use super::TunnelId;
 use super::stream::ByteStream;
 use crate::limits::MAX_HTTP_HEAD_BYTES;
+use crate::wire_keys::TUNNEL_ID_HEADER;
 
 const PROTOCOL: &str = "macula/1";
 pub(super) const PATH: &str = "/macula";
-pub(super) const ID_HEADER: &str = "Macula-Tunnel";
 
 pub(super) const SWITCHING_PROTOCOLS: &str =
     "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: macula/1\r\n\r\n";
@@ -29,7 +29,7 @@ pub(super) const HEALTHY: &str =
 pub(crate) fn upgrade_request(authority: &str, id: TunnelId) -> String {
     format!(
         "GET {PATH} HTTP/1.1\r\nHost: {authority}\r\nConnection: upgrade\r\nUpgrade: {PROTOCOL}\r\n\
-         {ID_HEADER}: {:032x}\r\n\r\n",
+         {TUNNEL_ID_HEADER}: {:032x}\r\n\r\n",
         id.0
     )
 }
@@ -43,7 +43,7 @@ pub(super) fn connect_request(authority: &str, credentials: Option<&str>) -> Str
 
 /// The tunnel id of an upgrade request, or `None` for any other request.
 pub(crate) fn requested_tunnel(head: &str) -> Option<TunnelId> {
-    let id = u128::from_str_radix(header(head, ID_HEADER)?, 16).ok()?;
+    let id = u128::from_str_radix(header(head, TUNNEL_ID_HEADER)?, 16).ok()?;
     (upgrades_to(head, PROTOCOL) || is_websocket(head)).then_some(TunnelId(id))
 }
 

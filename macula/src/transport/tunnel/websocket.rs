@@ -18,6 +18,7 @@ use tokio_tungstenite::{WebSocketStream, accept_async_with_config, client_async_
 use super::stream::ByteStream;
 use super::{TunnelId, http};
 use crate::limits::MAX_WEBSOCKET_MESSAGE_BYTES;
+use crate::wire_keys::TUNNEL_ID_HEADER;
 
 /// Maximum size of a sent message, so that it fits into one TLS record with its header.
 const MAX_SENT_BYTES: usize = 16_000;
@@ -43,7 +44,7 @@ pub(super) async fn connect(
     let authority = authority.strip_suffix(":443").unwrap_or(authority);
     let uri = format!("wss://{authority}{}", http::PATH).parse().map_err(io::Error::other)?;
     let request =
-        ClientRequestBuilder::new(uri).with_header(http::ID_HEADER, format!("{:032x}", id.0));
+        ClientRequestBuilder::new(uri).with_header(TUNNEL_ID_HEADER, format!("{:032x}", id.0));
     match client_async_with_config(request, stream, config()).await {
         Ok((socket, _)) => Ok(Box::new(MessageStream { socket, unread: Bytes::new() })),
         Err(Error::Http(response)) => Err(http::upgrade_error(response.status().as_u16())),

@@ -5,6 +5,7 @@
 use std::fmt;
 
 use crate::text::Safe;
+use crate::wire_keys::FEED_EVENT_METADATA;
 
 /// Something that a policy can grant.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -132,7 +133,7 @@ impl<'a> ServiceKind<'a> {
         match built_in.split_once('.').unwrap_or((built_in, "")) {
             ("bridged", name) => Self::Application(name),
             ("keys", name) => Self::ActorClaims(before_at_sign(name)),
-            ("feed", _) => Self::EventReceiver(metadata("event").unwrap_or_default()),
+            ("feed", _) => Self::EventReceiver(metadata(FEED_EVENT_METADATA).unwrap_or_default()),
             ("events", event) => Self::EventLog(event),
             ("votes", "") => Self::Raft,
             ("locks", "") => Self::Locks,

@@ -19,13 +19,14 @@ use crate::client::observe::record_attempt;
 use crate::client::plan::{CallPlan, StreamOptions};
 use crate::client::reply::IN_PROCESS;
 use crate::context::Context;
-use crate::payload::codec::{CallCodec, STREAM_HEADER};
+use crate::payload::codec::CallCodec;
 use crate::payload::stored;
 use crate::payload::streams::item_errors::ItemErrors;
 use crate::payload::values::{CallPayload, TypedPayload};
 use crate::service::failure::Failure;
 use crate::service::running::{RunningCall, decode};
 use crate::service::served::ServedService;
+use crate::wire_keys::STREAM_HEADER;
 
 /// The caller id of local calls in a gate's fair queue. Remote callers use part of their node id.
 const LOCAL_CALLER: u64 = 0;

@@ -19,10 +19,9 @@ use crate::client::proxy::{Dispatch, Outbound};
 use crate::client::reply::NodeRef;
 use crate::client::streams::upload;
 use crate::contract::hints::CallHints;
-use crate::payload::codec::RUN_TIME_HEADER;
 use crate::payload::load_report::WITH_LOAD;
-use crate::payload::streams::input::KEEP_DEADLINE_HEADER;
 use crate::payload::values::CallPayload;
+use crate::wire_keys::{KEEP_DEADLINE_HEADER, RUN_TIME_HEADER};
 
 /// The parts of a request other than the call's arguments and options.
 #[derive(Clone)]

@@ -18,10 +18,11 @@ use crate::client::attempt::RunningAttempt;
 use crate::client::calling_node::in_runtime;
 use crate::client::candidates::cancelled;
 use crate::client::error::CallError;
-use crate::context::cast_terms::{CAST_HEADER, CastTerms};
+use crate::context::cast_terms::CastTerms;
 use crate::contract::policy::Policy;
 use crate::contract::sticky_key::StickyKey;
 use crate::service::sequencer::{Hubs, Position, Sequencer};
+use crate::wire_keys::CAST_HEADER;
 
 impl CallDriver {
     /// Identifies the actor of a keyed call.

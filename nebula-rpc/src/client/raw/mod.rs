@@ -42,12 +42,11 @@ use crate::client::streams::source::OpenedStream;
 use crate::client::streams::streaming::Streaming;
 use crate::cluster::IntoSelector;
 use crate::contract::description::{DESCRIBE, ServiceDescription};
-use crate::payload::codec::{
-    CallCodec, ERRORS_HEADER, HEADER, JSON, PUBLIC, STATUS_KEY, STREAM_HEADER,
-};
+use crate::payload::codec::{CallCodec, JSON, PUBLIC, STATUS_KEY};
 use crate::payload::types::TypesKey;
 use crate::payload::values::{CallPayload, TypedPayload};
 use crate::status::Status;
+use crate::wire_keys::{CODEC_HEADER, ERRORS_HEADER, STREAM_HEADER};
 
 /// A call by name that has not been made yet: see [`Node::call_raw`](crate::Node::call_raw), and
 /// [`Node::call_json`](crate::Node::call_json), whose arguments and results are JSON text.
@@ -309,8 +308,8 @@ impl<'a, V: Wire> RawCall<'a, V> {
         let Self { local_node, method, args, options, to, .. } = self;
         let wants_stream = request == RawRequest::Stream;
         let mut options = match request {
-            RawRequest::Describe => options.header(HEADER, DESCRIBE),
-            RawRequest::Call | RawRequest::Stream => options.header(HEADER, JSON),
+            RawRequest::Describe => options.header(CODEC_HEADER, DESCRIBE),
+            RawRequest::Call | RawRequest::Stream => options.header(CODEC_HEADER, JSON),
         };
         if wants_stream {
             options = options.header(STREAM_HEADER, "items");

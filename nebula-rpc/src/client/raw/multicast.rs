@@ -15,8 +15,9 @@ use crate::client::fanout::multicast::Multicast;
 use crate::client::fanout::prepared::PreparedCall;
 use crate::client::reply::NodeRef;
 use crate::client::state::ClientState;
-use crate::payload::codec::{HEADER, JSON};
+use crate::payload::codec::JSON;
 use crate::payload::values::CallPayload;
+use crate::wire_keys::CODEC_HEADER;
 
 impl<'a, V: Wire> RawCall<'a, V> {
     /// Sends the call to every eligible node. Continue with `all`, `first`, `quorum`, `agreed` or
@@ -37,7 +38,7 @@ impl<'a, V: Wire> RawCall<'a, V> {
         Multicast::new(Some(local_node.clone()), decode::<V>, move |kind| {
             let prepare = async move {
                 let client_state = ClientState::by_name(local_node, &method);
-                let options = options.header(HEADER, JSON);
+                let options = options.header(CODEC_HEADER, JSON);
                 let target = to.to_call_target();
                 let spec = CallSpec { options, target, ..CallSpec::new(&client_state, method) };
                 let new_reply_payload =

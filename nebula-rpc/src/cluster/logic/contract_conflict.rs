@@ -17,9 +17,8 @@ use macula::text::{Safe, is_hidden};
 use serde::{Deserialize, Serialize};
 
 use crate::contract::{ServiceInfo, is_internal_service};
+use crate::wire_keys::MODULE_METADATA;
 
-/// The service metadata key that holds the module path of the trait.
-pub(crate) const MODULE_METADATA: &str = "nebula.module";
 /// The maximum number of conflicts reported at a time.
 const MAX_REPORTED_CONFLICTS: usize = 64;
 /// The maximum number of conflicts logged during a node's lifetime.

@@ -25,7 +25,7 @@ use nebula_util::log_throttle::LogThrottle;
 use tokio::time::Instant;
 
 use self::spans::spans_enabled;
-use crate::contract::bridges::{CASTS_HEADER, VIA_HEADER};
+use crate::wire_keys::{CASTS_HEADER, TRACEPARENT_HEADER, TRACESTATE_HEADER, VIA_HEADER};
 pub use headers::{BadTraceContext, TraceContext};
 
 impl TraceContext {
@@ -72,19 +72,6 @@ pub(crate) fn random() -> u64 {
     use rand::Rng as _;
     rand::rng().next_u64()
 }
-
-/// The key of the header with the parent span of a call.
-pub(crate) const TRACEPARENT_HEADER: &str = "traceparent";
-/// The key of the header with vendor data, which accompanies `traceparent`.
-const TRACESTATE_HEADER: &str = "tracestate";
-/// The header with the actor key of a call to a [keyed](crate::keyed) service.
-///
-/// Any call with this header, even an untyped one, is routed to the node that owns the key. The
-/// call leaves its cluster only if it names another cluster, as in `Cart@hq`.
-pub const KEY_HEADER: &str = "nebula-key";
-/// The header with hashes of the actors that are waiting for this call.
-#[doc(hidden)]
-pub const TURNS_HEADER: &str = "nebula-turns";
 
 /// The parent span in these headers; `None` if it is absent or invalid.
 pub(crate) fn parent_span(headers: &Headers) -> Option<TraceContext> {

@@ -13,10 +13,8 @@ use opentelemetry::{Context, ContextGuard, KeyValue, global};
 use tracing::Span;
 use tracing_opentelemetry::{OpenTelemetrySpanExt as _, SetParentError};
 
-use super::{
-    TRACEPARENT_HEADER, TRACESTATE_HEADER, TraceContext, insert_propagated, new_span,
-    valid_tracestate,
-};
+use super::{TraceContext, insert_propagated, new_span, valid_tracestate};
+use crate::wire_keys::{TRACEPARENT_HEADER, TRACESTATE_HEADER};
 
 /// The place of a span in a trace of OpenTelemetry.
 #[derive(Debug)]

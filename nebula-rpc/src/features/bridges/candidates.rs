@@ -22,10 +22,11 @@ use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::proxy::{Proxied, ProxiedTargets, Proxy, ProxyCall, ProxyRoute, Role};
 use crate::client::reply::{Coverage, NodeRef};
 use crate::contract::bridges::{
-    BRIDGE_METHOD, CLUSTERS_METADATA, KNOWN_CLUSTERS_METADATA, UNRESPONSIVE_MARKER, any_cluster,
-    bridged_method_id, is_bridged_name, method_id, versions_of, without_wildcard,
+    BRIDGE_METHOD, UNRESPONSIVE_MARKER, any_cluster, bridged_method_id, is_bridged_name, method_id,
+    versions_of, without_wildcard,
 };
 use crate::routing::route::Route;
+use crate::wire_keys::{CLUSTERS_METADATA, KNOWN_CLUSTERS_METADATA};
 
 const BRIDGE_METHOD_ID: u64 = method_id(BRIDGE_METHOD.0, BRIDGE_METHOD.1);
 

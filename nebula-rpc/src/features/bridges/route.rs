@@ -5,9 +5,9 @@ use macula::rpc::Headers;
 use crate::client::encoding::NegotiatedEncoding;
 use crate::client::plan::CallPlan;
 use crate::client::proxy::ProxyRoute;
-use crate::contract::bridges::{HINTS_HEADER, READABLE_TYPES_HEADER, VERSION_HEADER};
 use crate::contract::hints::CallHints;
 use crate::payload::types::{TypesKey, key_text};
+use crate::wire_keys::{HINTS_HEADER, READABLE_TYPES_HEADER, VERSION_HEADER};
 
 /// Holds the wire id of the method on the bridges.
 #[derive(Debug)]

@@ -20,7 +20,6 @@ use tokio_util::sync::CancellationToken;
 use crate::client::reply::NodeRef;
 use crate::client::roster::{CallRoster, settled_roster};
 use crate::cluster::Selector;
-use crate::contract::bridges::HINTS_HEADER;
 use crate::contract::hints::CallHints;
 use crate::features::fleet::candidates::SAMPLE_SIZE;
 use crate::features::fleet::hubs::cache::Locations;
@@ -38,6 +37,7 @@ use crate::features::pubsub::leaves::{
     UNSUBSCRIBE, UPLOAD,
 };
 use crate::node::Node;
+use crate::wire_keys::HINTS_HEADER;
 
 /// The methods, with their limits of calls in flight.
 const METHODS: [(&str, u64, usize); 14] = [

@@ -24,11 +24,9 @@ use crate::client::fanout::successors::max_wait;
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::proxy::{Dispatch, Outbound, ProxiedProvider, ProxyCall, ProxyRoute, Relocated};
 use crate::client::reply::NodeRef;
-use crate::context::cast_terms::CAST_HEADER;
-use crate::context::trace::KEY_HEADER;
-use crate::contract::bridges::HINTS_HEADER;
 use crate::contract::hints::CallHints;
 use crate::contract::sticky_key::StickyKey;
+use crate::wire_keys::{CAST_HEADER, HINTS_HEADER, KEY_HEADER};
 
 pub(super) struct HubRoute {
     pub(super) locations: Arc<Locations>,

@@ -18,12 +18,12 @@ use super::replies::{ReturnTypeInfo, resembles_error};
 use super::{ForwardedCall, Target};
 use crate::client::reply::NodeRef;
 use crate::client::tracked::{has_timed_out, log, take_load_report};
-use crate::payload::codec::{HEADER, RUN_TIME_HEADER};
 use crate::payload::load_report::WITH_LOAD;
 use crate::routing::failover::rules_out_crash;
 use crate::routing::health::Ticket;
 use crate::routing::outcome::Outcome;
 use crate::service::sequencer::Position;
+use crate::wire_keys::{CODEC_HEADER, RUN_TIME_HEADER};
 
 /// An error comes with whether its node may have crashed.
 pub(super) type AttemptResult = Result<(Answer, Outcome), (RpcError, bool)>;
@@ -151,7 +151,7 @@ impl ForwardedAttempt<'_> {
     }
 
     fn is_error(&self, value: &[u8], is_result: fn(ReturnTypeInfo) -> bool) -> bool {
-        resembles_error(value, self.call.incoming.headers.get(HEADER))
+        resembles_error(value, self.call.incoming.headers.get(CODEC_HEADER))
             && self.return_type().is_some_and(is_result)
     }
 

@@ -33,14 +33,13 @@ use self::node_types::{NodeTypes, parse_keys};
 use self::replies::ReturnTypeCache;
 use crate::client::calling_node::CallingNode;
 use crate::client::peers;
-use crate::context::trace::KEY_HEADER;
-use crate::contract::bridges::{HINTS_HEADER, READABLE_TYPES_HEADER};
 use crate::contract::hints::CallHints;
 use crate::contract::policy::Policy;
 use crate::contract::sticky_key::StickyKey;
 use crate::routing::candidate::{Candidate, Providers};
 use crate::routing::router::Router;
 use crate::service::sequencer::Ticket;
+use crate::wire_keys::{HINTS_HEADER, KEY_HEADER, READABLE_TYPES_HEADER};
 
 /// A node to which a call can be forwarded.
 #[derive(Clone, Copy, Debug)]

@@ -7,8 +7,9 @@ use macula::rpc::{Phase, RpcError};
 use tokio::time::timeout_at;
 
 use super::ForwardedCall;
-use crate::context::cast_terms::{CAST_HEADER, CastTerms};
+use crate::context::cast_terms::CastTerms;
 use crate::features::cast_deadline::keep_cast_alive;
+use crate::wire_keys::CAST_HEADER;
 
 impl ForwardedCall<'_> {
     /// Waits until the previous call of the key has left, and the hop has admitted this one.

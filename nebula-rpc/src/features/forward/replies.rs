@@ -17,7 +17,8 @@ use tokio::time::Instant;
 
 use super::{ForwardedCall, Target};
 use crate::contract::description::{DESCRIBE, MethodDescription, ServiceDescription};
-use crate::payload::codec::{HEADER, JSON};
+use crate::payload::codec::JSON;
+use crate::wire_keys::CODEC_HEADER;
 
 /// The timeout of a request for the description, and the interval between such requests.
 const DESCRIBE_INTERVAL: Duration = Duration::from_secs(5);
@@ -85,7 +86,7 @@ impl ReturnTypeCache {
         }
         *requested_at = Some(now);
         let mut headers = Headers::new();
-        headers.insert(HEADER, DESCRIBE).ok()?;
+        headers.insert(CODEC_HEADER, DESCRIBE).ok()?;
         let request = Request {
             method: target.method,
             key: call.key,

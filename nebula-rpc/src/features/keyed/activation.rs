@@ -28,13 +28,12 @@ use super::turn::{ActiveActor, ActorKey, Turn};
 use super::waiting_cast::MIN_RETRY_DELAY;
 use crate::contract::limits::TIMEOUT_MAX;
 use crate::service::plugin::Refusal;
+use crate::wire_keys::JOB_HEADER;
 
 /// The default timeout of an activation, unless a waiting call has more time left.
 const MIN_DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest default timeout of an activation for which only background jobs wait.
 const MAX_JOB_TIMEOUT: Duration = Duration::from_secs(60);
-/// The header with which `nebula-jobs` marks its calls.
-const JOB_HEADER: &str = "nebula-job";
 /// The minimum interval between two log lines about failed activations of one service.
 pub(super) const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -23,12 +23,11 @@ use super::waiting_cast::WaitingCast;
 use super::{Key, LeaveReason};
 use crate::client::key::check_key;
 use crate::context::Context;
-use crate::context::cast_terms::CAST_HEADER;
-use crate::context::trace::{KEY_HEADER, TURNS_HEADER};
 use crate::contract::ServiceInfo;
 use crate::contract::sticky_key::StickyKey;
 use crate::service::gates::ServiceGates;
 use crate::service::plugin::Refusal;
+use crate::wire_keys::{CAST_HEADER, KEY_HEADER, TURNS_HEADER};
 
 /// The retry-after hint of a node that has too many actors.
 const RETRY_AFTER: Duration = Duration::from_millis(50);

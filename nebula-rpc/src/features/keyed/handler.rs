@@ -24,7 +24,6 @@ use tokio::time::{Instant, sleep_until};
 use super::actors::{Actors, CallAdmission};
 use super::supervise::{Interruption, in_scope, lock_lost};
 use super::turn::Turn;
-use crate::context::trace::KEY_HEADER;
 use crate::context::{Context, outlive_caller};
 use crate::features::lock::Lock;
 use crate::payload::values::TypedPayload;
@@ -32,6 +31,7 @@ use crate::service::failure::Failure;
 use crate::service::input::{DispatchResult, ErasedHandlerFuture, Input, Started};
 use crate::service::plugin::Refusal;
 use crate::service::plugin::call::MethodTimeLimit;
+use crate::wire_keys::KEY_HEADER;
 
 /// The longest cause of a failed activation that is sent to a remote caller, in bytes.
 const MAX_REASON_BYTES: usize = 512;

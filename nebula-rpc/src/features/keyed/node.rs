@@ -12,7 +12,6 @@ use macula::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::client::handle::Handle;
-use crate::client::key::EXCLUSIVE_METADATA;
 use crate::contract::ServiceInfo;
 use crate::features::keyed::actors::{Actors, CallAdmission, LoaderFn};
 use crate::features::keyed::handler::KeyedHandler;
@@ -26,6 +25,7 @@ use crate::service::instance::Service;
 use crate::service::plugin::Refusal;
 use crate::service::serve::{Described, Dispatch, Provider};
 use crate::status::Status;
+use crate::wire_keys::EXCLUSIVE_METADATA;
 
 /// The capacity of a mailbox in 0.1.0. A service's `queue` never lowers it.
 const MIN_DEFAULT_MAILBOX_CAPACITY: usize = 64;

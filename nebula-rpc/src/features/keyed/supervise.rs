@@ -16,8 +16,8 @@ use tokio::time::{Instant, timeout_at};
 
 use super::actors::Actors;
 use crate::context::HandlerScope;
-use crate::context::trace::KEY_HEADER;
 use crate::features::lock::Lock;
+use crate::wire_keys::KEY_HEADER;
 
 /// Why an actor's code did not complete.
 #[derive(Debug)]

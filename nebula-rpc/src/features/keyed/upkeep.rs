@@ -36,7 +36,6 @@ use super::reactivation::MAX_REACTIVATIONS;
 use super::report::ActorList;
 use super::supervise::supervise;
 use super::turn::Turn;
-use crate::client::key::EXCLUSIVE_METADATA;
 use crate::contract::ServiceInfo;
 use crate::contract::limits::TIMEOUT_MAX;
 use crate::contract::sticky_key::StickyKey;
@@ -45,6 +44,7 @@ use crate::features::lock::Lock;
 use crate::service::instance::withdrawal::WithdrawalHook;
 use crate::service::plugin::{Host, KEYED_PLUGIN, Plugin};
 use crate::service::unfinished::UnfinishedWork;
+use crate::wire_keys::EXCLUSIVE_METADATA;
 
 /// Timeout of `on_leave`.
 const ON_LEAVE_TIMEOUT: Duration = Duration::from_secs(5);

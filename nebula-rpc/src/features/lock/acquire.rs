@@ -13,13 +13,13 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::contract::SINGLETON_HEADER;
 use super::contract::{Claim, ClaimState, LockHolder, MAX_NAME_BYTES};
 use super::session::{LocalClaim, LockManager, LockPurpose, SessionState, VoterSession};
 use super::standby::AcquireMode;
 use super::{Lock, LockError};
 use crate::features::support::spawn;
 use crate::node::Node;
+use crate::wire_keys::SINGLETON_HEADER;
 
 /// How long a request without a timeout waits while the Raft voters are unavailable.
 const MAX_UNAVAILABLE: Duration = Duration::from_secs(10);

@@ -11,14 +11,10 @@ use tokio::time::Instant;
 
 use crate::context::Context;
 use crate::features::support::since_epoch;
+pub use crate::wire_keys::{NAME_HEADER, SINGLETON_HEADER};
 
 /// The service name that each voter advertises in the directory.
 pub const SERVICE: &str = crate::contract::LOCK_SERVICE;
-/// The header of [`LockVoters::open`] that carries the name of a hidden node, which no directory
-/// lists.
-pub const NAME_HEADER: &str = "nebula-hidden-name";
-/// Marks the request for the lock of a singleton, whose standbys do not offer the service yet.
-pub const SINGLETON_HEADER: &str = "nebula-singleton";
 /// Begins the reason of a [`NotLeading`] that is a denial, which older callers report as it is.
 pub const DENIED_PREFIX: &str = "denied by the access policy: ";
 /// The maximum length of the name of a lock, in bytes.

@@ -20,7 +20,7 @@ use tokio_util::task::TaskTracker;
 
 use super::LockError;
 use super::clock::LeaseClock;
-use super::contract::{Claim, EXPIRES_AFTER, LEASE_DURATION, NAME_HEADER, SessionId};
+use super::contract::{Claim, EXPIRES_AFTER, LEASE_DURATION, SessionId};
 use super::lease::Lease;
 use super::limits::{LockLimit, RejectionLog};
 use super::standby::Standby;
@@ -28,6 +28,7 @@ use super::voters::VoterClient;
 use crate::features::support::{StopHook, application_services_stopped, spawn};
 use crate::node::Node;
 use crate::service::instance::{Service, ServiceError};
+use crate::wire_keys::NAME_HEADER;
 
 /// Session renewal interval.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);

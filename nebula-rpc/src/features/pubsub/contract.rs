@@ -10,12 +10,6 @@ use super::logic::interest::{FilterUpdate, Interest};
 use super::logic::peer_queue::BatchHeader;
 use crate::context::Context;
 
-/// The header in which a worker receives the [cluster](super::Received::cluster) of an event.
-pub(crate) const CLUSTER_HEADER: &str = "nebula-cluster";
-/// The header in which a worker receives the run and the sequence number of an imported event, in
-/// decimal and separated by a comma.
-pub(super) const ORIGIN_HEADER: &str = "nebula-origin";
-
 /// Receives events. Served by each node with subscribers, under the event name.
 #[service(global, name = "nebula.subscriber")]
 pub(super) trait EventReceiver {

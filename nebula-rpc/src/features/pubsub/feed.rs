@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use macula::directory::FEED_EVENT_METADATA;
 use macula::identity::NodeId;
 use macula::sync::Mutex;
 use tokio::sync::mpsc;
@@ -13,9 +14,9 @@ use tokio::sync::mpsc;
 use super::announce::{PUBLISHER, broadcast_record};
 use super::contract::{BatchReply, EventReceiver, EventSourceClient};
 use super::json::to_json;
-use super::logic::feeds::{EVENT_METADATA, FEED_PREFIX, ID_METADATA, loss_marker_count};
+use super::logic::feeds::{FEED_PREFIX, loss_marker_count};
 use super::logic::frames::{self, EventFrame};
-use super::logic::imports::{ImportPosition, POSITIONS_METADATA};
+use super::logic::imports::ImportPosition;
 use super::logic::peer_queue::{BatchHeader, EventBatch};
 use super::logic::sequence::{BatchSequencer, OrderedBatch};
 use super::subscribe::ANNOUNCE_TIMEOUT;
@@ -23,6 +24,7 @@ use crate::cluster::instances::ServiceInstance;
 use crate::context::Context;
 use crate::node::Node;
 use crate::service::instance::{Service, ServiceError, ServiceHandle};
+use crate::wire_keys::{FEED_ID_METADATA, POSITIONS_METADATA};
 
 /// The number of sessions at which those of departed publishers are forgotten.
 const MAX_SESSIONS: usize = 8192;
@@ -63,7 +65,8 @@ pub(crate) async fn subscribe(
         let sessions = Mutex::default();
         let feed = FeedService { id, node: node.clone(), items: items.downgrade(), sessions };
         let feed = Service::new(feed).name(format!("{FEED_PREFIX}{index}"));
-        let feed = feed.metadata(EVENT_METADATA, event).metadata(ID_METADATA, format!("{id:x}"));
+        let feed =
+            feed.metadata(FEED_EVENT_METADATA, event).metadata(FEED_ID_METADATA, format!("{id:x}"));
         match node.serve(feed.metadata(POSITIONS_METADATA, "1")).await {
             Err(ServiceError::NameTaken(_)) => index += 1,
             served => break served?,

@@ -12,14 +12,12 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::contract::{CLUSTER_HEADER, EventWorkerClient, HandleReply, ORIGIN_HEADER};
-use super::group_worker::{
-    CAPACITY_PROBE, CONCURRENCY_METADATA, IDEMPOTENT_METADATA, QUEUED_HEADER, group_meter,
-};
-use super::leaves::receive::{LEAF_HEADER, leaf_header};
+use super::contract::{EventWorkerClient, HandleReply};
+use super::group_worker::{CAPACITY_PROBE, group_meter};
+use super::leaves::receive::leaf_header;
 use super::logic::balancer::{WorkerBalancer, WorkerId};
 use super::logic::group_queue::{DispatchFailure, GroupJob};
-use super::logic::leaf_protocol::{FROM_LEAVES_METADATA, IDEMPOTENT};
+use super::logic::leaf_protocol::IDEMPOTENT;
 use super::logic::outbox::WorkerGroup;
 use super::logic::subscribing_nodes::{EVENT_SERVICE_PREFIX, group_service};
 use super::sender::is_permanent_error;
@@ -31,6 +29,10 @@ use crate::client::tracked::TrackedAttempt;
 use crate::cluster::instances::ServiceInstance;
 use crate::node::Node;
 use crate::routing::outcome::Outcome;
+use crate::wire_keys::{
+    CLUSTER_HEADER, CONCURRENCY_METADATA, FROM_LEAVES_METADATA, IDEMPOTENT_METADATA, LEAF_HEADER,
+    ORIGIN_HEADER, QUEUED_HEADER, TRACEPARENT_HEADER,
+};
 use crate::work::meter::WorkMeter;
 
 /// Delay before an unreachable worker is probed again.
@@ -339,7 +341,7 @@ async fn dispatch(
         call = call.header(QUEUED_HEADER, queued_ms.to_string());
     }
     if let Some(trace) = job.event.trace() {
-        call = call.header("traceparent", trace.to_string());
+        call = call.header(TRACEPARENT_HEADER, trace.to_string());
         call.spec.options.continue_trace();
     }
     let result = call.await;

@@ -19,14 +19,14 @@ use tokio::time::{Instant, sleep};
 use tracing::Instrument as _;
 
 use super::announce::announce_worker;
-use super::contract::{CLUSTER_HEADER, EventWorker, HandleReply, ORIGIN_HEADER};
+use super::contract::{EventWorker, HandleReply};
 use super::error::SubscribeError;
 use super::event::{Event, EventInfo};
-use super::leaves::receive::{LEAF_HEADER, read_leaf_header};
+use super::leaves::receive::read_leaf_header;
 use super::logic::event_set::EventSet;
 use super::logic::imports::AcceptedEvents;
 use super::logic::key_bytes::key_bytes;
-use super::logic::leaf_protocol::{FROM_LEAVES_METADATA, IDEMPOTENT};
+use super::logic::leaf_protocol::IDEMPOTENT;
 use super::logic::subscribing_nodes::group_service;
 use super::subscription::Received;
 use super::worker_slots::WorkerSlots;
@@ -36,23 +36,19 @@ use crate::context::trace::parent_span;
 use crate::features::support::{StopHook, in_runtime};
 use crate::node::Node;
 use crate::service::instance::{Service, ServiceError, ServiceHandle};
+use crate::wire_keys::{
+    CLUSTER_HEADER, CONCURRENCY_METADATA, FROM_LEAVES_METADATA, IDEMPOTENT_METADATA, LEAF_HEADER,
+    ORIGIN_HEADER, QUEUED_HEADER,
+};
 use crate::work::WorkLog;
 use crate::work::guard::WorkStart;
 use crate::work::meter::WorkMeter;
 use crate::work::report::WorkKind;
 
-/// The metadata key for a worker's concurrency. Workers of release 0.1.0-beta lack it, and do not
-/// immediately report that they are busy.
-pub(super) const CONCURRENCY_METADATA: &str = "concurrency";
-/// The metadata key by which a worker allows redelivery to a publisher that lacks the event type.
-/// Nodes up to 0.1.3 omit it.
-pub(super) const IDEMPOTENT_METADATA: &str = "idempotent";
 /// The probe sent in place of an event to ask whether a worker is free. It is invalid CBOR, so a
 /// 0.1.0-beta worker replies with a decode error as soon as it has a free slot.
 pub(super) const CAPACITY_PROBE: &[u8] = &[0xff];
 
-/// The header with the time that an event has waited on its publisher, in milliseconds.
-pub(super) const QUEUED_HEADER: &str = "nebula-queued";
 /// How often a worker checks the remaining time of a running handler.
 const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Paces the retries of a hub whose record has not arrived.

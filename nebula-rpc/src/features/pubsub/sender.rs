@@ -19,12 +19,13 @@ use super::leaves::logs::send_to_hub;
 use super::leaves::permanent_error;
 use super::logic::feeds::ListedFeed;
 use super::logic::frames::EncodedEvent;
-use super::logic::imported_keys::{self, ANNOTATED_KEYS_METADATA, annotate};
-use super::logic::imports::{Imports, POSITIONS_METADATA};
+use super::logic::imported_keys::{self, annotate};
+use super::logic::imports::Imports;
 use super::logic::peer_queue::{EventBatch, PeerQueue};
 use super::topic::Topic;
 use crate::client::error::CallError;
 use crate::node::Node;
+use crate::wire_keys::{ANNOTATED_KEYS_METADATA, POSITIONS_METADATA};
 
 /// Delay before a failed batch is retransmitted.
 const RETRANSMIT_DELAY: Duration = Duration::from_millis(50);

@@ -12,15 +12,12 @@ use super::announce::announce_to;
 use super::contract::{BatchReply, EventReceiver};
 use super::logic::buffer::{Missed, MissedReason};
 use super::logic::frames::{self, EventFrame};
-use super::logic::imported_keys::ANNOTATED_KEYS_METADATA;
-use super::logic::imports::{ImportPosition, POSITIONS_METADATA};
+use super::logic::imports::ImportPosition;
 use super::logic::interest::InterestPosition;
-use super::logic::leaf_protocol::{FROM_LEAVES_METADATA, RELAYED};
+use super::logic::leaf_protocol::RELAYED;
 use super::logic::peer_queue::{BatchHeader, EventBatch, MAX_EVENTS};
 use super::logic::sequence::{BatchSequencer, OrderedBatch};
-use super::logic::subscribing_nodes::{
-    EventTypeKeys, KEY_TYPE_METADATA, ORIGINS_METADATA, TYPE_KEY_METADATA,
-};
+use super::logic::subscribing_nodes::EventTypeKeys;
 use super::opaque::OpaqueEvent;
 use super::subscribers::{DeferredWork, DeliveredEvent, SharedEvent};
 use super::topic::Topic;
@@ -29,6 +26,10 @@ use crate::context::Context;
 use crate::features::support::{StopHook, since_epoch, spawn};
 use crate::node::Node;
 use crate::service::instance::{Service, ServiceError, ServiceHandle};
+use crate::wire_keys::{
+    ANNOTATED_KEYS_METADATA, FROM_LEAVES_METADATA, KEY_TYPE_METADATA, ORIGINS_METADATA,
+    POSITIONS_METADATA, TYPE_KEY_METADATA,
+};
 
 /// How much later than this node a publisher may adopt the policy that restores a grant.
 const GRANT_ROLLOUT_TIME: std::time::Duration = std::time::Duration::from_secs(120);

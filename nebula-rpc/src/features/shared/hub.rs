@@ -27,6 +27,7 @@ use crate::cluster::instances::ServiceInstance;
 use crate::features::support::{node_of, run_in_task, spawn};
 use crate::node::Node;
 use crate::service::instance::Service;
+use crate::wire_keys::RUN_METADATA;
 
 /// How long [`ObjectHub::wait_for_acks`] waits.
 const ACK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -221,9 +222,6 @@ impl ProgressWatch {
         }
     }
 }
-
-/// The service metadata key for the node's run id, in hexadecimal.
-const RUN_METADATA: &str = "run";
 
 /// The batching interval between two sends to a peer. Beyond [`PEERS_PER_INTERVAL`] peers, the
 /// interval scales with the peer count, which bounds the call rate of a node that writes

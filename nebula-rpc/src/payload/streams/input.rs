@@ -18,10 +18,6 @@ use crate::context::Context;
 use crate::payload::sampled::SampledType;
 use crate::payload::shape::{Shape, ShapeOf};
 
-/// Asks the server to keep an upload's deadline until the first item. Without it, the server lifts the
-/// deadline when the handler waits, because a caller of 0.1.3 does not say whether it has `idle`.
-pub(crate) const KEEP_DEADLINE_HEADER: &str = "nebula-keep-deadline";
-
 /// The stream that a method takes: [`Incoming`], or `()` for none.
 pub trait MethodInput: Sized + Send + 'static {
     /// Holds the stream until it is taken.

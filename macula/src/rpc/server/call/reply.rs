@@ -9,8 +9,9 @@ use super::IncomingCall;
 use crate::limits::MAX_UNSENT_REPLIES;
 use crate::rpc::admission::Permit;
 use crate::rpc::server::error_reply::{forwarded_error_reply, handler_error_reply};
-use crate::rpc::{Answer, HandlerError, HeaderError, Method, REASON_HEADER, StopReason};
+use crate::rpc::{Answer, HandlerError, HeaderError, Method, StopReason};
 use crate::wire::{Message, ReplyStatus, total_len};
+use crate::wire_keys::REASON_HEADER;
 
 impl IncomingCall {
     /// Sends the reply of a handler that has returned `now`. Returns its status.

@@ -14,7 +14,7 @@ use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
 use crate::client::streams::source::{OpenedItems, OpenedStream, StreamOrigin};
 use crate::client::tracked::{TrackedAttempt, take_load_report};
-use crate::payload::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER};
+use crate::payload::codec::{CBOR, CallCodec};
 use crate::payload::dropped_fields::DroppedFieldLog;
 use crate::payload::types::NO_KEY;
 use crate::payload::values::CallPayload;
@@ -22,6 +22,7 @@ use crate::routing::failover::rules_out_crash;
 use crate::routing::outcome::Outcome;
 use crate::service::failure::Failure;
 use crate::service::plugin::Refusal;
+use crate::wire_keys::{CODEC_HEADER, RUN_TIME_HEADER};
 
 impl RemoteAttempt {
     #[inline]
@@ -160,14 +161,14 @@ impl RemoteRequest {
         plan: &CallPlan,
         payload: &mut dyn CallPayload,
     ) -> Result<(), String> {
-        let named = headers.get(HEADER);
+        let named = headers.get(CODEC_HEADER);
         let codec = if named == Some(CBOR) { CallCodec::Cbor } else { self.encoding.codec() };
         let log = Some(&self.local_node.dropped_fields);
         DroppedFieldLog::check_call(log, plan.method.info(), codec, || {
             codec.read_reply(body, payload)
         })?;
         if named.is_some() {
-            headers.remove(HEADER);
+            headers.remove(CODEC_HEADER);
         }
         Ok(())
     }

@@ -17,9 +17,9 @@ use tokio::time::Instant;
 use super::protocol::{Details, Filter, Listed, Listing, Lookup, MethodFilter};
 use crate::cluster::Selector;
 use crate::cluster::{VersionRequirement, short_name};
-use crate::contract::bridges::CLUSTERS_METADATA;
+use crate::contract::is_internal_service;
 use crate::contract::method::SignatureKey;
-use crate::contract::{EXCLUSIVE_METADATA, is_internal_service};
+use crate::wire_keys::{CLUSTERS_METADATA, EXCLUSIVE_METADATA};
 
 const CLOCK_TTL: Duration = Duration::from_secs(60);
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);

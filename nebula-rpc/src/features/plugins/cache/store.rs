@@ -12,11 +12,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::CacheConfig;
 use crate::context::header_reads::{HeaderReads, HeaderSet};
-use crate::context::trace::KEY_HEADER;
 use crate::features::plugins::common::{ElapsedClock, PluginSettings};
 use crate::features::plugins::logic::lru::ExpiringLruCache;
 use crate::features::plugins::logic::vary::Variants;
 use crate::service::plugin::Inbound;
+use crate::wire_keys::KEY_HEADER;
 
 #[derive(Debug)]
 pub(super) struct ReplyCacheInner {

@@ -24,8 +24,6 @@ use crate::features::pubsub::topic::Topic;
 use crate::features::pubsub::transfer::PublisherState;
 use crate::node::Node;
 
-/// The header in which a worker receives the id and the name of a leaf.
-pub(in crate::features::pubsub) const LEAF_HEADER: &str = "nebula-leaf";
 /// The number of sessions at which those of departed hubs are forgotten.
 const MAX_SESSIONS: usize = 1024;
 /// The time in which all hubs learn of a new subscriber.
@@ -80,7 +78,7 @@ impl EventInfo {
     }
 }
 
-/// The value of [`LEAF_HEADER`] for a relayed event.
+/// The value of [`LEAF_HEADER`](crate::wire_keys::LEAF_HEADER) for a relayed event.
 pub(in crate::features::pubsub) fn leaf_header(event: &EncodedEvent) -> String {
     LeafOrigin::read(&event.key()).map(|it| format!("{} {}", it.id, it.name)).unwrap_or_default()
 }

@@ -27,13 +27,12 @@ use nebula_util::fnv::method_id;
 use tokio::time::{sleep, timeout};
 
 use super::{BACKOFF, CLOSE, LEAF_SERVICE, call, clock, decode, reply};
-use crate::features::pubsub::logic::leaf_protocol::{
-    FROM_LEAVES_METADATA, LastUpload, SealedSession, UploadSession,
-};
+use crate::features::pubsub::logic::leaf_protocol::{LastUpload, SealedSession, UploadSession};
 use crate::features::pubsub::logic::leaf_retry::is_unsupported;
 use crate::features::pubsub::logic::subscribing_nodes::split_group_service;
 use crate::features::pubsub::logic::upload_sessions::{MAX_CHUNK_BYTES, UploadSessions};
 use crate::node::Node;
+use crate::wire_keys::FROM_LEAVES_METADATA;
 
 const INHERIT: u64 = method_id(LEAF_SERVICE, "inherit");
 const FIND: u64 = method_id(LEAF_SERVICE, "find");

@@ -16,10 +16,11 @@ use super::replicate::{keep_in_sync, other_hubs};
 use super::{BACKOFF, clock, session};
 use crate::cluster::logic::departures::{Departure, RETENTION};
 use crate::features::pubsub::hub::EventHub;
-use crate::features::pubsub::logic::leaf_protocol::{FROM_LEAVES_METADATA, before};
+use crate::features::pubsub::logic::leaf_protocol::before;
 use crate::features::pubsub::logic::subscribing_nodes::{group_service, split_group_service};
 use crate::features::support::spawn;
 use crate::node::Node;
+use crate::wire_keys::FROM_LEAVES_METADATA;
 
 const TICK: Duration = Duration::from_secs(1);
 const MAX_RECEIVERS: usize = 4096;

@@ -10,7 +10,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use macula::directory::{NodeStatus, View};
+use macula::directory::{FEED_EVENT_METADATA, NodeStatus, View};
 use macula::fleet::{HUB, is_hub};
 use macula::identity::NodeId;
 use nebula_codec::Format;
@@ -19,13 +19,10 @@ use tokio::sync::Notify;
 
 use super::frames::{EncodedEvent, EventFrame};
 use super::peer_queue::{MAX_BYTES, MAX_EVENTS, PeerQueue, QueuedEvent};
+use crate::wire_keys::FEED_ID_METADATA;
 
 /// The name prefix of the services that receive the events of a feed.
 pub(crate) const FEED_PREFIX: &str = "nebula.feed.";
-/// The metadata key for the name of a feed's events.
-pub(crate) const EVENT_METADATA: &str = "event";
-/// The metadata key for the random id of a feed, which its batches carry as their type key.
-pub(crate) const ID_METADATA: &str = "id";
 
 /// A feed that the directory lists.
 #[derive(Clone, Debug)]
@@ -43,10 +40,10 @@ pub(crate) fn read_feeds(view: &View) -> Vec<ListedFeed> {
         let services = record.services.iter().filter(|it| it.name.starts_with(FEED_PREFIX));
         services.filter_map(|service| {
             Some(ListedFeed {
-                id: u64::from_str_radix(service.metadata.get(ID_METADATA)?, 16).ok()?,
+                id: u64::from_str_radix(service.metadata.get(FEED_ID_METADATA)?, 16).ok()?,
                 node: record.node,
                 service: service.name.clone(),
-                event: service.metadata.get(EVENT_METADATA)?.to_owned(),
+                event: service.metadata.get(FEED_EVENT_METADATA)?.to_owned(),
             })
         })
     });

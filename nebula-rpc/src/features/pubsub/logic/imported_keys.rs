@@ -15,8 +15,6 @@ use super::frames::EncodedEvent;
 use super::key_bytes::MAX_KEY_BYTES;
 use crate::codec;
 
-/// The metadata key by which a subscribing node asks for annotated keys.
-pub(crate) const ANNOTATED_KEYS_METADATA: &str = "annotated_keys";
 /// No string starts like this in postcard.
 const PREFIX: &[u8] = b"\0cborkey";
 

@@ -17,8 +17,6 @@ use super::event_set::EventSet;
 use super::frames::EventFrame;
 use crate::codec;
 
-/// The metadata key by which a receiver advertises that it reads positions.
-pub(crate) const POSITIONS_METADATA: &str = "positions";
 /// The maximum number of clusters whose positions a receiver remembers.
 const MAX_CLUSTERS: usize = 16_384;
 /// How many ranges of imported events a worker remembers at least. They should reach back to the

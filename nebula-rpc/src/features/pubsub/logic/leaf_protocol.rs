@@ -12,9 +12,7 @@ use super::frames::{self, EncodedEvent};
 use super::interest::{Interest, decode_string_key};
 use super::peer_queue::{BATCH_BYTES, BatchHeader};
 
-/// The metadata key by which a subscriber or a worker accepts the events of leaves.
-pub(crate) const FROM_LEAVES_METADATA: &str = "leaves";
-/// Its value for a worker whose events a hub may redeliver.
+/// The value of the metadata `leaves` for a worker whose events a hub may redeliver.
 pub(crate) const IDEMPOTENT: &str = "idempotent";
 /// The type key of the batches in which a hub relays the events of its leaves.
 pub(crate) const RELAYED: u64 = u64::from_be_bytes(*b"fromleaf");

@@ -5,18 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use macula::directory::{NodeStatus, View};
 use macula::identity::NodeId;
 
-use super::leaf_protocol::{FROM_LEAVES_METADATA, RELAYED};
+use super::leaf_protocol::RELAYED;
 use crate::client::reply::NodeRef;
+use crate::wire_keys::{
+    FROM_LEAVES_METADATA, KEY_TYPE_METADATA, ORIGINS_METADATA, TYPE_KEY_METADATA,
+};
 
 /// The name prefix of services that receive events.
 pub(crate) const EVENT_SERVICE_PREFIX: &str = "event:";
-/// The metadata key under which a receiving service advertises the type key of its events.
-pub(crate) const TYPE_KEY_METADATA: &str = "types";
-/// The metadata key for the type of the event keys. Nodes of 0.1.0-beta do not set it.
-pub(crate) const KEY_TYPE_METADATA: &str = "key";
-/// The metadata key by which a node advertises that it deduplicates events by their
-/// [origin](super::frames::Origin).
-pub(crate) const ORIGINS_METADATA: &str = "origins";
 
 /// The [type keys](nebula::codec::type_key) of an event on a node; `None` if values need field
 /// names.
