@@ -38,6 +38,7 @@ mod locate;
 mod lock;
 mod lookup;
 mod multicast;
+mod old_releases;
 mod output;
 mod policy;
 mod private_file;

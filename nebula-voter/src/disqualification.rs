@@ -152,5 +152,5 @@ fn is_copy_of(
         (log, !info.is_starting, has_own_name, Reverse(instance.started), instance.node)
     };
     // A voter of 0.1.0-beta reports no log, and would not yield.
-    !other.1.has_stopped() && (other.1.health.is_none() || rank(local) < rank(other))
+    !other.1.has_stopped() && (other.1.runs_beta() || rank(local) < rank(other))
 }

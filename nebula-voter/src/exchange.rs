@@ -48,7 +48,7 @@ pub(crate) trait VoterExchange {
     async fn hears_leader(&self) -> bool;
 
     /// Pre-vote: whether this voter hears from no leader, and would vote for a candidate whose log
-    /// ends with `last_entry`. Not supported by the first release.
+    /// ends with `last_entry`. Not supported by 0.1.0-beta.
     #[api(idempotent, timeout = "500ms")]
     async fn would_elect(&self, last_entry: Option<LogId<u64>>) -> bool;
 
@@ -78,7 +78,7 @@ pub(crate) struct VoterInfo {
     /// The base value of this Raft group's fencing tokens, or 0 if not known yet.
     pub(crate) began: u64,
     /// Index of the log entry that established this membership, or 0 if it is not committed yet.
-    /// Voters of older releases omit this field and the following ones.
+    /// Voters of 0.1.0-beta omit this field and the following ones.
     #[serde(default)]
     pub(crate) changed: u64,
     /// The ids of the voters expelled in a [recovery](crate::recovery).
@@ -108,6 +108,11 @@ impl VoterInfo {
     /// The term and index of the voter's last log entry.
     pub(crate) fn last_entry(&self) -> Option<(u64, u64)> {
         Some(self.health.as_ref()?.last_entry)
+    }
+
+    /// Whether the voter runs 0.1.0-beta, the only release that reports neither its role nor its log.
+    pub(crate) fn runs_beta(&self) -> bool {
+        self.health.is_none()
     }
 
     pub(crate) fn has_stopped(&self) -> bool {

@@ -82,14 +82,15 @@ pub(crate) fn embed(standings: &[Standing], group: Option<&str>) -> Option<Servi
     })
 }
 
-/// Returns the standings in a record, which are none if they are malformed.
+/// Returns the standings in a record, which are none if they are malformed. Releases up to 0.1.2
+/// publish none.
 pub fn extract(record: &NodeRecord) -> Vec<Standing> {
     let mut entries = entries(record);
     entries.retain(|it| !it.is_redundant());
     entries
 }
 
-/// Returns the tag that the node has declared as its replica group.
+/// Returns the tag that the node has declared as its replica group. Releases up to 0.1.3 have none.
 pub fn extract_group(record: &NodeRecord) -> Option<&str> {
     let group = entries(record).into_iter().find(Standing::is_redundant)?;
     record.tags.iter().map(String::as_str).find(|tag| Standing::for_group(tag) == group)

@@ -47,8 +47,8 @@ use crate::limits;
 use crate::sync::Mutex;
 use crate::util::wake_filter::WakeFilter;
 use crate::wire::{
-    FLEET_VERSION, FleetMessage, FrameDecoder, Headers, LINKS_VERSION, LONG_HEADERS_VERSION,
-    Message, STALLED_VERSION, UNKNOWN_OUTCOME_VERSION, WireError,
+    FLEET_VERSION, FleetMessage, FrameDecoder, Headers, ITEM_LIMIT_VERSION, LINKS_VERSION,
+    LONG_HEADERS_VERSION, Message, STALLED_VERSION, UNKNOWN_OUTCOME_VERSION, WireError,
 };
 
 /// The TLS exporter label from which both ends derive the link's token.
@@ -267,29 +267,36 @@ impl PeerLink {
         PeerAddr { remote: self.remote_addr(), local: self.connection.local_ip() }
     }
 
-    /// Whether the peer supports [long](Headers::is_long) headers. Older peers close the connection
-    /// on receiving them.
+    /// Whether the peer supports [long](Headers::is_long) headers. Releases up to 0.1.0-beta close
+    /// the connection on receiving them.
     pub(crate) fn supports_long_headers(&self) -> bool {
         self.version >= LONG_HEADERS_VERSION
     }
 
-    /// Whether the peer supports the unknown-outcome status. Older peers close the connection on
-    /// receiving it.
+    /// Whether the peer supports the unknown-outcome status. Releases up to 0.1.0-beta close the
+    /// connection on receiving it.
     pub(crate) fn supports_unknown_outcome(&self) -> bool {
         self.version >= UNKNOWN_OUTCOME_VERSION
     }
 
-    /// Whether the peer supports link messages. Older peers close the connection on receiving one.
+    /// Whether the peer supports link messages. Releases up to 0.1.0 close the connection on
+    /// receiving one.
     pub(super) fn supports_links(&self) -> bool {
         self.version >= LINKS_VERSION
     }
 
-    /// Whether the peer supports fleet messages. Older peers close the connection on receiving one.
+    /// Whether the peer supports fleet messages. Releases up to 0.1.1 close the connection on
+    /// receiving one.
     pub(crate) fn supports_fleets(&self) -> bool {
         self.version >= FLEET_VERSION
     }
 
-    /// Whether the peer supports [`Message::Stalled`].
+    /// Whether the peer supports [`Message::ItemLimit`]. Releases up to 0.1.2 do not.
+    fn supports_item_limit(&self) -> bool {
+        self.version >= ITEM_LIMIT_VERSION
+    }
+
+    /// Whether the peer supports [`Message::Stalled`]. Releases up to 0.1.3 do not.
     pub(crate) fn supports_stall_reports(&self) -> bool {
         self.version >= STALLED_VERSION
     }

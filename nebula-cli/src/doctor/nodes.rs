@@ -10,6 +10,7 @@ use super::finding::{Finding, notice, passed, problem};
 use super::ids::FindingId;
 use super::warning_rules::RELAY_REMEDY;
 use super::warnings::is_displaced;
+use crate::old_releases::may_run_alpha;
 use crate::output::{age, join_limited};
 use crate::rows::{MemberState, NodeRow, ServiceCause, ServiceHealth};
 use crate::survey::{ClusterSnapshot, reports};
@@ -42,9 +43,7 @@ pub(super) fn check_responses(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         let mut remedy = "check that machine: the process may be frozen, or the machine may be \
             down or partitioned"
             .to_owned();
-        // A missing machine name only suggests an old release: the name is also unknown until the
-        // node's first sample arrives.
-        if live_nodes().any(|row| names.contains(&&row.name) && row.machine.is_none()) {
+        if live_nodes().any(|row| names.contains(&&row.name) && may_run_alpha(row)) {
             remedy += ". If the node runs 0.1.0-alpha, which never responds to the CLI, upgrade it";
         }
         problem(

@@ -6,6 +6,7 @@ use nebula::trust::{PolicyMode, PolicyStatus};
 
 use super::finding::{Finding, notice, passed, problem};
 use super::ids::FindingId;
+use crate::old_releases::runs_0_1_1;
 use crate::output::join_limited;
 use crate::survey::ClusterSnapshot;
 
@@ -16,8 +17,7 @@ pub(super) fn check_policy(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let mut unknown = Vec::new();
     for response in &snapshot.responses {
         match response.report.as_ref().map(|report| &report.trust) {
-            // Policies came in the same release as that field.
-            Ok(Some(status)) if status.hidden_peers.is_some() => {
+            Ok(Some(status)) if !runs_0_1_1(status) => {
                 holders.entry(describe(status.policy.as_ref())).or_default().push(&response.name);
                 policies.extend(&status.policy);
             }

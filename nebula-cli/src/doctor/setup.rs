@@ -8,6 +8,7 @@ use nebula::diagnostics::ContractConflict;
 use super::finding::{Finding, notice, passed, problem};
 use super::ids::FindingId;
 use super::warnings::warns_of_loopback;
+use crate::old_releases::runs_beta;
 use crate::output::{age, join_limited};
 use crate::rows::NodeRow;
 use crate::survey::{ClusterSnapshot, ReportResponse, reports};
@@ -71,11 +72,9 @@ pub(super) fn check_duplicate_addresses(snapshot: &ClusterSnapshot) -> Vec<Findi
 
 /// Mixed versions are not a problem: they interoperate, for example during a rolling upgrade.
 pub(super) fn check_versions(snapshot: &ClusterSnapshot) -> Vec<Finding> {
-    // 0.1.0-beta reports its version as 0.1.0, but its reports have no incidents.
-    let betas = snapshot
-        .responses
-        .iter()
-        .filter(|response| response.report.as_ref().is_ok_and(|report| report.incidents.is_none()));
+    // 0.1.0-beta reports its version as 0.1.0.
+    let betas =
+        snapshot.responses.iter().filter(|response| response.report.as_ref().is_ok_and(runs_beta));
     let betas = BTreeSet::from_iter(betas.map(|response| response.id.to_string()));
     let mut versions = BTreeMap::<&str, Vec<&str>>::new();
     for node in snapshot.nodes.iter().filter(|node| node.is_live()) {

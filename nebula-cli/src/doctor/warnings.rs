@@ -12,6 +12,7 @@ use super::finding::{Finding, notice, passed};
 use super::ids::FindingId;
 use super::slots::slot_holders;
 use super::warning_rules::{DUPLICATE_KEY_SECONDS, ONGOING_SECONDS, SECRET_REMEDY, rule};
+use crate::old_releases::runs_beta;
 use crate::output::{age, join_limited};
 use crate::rows::{Edge, IncidentRow, MemberState, edges};
 use crate::survey::{ClusterSnapshot, reports};
@@ -85,6 +86,7 @@ fn is_unresolved(seed: &IncidentRow) -> bool {
 fn is_revoked(rejection: &IncidentRow) -> bool {
     match rejection.cause {
         Some(cause) => cause == IncidentCause::CertificateRevoked,
+        // Nodes up to 0.1.1 report only a message.
         None => rejection.detail.contains("is revoked"),
     }
 }
@@ -204,7 +206,7 @@ fn is_burst(overload: &IncidentRow, snapshot: &ClusterSnapshot) -> bool {
 /// Nodes of 0.1.0-beta do not report when they rejected a peer.
 fn undated_rejections(snapshot: &ClusterSnapshot) -> Option<Finding> {
     let reports = reports(&snapshot.responses);
-    let old = reports.iter().filter(|(_, report)| report.incidents.is_none());
+    let old = reports.iter().filter(|(_, report)| runs_beta(report));
     let rejections = old.flat_map(|(_, report)| &report.refused_peers).map(|peer| {
         let host = peer.addr.rsplit_once(':').map_or(&*peer.addr, |(host, _)| host);
         format!("{host} ({})", peer.reason)

@@ -11,6 +11,7 @@ use nebula::diagnostics::{
 use serde::Serialize;
 
 use super::{NamedReport, edges, micros, millis};
+use crate::old_releases::reports_only_calls;
 
 /// Client errors are routine, unless this many have been the only results for this long.
 const MIN_CLIENT_ERRORS: u64 = 10;
@@ -37,7 +38,7 @@ pub(crate) fn cluster_work<'r>(reports: &[NamedReport<'r>]) -> Vec<ClusterWork<'
         let methods = report
             .methods
             .iter()
-            .filter(|it| report.work.is_none() && !is_internal_service(&it.service));
+            .filter(|it| reports_only_calls(report) && !is_internal_service(&it.service));
         let converted = methods.map(|method| Cow::Owned(from_older_release(method, report)));
         for mut work in report.work.iter().flatten().map(Cow::Borrowed).chain(converted) {
             // To its provider, a stream that times out looks like one whose reader has left.

@@ -16,6 +16,7 @@ use crate::behavior::behavior_version;
 use crate::cli::RevokeCommand;
 use crate::confirm::confirm;
 use crate::error::{CommandError, CommandResult, usage};
+use crate::old_releases::runs_0_1_1;
 use crate::output::{self, Output, escaped, join_limited, pluralize};
 use crate::rows::remote_nodes;
 use crate::survey::{ReportResponse, query};
@@ -160,7 +161,7 @@ fn print_outcome(
     let unconfirmed = names(|status| status.is_none());
     let not_stored = names(|status| status.is_some_and(|it| !it.has_stored_revocations));
     let accept_cookie = names(|status| status.is_some_and(|it| it.cookie.is_some()));
-    let mut not_enforced = names(|status| status.is_some_and(|it| it.hidden_peers.is_none()));
+    let mut not_enforced = names(|status| status.is_some_and(runs_0_1_1));
     not_enforced.retain(|_| scope.is_key());
     match output {
         Output::Json => {

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use macula::directory::ServiceRecord;
 use nebula::NodeId;
 use nebula::bridging::{GroupBacklog, method_id};
 use nebula_util::discard::Discard as _;
@@ -145,7 +146,7 @@ impl Reader {
             let record = mesh.record(&node).filter(|_| !mesh.peer(&node).suspect)?;
             let name = if is_exporter { &feed } else { "nebula.importer" };
             let service = record.services.iter().find(|it| it.name == name)?;
-            let stores_groups = service.metadata.get(GROUPS_METADATA).is_some();
+            let stores_groups = stores_groups(service);
             Some(Replica { node, incarnation: record.incarnation, is_exporter, stores_groups })
         }))
     }
@@ -201,4 +202,9 @@ impl Reader {
             ),
         }
     }
+}
+
+/// Whether a feed or an importer stores the positions of queue groups. Bridges up to 0.1.3 do not.
+fn stores_groups(service: &ServiceRecord) -> bool {
+    service.metadata.get(GROUPS_METADATA).is_some()
 }

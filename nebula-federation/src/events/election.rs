@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
-use macula::directory::{MAX_METHODS, View};
+use macula::directory::{MAX_METHODS, ServiceRecord, View};
 use nebula::NodeId;
 use nebula::bridging::IMPORTS_PREFIX;
 
@@ -69,6 +69,11 @@ pub(super) struct Candidate {
     pub(super) is_old_release: bool,
 }
 
+/// Whether a marker is that of a bridge of 0.1.0. Later releases add a method for each cluster.
+fn names_no_clusters(marker: &ServiceRecord) -> bool {
+    marker.methods.is_empty()
+}
+
 /// The best candidate by event and cluster. The cluster is `*` for an old release's wildcard.
 pub(super) struct Winners<'v>(BTreeMap<(&'v str, &'v str), Candidate>);
 
@@ -81,7 +86,7 @@ impl<'v> Winners<'v> {
                 let Some((event, entry_cluster)) = entry.and_then(|it| it.split_once('@')) else {
                     continue;
                 };
-                let is_old_release = service.methods.is_empty();
+                let is_old_release = names_no_clusters(service);
                 let candidate =
                     Candidate { started: service.started, node: record.node, is_old_release };
                 let clusters = service.methods.iter().map(|method| method.name.as_str());

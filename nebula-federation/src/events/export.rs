@@ -240,8 +240,13 @@ impl FeedService {
     }
 }
 
+/// Whether the reader accepts annotated keys. Bridges up to 0.1.2 do not.
+fn accepts_annotated_keys(cx: &Context) -> bool {
+    cx.header(ANNOTATED_KEYS_HEADER).is_some()
+}
+
 fn adapt_to_reader(mut page: Page, cx: &Context) -> Page {
-    if cx.header(ANNOTATED_KEYS_HEADER).is_none() {
+    if !accepts_annotated_keys(cx) {
         for item in &mut page.items {
             if let Item::Event(event, _) | Item::Retained(event, _) = item {
                 *event = event.without_annotation();

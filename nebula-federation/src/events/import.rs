@@ -39,6 +39,11 @@ pub(super) struct Exporter {
     pub(super) is_responsive: bool,
 }
 
+/// Whether an exporter serves a log. A bridge of 0.1.0 lacks the method `fetch`.
+fn has_log(exporter: &Source<'_>) -> bool {
+    exporter.service.methods.iter().any(|method| method.name == "fetch")
+}
+
 /// One event of one cluster.
 pub(super) struct Import {
     pub(super) event: String,
@@ -240,7 +245,7 @@ impl EventImports {
         for source in sources {
             exporters_by_import.entry((source.name, source.cluster)).or_default().push(Exporter {
                 node: source.node,
-                has_log: source.service.methods.iter().any(|method| method.name == "fetch"),
+                has_log: has_log(source),
                 is_responsive: !bridge.outer.mesh().peer(&source.node).suspect,
             });
         }

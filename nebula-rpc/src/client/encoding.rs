@@ -162,7 +162,7 @@ impl NegotiatedEncoding {
         types: TypesKey,
     ) -> Option<Self> {
         match (self, failure) {
-            (Self::SameTypes(ours), RpcError::Incompatible { theirs }) if *theirs == method_key => {
+            (Self::SameTypes(ours), _) if lacks_types_keys(failure, method_key) => {
                 Some(Self::Legacy(ours))
             }
             (Self::SameTypes(_), RpcError::Incompatible { theirs }) => {
@@ -171,12 +171,9 @@ impl NegotiatedEncoding {
             (Self::Legacy(_), RpcError::Malformed(why)) if why == TYPES_MISMATCH => {
                 Some(Self::Samples(None))
             }
-            // The node's release does not support sample replies.
-            (Self::Samples(theirs), RpcError::Malformed(_)) => Some(Self::FieldNames(theirs)),
+            (Self::Samples(theirs), _) if lacks_samples(failure) => Some(Self::FieldNames(theirs)),
             // Without a types key, nothing indicates that the node would misread positional values.
-            (Self::FieldNames(None), RpcError::Malformed(why))
-                if types == TypesKey::Unknown && why.starts_with(UNKNOWN_ENCODING_PREFIX) =>
-            {
+            (Self::FieldNames(None), _) if types == TypesKey::Unknown && lacks_cbor(failure) => {
                 Some(Self::Legacy(NO_KEY))
             }
             _ => None,
@@ -186,6 +183,22 @@ impl NegotiatedEncoding {
 
 /// Prefix of the error message with which a 0.1.0-alpha node rejects an unknown encoding.
 const UNKNOWN_ENCODING_PREFIX: &str = "they are in the form `cbor`";
+
+/// Whether the node runs 0.1.0-alpha, which answers a types key with the method's signature key.
+fn lacks_types_keys(failure: &RpcError, method_key: [u8; 8]) -> bool {
+    matches!(failure, RpcError::Incompatible { theirs } if *theirs == method_key)
+}
+
+/// Whether the node has rejected a request for sample replies, as 0.1.0-alpha does.
+fn lacks_samples(failure: &RpcError) -> bool {
+    matches!(failure, RpcError::Malformed(_))
+}
+
+/// Whether the node runs 0.1.0-alpha, which rejects CBOR as an unknown encoding. Only the message
+/// tells that from undecodable arguments.
+fn lacks_cbor(failure: &RpcError) -> bool {
+    matches!(failure, RpcError::Malformed(why) if why.starts_with(UNKNOWN_ENCODING_PREFIX))
+}
 
 /// Checks, before the method runs, that this node can decode a remote node's replies, by decoding
 /// samples into the caller's types.

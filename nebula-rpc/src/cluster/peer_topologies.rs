@@ -131,7 +131,7 @@ async fn fetch(
                     return Fetch { state: PeerTopology::Known(topology.into()), retry_at: None };
                 }
             }
-            Err(RpcError::UnknownMethod) => {
+            Err(error) if lacks_topology_method(&error) => {
                 failure = (PeerTopology::Unsupported, UNSUPPORTED_RETRY_INTERVAL)
             }
             Err(error) => tracing::debug!(
@@ -167,4 +167,9 @@ impl<F: Fn() -> Bytes + Send + Sync + 'static> Handler for TopologyHandler<F> {
     fn is_open_to_leaves(&self) -> bool {
         true
     }
+}
+
+/// Whether the peer runs a release up to 0.1.1, which cannot send its topology.
+fn lacks_topology_method(error: &RpcError) -> bool {
+    matches!(error, RpcError::UnknownMethod)
 }

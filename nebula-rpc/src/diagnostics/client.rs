@@ -81,10 +81,15 @@ fn peers_to_query(node: &Node) -> Vec<NodeInfo> {
     peers.sort_by_cached_key(|peer| {
         let is_connected = node.mesh().peer(&peer.id()).connected;
         let uptime = peer.runtime().map(|runtime| runtime.uptime);
-        // Older releases report neither their machine nor a history.
-        (!peer.connected(), peer.machine().is_none(), !is_connected, Reverse(uptime))
+        (!peer.connected(), may_lack_history(peer), !is_connected, Reverse(uptime))
     });
     peers
+}
+
+/// Whether a peer may run a release up to 0.1.0-beta, which reports neither its machine nor a
+/// history.
+fn may_lack_history(peer: &NodeInfo) -> bool {
+    peer.machine().is_none()
 }
 
 pub(crate) async fn cluster_history(node: &Node) -> ClusterHistory {

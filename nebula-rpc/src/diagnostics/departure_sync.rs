@@ -139,7 +139,7 @@ impl DepartureSync {
         let peer = peers.swap_remove(self.attempts as usize % peers.len());
         self.mismatch_since = None;
         self.attempts = self.attempts.saturating_add(1);
-        let is_0_1_0 = peer.runtime().is_some_and(|runtime| &*runtime.version == "0.1.0");
+        let is_0_1_0 = runs_0_1_0(&peer);
         let sync = self.merge_from(mesh, peer.id(), is_0_1_0).map(move |result| {
             if let Err(error) = result {
                 tracing::warn!(
@@ -185,6 +185,12 @@ impl DepartureSync {
             Ok(())
         }
     }
+}
+
+/// Whether a peer lacks the method `departures`, which came with 0.1.1. 0.1.0-alpha and 0.1.0-beta
+/// also report the version 0.1.0.
+fn runs_0_1_0(peer: &NodeInfo) -> bool {
+    peer.runtime().is_some_and(|runtime| &*runtime.version == "0.1.0")
 }
 
 /// Returns whether the first fetch from a peer has succeeded, and logs it otherwise.

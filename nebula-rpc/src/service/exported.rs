@@ -228,16 +228,9 @@ impl ExportedService {
     /// Determines a call's encoding from its headers and from `key`, the signature key or types key
     /// that the caller sent.
     fn encoding(&self, call: &mut Incoming, key: [u8; 8]) -> Result<CallEncoding, HandlerError> {
-        let positional_encoding = |local_key: Option<[u8; 8]>| {
-            if local_key == Some(key) {
-                CallEncoding::SameTypes
-            } else {
-                CallEncoding::LegacyPositional
-            }
-        };
         if call.headers.is_empty() {
             let types = self.types_keys.get(call.method).and_then(OnceLock::get);
-            return Ok(positional_encoding(types.and_then(|types| types.key())));
+            return Ok(positional_encoding(key, types.and_then(|types| types.key())));
         }
         let codec = CallCodec::take_from(&mut call.headers)?;
         if codec == CallCodec::Cbor && stored::admit(&mut call.headers, &call.lease) {
@@ -248,13 +241,23 @@ impl ExportedService {
         }
         let local_key = self.types_key(call.method);
         let Some(caller_key) = call.headers.get(TYPES_HEADER) else {
-            return Ok(positional_encoding(local_key));
+            return Ok(positional_encoding(key, local_key));
         };
         if local_key.map(key_text).as_deref() != Some(caller_key) {
             return Err(HandlerError::Malformed(TYPES_MISMATCH.to_owned()));
         }
         call.headers.remove(TYPES_HEADER);
         Ok(CallEncoding::SameTypes)
+    }
+}
+
+/// Recognises a caller of 0.1.0-alpha, which sends postcard with the signature key instead of the
+/// types key.
+fn positional_encoding(sent_key: [u8; 8], types_key: Option<[u8; 8]>) -> CallEncoding {
+    if types_key == Some(sent_key) {
+        CallEncoding::SameTypes
+    } else {
+        CallEncoding::LegacyPositional
     }
 }
 

@@ -25,6 +25,11 @@ const BAD_CERTIFICATE: u8 = 42;
 /// quinn's reason phrase for an Initial packet that it cannot decrypt.
 const UNDECRYPTABLE_INITIAL: &str = "authentication failed";
 
+/// Whether the peer has rejected the ALPN protocol of hidden nodes, as 0.1.0-alpha does.
+fn lacks_hidden_nodes(code: TransportErrorCode) -> bool {
+    code == TransportErrorCode::crypto(NO_PROTOCOL)
+}
+
 /// The reason why a peer was not admitted, or did not admit this node.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum AdmissionError {
@@ -159,9 +164,7 @@ impl From<ConnectionError> for AdmissionError {
             {
                 Self::PeerNotAccepting
             }
-            ConnectionError::ConnectionClosed(close)
-                if close.error_code == TransportErrorCode::crypto(NO_PROTOCOL) =>
-            {
+            ConnectionError::ConnectionClosed(close) if lacks_hidden_nodes(close.error_code) => {
                 Self::NoHiddenNodes
             }
             ConnectionError::ConnectionClosed(close)

@@ -18,7 +18,7 @@ use crate::limits;
 use crate::transport::CLOSE_DONE;
 use crate::transport::items::IncomingStream;
 use crate::util::on_drop::OnDrop;
-use crate::wire::{FrameDecoder, ITEM_LIMIT_VERSION, ItemStreamId, Message};
+use crate::wire::{FrameDecoder, ItemStreamId, Message};
 
 /// The size in bytes of a large message's head: its length, kind and id.
 const HEAD_BYTES: usize = 15;
@@ -166,7 +166,7 @@ impl PeerLink {
             self.connection.set_receive_window(window.unwrap_or(VarInt::MAX));
             self.connection.set_max_concurrent_bi_streams(VarInt::from_u32(streams));
             // Sent no earlier, because most connections never carry a stream.
-            if self.version >= ITEM_LIMIT_VERSION
+            if self.supports_item_limit()
                 && let Some(limit) = self.items.item_limit()
             {
                 self.lane.push_if_open(&Message::ItemLimit(limit));

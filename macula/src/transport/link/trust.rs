@@ -5,7 +5,8 @@ use crate::transport::admission::{AdmissionError, close_distrusted};
 use crate::wire::TRUST_VERSION;
 
 impl PeerLink {
-    /// Whether the peer supports trust messages. Older peers close the connection on receiving one.
+    /// Whether the peer supports trust messages. Releases up to 0.1.0 close the connection on
+    /// receiving one.
     pub(crate) fn supports_trust_messages(&self) -> bool {
         self.version >= TRUST_VERSION
     }

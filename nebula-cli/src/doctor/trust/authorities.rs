@@ -10,6 +10,7 @@ use nebula::trust::Certificate;
 use super::Members;
 use crate::doctor::finding::{Finding, notice, passed, problem};
 use crate::doctor::ids::FindingId;
+use crate::old_releases::runs_0_1_1;
 use crate::output::join_limited;
 use crate::survey::CliTrust;
 
@@ -92,7 +93,7 @@ fn check_unused(
         members.names(|it| it.certificate.is_some() && it.revocations_hash != known_hash)
     {
         format!("the revocations of {names} are unknown; run `doctor` again before you remove it")
-    } else if let Some(names) = members.names(|it| it.hidden_peers.is_none()) {
+    } else if let Some(names) = members.names(runs_0_1_1) {
         format!(
             "the leaves of {names} are unknown; check that they trust it if it is new, or are renewed if it is old"
         )

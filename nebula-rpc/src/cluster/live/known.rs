@@ -13,7 +13,7 @@ use super::LiveCluster;
 use super::seen::SeenNode;
 use crate::cluster::logic::departures::seats::{Occupant, Presence};
 use crate::cluster::logic::roster::{KnownNode, MemberState, Relation};
-use crate::cluster::{NodeInfo, Nodes};
+use crate::cluster::{NodeInfo, Nodes, Runtime};
 
 /// The first release whose records list the services that are not advertised.
 const FIRST_WITH_STANDINGS: semver::Version = semver::Version::new(0, 1, 3);
@@ -146,11 +146,16 @@ fn live_node(
     declared_by(record, hash, relation)
 }
 
+/// Whether a node runs a release up to 0.1.2, or has not reported which release it runs.
+fn may_lack_standings(runtime: Option<&Runtime>) -> bool {
+    let version = runtime.and_then(|runtime| semver::Version::parse(&runtime.version).ok());
+    version.is_none_or(|version| version < FIRST_WITH_STANDINGS)
+}
+
 /// The relation of a live node whose record does not mention the service.
 fn relation_from_memory(service: u64, seen: &SeenNode, node: Option<NodeInfo>) -> Relation {
     let runtime = node.as_ref().and_then(NodeInfo::runtime);
-    let version = runtime.and_then(|runtime| semver::Version::parse(&runtime.version).ok());
-    let is_old_release = version.is_none_or(|version| version < FIRST_WITH_STANDINGS);
+    let is_old_release = may_lack_standings(runtime);
     let is_drained = runtime.is_some_and(|runtime| runtime.is_drained);
     let has_served = seen.former_services.contains(&service);
     if seen.is_restarting(service) {

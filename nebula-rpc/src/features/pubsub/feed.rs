@@ -47,7 +47,7 @@ pub enum FeedItem {
     Missed { key: Option<String>, count: Option<u64> },
 }
 
-/// Whether a publisher's release sends its events to feeds.
+/// Whether a publisher sends its events to feeds. Releases up to 0.1.1 do not.
 pub(crate) fn supports_feeds(publisher: &ServiceInstance) -> bool {
     publisher.method("open_feed").is_some()
 }

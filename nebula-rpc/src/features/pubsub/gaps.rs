@@ -143,8 +143,7 @@ pub(super) async fn report_filtered(
         match client.count_filtered(topic.service.clone(), millis).to(publisher.id).no_wait().await
         {
             Ok(count) => break count,
-            // The publisher is too old, or is lost, and then its next session reports the gap.
-            Err(CallError::NoProvider(_)) => return,
+            Err(error) if cannot_count_filtered(&error) => return,
             Err(_) if subscription.strong_count() == 0 || node.mesh().is_draining() => return,
             Err(error) => {
                 tracing::debug!(target: "nebula::pubsub::announce", %error, "cannot count missed events; retrying");
@@ -197,4 +196,10 @@ async fn open(
         .to(peer)
         .await
         .map(drop)
+}
+
+/// Whether the publisher runs a release up to 0.1.2, which lacks `count_filtered`, or is lost. In
+/// that case, its next session reports the gap.
+fn cannot_count_filtered(error: &CallError) -> bool {
+    matches!(error, CallError::NoProvider(_))
 }

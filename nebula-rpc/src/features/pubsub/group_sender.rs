@@ -81,8 +81,6 @@ pub(super) async fn dispatch_to_workers(
         dispatch(&client, queue, worker, job, tracked, is_idempotent.load(Relaxed))
     };
     let refresh_workers = |workers: &mut WorkerBalancer, health: &mut WorkerHealth| {
-        let max_concurrent =
-            |instance: &ServiceInstance| instance.metadata.get(CONCURRENCY_METADATA)?.parse().ok();
         let id = |instance: &ServiceInstance| WorkerId {
             node: instance.node,
             started: instance.started,
@@ -95,15 +93,11 @@ pub(super) async fn dispatch_to_workers(
             found.retain(|it| it.metadata.contains_key(FROM_LEAVES_METADATA));
         }
         if topic.is_opaque() && !found.is_empty() {
-            let allows_redelivery = found.iter().all(|it| {
-                it.metadata.contains_key(IDEMPOTENT_METADATA)
-                    || it.metadata.get(FROM_LEAVES_METADATA).is_some_and(|it| it == IDEMPOTENT)
-            });
+            let allows_redelivery = found.iter().all(is_idempotent_worker);
             is_idempotent.store(allows_redelivery, Relaxed);
             queue.with(|group| group.is_idempotent = allows_redelivery);
         }
-        workers
-            .set(&found.iter().map(|instance| (id(instance), max_concurrent(instance))).collect());
+        workers.set(&found.iter().map(|instance| (id(instance), concurrency(instance))).collect());
         health.set_workers(&found);
     };
     let mut view_changes = node.mesh().watch_view();
@@ -393,4 +387,17 @@ async fn dispatch(
         );
     }
     JobOutcome { worker, has_capacity, length, origin, job }
+}
+
+/// A worker's concurrency. `None` for a worker of 0.1.0-beta, which does not immediately report that
+/// it is busy.
+fn concurrency(worker: &ServiceInstance) -> Option<usize> {
+    worker.metadata.get(CONCURRENCY_METADATA)?.parse().ok()
+}
+
+/// Whether a worker allows redelivery. Workers of 0.1.2 and 0.1.3 say so only if they accept the
+/// events of leaves, and older ones never do.
+fn is_idempotent_worker(worker: &ServiceInstance) -> bool {
+    worker.metadata.contains_key(IDEMPOTENT_METADATA)
+        || worker.metadata.get(FROM_LEAVES_METADATA).is_some_and(|value| value == IDEMPOTENT)
 }

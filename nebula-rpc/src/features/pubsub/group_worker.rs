@@ -56,6 +56,17 @@ const UNKNOWN_HUB_DELAY: Duration = Duration::from_millis(50);
 /// The extendable timeout that 0.1.0-beta publishers give a handler.
 const LEGACY_HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Whether an event comes from a publisher of 0.1.0-beta. Later releases give the handler a day, so
+/// their calls match only in the last seconds of that day.
+fn has_legacy_timeout(cx: &Context) -> bool {
+    cx.remaining() <= LEGACY_HANDLER_TIMEOUT
+}
+
+/// Whether a call is the [`CAPACITY_PROBE`], which publishers send since 0.1.0.
+fn is_capacity_probe(body: &[u8]) -> bool {
+    body == CAPACITY_PROBE
+}
+
 /// Workers record the handlers of a group, and publishers its backlog and its lost events.
 pub(super) fn group_meter(node: &Node, event: &str, group: &str) -> Arc<WorkMeter> {
     node.work().meter(WorkKind::Event, &format!("{event}@{group}"))
@@ -286,7 +297,7 @@ impl WorkerService {
             Some(caller) => NodeRef { id: caller.id, name: caller.name.as_ref().into() },
             None => return HandleReply::Busy,
         };
-        if *body == *CAPACITY_PROBE {
+        if is_capacity_probe(&body) {
             return if self.slots.reserve(publisher.id).await {
                 HandleReply::Unreadable("no event".to_owned())
             } else {
@@ -299,8 +310,7 @@ impl WorkerService {
             return HandleReply::Busy;
         }
         let arrived = Instant::now();
-        let is_legacy = cx.remaining() <= LEGACY_HANDLER_TIMEOUT;
-        let Some(slot) = self.slots.take(publisher.id, is_legacy).await else {
+        let Some(slot) = self.slots.take(publisher.id, has_legacy_timeout(cx)).await else {
             return HandleReply::Busy;
         };
         let handler = match (self.handle)(body, publisher, cx) {
@@ -322,7 +332,7 @@ impl WorkerService {
             tokio::select! {
                 result = &mut handler => break result,
                 () = sleep(DEADLINE_CHECK_INTERVAL) => {
-                    if cx.remaining() <= LEGACY_HANDLER_TIMEOUT {
+                    if has_legacy_timeout(cx) {
                         cx.extend(LEGACY_HANDLER_TIMEOUT).discard("the call then times out");
                     }
                 }

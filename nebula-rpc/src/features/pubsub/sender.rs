@@ -66,9 +66,7 @@ pub(super) async fn send_events(
         tracing::debug!(target: "nebula::pubsub::transfer", %peer, %error, "cannot report earlier events as missed; retrying");
         tokio::time::sleep(RETRANSMIT_DELAY).await;
     }
-    let deliver = method_id(service, "deliver");
-    let reports_undecodable =
-        node.mesh().view().providers(deliver).iter().any(|it| it.node == peer);
+    let reports_undecodable = reports_undecodable(&node, peer, service);
     let annotates_keys =
         topic.has_keys && advertises(&node, peer, service, ANNOTATED_KEYS_METADATA);
     let reads_positions = advertises(&node, peer, service, POSITIONS_METADATA);
@@ -146,6 +144,15 @@ impl Topic {
     }
 }
 
+/// Whether a subscriber serves `deliver`, which reports undecodable events. Releases up to 0.1.1 do
+/// not.
+fn reports_undecodable(node: &Node, peer: NodeId, service: &str) -> bool {
+    let deliver = method_id(service, "deliver");
+    node.mesh().view().providers(deliver).iter().any(|provider| provider.node == peer)
+}
+
+/// Whether a subscriber has this metadata key. Releases up to 0.1.2 never ask for annotated keys, and
+/// those up to 0.1.3 never for positions.
 fn advertises(node: &Node, peer: NodeId, service: &str, key: &str) -> bool {
     let Some(record) = node.mesh().record(&peer) else { return false };
     let service = record.services.iter().find(|it| it.name == service);

@@ -254,9 +254,8 @@ async fn tap_publisher(
         } else {
             None
         };
-        match retained {
-            // Nodes of 0.1.0-beta send only what they publish from now on.
-            None | Some(Err(CallError::NoProvider(_) | CallError::Incompatible { .. })) => {
+        match retained.filter(|reply| !reply.as_ref().is_err_and(lacks_retained_events)) {
+            None => {
                 let events = client.events(name, key).to(publisher.id).await?;
                 events.map(|event| event.map(|event| TimedEvent { event, time: None })).boxed()
             }
@@ -288,4 +287,10 @@ async fn tap_publisher(
     };
     events.send(TapItem::Gap).await.discard("the receiver may be gone");
     result
+}
+
+/// Whether `last_events` has failed as it does on a publisher of 0.1.0-beta, which sends only what it
+/// publishes from now on.
+fn lacks_retained_events(error: &CallError) -> bool {
+    matches!(error, CallError::NoProvider(_) | CallError::Incompatible { .. })
 }

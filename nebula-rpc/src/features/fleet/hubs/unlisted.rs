@@ -77,7 +77,7 @@ impl Unlisted {
         self.unproven_hubs.iter().map(reason)
     }
 
-    /// Removes the labels from the listing of an old hub.
+    /// Removes the labels from the listing of a hub of 0.1.2 or 0.1.3, which sends no trailer.
     fn from_labels(Listing { missing, reasons, .. }: &mut Listing) -> Self {
         let mut unlisted = Self::default();
         let take = |label: &str, suffix: &str, names: &mut BTreeSet<String>| {
@@ -96,6 +96,7 @@ pub(crate) fn encode_request(request: &impl Serialize) -> postcard::Result<Vec<u
     postcard::to_stdvec(&(request, Trailer(Some(Format::Typed))))
 }
 
+/// Callers of 0.1.2 and 0.1.3 send no trailer, and read only [`Format::Text`].
 pub(crate) fn decode_request<T: DeserializeOwned>(body: &[u8]) -> postcard::Result<(T, Format)> {
     let (request, Trailer(format)) = postcard::from_bytes(body)?;
     Ok((request, format.unwrap_or(Format::Text)))

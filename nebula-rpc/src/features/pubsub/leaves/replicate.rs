@@ -118,7 +118,7 @@ async fn transfer(
     Ok((hub_run, is_granted))
 }
 
-/// Hubs of 0.1.2 lack the method.
+/// Whether a hub replicates logs. Hubs of 0.1.2 lack the method.
 fn has_replicas(node: &Node, hub: NodeId) -> bool {
     node.mesh().record(&hub).is_none_or(|it| {
         let mut hubs = it.services.iter().filter(|it| it.name == HUB);

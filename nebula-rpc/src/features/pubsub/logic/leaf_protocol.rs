@@ -28,12 +28,14 @@ pub(crate) fn before(time: Millis, by: Duration) -> Millis {
     time.saturating_sub(by.as_millis().try_into().unwrap_or(Millis::MAX))
 }
 
-/// An option at the end of a message, which older nodes neither send nor read.
+/// An option at the end of a message, which older nodes neither send nor read. 0.1.2 has no
+/// trailers, and 0.1.3 lacks the age of a backlog and the format of a listing.
 #[derive(Debug, Serialize)]
 pub(crate) struct Trailer<T>(pub(crate) Option<T>);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Trailer<T> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        // postcard is not self-describing, so the end of an older node's message is an error.
         Ok(Self(Option::deserialize(from).unwrap_or_default()))
     }
 }

@@ -25,6 +25,8 @@ pub(crate) fn permanent_error(error: &RpcError) -> Option<String> {
     }
 }
 
+/// Whether a retry cannot help. That includes hubs of 0.1.2, which lack `open` and `close`, and nodes
+/// up to 0.1.3, which lack `find`.
 pub(crate) fn is_unsupported(error: &RpcError) -> bool {
     matches!(error, RpcError::UnknownMethod) || permanent_error(error).is_some()
 }

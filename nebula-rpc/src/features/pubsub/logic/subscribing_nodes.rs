@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use macula::directory::{NodeStatus, View};
+use macula::directory::{NodeStatus, ServiceRecord, View};
 use macula::identity::NodeId;
 
 use super::leaf_protocol::RELAYED;
@@ -29,8 +29,8 @@ pub(crate) struct EventTypeKeys {
 pub(crate) struct SubscribingNode {
     pub(crate) node: NodeRef,
     pub(crate) type_keys: EventTypeKeys,
-    /// Whether the node runs an older release, which neither advertises its key type nor supports
-    /// event timestamps.
+    /// Whether the node runs 0.1.0-beta, which neither advertises its key type nor supports event
+    /// timestamps.
     pub(crate) is_legacy: bool,
     /// Whether the node deduplicates republished events.
     pub(crate) supports_origins: bool,
@@ -145,9 +145,9 @@ pub(crate) fn read_subscribing_nodes(
                 let type_keys =
                     EventTypeKeys { event: read(TYPE_KEY_METADATA), key: read(KEY_TYPE_METADATA) };
                 let node = NodeRef { id: record.node, name: record.name.as_str().into() };
-                let is_legacy = service.metadata.get(KEY_TYPE_METADATA).is_none();
+                let is_legacy = is_legacy_subscriber(service);
                 let started_at_ms = service.started;
-                let supports_origins = service.metadata.get(ORIGINS_METADATA).is_some();
+                let supports_origins = supports_origins(service);
                 subscribers.nodes.push(SubscribingNode {
                     node,
                     type_keys,
@@ -160,4 +160,14 @@ pub(crate) fn read_subscribing_nodes(
     }
     all.values_mut().for_each(|subscribers| subscribers.nodes.sort_by_key(|other| other.node.id));
     all
+}
+
+/// Whether a subscriber runs 0.1.0-beta, the only release that omits its key type.
+fn is_legacy_subscriber(service: &ServiceRecord) -> bool {
+    service.metadata.get(KEY_TYPE_METADATA).is_none()
+}
+
+/// Whether a subscriber deduplicates republished events. Releases up to 0.1.0 do not.
+fn supports_origins(service: &ServiceRecord) -> bool {
+    service.metadata.get(ORIGINS_METADATA).is_some()
 }

@@ -51,7 +51,7 @@ impl ReplicatedHub {
     }
 }
 
-/// Whether an instance is of a release that reuses writer ids.
+/// Whether an instance reuses writer ids. Releases up to 0.1.0 write under their run id.
 pub(super) fn reuses_ids(instance: &ServiceInstance) -> bool {
     instance.methods.iter().any(|method| method.name == "borrow_id")
 }
