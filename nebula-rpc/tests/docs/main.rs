@@ -10,6 +10,7 @@ mod log_targets;
 mod names;
 mod no_skips;
 mod page;
+mod wire_keys;
 
 use std::collections::BTreeMap;
 use std::fs;
