@@ -117,13 +117,18 @@ pub(super) fn handler_deadline(history: &History) -> Verdict {
         // from which no node can subtract how long it was stuck in the network.
         let is_restarted = history.contract.completion == Completion::Stored
             || faults(history, request).any(|fault| fault.kind.disconnects());
+        // The timeout of a cast may start after its wait for a window, which `deadlines` bounds.
+        let sent = match (&request.returned, history.contract.completion) {
+            (Some((dispatched, _)), Completion::Queued) => *dispatched,
+            _ => request.started + request.startup,
+        };
         let timeout = history.contract.timeout;
         !request.is_neglected
             && request.executions.iter().any(|handler| {
                 let limit = match history.contract.timeout_per_provider {
                     Some(timeout) => handler.started + timeout,
                     None if is_restarted => handler.started + timeout,
-                    None => request.started + request.startup + timeout,
+                    None => sent + timeout,
                 };
                 handler.deadline.is_some_and(|at| at > limit + DEADLINE_MARGIN)
             })
