@@ -17,22 +17,22 @@ const INAPPLICABLE: &[(&str, &str)] = &[
         "shared/!remote,undeclared,coordinated/*",
         "the providers have the replicas, whatever the path",
     ),
-    ("pick,lookup/bridged,*_leaf/*", "the caller sees an intermediary instead of the providers"),
+    ("pick,lookup/bridged*,*_leaf/*", "the caller sees an intermediary instead of the providers"),
     ("pick/cold/visitors", "a new caller waits for the record of each member before it picks"),
     ("job,event,feed,*group/cold,leaf/*", "hidden nodes cannot run jobs, publish or subscribe"),
     ("all,rolling*,first,search,quorum/preferred,canary/*", "a multicast ignores routing rules"),
     ("keyed,pipelined,event,feed,*group/preferred,canary/*", "they ignore routing rules"),
     ("among*,record_dht/canary/*", "a replica set names the canary"),
     (
-        "all,rolling*,first,search,quorum/bridged/*",
+        "all,rolling*,first,search,quorum/bridged*/*",
         "a multicast cannot address the nodes of another cluster",
     ),
-    ("among*,record_dht/bridged/*", "a replica set names nodes of the local cluster"),
+    ("among*,record_dht/bridged*/*", "a replica set names nodes of the local cluster"),
     ("*_dht/*leaf/*", "leaves cannot use the DHT"),
     ("job/*_leaf/*", "leaves neither run jobs nor serve their methods"),
     ("keyed,pipelined,*_casts,*group/to_leaf/*", "leaves host no actors and no workers"),
     ("quorum/*_leaf/*", "a majority through hubs needs `among`"),
-    ("acked_group/bridged/*", "the bridge acknowledges the event, not the worker"),
+    ("acked_group/bridged*/*", "the bridge acknowledges the event, not the worker"),
     ("private/!local,nested/*", "only the local node can call the service"),
     ("private/*/zone_*,*crash,crash_loop,shutdown,restart,*partition", "no other node is involved"),
     ("private/*/redeploy,rollout,drain,pause,scale_*,replacement", "no other node is involved"),
@@ -72,6 +72,8 @@ const INAPPLICABLE: &[(&str, &str)] = &[
         "there is no stream or subscription to read",
     ),
     ("*/local/crash,crash_loop,shutdown,restart", "the caller would exit with the provider"),
+    ("*/local/provider_crash,zone_crash", "the caller would exit with the provider"),
+    ("annotated/to_leaf/*", "leaves serve only the contracts for leaves"),
     ("*/local/redeploy,replacement,caller_away", "the caller would exit with the provider"),
     (
         "*/cold/caller_freezes,caller_shutdown,caller_away,stalled_reader",
@@ -97,7 +99,7 @@ impl Cell {
         Self::matching_among(pattern, OPERATIONS.iter(), PATHS.iter(), CONDITIONS.iter())
     }
 
-    fn matching_among(
+    pub(crate) fn matching_among(
         pattern: &str,
         all_operations: impl Iterator<Item = &'static Operation> + Clone,
         all_paths: impl Iterator<Item = &'static Path> + Clone,
@@ -140,7 +142,7 @@ impl Cell {
         pattern.split('/').zip(self.names()).all(|(part, name)| part_matches(part, name))
     }
 
-    fn names(self) -> [&'static str; 3] {
+    pub(crate) fn names(self) -> [&'static str; 3] {
         [self.operation.name, self.path.name, self.condition.name]
     }
 }
@@ -159,8 +161,16 @@ pub(crate) fn paths() -> impl Iterator<Item = &'static Path> + Clone {
     PATHS.iter().chain(SCRIPTED_PATHS)
 }
 
-fn conditions() -> impl Iterator<Item = &'static Condition> {
+pub(crate) fn conditions() -> impl Iterator<Item = &'static Condition> {
     CONDITIONS.iter().chain(SCRIPTED_CONDITIONS)
+}
+
+/// Splits `operations/paths/conditions/a+b` into its first three parts, and the options.
+pub(crate) fn split_options(text: &str) -> (&str, Vec<&str>) {
+    match text.match_indices('/').nth(2) {
+        Some((end, _)) => (&text[..end], text[end + 1..].split('+').collect()),
+        None => (text, Vec::new()),
+    }
 }
 
 /// Splits `operations/paths/a+b` into one pattern for `a` and one for `b`.
@@ -198,7 +208,7 @@ pub(crate) fn select(pattern: &str) -> Vec<Cell> {
     cells
 }
 
-fn part_matches(part: &str, name: &str) -> bool {
+pub(crate) fn part_matches(part: &str, name: &str) -> bool {
     globs(part).any(|glob| glob_matches(glob, name)) != part.starts_with('!')
 }
 

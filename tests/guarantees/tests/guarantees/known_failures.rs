@@ -1,11 +1,11 @@
 //! The faults that the product is known to have. A fix removes its entry.
 
 use self::Witness::{Cells, Script, Sweep};
-use crate::cells::{conjuncts, select, validate};
+use crate::cells::{conjuncts, glob_matches, select, split_options, validate};
 use crate::checker::Rule;
 use crate::operations::Operation;
 use crate::scenario::Scenario;
-use crate::script;
+use crate::{options, script};
 
 pub(crate) struct KnownFailure {
     pub(crate) fault: &'static str,
@@ -17,7 +17,7 @@ pub(crate) struct KnownFailure {
     pub(crate) cells: &'static [&'static str],
 }
 
-#[allow(dead_code, reason = "unused while no failure is known")]
+#[allow(dead_code, reason = "the known failures need not have each kind")]
 pub(crate) enum Witness {
     /// Cells that share a cluster.
     Cells(&'static str),
@@ -26,7 +26,167 @@ pub(crate) enum Witness {
     Sweep(&'static str),
 }
 
-pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[];
+pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
+    // Calls, casts and streams.
+    KnownFailure {
+        fault: "a cast waits for its window without a deadline",
+        rules: &[Rule::Deadlines],
+        witness: Script("busy_casts/remote/all_hangs/closest+short_timeout"),
+        cells: &["busy_casts/*/*"],
+    },
+    KnownFailure {
+        fault: "all providers share one window of casts, so one bad provider delays the casts to \
+                the others",
+        rules: &[Rule::FaultIsolation],
+        witness: Script("busy_casts/remote/provider_hangs@1000/sticky"),
+        cells: &["busy_casts/*/*", "cast/*/*hangs,*slow"],
+    },
+    KnownFailure {
+        fault: "a hedge to a second lost provider takes the place of the failover",
+        rules: &[Rule::OptionGivesMore],
+        witness: Script("idempotent/remote/zone_crash/prefer+hedge_after"),
+        cells: &[
+            "hedged/*/zone_crash,zone_stall_*",
+            "*idempotent/*/zone_crash,zone_stall_*/hedge_after",
+        ],
+    },
+    KnownFailure {
+        fault: "hedges that lose use up the retry budget that a failover needs",
+        rules: &[Rule::Failover, Rule::OptionGivesMore],
+        witness: Script("busy_idempotent/remote/provider_crash@3700/round_robin+hedge_after"),
+        cells: &["busy_idempotent/*/*/hedge_after"],
+    },
+    KnownFailure {
+        fault: "after an outage, a replaced connection is closed as idle while it still has \
+                replies to deliver",
+        rules: &[Rule::PauseIsSurvived],
+        witness: Script("long_unary/remote/link_down_28s/long_timeout+acceptable_pause"),
+        cells: &["*/*/link_*/acceptable_pause"],
+    },
+    KnownFailure {
+        fault: "a call whose hanging handler has extended its deadline gets no hedge, or one that \
+                times out at the original deadline",
+        rules: &[Rule::Avoidance],
+        witness: Cells("extended/remote/hangs"),
+        cells: &["extended/*/*hangs"],
+    },
+    // Totals, readiness and plugins.
+    KnownFailure {
+        fault: "a replica group whose members all stop gracefully leaves the total",
+        rules: &[Rule::CompleteMeansAll, Rule::NoFalseAbsence],
+        witness: Script("unary+all/undeclared/stop_far/replica_groups"),
+        cells: &["all,lookup/*/stop_far,scale_down/replica_groups"],
+    },
+    KnownFailure {
+        fault: "one late readiness check withdraws a provider, so a slow database withdraws all",
+        rules: &[Rule::OptionGivesMore],
+        witness: Script("unary/remote/database_stall_4s/ready_hook"),
+        cells: &["*/*/database_stall_4s/ready_hook"],
+    },
+    KnownFailure {
+        fault: "a plugin that is replaced or removed stops before the calls that pass through it",
+        rules: &[Rule::PluginsOutliveCalls],
+        witness: Script("unary+stream/remote/plugin_add@before+plugin_replace"),
+        cells: &["*/*/plugin_replace,plugin_remove"],
+    },
+    // Shared state, locks and actors.
+    KnownFailure {
+        fault: "a shutdown closes shared state under a periodic run, and records the failed run \
+                as done",
+        rules: &[Rule::StoredWorkRuns, Rule::GracefulChange, Rule::GracefulIsInvisible],
+        witness: Script("periodic/remote/stop_one@500"),
+        cells: &["periodic/*/stop_one"],
+    },
+    KnownFailure {
+        fault: "an empty replica that has not joined its cluster counts as a source of the \
+                initial sync",
+        rules: &[Rule::SyncedMeansWhole],
+        witness: Script("shared/remote/zone_restart_isolated"),
+        cells: &["shared/*/zone_restart_isolated"],
+    },
+    KnownFailure {
+        fault: "a stopping node admits deeply nested calls to an exclusive shard throughout its \
+                grace period",
+        rules: &[Rule::GracefulChange, Rule::GracefulIsInvisible],
+        witness: Script("hot_exclusive/remote/stop_server"),
+        cells: &["hot_exclusive/*/stop_server"],
+    },
+    KnownFailure {
+        fault: "a singleton that is not ready keeps its lock",
+        rules: &[Rule::Avoidance],
+        witness: Script("singleton/remote/server_errors/strict_ready_hook"),
+        cells: &["singleton/*/server_errors/strict_ready_hook"],
+    },
+    // Events.
+    KnownFailure {
+        fault: "an idempotent event whose handler a shutdown aborts is not redelivered",
+        rules: &[Rule::HeldWorkSurvives, Rule::GracefulIsInvisible, Rule::LossesAreCounted],
+        witness: Script("idempotent_group/remote/provider_hangs@-500+stop_one"),
+        cells: &["idempotent_group/*/provider_hangs+stop_one"],
+    },
+    KnownFailure {
+        fault: "an event that one worker's policy denies goes to no other worker",
+        rules: &[
+            Rule::HeldWorkSurvives,
+            Rule::LossesAreCounted,
+            Rule::GracefulChange,
+            Rule::GracefulIsInvisible,
+        ],
+        witness: Script("unary+idempotent_group/remote/provider_old_policy"),
+        cells: &["*group/*/provider_old_policy"],
+    },
+    KnownFailure {
+        fault: "a leaf drops the events that its hub's policy denies",
+        rules: &[Rule::HeldWorkSurvives, Rule::GracefulChange, Rule::GracefulIsInvisible],
+        witness: Script("group/from_leaf/hop_old_policy"),
+        cells: &["*group/from_leaf/hop_old_policy"],
+    },
+    KnownFailure {
+        fault: "a publisher logs, but does not count, an event that is lost with its worker",
+        rules: &[Rule::LossesAreCounted],
+        witness: Script("group/remote/zone_crash"),
+        cells: &["*group/*/*"],
+    },
+    KnownFailure {
+        fault: "an import stays with a bridge that has lost its own cluster",
+        rules: &[Rule::HeldWorkSurvives, Rule::PathIsTransparent, Rule::Avoidance],
+        witness: Script("feed+event/bridged_twice/hop_isolated_each"),
+        cells: &["event,feed,*group/bridged*/hop_isolated*"],
+    },
+    KnownFailure {
+        fault: "an importing bridge that returns reports events as missed that its sibling has \
+                delivered",
+        rules: &[Rule::CountsAreBounded],
+        witness: Script("feed+event/bridged_twice/hop_isolated_each"),
+        cells: &["event,feed/bridged*/!calm"],
+    },
+    KnownFailure {
+        fault: "an import evicts events from the queue of a slow group that is its only receiver",
+        rules: &[Rule::HeldWorkSurvives, Rule::Availability, Rule::PathIsTransparent],
+        witness: Script("bulky_group/many_shops/calm@17000"),
+        cells: &["bulky_group,coarse_group/many_shops,bridged/calm"],
+    },
+    KnownFailure {
+        fault: "after a leaf has changed its hub, a subscriber discards the events that the old \
+                hub still had queued",
+        rules: &[Rule::GracefulChange, Rule::GracefulIsInvisible],
+        witness: Script("lagging_event/from_leaf/hop_restart_each@3000"),
+        cells: &["lagging_event/from_leaf/hop_restart_each"],
+    },
+    KnownFailure {
+        fault: "after an outage, a subscriber gets all events of the leaves, and a `Missed` for them",
+        rules: &[Rule::CountsAreBounded],
+        witness: Script("feed/to_leaf/link_stall_8s"),
+        cells: &["event,feed/*_leaf/!calm"],
+    },
+    KnownFailure {
+        fault: "hubs that restart together retain a replaced event again, from its publisher's \
+                history",
+        rules: &[Rule::RetainedIsNewest],
+        witness: Script("retained/from_leaf/stop_one@4000+hop_restart_together@5000"),
+        cells: &["retained/from_leaf/hop_restart_together"],
+    },
+];
 
 impl KnownFailure {
     pub(crate) fn excuses(
@@ -59,7 +219,12 @@ impl KnownFailure {
 #[test]
 fn each_entry_has_valid_patterns_and_covers_its_witness() {
     for known in KNOWN_FAILURES {
-        known.cells.iter().flat_map(|it| conjuncts(it)).for_each(|it| validate(&it));
+        for (cells, parts) in known.cells.iter().map(|it| split_options(it)) {
+            conjuncts(cells).for_each(|it| validate(&it));
+            for glob in parts.iter().flat_map(|part| part.split(',')) {
+                assert!(options::all().any(|it| glob_matches(glob, it.name)), "no option `{glob}`");
+            }
+        }
         let witness = known.witness();
         let is_covered = |it: &&'static Operation| known.excuses(&witness, it, known.rules[0]);
         assert!(witness.operations.iter().any(is_covered), "{}", known.fault);

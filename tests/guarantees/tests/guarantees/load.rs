@@ -18,8 +18,11 @@ use crate::world::World;
 pub(crate) const LOW_RATE: f64 = 8.0;
 /// Leaves each operation at its own rate.
 pub(crate) const FULL_RATE: f64 = f64::INFINITY;
-/// A request that has not returned by then is recorded as never returning.
+/// A request that has not returned by then, and long after its timeout, is recorded as never
+/// returning.
 const PATIENCE: Duration = REATTACH_TIME.saturating_add(TIMEOUT.saturating_mul(2));
+/// Between two volleys. It is even, so that they start in odd milliseconds, unlike other requests.
+const VOLLEY_INTERVAL: Duration = ms(70);
 /// When a request is neglected: before it is sent, in transit, in its handler, or near its reply.
 const NEGLECT_AFTER: [Duration; 5] = [ms(0), ms(1), ms(50), ms(101), ms(150)];
 
@@ -61,13 +64,23 @@ pub(crate) async fn offer_from(
     InFlight(join_all(callers.into_iter().map(generate)).await)
 }
 
-/// Starts so many requests of each workload concurrently that each provider gets some.
-pub(crate) fn volley(world: &Arc<World>) -> InFlight {
-    let send = |caller: Caller| {
-        let count = caller.workload.operation.volley;
-        (0..count).map(|_| request(caller.clone(), UserMode::Attentive)).collect()
+/// Starts so many requests of each workload concurrently that each provider gets some, and repeats
+/// that for the operations that need a heavy load.
+pub(crate) async fn volleys(world: &Arc<World>) -> InFlight {
+    let send = async |caller: Caller| {
+        let operation = caller.workload.operation;
+        let mut requests = JoinSet::new();
+        for number in 0..operation.volleys {
+            if number > 0 {
+                sleep(VOLLEY_INTERVAL).await;
+            }
+            for _ in 0..operation.volley {
+                requests.spawn(request(caller.clone(), UserMode::Attentive));
+            }
+        }
+        requests
     };
-    InFlight(world.callers().into_iter().map(send).collect())
+    InFlight(join_all(world.callers().into_iter().map(send)).await)
 }
 
 /// Starts one request alongside the regular load.
@@ -107,7 +120,8 @@ async fn request(caller: Caller, mode: UserMode) {
 
     let mut reply = pin!(caller.send(Ticket::User(id)));
     let is_attentive = mode == UserMode::Attentive || id.is_multiple_of(2);
-    let patience = if is_attentive { PATIENCE } else { NEGLECT_AFTER[id % NEGLECT_AFTER.len()] };
+    let patience = PATIENCE.max(workload.history.lock().contract.timeout + 2 * TIMEOUT);
+    let patience = if is_attentive { patience } else { NEGLECT_AFTER[id % NEGLECT_AFTER.len()] };
     let mut outcome = timeout(patience, &mut reply).await.ok();
     if outcome.is_none() && !is_attentive {
         workload.history.lock().requests[id].is_neglected = true;

@@ -1,6 +1,6 @@
 //! The guarantee suite runs each [operation](operations) on each [path](paths) under each
-//! [condition](conditions), records a [history], and has the [checker] judge it. A [script] is
-//! also compared with a simpler twin. See `README.md`.
+//! [condition](conditions), with some [options]. It records a [history], and has the [checker] judge
+//! it. A [script] is also compared with a simpler twin. See `README.md`.
 
 mod access;
 mod cells;
@@ -11,6 +11,7 @@ mod known_failures;
 mod ledger;
 mod load;
 mod operations;
+mod options;
 mod overload;
 mod paths;
 mod report;

@@ -1,5 +1,6 @@
 //! Runs scenarios, compares their violations with the known failures, and reports the differences.
 
+use std::collections::BTreeMap;
 use std::panic;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -24,6 +25,8 @@ static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
 pub(crate) struct Report {
     known: &'static [KnownFailure],
     problems: Vec<String>,
+    /// The findings of each witness that has run, with or without its twins.
+    witnessed: BTreeMap<(String, bool), Vec<Finding>>,
 }
 
 impl Report {
@@ -39,7 +42,7 @@ impl Report {
             let level: tracing_subscriber::filter::LevelFilter = level.parse().unwrap();
             tracing_subscriber::fmt().with_max_level(level).without_time().init();
         }
-        Self { known, problems: Vec::new() }
+        Self { known, problems: Vec::new(), witnessed: BTreeMap::new() }
     }
 
     /// Runs cells of one path and condition concurrently, in one cluster.
@@ -61,7 +64,8 @@ impl Report {
 
     /// Checks that the product still has the fault.
     pub(crate) fn run_witness(&mut self, known: &KnownFailure) {
-        let (witness, rule) = (known.witness(), known.rules[0]);
+        let rule = known.rules[0];
+        let witness = Scenario { runs_twins: rule.needs_twin(), ..known.witness() };
         let shows_fault = |it: &Finding| {
             it.rule == rule && known.excuses(&witness, witness.operations[it.operation], rule)
         };
@@ -70,7 +74,15 @@ impl Report {
             _ if witness.has(Subject::Threads) => vec![witness.clone(); ATTEMPTS_ON_THREADS],
             _ => vec![witness.clone()],
         };
-        if !runs.iter().any(|it| self.run(it).iter().any(shows_fault)) {
+        let mut findings = |run: &Scenario| {
+            // One run may be the witness of several faults.
+            let key = (run.to_string(), run.runs_twins);
+            let earlier = self.witnessed.get(&key).filter(|_| !run.has(Subject::Threads));
+            let findings = earlier.cloned().unwrap_or_else(|| self.run(run));
+            self.witnessed.insert(key, findings.clone());
+            findings
+        };
+        if !runs.iter().any(|it| findings(it).iter().any(shows_fault)) {
             let fault = known.fault;
             self.add(format!(
                 "{witness} passes {rule:?}; if it is fixed, remove the entry: {fault}"
@@ -144,7 +156,7 @@ impl Report {
 }
 
 /// A violation, in a form that can leave the process of its run.
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Finding {
     /// An index into the operations of the scenario.
     operation: usize,

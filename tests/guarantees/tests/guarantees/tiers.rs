@@ -1,6 +1,7 @@
 //! Which cells and scenarios each tier runs.
 
 use std::env;
+use std::ops::Range;
 
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -44,7 +45,11 @@ fn rotating_cells() {
 #[ignore = "slow"]
 fn rotating_scripts() {
     isolate!();
-    run_scripts(rotate(parse(TWINS, 1), 4));
+    // The witnesses run on each commit.
+    let witnesses = Vec::from_iter(KNOWN_FAILURES.iter().map(|it| it.witness().to_string()));
+    let mut scripts = parse(TWINS, 1);
+    scripts.retain(|script| !witnesses.contains(&script.to_string()));
+    run_scripts(rotate(scripts, 4));
 }
 
 #[test]
@@ -101,7 +106,7 @@ fn same_seed_gives_the_same_histories() {
 fn nightly_cells() {
     isolate!();
     let patterns = env::var("CELLS").unwrap_or_else(|_| ALL_CELLS.into());
-    run(shard(patterns.split(' ').flat_map(runs).collect()));
+    run_with(shard(patterns.split(' ').flat_map(runs).collect()), nightly_seeds(1));
 }
 
 #[test]
@@ -109,8 +114,23 @@ fn nightly_cells() {
 fn nightly_random_scenarios() {
     isolate!();
     let mut report = Report::new(KNOWN_FAILURES);
-    seeds(1000).for_each(|seed| report.run_random(seed));
+    nightly_seeds(1000).for_each(|seed| report.run_random(seed));
     report.finish();
+}
+
+#[test]
+#[ignore = "nightly: 500 scripts with drawn options, or that of SEED"]
+fn nightly_draws() {
+    isolate!();
+    run_scripts(nightly_seeds(500).map(script::draw).collect());
+}
+
+#[test]
+#[ignore = "nightly: a provider freezes on real threads"]
+#[cfg(target_os = "linux")]
+fn nightly_threads() {
+    isolate!();
+    run_scripts(parse(script::NIGHTLY_THREADS, nightly_seeds(1).start));
 }
 
 #[test]
@@ -118,7 +138,8 @@ fn nightly_random_scenarios() {
 fn nightly_scripts() {
     isolate!();
     let texts = env::var("SCRIPTS").unwrap_or_else(|_| TWINS.join(" "));
-    run_scripts(seeds(1).flat_map(|seed| parse(&Vec::from_iter(texts.split(' ')), seed)).collect());
+    let texts = Vec::from_iter(texts.split(' '));
+    run_scripts(nightly_seeds(1).flat_map(|seed| parse(&texts, seed)).collect());
 }
 
 #[test]
@@ -126,7 +147,7 @@ fn nightly_scripts() {
 fn nightly_sweeps() {
     isolate!();
     let texts = env::var("SWEEPS").unwrap_or_else(|_| SWEEPS.join(" "));
-    let scripts = seeds(1).flat_map(|seed| parse(&Vec::from_iter(texts.split(' ')), seed));
+    let scripts = nightly_seeds(1).flat_map(|seed| parse(&Vec::from_iter(texts.split(' ')), seed));
     run_scripts(shard(scripts.flat_map(|it| sweeps::steps(&it)).collect()));
 }
 
@@ -184,17 +205,31 @@ fn shard<T>(mut runs: Vec<T>) -> Vec<T> {
 }
 
 fn run(runs: Vec<Vec<Cell>>) {
+    run_with(runs, seeds(1));
+}
+
+fn run_with(runs: Vec<Vec<Cell>>, seeds: Range<u64>) {
     assert!(!runs.is_empty(), "no cell is selected");
     let mut report = Report::new(KNOWN_FAILURES);
     for cells in runs {
-        seeds(1).for_each(|seed| report.run_cells(&cells, seed));
+        seeds.clone().for_each(|seed| report.run_cells(&cells, seed));
     }
     report.finish();
 }
 
 /// `SIM_SEEDS` seeds from `SEED` on.
-pub(crate) fn seeds(default_count: u64) -> impl Iterator<Item = u64> {
-    let (first, count) = env_number("SEED").map_or((1, default_count), |seed| (seed, 1));
+pub(crate) fn seeds(default_count: u64) -> Range<u64> {
+    seeds_from(1, default_count)
+}
+
+/// Without `SEED`, they begin at `NIGHTLY_SEED`, which `.ci/run` derives from the date.
+fn nightly_seeds(default_count: u64) -> Range<u64> {
+    seeds_from(env_number("NIGHTLY_SEED").unwrap_or(1), default_count)
+}
+
+fn seeds_from(default_first: u64, default_count: u64) -> Range<u64> {
+    let (first, count) =
+        env_number("SEED").map_or((default_first, default_count), |seed| (seed, 1));
     let count = env_number("SIM_SEEDS").unwrap_or(count);
     assert!(count > 0, "SIM_SEEDS must be at least 1");
     first..first + count

@@ -17,6 +17,7 @@ use crate::history::{
     Time,
 };
 use crate::operations::Operation;
+use crate::options::{DrawnOption, Effect};
 use crate::world::{Build, World};
 
 /// The provider that has the item of [`Ticket::RareItem`].
@@ -26,6 +27,8 @@ const SLOW_WORK_TIME: Duration = Duration::from_secs(2);
 /// An operation in one run.
 pub(crate) struct Workload {
     pub(crate) operation: &'static Operation,
+    /// All workloads of a run have the same.
+    pub(crate) options: Vec<&'static DrawnOption>,
     pub(crate) history: Mutex<History>,
     began: Instant,
     hot_row: tokio::sync::Mutex<()>,
@@ -35,9 +38,23 @@ pub(crate) struct Workload {
 
 impl Workload {
     pub(crate) fn new(operation: &'static Operation) -> Arc<Self> {
+        Self::with_options(operation, Vec::new())
+    }
+
+    pub(crate) fn with_options(
+        operation: &'static Operation,
+        options: Vec<&'static DrawnOption>,
+    ) -> Arc<Self> {
         let history = Mutex::new(History::new(operation.contract));
         let (hot_row, values) = Default::default();
-        Arc::new(Self { operation, history, began: Instant::now(), hot_row, values })
+        let workload = Self { operation, options, history, began: Instant::now(), hot_row, values };
+
+        for effect in workload.effects() {
+            if let Effect::Promise(apply) = effect {
+                apply(&mut workload.history.lock());
+            }
+        }
+        Arc::new(workload)
     }
 
     pub(crate) fn now(&self) -> Time {
@@ -102,8 +119,11 @@ impl Caller {
     /// Records that a numbered cast of the request has returned `Ok`.
     pub(crate) fn count_cast(&self, ticket: Ticket) {
         self.workload.request(ticket, |request| {
+            let now = self.workload.now();
+            let began = request.progressed.max(request.started + request.startup);
             request.casts += 1;
-            request.progressed = self.workload.now();
+            request.longest_cast = request.longest_cast.max(now - began);
+            request.progressed = now;
         });
     }
 
@@ -253,6 +273,9 @@ impl RunningHandler {
 
     /// Does a part of the work.
     pub(crate) async fn step(&mut self, time: Duration) -> Result<(), String> {
+        if matches!(*self.provider.behaviour.borrow(), Behaviour::Errors | Behaviour::Panics) {
+            self.record(|execution| execution.has_failed = true);
+        }
         self.provider.misbehave().await?;
         drop(self.provider.is_holding.wait_for(|is_holding| !is_holding).await);
         let row = &self.provider.workload.hot_row;

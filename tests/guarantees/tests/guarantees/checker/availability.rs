@@ -12,7 +12,9 @@ use crate::history::FaultKind::{
     BadHandlers, Crash, Intermediary, Maintenance, Neighbour, Partition, Shutdown,
     TopologyConflict, Withdrawal,
 };
-use crate::history::{Completion, FaultKind, History, ProviderId, Request, Targets, Time};
+use crate::history::{
+    Completion, DETECTION_TIME, Fault, FaultKind, History, ProviderId, Request, Targets, Time,
+};
 
 /// The share of requests that may fail after a fault was detected, because they probe it.
 const PROBE_SHARE: f64 = 0.02;
@@ -82,6 +84,24 @@ pub(super) fn graceful_change(history: &History) -> Verdict {
             && request.can_succeed()
             && ((is_interrupted && !history.contract.cancels_losers)
                 || has_failed(history, request))
+    })
+}
+
+/// A call in flight survives an outage within the acceptable pause, if its timeout allows that.
+pub(super) fn pause_is_survived(history: &History) -> Verdict {
+    forbid(history, "failed in an outage within the acceptable pause", |request| {
+        let deadline = request.started + history.contract.timeout;
+        let is_survivable = |fault: &Fault| {
+            request.started < fault.at
+                && fault.ended.is_some_and(|ended| {
+                    ended < fault.at + history.setting.acceptable_pause
+                        && ended + DETECTION_TIME < deadline
+                })
+        };
+        request.can_succeed()
+            && request.success().is_none()
+            && is_only_under(history, request, &[Partition])
+            && faults(history, request).all(is_survivable)
     })
 }
 

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::timeline::{has_exited, suffers};
+use super::timeline::{faults, has_exited, suffers};
 use super::{Verdict, Violation, forbid};
-use crate::history::{FaultKind, Gap, History, Publication, Request};
+use crate::history::{FaultKind, Gap, History, PROPAGATION_TIME, Publication, Request};
 
 /// A subscriber gets each event that is published after it has subscribed, or a notice of its loss.
 /// Only the last events may vanish: before the subscriber exits, or the publisher crashes, or it
@@ -102,6 +102,21 @@ pub(super) fn queue_order(history: &History) -> Verdict {
     forbid(history, "were overtaken in their queue", |request| {
         history.requests[request.id..].iter().filter_map(start).any(|at| Some(at) < start(request))
     })
+}
+
+/// A new subscription gets the newest retained event of a key, or none.
+pub(super) fn retained_is_newest(history: &History) -> Verdict {
+    let Some((subscribed, got)) = history.retained else { return Ok(()) };
+    let mut later = history.publications.iter().skip_while(|it| it.request != got).skip(1);
+    // During a fault, the previous publisher may not hear that its event was replaced.
+    let replacement = later.find(|it| {
+        it.at + PROPAGATION_TIME <= subscribed
+            && faults(history, &history.requests[it.request]).next().is_none()
+    });
+
+    let Some(replacement) = replacement else { return Ok(()) };
+    let summary = format!("a subscription at {subscribed:.3?} got an event that had been replaced");
+    Err(Violation { summary, witnesses: vec![got, replacement.request] })
 }
 
 /// The number of events that these notices report.

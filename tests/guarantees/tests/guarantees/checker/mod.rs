@@ -2,9 +2,11 @@
 //! and knows no operation, path or condition by name.
 
 mod availability;
+mod conservation;
 mod coverage;
 mod events;
 mod exclusion;
+mod isolation;
 mod multicast;
 mod permitted;
 mod registers;
@@ -20,6 +22,7 @@ mod twins;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::availability::shunned_provider;
+pub(crate) use self::conservation::is_unfinished;
 pub(crate) use self::twins::compare;
 use crate::history::{Completion, History, Request, RequestId};
 
@@ -43,6 +46,11 @@ pub(crate) enum Rule {
     MissedInPlace,
     EventOrder,
     QueueOrder,
+    RetainedIsNewest,
+    HeldWorkSurvives,
+    LossesAreCounted,
+    CountsAreBounded,
+    PluginsOutliveCalls,
     OneActorPerKey,
     ActorOrder,
     LockIsExclusive,
@@ -55,7 +63,9 @@ pub(crate) enum Rule {
     Failover,
     Avoidance,
     GracefulChange,
+    PauseIsSurvived,
     Isolation,
+    FaultIsolation,
     Convergence,
     Recovery,
     FairShare,
@@ -67,6 +77,12 @@ pub(crate) enum Rule {
     NewVersionGivesMore,
     PathIsTransparent,
     GracefulIsInvisible,
+}
+
+impl Rule {
+    pub(crate) fn needs_twin(self) -> bool {
+        RULES.iter().all(|(rule, _)| *rule != self)
+    }
 }
 
 type Verdict = Result<(), Violation>;
@@ -91,6 +107,11 @@ const RULES: &[(Rule, Check)] = &[
     (Rule::MissedInPlace, events::missed_in_place),
     (Rule::EventOrder, events::event_order),
     (Rule::QueueOrder, events::queue_order),
+    (Rule::RetainedIsNewest, events::retained_is_newest),
+    (Rule::HeldWorkSurvives, conservation::held_work_survives),
+    (Rule::LossesAreCounted, conservation::losses_are_counted),
+    (Rule::CountsAreBounded, conservation::counts_are_bounded),
+    (Rule::PluginsOutliveCalls, conservation::plugins_outlive_calls),
     (Rule::OneActorPerKey, exclusion::one_actor_per_key),
     (Rule::ActorOrder, exclusion::actor_order),
     (Rule::LockIsExclusive, exclusion::lock_is_exclusive),
@@ -103,7 +124,9 @@ const RULES: &[(Rule, Check)] = &[
     (Rule::Failover, availability::failover),
     (Rule::Avoidance, availability::avoidance),
     (Rule::GracefulChange, availability::graceful_change),
+    (Rule::PauseIsSurvived, availability::pause_is_survived),
     (Rule::Isolation, availability::isolation),
+    (Rule::FaultIsolation, isolation::fault_isolation),
     (Rule::Convergence, availability::convergence),
     (Rule::Recovery, availability::recovery),
     (Rule::FairShare, routing::fair_share),
@@ -113,8 +136,14 @@ const RULES: &[(Rule, Check)] = &[
 ];
 
 /// The rules that depend on the speed of the machine, unless time is virtual.
-const TIMED_RULES: &[Rule] =
-    &[Rule::Deadlines, Rule::HandlerDeadline, Rule::Isolation, Rule::Recovery, Rule::FairShare];
+const TIMED_RULES: &[Rule] = &[
+    Rule::Deadlines,
+    Rule::HandlerDeadline,
+    Rule::Isolation,
+    Rule::FaultIsolation,
+    Rule::Recovery,
+    Rule::FairShare,
+];
 
 #[derive(Debug)]
 pub(crate) struct Violation {

@@ -7,8 +7,12 @@ use super::twins::Difference::{
 };
 use super::twins::{Case, is_harmed};
 use crate::history::{
-    Completion, Fault, FaultKind, History, PROPAGATION_TIME, PROVIDERS, Request, Targets,
+    Completion, DETECTION_TIME, Fault, FaultKind, History, PROPAGATION_TIME, PROVIDERS, Request,
+    Targets, Time,
 };
+
+/// A request that has left an intermediary reaches its handler within this time.
+const TRANSIT_TIME: Time = Time::from_millis(100);
 
 pub(super) struct Row {
     /// `None` if the row applies to every comparison.
@@ -68,10 +72,13 @@ pub(super) const PERMITTED: &[Row] = &[
     Row {
         rule: Some(PathIsTransparent),
         differences: &[Failure, Loss],
-        condition: "a fault of a bridge or a hub touched the request, and its caller awaits a reply",
+        condition: "it is a call that needs a faulty hub because its caller or its target is a leaf \
+                    of that hub; or it is not `idempotent`, and may have entered a faulty bridge or \
+                    hub in the first ten seconds of the fault",
         applies: |case| {
             case.history.contract.completion == Completion::Replied
-                && touching(case).any(|it| it.kind == FaultKind::Intermediary)
+                && touching(case)
+                    .any(|it| it.kind == FaultKind::Intermediary && is_tied_to_hop(case, it))
         },
     },
     Row {
@@ -98,6 +105,31 @@ pub(super) const PERMITTED: &[Row] = &[
         },
     },
 ];
+
+/// Whether the call used the faulty intermediary, and could not be retried through another.
+fn is_tied_to_hop(case: &Case<'_>, fault: &Fault) -> bool {
+    let &Case { history, request, .. } = case;
+    if history.setting.is_caller_leaf {
+        return fault.leaves.contains(&None);
+    }
+    if history.contract.targets == Targets::All {
+        return case.omitted().iter().all(|target| fault.leaves.contains(target));
+    }
+    let is_behind_hop = |id| fault.leaves.contains(&Some(id));
+    if request.holder.map_or_else(|| (0..PROVIDERS).all(is_behind_hop), is_behind_hop) {
+        return true;
+    }
+
+    // A handler that starts during the fault got its request through another intermediary.
+    let blocked = fault.at + TRANSIT_TIME..fault.ended.unwrap_or(Time::MAX);
+    let has_bypassed_hop = request.executions.iter().any(|it| blocked.contains(&it.started));
+    let error = request.returned.as_ref().and_then(|(_, outcome)| outcome.error.as_ref());
+    let may_have_run = error.is_some_and(|error| error.executed != Some(false));
+    !history.contract.is_idempotent
+        && may_have_run
+        && !has_bypassed_hop
+        && request.started < fault.at + DETECTION_TIME
+}
 
 fn is_graceful(fault: &Fault) -> bool {
     matches!(fault.kind, FaultKind::Shutdown | FaultKind::Withdrawal | FaultKind::Maintenance)

@@ -13,8 +13,9 @@ const MAX_POOLED_BYTES: isize = 8 * (256 << 10);
 /// Tasks and memory return to their baseline when the load ends, and when the nodes stop.
 pub(super) fn no_leaks(history: &History) -> Verdict {
     let pooled = if history.contract.has_long_messages { MAX_POOLED_BYTES } else { 0 };
+    let heap_bytes = MAX_GROWTH_WHEN_IDLE.heap_bytes + history.contract.logged_bytes as isize;
     for (state, growth, limit) in [
-        ("idle", history.growth_when_idle, MAX_GROWTH_WHEN_IDLE),
+        ("idle", history.growth_when_idle, Usage { heap_bytes, ..MAX_GROWTH_WHEN_IDLE }),
         ("stopped", history.growth_when_stopped, MAX_GROWTH_WHEN_STOPPED),
     ] {
         if growth.tasks > limit.tasks || growth.heap_bytes > limit.heap_bytes + pooled {

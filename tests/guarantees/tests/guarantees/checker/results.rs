@@ -71,7 +71,7 @@ pub(super) fn at_most_once(history: &History) -> Verdict {
     })
 }
 
-/// A request returns by its deadline, and no handler runs for longer than the timeout.
+/// Each await of a caller returns by its deadline, and no handler runs for longer than the timeout.
 pub(super) fn deadlines(history: &History) -> Verdict {
     forbid(history, "outlasted their deadline", |request| {
         let is_late = |started: Duration, ended: Option<Duration>| {
@@ -94,7 +94,7 @@ pub(super) fn deadlines(history: &History) -> Verdict {
         let is_caller_late = is_late(
             opened.map_or(sent, |at| at.max(sent)),
             request.returned.as_ref().map(|it| it.0),
-        );
+        ) || request.longest_cast > history.contract.timeout + DEADLINE_MARGIN;
         let misses_cancellation = |handler: &Execution| {
             let mut partitions = history.faults.iter().filter(|it| it.kind.disconnects());
             is_stream

@@ -12,15 +12,18 @@ use crate::history::{Exit, FaultKind, History, PROPAGATION_TIME, Replica, Time, 
 const CRASH_WINDOW: Duration = Duration::from_secs(1);
 
 /// After `synced()`, a replica has what the other replicas had when it started, in memory or on
-/// disk, unless it may not have reached them.
+/// disk. During a partition, it has what they had before any partition.
 pub(super) fn synced_means_whole(history: &History) -> Verdict {
     for reader in &history.replicas {
         let Some((synced, contents)) = &reader.synced else { continue };
-        let Some(settled) = reader.process.started.checked_sub(PROPAGATION_TIME) else { continue };
         let is_partition = |kind| matches!(kind, FaultKind::Partition | FaultKind::Intermediary);
-        if has_fault(history, is_partition, settled..=*synced) {
-            continue;
+        let mut since = reader.process.started;
+        if has_fault(history, is_partition, since.saturating_sub(PROPAGATION_TIME)..=*synced) {
+            let partitions = history.faults.iter().filter(|fault| is_partition(fault.kind));
+            since = partitions.map(|fault| fault.at).fold(since, Time::min);
         }
+        let Some(settled) = since.checked_sub(PROPAGATION_TIME) else { continue };
+
         let sources = (history.replicas.iter())
             .filter(|it| it.process.started <= settled && exit(history, it).began > *synced);
         let mut lacking = BTreeSet::new();

@@ -8,7 +8,7 @@ use nebula::testing::ms;
 use tokio::time::sleep;
 
 use super::strike::strike_through;
-use crate::history::{FaultKind, PROPAGATION_TIME, Targets};
+use crate::history::{FaultKind, PROPAGATION_TIME};
 use crate::world::{FaultId, Running, World};
 
 /// The time for traffic to move to the other intermediary. The members need 10 s to detect the
@@ -49,16 +49,10 @@ pub(super) async fn restart(world: Arc<World>) {
 pub(super) async fn isolate(world: Arc<World>) {
     start_spares(&world).await;
     let (victim, _) = strike_one(&world, FaultKind::Intermediary).await;
-    if !world.path.service_suffix.is_empty() {
-        // An import of events moves to another bridge only if its bridge stops or crashes.
-        world.record(|history, _| {
-            if !history.contract.cancels_handlers
-                || history.contract.targets == Targets::Subscribers
-            {
-                history.faults.last_mut().unwrap().detected = Duration::MAX;
-            }
-        });
-    }
+    cut_off(&world, &victim);
+}
+
+pub(super) fn cut_off(world: &World, victim: &Running) {
     let mut members = Vec::from_iter(world.intermediaries().iter().map(|it| it.nodes[0].clone()));
     if world.path.has_leaf_providers {
         members.push(world.origin());

@@ -111,7 +111,7 @@ pub(super) async fn stalled_reader(world: Arc<World>) {
         let reader = match caller.workload.operation.name {
             "event" => erase(provider.subscribe::<Notice>().buffer(1).await),
             "feed" => erase(caller.node.subscribe::<Update>().buffer(1).await),
-            _ => with_client!(caller, |it| erase(it.flood().await)),
+            _ => with_client!(caller, Ticket::Neighbour, |it| erase(it.flood().await)),
         };
         let has_other_faults = caller.workload.history.lock().faults.len() > 1;
         assert!(reader.is_some() || has_other_faults, "the neighbour cannot start to read");
@@ -128,7 +128,10 @@ pub(super) async fn search(world: Arc<World>) {
     loop {
         for caller in world.callers() {
             let search = async move {
-                drop(with_client!(caller, |it| it.locate(Ticket::RareItem).first().await));
+                drop(with_client!(caller, Ticket::Neighbour, |it| it
+                    .locate(Ticket::RareItem)
+                    .first()
+                    .await));
             };
             searches.spawn(search);
         }

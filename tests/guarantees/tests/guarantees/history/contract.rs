@@ -13,6 +13,8 @@ pub(crate) struct Contract {
     pub(crate) has_replica_set: bool,
     pub(crate) completion: Completion,
     pub(crate) is_idempotent: bool,
+    /// Whether the sender keeps a request in its queue until a handler has returned.
+    pub(crate) is_held_by_sender: bool,
     /// Whether one queue feeds one handler, so that requests start in their order.
     pub(crate) is_ordered: bool,
     /// The items that a stream carries, in either direction.
@@ -37,6 +39,9 @@ pub(crate) struct Contract {
     pub(crate) ignores_lost_holders: bool,
     /// Whether messages are so long that the codec pools their buffers.
     pub(crate) has_long_messages: bool,
+    /// The size of all requests together, if the logs of the path keep so much of them that it
+    /// would look like a leak.
+    pub(crate) logged_bytes: usize,
     /// The number of healthy providers that can carry the load.
     pub(crate) min_providers: usize,
 }
@@ -47,6 +52,7 @@ impl Contract {
         has_replica_set: false,
         completion: Completion::Replied,
         is_idempotent: false,
+        is_held_by_sender: false,
         is_ordered: false,
         items: &[],
         latency: WORK_TIME,
@@ -59,6 +65,7 @@ impl Contract {
         survivable_losses: usize::MAX,
         ignores_lost_holders: false,
         has_long_messages: false,
+        logged_bytes: 0,
         min_providers: 1,
     };
 

@@ -41,6 +41,12 @@ pub(crate) struct History {
     /// In the order of publishing.
     pub(crate) publications: Vec<Publication>,
     pub(crate) subscriptions: Vec<Subscription>,
+    /// When a new subscription began at the end of the run, and the retained event that it got.
+    pub(crate) retained: Option<(Time, RequestId)>,
+    /// The sender's own account of the requests that it has accepted, at the end of the run.
+    pub(crate) tally: Option<Tally>,
+    /// The calls that reached a plugin after it had stopped.
+    pub(crate) late_hooks: Vec<(Time, ProviderId)>,
     /// In the order of activation.
     pub(crate) actors: Vec<Tenure>,
     /// In the order of acquisition.
@@ -101,7 +107,7 @@ impl History {
     }
 }
 
-/// What the path changes about the guarantees.
+/// What the path and the options change about the guarantees.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Setting {
     /// Whether the run has real threads and a real clock, so that no rule may depend on times.
@@ -126,6 +132,23 @@ pub(crate) struct Setting {
     pub(crate) is_caller_leaf: bool,
     /// Whether a request waits for the leaves of a lost hub, which may include its caller.
     pub(crate) waits_for_leaves: bool,
+    /// The requests in flight survive a shorter outage.
+    pub(crate) acceptable_pause: Duration,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Tally {
+    pub(crate) lost: u64,
+    /// `u64::MAX` if the sender's record does not cover the whole run.
+    pub(crate) pending: u64,
+}
+
+/// What determines the provider of a request.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Route {
+    Provider(ProviderId),
+    /// In a healthy cluster, all requests with this key go to the same provider.
+    Key(usize),
 }
 
 /// The time in which a provider should exist, and so counts towards a total.
@@ -145,6 +168,8 @@ pub(crate) struct Request {
     pub(crate) startup: Duration,
     /// The only provider that has the requested item, if the providers have different data.
     pub(crate) holder: Option<ProviderId>,
+    /// `None` if load balancing chooses.
+    pub(crate) route: Option<Route>,
     /// Whether the caller dropped the request, or stopped polling it for a while.
     pub(crate) is_neglected: bool,
     /// Whether the source of the request's input stream fails.
@@ -155,6 +180,8 @@ pub(crate) struct Request {
     pub(crate) executions: Vec<Execution>,
     /// How many numbered casts of the request returned `Ok`.
     pub(crate) casts: usize,
+    /// The longest time that one of those casts took to return.
+    pub(crate) longest_cast: Duration,
     /// The numbers of the calls that the request pipelined, in the order in which they ran.
     pub(crate) steps: Vec<u32>,
 }
@@ -232,6 +259,8 @@ pub(crate) struct Execution {
     /// When the handler returned, panicked or was dropped.
     pub(crate) ended: Option<Time>,
     pub(crate) is_complete: bool,
+    /// Whether the handler returned its own error, or panicked.
+    pub(crate) has_failed: bool,
 }
 
 /// The crash or the shutdown of a provider.
@@ -293,6 +322,8 @@ pub(crate) struct Gap {
 pub(crate) struct Fault {
     pub(crate) kind: FaultKind,
     pub(crate) providers: Vec<ProviderId>,
+    /// In a script, the leaves of a faulty hub when the fault began. `None` is the caller.
+    pub(crate) leaves: Vec<Option<ProviderId>>,
     pub(crate) at: Time,
     /// Since when the suite held handlers back, so that the fault would hit them.
     pub(crate) armed: Time,
@@ -312,6 +343,7 @@ impl Fault {
         Self {
             kind,
             providers,
+            leaves: Vec::new(),
             at,
             armed: at,
             ended: None,

@@ -87,7 +87,7 @@ async fn call(caller: Caller, ticket: Ticket) -> Outcome {
 }
 
 async fn read(caller: &Caller, ticket: Ticket, providers: &Providers, began: Instant) -> Outcome {
-    let client = service::client(caller);
+    let client = service::client(caller, ticket);
     // The lookup and the call each have a timeout, but are one request.
     let remaining = TIMEOUT.saturating_sub(began.elapsed());
     let read = client.read(ticket).timeout(remaining).among(providers).failover_if(Result::is_err);

@@ -30,6 +30,16 @@ pub(super) const EVENT: Operation = Operation {
     ..Operation::new("event", |it, ticket| publish_notice(it, ticket).boxed())
 };
 
+/// The caller publishes about twice as fast as the only subscriber reads, which applies backpressure.
+pub(super) const LAGGING_EVENT: Operation = Operation {
+    name: "lagging_event",
+    contract: Contract { latency: WORK_TIME.saturating_mul(100), ..EVENT.contract },
+    volley: 2,
+    volleys: 60,
+    serve: |node, provider| subscribe_losslessly(node, provider).boxed(),
+    ..EVENT
+};
+
 /// Handlers on the providers publish in turn, and the caller subscribes.
 pub(super) const FEED: Operation = Operation {
     contract: CONTRACT,
@@ -112,6 +122,20 @@ async fn subscribe_to_notices(node: Node, mut provider: Provider) {
         while let Some(item) = notices.next().await {
             inbox.record(item.map(|notice| notice.ticket).map_err(|missed| missed.count));
             provider.misbehave().await.expect("a subscriber can only be slow or hang");
+        }
+    });
+}
+
+async fn subscribe_losslessly(node: Node, provider: Provider) {
+    if provider.id != 0 {
+        return;
+    }
+    let mut notices = node.subscribe::<Notice>().key(USER_KEY).buffer(4).lossless().await.unwrap();
+    let inbox = Inbox::new(&provider.workload, provider.process());
+    tokio::spawn(async move {
+        while let Some(item) = notices.next().await {
+            inbox.record(item.map(|notice| notice.ticket).map_err(|missed| missed.count));
+            tokio::time::sleep(WORK_TIME * 2 / 3).await;
         }
     });
 }

@@ -24,7 +24,7 @@ async fn start_runner(caller: Caller) {
 async fn enqueue(caller: Caller, ticket: Ticket) -> Outcome {
     let jobs: Jobs = caller.world.get().unwrap();
     // By default, an attempt may hang for 30 minutes.
-    match jobs.add(client(&caller).read(ticket).timeout(TIMEOUT)).await {
+    match jobs.add(client(&caller, ticket).read(ticket).timeout(TIMEOUT)).await {
         Ok(_) => Outcome::ok(),
         Err(error) => Outcome::failed(Some(false), error),
     }

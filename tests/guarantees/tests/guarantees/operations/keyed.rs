@@ -75,6 +75,7 @@ fn key_among(keys: usize, ticket: Ticket) -> usize {
 
 async fn serve(node: Node, provider: Provider, leave_time: Duration) {
     let name = provider.workload.operation.name;
+    let configurer = provider.clone();
     let load = move |key: String| {
         let tenure = provider.begin_tenure(|it| &mut it.actors, key, None);
         std::future::ready(Ok::<_, String>(Actor {
@@ -83,7 +84,9 @@ async fn serve(node: Node, provider: Provider, leave_time: Duration) {
             leave_time,
         }))
     };
-    node.serve(Service::keyed(load).name(name).open_to_leaves()).await.unwrap();
+    node.serve(configurer.configure(Service::keyed(load)).name(name).open_to_leaves())
+        .await
+        .unwrap();
 }
 
 async fn call(caller: Caller, ticket: Ticket) -> Outcome {

@@ -1,15 +1,19 @@
 //! The first dimension: what a user does.
 
+pub(crate) mod annotated;
 mod backlogs;
 mod calls;
 mod dht;
 pub(crate) mod events;
+mod hot_actor;
 mod jobs;
 pub(crate) mod keyed;
+mod leaders;
 pub(crate) mod locks;
 mod multicast;
 mod private;
 mod queue_groups;
+mod retained;
 pub(crate) mod service;
 mod shared_state;
 mod streams;
@@ -80,6 +84,17 @@ pub(crate) const SCRIPTED_OPERATIONS: &[Operation] = &[
     shared_state::BUSY_SHARED,
     shared_state::LARGE_SHARED,
     shared_state::PERSISTED,
+    calls::BUSY_CASTS,
+    calls::BUSY_IDEMPOTENT,
+    annotated::ANNOTATED,
+    queue_groups::IDEMPOTENT_GROUP,
+    queue_groups::BULKY_GROUP,
+    queue_groups::COARSE_GROUP,
+    events::LAGGING_EVENT,
+    retained::RETAINED,
+    hot_actor::HOT_EXCLUSIVE,
+    leaders::SINGLETON,
+    leaders::PERIODIC,
 ];
 
 pub(crate) struct Operation {
@@ -90,6 +105,8 @@ pub(crate) struct Operation {
     pub(crate) rate: u32,
     /// The number of concurrent requests that a script has in flight when its first fault begins.
     pub(crate) volley: usize,
+    /// How many volleys a script sends, at about 14 per second.
+    pub(crate) volleys: usize,
     /// How long a handler works.
     pub(crate) work_time: Duration,
     /// The same requests without an option that guarantees more.
@@ -104,6 +121,8 @@ pub(crate) struct Operation {
     /// Runs once on the caller, before the first request.
     pub(crate) prepare: fn(Caller) -> Task,
     pub(crate) request: fn(Caller, Ticket) -> Task<Outcome>,
+    /// Runs once on the caller before the final shutdown, and records what the nodes then report.
+    pub(crate) audit: fn(Caller) -> Task,
 }
 
 impl Operation {
@@ -114,6 +133,7 @@ impl Operation {
             contract: Contract::CALL,
             rate: 20,
             volley: 12,
+            volleys: 1,
             work_time: WORK_TIME,
             simpler: None,
             is_variant: false,
@@ -121,6 +141,7 @@ impl Operation {
             serve: |node, provider| service::serve(node, provider).boxed(),
             prepare: |_| async {}.boxed(),
             request,
+            audit: |_| async {}.boxed(),
         }
     }
 

@@ -90,7 +90,7 @@ fn replicas(caller: &Caller, ticket: Ticket) -> Vec<String> {
 }
 
 async fn among(caller: Caller, ticket: Ticket) -> Outcome {
-    with_client!(caller, |it| it
+    with_client!(caller, ticket, |it| it
         .read(ticket)
         .among(replicas(&caller, ticket))
         .failover_if(Result::is_err)
@@ -99,7 +99,7 @@ async fn among(caller: Caller, ticket: Ticket) -> Outcome {
 }
 
 async fn among_quorum(caller: Caller, ticket: Ticket) -> Outcome {
-    from_votes(&with_client!(caller, |it| it
+    from_votes(&with_client!(caller, ticket, |it| it
         .read(ticket)
         .among(replicas(&caller, ticket))
         .quorum(majority())
@@ -120,11 +120,12 @@ async fn prepare_rolling(caller: Caller) {
 }
 
 async fn all(caller: Caller, ticket: Ticket) -> Outcome {
-    with_client!(caller, |it| it.write(ticket).all().await).map_or_else(not_sent, from_replies)
+    with_client!(caller, ticket, |it| it.write(ticket).all().await)
+        .map_or_else(not_sent, from_replies)
 }
 
 async fn among_all(caller: Caller, ticket: Ticket) -> Outcome {
-    with_client!(caller, |it| it.write(ticket).among(replicas(&caller, ticket)).all().await)
+    with_client!(caller, ticket, |it| it.write(ticket).among(replicas(&caller, ticket)).all().await)
         .map_or_else(not_sent, from_replies)
 }
 
@@ -132,7 +133,7 @@ async fn rolling(caller: Caller, ticket: Ticket) -> Outcome {
     let rejected = ticket.request().filter(|id| id % 4 == 3).map(|id| id % PROVIDERS);
     let is_accepted = move |receipt: &Receipt| Some(receipt.provider) != rejected;
     // The timeout applies to each node, and there are at most two rounds.
-    let result = with_client!(caller, |it| {
+    let result = with_client!(caller, ticket, |it| {
         let call = it.write(ticket).timeout(TIMEOUT / 2).all().rolling(4);
         call.success(is_accepted).max_failures(usize::MAX).await
     });
@@ -142,7 +143,7 @@ async fn rolling(caller: Caller, ticket: Ticket) -> Outcome {
 }
 
 async fn rolling_stream(caller: Caller, ticket: Ticket) -> Outcome {
-    let result = with_client!(caller, |it| {
+    let result = with_client!(caller, ticket, |it| {
         let call = || it.install(ticket, nebula::stream::iter(ITEMS)).timeout(TIMEOUT / 2);
         nebula::call::rolling_upload(4, call).max_failures(usize::MAX).await
     });
@@ -166,12 +167,12 @@ fn from_replies(replies: Replies<Receipt, String>) -> Outcome {
 }
 
 async fn first(caller: Caller, ticket: Ticket) -> Outcome {
-    from_first(&with_client!(caller, |it| it.write(ticket).first().await))
+    from_first(&with_client!(caller, ticket, |it| it.write(ticket).first().await))
 }
 
 async fn search(caller: Caller, ticket: Ticket) -> Outcome {
     caller.place_item(ticket);
-    from_first(&with_client!(caller, |it| it.locate(ticket).first().await))
+    from_first(&with_client!(caller, ticket, |it| it.locate(ticket).first().await))
 }
 
 fn from_first(result: &Result<Reply<Receipt>, FirstError<Receipt, String>>) -> Outcome {
@@ -185,7 +186,7 @@ fn from_first(result: &Result<Reply<Receipt>, FirstError<Receipt, String>>) -> O
 }
 
 async fn quorum(caller: Caller, ticket: Ticket) -> Outcome {
-    from_votes(&client(&caller).write(ticket).quorum(majority()).await)
+    from_votes(&client(&caller, ticket).write(ticket).quorum(majority()).await)
 }
 
 fn from_votes(result: &Result<Votes<Receipt, String>, QuorumError<Receipt, String>>) -> Outcome {

@@ -7,13 +7,20 @@ use nebula::pubsub::{Event, PublishError, Published, Received};
 use nebula::testing::ms;
 use nebula::{Node, event, service};
 use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
 
 use super::Operation;
-use crate::history::{Completion, Contract, Outcome, Targets};
+use crate::checker::is_unfinished;
+use crate::history::{Completion, Contract, Outcome, Tally, Targets};
 use crate::workload::{Caller, Provider, Ticket};
+use crate::world::provider_id;
+
+/// A node's record of work advances in steps of this length, and has six of them.
+const RECORD_STEP: Duration = ms(5000);
 
 const CONTRACT: Contract = Contract {
     targets: Targets::Listed,
+    is_held_by_sender: true,
     cancels_handlers: false,
     min_providers: 2,
     ..Contract::CALL
@@ -24,7 +31,20 @@ pub(super) const GROUP: Operation = Operation {
     // Two workers can keep up with this rate.
     rate: 15,
     serve: |node, provider| join(node, provider, |chore: &Chore| chore.0).boxed(),
+    audit: |caller| count_losses(caller, "Chore@workers").boxed(),
     ..Operation::new("group", |it, ticket| publish(it, ticket).boxed())
+};
+
+/// An event may go to another worker although its handler has started. The load lasts for some
+/// seconds, so that each worker gets events after a slow change.
+pub(super) const IDEMPOTENT_GROUP: Operation = Operation {
+    contract: Contract { is_idempotent: true, ..GROUP.contract },
+    rate: GROUP.rate,
+    volley: 2,
+    volleys: 50,
+    serve: |node, provider| join(node, provider, |invoice: &Invoice| invoice.0).boxed(),
+    audit: |caller| count_losses(caller, "Invoice@workers").boxed(),
+    ..Operation::variant("idempotent_group", |it, ticket| publish_invoice(it, ticket).boxed())
 };
 
 pub(super) const ACKED_GROUP: Operation = Operation {
@@ -41,8 +61,33 @@ pub(super) const LONE_GROUP: Operation = Operation {
     rate: 1,
     volley: 80,
     work_time: ms(50),
-    serve: |node, provider| join_alone(node, provider).boxed(),
+    serve: |node, provider| join_alone(node, provider, |parcel: &Parcel| parcel.0).boxed(),
     ..Operation::variant("lone_group", |it, ticket| publish_parcel(it, ticket).boxed())
+};
+
+/// The only worker gets three times what the queue of a group holds, but less than a bridge logs.
+pub(super) const BULKY_GROUP: Operation = Operation {
+    contract: Contract {
+        latency: ms(20_000),
+        timeout: ms(20_000),
+        has_long_messages: true,
+        logged_bytes: 12_000_000,
+        ..GROUP.contract
+    },
+    rate: 0,
+    volley: 120,
+    work_time: ms(150),
+    serve: |node, provider| join_alone(node, provider, |scan: &Scan| scan.0).boxed(),
+    ..Operation::variant("bulky_group", |it, ticket| publish_scan(it, ticket).boxed())
+};
+
+/// The same with so few events that each takes a tenth of that queue.
+pub(super) const COARSE_GROUP: Operation = Operation {
+    name: "coarse_group",
+    contract: Contract { logged_bytes: 8_000_000, ..BULKY_GROUP.contract },
+    volley: 20,
+    work_time: ms(800),
+    ..BULKY_GROUP
 };
 
 /// Longer than the handlers of other operations, for which a shutdown would also wait.
@@ -83,14 +128,22 @@ struct Order(Ticket);
 #[derive(Debug, Deserialize, Serialize)]
 struct Parcel(Ticket);
 
+#[event(from_leaves, idempotent)]
+#[derive(Debug, Deserialize, Serialize)]
+struct Invoice(Ticket);
+
+#[event]
+#[derive(Debug, Deserialize, Serialize)]
+struct Scan(Ticket, String);
+
 async fn join<E: Event>(node: Node, provider: Provider, ticket: fn(&E) -> Ticket) {
     let handle = move |event: Received<E>| provider.begin(ticket(&event)).work().map_ok(|_| ());
     node.subscribe::<E>().group("workers").each(handle).await.unwrap();
 }
 
-async fn join_alone(node: Node, provider: Provider) {
+async fn join_alone<E: Event>(node: Node, provider: Provider, ticket: fn(&E) -> Ticket) {
     if provider.id == 0 {
-        join(node, provider, |parcel: &Parcel| parcel.0).await;
+        join(node, provider, ticket).await;
     }
 }
 
@@ -108,6 +161,36 @@ async fn join_with_journal(node: Node, provider: Provider) {
         }
     };
     node.subscribe::<Errand>().group("workers").concurrency(64).each(handle).await.unwrap();
+}
+
+/// Reads the publisher's record of work, unless the queue is on an intermediary, or the record
+/// includes a worker.
+async fn count_losses(Caller { world, workload, node }: Caller, name: &str) {
+    let is_plain_publisher = !world.path.has_intermediaries && provider_id(node.name()).is_none();
+    if !is_plain_publisher || world.platform.is_real() || node.mesh().is_draining() {
+        return;
+    }
+    if workload.history.lock().requests.iter().any(is_unfinished) {
+        sleep(RECORD_STEP).await;
+    }
+
+    let reports = node.cluster().report(node.id()).await.unwrap().work.unwrap();
+    let report = reports.iter().find(|report| report.name == name);
+    let (lost, backlog) = report.map_or((0, 0), |it| (it.recent.failed(), it.backlog));
+
+    let mut history = workload.history.lock();
+    let is_covered = history.faults.iter().all(|it| it.at + 5 * RECORD_STEP > workload.now());
+    history.tally = Some(Tally { lost, pending: if is_covered { backlog } else { u64::MAX } });
+}
+
+async fn publish_scan(caller: Caller, ticket: Ticket) -> Outcome {
+    let Operation { contract, volley, .. } = caller.workload.operation;
+    let scan = Scan(ticket, "x".repeat(contract.logged_bytes / volley));
+    outcome(caller.node.publish(scan).wait().timeout(contract.timeout).await)
+}
+
+async fn publish_invoice(caller: Caller, ticket: Ticket) -> Outcome {
+    outcome(caller.node.publish(Invoice(ticket)).await)
 }
 
 async fn publish_errand(caller: Caller, ticket: Ticket) -> Outcome {

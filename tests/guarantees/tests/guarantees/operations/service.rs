@@ -180,14 +180,15 @@ work_service!(LeafWork, Device, PreviousLeafWork, PreviousDevice, leaves);
 
 /// Evaluates an expression with the client of the contract that the path's providers serve.
 macro_rules! with_client {
-    ($caller:ident, |$client:ident| $body:expr) => {{
+    ($caller:ident, $ticket:expr, |$client:ident| $body:expr) => {{
         use $crate::operations::service;
         if $caller.world.path.has_leaf_providers {
             let name = $caller.service();
             let $client = service::LeafWorkClient::named(&$caller.node, &name).unwrap();
+            let $client = $client.with(|options| $caller.configure(options, $ticket));
             $body
         } else {
-            let $client = service::client(&$caller);
+            let $client = service::client(&$caller, $ticket);
             $body
         }
     }};
@@ -226,16 +227,20 @@ impl fmt::Display for OrderError {
 }
 
 pub(super) async fn serve(node: Node, provider: Provider) {
-    let name = provider.workload.operation.name;
-    let service = match (node.mesh().is_via_hub(), provider.build) {
-        (false, Build::Current) => Service::new(Member(provider)),
-        (false, Build::Previous) => Service::new(PreviousMember),
-        (true, Build::Current) => Service::new(Device(provider)),
-        (true, Build::Previous) => Service::new(PreviousDevice),
-    };
-    node.serve(service.name(name).open_to_leaves()).await.unwrap();
+    node.serve(build(&node, provider)).await.unwrap();
 }
 
-pub(crate) fn client(caller: &Caller) -> WorkClient {
-    WorkClient::named(&caller.node, &caller.service()).unwrap()
+pub(super) fn build(node: &Node, provider: Provider) -> Service {
+    let service = match (node.mesh().is_via_hub(), provider.build) {
+        (false, Build::Current) => Service::new(Member(provider.clone())),
+        (false, Build::Previous) => Service::new(PreviousMember),
+        (true, Build::Current) => Service::new(Device(provider.clone())),
+        (true, Build::Previous) => Service::new(PreviousDevice),
+    };
+    provider.configure(service).name(provider.workload.operation.name).open_to_leaves()
+}
+
+pub(crate) fn client(caller: &Caller, ticket: Ticket) -> WorkClient {
+    let client = WorkClient::named(&caller.node, &caller.service()).unwrap();
+    client.with(|options| caller.configure(options, ticket))
 }

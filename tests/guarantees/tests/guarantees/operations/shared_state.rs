@@ -199,7 +199,7 @@ async fn serve(node: Node, provider: Provider, variant: Variant) {
 }
 
 /// Replay stops the wall clock, but a handover waits for nodes that have just started by it.
-async fn run_wall_clock() {
+pub(super) async fn run_wall_clock() {
     const STEP: u64 = 250;
     loop {
         sleep(ms(STEP)).await;

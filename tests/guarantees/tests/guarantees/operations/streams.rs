@@ -52,7 +52,7 @@ pub(super) const STALLED_UPLOAD: Operation = Operation {
 };
 
 async fn download(caller: Caller, ticket: Ticket) -> Outcome {
-    let mut parts = match with_client!(caller, |it| it.download(ticket).await) {
+    let mut parts = match with_client!(caller, ticket, |it| it.download(ticket).await) {
         Ok(parts) => parts,
         Err(error) => return error.into(),
     };
@@ -85,7 +85,7 @@ async fn broken_upload(caller: Caller, ticket: Ticket) -> Outcome {
 async fn long_upload(caller: Caller, ticket: Ticket) -> Outcome {
     let pause = |item| ms(if item == Ok(ITEMS[0]) { 0 } else { 10_000 });
     let source = whole().then(move |item| sleep(pause(item)).map(move |()| item));
-    match with_client!(caller, |it| it.archive(ticket, source).await) {
+    match with_client!(caller, ticket, |it| it.archive(ticket, source).await) {
         Ok((receipt, items)) => Outcome { items, ..Outcome::replied(receipt) },
         Err(error) => error.into(),
     }
@@ -108,7 +108,7 @@ async fn upload(
 ) -> Outcome {
     let workload = caller.workload.clone();
     let source = source.inspect(move |_| note_progress(&workload, ticket));
-    let uploaded = with_client!(caller, |it| match timeout {
+    let uploaded = with_client!(caller, ticket, |it| match timeout {
         Some(timeout) => it.upload(ticket, source).timeout(timeout).await,
         None => it.upload(ticket, source).await,
     });

@@ -6,10 +6,13 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use nebula::{Node, NodeBuilder};
-use nebula_federation::Bridge;
+use nebula_federation::{Bridge, BridgeBuilder};
 use tokio::sync::Mutex;
 
 use super::Path;
+use crate::history::Outcome;
+use crate::options::Effect;
+use crate::workload::{Caller, Ticket};
 use crate::world::{Host, REALM, Running, World};
 
 /// Each side has one bridge, and the providers' side has a spare.
@@ -26,6 +29,20 @@ pub(super) const BRIDGED_TWICE: Path =
 /// The caller's side has two bridges. That of the providers has no sibling to hand over to.
 pub(super) const BRIDGED_TO_ONE: Path =
     Path { name: "bridged_to_one", open: |world| open(world, 2, 1).boxed(), ..BRIDGED };
+
+/// Four clusters take turns to publish, and one bridge imports from all. It carries only events.
+pub(super) const MANY_SHOPS: Path = Path {
+    name: "many_shops",
+    open: |world| open_many(world).boxed(),
+    send: |caller, ticket| send_in_turn(caller, ticket).boxed(),
+    ..BRIDGED
+};
+
+const OTHER_SHOPS: [&str; 3] = ["kiosk", "outlet", "stall"];
+
+/// The calling node of each cluster.
+#[derive(Clone)]
+struct Tills(Vec<Node>);
 
 /// The bridges of the caller's cluster. Those of the providers are the world's intermediaries.
 #[derive(Clone)]
@@ -62,7 +79,7 @@ impl Shop {
                 (service, _) => shop.import([format!("{service}@hq")]),
             };
         }
-        shop.start().await.unwrap()
+        configure(world, shop).start().await.unwrap()
     }
 }
 
@@ -94,16 +111,48 @@ async fn open(world: Arc<World>, near_bridges: usize, far_bridges: usize) -> Nod
     caller
 }
 
+async fn open_many(world: Arc<World>) -> Node {
+    let first = open(world.clone(), 1, 1).await;
+    let mut tills = vec![first.clone()];
+    for shop in OTHER_SHOPS {
+        let till = world.launch(world.host(shop, "member", "caller").0).await;
+        let inner = world.host(shop, "member", "bridge").0.seed(till.local_addr().to_string());
+        let outer = seed_outer(&world, world.host("world", "member", shop).0);
+        let bridge = Bridge::builder(shop, inner, outer).export_events(
+            world.workloads.iter().filter_map(|it| event_to_providers(it.operation.name)),
+        );
+        let bridge = configure(&world, bridge).start().await.unwrap();
+        world.on_stop(async move { bridge.shutdown().await.unwrap() });
+        tills.push(till);
+    }
+    world.set(Tills(tills));
+    first
+}
+
+async fn send_in_turn(caller: Caller, ticket: Ticket) -> Outcome {
+    let Tills(tills) = caller.world.get().unwrap();
+    let node = tills[ticket.request().unwrap_or(0) % tills.len()].clone();
+    Caller { node, ..caller }.request(ticket).await
+}
+
 async fn start_hq(inner: NodeBuilder, outer: NodeBuilder, world: Arc<World>) -> Running {
     let mut hq = Bridge::builder("hq", world.join_providers(inner), seed_outer(&world, outer));
+    let shops = if world.path.name == "many_shops" { "*" } else { "shop" };
     for workload in &world.workloads {
         hq = match (workload.operation.name, event_to_providers(workload.operation.name)) {
-            (_, Some(event)) => hq.import_events([format!("{event}@shop")]),
+            (_, Some(event)) => hq.import_events([format!("{event}@{shops}")]),
             ("feed", _) => hq.export_events(["Update"]),
             (service, _) => hq.export([service]),
         };
     }
-    hq.start().await.unwrap().into()
+    configure(&world, hq).start().await.unwrap().into()
+}
+
+fn configure(world: &World, bridge: BridgeBuilder) -> BridgeBuilder {
+    world.effects().fold(bridge, |bridge, effect| match effect {
+        Effect::Bridge(apply) => apply(bridge),
+        _ => bridge,
+    })
 }
 
 fn seed_outer(world: &World, node: NodeBuilder) -> NodeBuilder {
@@ -113,8 +162,10 @@ fn seed_outer(world: &World, node: NodeBuilder) -> NodeBuilder {
 
 fn event_to_providers(operation: &str) -> Option<&'static str> {
     match operation {
-        "event" => Some("Notice"),
+        "event" | "lagging_event" => Some("Notice"),
         "group" => Some("Chore"),
+        "idempotent_group" => Some("Invoice"),
+        "bulky_group" | "coarse_group" => Some("Scan"),
         "lone_group" => Some("Parcel"),
         "nested_group" => Some("Errand"),
         _ => None,

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use nebula::{Limits, Node, NodeBuilder};
+use nebula::{Node, NodeBuilder};
 
 use super::Path;
 use crate::world::{REALM, Running, World};
@@ -39,7 +39,7 @@ async fn start_hub(mut hub: NodeBuilder, world: Arc<World>) -> Running {
     }
     if !world.path.has_leaf_providers {
         // One device makes the requests of all users, which the default quota is meant to reject.
-        let mut limits = Limits::default();
+        let mut limits = world.limits();
         limits.leaf_calls_per_second = 10_000;
         hub = world.join_providers(hub).limits(limits);
     }

@@ -34,8 +34,13 @@ pub(crate) const PATHS: &[Path] = &[
 ];
 
 /// Only [scripts](crate::script) use these.
-pub(crate) const SCRIPTED_PATHS: &[Path] =
-    &[bridged::BRIDGED_TWICE, bridged::BRIDGED_TO_ONE, hubs::BARE_HUBS, nested::COORDINATED];
+pub(crate) const SCRIPTED_PATHS: &[Path] = &[
+    bridged::BRIDGED_TWICE,
+    bridged::BRIDGED_TO_ONE,
+    bridged::MANY_SHOPS,
+    hubs::BARE_HUBS,
+    nested::COORDINATED,
+];
 
 /// The path that all others should behave like.
 pub(crate) const DIRECT: &Path = &PATHS[1];

@@ -28,6 +28,7 @@ use crate::conditions::{CONDITIONS, Condition, Subject};
 use crate::history::{FaultKind, History, PROVIDERS, ProviderId, TIMEOUT};
 use crate::load::{InFlight, LOW_RATE, UserMode, offer, take_extras};
 use crate::operations::{OPERATIONS, Operation};
+use crate::options::{self, DrawnOption};
 use crate::paths::Path;
 use crate::workload::Workload;
 use crate::world::{Platform, World};
@@ -47,6 +48,7 @@ pub(crate) struct Scenario {
     pub(crate) operations: Vec<&'static Operation>,
     pub(crate) path: &'static Path,
     pub(crate) injections: Vec<Injection>,
+    pub(crate) options: Vec<&'static DrawnOption>,
     /// Of each link, in one direction.
     pub(crate) latency: Duration,
     pub(crate) version: BehaviorVersion,
@@ -54,6 +56,8 @@ pub(crate) struct Scenario {
     pub(crate) has_certificates: bool,
     /// Only a script has one. Otherwise the load adapts to the faults.
     pub(crate) timetable: Option<Timetable>,
+    /// A witness omits them if it shows its fault alone.
+    pub(crate) runs_twins: bool,
 }
 
 /// A condition, with its time and its victim.
@@ -86,13 +90,16 @@ impl Scenario {
             path,
             has_certificates: injections.iter().any(|it| it.condition.needs_certificates),
             injections,
+            options: Vec::new(),
             latency: LATENCY,
             version: BehaviorVersion::latest(),
             timetable: None,
+            runs_twins: true,
         }
     }
 
-    /// Up to three operations on one path, under up to three overlapping conditions.
+    /// Up to three operations on one path, under up to three overlapping conditions, with up to
+    /// two options.
     pub(crate) fn random(seed: u64) -> Self {
         let rng = &mut StdRng::seed_from_u64(seed);
         let cell = *Cell::applicable().choose(rng).unwrap();
@@ -107,8 +114,12 @@ impl Scenario {
                 scenario.injections.push(Injection { condition, delay, victim });
             }
         }
+
+        let cells = Vec::from_iter(scenario.cells(cell.operation));
+        options::draw(&mut scenario.options, rng.random_range(0..=2), &cells, rng);
+
         let others = OPERATIONS.iter().filter(|it| it.name != cell.operation.name);
-        let others = Vec::from_iter(others.filter(|it| scenario.cells(it).all(Cell::applies)));
+        let others = Vec::from_iter(others.filter(|it| scenario.accepts(it)));
         scenario.operations.extend(others.sample(rng, 2));
         scenario.latency = ms(rng.random_range(1..=5));
         scenario
@@ -123,9 +134,19 @@ impl Scenario {
         })
     }
 
-    /// Like [`Cell::matches`]. The conditions `a+b` match a scenario that has both.
+    /// Whether the operation applies to the path and the conditions, and the options apply to it.
+    pub(crate) fn accepts(&self, operation: &'static Operation) -> bool {
+        let applies = |cell: Cell| cell.applies() && self.options.iter().all(|it| it.applies(cell));
+        self.cells(operation).all(applies)
+    }
+
+    /// Like [`Cell::matches`], but a fourth part may list options. The conditions or options `a+b`
+    /// match a scenario that has both.
     pub(crate) fn matches(&self, operation: &'static Operation, pattern: &str) -> bool {
+        let (pattern, options) = cells::split_options(pattern);
+        let has_option = |part| self.options.iter().any(|it| cells::part_matches(part, it.name));
         cells::conjuncts(pattern).all(|part| self.cells(operation).any(|it| it.matches(&part)))
+            && options.into_iter().all(has_option)
     }
 
     pub(crate) fn has(&self, subject: Subject) -> bool {
@@ -148,7 +169,8 @@ impl Scenario {
     async fn record(&self, mut platform: Platform, injections: &[Injection]) -> Vec<History> {
         platform.version = self.version;
         platform.has_certificates = self.has_certificates;
-        let workloads = Vec::from_iter(self.operations.iter().copied().map(Workload::new));
+        let workload = |operation| Workload::with_options(operation, self.options.clone());
+        let workloads = Vec::from_iter(self.operations.iter().copied().map(workload));
         let before_start = usage(&workloads);
         let world = World::start(platform, self.path, workloads.clone()).await;
         for caller in world.callers() {
@@ -165,6 +187,7 @@ impl Scenario {
         self.recover(&world, injections).await;
         world.drop_removed_providers();
         until_quiescent(&workloads, before_faults, |it| &mut it.growth_when_idle).await;
+        join_all(world.callers().into_iter().map(|it| (it.workload.operation.audit)(it))).await;
         world.stop().await;
         drop(world);
         until_quiescent(&workloads, before_start, |it| &mut it.growth_when_stopped).await;
@@ -246,6 +269,9 @@ impl fmt::Display for Scenario {
         };
         let conditions = Vec::from_iter(self.injections.iter().map(name)).join("+");
         let prefix = if self.timetable.is_some_and(|it| it.is_step) { "step:" } else { "" };
-        write!(f, "{prefix}{operations}/{}/{conditions}", self.path.name)
+        write!(f, "{prefix}{operations}/{}/{conditions}", self.path.name)?;
+
+        let options = Vec::from_iter(self.options.iter().map(|it| it.name)).join("+");
+        if options.is_empty() { Ok(()) } else { write!(f, "/{options}") }
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::waits::{is_idle, until};
 use super::{EVENTUALLY, Injection, SECOND};
 use crate::history::TIMEOUT;
-use crate::load::{offer, volley};
+use crate::load::{offer, volleys};
 use crate::world::World;
 
 /// When a condition without an offset begins. One without any delay ends before the load begins.
@@ -54,7 +54,7 @@ impl Timetable {
         }
         let volley = async {
             sleep(VOLLEY).await;
-            volley(world)
+            volleys(world).await
         };
         let steady = offer(world, self.duration, self.rate);
         let (volley, steady, ()) = tokio::join!(volley, steady, self.record_traffic(world));

@@ -21,12 +21,14 @@ pub(crate) const TWINS: &[&str] = &[
     "serial_casts/local,remote,preferred,bridged,from_leaf/calm",
     "lone_group+slow_casts/remote,from_leaf/calm",
     "lone_group+many_slow_casts/bridged/calm",
+    "bulky_group/many_shops/calm@17000",
+    "coarse_group/bridged/calm@15000",
     "lone_group+slow_casts/bridged_twice,from_leaf/long_links@before+hop_restart_each@500",
     "slow_casts/bridged_twice/long_links@before+hop_restart_near@500",
     // One of two intermediaries is distant or stalls, or they know less than the providers.
     "unary+among+leaf_lookup+all/*_leaf/hop_1_50ms_away",
-    "unary+leaf_lookup+all+event+feed+lone_group/*_leaf/hop_*_stall_2s@1000,hop_1_stall_35s@1000",
-    "unary+event+feed+lone_group/bridged_twice/hop_*_stall_35s@1000",
+    "unary+idempotent+leaf_lookup+all+event+feed+lone_group/*_leaf/hop_*_stall_2s@1000,hop_1_stall_35s@1000",
+    "unary+idempotent+event+feed+lone_group/bridged_twice/hop_*_stall_35s@1000",
     "leaf_lookup+all/bare_hubs/stop_far@before+calm",
     // A graceful operation, in a healthy cluster and during an outage.
     "unary+cast+stream+upload+quorum+keyed+pipelined+job+shared+event+feed+group/remote/restart_each,drain_one",
@@ -56,6 +58,49 @@ pub(crate) const TWINS: &[&str] = &[
     "persisted/remote/slow_disk+stop_one@500+start_all@20000",
     "unary+quorum+all+keyed+job+shared/remote,undeclared/stop_far@before+start_far_slowly",
     "quorum+all/remote,undeclared/stop_all@before+start_near+start_far_slowly",
+    // Providers fail together.
+    "idempotent/remote/zone_crash/prefer+hedge_after",
+    "hedged/remote/zone_stall_8s/prefer",
+    "group/remote/zone_crash",
+    "shared/remote/zone_restart_isolated",
+    // One provider fails under a heavy load.
+    "busy_casts/remote/all_hangs/closest+short_timeout",
+    "busy_casts/remote/provider_hangs@1000/sticky",
+    "busy_idempotent/remote/provider_crash@3700/round_robin+hedge_after",
+    // An outage ends just inside a bound.
+    "long_unary/remote/link_down_*,provider_pause_28s/long_timeout+acceptable_pause",
+    "unary/remote/database_stall_4s/ready_hook",
+    // A node stays reachable, but loses its cluster, a grant or its database.
+    "feed+event/bridged_twice/hop_isolated_each",
+    "unary+idempotent_group/remote/provider_old_policy",
+    "group/from_leaf/hop_old_policy",
+    "singleton/remote/server_errors/strict_ready_hook",
+    // Work outlasts a shutdown or a plugin.
+    "idempotent_group/remote/provider_hangs@-500+stop_one",
+    "periodic/remote/stop_one@500",
+    "periodic+unary/remote/provider_hangs@-500+stop_one@500",
+    "hot_exclusive/remote/stop_server",
+    "lagging_event/from_leaf/hop_restart_each@3000",
+    "retained/from_leaf/stop_one@4000+hop_restart_together@5000",
+    "unary+stream/remote/plugin_add@before+plugin_remove,plugin_replace,plugin_restart",
+    // The other options, a few at a time.
+    "unary+cast+stream/remote/provider_stall_2s/random+tenants+short_handshakes",
+    "unary+idempotent+cast/remote/provider_crash/least_loaded+default_timeout+unprotected",
+    "unary+cast+stream/remote/stop_one/sticky_bounded+no_wait+audit_plugin",
+    "stream+upload/remote/provider_hangs/share+idle+few_connections",
+    "unary+idempotent/remote/provider_stall_2s/balance_by+few_calls_per_peer+no_tcp_links",
+    "unary+cast/remote/zone_crash/node_routing+priority",
+    "unary+stream/remote/drain_one/on+service_grace+wait_for_provider",
+    "cast/remote/provider_hangs/to+max_in_flight",
+    "first+quorum/nested/provider_stall_2s/deadline_margin+cancel_stragglers",
+    "unary+cast/remote/provider_crash/near_only+version",
+    "quorum/undeclared/zone_crash/straggler_budget+service_replicas",
+    "unary+all/undeclared/stop_far/replica_groups",
+    "annotated/remote/provider_stall_2s/api_routing,api_spawn,api_no_wait,api_queue,api_no_queue",
+    "annotated/remote/provider_hangs/api_run_to_completion",
+    "keyed/remote/stop_one/few_actors+brief_actors+strict_actors+reactivated_actors",
+    "unary+keyed/bridged_twice/hop_drain/meshed_bridges",
+    "unary/to_leaf/hop_drain/few_leaves",
 ];
 
 /// The last condition of each begins at every [step](super::sweeps).
@@ -75,11 +120,24 @@ pub(crate) const THREADS: &[&str] = &[
     "unary+idempotent+stream+keyed+event/remote/long_blocks",
 ];
 
+/// The same, but CI omits them, because a busy machine may prolong the freeze.
+pub(crate) const NIGHTLY_THREADS: &[&str] =
+    &["unary+idempotent+stream+quorum+keyed+lock+event+group/remote/provider_freezes"];
+
+#[test]
+fn ci_runs_each_option() {
+    let scripts = TWINS.iter().flat_map(|it| parse(it, 1));
+    let used = Vec::from_iter(scripts.flat_map(|script| script.options).map(|it| it.name));
+    let mut unused = Vec::from_iter(crate::options::all().map(|it| it.name));
+    unused.retain(|name| !used.contains(name));
+    assert!(unused.is_empty(), "{unused:?}");
+}
+
 #[test]
 fn each_scripted_operation_path_and_condition_is_used() {
-    let scripts = [TWINS, SWEEPS, THREADS].concat().into_iter().flat_map(|it| parse(it, 1));
+    let texts = [TWINS, SWEEPS, THREADS, NIGHTLY_THREADS].concat();
     let mut used = Vec::new();
-    for script in scripts {
+    for script in texts.into_iter().flat_map(|it| parse(it, 1)) {
         used.extend(
             script
                 .operations

@@ -28,7 +28,7 @@ pub(crate) fn twins(script: &Scenario) -> Vec<Twin> {
         Twin { rule, scenario, counterparts: (0..script.operations.len()).collect() }
     };
     let has_no_twin = script.has(Subject::Threads) || script.has(Subject::Downtime);
-    if has_no_twin || script.timetable.is_none_or(|it| it.is_step) {
+    if has_no_twin || !script.runs_twins || script.timetable.is_none_or(|it| it.is_step) {
         Vec::new()
     } else if script.has(Subject::Operator) {
         let omit = |it: &mut Scenario| {
@@ -37,12 +37,19 @@ pub(crate) fn twins(script: &Scenario) -> Vec<Twin> {
         vec![twin(Rule::GracefulIsInvisible, &omit)]
     } else if script.path.has_intermediaries {
         vec![twin(Rule::PathIsTransparent, &|it| it.path = DIRECT)]
+    } else if let Some(last) = script.options.last() {
+        if last.gives_more {
+            vec![twin(Rule::OptionGivesMore, &|it| _ = it.options.pop())]
+        } else {
+            without_options(script).into_iter().collect()
+        }
     } else {
         let older = twin(Rule::NewVersionGivesMore, &|it| it.version = OLDEST_VERSION);
         [older].into_iter().chain(without_options(script)).collect()
     }
 }
 
+/// Omits the options that are part of the operations.
 fn without_options(script: &Scenario) -> Option<Twin> {
     let simpler =
         script.operations.iter().enumerate().filter_map(|(index, it)| Some((index, it.simpler?)));

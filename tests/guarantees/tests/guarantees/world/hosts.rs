@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use nebula::prelude::*;
-use nebula::{NodeBuilder, Reach};
+use nebula::{Limits, NodeBuilder, Reach};
 use test_support::{TestCa, write_private};
 
 use super::{REALM, World, topology};
 use crate::access::grant_all;
+use crate::options::Effect;
 
 /// A machine, on which a node can be started more than once.
 #[derive(Clone, Copy)]
@@ -130,10 +131,34 @@ impl World {
         self.state.lock().identities.keys().for_each(|dir| write_private(&dir.join("ca.crt"), pem));
     }
 
+    /// What the options of the run do.
+    pub(crate) fn effects(&self) -> impl Iterator<Item = &'static Effect> {
+        self.workloads.iter().take(1).flat_map(|workload| workload.effects())
+    }
+
+    pub(crate) fn limits(&self) -> Limits {
+        let mut limits = Limits::default();
+        for effect in self.effects() {
+            if let Effect::Limits(apply) = effect {
+                apply(&mut limits);
+            }
+        }
+        limits
+    }
+
+    fn apply_options(&self, node: NodeBuilder) -> NodeBuilder {
+        self.effects().fold(node, |node, effect| match effect {
+            Effect::Node(apply) => self.workloads.iter().fold(node, |node, it| apply(node, it)),
+            Effect::Limits(_) => node.limits(self.limits()),
+            _ => node,
+        })
+    }
+
     /// The settings that every node of the suite has.
     pub(super) fn configure(&self, node: NodeBuilder, realm: &str, identity: &str) -> NodeBuilder {
         let node = node.behavior_version(self.platform.version).constant_samples(true);
         let node = self.workloads.iter().fold(node, |node, it| (it.operation.configure)(node));
+        let node = self.apply_options(node);
         let node = node.realm(realm).cookie(format!("the secret of the realm {realm}"));
         // `Auto` is the default on a real network.
         let node = if self.path.needs_relays { node.reach(Reach::Auto) } else { node };

@@ -57,6 +57,14 @@ impl Platform {
         matches!(self.machines, Machines::Loopback(_))
     }
 
+    /// The runtime of a provider on real threads.
+    pub(crate) fn runtime(&self, id: ProviderId) -> &Handle {
+        let Machines::Loopback(runtimes) = &self.machines else {
+            panic!("simulated providers share a runtime")
+        };
+        &runtimes[id]
+    }
+
     /// A simulated cluster numbers its machines, so the providers must first start in this order.
     pub(crate) fn provider_addr(&self, id: ProviderId) -> SocketAddr {
         let number = u8::try_from(id + 1).unwrap();

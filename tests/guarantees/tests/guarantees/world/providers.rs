@@ -11,6 +11,7 @@ use nebula::testing::TestNode;
 use super::platform::Machines;
 use super::{REALM, World};
 use crate::history::{Contract, Exit, FaultKind, Member, PROPAGATION_TIME, PROVIDERS, ProviderId};
+use crate::options::Effect;
 use crate::paths::hubs;
 use crate::workload::{Provider, Workload};
 
@@ -45,6 +46,12 @@ impl World {
     pub(crate) fn stopped_providers(&self) -> Vec<ProviderId> {
         let state = self.state.lock();
         state.inventory.difference(&state.running).copied().collect()
+    }
+
+    /// The provider that ran the latest handler of the first operation.
+    pub(crate) fn latest_server(&self) -> ProviderId {
+        let history = self.workloads[0].history.lock();
+        history.executions().last().expect("the warm-up has run a handler").provider
     }
 
     pub(crate) async fn kill(&self, id: ProviderId) {
@@ -222,13 +229,18 @@ impl World {
         let is_leaf = self.path.has_leaf_providers;
         let identity = format!("{}/p{id}/{}", if is_leaf { "leaf" } else { "member" }, zone(id));
         let node = self.configure(node.tag(zone(id)), REALM, &identity);
-        if is_leaf {
+        let node = if is_leaf {
             hubs::seed(self, node).via_hub(true)
         } else if self.path.has_topology {
             self.with_topology(node)
         } else {
             node.replicas(PROVIDERS.try_into().unwrap())
-        }
+        };
+
+        self.effects().fold(node, |node, effect| match effect {
+            Effect::Provider(apply) => apply(node, id),
+            _ => node,
+        })
     }
 
     /// Starts the services of a provider whose node is running.

@@ -99,3 +99,33 @@ fn shutdown_that_hides_the_failure_of_a_concurrent_one_is_rejected() {
     valid.exits = vec![exit(WORK, Some("aborted".into())), exit(9 * WORK, None)];
     assert_rejects(Rule::ShutdownsAgree, &valid, |it| it.exits[1].began = 2 * WORK);
 }
+
+#[test]
+fn failure_in_an_outage_within_the_acceptable_pause_is_rejected() {
+    let mut valid = served_by(&[0], Contract { timeout: 900 * WORK, ..CALL });
+    valid.faults.push(Fault::new(FaultKind::Partition, (0..PROVIDERS).collect(), WORK * 3 / 2));
+    valid.faults[0].ended = Some(200 * WORK);
+    valid.setting.acceptable_pause = 150 * WORK;
+    valid.fail([0]);
+    assert_rejects(Rule::PauseIsSurvived, &valid, |it| it.setting.acceptable_pause = 300 * WORK);
+}
+
+#[test]
+fn delay_of_a_request_for_a_healthy_provider_is_rejected() {
+    let rule = Rule::FaultIsolation;
+    let mut valid = calls().under(FaultKind::Crash);
+    valid.faults[0] = Fault::new(FaultKind::Crash, vec![0], 30 * WORK);
+    valid.move_to(29, 0);
+    valid.delay(50, 10 * WORK);
+    let handler = &mut valid.requests[50].executions[0];
+    handler.started += 10 * WORK;
+    handler.ended = Some(handler.started + WORK);
+
+    // Without a route, the request may have tried the crashed provider first.
+    assert_rejects(rule, &valid, |it| it.faults[0].kind = FaultKind::BadHandlers);
+    assert_rejects(rule, &valid, |it| it.requests[50].route = Some(Route::Provider(1)));
+    for id in [0, 50] {
+        valid.requests[id].route = Some(Route::Key(7));
+    }
+    assert_rejects(rule, &valid, |it| it.move_to(0, 1));
+}

@@ -44,3 +44,9 @@ fn overtaken_event_of_a_single_worker_is_rejected() {
     let valid = served_by(&[1], Contract { is_ordered: true, ..CALL });
     assert_rejects(Rule::QueueOrder, &valid, |it| it.requests[6].executions[0].started -= 2 * WORK);
 }
+
+#[test]
+fn retained_event_that_was_replaced_is_rejected() {
+    let valid = History { retained: Some((300 * WORK, 199)), ..events() };
+    assert_rejects(Rule::RetainedIsNewest, &valid, |it| it.retained = Some((300 * WORK, 198)));
+}

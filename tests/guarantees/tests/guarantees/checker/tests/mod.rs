@@ -1,6 +1,7 @@
 //! Each test changes a valid history so that it violates exactly one rule.
 
 mod availability;
+mod conservation;
 mod events;
 mod exclusion;
 mod results;

@@ -160,3 +160,10 @@ fn leak_is_rejected() {
     assert_rejects(Rule::NoLeaks, &calls(), |it| it.growth_when_stopped.tasks = 1);
     assert_rejects(Rule::NoLeaks, &calls(), |it| it.growth_when_stopped.heap_bytes = 400 << 10);
 }
+
+#[test]
+fn cast_that_waits_beyond_its_timeout_is_rejected() {
+    let mut valid = calls();
+    valid.requests[5].longest_cast = TIMEOUT;
+    assert_rejects(Rule::Deadlines, &valid, |it| it.requests[5].longest_cast += 5 * WORK);
+}

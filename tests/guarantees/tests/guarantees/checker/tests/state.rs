@@ -41,6 +41,17 @@ fn sync_without_the_state_of_the_others_is_rejected() {
 }
 
 #[test]
+fn sync_during_a_partition_may_lack_only_the_later_writes() {
+    let mut valid = replicated();
+    valid.faults.push(Fault::new(FaultKind::Partition, vec![2], SECOND * 7));
+    valid.move_to(69, 2);
+    valid.replicas[2].synced = Some((SECOND * 21, (0..5).collect()));
+    assert_rejects(Rule::SyncedMeansWhole, &valid, |it| {
+        it.replicas[2].synced.as_mut().unwrap().1.pop_last();
+    });
+}
+
+#[test]
 fn sync_with_a_replica_that_has_not_read_its_disk_is_rejected() {
     let mut valid = replicated();
     valid.exit(0, true, SECOND * 12);

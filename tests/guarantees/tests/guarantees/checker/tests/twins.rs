@@ -83,17 +83,50 @@ fn other_node_of_a_replica_set_is_rejected_without_a_fault() {
     assert_eq!(worse(RULE, &stopped, |it| it.move_to(5, 2)), [0; 0]);
 }
 
+/// An intermediary with these leaves stalls, and swallows the request.
+fn swallow(id: RequestId, leaves: &[Option<ProviderId>]) -> impl Fn(&mut History) {
+    move |it| {
+        *it = it.clone().beside(FaultKind::Intermediary);
+        it.faults[0].leaves = leaves.into();
+        it.requests[id].executions.clear();
+        it.fail([id]);
+    }
+}
+
 #[test]
-fn fault_of_an_intermediary_excuses_a_call_but_no_queued_work() {
+fn fault_of_an_intermediary_excuses_only_a_call_that_used_it_and_cannot_be_retried() {
     let mut simpler = scripted(calls());
-    let lose = |it: &mut History| {
+    assert_eq!(worse(RULE, &simpler, swallow(5, &[])), [0; 0]);
+    assert_eq!(worse(Rule::GracefulIsInvisible, &simpler, swallow(5, &[])), [5]);
+    assert_eq!(worse(RULE, &simpler, swallow(150, &[])), [150], "there was time to avoid it");
+
+    let bypass = |it: &mut History| {
         *it = it.clone().beside(FaultKind::Intermediary);
         it.fail([5]);
     };
-    assert_eq!(worse(RULE, &simpler, lose), [0; 0]);
-    assert_eq!(worse(Rule::GracefulIsInvisible, &simpler, lose), [5]);
-    simpler.contract.completion = Completion::Queued;
-    assert_eq!(worse(RULE, &simpler, lose), [5]);
+    assert_eq!(worse(RULE, &simpler, bypass), [5], "it took another intermediary");
+    let reject = |it: &mut History| {
+        swallow(5, &[])(it);
+        *it.outcome(5) = Outcome::failed(Some(false), "unreachable");
+    };
+    assert_eq!(worse(RULE, &simpler, reject), [5], "it did not run");
+
+    simpler.contract.is_idempotent = true;
+    assert_eq!(worse(RULE, &simpler, swallow(5, &[])), [5]);
+    simpler.contract = Contract { completion: Completion::Queued, ..CALL };
+    assert_eq!(worse(RULE, &simpler, swallow(5, &[])), [5]);
+}
+
+#[test]
+fn fault_of_a_hub_excuses_only_the_calls_of_its_own_leaves() {
+    let mut simpler = scripted(served_by(&[1], Contract { is_idempotent: true, ..CALL }));
+    simpler.requests[5].holder = Some(1);
+    assert_eq!(worse(RULE, &simpler, swallow(5, &[Some(1)])), [0; 0]);
+    assert_eq!(worse(RULE, &simpler, swallow(5, &[Some(2)])), [5]);
+
+    simpler.setting.is_caller_leaf = true;
+    assert_eq!(worse(RULE, &simpler, swallow(5, &[None])), [0; 0]);
+    assert_eq!(worse(RULE, &simpler, swallow(5, &[])), [5]);
 }
 
 #[test]

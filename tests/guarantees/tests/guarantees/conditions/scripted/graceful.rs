@@ -19,6 +19,12 @@ pub(super) async fn stop(world: Arc<World>, providers: Range<ProviderId>) {
     join_all(providers.map(|id| world.shut_down(id))).await;
 }
 
+/// Shuts down the provider that ran the latest handler.
+pub(super) async fn stop_server(world: Arc<World>) {
+    let server = world.latest_server();
+    stop(world, server..server + 1).await;
+}
+
 /// Throughout the grace period, further tasks shut the same provider down.
 pub(super) async fn stop_repeatedly(world: Arc<World>, id: ProviderId) {
     world.record_fault(FaultKind::Shutdown, [id]);

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use nebula::Node;
 use nebula::testing::ms;
 use tokio::sync::{Notify, oneshot};
@@ -16,7 +17,7 @@ use crate::operations::locks::raft_leader;
 use crate::paths::bridged::Shop;
 use crate::scenario::LATENCY;
 use crate::workload::Block;
-use crate::world::World;
+use crate::world::{FaultId, NEAR_ZONE, Running, World};
 
 /// The gossip still passes, but 160 kB take longer than any built-in timeout of a transfer.
 const SLOW_BYTES_PER_SECOND: u64 = 10_000;
@@ -36,26 +37,28 @@ pub(super) enum Place {
     /// The node sends nothing, and later receives its backlog of packets.
     Caller,
     Provider,
+    Zone,
     /// The first link of the path that leaves the caller's site drops all packets.
     Link,
 }
 
 pub(super) async fn stall(world: Arc<World>, place: Place, milliseconds: u64) {
-    let (node, providers) = match place {
-        Place::Caller => (Some(world.origin()), 0..PROVIDERS),
-        Place::Provider => (Some(world.provider(0)), 0..1),
-        Place::Link => (None, 0..PROVIDERS),
+    let (nodes, providers) = match place {
+        Place::Caller => (vec![world.origin()], 0..PROVIDERS),
+        Place::Provider => (vec![world.provider(0)], 0..1),
+        Place::Zone => (NEAR_ZONE.map(|id| world.provider(id)).collect(), NEAR_ZONE),
+        Place::Link => (Vec::new(), 0..PROVIDERS),
     };
     let wait = sleep(ms(milliseconds));
     during(&world, FaultKind::Partition, providers, async {
-        if let Some(addr) = node.map(|it| it.local_addr()) {
-            world.network.pause(addr);
-            wait.await;
-            world.network.resume(addr);
-        } else {
+        if nodes.is_empty() {
             cut_uplinks(&world, |_| true);
             wait.await;
             world.heal();
+        } else {
+            nodes.iter().for_each(|node| world.network.pause(node.local_addr()));
+            wait.await;
+            nodes.iter().for_each(|node| world.network.resume(node.local_addr()));
         }
     })
     .await;
@@ -67,12 +70,25 @@ pub(super) async fn stall_hop(world: Arc<World>, index: usize, milliseconds: u64
     if addrs.is_empty() {
         return;
     }
-    let fault = world.record_fault(FaultKind::Intermediary, []);
-    world.amend(fault, |it, now| it.detected = now + REROUTE_TIME);
+    let fault = record_hop_fault(&world, &world.intermediaries()[index]);
     addrs.iter().for_each(|it| world.network.pause(*it));
     sleep(ms(milliseconds)).await;
     addrs.iter().for_each(|it| world.network.resume(*it));
     world.amend(fault, |it, now| it.ended = Some(now));
+}
+
+pub(super) fn record_hop_fault(world: &World, hop: &Running) -> FaultId {
+    let providers = world.running_providers().into_iter().map(|id| (Some(id), world.provider(id)));
+    let nodes = providers.chain([(None, world.origin())]);
+    let attached = nodes.filter(|(_, node)| node.mesh().hub() == Some(hop.nodes[0].id()));
+    let leaves = Vec::from_iter(attached.map(|(id, _)| id));
+
+    let fault = world.record_fault(FaultKind::Intermediary, []);
+    world.amend(fault, |it, now| {
+        it.detected = now + REROUTE_TIME;
+        it.leaves = leaves.clone();
+    });
+    fault
 }
 
 fn hop_addrs(world: &World, index: usize) -> Vec<SocketAddr> {
@@ -198,7 +214,23 @@ pub(super) async fn block(world: Arc<World>, milliseconds: &[u64]) {
     }
 }
 
-async fn during(
+/// Blocks all threads of a provider's runtime, so that its timers stand still too.
+pub(super) async fn freeze(world: Arc<World>, victim: ProviderId, milliseconds: u64) {
+    let runtime = world.platform.runtime(victim);
+    let end = std::time::Instant::now() + ms(milliseconds);
+    let block = || async move {
+        std::thread::sleep(end.saturating_duration_since(std::time::Instant::now()));
+    };
+
+    during(&world, FaultKind::Partition, [victim], async {
+        // A worker takes the next task only when it is free, so each gets one.
+        let blockers = (0..runtime.metrics().num_workers()).map(|_| runtime.spawn(block()));
+        join_all(blockers).await.into_iter().for_each(Result::unwrap);
+    })
+    .await;
+}
+
+pub(super) async fn during(
     world: &World,
     kind: FaultKind,
     providers: impl IntoIterator<Item = ProviderId>,

@@ -1,0 +1,69 @@
+//! A setting that the providers replace in turn, and that a new subscription then reads.
+
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use nebula::event;
+use nebula::testing::ms;
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+
+use super::Operation;
+use super::shared_state::run_wall_clock;
+use crate::history::{Completion, Contract, Outcome, PROVIDERS, Process, Publication, Targets};
+use crate::workload::{Caller, Ticket};
+
+/// Between two values. The wall clock, which orders them, advances meanwhile.
+const INTERVAL: Duration = ms(600);
+/// A subscription gets the retained events within this time.
+const READ_TIME: Duration = ms(3000);
+
+/// The last value is that of `p0`, which most conditions hit.
+pub(super) const RETAINED: Operation = Operation {
+    contract: Contract {
+        targets: Targets::Subscribers,
+        completion: Completion::Queued,
+        has_handlers: false,
+        latency: INTERVAL.saturating_mul(PROVIDERS as u32),
+        ..Contract::CALL
+    },
+    rate: 0,
+    volley: PROVIDERS,
+    serve: |_, _| async {}.boxed(),
+    prepare: |caller| async move { caller.world.spawn(run_wall_clock()) }.boxed(),
+    audit: |caller| read(caller).boxed(),
+    ..Operation::new("retained", |it, ticket| replace(it, ticket).boxed())
+};
+
+#[event(key = name, keep_last, to_leaves)]
+#[derive(Debug, Deserialize, Serialize)]
+struct Setting {
+    name: String,
+    ticket: Ticket,
+}
+
+async fn replace(caller: Caller, ticket: Ticket) -> Outcome {
+    let request = ticket.request().expect("no neighbour changes the setting");
+    let turn = request % PROVIDERS;
+    sleep(INTERVAL * turn as u32).await;
+
+    let id = PROVIDERS - 1 - turn;
+    let at = caller.workload.now();
+    let node = caller.world.provider(id);
+    if let Err(error) = node.publish(Setting { name: "price".into(), ticket }).await {
+        return Outcome::failed(None, error);
+    }
+    let publisher = Process { provider: Some(id), ..Process::default() };
+    caller.workload.history.lock().publications.push(Publication { request, publisher, at });
+    Outcome::ok()
+}
+
+async fn read(Caller { workload, node, .. }: Caller) {
+    let at = workload.now();
+    let mut settings = node.subscribe::<Setting>().await.unwrap();
+    let mut latest = None;
+    while let Ok(Some(item)) = timeout(READ_TIME, settings.next()).await {
+        latest = item.ok().and_then(|setting| setting.ticket.request());
+    }
+    workload.history.lock().retained = latest.map(|request| (at, request));
+}
