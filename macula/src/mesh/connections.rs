@@ -211,11 +211,11 @@ impl Connections {
         }
     }
 
-    /// Closes a replaced connection once no call uses it and no packet has arrived on it for a
-    /// while. The peer may still be using it, and its packets would otherwise be lost.
+    /// Closes a replaced connection gracefully once no call uses it and no packet has arrived on it
+    /// for a while. The peer may still be using it, and its packets would otherwise be lost.
     ///
-    /// An unresponsive connection is closed earlier, which fails its calls: immediately if it leads
-    /// to an earlier generation of the peer, and otherwise once only its successor works.
+    /// A graceful close needs the peer's answer, so only [`close_if_dead`](Self::close_if_dead) gives
+    /// up on an unresponsive connection, unless it leads to an earlier generation of the peer.
     pub(super) fn retire(self: &Arc<Self>, channel: Arc<Channel>, is_earlier_generation: bool) {
         if channel.link.is_closed() {
             return;
@@ -255,7 +255,7 @@ impl Connections {
                 let is_dead = channel.is_unresponsive() && !successor.is_unresponsive();
                 dead_for = if is_dead { dead_for + TICK } else { Duration::ZERO };
                 let (peer, next) = (&channel.link.peer, &successor.link.peer);
-                // QUIC's backoff can keep a connection silent for as long again as the outage lasted.
+                // A peer up to 0.1.4 can stay silent for as long again as the outage lasted.
                 let has_restarted = peer.id == next.id && peer.generation != next.generation;
                 let pause = if has_restarted { Duration::ZERO } else { acceptable_pause };
                 if dead_for >= DEAD_FLOW_TIMEOUT + 4 * successor.link.last_round_trip() + pause {

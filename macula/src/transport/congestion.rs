@@ -5,6 +5,10 @@
 //! request waits for most of a large body. This controller caps the bytes in flight at the
 //! bandwidth-delay product of a fast network. The remaining data waits in the sender's stream
 //! buffers, where small messages can overtake it.
+//!
+//! During an outage, the controller also lets probes past a full window. Otherwise quinn would send
+//! nothing, not even acknowledgements, until its probe timeout (RFC 9002, section 6.2). That timeout
+//! doubles without a cap or a way to reset it, so the silence could last as long again as the outage.
 
 // One connection therefore cannot saturate a network above 10 Gbit/s. A lower minimum would cut the
 // latency of calls beside a stream, but halves its throughput at 128 KiB, and acknowledging sooner
@@ -16,6 +20,7 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quinn::Connection;
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
 
@@ -25,26 +30,85 @@ const MIN_WINDOW: u64 = 1 << 20;
 const BYTES_PER_MICRO: u64 = 1250;
 /// A minimum RTT sample is used for at least this long, and at most twice as long.
 const MIN_RTT_PERIOD: Duration = Duration::from_secs(5);
+/// The shortest time between two probes. It is below the interval of the pings to an unresponsive
+/// peer, which make quinn look at the window.
+const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// About the outage that a connection survives without an acceptable pause.
+const MIN_PROBING_TIME: Duration = Duration::from_secs(4);
 
 /// Creates [`BoundedCubic`] controllers.
-#[derive(Debug, Default)]
-pub(super) struct BoundedCubicFactory(Arc<CubicConfig>);
+#[derive(Debug)]
+pub(super) struct BoundedCubicFactory {
+    cubic: Arc<CubicConfig>,
+    /// Probes postpone those of quinn, which alone are small enough to pass if the path's MTU has
+    /// shrunk. So they end after this time.
+    probing_time: Duration,
+    /// quinn asks for the window without passing the time.
+    clock: fn() -> Instant,
+}
+
+impl BoundedCubicFactory {
+    pub(super) fn new(acceptable_pause: Duration, clock: fn() -> Instant) -> Self {
+        Self { cubic: Arc::default(), probing_time: MIN_PROBING_TIME + acceptable_pause, clock }
+    }
+}
 
 impl ControllerFactory for BoundedCubicFactory {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
-        let inner = self.0.clone().build(now, current_mtu);
-        Box::new(BoundedCubic { inner, min_rtt: MinRtt::default() })
+        Box::new(BoundedCubic {
+            inner: self.cubic.clone().build(now, current_mtu),
+            factory: self,
+            min_rtt: MinRtt::default(),
+            mtu: current_mtu.into(),
+            in_flight: 0,
+            acknowledged: 0,
+            sent_at: now,
+            progress_at: now,
+            probe_interval: MIN_PROBE_INTERVAL,
+        })
     }
+}
+
+/// A counter that changes whenever the peer acknowledges a new packet. quinn's statistics also count
+/// repeated acknowledgements.
+pub(super) fn acknowledged_packets(connection: &Connection) -> u64 {
+    let controller = connection.congestion_state().into_any();
+    controller.downcast_ref::<BoundedCubic>().map_or(0, |cubic| cubic.acknowledged)
 }
 
 /// Cubic with a bounded window.
 struct BoundedCubic {
     inner: Box<dyn Controller>,
+    factory: Arc<BoundedCubicFactory>,
     min_rtt: MinRtt,
+    mtu: u64,
+    /// An estimate of the bytes in flight, which each acknowledgement corrects.
+    in_flight: u64,
+    acknowledged: u64,
+    sent_at: Instant,
+    /// When a packet was last acknowledged, or sent within the window.
+    progress_at: Instant,
+    probe_interval: Duration,
+}
+
+impl BoundedCubic {
+    fn regular_window(&self) -> u64 {
+        self.inner.window().min(self.min_rtt.bandwidth_delay_product())
+    }
+
+    fn is_probe_due(&self, now: Instant) -> bool {
+        now.saturating_duration_since(self.sent_at) >= self.probe_interval
+            && now.saturating_duration_since(self.progress_at) <= self.factory.probing_time
+    }
 }
 
 impl Controller for BoundedCubic {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
+        if self.in_flight + self.mtu < self.regular_window() {
+            self.progress_at = now;
+        }
+        self.in_flight += bytes;
+        self.sent_at = now;
         self.inner.on_sent(now, bytes, last_packet_number);
     }
 
@@ -56,6 +120,9 @@ impl Controller for BoundedCubic {
         app_limited: bool,
         rtt: &RttEstimator,
     ) {
+        self.acknowledged += 1;
+        // On a slow path, a full window is no sign of an outage.
+        self.probe_interval = MIN_PROBE_INTERVAL.max(4 * rtt.get());
         self.min_rtt.add_sample(now, now.saturating_duration_since(sent));
         self.inner.on_ack(now, sent, bytes, app_limited, rtt);
     }
@@ -67,6 +134,8 @@ impl Controller for BoundedCubic {
         app_limited: bool,
         largest_packet_num_acked: Option<u64>,
     ) {
+        self.in_flight = in_flight;
+        self.progress_at = now;
         self.inner.on_end_acks(now, in_flight, app_limited, largest_packet_num_acked);
     }
 
@@ -77,15 +146,25 @@ impl Controller for BoundedCubic {
         is_persistent_congestion: bool,
         lost_bytes: u64,
     ) {
+        self.in_flight = self.in_flight.saturating_sub(lost_bytes);
         self.inner.on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
+        self.mtu = new_mtu.into();
         self.inner.on_mtu_update(new_mtu);
     }
 
     fn window(&self) -> u64 {
-        self.inner.window().min(self.min_rtt.bandwidth_delay_product())
+        let window = self.regular_window();
+
+        // Two more packets fit, or one if an MTU probe is in flight, which quinn does not report.
+        let probe_window = self.in_flight + 3 * self.mtu;
+        if probe_window > window && self.is_probe_due((self.factory.clock)()) {
+            probe_window
+        } else {
+            window
+        }
     }
 
     fn metrics(&self) -> ControllerMetrics {
@@ -95,7 +174,7 @@ impl Controller for BoundedCubic {
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
-        Box::new(Self { inner: self.inner.clone_box(), min_rtt: self.min_rtt })
+        Box::new(Self { inner: self.inner.clone_box(), factory: self.factory.clone(), ..*self })
     }
 
     fn initial_window(&self) -> u64 {
@@ -142,6 +221,8 @@ impl MinRtt {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
@@ -164,20 +245,46 @@ mod tests {
         assert_eq!(min_rtt.bandwidth_delay_product(), 2000 * BYTES_PER_MICRO);
     }
 
+    thread_local! {
+        #[expect(clippy::disallowed_methods, reason = "the tests need an arbitrary `Instant`")]
+        static NOW: Cell<Instant> = Cell::new(Instant::now());
+    }
+
+    fn controller(cubic_window: u64, acceptable_pause: Duration) -> Box<BoundedCubic> {
+        let mut cubic = CubicConfig::default();
+        cubic.initial_window(cubic_window);
+        let factory = BoundedCubicFactory::new(acceptable_pause, || NOW.get());
+        let factory = Arc::new(BoundedCubicFactory { cubic: cubic.into(), ..factory });
+        factory.build(NOW.get(), 1000).into_any().downcast().unwrap()
+    }
+
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "the test needs an arbitrary `Instant`")]
     fn congestion_window_is_the_smaller_of_that_of_cubic_and_the_min_rtt_bound() {
-        let now = Instant::now();
         let window = |min_rtt, cubic| {
-            let mut config = CubicConfig::default();
-            config.initial_window(cubic);
-            let inner = Arc::new(config).build(now, 1452);
-            BoundedCubic { inner, min_rtt }.window()
+            BoundedCubic { min_rtt, ..*controller(cubic, Duration::ZERO) }.window()
         };
         let mut min_rtt = MinRtt::default();
         assert_eq!(window(min_rtt, 1 << 30), 1 << 30);
-        min_rtt.add_sample(now, MS);
+        min_rtt.add_sample(NOW.get(), MS);
         assert_eq!(window(min_rtt, 1 << 30), 1000 * BYTES_PER_MICRO);
         assert_eq!(window(min_rtt, 20_000), 20_000);
+    }
+
+    #[test]
+    fn full_window_admits_two_packets_per_interval_until_the_acceptable_pause_is_over() {
+        let mut cubic = controller(20_000, 6000 * MS);
+        let mut in_flight = 0;
+        let mut packets_by_tick = Vec::new();
+        for _ in 0..60 {
+            // quinn sends a packet only if it leaves the window less than full.
+            let packets = cubic.window().saturating_sub(in_flight + 1) / 1000;
+            if packets > 0 {
+                cubic.on_sent(NOW.get(), packets * 1000, 0);
+                in_flight += packets * 1000;
+            }
+            packets_by_tick.push(packets);
+            NOW.set(NOW.get() + MIN_PROBE_INTERVAL / 2);
+        }
+        assert_eq!(packets_by_tick, [vec![19], [0, 2].repeat(20), vec![0; 19]].concat());
     }
 }

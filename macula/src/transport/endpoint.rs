@@ -350,7 +350,9 @@ fn transport_config(limits: &Limits, initial_mtu: u16, max_mtu: u16) -> Transpor
     let mut transport = TransportConfig::default();
     transport.initial_mtu(initial_mtu);
     transport.mtu_discovery_config(Some(discovery));
-    transport.congestion_controller_factory(Arc::new(BoundedCubicFactory::default()));
+    let clock = || quinn::Runtime::now(&quinn::TokioRuntime);
+    let congestion = BoundedCubicFactory::new(limits.acceptable_pause, clock);
+    transport.congestion_controller_factory(Arc::new(congestion));
     transport
         .max_concurrent_bidi_streams(VarInt::from_u32(1))
         .max_concurrent_uni_streams(VarInt::from_u32(0))

@@ -207,7 +207,7 @@ impl PeerLink {
                     biased;
                     violation = self.read_streams(&streams, handler) => Some(violation),
                     () = self.read_datagrams(&**handler) => None,
-                    () = self.accept_items(&streams) => None,
+                    () = self.accept_items(&streams, handler.body_timeout()) => None,
                 }
             });
             let mut filter = WakeFilter::default();
@@ -462,7 +462,7 @@ impl PeerLink {
 
     async fn read_datagrams<R: LinkHandler>(&self, handler: &R) {
         while let Ok(datagram) = self.connection.read_datagram().await {
-            // An empty datagram only keeps the connection alive while its lane is on a socket.
+            // An empty datagram only probes the path, or keeps the connection alive.
             if datagram.is_empty() {
                 continue;
             }

@@ -18,7 +18,6 @@ use crate::transport::DialError;
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::transport::tunnel::is_tunnel;
 use crate::util::log_throttle::{LogSubject, LogTopic};
-use crate::wire::Message;
 
 /// Redials overlap, because a handshake retransmits only with exponential backoff. The idle timeout
 /// of the old connection bounds their number.
@@ -178,8 +177,5 @@ pub(super) async fn has_recovered(channel: &Channel, round_trip: Duration) -> bo
 
 /// Whether the peer answers a new ping in time.
 pub(in crate::mesh) async fn answers_within(channel: &Channel, max_wait: Duration) -> bool {
-    let nonce = rand::random_range(1..=u64::MAX);
-    let ping = channel.link.pings.register(nonce);
-    channel.link.lane.push(&Message::Ping(nonce)).is_ok()
-        && timeout(max_wait, ping.answered()).await.is_ok()
+    timeout(max_wait, channel.link.answers_ping()).await == Ok(true)
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use nebula_util::discard::Discard as _;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Channel;
 use crate::wire::{Message, ReplyStatus};
@@ -81,6 +81,9 @@ impl Channel {
     }
 
     /// Closes the connection gracefully: rejects new requests and waits for in-flight calls first.
+    ///
+    /// Silence is not idleness: the last replies may still wait for the end of an outage. So a peer
+    /// that is not declared dead must also answer a ping.
     pub(crate) async fn close_gracefully(&self, is_peer_declared_dead: bool) {
         self.go_away(is_peer_declared_dead);
         while !self.is_idle() {
@@ -88,6 +91,12 @@ impl Channel {
                 () = sleep(IDLE_CHECK_INTERVAL) => {}
                 () = self.link.closed.cancelled() => return,
             }
+        }
+        if !is_peer_declared_dead {
+            // The health check then probes the path, and reports a peer that stays silent.
+            self.check_peer();
+            let answer = timeout(self.server.limits.idle_timeout, self.link.answers_ping());
+            answer.await.discard("the peer does not read its lane");
         }
         self.finish();
         self.link.closed.cancelled().await;

@@ -8,6 +8,9 @@
 //! calls add an attempt on another node. A ping stays pending even if the calls have meanwhile hit short
 //! deadlines. Time is counted in local ticks, so that a pause of this process is not blamed on the
 //! peer.
+//!
+//! The messages of a peer that has stopped acknowledging packets do not count, because its path may
+//! work in one direction only.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -27,6 +30,46 @@ const PING_RETRY_TICKS: u32 = 20;
 /// A greater rise of the RTT estimate comes from acknowledgements that waited in the socket of a
 /// stalled process, and says nothing about the path.
 const MAX_ROUND_TRIP_RISE: Duration = Duration::from_secs(1);
+/// Ticks without an acknowledgement between two pings, which give the peer something to acknowledge.
+const ACK_PING_TICKS: u32 = 12;
+/// Ticks without an acknowledgement, on top of four round trips, after which messages no longer
+/// count: 1.5 s. That is long, because acknowledgements queue behind a download.
+const MAX_UNACKNOWLEDGED_TICKS: u32 = 30;
+
+/// Detects a peer that only sends.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct AckDetector {
+    acknowledged: Option<u64>,
+    ticks: u32,
+    only_sends: bool,
+}
+
+impl AckDetector {
+    /// Advances by one tick, and returns whether to ping the peer. `acknowledged` counts its
+    /// acknowledgements, and is `None` while none is expected. Plain silence proves nothing here.
+    pub(crate) fn tick(
+        &mut self,
+        acknowledged: Option<u64>,
+        is_unresponsive: bool,
+        round_trip: Duration,
+    ) -> bool {
+        if acknowledged.is_none() || acknowledged != self.acknowledged {
+            *self = Self { acknowledged, ..Self::default() };
+            return false;
+        }
+        if is_unresponsive {
+            return false;
+        }
+
+        self.ticks = self.ticks.saturating_add(1);
+        self.only_sends |= TICK * self.ticks > TICK * MAX_UNACKNOWLEDGED_TICKS + 4 * round_trip;
+        self.ticks.is_multiple_of(ACK_PING_TICKS)
+    }
+
+    pub(crate) const fn only_sends(&self) -> bool {
+        self.only_sends
+    }
+}
 
 /// Detector state for one connection.
 #[derive(Clone, Copy, Debug, Default)]
@@ -161,6 +204,21 @@ mod tests {
         );
         assert_eq!(health.tick(false, true, SHORT), LivenessEvent::Recovered);
         assert_eq!(health.tick(false, true, SHORT), LivenessEvent::None);
+    }
+
+    #[test]
+    fn peer_only_sends_once_it_has_ignored_pings_while_it_seemed_responsive() {
+        let mut acks = AckDetector::default();
+        let mut ticks = |count, acknowledged, is_unresponsive| {
+            let pings = (0..count).filter(|_| acks.tick(acknowledged, is_unresponsive, SHORT));
+            (pings.count(), acks.only_sends())
+        };
+        assert_eq!(ticks(100, None, false), (0, false));
+        assert_eq!(ticks(100, Some(7), true), (0, false));
+        assert_eq!(ticks(30, Some(7), false), (2, false));
+        assert_eq!(ticks(1, Some(7), false), (0, true));
+        assert_eq!(ticks(100, Some(7), true), (0, true));
+        assert_eq!(ticks(1, Some(8), true), (0, false));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Channel;
-use super::health::{LivenessDetector, LivenessEvent};
+use super::health::{AckDetector, LivenessDetector, LivenessEvent};
 use super::port_probe::{LivenessSignals, PortEvidence};
 use crate::rpc::{Progress, RpcError};
 use crate::sync::Mutex;
@@ -21,6 +21,7 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 pub(super) struct PeerHealth {
     health: Mutex<LivenessDetector>,
+    acks: Mutex<AckDetector>,
     is_unresponsive: AtomicBool,
     /// Whether the peer has ever reported a stalled call. Spares the other peers' calls a lock.
     reports_stalls: AtomicBool,
@@ -59,7 +60,9 @@ impl Channel {
     pub(in crate::rpc) fn progress(&self, id: u64) -> Progress {
         let is_stalled = || self.calls().peek(id).is_some_and(|call| call.is_stalled);
         // Only the next tick notices a recovery, which could be too late to avoid a second attempt.
-        if self.is_unresponsive() && !self.link.has_received() {
+        let has_recovered =
+            || self.link.has_received() && !self.peer_health.acks.lock().only_sends();
+        if self.is_unresponsive() && !has_recovered() {
             Progress::Unresponsive
         } else if self.peer_health.reports_stalls.load(Ordering::Relaxed) && is_stalled() {
             Progress::StalledBeyond
@@ -100,8 +103,10 @@ impl Channel {
     /// Checks whether the peer is responsive. Must be called once per [`TICK`](super::TICK) while
     /// the channel [needs ticks](Self::needs_ticks).
     pub(crate) fn check_health(&self) -> PeerHealthChange {
-        let busy = self.calls().len() > 0 || self.running.count() > 0;
-        let has_received = self.link.take_received_flag();
+        let is_calling = self.calls().len() > 0;
+        let busy = is_calling || self.running.count() > 0;
+        let only_sends = self.check_acks(is_calling);
+        let has_received = self.link.take_received_flag() && !only_sends;
         // Reading the RTT takes a lock, and most connections are idle. While calls are pending,
         // acknowledgements can change the RTT even if no message arrives.
         let rtt =
@@ -115,6 +120,7 @@ impl Channel {
             LivenessEvent::Ping => {
                 self.ping();
                 if self.is_unresponsive() {
+                    self.link.probe_path();
                     // Fail the calls made since the peer became unresponsive.
                     self.fail_retryable();
                 }
@@ -127,6 +133,7 @@ impl Channel {
                 self.peer_health.is_unresponsive.store(false, Ordering::Relaxed);
                 // The message may be old, and the peer may since have closed the connection.
                 self.check_peer();
+                self.wake_callers();
             }
         }
         self.abort_waits_for_lost_peer();
@@ -146,6 +153,17 @@ impl Channel {
             LivenessEvent::Recovered => PeerHealthChange::Recovered,
             LivenessEvent::None | LivenessEvent::Ping => PeerHealthChange::None,
         }
+    }
+
+    /// Returns whether the peer acknowledges nothing, so that its messages prove nothing.
+    fn check_acks(&self, is_calling: bool) -> bool {
+        let mut acks = self.peer_health.acks.lock();
+        let expects_acks = is_calling || acks.only_sends();
+        let acknowledged = expects_acks.then(|| self.link.acknowledged_packets()).flatten();
+        if acks.tick(acknowledged, self.is_unresponsive(), self.link.last_round_trip()) {
+            self.ping();
+        }
+        acks.only_sends()
     }
 
     /// Probes the peer's port while the peer is known to be alive, to test whether "connection
@@ -235,7 +253,12 @@ impl Channel {
             waker.wake();
             self.link.lane.push_if_open(&Message::Cancel { id });
         }
-        let remaining_callers = self.calls().wakers();
-        remaining_callers.into_iter().for_each(Waker::wake);
+        self.wake_callers();
+    }
+
+    /// Lets the callers see the new [progress](Self::progress) of their requests.
+    fn wake_callers(&self) {
+        let callers = self.calls().wakers();
+        callers.into_iter().for_each(Waker::wake);
     }
 }

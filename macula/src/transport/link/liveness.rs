@@ -5,11 +5,14 @@ use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::PeerLink;
 use crate::sync::Mutex;
+use crate::transport::congestion::acknowledged_packets;
+use crate::wire::Message;
 
 impl PeerLink {
     /// Records that data was received from the peer. Reads the clock only once per health check.
@@ -42,6 +45,20 @@ impl PeerLink {
         Duration::from_millis(self.age_ms().saturating_sub(at))
     }
 
+    /// A counter that changes whenever the peer acknowledges a packet. `None` while the lane is on a
+    /// socket, which it leaves if the peer acknowledges nothing.
+    pub(crate) fn acknowledged_packets(&self) -> Option<u64> {
+        (!self.socket.is_open()).then(|| acknowledged_packets(&self.connection))
+    }
+
+    /// Sends a packet whose acknowledgement makes QUIC retransmit, even if the lane is blocked.
+    pub(crate) fn probe_path(&self) {
+        // Older peers do not expect an empty datagram.
+        if self.supports_links() {
+            self.send_datagram(Bytes::new());
+        }
+    }
+
     /// The age of the link in milliseconds, used as a timestamp that fits an atomic.
     pub(crate) fn age_ms(&self) -> u64 {
         self.age_at(Instant::now())
@@ -53,6 +70,15 @@ impl PeerLink {
         // enough to overflow.
         let age = time.saturating_duration_since(self.since);
         age.as_secs().saturating_mul(1000) + u64::from(age.subsec_millis())
+    }
+
+    /// Sends a ping, and returns whether the peer answers before the connection closes. The peer has
+    /// then read all earlier messages of the lane.
+    pub(crate) async fn answers_ping(&self) -> bool {
+        let nonce = rand::random_range(1..=u64::MAX);
+        let ping = self.pings.register(nonce);
+        self.lane.push(&Message::Ping(nonce)).is_ok()
+            && self.closed.run_until_cancelled(ping.answered()).await.is_some()
     }
 
     /// Whether no large incoming message is in flight and no ping is outstanding.

@@ -153,8 +153,6 @@ impl Drop for ResetOnDrop {
     }
 }
 
-/// Timeout for a stream's first message, which identifies the call.
-const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of the first message, in bytes.
 const MAX_FIRST_MESSAGE_BYTES: usize = 16;
 
@@ -180,13 +178,14 @@ impl PeerLink {
         Ok(stream)
     }
 
-    /// Accepts the peer's item streams until the connection closes.
-    pub(super) async fn accept_items(self: &Arc<Self>, streams: &TaskTracker) {
+    /// Accepts the peer's item streams until the connection closes. Each has `max_wait` for its first
+    /// message, which identifies the call.
+    pub(super) async fn accept_items(self: &Arc<Self>, streams: &TaskTracker, max_wait: Duration) {
         while let Ok((_, stream)) = self.connection.accept_bi().await {
             let link = Arc::clone(self);
             streams.spawn(
                 async move {
-                    let accepted = timeout(FIRST_MESSAGE_TIMEOUT, link.accept(stream)).await;
+                    let accepted = timeout(max_wait, link.accept(stream)).await;
                     if accepted != Ok(true) {
                         // The stream's call may have just finished.
                         tracing::debug!(

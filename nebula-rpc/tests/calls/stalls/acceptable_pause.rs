@@ -1,7 +1,7 @@
 //! `Limits::acceptable_pause`.
 
 use futures_util::StreamExt;
-use nebula::testing::{Cluster, TestNode, run};
+use nebula::testing::{Cluster, TestNode, ms, run};
 use tokio::join;
 use tokio::time::{Instant, sleep};
 
@@ -59,5 +59,52 @@ fn only_the_removal_of_a_crashed_node_is_delayed() {
         assert!(is_member("db-0"));
         sleep(15 * SECOND).await;
         assert!(!is_member("db-0"));
+    });
+}
+
+/// A large reply fills the congestion window, after which QUIC on its own sends not even an ACK.
+#[test]
+fn calls_and_streams_resume_within_two_seconds_of_the_end_of_an_outage() {
+    for caller in [Caller::Member, Caller::Hidden, Caller::Leaf, Caller::Spoke] {
+        run(1, async |mut cluster| {
+            let site = Site::with_pause(&mut cluster, caller, 30 * SECOND).await;
+            let reports = site.reports.with(|options| options.to("db-0").timeout(3600 * SECOND));
+            for (outage, bytes) in [(3, 300_000), (20, 0), (18, 300_000), (29, 300_000)] {
+                let stream = async {
+                    let numbers = reports.count(0).await.unwrap().take(10);
+                    numbers.collect::<Vec<_>>().await.iter().flatten().count()
+                };
+                let (reply, items, healed) = join!(reports.export(1000, bytes), stream, async {
+                    sleep(ms(500)).await;
+                    site.partition_caller(&cluster);
+                    sleep(outage * SECOND).await;
+                    cluster.heal();
+                    Instant::now()
+                });
+                let case = format!("{caller:?}, {outage} s, {bytes} bytes");
+                assert_eq!((reply.map(|it| it.len()), items), (Ok(bytes), 10), "{case}");
+                assert!(healed.elapsed() < 2 * SECOND, "{case}: {:?}", healed.elapsed());
+                sleep(5 * SECOND).await;
+            }
+        });
+    }
+}
+
+/// The provider has no call left on the old connection, but its reply is not acknowledged.
+#[test]
+fn reply_survives_the_replacement_of_its_connection() {
+    run(1, async |mut cluster| {
+        let site = Site::with_pause(&mut cluster, Caller::Member, 30 * SECOND).await;
+        for outage in [16, 18, 20, 26, 28] {
+            let call = site.reports.write(1000).to("db-0").timeout(3600 * SECOND);
+            let (reply, ()) = join!(call, async {
+                sleep(ms(500)).await;
+                site.partition_caller(&cluster);
+                sleep(outage * SECOND).await;
+                cluster.heal();
+            });
+            assert_eq!(reply.as_deref(), Ok("db-0"), "{outage} s");
+            sleep(5 * SECOND).await;
+        }
     });
 }

@@ -22,6 +22,9 @@ pub(super) trait Reports {
     /// May panic on `db-1`, and rejects a call while another one runs.
     #[api(idempotent, max_concurrent = 1, queue = 0)]
     async fn narrow(&self, millis: u64, panics: bool) -> String;
+    /// Returns this many bytes after `millis`.
+    #[api]
+    async fn export(&self, millis: u64, bytes: usize) -> Vec<u8>;
     /// Starts to count after `millis`.
     #[api(idempotent)]
     async fn count(&self, millis: u64) -> impl Stream<Item = u32>;
@@ -54,6 +57,11 @@ impl Reports for Worker {
     async fn narrow(&self, millis: u64, panics: bool) -> String {
         assert!(!panics || self.name != "db-1", "the handler has a bug");
         self.write(millis).await
+    }
+
+    async fn export(&self, millis: u64, bytes: usize) -> Vec<u8> {
+        self.write(millis).await;
+        vec![0; bytes]
     }
 
     async fn count(&self, millis: u64) -> impl Stream<Item = u32> {

@@ -11,9 +11,9 @@ use tokio::time::sleep;
 
 const MS: Duration = Duration::from_millis(1);
 /// Set for the test's child process, which runs in the new namespace.
-const IN_NAMESPACE: &str = "TEST_IS_IN_NAMESPACE";
+pub(crate) const IN_NAMESPACE: &str = "TEST_IS_IN_NAMESPACE";
 
-fn rerun_in_namespace() {
+pub(crate) fn rerun_in_namespace() {
     for program in ["ip", "nft"] {
         require(program);
     }
@@ -22,7 +22,7 @@ fn rerun_in_namespace() {
     assert_rerun_passed(&command.args(rerun_args()).env(IN_NAMESPACE, "1").output().unwrap());
 }
 
-async fn nft(script: &str) {
+pub(crate) async fn nft(script: &str) {
     let status = tokio::process::Command::new("nft").arg(script).status().await.unwrap();
     assert!(status.success(), "nft {script}: {status}");
 }

@@ -17,6 +17,8 @@ mod nat;
 #[cfg(target_os = "linux")]
 mod offline_network;
 #[cfg(target_os = "linux")]
+mod outages;
+#[cfg(target_os = "linux")]
 mod pauses;
 mod placement;
 #[cfg(target_os = "linux")]

@@ -6,6 +6,7 @@
 //! toward a majority, separated by spaces. `NODE_VERSION` sets the version of the ledger, which is
 //! then managed through [`Ops`](e2e::Ops). `NODE_RELEASE` (`old` or `new`) makes the server run
 //! that release of the order service. `NODE_REPLICAS` declares a replica count.
+//! `NODE_ACCEPTABLE_PAUSE` sets that limit, in seconds.
 
 use std::env;
 use std::error::Error;
@@ -17,7 +18,7 @@ use std::time::Duration;
 use e2e::{
     Book, Desk, LedgerClient, Lifeline, Members, Store, heap_file, heap_kib, orders, topology,
 };
-use nebula::{Node, Service};
+use nebula::{Limits, Node, Service};
 use tokio::time::sleep;
 
 use crate::HEAP;
@@ -62,6 +63,11 @@ pub async fn start(args: &[String]) -> Result<(), Box<dyn Error>> {
     }
     if let Ok(count) = env::var("NODE_REPLICAS") {
         node = node.replicas(count.parse()?);
+    }
+    if let Ok(seconds) = env::var("NODE_ACCEPTABLE_PAUSE") {
+        let mut limits = Limits::default();
+        limits.acceptable_pause = Duration::from_secs(seconds.parse()?);
+        node = node.limits(limits);
     }
     let node = node.start().await?;
     store.on(&node);
