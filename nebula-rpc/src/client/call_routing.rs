@@ -74,6 +74,8 @@ impl<M: Method, Targets> Call<'_, M, Targets> {
     /// seconds old, so to prevent herding, a node loses regardless of its score if it has more than
     /// 1.25 times the other's calls plus two. For the exact best node, use [`pick`](Call::pick).
     ///
+    /// A sticky policy of the call or its client overrides a score that is set for the whole node.
+    ///
     /// ```
     /// # use nebula::{Score, prelude::*};
     /// # #[service(global)]

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use macula::rpc::Progress;
 use tokio::time::{Instant, sleep};
 
 use self::failure::NotStarted;
@@ -254,14 +255,18 @@ impl CallDriver {
                         Some(NextStep::NewRound(None))
                     }
                     Step::Start { index, replaces } => {
-                        if replaces && self.hedged.take().is_none() {
-                            self.running = None;
+                        if replaces {
+                            self.drop_newest_attempt();
                         }
                         has_started = true;
                         // An attempt that cannot start does not abort the one in flight.
                         let failed = self.start_attempt(index, payload, cx).err();
                         let failed = failed.filter(|_| self.running.is_none());
                         failed.map(|reason| NextStep::Finished(Err(self.not_started(reason))))
+                    }
+                    Step::CancelRival => {
+                        self.drop_newest_attempt();
+                        None
                     }
                     Step::Refresh { is_new_round } => {
                         // From now on, a proxy lists only the nodes that answer it.
@@ -280,6 +285,20 @@ impl CallDriver {
             if let Some(next) = next {
                 return Poll::Ready(next);
             }
+        }
+    }
+
+    #[cold]
+    fn drop_newest_attempt(&mut self) {
+        let newest = self.hedged.take().map(|attempt| *attempt).or_else(|| self.running.take());
+        let Some(mut attempt) = newest.filter(|it| it.progress().1 != Progress::Unsent) else {
+            return;
+        };
+
+        // The method may have run there.
+        self.log.push(attempt.cancelled_entry());
+        if let RunningAttempt::Remote(attempt) = &mut attempt {
+            attempt.report_if_unresponsive(&self.plan);
         }
     }
 
@@ -326,8 +345,9 @@ impl CallDriver {
         if may_hedge && racer.poll_hedge(deadline, (route, &providers), cx) {
             counters::increment(counters::HEDGES, &local_node.name);
         }
-        let is_waiting = !matches!(in_flight, InFlight::None | InFlight::Running)
-            || !matches!(racer.race().state(), State::Starting | State::Running);
+        let is_waiting =
+            !matches!(in_flight, InFlight::None | InFlight::Running | InFlight::Duplicated)
+                || !matches!(racer.race().state(), State::Starting | State::Running);
         let _entered = is_waiting.then(|| enter(Some(local_node)));
         let step = racer.poll(
             (&local_node.mesh, deadline),

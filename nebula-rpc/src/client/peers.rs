@@ -117,6 +117,10 @@ impl Racer {
         attempts @ (in_flight, _): (InFlight, bool),
         cx: &mut Context<'_>,
     ) -> Poll<Step> {
+        if in_flight == InFlight::Duplicated && self.race.cancels_rival(route, providers, deadline)
+        {
+            return Poll::Ready(Step::CancelRival);
+        }
         loop {
             let step = self.race.step(route, providers, attempts);
             let state = self.race.state();

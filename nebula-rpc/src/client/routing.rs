@@ -72,7 +72,16 @@ impl CallRouting {
     /// Merges the rules of the call, its client and its node. `None` if there is none.
     #[cold]
     pub(crate) fn rules(spec: &CallSpec<'_>, local_node: &CallingNode) -> Option<Routing> {
-        let node_rules = local_node.routing.get(spec.method.names().0);
+        let mut node_rules = local_node.routing.get(spec.method.names().0);
+
+        // The key of a call is more specific than a score for all calls of its node.
+        let policy = spec.options.policy_option().or(spec.client_state.options.policy_option());
+        if let (Some(rules), Some(Policy::Sticky(_) | Policy::StickyBounded(_))) =
+            (&mut node_rules, policy)
+        {
+            rules.score = None;
+        }
+
         let levels =
             [spec.options.routing(), spec.client_state.options.routing(), node_rules.as_ref()];
         Some(levels.into_iter().flatten().fold(Routing::new(), Routing::or))

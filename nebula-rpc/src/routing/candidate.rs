@@ -27,6 +27,11 @@ pub(crate) trait Providers {
         false
     }
 
+    /// Since when the caller and the node have been in one cluster, if that is known.
+    fn joined_at(&self, _index: usize) -> Option<Instant> {
+        None
+    }
+
     /// The index of the local node.
     fn local(&self) -> Option<usize> {
         None

@@ -12,6 +12,9 @@
 //! never to a third, because the call itself may be the cause. A node that shuts down, or that only
 //! loses its connection, has not crashed.
 //!
+//! A hedge is optional work. It uses only the upper half of the retry budget, and its call tolerates
+//! one more crash, because the hedge may have gone to a node that was lost together with the first.
+//!
 //! Failover to another node is immediate. A new round over the same nodes uses exponential backoff
 //! with full jitter (up to 10 ms, 20 ms and so on, capped at 500 ms), plus the delay that an
 //! overloaded node among them requested. A call whose backoff would pass its deadline fails with
@@ -162,8 +165,10 @@ pub(crate) struct FailoverMachine {
     lost: u32,
     /// The retries charged to the budget, and the hedges that have proved useful.
     charged: u32,
-    /// The other hedges.
+    /// The other hedges and rivals.
     hedges: u32,
+    /// Whether the call wants two attempts even if both are healthy.
+    is_hedged: bool,
 }
 
 impl FailoverMachine {
@@ -188,17 +193,30 @@ impl FailoverMachine {
     }
 
     fn has_lost_too_many_nodes(&self) -> bool {
-        self.lost >= MAX_LOST_NODES
+        !self.survives_loss_of(0)
+    }
+
+    fn survives_loss_of(&self, nodes: u32) -> bool {
+        self.lost + nodes < MAX_LOST_NODES + u32::from(self.is_hedged)
+    }
+
+    pub(super) fn is_hedged(&self) -> bool {
+        self.is_hedged
     }
 
     pub(crate) fn has_lost_node(&self) -> bool {
         self.lost > 0
     }
 
-    /// Whether the call would continue if the node of a stalled attempt had crashed.
+    /// Whether the call would continue if the nodes of this many stalled attempts had crashed.
     #[inline]
-    pub(crate) fn may_race(&self) -> bool {
-        self.idempotent && self.lost + 1 < MAX_LOST_NODES
+    pub(super) fn may_race(&self, stalled: u32) -> bool {
+        self.idempotent && self.survives_loss_of(stalled)
+    }
+
+    /// Counts the node of a stalled attempt that is dropped, and so cannot prove that it is alive.
+    pub(super) fn write_off_attempt(&mut self) {
+        self.lost += 1;
     }
 
     /// Lets a new round follow this one, whatever its other failures.
@@ -208,11 +226,33 @@ impl FailoverMachine {
 
     /// Charges a hedged attempt to the budget. Returns false if a limit is reached.
     pub(crate) fn hedge(&mut self, budget: &RetryBudget) -> bool {
-        let may_start = !self.has_lost_too_many_nodes() && self.attempts < MAX_ATTEMPTS;
-        let is_granted = may_start && budget.withdraw();
-        self.attempts += u32::from(is_granted);
-        self.hedges += u32::from(is_granted);
+        let is_granted = budget.has_surplus() && self.add_attempt(budget).is_ok();
+        self.is_hedged |= is_granted;
         is_granted
+    }
+
+    /// Whether an attempt that has `failed` beside a healthy one is replaced, as a new hedge. After a
+    /// crash it is not, because only a node that answers a ping should get the next attempt.
+    pub(super) fn may_hedge_again(&self, failed: RetryInfo, budget: &RetryBudget) -> bool {
+        let is_affordable = failed.is_rejected || budget.has_surplus();
+        self.is_hedged && is_affordable && !failed.lost && !self.has_lost_node()
+    }
+
+    /// Charges an attempt that runs beside another to the budget.
+    pub(super) fn add_attempt(&mut self, budget: &RetryBudget) -> Result<(), RetryLimit> {
+        if self.has_lost_too_many_nodes() {
+            return Err(RetryLimit::Crashes);
+        }
+        if self.attempts >= MAX_ATTEMPTS {
+            return Err(RetryLimit::Attempts);
+        }
+        if !budget.withdraw() {
+            return Err(RetryLimit::Budget);
+        }
+
+        self.attempts += 1;
+        self.hedges += 1;
+        Ok(())
     }
 
     /// Records a failed attempt, without deciding the next step.
@@ -350,6 +390,11 @@ impl RetryBudget {
         self.tokens
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
             .discard("the bucket is full");
+    }
+
+    /// Whether the bucket is more than half full, as in gRPC's throttling of hedges.
+    fn has_surplus(&self) -> bool {
+        self.tokens.load(Ordering::Relaxed) > self.cap / 2
     }
 
     /// Takes one retry. Returns false if the budget is exhausted.

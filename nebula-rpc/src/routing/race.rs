@@ -1,8 +1,9 @@
 //! Decides when a call starts an attempt, keeps it, or abandons it.
 //!
-//! Guarantee: an attempt that was sent is never abandoned. If its node becomes unresponsive, an
-//! idempotent call adds a hedged attempt and takes the first reply, so it succeeds whenever it would
-//! have succeeded by waiting. The exception is an upload, whose input only one attempt can read.
+//! Guarantee: a call's oldest attempt is never abandoned once it was sent. If its node becomes
+//! unresponsive, an idempotent call adds a *rival* attempt and takes the first reply, so it succeeds
+//! whenever it would have succeeded by waiting. The exception is an upload, whose input only one
+//! attempt can read.
 //!
 //! After a stall or a crash, a candidate must answer a ping before it gets an attempt, because
 //! failures are correlated. If the fault is the caller's own network, none answers, so nothing is
@@ -10,7 +11,8 @@
 //!
 //! Limits: a call has at most two attempts in flight, and each added one is charged to the retry
 //! budget. A stalled attempt counts towards the limit on [crashed nodes](super::failover) until it
-//! recovers, because the call itself may be what freezes its nodes.
+//! recovers, because the call itself may be what freezes its nodes. A hedge that is stalled too
+//! gives way to a rival, and a rival is cancelled when the first attempt recovers.
 
 use std::time::Duration;
 
@@ -20,11 +22,13 @@ use nebula_util::backoff::Backoff;
 use tokio::time::Instant;
 
 use super::candidate::{Candidate, Providers};
-use super::failover::{RetryDecision, RetryInfo};
+use super::failover::{RetryDecision, RetryInfo, RetryLimit};
 use super::route::Route;
 
 /// The backoff between two searches for a candidate that answers.
 const SEARCH_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
+/// A rival is cancelled only if the call has this many times the rival's running time left.
+const MIN_TIME_LEFT_FACTOR: u32 = 4;
 
 /// The attempts in flight, as far as they affect the next one.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -32,12 +36,15 @@ pub(crate) enum InFlight {
     None,
     /// The newest attempt has sent nothing.
     Unsent,
-    /// An attempt may be running, or there are two.
+    /// The newest attempt may be running, and any older one is unresponsive.
     Running,
-    /// The only attempt is unresponsive, on the way to this node or `is_beyond` it.
+    /// The older of two attempts may be running.
+    Duplicated,
+    /// All attempts are unresponsive: the oldest on the way to this node, or `is_beyond` it.
     Stalled {
         node: NodeId,
         is_beyond: bool,
+        has_second: bool,
     },
 }
 
@@ -45,11 +52,18 @@ impl InFlight {
     /// Summarizes the attempts, oldest first.
     #[inline]
     pub(crate) fn new(mut attempts: impl Iterator<Item = (NodeId, Progress)>) -> Self {
-        match (attempts.next(), attempts.next()) {
-            (None, _) => Self::None,
-            (Some((_, Progress::Unsent)), None) | (_, Some((_, Progress::Unsent))) => Self::Unsent,
-            (Some((node, it @ (Progress::Unresponsive | Progress::StalledBeyond))), None) => {
-                Self::Stalled { node, is_beyond: it == Progress::StalledBeyond }
+        use Progress::{Sent, StalledBeyond, Unresponsive, Unsent};
+
+        let Some((node, first)) = attempts.next() else { return Self::None };
+        match (first, attempts.next().map(|(_, progress)| progress)) {
+            (Unsent, None) | (_, Some(Unsent)) => Self::Unsent,
+            (Sent, Some(_)) => Self::Duplicated,
+            (
+                Unresponsive | StalledBeyond,
+                second @ (None | Some(Unresponsive | StalledBeyond)),
+            ) => {
+                let is_beyond = first == StalledBeyond;
+                Self::Stalled { node, is_beyond, has_second: second.is_some() }
             }
             _ => Self::Running,
         }
@@ -57,7 +71,7 @@ impl InFlight {
 
     /// Whether an attempt is expected to reply.
     pub(crate) fn is_healthy(self) -> bool {
-        matches!(self, Self::Unsent | Self::Running)
+        matches!(self, Self::Unsent | Self::Running | Self::Duplicated)
     }
 
     /// Whether a new lookup has a responsive node that was not `known`, or another path to the node of
@@ -78,7 +92,7 @@ impl InFlight {
     /// Whether this candidate is worth a ping. A node that has reported a stall beyond it would only
     /// forward the call there again. The mesh pings unresponsive peers by itself.
     fn admits(self, providers: &impl Providers, index: usize) -> bool {
-        let Self::Stalled { node, is_beyond } = self else { return true };
+        let Self::Stalled { node, is_beyond, .. } = self else { return true };
         let candidate = providers.describe(index);
         let is_same_proxy = is_beyond && candidate.node == node && !providers.is_proxied();
         let is_unresponsive = candidate.is_unreachable && candidate.round_trip.is_some();
@@ -90,7 +104,7 @@ impl InFlight {
 pub(crate) enum State {
     /// The route's next candidate gets an attempt.
     Starting,
-    /// The same, in place of the newest attempt, which has sent nothing.
+    /// The same, in place of the newest attempt, which has sent nothing or is a stalled hedge.
     Replacing,
     /// The newest attempt waits for a dial. If that is slow, its alternatives are pinged.
     Dialling,
@@ -120,6 +134,8 @@ pub(crate) enum Step {
     Start { index: Option<usize>, replaces: bool },
     /// Look up the candidates, and report to [`Race::on_refreshed`].
     Refresh { is_new_round: bool },
+    /// Drop the newest attempt, because the older one has recovered.
+    CancelRival,
 }
 
 /// The state of one call's attempts.
@@ -130,8 +146,10 @@ pub(crate) struct Race {
     failed_searches: u32,
     /// Whether the route has already charged the next attempt, as a retry.
     is_charged: bool,
-    /// Whether the call wants two attempts even if both are healthy.
-    is_hedged: bool,
+    /// The limit that has denied the last of those searches the rival that it had found.
+    denial: Option<RetryLimit>,
+    /// When the last rival was granted.
+    rival_began: Option<Instant>,
     /// Whether a node that has failed the call may accept it later.
     has_transient_failure: bool,
     /// Whether the last step has started an attempt, which is then that of the route's current
@@ -156,6 +174,11 @@ impl Race {
     /// Whether a stalled attempt has found no rival so far.
     pub(crate) fn has_searched_in_vain(&self) -> bool {
         self.failed_searches > 0
+    }
+
+    /// Why a stalled attempt has no rival, if it has searched for one.
+    pub(crate) fn rival_limit(&self) -> Option<RetryLimit> {
+        self.has_searched_in_vain().then(|| self.denial.unwrap_or(RetryLimit::NoRival))
     }
 
     /// Begins a round of a call without an attempt in flight. `started` is the start of the call.
@@ -189,7 +212,9 @@ impl Race {
         providers: &impl Providers,
         (in_flight, can_be_resent): (InFlight, bool),
     ) -> Option<Step> {
-        let may_race = can_be_resent && route.failover.may_race();
+        let stalled =
+            1 + u32::from(matches!(in_flight, InFlight::Stalled { has_second: true, .. }));
+        let may_race = can_be_resent && route.failover.may_race(stalled);
         let has_just_started = std::mem::take(&mut self.has_just_started);
         match (self.state, in_flight) {
             (State::Starting | State::Replacing, _)
@@ -227,6 +252,29 @@ impl Race {
             State::Refreshing { is_new_round } => Some(Step::Refresh { is_new_round }),
             _ => None,
         }
+    }
+
+    /// Whether to cancel the newer of [two attempts](InFlight::Duplicated). The request of the
+    /// older one may have arrived only now, so a rival with a head start that the call may need stays.
+    #[cold]
+    pub(crate) fn cancels_rival(
+        &mut self,
+        route: &mut Route,
+        providers: &impl Providers,
+        deadline: Instant,
+    ) -> bool {
+        let Some(began) = self.rival_began.take().filter(|_| !route.failover.is_hedged()) else {
+            return false;
+        };
+        let now = providers.now();
+        if deadline.saturating_duration_since(now) < (now - began) * MIN_TIME_LEFT_FACTOR {
+            return false;
+        }
+
+        // The next stall may need the same candidate.
+        route.return_current();
+        self.state = State::Running;
+        true
     }
 
     /// An actor has one node, and the candidates of a proxy share the lane to that proxy.
@@ -277,17 +325,12 @@ impl Race {
             }
             (State::Pinging { .. }, Some(index)) => {
                 route.demote(|candidate| candidate.index != index);
-                let budget = providers.router().retries();
-                if is_idle || self.is_charged || route.failover.hedge(budget) {
-                    State::Starting
-                } else {
-                    self.search_later()
-                }
+                if is_idle { State::Starting } else { self.add_rival(route, providers, in_flight) }
             }
             (State::Pinging { is_fresh: false }, None) => State::Refreshing { is_new_round: false },
             // The candidates may just be slow, and the call has nothing else to wait for.
             (State::Pinging { .. }, None) if is_idle => State::Starting,
-            (State::Pinging { .. }, None) => self.search_later(),
+            (State::Pinging { .. }, None) => self.search_later(None),
             (State::Waiting { is_new_round: true, .. }, _) => {
                 State::Refreshing { is_new_round: true }
             }
@@ -301,11 +344,33 @@ impl Race {
         self.state = match in_flight {
             _ if has_begun_round => State::Pinging { is_fresh: true },
             InFlight::None => State::Starting,
-            _ => self.search_later(),
+            _ => self.search_later(None),
         };
     }
 
-    fn search_later(&mut self) -> State {
+    /// Gives the next candidate an attempt beside the oldest one, unless a limit is reached.
+    fn add_rival(
+        &mut self,
+        route: &mut Route,
+        providers: &impl Providers,
+        in_flight: InFlight,
+    ) -> State {
+        if !self.is_charged
+            && let Err(limit) = route.failover.add_attempt(providers.router().retries())
+        {
+            return self.search_later(Some(limit));
+        }
+
+        self.rival_began = Some(providers.now());
+        if matches!(in_flight, InFlight::Stalled { has_second: true, .. }) {
+            route.failover.write_off_attempt();
+            return State::Replacing;
+        }
+        State::Starting
+    }
+
+    fn search_later(&mut self, denial: Option<RetryLimit>) -> State {
+        self.denial = denial;
         let backoff = SEARCH_BACKOFF.delay(self.failed_searches);
         self.failed_searches = self.failed_searches.saturating_add(1);
         State::Waiting { backoff, is_new_round: self.has_transient_failure }
@@ -316,7 +381,6 @@ impl Race {
         let is_granted = matches!(self.state, State::Running | State::Dialling | State::Blocked)
             && route.hedge(providers);
         if is_granted {
-            self.is_hedged = true;
             self.state = State::Starting;
         }
         is_granted
@@ -344,7 +408,8 @@ impl Race {
         deadline: Instant,
     ) -> RetryDecision {
         self.has_transient_failure |= failed.may_retry_node || failed.overload_delay.is_some();
-        if in_flight.is_healthy() && !self.is_hedged {
+        let budget = providers.router().retries();
+        if in_flight.is_healthy() && !route.failover.may_hedge_again(failed, budget) {
             route.record_failure(providers, failed, elapsed);
             self.state = State::Running;
             return RetryDecision::GiveUp;

@@ -136,7 +136,7 @@ impl Route {
         let candidates = &mut self.ranked[ranked_count..];
         let policy = providers.policy();
         let CallRandom { rng, counter } = get_or_init_random(&mut self.random, providers);
-        providers.router().assess(candidates, policy, providers.now(), rng);
+        providers.router().assess(candidates, providers, policy, rng);
         balance::sort(candidates, policy, *counter, rng);
     }
 
@@ -175,14 +175,25 @@ impl Route {
     /// yet. Slowness is no reason to exceed a share, or to call a failing node.
     pub(crate) fn alternatives(&self) -> &[Candidate] {
         let Some(current) = self.current() else { return &[] };
-        let is_alternative = |it: &&Candidate| it.exceeds_share == current.exceeds_share;
         let rest = &self.ranked[self.taken..];
-        &rest[..rest.iter().take_while(|it| is_alternative(it) && !it.is_failing()).count()]
+        &rest[..count_alternatives(current, rest)]
+    }
+
+    /// The next candidate, followed by its [alternatives](Self::alternatives).
+    pub(crate) fn next_choices(&mut self, providers: &impl Providers) -> &[Candidate] {
+        let untried = self.untried(providers);
+        let Some((next, rest)) = untried.split_first() else { return &[] };
+        &untried[..=count_alternatives(next, rest)]
+    }
+
+    /// Makes the current candidate untried again.
+    pub(super) fn return_current(&mut self) {
+        self.taken = self.taken.saturating_sub(1);
     }
 
     /// Returns the current candidate, to which nothing was sent, and makes `index` the next.
     pub(super) fn switch_to(&mut self, index: usize) {
-        self.taken -= 1;
+        self.return_current();
         self.demote(|candidate| candidate.index != index);
     }
 
@@ -264,6 +275,12 @@ impl Route {
             router.retries().refund(self.failover.charged());
         }
     }
+}
+
+fn count_alternatives(chosen: &Candidate, rest: &[Candidate]) -> usize {
+    let is_alternative =
+        |other: &&Candidate| other.exceeds_share == chosen.exceeds_share && !other.is_failing();
+    rest.iter().take_while(is_alternative).count()
 }
 
 fn get_or_init_random<'a>(

@@ -13,7 +13,7 @@ use rand::Rng;
 use tokio::time::Instant;
 
 use super::batching::CallBatcher;
-use super::candidate::Candidate;
+use super::candidate::{Candidate, Providers};
 use super::failover::RetryBudget;
 use super::health::{HealthChange, HealthTable, InstanceStatus, LoadReport, Ticket};
 use super::outcome::Outcome;
@@ -160,7 +160,7 @@ impl Router {
         ticket.requests_load &= self.is_adaptive;
         if self.needs_health_table() {
             let mut health = self.service.health.lock();
-            let instance = health.instance(node, ticket.began);
+            let instance = health.instance(node);
             if ticket.is_local {
                 instance.add_successes(ticket.began, self.service.local_successes.swap(0, Relaxed));
             }
@@ -219,7 +219,7 @@ impl Router {
     /// Stores the load report that an attempt asked for, before the attempt [ends](Self::end).
     /// `None` means that the reply had no report.
     pub(crate) fn set_report(&self, node: &NodeId, now: Instant, report: Option<LoadReport>) {
-        self.service.health.lock().instance(node, now).method(self.method).set_report(now, report);
+        self.service.health.lock().instance(node).method(self.method).set_report(now, report);
     }
 
     /// Whether a reply that arrives `now` counts as congestion, whatever its node reports.
@@ -273,10 +273,11 @@ impl Router {
     pub(super) fn assess(
         &self,
         candidates: &mut [Candidate],
+        providers: &impl Providers,
         policy: Policy,
-        now: Instant,
         rng: &mut impl Rng,
     ) {
+        let now = providers.now();
         // The errors and the load of a sticky key would only follow it to another node.
         let is_adaptive = self.is_adaptive && !matches!(policy, Policy::Sticky(_));
         if self.service.has_failures.load(Relaxed) {
@@ -286,7 +287,7 @@ impl Router {
             return;
         }
         let mut health = self.service.health.lock();
-        health.defer(candidates, self.method, policy, now, rng);
+        health.defer(candidates, providers, (self.method, policy), now, rng);
         if self.is_local_suspect()
             && let Some(local) = candidates.iter().find(|candidate| candidate.is_local)
         {

@@ -236,3 +236,31 @@ fn resumed_caller_serves_its_backlog() {
         orders.into_iter().for_each(Result::unwrap);
     });
 }
+
+#[test]
+fn sticky_policy_of_a_call_overrides_the_score_of_its_node() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, &["eu"; 3]).await;
+        let routing = nebula::nodes::Routing::new().balance_by(nebula::Score::highest("free"));
+        site.nodes[0].set_routing("Shop", routing);
+        let shop = ShopClient::new(&site.nodes[0]);
+        for _ in 0..30 {
+            shop.order(0).policy(Policy::sticky("ada")).await.unwrap();
+        }
+        let orders = site.take_orders();
+        assert!(orders.contains(&30), "{orders:?}");
+    });
+}
+
+#[test]
+fn slow_start_does_not_depend_on_when_a_node_was_first_called() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, &["eu"; 4]).await;
+        let first = site.shop.order(0).available_nodes()[0].id;
+        site.shop.order(0).to(first).await.unwrap();
+        sleep(ms(20_000)).await;
+        join_all((0..100).map(|_| order(&site.shop, 100))).await;
+        let orders = site.take_orders();
+        assert!(orders.iter().all(|count| *count < 35), "{orders:?}");
+    });
+}

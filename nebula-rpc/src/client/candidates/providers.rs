@@ -152,6 +152,10 @@ impl Providers for CallProviders<'_> {
         self.plan.via.is_exclusive()
     }
 
+    fn joined_at(&self, index: usize) -> Option<Instant> {
+        self.local_node.live.member_since(self.id(index))
+    }
+
     fn local(&self) -> Option<usize> {
         self.candidates.local_index
     }

@@ -56,7 +56,7 @@ impl CallDriver {
             }
             _ => {}
         }
-        let has_searched_in_vain = self.racer.race().has_searched_in_vain();
+        let rival_limit = self.racer.race().rival_limit();
         let decision = retry
             .filter(|_| self.can_resend(payload))
             .and_then(|retry| self.decide(in_flight, (retry, error.attempt.elapsed)));
@@ -69,8 +69,7 @@ impl CallDriver {
         }
         let next = match (decision.unwrap_or(RetryDecision::GiveUp), in_flight) {
             (RetryDecision::GiveUp, InFlight::None) => {
-                let limit = limit.or(has_searched_in_vain.then_some(RetryLimit::NoRival));
-                return Some(self.fail_call(error, limit));
+                return Some(self.fail_call(error, limit.or(rival_limit)));
             }
             (RetryDecision::GiveUp, _) => {
                 self.racer.race_mut().stop_retrying();

@@ -12,6 +12,7 @@ use std::time::Duration;
 use macula::Mesh;
 use macula::directory::standing::{self, Advertising, service_hash};
 use macula::directory::{MAX_METHODS, MAX_SERVICES, NodeRecord, NodeStatus, View};
+use macula::identity::NodeId;
 use tokio::time::Instant;
 
 use super::LiveCluster;
@@ -108,6 +109,14 @@ impl LiveCluster {
         let has_method =
             |it: &SeenNode| it.methods.contains(&method) || it.former_methods.contains(&method);
         seen.get(name).is_some_and(has_method)
+    }
+
+    /// When the node joined, or when this node did if that was later.
+    pub(crate) fn member_since(&self, node: NodeId) -> Option<Instant> {
+        let info = self.nodes().get(node)?;
+        let seen = self.seen.lock();
+        let seen = seen.get(info.name()).filter(|seen| seen.record.node == node)?;
+        seen.joined_at.or(self.joined_at())
     }
 
     /// Maps each node name that `filter` accepts to the wire ids of the methods that the node has

@@ -236,4 +236,8 @@ impl Providers for ForwardedCall<'_> {
     fn has_rules(&self) -> bool {
         self.hop.targets().iter().any(|target| target.preference > 0)
     }
+
+    fn joined_at(&self, index: usize) -> Option<Instant> {
+        self.forwarder.local_node.live.member_since(self.id(index))
+    }
 }

@@ -453,7 +453,7 @@ fn call_races_a_stalled_node_only_when_it_would_survive_its_crash() {
         if let Some(earlier) = earlier {
             assert_ne!(call.on_failure(earlier, LONG, &budget, &mut rng()), RetryDecision::GiveUp);
         }
-        let may_race = call.machine.may_race();
+        let may_race = call.machine.may_race(1);
         let goes_on = call.on_failure(lost, LONG, &budget, &mut rng()) != RetryDecision::GiveUp;
         assert_eq!((may_race, goes_on), (earlier.is_none(), earlier.is_none()));
     }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::HealthTable;
 use crate::contract::policy::Policy;
-use crate::routing::candidate::Candidate;
+use crate::routing::candidate::{Candidate, Providers};
 
 /// The slack, in calls, of a bound on an instance's load.
 const LOAD_MARGIN: u32 = 2;
@@ -24,15 +24,17 @@ impl HealthTable {
     pub(in crate::routing) fn defer(
         &mut self,
         candidates: &mut [Candidate],
-        method: u64,
-        policy: Policy,
+        providers: &impl Providers,
+        (method, policy): (u64, Policy),
         now: Instant,
         rng: &mut impl Rng,
     ) {
         let mut has_errors = false;
         let mut has_new = false;
         for candidate in &mut *candidates {
-            let instance = self.instance(&candidate.node, now);
+            let instance = self.instance(&candidate.node);
+            let joined_at = || providers.joined_at(candidate.index).unwrap_or(now);
+            has_new |= now < *instance.joined_at.get_or_insert_with(joined_at) + SLOW_START;
             let state = instance.find(method);
             if !candidate.is_local {
                 (candidate.load, candidate.is_congested) =
@@ -40,7 +42,6 @@ impl HealthTable {
             }
             candidate.defer_if(state.is_some_and(|state| state.is_shedding(now)));
             has_errors |= instance.errors.warrants_exploration();
-            has_new |= now < instance.first_seen + SLOW_START;
         }
         if let Policy::StickyBounded(_) = policy {
             return bound_load(candidates);
@@ -84,8 +85,8 @@ impl HealthTable {
     /// the oldest. Only the best level competes, so that no call is diverted to a fallback.
     fn slow_start(&self, candidates: &mut [Candidate], now: Instant, rng: &mut impl Rng) {
         let age = |candidate: &Candidate| {
-            let since = self.instances.get(&candidate.node).map_or(now, |it| it.first_seen);
-            now.saturating_duration_since(since).min(SLOW_START)
+            let since = self.instances.get(&candidate.node).and_then(|it| it.joined_at);
+            now.saturating_duration_since(since.unwrap_or(now)).min(SLOW_START)
         };
         let best = candidates.iter().map(Candidate::level).min();
         let competes = |candidate: &Candidate| Some(candidate.level()) == best;

@@ -53,9 +53,10 @@ impl Ticket {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::routing) struct Instance {
-    pub(super) first_seen: Instant,
+    /// The beginning of its slow start. Set when the instance is first ranked.
+    pub(super) joined_at: Option<Instant>,
     pub(super) errors: ErrorRate,
     pub(super) breaker: Breaker,
     /// The start of the call that last ended an ejection.
@@ -83,17 +84,6 @@ pub(in crate::routing) struct MethodState {
 }
 
 impl Instance {
-    pub(super) fn new(first_seen: Instant) -> Self {
-        Self {
-            first_seen,
-            errors: ErrorRate::default(),
-            breaker: Breaker::default(),
-            recovered_at: None,
-            repaired_at: None,
-            methods: Vec::new(),
-        }
-    }
-
     pub(super) fn find(&self, id: u64) -> Option<&MethodState> {
         self.methods.iter().find(|method| method.id == id)
     }

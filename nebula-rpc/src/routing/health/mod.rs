@@ -10,7 +10,7 @@
 //! | mostly errors, and no verdict yet | the instance | deferred for a few calls, which sample its peers |
 //! | a rejection | the method | deferred until its `retry_after` |
 //! | congestion | the method | deferred while a peer has clearly less load |
-//! | being new | the instance | deferred with a probability that falls to zero (slow start) |
+//! | having joined recently | the instance | deferred with a probability that falls to zero (slow start) |
 
 mod breaker;
 mod deferral;
@@ -69,8 +69,8 @@ pub(super) struct HealthTable {
 }
 
 impl HealthTable {
-    pub(super) fn instance(&mut self, node: &NodeId, now: Instant) -> &mut Instance {
-        self.instances.entry(*node).or_insert_with(|| Instance::new(now))
+    pub(super) fn instance(&mut self, node: &NodeId) -> &mut Instance {
+        self.instances.entry(*node).or_default()
     }
 
     pub(super) fn record_outcome(
@@ -86,10 +86,10 @@ impl HealthTable {
         let is_error = ticket.counts_for_error_rate
             && matches!(outcome, Outcome::MethodError | Outcome::Panicked);
         let is_outlier = is_error && {
-            self.instance(node, began).errors.add(began, true);
+            self.instance(node).errors.add(began, true);
             self.is_error_outlier(node, began)
         };
-        let instance = self.instance(node, began);
+        let instance = self.instance(node);
         instance.release(method, ticket);
         let (breaker, cause) = match outcome {
             _ if is_outlier => (&mut instance.breaker, Cause::ErrorRate),

@@ -39,6 +39,7 @@ struct Model {
     attempts: Vec<(NodeId, Progress)>,
     /// The attempts that were started alongside another.
     added: usize,
+    time_left: Duration,
 }
 
 impl Model {
@@ -49,7 +50,8 @@ impl Model {
     fn with(caller: Caller, is_idempotent: bool) -> Self {
         let (mut route, mut race) = (Route::new(is_idempotent), Race::default());
         race.begin_round(&mut route, &caller, caller.now);
-        let mut model = Self { caller, route, race, attempts: Vec::new(), added: 0 };
+        let mut model =
+            Self { caller, route, race, attempts: Vec::new(), added: 0, time_left: 4 * SECOND };
         model.settle();
         model
     }
@@ -61,11 +63,22 @@ impl Model {
     fn settle(&mut self) {
         for _ in 0..10 {
             let in_flight = self.in_flight();
+            let deadline = self.caller.now + self.time_left;
+            if in_flight == InFlight::Duplicated
+                && self.race.cancels_rival(&mut self.route, &self.caller, deadline)
+            {
+                self.attempts.pop();
+                continue;
+            }
             match self.race.step(&mut self.route, &self.caller, (in_flight, true)) {
                 None => return,
+                Some(Step::CancelRival) => unreachable!("only the racer asks for that"),
                 Some(Step::Start { index, replaces }) => {
                     if replaces {
-                        assert_eq!(self.attempts.pop().unwrap().1, Progress::Unsent);
+                        let is_unsent = self.attempts.pop().unwrap().1 == Progress::Unsent;
+                        let is_stalled_hedge = self.route.failover.is_hedged()
+                            && matches!(in_flight, InFlight::Stalled { has_second: true, .. });
+                        assert!(is_unsent || is_stalled_hedge);
                     }
                     self.added += usize::from(!self.attempts.is_empty());
                     self.attempts.push((self.caller.id(index.unwrap()), Progress::Unsent));
@@ -129,7 +142,7 @@ impl Model {
 }
 
 proptest! {
-    /// `settle` also checks that only an unsent attempt is dropped.
+    /// `settle` also checks that only an unsent attempt or a stalled hedge is replaced.
     #[test]
     fn race_is_bounded_and_never_idle(
         count in 1..5_u8,

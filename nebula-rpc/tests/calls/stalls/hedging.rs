@@ -1,12 +1,12 @@
-//! Hedging while one replica stays slow.
+//! Hedging while replicas are slow or lost.
 
 use std::sync::atomic::Ordering::SeqCst;
 
 use nebula::prelude::*;
 use nebula::testing::{ms, run};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use super::fixture::{Caller, Site};
+use super::fixture::{Caller, SECOND, Site};
 
 const SETS: [[&str; 3]; 3] =
     [["db-0", "db-1", "db-2"], ["db-1", "db-2", "db-0"], ["db-2", "db-0", "db-1"]];
@@ -57,5 +57,39 @@ fn fixed_delay_replaces_the_measured_one() {
             call().quorum(majority()).hedge_after(delay).await.unwrap();
             assert!((delay..delay + ms(10)).contains(&began.elapsed()), "{:?}", began.elapsed());
         }
+    });
+}
+
+#[test]
+fn hedged_call_fails_over_if_the_nodes_of_both_attempts_are_lost() {
+    for caller in [Caller::Member, Caller::Hidden, Caller::Leaf] {
+        run(1, async |mut cluster| {
+            let site = Site::start(&mut cluster, caller).await;
+            let call = || site.reports.read(0, Vec::new()).among(SETS[0]);
+            call().await.unwrap();
+            cluster.kill(&site.servers[0].0);
+            cluster.kill(&site.servers[1].0);
+
+            let began = Instant::now();
+            assert_eq!(call().hedge_after(ms(20)).await.as_deref(), Ok("db-2"), "{caller:?}");
+            assert!(began.elapsed() < 2 * SECOND, "{caller:?}: {:?}", began.elapsed());
+        });
+    }
+}
+
+#[test]
+fn hedges_that_lose_leave_enough_retries_for_a_failover() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, Caller::Member).await;
+        let call = || site.reports.read(50, Vec::new()).among(SETS[0]);
+        for _ in 0..15 {
+            let calls = (0..100).map(|_| call().hedge_after(ms(10)).into_future());
+            assert!(futures_util::future::join_all(calls).await.iter().all(Result::is_ok));
+        }
+        sleep(SECOND).await;
+
+        cluster.kill(&site.servers[0].0);
+        let replies = futures_util::future::join_all((0..100).map(|_| call().into_future())).await;
+        assert_eq!(replies.into_iter().find_map(Result::err), None);
     });
 }

@@ -272,3 +272,64 @@ fn call_without_a_responsive_node_says_so_at_its_deadline() {
         assert_eq!(error.attempts().len(), 1);
     });
 }
+
+#[test]
+fn rival_is_cancelled_when_the_first_node_recovers() {
+    for caller in CALLERS {
+        run(1, async |mut cluster| {
+            let site = Site::start(&mut cluster, caller).await;
+            let call = site.reports.narrow(20_000, false).timeout(60 * SECOND);
+            let (first, reply) = join!(biased;
+                async {
+                    let server = site.next_server().await;
+                    cluster.pause(server);
+                    sleep(ms(900)).await;
+                    cluster.resume(server);
+                    sleep(ms(500)).await;
+                    assert_eq!(site.started(), 2, "{caller:?}");
+
+                    // The other nodes have their only slot again.
+                    for (other, _) in site.servers.iter().filter(|(it, _)| it.id() != server.id()) {
+                        let reports = ReportsClient::new(server);
+                        reports.narrow(0, false).to(other.id()).await.unwrap();
+                    }
+                    server.name().to_owned()
+                },
+                call
+            );
+            assert_eq!(reply, Ok(first), "{caller:?}");
+        });
+    }
+}
+
+#[test]
+fn rival_continues_if_the_recovered_attempt_may_be_too_late() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, Caller::Member).await;
+        cluster.pause(&site.servers[0].0);
+        let call = site.reports.read(3500, Vec::new()).among(["db-0", "db-1"]);
+        let (reply, ()) = join!(call, async {
+            sleep(2 * SECOND).await;
+            cluster.resume(&site.servers[0].0);
+        });
+        assert_eq!(reply.as_deref(), Ok("db-1"));
+    });
+}
+
+#[test]
+fn node_that_only_sends_is_unresponsive() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, Caller::Member).await;
+        let numbers = site.reports.count(0).to("db-0").await.unwrap();
+        tokio::spawn(futures_util::StreamExt::count(numbers));
+        sleep(SECOND).await;
+
+        cluster.cut(&site.web, &site.servers[0].0);
+        let call = site.reports.read(0, Vec::new()).among(["db-0", "db-1"]);
+        assert_eq!(call.timeout(ms(2500)).await.as_deref(), Ok("db-1"));
+
+        cluster.heal();
+        sleep(2 * SECOND).await;
+        assert!(!site.web.mesh().peer(&site.servers[0].0.id()).suspect);
+    });
+}

@@ -33,6 +33,24 @@ fn hedges_count_as_attempts() {
     assert_eq!((0..100).filter(|_| machine.hedge(&budget)).count(), 31);
 }
 
+#[test]
+fn hedges_leave_half_of_the_budget_to_rivals_and_retries() {
+    let budget = RetryBudget::new(0, 100);
+    let call = || FailoverMachine::new(true);
+    let mut hedged = call();
+    assert!(hedged.hedge(&budget));
+    let overloaded = facts(&RpcError::Overloaded { retry_after: LONG });
+    assert!(hedged.may_hedge_again(overloaded, &budget));
+    assert!(!hedged.may_hedge_again(facts(&RpcError::Disconnected), &budget));
+
+    assert_eq!((0..100).filter(|_| call().hedge(&budget)).count(), 49);
+    assert!(!hedged.may_hedge_again(overloaded, &budget));
+    assert!(hedged.may_hedge_again(facts(&RpcError::Draining), &budget), "a rejection is free");
+
+    assert_eq!((0..100).filter(|_| call().add_attempt(&budget).is_ok()).count(), 50);
+    assert_eq!(call().add_attempt(&budget), Err(RetryLimit::Budget));
+}
+
 /// The backoffs of a call that waits for capacity, and whose only node always returns `error`.
 fn backoffs(error: &RpcError, remaining: Duration) -> impl Iterator<Item = Duration> + use<> {
     let failed = facts(error);

@@ -4,6 +4,7 @@ use macula::rpc::Progress::{Sent, StalledBeyond, Unresponsive, Unsent};
 
 use super::*;
 use crate::contract::sticky_key::StickyKey;
+use crate::routing::failover::RetryLimit;
 
 const FIRST_PING: State = State::Pinging { is_fresh: false };
 const FRESH_PING: State = State::Pinging { is_fresh: true };
@@ -37,16 +38,19 @@ impl Model {
 }
 
 #[test]
-fn only_a_single_attempt_counts_as_stalled() {
+fn call_is_stalled_if_all_its_attempts_are() {
     let node = NodeId::from_bytes([1; 32]);
-    let cases: [(&[Progress], _, _); 7] = [
+    let stalled = |is_beyond, has_second| InFlight::Stalled { node, is_beyond, has_second };
+    let cases: [(&[Progress], _, _); 9] = [
         (&[], InFlight::None, false),
         (&[Unsent], InFlight::Unsent, true),
         (&[Sent], InFlight::Running, true),
-        (&[Unresponsive], InFlight::Stalled { node, is_beyond: false }, false),
-        (&[StalledBeyond], InFlight::Stalled { node, is_beyond: true }, false),
+        (&[Unresponsive], stalled(false, false), false),
+        (&[StalledBeyond], stalled(true, false), false),
         (&[Unresponsive, Unsent], InFlight::Unsent, true),
-        (&[Unresponsive, Unresponsive], InFlight::Running, true),
+        (&[Unresponsive, Sent], InFlight::Running, true),
+        (&[Sent, Unresponsive], InFlight::Duplicated, true),
+        (&[Unresponsive, StalledBeyond], stalled(false, true), false),
     ];
     for (attempts, summary, is_healthy) in cases {
         let in_flight = InFlight::new(attempts.iter().map(|it| (node, *it)));
@@ -89,7 +93,7 @@ fn call_is_stuck_once_the_first_search_is_over_and_all_attempts_are_stalled() {
 fn rival_is_new_if_it_is_responsive_and_unknown_or_another_path_to_the_stalled_node() {
     let mut caller = connected();
     let [first, second] = [0, 1].map(|index| caller.id(index));
-    let stalled = |is_beyond| InFlight::Stalled { node: first, is_beyond };
+    let stalled = |is_beyond| InFlight::Stalled { node: first, is_beyond, has_second: false };
     assert!(!InFlight::None.has_new_rival(&caller, |_| true));
     assert!(stalled(false).has_new_rival(&caller, |_| true));
     assert!(!stalled(true).has_new_rival(&caller, |_| true));
@@ -175,6 +179,57 @@ fn hedged_call_replaces_a_failed_attempt() {
     assert_eq!(model.attempts.len(), 2);
     model.apply(Event::Rejection(0));
     assert_eq!((model.added, model.attempts.len()), (2, 2));
+}
+
+#[test]
+fn stalled_hedge_gives_way_to_one_rival() {
+    let mut caller = Caller::new(5);
+    caller.nodes.iter_mut().for_each(|node| node.round_trip = Some(MS));
+    let mut model = Model::with(caller, true);
+    model.state_after(&[Event::Progress(0, Sent), Event::HedgeDue]);
+    let stalls = [Event::Progress(0, Unresponsive), Event::Progress(1, Unresponsive)];
+    assert_eq!(model.state_after(&stalls), FIRST_PING);
+
+    let before = model.attempts.clone();
+    model.apply(Event::Waited(true));
+    assert_eq!((model.attempts[0], model.attempts[1].1), (before[0], Unsent));
+    assert_ne!(model.attempts[1].0, before[1].0);
+    assert_eq!(model.state_after(&stalls), State::Running, "the call may freeze its nodes");
+}
+
+#[test]
+fn hedged_call_survives_the_crashes_of_both_attempts_but_no_third() {
+    let mut model = Model::with(Caller::new(5), true);
+    model.state_after(&[Event::Progress(0, Sent), Event::HedgeDue, Event::Progress(1, Sent)]);
+    assert_eq!(model.state_after(&[Event::Crash(1), Event::Crash(0)]), FIRST_PING);
+    model.apply(Event::Waited(true));
+    assert!(!model.apply(Event::Crash(0)));
+}
+
+#[test]
+fn rival_is_cancelled_after_a_recovery_unless_the_call_may_need_its_head_start() {
+    for (head_start, attempts) in [(SECOND, 1), (SECOND + MS, 2)] {
+        let mut model = Model::stalled(Caller::new(2));
+        model.state_after(&[Event::Waited(true), Event::Progress(1, Sent)]);
+        model.caller.now += head_start;
+        model.apply(Event::Progress(0, Sent));
+        assert_eq!(model.attempts.len(), attempts);
+
+        model.state_after(&[Event::Progress(0, Unresponsive), Event::Waited(true)]);
+        assert_eq!(model.attempts.len(), 2, "the next stall has a rival too");
+    }
+}
+
+#[test]
+fn stalled_call_names_the_limit_that_denies_it_a_rival() {
+    let mut model = Model::stalled(connected());
+    assert_eq!(model.race.rival_limit(), None);
+    model.apply(Event::Waited(false));
+    assert_eq!(model.race.rival_limit(), Some(RetryLimit::NoRival));
+
+    while model.caller.router.retries().withdraw() {}
+    model.state_after(&[Event::Waited(false), Event::Waited(true)]);
+    assert_eq!(model.race.rival_limit(), Some(RetryLimit::Budget));
 }
 
 #[test]
