@@ -82,6 +82,8 @@ macro_rules! with_behavior_table {
                 reports_unlisted_nodes: V0_1_4..,
                 /// Signals within a second count as one, instead of only those within 50 ms.
                 debounces_repeated_signals: V0_1_4..,
+                /// `timeout` and `no_wait` of a call or a client bound a cast's wait for a slot.
+                options_bound_cast_wait: V0_1_5..,
             }
 
             options {
@@ -96,11 +98,12 @@ macro_rules! with_behavior_table {
                 /// Sets whether this node's [casts](crate::Call::cast) wait for capacity. With
                 /// `false`, a sender that is faster than its receiver gets `Ok` for casts that are then
                 /// rejected. Before [`BehaviorVersion::V0_1_4`], this applies only to actors.
-                /// [`Cast::max_in_flight`](crate::call::Cast::max_in_flight) describes other services.
+                /// [`Call::cast`](crate::Call::cast) describes other services, and when a wait ends.
                 ///
                 /// A cast to an actor waits before it is sent while this node has 32 in flight to it,
-                /// or 2,048 to its service. The mailbox then admits it even if it is full, and the
-                /// cast's timeout does not run while it waits there, for up to 500 timeouts.
+                /// or 2,048 to the service's actors on its node. The mailbox then admits it even if it is
+                /// full, and the cast's timeout does not run while it waits there, for up to 500
+                /// timeouts.
                 ///
                 /// # Limits
                 ///

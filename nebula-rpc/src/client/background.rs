@@ -47,8 +47,10 @@ impl BackgroundCalls {
         let stopped = self.stopped.clone();
         let task = async move {
             tokio::select! {
-                () = calls => {}
+                // A cast that has waited until the stop must not be sent, and so return `Ok`.
+                biased;
                 () = stopped.cancelled() => {}
+                () = calls => {}
             }
         };
         self.tasks.spawn_on(task.boxed(), &self.runtime);

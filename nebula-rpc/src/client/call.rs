@@ -301,8 +301,10 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// the method's recent p95 latency (50 ms until measured).
     ///
     /// The call returns the first reply and cancels the other request. The second request counts
-    /// against the service's retry budget, unless it wins. A method's `Err` is a reply, but a panic
-    /// is not. If the nodes of both requests crash, the call fails, because it may be the cause.
+    /// against the service's retry budget, unless it wins, and is sent only while more than half of
+    /// that budget is left. A method's `Err` is a reply, but a panic is not. If the nodes of both
+    /// requests are lost, the call still fails over once, so a call that crashes its nodes can crash
+    /// three.
     ///
     /// The percentile is measured per node, and the median of the candidates applies, so hedging
     /// keeps working while up to half of them are slow. [`hedge_after`](Self::hedge_after) sets the
@@ -322,7 +324,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     }
 
     /// Like [`hedge`](Self::hedge), but sends the second request after `delay`, which is capped at 24
-    /// hours. If most calls take longer than that, they exhaust the retry budget.
+    /// hours. If more than a fifth of the calls take longer than that, not all of them are hedged.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -390,8 +392,6 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// period. The result is dropped, and counted by
     /// [`Node::cast_counts`](crate::Node::cast_counts).
     ///
-    /// A fast sender waits for the receiver: see [`Cast::max_in_flight`].
-    ///
     /// `Ok(())` guarantees only dispatch: the call may still be lost, be rejected or time out, and
     /// no error is returned then. The method runs at most once, unless it is idempotent. The future
     /// must be awaited within a Tokio runtime.
@@ -415,10 +415,33 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// # }
     /// ```
     ///
+    /// # Backpressure
+    ///
+    /// A node has a window for each method and provider: the contract's `max_concurrent`, up to
+    /// 1,024, or else 32 casts in flight. A cast skips a provider whose window is full, unless it is
+    /// `sticky`, follows the order of `among`, or would exceed a share or reach a failing node.
+    /// Otherwise it waits for a slot, and is routed again meanwhile. The method's timeout starts after
+    /// that wait. [Actors](crate::NodeBuilder::cast_backpressure) have their own windows, and
+    /// [`Cast::max_in_flight`] replaces the default.
+    ///
+    /// - The providers behind a hub share one window, unless the cast names its node.
+    /// - These windows do not apply in a handler, or to a client `within` a handler's context, because
+    ///   handlers that cast to each other could deadlock. A task that a handler awaits therefore needs
+    ///   `within`.
+    ///
     /// # Errors
     ///
     /// Fails if it is immediately known that the method will not run: no node is eligible, there is
-    /// no local capacity, or the arguments cannot be sent.
+    /// no local capacity, or the arguments cannot be sent. A cast whose wait for a slot ends has not
+    /// run either:
+    ///
+    /// | the call or its client has | the wait ends | with |
+    /// |---|---|---|
+    /// | [`no_wait`](Self::no_wait) | immediately | `Overloaded` |
+    /// | a [`timeout`](Self::timeout) | after that time | `Deadline` |
+    /// | neither | once a cast ahead of it has failed, and none was answered for one timeout | `Overloaded` |
+    ///
+    /// Before [`V0_1_5`](crate::BehaviorVersion::V0_1_5), the last row applies to all casts.
     pub fn cast(self) -> Cast<'a, M>
     where
         M::Input: SentToMany,

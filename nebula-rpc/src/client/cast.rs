@@ -12,13 +12,13 @@ use futures_util::future::BoxFuture;
 use macula::rpc::MAX_EXTENSIONS;
 use nebula_util::discard::Discard as _;
 use tokio::sync::oneshot;
-use tokio::task::coop::consume_budget;
 
 use super::background::CastCountGuard;
-use super::cast_window::WindowPermit;
+use super::cast_window::{Slot, Window};
+use super::slot_wait::SlotWait;
 use crate::client::attempt::local::LocalStart;
-use crate::client::call_spec::{CallSpec, CallTarget, UnsentCall};
-use crate::client::calling_node::{CallingNode, spawn};
+use crate::client::call_spec::{CallSpec, UnsentCall};
+use crate::client::calling_node::{CallingNode, in_runtime, spawn};
 use crate::client::driver::CallDriver;
 use crate::client::error::CallError;
 use crate::client::error::attempt::Executed;
@@ -29,21 +29,19 @@ use crate::client::method::CalledMethod;
 use crate::client::not_a_future::not_a_future;
 use crate::client::observe::{in_span, observe_call, outcome};
 use crate::client::plan::CallPlan;
-use crate::client::routing::CallRouting;
 use crate::client::start::CallStart;
 use crate::client::via;
 use crate::context::cast_terms::CastTerms;
 use crate::context::current_service;
 use crate::contract::limits::CallTimeLimits;
 use crate::contract::policy::Policy;
-use crate::contract::sticky_key::StickyKey;
 use crate::payload::method::Method;
 use crate::payload::values::{CallPayload, CallValues};
 
 /// The casts in flight to one actor. Few, so that a call does not wait long behind them.
 const ACTOR_WINDOW: usize = 32;
-/// The casts in flight to all actors of a service: well below the default `max_calls_per_peer`.
-const SERVICE_WINDOW: usize = 2048;
+/// The casts in flight to a service's actors on one node: well below the default `max_calls_per_peer`.
+const HOST_WINDOW: usize = 2048;
 /// The casts in flight to a plain method, per provider, unless its contract has `max_concurrent`.
 /// Few, so that they finish within their timeout even if they run one at a time.
 const METHOD_WINDOW: usize = 32;
@@ -73,10 +71,7 @@ impl<'a, M: Method> Cast<'a, M> {
     /// to the same service and actor are in flight. The timeout starts after that wait.
     ///
     /// This replaces the default window: that of an [actor](crate::NodeBuilder::cast_backpressure),
-    /// or for another service, the contract's `max_concurrent` or else 32, times the providers that
-    /// the cast may go to, up to 1,024. Each method has its own for each node or selector. It does
-    /// not apply in a handler, or to a client `within` a handler's context, because handlers that
-    /// cast to each other could deadlock. A task that a handler awaits therefore needs `within`.
+    /// or [that of each provider](crate::Call::cast) of another service.
     ///
     /// Choose a number that the receiver can queue and handle within the timeout, from all senders
     /// together. Further casts to a plain service are lost after `Ok`. Only casts with the same
@@ -123,115 +118,38 @@ fn cast(
     max_in_flight: Option<usize>,
 ) -> BoxFuture<'_, Result<(), CallError>> {
     async move {
-        consume_budget().await;
-        let behavior = spec.client_state.backend.node().map(|node| node.behavior);
-        let has_backpressure = behavior.is_some_and(|it| {
-            it.cast_backpressure && (spec.policy().is_keyed() || it.backpressure_covers_all_casts)
-        });
-        let mut permits = Vec::new();
-        if let Some(local_node) = spec.node() {
-            for window @ (target, size) in windows(&spec, max_in_flight, has_backpressure) {
-                // A shared reference would not be `Send`.
-                let spec = &mut spec;
-                let current_size = move || {
-                    let mut windows = windows(spec, max_in_flight, has_backpressure);
-                    windows.find(|it| it.0 == target).map_or(size, |it| it.1)
-                };
-                permits.push(local_node.cast_windows.acquire(window, current_size).await);
-            }
-        }
         let mut span = observe_call(&mut spec, &mut *payload, "cast");
-        let started =
-            in_span(span.as_mut(), begin(&mut spec, &mut *payload, has_backpressure)).await;
+        let begin = in_runtime(spec.node(), begin(&mut spec, &mut *payload, max_in_flight));
+        let started = in_span(span.as_mut(), begin).await;
         if let (Err(_), Some(span)) = (&started, &mut span) {
             span.finish(outcome(&started));
         }
+        let (call, slots) = started?;
         let call = match span {
-            None => started?,
+            None => call,
             // The span moves to the task together with the call.
-            Some(span) => UnicastState::Observed(Box::new((started?, span))),
+            Some(span) => UnicastState::Observed(Box::new((call, span))),
         };
-        send(call, payload, spec.method.clone(), (spec.node(), permits)).await
+        send(call, payload, spec.method.clone(), (spec.node(), slots)).await
     }
     .boxed()
 }
 
-/// The targets and sizes of the windows that a cast must pass. The actor's comes first, so that the
-/// senders of one hot actor do not fill the window of its service.
-fn windows(
-    spec: &CallSpec<'_>,
-    max_in_flight: Option<usize>,
-    has_backpressure: bool,
-) -> impl Iterator<Item = (u64, usize)> + use<> {
-    let service = spec.method.names().0;
-    let actor = if let Policy::Keyed(key) = spec.policy() { key.as_u64() } else { 0 };
-    let actor_window = |size: usize| (StickyKey::of(&(service, actor, size.max(1))).as_u64(), size);
-    let defaults = if !has_backpressure {
-        [None, None]
-    } else if !spec.policy().is_keyed() {
-        [method_window(spec), None]
-    } else if is_actor_waiting() {
-        [Some(actor_window(WINDOW_BETWEEN_ACTORS)), None]
-    } else {
-        [Some(actor_window(ACTOR_WINDOW)), Some((StickyKey::of(service).as_u64(), SERVICE_WINDOW))]
-    };
-    let [first, second] = defaults;
-    max_in_flight.map(actor_window).or(first).into_iter().chain(second)
-}
-
-/// The default window of a cast to a plain service. Each addressee has its own, so that a stalled
-/// node does not delay the casts to others.
-fn method_window(spec: &CallSpec<'_>) -> Option<(u64, usize)> {
-    // A handler may hold the slot or the window for which it would wait.
-    if current_service().is_some() || spec.client_state.handler_context.is_some() {
-        return None;
-    }
-    let (node, names) = match &spec.target {
-        CallTarget::Node(id) => (Some(id), None),
-        CallTarget::Among(replicas) => (None, Some(&replicas.names)),
-        CallTarget::Unset | CallTarget::Pick(_) => (None, None),
-    };
-    let providers = count_providers(spec);
-    let is_spread = providers.is_some();
-    let target = StickyKey::of(&(spec.method.wire_id(), node, names, spec.selector(), is_spread));
-    let contract = spec.method.contract();
-    let declared =
-        contract.and_then(|(service, method)| method.concurrency().or(service.concurrency()));
-    let size = declared.map_or(METHOD_WINDOW, |limit| limit as usize);
-    Some((target.as_u64(), size.saturating_mul(providers.unwrap_or(1)).min(MAX_METHOD_WINDOW)))
-}
-
-/// The number of nodes among which the casts of one window are spread; at least 1. `None` if one node
-/// gets them all.
-fn count_providers(spec: &CallSpec<'_>) -> Option<usize> {
-    let node = spec.client_state.backend.node()?;
-    let is_spread = match spec.policy() {
-        Policy::Sticky(_) | Policy::Keyed(_) => return None,
-        Policy::RoundRobin | Policy::Random | Policy::LeastLoaded => true,
-        Policy::LocalFirst => node.local_service_for(&spec.method).is_none(),
-        Policy::StickyBounded(_) | Policy::Closest => false,
-    };
-    let has_rules =
-        || CallRouting::may_apply(spec, node) && CallRouting::rules(spec, node).is_some();
-    // A preferred node queues all casts, unless it has no queue.
-    let queue = spec.method.contract().and_then(|(all, it)| it.queue_len().or(all.queue_len()));
-    let is_shared = queue == Some(0) || (is_spread && !has_rules());
-    if !is_shared || !matches!(spec.target, CallTarget::Unset) {
-        return None;
-    }
-    let providers = node.live.nodes().serving(spec.method.names().0);
-    let providers = providers.filter(|it| it.connected() && !it.draining());
-    Some(providers.filter(|it| spec.selector().is_none_or(|on| it.matches(on))).count().max(1))
-}
-
-/// Finds the call's candidates. The call is not cancelled when the calling handler exits, and its
-/// reply headers are dropped.
+/// Takes the cast's slots, and finds its candidates. The call is not cancelled when the calling
+/// handler exits, and its reply headers are dropped.
 async fn begin(
     spec: &mut CallSpec<'_>,
     payload: &mut dyn CallPayload,
-    has_backpressure: bool,
-) -> Result<UnicastState<'static>, CallError> {
+    max_in_flight: Option<usize>,
+) -> Result<(UnicastState<'static>, Vec<Slot>), CallError> {
     spec.is_cast = true;
+    let behavior = spec.client_state.backend.node().map(|node| node.behavior);
+    let has_backpressure = behavior.is_some_and(|it| {
+        it.cast_backpressure && (spec.policy().is_keyed() || it.backpressure_covers_all_casts)
+    });
+    let wait = SlotWait::new(spec);
+    let mut slots = take_unrouted_slots(spec, &wait, max_in_flight, has_backpressure).await?;
+
     let (mut start, precheck) = CallStart::now(spec);
     precheck.inspect_err(|error| spec.record_failure(error))?;
     via::restart_for_cast(&mut start.headers, spec.method.names());
@@ -250,28 +168,75 @@ async fn begin(
     let mut plan = CallPlan::new(spec, start, spec.types_key(payload));
     plan.cancellation = None;
     plan.metadata = None;
-    let driver = match CallDispatch::choose(spec) {
-        CallDispatch::Local { served, .. } => {
-            CallDriver::local(plan, served.into_arc(), spec.node(), LocalStart::New(None), payload)
-        }
-        CallDispatch::Cluster { local, .. } => {
-            plan.local = local;
-            let mut driver = CallDriver::new(spec.node(), plan);
-            let mut pick = spec.take_pick();
-            if driver.has_earlier_calls() {
-                return Ok(UnicastState::Searching(driver.wait_for_earlier_calls()));
+
+    let size = method_window(spec).filter(|_| has_backpressure && max_in_flight.is_none());
+    plan.local = match CallDispatch::choose(spec) {
+        CallDispatch::Cluster { local, .. } => local,
+        CallDispatch::Local { local_node, served, .. } => {
+            let window = local_node.zip(size);
+            let window = window.map(|(node, size)| plan.window(node, Some(node.id()), size));
+            let slot = window.as_ref().and_then(Window::try_acquire);
+            if slot.is_some() || window.is_none() {
+                let start = LocalStart::New(None);
+                let driver =
+                    CallDriver::local(plan, served.into_arc(), spec.node(), start, payload);
+                slots.extend(slot);
+                return Ok((UnicastState::Driven(driver), slots));
             }
-            if driver
-                .use_known_candidates(&mut pick)
-                .inspect_err(|error| spec.record_failure(error))?
-            {
-                driver
-            } else {
-                driver.search(None, pick).await?
-            }
+            Some(served.into_arc())
         }
     };
-    Ok(UnicastState::Driven(driver))
+
+    let mut driver = CallDriver::new(spec.node(), plan);
+    let mut pick = spec.take_pick();
+    if driver.has_earlier_calls() {
+        return Ok((UnicastState::Searching(driver.wait_for_earlier_calls()), slots));
+    }
+    if !driver.use_known_candidates(&mut pick).inspect_err(|error| spec.record_failure(error))? {
+        driver = driver.search(None, pick).await?;
+    }
+    if let Some((node, size)) = spec.node().zip(size) {
+        driver = driver.take_slot((&node, spec), size, &wait, &mut slots).await?;
+    }
+    Ok((UnicastState::Driven(driver), slots))
+}
+
+/// Takes the slots that do not depend on load balancing. That of the actor comes first, so that the
+/// senders of one hot actor do not fill the window of its node.
+async fn take_unrouted_slots(
+    spec: &mut CallSpec<'_>,
+    wait: &SlotWait,
+    max_in_flight: Option<usize>,
+    has_backpressure: bool,
+) -> Result<Vec<Slot>, CallError> {
+    let mut slots = Vec::new();
+    let Some(node) = spec.node() else { return Ok(slots) };
+    let actor = if let Policy::Keyed(key) = spec.policy() { Some(key.as_u64()) } else { None };
+    let has_defaults = has_backpressure && actor.is_some();
+    let is_nested = is_actor_waiting();
+
+    let default = if is_nested { WINDOW_BETWEEN_ACTORS } else { ACTOR_WINDOW };
+    if let Some(size) = max_in_flight.or(has_defaults.then_some(default)) {
+        let window = node.cast_windows.get((spec.method.names().0, "actor", actor), size);
+        slots.push(wait.acquire(spec, window).await?);
+    }
+    if has_defaults && !is_nested {
+        let window =
+            node.cast_windows.get((spec.method.names().0, spec.first_choice()), HOST_WINDOW);
+        slots.push(wait.acquire(spec, window).await?);
+    }
+    Ok(slots)
+}
+
+/// The size of each provider's window, if the cast goes to a plain service and may wait.
+fn method_window(spec: &CallSpec<'_>) -> Option<usize> {
+    // A handler may hold the slot or the window for which it would wait.
+    let is_in_handler = current_service().is_some() || spec.client_state.handler_context.is_some();
+    let contract = spec.method.contract();
+    let declared =
+        contract.and_then(|(service, method)| method.concurrency().or(service.concurrency()));
+    let size = declared.map_or(METHOD_WINDOW, |limit| MAX_METHOD_WINDOW.min(limit as usize));
+    (!is_in_handler && !spec.policy().is_keyed()).then_some(size)
 }
 
 /// Spawns a task that makes the call, and waits until the call has begun or failed to begin.
@@ -279,7 +244,7 @@ async fn send(
     mut call: UnicastState<'static>,
     mut payload: Box<dyn CallPayload>,
     method: CalledMethod,
-    (local_node, permits): (Option<Arc<CallingNode>>, Vec<WindowPermit>),
+    (local_node, slots): (Option<Arc<CallingNode>>, Vec<Slot>),
 ) -> Result<(), CallError> {
     let (started, started_rx) = oneshot::channel();
     let counts = local_node.as_ref().map(|local_node| local_node.background.counts());
@@ -297,7 +262,7 @@ async fn send(
             polled
         });
         let result = result.await;
-        drop(permits);
+        slots.into_iter().for_each(|slot| slot.finish(result.is_ok()));
         let Some(started) = started else { return count_guard.finish(result) };
         started
             .send(match result {

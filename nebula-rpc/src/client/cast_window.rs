@@ -1,4 +1,4 @@
-//! Backpressure for casts: limits the casts in flight to one service, or to one actor.
+//! Backpressure for casts: a window limits the casts in flight to one provider, or to one actor.
 //!
 //! A window alone loses casts to a small mailbox, to other senders and to a slow actor. Retrying
 //! them would reorder them, and sending one at a time would cost a round trip each. So with
@@ -6,80 +6,75 @@
 //! passed a window.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
+use std::hash::Hash;
+use std::sync::{Arc, Weak};
 
 use macula::sync::Mutex;
-use nebula_util::discard::Discard as _;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+
+use crate::contract::sticky_key::StickyKey;
 
 /// The windows that have casts in flight or waiting, by a hash of their target.
 #[derive(Debug, Default)]
-pub(crate) struct CastWindows(Mutex<BTreeMap<u64, Arc<Window>>>);
+pub(crate) struct CastWindows(Mutex<BTreeMap<u64, Weak<Window>>>);
 
-#[derive(Debug)]
-struct Window {
-    semaphore: Semaphore,
-    /// The number of permits, available or not.
-    size: AtomicUsize,
+pub(super) struct Window {
+    table: Arc<CastWindows>,
+    pub(super) key: u64,
+    slots: Arc<Semaphore>,
+    /// Held by the first of the casts that wait for this provider.
+    pub(super) queue: Arc<tokio::sync::Mutex<()>>,
+    pub(super) answered_at: Mutex<Option<Instant>>,
+    pub(super) failed_at: Mutex<Option<Instant>>,
 }
 
-/// A cast's use of a window, from the start of its wait until it has finished.
-pub(super) struct WindowPermit {
-    windows: Arc<CastWindows>,
-    target: u64,
-    window: Option<Arc<Window>>,
-    is_acquired: bool,
+/// A cast's share of a window, until it has finished.
+pub(super) struct Slot {
+    _permit: OwnedSemaphorePermit,
+    pub(super) window: Arc<Window>,
 }
 
 impl CastWindows {
-    /// Waits until fewer than `size` casts to the target are in flight. After a wait, `current_size`
-    /// replaces `size`. Waiters are served in order, unless the window shrinks.
-    pub(super) async fn acquire(
-        self: &Arc<Self>,
-        (target, size): (u64, usize),
-        current_size: impl Fn() -> usize,
-    ) -> WindowPermit {
-        let clamp = |size: usize| size.clamp(1, Semaphore::MAX_PERMITS);
-        let mut size = clamp(size);
-        let new = || Arc::new(Window { semaphore: Semaphore::new(size), size: size.into() });
-        let window = Some(Arc::clone(self.0.lock().entry(target).or_insert_with(new)));
-        let mut permit =
-            WindowPermit { windows: Arc::clone(self), target, window, is_acquired: false };
-        while let Some(window) = permit.window.as_ref().filter(|_| !permit.is_acquired) {
-            window.grow_to(size);
-            if window.semaphore.try_acquire().map(SemaphorePermit::forget).is_err() {
-                let acquired = window.semaphore.acquire().await;
-                acquired.map(SemaphorePermit::forget).discard("the semaphore is never closed");
-                size = clamp(current_size());
-                window.grow_to(size);
-            }
-            permit.is_acquired = !window.shrink_towards(size);
-        }
-        permit
+    pub(super) fn get(self: &Arc<Self>, target: impl Hash, size: usize) -> Arc<Window> {
+        let size = size.clamp(1, Semaphore::MAX_PERMITS);
+        let key = StickyKey::of(&(target, size)).as_u64();
+        let mut windows = self.0.lock();
+        windows.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let (table, slots) = (Arc::clone(self), Arc::new(Semaphore::new(size)));
+            let (queue, answered_at, failed_at) = Default::default();
+            let window = Arc::new(Window { table, key, slots, queue, answered_at, failed_at });
+            windows.insert(key, Arc::downgrade(&window));
+            window
+        })
     }
 }
 
 impl Window {
-    fn grow_to(&self, size: usize) {
-        self.semaphore.add_permits(size.saturating_sub(self.size.fetch_max(size, Relaxed)));
+    pub(super) fn try_acquire(self: &Arc<Self>) -> Option<Slot> {
+        let permit = Arc::clone(&self.slots).try_acquire_owned().ok()?;
+        Some(Slot { _permit: permit, window: Arc::clone(self) })
     }
 
-    /// Removes the caller's permit from a window that exceeds `size`, and returns whether it did.
-    fn shrink_towards(&self, size: usize) -> bool {
-        self.size.fetch_update(Relaxed, Relaxed, |it| (it > size).then(|| it - 1)).is_ok()
+    /// Waiters are served in order.
+    pub(super) async fn acquire(self: &Arc<Self>) -> Slot {
+        let permit = Arc::clone(&self.slots).acquire_owned().await;
+        Slot { _permit: permit.expect("the semaphore is never closed"), window: Arc::clone(self) }
     }
 }
 
-impl Drop for WindowPermit {
+impl Drop for Window {
     fn drop(&mut self) {
-        let Some(window) = self.window.take() else { return };
-        window.semaphore.add_permits(self.is_acquired.into());
-        drop(window);
-        let mut windows = self.windows.0.lock();
-        if windows.get(&self.target).is_some_and(|window| Arc::strong_count(window) == 1) {
-            windows.remove(&self.target);
+        let mut windows = self.table.0.lock();
+        if windows.get(&self.key).is_some_and(|window| window.strong_count() == 0) {
+            windows.remove(&self.key);
         }
+    }
+}
+
+impl Slot {
+    pub(super) fn finish(self, is_answered: bool) {
+        let outcome = if is_answered { &self.window.answered_at } else { &self.window.failed_at };
+        *outcome.lock() = Some(Instant::now());
     }
 }

@@ -7,6 +7,7 @@
 mod failure;
 mod order;
 mod rounds;
+mod window;
 
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};

@@ -55,6 +55,7 @@ pub(crate) mod route_view;
 pub(crate) mod routing;
 pub(crate) mod scatter;
 pub(crate) mod signature_change;
+mod slot_wait;
 pub(crate) mod start;
 pub(crate) mod state;
 pub(crate) mod statistics;

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::client::call_spec::{CallSpec, CallTarget};
 use crate::client::calling_node::CallingNode;
+use crate::client::cast_window::Window;
 use crate::client::error::attempt::{Attempt, Outcome};
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
@@ -339,6 +340,17 @@ impl CallPlan {
     /// behind it.
     pub(crate) fn gets_load_reports(&self) -> bool {
         self.streams.is_none() && !self.via.is_forwarded()
+    }
+
+    /// The window of the method's casts to `provider`, or to all nodes of the selector behind a proxy.
+    pub(super) fn window(
+        &self,
+        local_node: &CallingNode,
+        provider: Option<NodeId>,
+        size: usize,
+    ) -> Arc<Window> {
+        let selector = self.targets.selector().filter(|_| provider.is_none());
+        local_node.cast_windows.get((self.method.wire_id(), provider, selector), size)
     }
 
     /// The local service, if it accepts calls.

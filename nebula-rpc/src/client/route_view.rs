@@ -1,4 +1,4 @@
-//! Reports how this node would route a call, for operators.
+//! Reports how this node would route a call.
 
 use std::time::Duration;
 
@@ -49,6 +49,15 @@ pub struct RouteCandidate {
 }
 
 impl CallSpec<'_> {
+    /// The member that the call would try first, if that is known now.
+    pub(super) fn first_choice(&self) -> Option<NodeId> {
+        self.inspect(|query, _| {
+            let found = Candidates::try_find(query.local_node, query.plan)?.ok()?;
+            let providers = found.providers(Some(query.local_node), query.plan);
+            Some(Route::preview(&providers.filter(|_| found.route.is_none())?).first()?.node)
+        })?
+    }
+
     pub(crate) fn route_view(&self) -> RouteView {
         let candidates = self.inspect(|query, _| {
             let local_node = query.local_node;

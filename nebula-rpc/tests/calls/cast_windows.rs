@@ -1,0 +1,304 @@
+//! Each provider has its own window of casts, and the wait for a slot is bounded.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use nebula::BehaviorVersion::{V0_1_4, V0_1_5};
+use nebula::prelude::*;
+use nebula::testing::{Cluster, TestNode, ms, run};
+use nebula::{Executed, Options, Service, Share};
+use tokio::time::{Instant, sleep, timeout};
+
+const SECOND: Duration = Duration::from_secs(1);
+const WINDOW: usize = 32;
+const HUNG_MS: u64 = 3_600_000;
+
+#[service(global)]
+trait Visits {
+    #[api]
+    async fn record(&self);
+    /// Takes three times its timeout.
+    #[api(max_concurrent = 1)]
+    async fn export(&self, cx: &Context);
+}
+
+#[service(global, keyed)]
+trait Visitor {
+    #[api]
+    async fn greet(&mut self);
+}
+
+#[derive(Clone, Default)]
+struct Store {
+    work_ms: Arc<AtomicU64>,
+    started: Arc<AtomicUsize>,
+}
+
+impl Visits for Store {
+    async fn record(&self) {
+        self.started.fetch_add(1, SeqCst);
+        sleep(ms(self.work_ms.load(SeqCst))).await;
+    }
+
+    async fn export(&self, cx: &Context) {
+        for _ in 0..5 {
+            cx.extend(3 * SECOND).unwrap();
+            sleep(3 * SECOND).await;
+        }
+    }
+}
+
+impl Visitor for Store {
+    async fn greet(&mut self) {
+        self.record().await;
+    }
+}
+
+struct Site {
+    web: TestNode,
+    servers: Vec<(TestNode, Store)>,
+}
+
+impl Site {
+    /// Starts a provider `db-N` for each duration of a cast, and a sender that has called them all.
+    async fn start(cluster: &mut Cluster, work_ms: &[u64]) -> Self {
+        let mut servers = Vec::new();
+        for number in 0..work_ms.len() {
+            let store = Store::default();
+            let tag = if number == 0 { "first" } else { "other" };
+            let node = cluster.node(format!("db-{number}")).tag(tag).start().await;
+            let actor = store.clone();
+            let load = move |_: String| std::future::ready(Ok::<_, String>(actor.clone()));
+            node.serve(Service::keyed(load)).await.unwrap();
+            node.serve(Service::new::<VisitsClient>(store.clone()).open_to_leaves()).await.unwrap();
+            servers.push((node, store));
+        }
+        let web = cluster.node("web").start().await;
+        cluster.settle().await;
+        assert!(VisitsClient::new(&web).record().all().await.unwrap().all_ok());
+        for ((_, store), work_ms) in servers.iter().zip(work_ms) {
+            store.work_ms.store(*work_ms, SeqCst);
+            store.started.store(0, SeqCst);
+        }
+        Self { web, servers }
+    }
+
+    async fn started(&self) -> Vec<usize> {
+        sleep(ms(100)).await;
+        self.servers.iter().map(|(_, store)| store.started.load(SeqCst)).collect()
+    }
+}
+
+/// Returns the result of a cast, and how long it has waited.
+async fn timed<T>(cast: impl IntoFuture<Output = T>) -> (T, Duration) {
+    let began = Instant::now();
+    (cast.await, began.elapsed())
+}
+
+#[test]
+fn sticky_casts_wait_only_for_their_own_provider() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, &[2000, 1, 1]).await;
+        let visits = VisitsClient::new(&site.web);
+        let casts = join_all(
+            (0..300).map(|user| visits.record().policy(Policy::sticky(user)).cast().into_future()),
+        );
+        let (results, early) = tokio::join!(casts, site.started());
+        assert!(results.iter().all(Result::is_ok));
+
+        let all = site.started().await;
+        assert_eq!(early, [WINDOW, all[1], all[2]]);
+        assert!(all[0] > 2 * WINDOW && all.iter().sum::<usize>() == 300, "{all:?}");
+    });
+}
+
+#[test]
+fn cast_that_may_go_elsewhere_skips_a_full_provider() {
+    let variants: [fn(Options) -> Options; 3] = [
+        |options| options.policy(Policy::RoundRobin),
+        |options| options.prefer(sel!(&first)),
+        |options| options.share(Share::new(sel!(&first), 0.5).unwrap()),
+    ];
+    for variant in variants {
+        run(1, async |mut cluster| {
+            let site = Site::start(&mut cluster, &[HUNG_MS, 1]).await;
+            let visits = VisitsClient::new(&site.web).with(variant);
+            let began = Instant::now();
+            for _ in 0..300 {
+                visits.record().cast().await.unwrap();
+            }
+            assert!(began.elapsed() < SECOND, "{:?}", began.elapsed());
+            assert_eq!(site.started().await, [WINDOW, 300 - WINDOW]);
+        });
+    }
+}
+
+#[test]
+fn full_window_is_no_reason_to_exceed_a_share_or_to_skip_the_first_replica() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, &[100, 1]).await;
+        let visits = VisitsClient::new(&site.web);
+        for _ in 0..100 {
+            visits.record().share(Share::new(sel!(&other), 0.0).unwrap()).cast().await.unwrap();
+            visits.record().among(["db-0", "db-1"]).cast().await.unwrap();
+        }
+        assert_eq!(site.started().await, [200, 0]);
+    });
+}
+
+#[test]
+fn waiting_casts_leave_a_provider_that_becomes_unresponsive() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, &[1, 1]).await;
+        let visits = VisitsClient::new(&site.web);
+        cluster.kill(&site.servers[0].0);
+        let casts = (0..400).map(|user| timed(visits.record().policy(Policy::sticky(user)).cast()));
+        for (result, waited) in join_all(casts).await {
+            assert!(result.is_ok() && waited < SECOND, "{result:?} after {waited:?}");
+        }
+        assert_eq!(site.started().await, [0, 400 - WINDOW]);
+    });
+}
+
+#[test]
+fn hung_actors_on_one_node_delay_no_cast_to_another() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, &[0, 0]).await;
+        let visitors = VisitorClient::new(&site.web);
+        let mut keys = [Vec::new(), Vec::new()];
+        for key in 0..200 {
+            let host = visitors.key(key).greet().reply().await.unwrap().node.id;
+            keys[usize::from(host != site.servers[0].0.id())].push(key);
+        }
+
+        site.servers[0].1.work_ms.store(HUNG_MS, SeqCst);
+        for key in keys[0][..64].repeat(WINDOW) {
+            visitors.key(key).greet().cast().await.unwrap();
+        }
+        timeout(ms(100), visitors.key(keys[0][64]).greet().cast()).await.unwrap_err();
+        timeout(ms(100), visitors.key(keys[1][0]).greet().cast()).await.unwrap().unwrap();
+    });
+}
+
+#[test]
+fn providers_behind_a_hub_share_a_window_unless_the_cast_names_one() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, &[HUNG_MS; 2]).await;
+        cluster.node("hub").tag("nebula.hub").start().await;
+        cluster.settle().await;
+        let leaf = cluster.node("leaf").with(|node| node.via_hub(true)).start().await;
+        let visits = VisitsClient::new(&leaf);
+        for _ in 0..WINDOW {
+            visits.record().cast().await.unwrap();
+        }
+        timeout(SECOND, visits.record().cast()).await.unwrap_err();
+        timeout(SECOND, visits.record().to("db-0").cast()).await.unwrap().unwrap();
+        assert_eq!(site.started().await.iter().sum::<usize>(), WINDOW + 1);
+    });
+}
+
+#[test]
+fn casts_to_a_hung_receiver_wait_for_one_timeout() {
+    for version in [V0_1_4, V0_1_5] {
+        run(1, async |mut cluster| {
+            cluster.behavior_version(version);
+            let site = Site::start(&mut cluster, &[HUNG_MS]).await;
+            for node in [&site.web, &site.servers[0].0] {
+                let visits = VisitsClient::new(node);
+                let casts = (0..300).map(async |number| {
+                    sleep(ms(20 * number)).await;
+                    timed(visits.record().cast()).await
+                });
+                let (results, waits): (Vec<_>, Vec<_>) = join_all(casts).await.into_iter().unzip();
+                assert!(waits.iter().all(|wait| *wait < ms(5200)), "{:?}", waits.iter().max());
+
+                let errors = Vec::from_iter(results.into_iter().filter_map(Result::err));
+                assert!(errors.iter().all(|it| matches!(it, CallError::Overloaded { .. })));
+                assert!(errors[0].to_string().contains("did not run"), "{}", errors[0]);
+                assert_eq!(site.started().await, [300 - errors.len()]);
+                site.servers[0].1.started.store(0, SeqCst);
+            }
+        });
+    }
+}
+
+#[test]
+fn timeout_and_no_wait_bound_the_wait_for_any_window() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, &[HUNG_MS]).await;
+        for node in [&site.web, &site.servers[0].0] {
+            let cast = async |window, options: fn(Options) -> Options| {
+                let visits = VisitsClient::new(node).with(options);
+                match window {
+                    "provider" => visits.record().cast().await,
+                    "explicit" => visits.record().cast().max_in_flight(WINDOW).await,
+                    _ => VisitorClient::new(node).with(options).key("ada").greet().cast().await,
+                }
+            };
+            for window in ["provider", "explicit", "actor"] {
+                for _ in 0..WINDOW {
+                    cast(window, Options::no_wait).await.unwrap();
+                }
+
+                let (result, waited) = timed(cast(window, Options::no_wait)).await;
+                let error = result.unwrap_err();
+                assert!(matches!(error, CallError::Overloaded { .. }), "{window}: {error}");
+                assert_eq!((error.executed(), waited), (Executed::No, Duration::ZERO));
+
+                let (result, waited) = timed(cast(window, |it| it.timeout(ms(250)))).await;
+                let error = result.unwrap_err();
+                assert!(matches!(error, CallError::Deadline(_)), "{window}: {error}");
+                assert_eq!((error.executed(), waited), (Executed::No, ms(250)));
+            }
+        }
+    });
+}
+
+#[test]
+fn concurrent_bulk_sender_waits_while_its_provider_makes_progress() {
+    let explicit: fn(Options) -> Options = |options| options.timeout(SECOND).no_wait();
+    for (version, options) in [(V0_1_4, explicit), (V0_1_5, |options| options)] {
+        run(1, async |mut cluster| {
+            cluster.behavior_version(version);
+            let site = Site::start(&mut cluster, &[900]).await;
+            let visits = VisitsClient::new(&site.web).with(options);
+            let results = join_all((0..400).map(|_| visits.record().cast().into_future())).await;
+            assert!(results.iter().all(Result::is_ok), "{version}");
+            sleep(SECOND).await;
+            assert_eq!(site.web.cast_counts().answered, 400, "{version}");
+        });
+    }
+}
+
+#[test]
+fn casts_wait_for_a_handler_that_extends_its_deadline() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, &[0]).await;
+        let visits = VisitsClient::new(&site.web);
+        let results = join_all((0..3).map(|_| visits.export().cast().into_future())).await;
+        assert_eq!(results, [Ok(()), Ok(()), Ok(())]);
+        sleep(16 * SECOND).await;
+        assert_eq!(site.web.cast_counts().answered, 3);
+    });
+}
+
+#[test]
+fn dropped_waiters_keep_no_slot_and_a_shutdown_ends_the_others() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, &[1000]).await;
+        let visits = VisitsClient::new(&site.web);
+        let burst = |count| join_all((0..count).map(|_| visits.record().cast().into_future()));
+        timeout(ms(1500), burst(200)).await.unwrap_err();
+        sleep(SECOND).await;
+        timeout(ms(1), burst(WINDOW)).await.unwrap();
+
+        // These would take 62 s.
+        let ((results, waited), _) = tokio::join!(timed(burst(2000)), cluster.shutdown(&site.web));
+        assert!(waited < 30 * SECOND, "{waited:?}");
+        let errors = Vec::from_iter(results.into_iter().filter_map(Result::err));
+        assert!(errors.len() > 1000, "{}", errors.len());
+        assert!(errors.iter().all(|error| error.executed() == Executed::No));
+    });
+}
