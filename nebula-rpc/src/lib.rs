@@ -5,7 +5,7 @@
 //!
 //! ```toml
 //! [dependencies]
-//! nebula-rpc = { version = "0.1", features = ["behavior-version-0-1-4", "json"] }
+//! nebula-rpc = { version = "0.1", features = ["behavior-version-0-1-5", "json"] }
 //! tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
 //! ```
 //!

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Write;
 use std::time::Duration;
 
-use nebula::BehaviorVersion::V0_1_4;
+use nebula::BehaviorVersion::V0_1_5;
 use nebula::call::QuorumError;
 use nebula::nodes::{NodeInfo, Nodes, Topology};
 use nebula::prelude::*;
@@ -80,7 +80,7 @@ async fn join(role: &Role) -> Result<StepOutput<Stage>, DemoError> {
         topology = topology.node(name, [TAG])?;
     }
     let node = Node::builder("client")
-        .behavior_version(V0_1_4)
+        .behavior_version(V0_1_5)
         .realm(&role.realm)
         .topology(topology)
         .start()

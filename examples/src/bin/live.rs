@@ -8,7 +8,7 @@ use axum::response::{Html, IntoResponse};
 use axum::routing::get;
 use axum::{Json, Router};
 use futures_util::StreamExt;
-use nebula::BehaviorVersion::V0_1_4;
+use nebula::BehaviorVersion::V0_1_5;
 use nebula::event;
 use nebula::prelude::*;
 use nebula::pubsub::Received;
@@ -42,7 +42,7 @@ async fn main() -> nebula::Result<()> {
 
     // Nodes of the same realm on this machine discover each other.
     let node = Node::builder(format!("live-{}", address.port()))
-        .behavior_version(V0_1_4)
+        .behavior_version(V0_1_5)
         .realm("live")
         .start()
         .await?;

@@ -13,7 +13,7 @@ use axum::response::{Html, IntoResponse};
 use axum::routing::get;
 use futures_util::StreamExt;
 use macula::text::Safe;
-use nebula::BehaviorVersion::V0_1_4;
+use nebula::BehaviorVersion::V0_1_5;
 use nebula::Status;
 use nebula::prelude::*;
 use nebula::shared::{Change, Key, Presence};
@@ -50,7 +50,7 @@ async fn main() -> nebula::Result<()> {
 
     // Nodes of the same realm on this machine discover each other.
     let node = Node::builder(format!("online-{}", address.port()))
-        .behavior_version(V0_1_4)
+        .behavior_version(V0_1_5)
         .realm("online")
         .start()
         .await?;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
 use async_trait::async_trait;
-use nebula::BehaviorVersion::V0_1_4;
+use nebula::BehaviorVersion::V0_1_5;
 use nebula::call::available_majority;
 use nebula::{Node, api, service};
 use serde::{Deserialize, Serialize};
@@ -91,7 +91,7 @@ async fn main() -> anyhow::Result<()> {
         None => run(memory).await,
         Some("store") => {
             let node = Node::builder("store")
-                .behavior_version(V0_1_4)
+                .behavior_version(V0_1_5)
                 .realm(REALM)
                 .serve(memory)
                 .start()
@@ -100,7 +100,7 @@ async fn main() -> anyhow::Result<()> {
             node.run_until_signal().await?;
         }
         Some("app") => {
-            let node = Node::builder("app").behavior_version(V0_1_4).realm(REALM).start().await?;
+            let node = Node::builder("app").behavior_version(V0_1_5).realm(REALM).start().await?;
             run(Arc::new(UsersClient::new(&node))).await;
             let result = multicast(&UsersClient::new(&node)).await;
             node.shutdown().await?;

@@ -8,7 +8,7 @@
 //! The roles are Cargo features of this package, all enabled by default. The second build omits the
 //! `Books` service, and refuses to start as the node that should serve it.
 
-use nebula::BehaviorVersion::V0_1_4;
+use nebula::BehaviorVersion::V0_1_5;
 use nebula::nodes::NodeName;
 use nebula::prelude::*;
 use nebula::{Roles, on_nodes, roles};
@@ -41,7 +41,7 @@ async fn start(name: NodeName) -> nebula::Result<Node> {
     let cluster = cluster::topology();
     let tags = cluster.tags_of(name.as_str()).cloned().unwrap_or_default();
     let node = Node::builder(name)
-        .behavior_version(V0_1_4)
+        .behavior_version(V0_1_5)
         .tags(tags)
         .topology(cluster)
         .realm("roles")

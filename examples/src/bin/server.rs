@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use axum::routing::get;
 use metrics_exporter_prometheus::{BuildError, PrometheusBuilder, PrometheusHandle};
-use nebula::BehaviorVersion::V0_1_4;
+use nebula::BehaviorVersion::V0_1_5;
 use nebula::Service;
 use nebula::intercept::ClientMetrics;
 use nebula::plugins::Metrics;
@@ -59,7 +59,7 @@ async fn main() -> nebula::Result<()> {
 
     let service = Service::new(English(name.clone())).plugin(Metrics::new());
     let node = Node::builder(name)
-        .behavior_version(V0_1_4)
+        .behavior_version(V0_1_5)
         .config_env("NODE")
         .intercept(ClientMetrics::new());
     let node = node.start().await?;

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use macula::text::Safe;
-use nebula::BehaviorVersion::V0_1_4;
+use nebula::BehaviorVersion::V0_1_5;
 use nebula::lock::FencingToken;
 use nebula::prelude::*;
 use nebula_voter::Voter;
@@ -48,7 +48,7 @@ async fn main() -> nebula::Result<()> {
     };
     let tickets = Counter { node: name, last: Default::default() };
     let node = Node::builder(*name)
-        .behavior_version(V0_1_4)
+        .behavior_version(V0_1_5)
         .realm("singleton")
         .serve(tickets)
         .start()

@@ -20,7 +20,7 @@ use std::{env, fs};
 use anyhow::Context as _;
 use examples::probes::Probes;
 use examples::store::{Replica, TAG, Volume};
-use nebula::BehaviorVersion::V0_1_4;
+use nebula::BehaviorVersion::V0_1_5;
 use nebula::intercept::ClientMetrics;
 use nebula::prelude::*;
 use tracing_subscriber::EnvFilter;
@@ -36,7 +36,7 @@ async fn main() -> anyhow::Result<()> {
     let probes = Probes::bind().await?;
 
     let node = Node::builder(name)
-        .behavior_version(V0_1_4)
+        .behavior_version(V0_1_5)
         .tag(TAG)
         .config_env("NODE")
         .intercept(ClientMetrics::new());

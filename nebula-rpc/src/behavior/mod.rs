@@ -9,7 +9,7 @@ mod table;
 mod version;
 
 pub(crate) use self::table::with_behavior_table;
-use self::version::BehaviorVersion::{V0_1_3, V0_1_4};
+use self::version::BehaviorVersion::{V0_1_3, V0_1_4, V0_1_5};
 pub use self::version::{BehaviorVersion, ParseBehaviorVersionError};
 
 /// The variable with the version. It has no `config_env` prefix, under which older releases reject

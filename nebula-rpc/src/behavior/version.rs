@@ -10,7 +10,7 @@ use macula::text::Safe;
 /// Choose it once for the whole program, with a Cargo feature. A new program should name the newest:
 ///
 /// ```toml
-/// nebula-rpc = { version = "0.1", features = ["behavior-version-0-1-4"] }
+/// nebula-rpc = { version = "0.1", features = ["behavior-version-0-1-5"] }
 /// ```
 ///
 /// If the build enables several of these features, the highest wins. **A library must therefore not
@@ -23,7 +23,7 @@ use macula::text::Safe;
 /// | none: [`V0_1_2`](Self::V0_1_2), and the node logs how to choose | |
 /// | the Cargo feature | every node of the program, also in tests, and clients without a node |
 /// | [`NodeBuilder::behavior_version`](crate::NodeBuilder::behavior_version) | one node |
-/// | the environment variable `NEBULA_DEFAULTS`, such as `0.1.4` | every node of the process, and clients without a node |
+/// | the environment variable `NEBULA_DEFAULTS`, such as `0.1.5` | every node of the process, and clients without a node |
 /// | a [behaviour option](crate::NodeBuilder#behaviour-options) | one behaviour of one node |
 ///
 /// Nodes with different versions work in one cluster. [Upgrading](crate::guide::upgrading#behaviour-versions)
@@ -32,8 +32,8 @@ use macula::text::Safe;
 /// ```
 /// use nebula::{BehaviorVersion, Node};
 ///
-/// let builder = Node::builder("db-1").behavior_version(BehaviorVersion::V0_1_4);
-/// assert_eq!("0.1.4".parse(), Ok(BehaviorVersion::V0_1_4));
+/// let builder = Node::builder("db-1").behavior_version(BehaviorVersion::V0_1_5);
+/// assert_eq!("0.1.5".parse(), Ok(BehaviorVersion::V0_1_5));
 /// ```
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[doc(alias = "BehaviourVersion")]
@@ -45,13 +45,16 @@ pub enum BehaviorVersion {
     V0_1_3,
     /// The defaults that 0.1.4 recommends. Its Cargo feature is `behavior-version-0-1-4`.
     V0_1_4,
+    /// The defaults that 0.1.5 recommends. Its Cargo feature is `behavior-version-0-1-5`.
+    V0_1_5,
 }
 
 /// All versions, oldest first: the release number, and whether the Cargo feature is enabled.
-const RELEASES: [(BehaviorVersion, [u32; 3], bool); 3] = [
+const RELEASES: [(BehaviorVersion, [u32; 3], bool); 4] = [
     (BehaviorVersion::V0_1_2, [0, 1, 2], false),
     (BehaviorVersion::V0_1_3, [0, 1, 3], cfg!(feature = "behavior-version-0-1-3")),
     (BehaviorVersion::V0_1_4, [0, 1, 4], cfg!(feature = "behavior-version-0-1-4")),
+    (BehaviorVersion::V0_1_5, [0, 1, 5], cfg!(feature = "behavior-version-0-1-5")),
 ];
 
 impl BehaviorVersion {

@@ -41,7 +41,7 @@ async fn start_is_logged_with_name_realm_address_and_behavior_version() {
     tracing_subscriber::fmt().with_ansi(false).with_writer(|| SharedLog).init();
     let node = Site::new().builder("db-1").realm("shop").start().await.unwrap();
     let addr = node.local_addr().to_string();
-    assert!(logged(&["node started", "db-1", r#"realm="shop""#, &addr, "behavior_version=0.1.4"]));
+    assert!(logged(&["node started", "db-1", r#"realm="shop""#, &addr, "behavior_version=0.1.5"]));
 }
 
 #[tokio::test(start_paused = true)]

@@ -69,14 +69,14 @@ macro_rules! define_setters {
             /// Sets the release whose defaults this node uses, instead of the one that the program's
             /// Cargo features select.
             ///
-            /// The environment variable `NEBULA_DEFAULTS`, such as `0.1.4`, overrides this setting,
+            /// The environment variable `NEBULA_DEFAULTS`, such as `0.1.5`, overrides this setting,
             /// and [`start`](Self::start) fails if it is invalid.
             ///
             /// ```
             /// use nebula::{BehaviorVersion, Node};
             ///
             /// let builder = Node::builder("db-1")
-            ///     .behavior_version(BehaviorVersion::V0_1_4)
+            ///     .behavior_version(BehaviorVersion::V0_1_5)
             ///     .cast_backpressure(false); // keeps one default of 0.1.2
             /// ```
             #[doc(alias = "behaviour_version")]
