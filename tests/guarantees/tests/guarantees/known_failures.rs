@@ -1,6 +1,6 @@
 //! The faults that the product is known to have. A fix removes its entry.
 
-use self::Witness::{Cells, Script, Sweep};
+use self::Witness::{Cells, Race, Script, Sweep};
 use crate::cells::{conjuncts, glob_matches, select, split_options, validate};
 use crate::checker::Rule;
 use crate::operations::Operation;
@@ -11,7 +11,7 @@ pub(crate) struct KnownFailure {
     pub(crate) fault: &'static str,
     /// The rule that the witness violates, and then those that the same fault may violate too.
     pub(crate) rules: &'static [Rule],
-    /// A run that must show the fault with seed 1, so that the entry cannot outlive a fix.
+    /// A run that must show the fault, usually with seed 1, so that the entry cannot outlive a fix.
     pub(crate) witness: Witness,
     /// [Patterns](Scenario::matches) of the runs that may violate the rules.
     pub(crate) cells: &'static [&'static str],
@@ -22,6 +22,8 @@ pub(crate) enum Witness {
     /// Cells that share a cluster.
     Cells(&'static str),
     Script(&'static str),
+    /// This script with any of the first seeds. Which ones show the fault changes with the product.
+    Race(&'static str),
     /// Any step of this sweep. Which one it is changes with the product.
     Sweep(&'static str),
 }
@@ -121,7 +123,7 @@ pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
     KnownFailure {
         fault: "an idempotent event whose handler a shutdown aborts is not redelivered",
         rules: &[Rule::HeldWorkSurvives, Rule::GracefulIsInvisible, Rule::LossesAreCounted],
-        witness: Script("idempotent_group/remote/provider_hangs@-500+stop_one"),
+        witness: Script("idempotent_group/remote/provider_hangs@-500+stop_one@2000"),
         cells: &["idempotent_group/*/provider_hangs+stop_one"],
     },
     KnownFailure {
@@ -144,7 +146,7 @@ pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
     KnownFailure {
         fault: "a publisher logs, but does not count, an event that is lost with its worker",
         rules: &[Rule::LossesAreCounted],
-        witness: Script("group/remote/zone_crash"),
+        witness: Script("group/remote/zone_crash/short_handshakes"),
         cells: &["*group/*/*"],
     },
     KnownFailure {
@@ -170,7 +172,7 @@ pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
         fault: "after a leaf has changed its hub, a subscriber discards the events that the old \
                 hub still had queued",
         rules: &[Rule::GracefulChange, Rule::GracefulIsInvisible],
-        witness: Script("lagging_event/from_leaf/hop_restart_each@3000"),
+        witness: Race("lagging_event/from_leaf/hop_restart_each@1500"),
         cells: &["lagging_event/from_leaf/hop_restart_each"],
     },
     KnownFailure {
@@ -207,7 +209,7 @@ impl KnownFailure {
                 cells.sort_by_key(|cell| cell.operation.name);
                 Scenario::from_cells(&cells, 1)
             }
-            Script(text) | Sweep(text) => {
+            Script(text) | Race(text) | Sweep(text) => {
                 let mut scripts = script::parse(text, 1);
                 assert_eq!(scripts.len(), 1, "{text}");
                 scripts.remove(0)

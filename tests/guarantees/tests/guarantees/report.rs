@@ -16,6 +16,8 @@ use crate::script::{self, Twin};
 use crate::starvation;
 
 const WITNESSES_SHOWN: usize = 3;
+/// A race that half of the seeds show is missed once in a million changes of the product.
+const RACE_SEEDS: u64 = 20;
 /// A run on real threads cannot be replayed, so it may miss a race.
 const ATTEMPTS_ON_THREADS: usize = 10;
 
@@ -25,8 +27,8 @@ static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
 pub(crate) struct Report {
     known: &'static [KnownFailure],
     problems: Vec<String>,
-    /// The findings of each witness that has run, with or without its twins.
-    witnessed: BTreeMap<(String, bool), Vec<Finding>>,
+    /// The findings of each witness that has run, by its seed, and with or without its twins.
+    witnessed: BTreeMap<(String, u64, bool), Vec<Finding>>,
 }
 
 impl Report {
@@ -70,13 +72,16 @@ impl Report {
             it.rule == rule && known.excuses(&witness, witness.operations[it.operation], rule)
         };
         let runs = match known.witness {
+            Witness::Race(_) => {
+                (1..=RACE_SEEDS).map(|seed| Scenario { seed, ..witness.clone() }).collect()
+            }
             Witness::Sweep(_) => script::sweeps::steps(&witness),
             _ if witness.has(Subject::Threads) => vec![witness.clone(); ATTEMPTS_ON_THREADS],
             _ => vec![witness.clone()],
         };
         let mut findings = |run: &Scenario| {
             // One run may be the witness of several faults.
-            let key = (run.to_string(), run.runs_twins);
+            let key = (run.to_string(), run.seed, run.runs_twins);
             let earlier = self.witnessed.get(&key).filter(|_| !run.has(Subject::Threads));
             let findings = earlier.cloned().unwrap_or_else(|| self.run(run));
             self.witnessed.insert(key, findings.clone());

@@ -33,9 +33,9 @@ pub(super) const EVENT: Operation = Operation {
 /// The caller publishes about twice as fast as the only subscriber reads, which applies backpressure.
 pub(super) const LAGGING_EVENT: Operation = Operation {
     name: "lagging_event",
-    contract: Contract { latency: WORK_TIME.saturating_mul(100), ..EVENT.contract },
+    contract: Contract { latency: WORK_TIME.saturating_mul(150), ..EVENT.contract },
     volley: 2,
-    volleys: 60,
+    volleys: 120,
     serve: |node, provider| subscribe_losslessly(node, provider).boxed(),
     ..EVENT
 };

@@ -56,7 +56,7 @@ pub(crate) struct Scenario {
     pub(crate) has_certificates: bool,
     /// Only a script has one. Otherwise the load adapts to the faults.
     pub(crate) timetable: Option<Timetable>,
-    /// A witness omits them if it shows its fault alone.
+    /// A witness omits them if it shows its fault alone, and a draw if they would differ by chance.
     pub(crate) runs_twins: bool,
 }
 

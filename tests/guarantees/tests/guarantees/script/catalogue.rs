@@ -61,7 +61,8 @@ pub(crate) const TWINS: &[&str] = &[
     // Providers fail together.
     "idempotent/remote/zone_crash/prefer+hedge_after",
     "hedged/remote/zone_stall_8s/prefer",
-    "group/remote/zone_crash",
+    // With an option, there is no twin of 0.1.2, whose workers outlive a simulated crash.
+    "group/remote/zone_crash/short_handshakes",
     "shared/remote/zone_restart_isolated",
     // One provider fails under a heavy load.
     "busy_casts/remote/all_hangs/closest+short_timeout",
@@ -76,11 +77,11 @@ pub(crate) const TWINS: &[&str] = &[
     "group/from_leaf/hop_old_policy",
     "singleton/remote/server_errors/strict_ready_hook",
     // Work outlasts a shutdown or a plugin.
-    "idempotent_group/remote/provider_hangs@-500+stop_one",
+    "idempotent_group/remote/provider_hangs@-500+stop_one@2000",
     "periodic/remote/stop_one@500",
     "periodic+unary/remote/provider_hangs@-500+stop_one@500",
     "hot_exclusive/remote/stop_server",
-    "lagging_event/from_leaf/hop_restart_each@3000",
+    "lagging_event/from_leaf/hop_restart_each@1500",
     "retained/from_leaf/stop_one@4000+hop_restart_together@5000",
     "unary+stream/remote/plugin_add@before+plugin_remove,plugin_replace,plugin_restart",
     // The other options, a few at a time.
@@ -97,7 +98,7 @@ pub(crate) const TWINS: &[&str] = &[
     "quorum/undeclared/zone_crash/straggler_budget+service_replicas",
     "unary+all/undeclared/stop_far/replica_groups",
     "annotated/remote/provider_stall_2s/api_routing,api_spawn,api_no_wait,api_queue,api_no_queue",
-    "annotated/remote/provider_hangs/api_run_to_completion",
+    "annotated/remote/all_hangs/api_run_to_completion",
     "keyed/remote/stop_one/few_actors+brief_actors+strict_actors+reactivated_actors",
     "unary+keyed/bridged_twice/hop_drain/meshed_bridges",
     "unary/to_leaf/hop_drain/few_leaves",

@@ -30,7 +30,10 @@ pub(crate) fn draw(seed: u64) -> Scenario {
     // The twin omits the last option.
     drawn.sort_by_key(|option| option.gives_more);
     let names = Vec::from_iter(drawn.iter().map(|option| option.name)).join("+");
-    parse(&format!("{cell}/{names}"), seed).remove(0)
+    let script = parse(&format!("{cell}/{names}"), seed).remove(0);
+
+    // Chance decides whether one of a few requests meets a hanging provider, also in the twin.
+    Scenario { runs_twins: cell.condition.name != "provider_hangs", ..script }
 }
 
 fn pool() -> impl Iterator<Item = Cell> {
