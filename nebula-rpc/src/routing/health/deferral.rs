@@ -31,10 +31,14 @@ impl HealthTable {
     ) {
         let mut has_errors = false;
         let mut has_new = false;
+        let mut unranked = Vec::new();
         for candidate in &mut *candidates {
             let instance = self.instance(&candidate.node);
-            let joined_at = || providers.joined_at(candidate.index).unwrap_or(now);
-            has_new |= now < *instance.joined_at.get_or_insert_with(joined_at) + SLOW_START;
+            has_new |= instance.joined_at.is_none_or(|joined_at| now < joined_at + SLOW_START);
+            if instance.joined_at.is_none() {
+                unranked
+                    .push((candidate.node, providers.joined_at(candidate.index).unwrap_or(now)));
+            }
             let state = instance.find(method);
             if !candidate.is_local {
                 (candidate.load, candidate.is_congested) =
@@ -43,6 +47,8 @@ impl HealthTable {
             candidate.defer_if(state.is_some_and(|state| state.is_shedding(now)));
             has_errors |= instance.errors.warrants_exploration();
         }
+        self.begin_slow_starts(&unranked);
+
         if let Policy::StickyBounded(_) = policy {
             return bound_load(candidates);
         }
@@ -53,6 +59,16 @@ impl HealthTable {
             spill_over(candidates, policy);
         } else if has_new && !matches!(policy, Policy::RoundRobin | Policy::Random) {
             self.slow_start(candidates, now, rng);
+        }
+    }
+
+    /// Records when the instances joined that are ranked for the first time. Those that started
+    /// together count as equally old, because none of them is warm enough to take the others' calls.
+    fn begin_slow_starts(&mut self, joined: &[(NodeId, Instant)]) {
+        let Some(earliest) = joined.iter().map(|(_, joined_at)| *joined_at).min() else { return };
+        for &(node, joined_at) in joined {
+            let is_later = joined_at >= earliest + SLOW_START;
+            self.instance(&node).joined_at = Some(if is_later { joined_at } else { earliest });
         }
     }
 

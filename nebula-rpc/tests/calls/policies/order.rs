@@ -134,6 +134,22 @@ async fn closest_chooses_the_shortest_round_trip() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn slow_start_diverts_no_call_between_nodes_that_started_together() {
+    let mut cluster = Cluster::new();
+    for (from, to) in [(1, 2), (2, 1)] {
+        cluster.network.link_delay(Cluster::addr(from), Cluster::addr(to), 30 * MS);
+    }
+    let web = cluster.client("web").await;
+    let (far, _) = cluster.worker("far").await;
+    tokio::time::sleep(5000 * MS).await;
+    let (near, _) = cluster.worker("near").await;
+    met(&web, &[&far, &near]).await;
+
+    let who = WhoClient::new(&web);
+    assert_eq!(counts(&answers(&who, Policy::Closest, 50).await), [("near", 50)].into());
+}
+
+#[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn sticky_key_has_the_same_node_for_all_callers_until_it_is_gone() {
     let mut cluster = Cluster::new();
