@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use macula::rpc::Progress;
+use macula::rpc::{DeadlineBudget, Progress};
 use tokio::time::{Instant, sleep};
 
 use self::failure::NotStarted;
@@ -325,6 +325,10 @@ impl CallDriver {
     #[inline]
     fn poll_race(&mut self, payload: &mut dyn CallPayload, cx: &mut Context<'_>) -> Poll<Step> {
         let in_flight = self.in_flight();
+        if in_flight.is_healthy() && self.hedged.is_none() && self.racer.poll_hedge(&self.route, cx)
+        {
+            self.schedule_hedge();
+        }
         let is_stalled = matches!(in_flight, InFlight::Stalled { .. });
         let can_be_resent = is_stalled && self.verdict.is_none() && self.can_resend(payload);
         let Self { local_node: Some(local_node), plan, candidates, route, racer, .. } = self else {
@@ -342,10 +346,6 @@ impl CallDriver {
             return Poll::Ready(Step::Start { index: None, replaces: false });
         }
         let deadline = plan.time_budget.deadline();
-        let may_hedge = in_flight.is_healthy() && self.hedged.is_none();
-        if may_hedge && racer.poll_hedge(deadline, (route, &providers), cx) {
-            counters::increment(counters::HEDGES, &local_node.name);
-        }
         let is_waiting =
             !matches!(in_flight, InFlight::None | InFlight::Running | InFlight::Duplicated)
                 || !matches!(racer.race().state(), State::Starting | State::Running);
@@ -365,6 +365,30 @@ impl CallDriver {
         }
         self.lookup = None;
         step
+    }
+
+    #[cold]
+    fn schedule_hedge(&mut self) {
+        let Self { local_node: Some(local_node), running: Some(first), plan, .. } = self else {
+            return;
+        };
+
+        // If the first handler has extended the call, the hedge gets a timeout and extensions of its
+        // own. Its handler would otherwise fail to extend, and that error would be the first reply.
+        let (budget, now) = (plan.time_budget, Instant::now());
+        let latest = budget.deadline() + budget.room();
+        let deadline = first.deadline().min(now + (budget.deadline() - plan.started));
+        if budget.deadline() < deadline && deadline < latest {
+            plan.time_budget =
+                DeadlineBudget::new(deadline, latest - deadline, budget.extensions());
+        }
+
+        if now < plan.time_budget.deadline()
+            && let Some(providers) = self.candidates.providers(Some(local_node), plan)
+            && self.racer.race_mut().hedge(&mut self.route, &providers)
+        {
+            counters::increment(counters::HEDGES, &local_node.name);
+        }
     }
 
     /// False once a node has read from the caller's stream, or a local handler has consumed the only

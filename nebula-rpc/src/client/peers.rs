@@ -91,21 +91,13 @@ impl Racer {
         self.hedge_timer = Some(Box::pin(sleep(delay)));
     }
 
-    /// Schedules the hedged attempt if it is due, and returns whether it did. Call this while a single
-    /// healthy attempt is in flight.
+    /// Returns true once, when the hedged attempt is due. Call this while a single healthy attempt is
+    /// in flight.
     #[inline]
-    pub(crate) fn poll_hedge(
-        &mut self,
-        deadline: Instant,
-        (route, providers): (&mut Route, &impl Providers),
-        cx: &mut Context<'_>,
-    ) -> bool {
+    pub(crate) fn poll_hedge(&mut self, route: &Route, cx: &mut Context<'_>) -> bool {
         let is_due =
             |timer: &mut Pin<Box<Sleep>>| route.has_next() && timer.poll_unpin(cx).is_ready();
-        // The first attempt may outlive the call's deadline, if its handler has extended it.
         self.hedge_timer.take_if(is_due).is_some()
-            && Instant::now() < deadline
-            && self.race_mut().hedge(route, providers)
     }
 
     /// Resolves with the next [step](Race::step). Poll the attempts first.

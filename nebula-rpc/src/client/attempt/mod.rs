@@ -16,6 +16,7 @@ use std::task::{Context, Poll};
 use macula::identity::NodeId;
 use macula::rpc::{Headers, Progress};
 use nebula_util::discard::Discard as _;
+use tokio::time::Instant;
 
 use self::local::{LocalAttempt, LocalStart};
 use self::remote::{AttemptOptions, RemoteAttempt};
@@ -87,6 +88,14 @@ impl RunningAttempt {
         match self {
             Self::Local(attempt) => (attempt.node().id, Progress::Sent),
             Self::Remote(attempt) => (attempt.request.target.id, attempt.progress()),
+        }
+    }
+
+    /// The deadline, with the extensions that the handler has made so far.
+    pub(crate) fn deadline(&self) -> Instant {
+        match self {
+            Self::Local(attempt) => attempt.control.deadline(),
+            Self::Remote(attempt) => attempt.time_budget().deadline(),
         }
     }
 

@@ -466,3 +466,17 @@ async fn hedged_call_waits_for_the_attempt_that_extends_its_deadline() {
     // The client does not have to wait for a dropped call.
     assert!(row.client.work().hedge().into_future().now_or_never().is_none());
 }
+
+#[tokio::test(start_paused = true)]
+async fn hedge_after_the_original_deadline_has_its_own_timeout_and_extensions() {
+    let steps: [&[Step]; 2] = [&[(10_000, 60_000)], &[(200, 200); 4]];
+    let workers = ["a", "b"].into_iter().zip(steps);
+    let row =
+        WorkerCluster::new(workers.map(|(name, steps)| Worker::new(name, steps)).collect()).await;
+    for client in row.nodes.iter().map(WorksClient::new) {
+        let start = Instant::now();
+        let call = client.work().among(["a", "b"]).timeout(ms(500)).max_extensions(4);
+        assert_eq!(call.hedge_after(ms(1000)).await.unwrap(), "b");
+        assert!(start.elapsed() >= ms(1800) && start.elapsed() < ms(1900), "{:?}", start.elapsed());
+    }
+}
