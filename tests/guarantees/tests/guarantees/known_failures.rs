@@ -29,49 +29,6 @@ pub(crate) enum Witness {
 }
 
 pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
-    // Calls, casts and streams.
-    KnownFailure {
-        fault: "a cast waits for its window without a deadline",
-        rules: &[Rule::Deadlines],
-        witness: Script("busy_casts/remote/all_hangs/closest+short_timeout"),
-        cells: &["busy_casts/*/*"],
-    },
-    KnownFailure {
-        fault: "all providers share one window of casts, so one bad provider delays the casts to \
-                the others",
-        rules: &[Rule::FaultIsolation],
-        witness: Script("busy_casts/remote/provider_hangs@1000/sticky"),
-        cells: &["busy_casts/*/*", "cast/*/*hangs,*slow"],
-    },
-    KnownFailure {
-        fault: "a hedge to a second lost provider takes the place of the failover",
-        rules: &[Rule::OptionGivesMore],
-        witness: Script("idempotent/remote/zone_crash/prefer+hedge_after"),
-        cells: &[
-            "hedged/*/zone_crash,zone_stall_*",
-            "*idempotent/*/zone_crash,zone_stall_*/hedge_after",
-        ],
-    },
-    KnownFailure {
-        fault: "hedges that lose use up the retry budget that a failover needs",
-        rules: &[Rule::Failover, Rule::OptionGivesMore],
-        witness: Script("busy_idempotent/remote/provider_crash@3700/round_robin+hedge_after"),
-        cells: &["busy_idempotent/*/*/hedge_after"],
-    },
-    KnownFailure {
-        fault: "after an outage, a replaced connection is closed as idle while it still has \
-                replies to deliver",
-        rules: &[Rule::PauseIsSurvived],
-        witness: Script("long_unary/remote/link_down_28s/long_timeout+acceptable_pause"),
-        cells: &["*/*/link_*/acceptable_pause"],
-    },
-    KnownFailure {
-        fault: "a call whose hanging handler has extended its deadline gets no hedge, or one that \
-                times out at the original deadline",
-        rules: &[Rule::Avoidance],
-        witness: Cells("extended/remote/hangs"),
-        cells: &["extended/*/*hangs"],
-    },
     // Totals, readiness and plugins.
     KnownFailure {
         fault: "a replica group whose members all stop gracefully leaves the total",
