@@ -424,7 +424,9 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// that wait. [Actors](crate::NodeBuilder::cast_backpressure) have their own windows, and
     /// [`Cast::max_in_flight`] replaces the default.
     ///
-    /// - The providers behind a hub share one window, unless the cast names its node.
+    /// - The providers behind a hub share one window, of which each may fill half, unless the cast
+    ///   names its node. Those behind a bridge count as one provider.
+    /// - A window is first in, first out, so slow casts delay the node's other casts to that method.
     /// - These windows do not apply in a handler, or to a client `within` a handler's context, because
     ///   handlers that cast to each other could deadlock. A task that a handler awaits therefore needs
     ///   `within`.

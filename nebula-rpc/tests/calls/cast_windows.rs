@@ -182,13 +182,33 @@ fn hung_actors_on_one_node_delay_no_cast_to_another() {
     });
 }
 
+async fn start_leaf(cluster: &mut Cluster) -> TestNode {
+    cluster.node("hub").tag("nebula.hub").start().await;
+    cluster.settle().await;
+    cluster.node("leaf").with(|node| node.via_hub(true)).start().await
+}
+
+#[test]
+fn hung_provider_behind_a_hub_fills_only_half_of_the_window() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, &[HUNG_MS, 100, 100]).await;
+        let leaf = start_leaf(&mut cluster).await;
+        let visits = VisitsClient::new(&leaf);
+        let began = Instant::now();
+        for _ in 0..200 {
+            visits.record().policy(Policy::RoundRobin).cast().await.unwrap();
+        }
+        assert!(began.elapsed() < 3 * SECOND, "{:?}", began.elapsed());
+        let started = site.started().await;
+        assert_eq!((started[0], started.iter().sum()), (WINDOW / 2, 200));
+    });
+}
+
 #[test]
 fn providers_behind_a_hub_share_a_window_unless_the_cast_names_one() {
     run(1, async |mut cluster| {
-        let site = Site::start(&mut cluster, &[HUNG_MS; 2]).await;
-        cluster.node("hub").tag("nebula.hub").start().await;
-        cluster.settle().await;
-        let leaf = cluster.node("leaf").with(|node| node.via_hub(true)).start().await;
+        let site = Site::start(&mut cluster, &[HUNG_MS; 3]).await;
+        let leaf = start_leaf(&mut cluster).await;
         let visits = VisitsClient::new(&leaf);
         for _ in 0..WINDOW {
             visits.record().cast().await.unwrap();

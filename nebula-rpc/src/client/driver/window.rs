@@ -5,6 +5,9 @@
 //!
 //! A cast that fails over keeps its slot. Otherwise a node that rejects casts would always have
 //! a free one, and would pass an unlimited number on to the others.
+//!
+//! The providers behind a proxy share one window, because the proxy has a quota. Each may fill only
+//! half of it, so that one that hangs does not stop the casts to the others.
 
 use std::sync::Arc;
 
@@ -16,7 +19,7 @@ use tokio::time::timeout;
 use super::CallDriver;
 use crate::client::call_spec::CallSpec;
 use crate::client::calling_node::CallingNode;
-use crate::client::cast_window::Slot;
+use crate::client::cast_window::{Slot, Window};
 use crate::client::error::CallError;
 use crate::client::slot_wait::{RECHECK_INTERVAL, SlotWait};
 use crate::client::start::CallStart;
@@ -34,35 +37,37 @@ impl CallDriver {
         wait: &SlotWait,
         slots: &mut Vec<Slot>,
     ) -> Result<Box<Self>, CallError> {
-        let mut slot = None::<Slot>;
+        let (mut slot, mut proxy_slot) = (None::<Slot>, None);
         let mut turn = None::<(u64, _)>;
         loop {
-            let mut windows = Vec::new();
-            for node in self.choices() {
-                let window = self.plan.window(local_node, node, size);
-                let held = slot.take_if(|slot| slot.window.key == window.key);
-                if let Some(slot) = held.or_else(|| window.try_acquire()) {
-                    if let Some(node) = node {
-                        self.route.demote(|candidate| candidate.node != node);
+            let is_proxied = self.candidates.route.is_some() && self.candidates.nodes.len() > 1;
+            let share = if is_proxied { size.div_ceil(2) } else { size };
+            match self.choose(local_node, share, slot.take()) {
+                Ok(chosen) => {
+                    let proxy = is_proxied.then(|| self.plan.window(local_node, None, size));
+                    proxy_slot = proxy_slot.or_else(|| proxy.as_ref()?.try_acquire());
+                    let Some(proxy) = proxy.filter(|_| proxy_slot.is_none()) else {
+                        slots.extend([chosen].into_iter().chain(proxy_slot));
+                        return Ok(self);
+                    };
+                    (slot, turn) = (Some(chosen), None);
+                    proxy_slot = Some(wait.acquire(spec, proxy).await?);
+                }
+                Err(full) => {
+                    proxy_slot = None;
+                    // The turn may be that of a provider which the cast no longer wants.
+                    turn.take_if(|(key, _)| full.iter().all(|window| window.key != *key));
+                    if turn.is_none() {
+                        let queue = Arc::clone(&full[0].queue).lock_owned();
+                        turn = Some((full[0].key, wait.run(spec, &full, queue).await?));
+                    } else {
+                        let any = select_all(full.iter().map(|window| window.acquire().boxed()));
+                        let acquired =
+                            wait.run(spec, &full, timeout(RECHECK_INTERVAL, any)).await?;
+                        slot = acquired.ok().map(|(slot, ..)| slot);
                     }
-                    slots.push(slot);
-                    return Ok(self);
                 }
-                windows.push(window);
             }
-
-            // The slot or the turn may be that of a provider which the cast no longer wants.
-            slot = None;
-            turn.take_if(|(key, _)| windows.iter().all(|window| window.key != *key));
-            let next = async {
-                if turn.is_none() {
-                    turn = Some((windows[0].key, Arc::clone(&windows[0].queue).lock_owned().await));
-                    return;
-                }
-                let any = select_all(windows.iter().map(|window| window.acquire().boxed()));
-                slot = timeout(RECHECK_INTERVAL, any).await.ok().map(|(slot, ..)| slot);
-            };
-            wait.run(spec, &windows, next).await?;
 
             // The timeout starts again, and the cast is routed again.
             let (start, precheck) = CallStart::now(spec);
@@ -77,12 +82,31 @@ impl CallDriver {
         }
     }
 
-    /// The nodes that may get the first attempt, best first. `None` stands for all nodes behind a
-    /// proxy, because they share its limits.
-    fn choices(&mut self) -> Vec<Option<NodeId>> {
-        let Self { local_node, plan, candidates, route, .. } = self;
-        let is_shared = candidates.route.is_some() && candidates.nodes.len() > 1;
-        let providers = candidates.providers(local_node.as_deref(), plan).filter(|_| !is_shared);
+    /// Directs the first attempt to the best provider whose slot is free or `held`. Otherwise returns
+    /// the full windows, of which there is at least one.
+    fn choose(
+        &mut self,
+        local_node: &CallingNode,
+        size: usize,
+        mut held: Option<Slot>,
+    ) -> Result<Slot, Vec<Arc<Window>>> {
+        let mut full = Vec::new();
+        for node in self.choices(local_node) {
+            let window = self.plan.window(local_node, node, size);
+            let slot = held.take_if(|slot| slot.window.key == window.key);
+            if let Some(slot) = slot.or_else(|| window.try_acquire()) {
+                self.route.demote(|candidate| Some(candidate.node) != node);
+                return Ok(slot);
+            }
+            full.push(window);
+        }
+        Err(full)
+    }
+
+    /// The nodes that may get the first attempt, best first, or `None` if there is no such node.
+    fn choices(&mut self, local_node: &CallingNode) -> Vec<Option<NodeId>> {
+        let Self { plan, candidates, route, .. } = self;
+        let providers = candidates.providers(Some(local_node), plan);
         let choices = providers.map_or(&[][..], |providers| route.next_choices(&providers));
 
         // A sticky key and the order of a replica set yield only to a failure.
