@@ -64,6 +64,10 @@ const INAPPLICABLE: &[(&str, &str)] = &[
     ("event/*/*errors,*panics,hot_row", "a subscription has no handler"),
     ("*group/*/burst,hot_row", "a queue group is one first-in, first-out queue by design"),
     (
+        "cast/canary,bridged,*_leaf/hot_row",
+        "the neighbour fills the windows of these paths, which are first in, first out by design",
+    ),
+    (
         "private,keyed,pipelined,event,feed,*group/*/hung_method",
         "there is no other method to share slots with",
     ),
