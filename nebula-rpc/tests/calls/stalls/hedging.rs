@@ -81,7 +81,8 @@ fn hedged_call_fails_over_if_the_nodes_of_both_attempts_are_lost() {
 fn hedges_that_lose_leave_enough_retries_for_a_failover() {
     run(1, async |mut cluster| {
         let site = Site::start(&mut cluster, Caller::Member).await;
-        let call = || site.reports.read(50, Vec::new()).among(SETS[0]);
+        // The calls are so slow that no retry is refunded in time for another.
+        let call = || site.reports.read(3000, Vec::new()).among(SETS[0]);
         for _ in 0..15 {
             let calls = (0..100).map(|_| call().hedge_after(ms(10)).into_future());
             assert!(futures_util::future::join_all(calls).await.iter().all(Result::is_ok));
