@@ -28,10 +28,10 @@ pub use crate::features::pubsub::bridging::{
 };
 #[cfg(all(feature = "events", feature = "json"))]
 #[doc(hidden)]
-pub use crate::features::pubsub::feed::FeedItem;
+pub use crate::features::pubsub::tools::feed::FeedItem;
 #[cfg(all(feature = "events", feature = "json"))]
 #[doc(hidden)]
-pub use crate::features::pubsub::gateway_feed::{EventFeed, event_feed};
+pub use crate::features::pubsub::tools::gateway_feed::{EventFeed, event_feed};
 pub use crate::wire_keys::{
     CLUSTERS_METADATA, HINTS_HEADER, KNOWN_CLUSTERS_METADATA, READABLE_TYPES_HEADER,
     VERSION_HEADER, VERSIONS_METADATA, VIA_HEADER,

@@ -42,7 +42,7 @@ pub use crate::cluster::logic::contract_conflict::ContractConflict;
 pub use crate::cluster::logic::departures::Departure;
 pub use crate::contract::is_internal_service;
 #[cfg(all(feature = "events", feature = "json"))]
-pub use crate::features::pubsub::watch::{EventWatch, WatchedEvent};
+pub use crate::features::pubsub::tools::watch::{EventWatch, WatchedEvent};
 pub use crate::node::history::ClusterHistory;
 pub use crate::node::history::figures::PastFigures;
 pub use crate::node::report::{

@@ -1,7 +1,7 @@
 //! The types that only bridges need, which `crate::bridging` exports.
 
-pub use super::logic::cursor::EventCursor;
-pub use super::logic::event_set::EventSet;
-pub use super::logic::outbox::Delivery;
-pub use super::opaque::{ObserverGuard, OpaqueBatch};
-pub use super::republish::{GroupBacklog, WorkerReplies};
+pub use super::imports::opaque::{ObserverGuard, OpaqueBatch};
+pub use super::imports::republish::{GroupBacklog, WorkerReplies};
+pub use super::topic::logic::outbox::Delivery;
+pub use super::wire::cursor::EventCursor;
+pub use super::wire::event_set::EventSet;

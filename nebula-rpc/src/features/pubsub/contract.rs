@@ -4,17 +4,17 @@ use bytes::Bytes;
 use macula_macros::{api, service};
 use serde::{Deserialize, Serialize};
 
-use super::logic::claims::Claim;
-use super::logic::event_set::EventSet;
-use super::logic::interest::{FilterUpdate, Interest};
-use super::logic::peer_queue::BatchHeader;
+use super::publishing::logic::peer_queue::BatchHeader;
+use super::retained::logic::claims::Claim;
+use super::wire::event_set::EventSet;
+use super::wire::interest::{FilterUpdate, Interest};
 use crate::context::Context;
 
 /// Receives events. Served by each node with subscribers, under the event name.
 #[service(global, name = "nebula.subscriber")]
 pub(super) trait EventReceiver {
     /// Delivers a batch of events to the subscribers' buffers. Safe to retry: see
-    /// [`sequence`](super::logic::sequence).
+    /// [`sequence`](super::subscribing::logic::sequence).
     #[api(idempotent, timeout = "10s")]
     async fn receive(&self, cx: &Context, head: BatchHeader, events: Bytes) -> BatchReply;
 
@@ -76,7 +76,7 @@ pub(super) trait EventSource {
 /// Served by each publisher of a type with `keep_last`, under a name derived from that type.
 #[service(global, name = "nebula.retained")]
 pub(super) trait EventRetainer {
-    /// Invalidates the retained events that are older than these [claims](super::logic::claims).
+    /// Invalidates the retained events that are older than these [claims](super::retained::logic::claims).
     #[api(idempotent, timeout = "5s")]
     async fn claim(&self, cx: &Context, claims: Vec<(Bytes, u64)>);
 
@@ -92,7 +92,7 @@ pub(super) struct KeptEvents {
     pub(super) run: u64,
     /// The sequence number of the next event.
     pub(super) next: u64,
-    /// Encoded as [`frames`](super::logic::frames).
+    /// Encoded as [`frames`](super::wire::frames).
     pub(super) events: Bytes,
     /// How many of the requested keys were evicted because the node published too many. Nodes of
     /// release 0.1.0-beta omit this field.

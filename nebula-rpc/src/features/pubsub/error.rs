@@ -3,10 +3,10 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::hub::SameName;
-use super::logic::keys::BadPattern;
-use super::logic::outbox::EventDestination;
-use super::logic::receipt::DeliveryOutcome;
+use super::outcomes::logic::receipt::DeliveryOutcome;
+use super::topic::logic::outbox::EventDestination;
+use super::topic::registry::SameName;
+use super::wire::keys::BadPattern;
 use crate::client::reply::NodeRef;
 use crate::codec::CodecError;
 use crate::features::support::{impl_from_service_error, impl_into_status_and_error};

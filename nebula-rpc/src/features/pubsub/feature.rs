@@ -8,8 +8,8 @@ use futures_util::stream::{self, BoxStream, Stream};
 use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::hub;
-use super::tap::{EventCopy, EventTap, published_events};
+use super::tools::tap::{EventCopy, EventTap, published_events};
+use super::topic::registry;
 use crate::node::Node;
 use crate::node::feature::{Feature, FinalCheck, Stage, Stopping};
 use crate::node::report::{NodeReport, PublishedEvents, TappedEvent, TimedEvent, WantedEvents};
@@ -22,17 +22,19 @@ pub(in crate::features) struct Events;
 impl Feature for Events {
     fn stop<'a>(&'a self, node: &'a Node, stage: Stage) -> Option<Stopping<'a>> {
         match stage {
-            Stage::FinishWork => Some(hub::wait_for_local_backlog(node).map(|()| None).boxed()),
-            Stage::Close => {
-                Some(hub::close(node).map(|error| Some(Box::new(|| error) as FinalCheck)).boxed())
+            Stage::FinishWork => {
+                Some(registry::wait_for_local_backlog(node).map(|()| None).boxed())
             }
+            Stage::Close => Some(
+                registry::close(node).map(|error| Some(Box::new(|| error) as FinalCheck)).boxed(),
+            ),
             Stage::HandOver { .. } | Stage::Replicate | Stage::DelayDrain { .. } => None,
         }
     }
 
     #[cfg(feature = "testing")]
     fn abort(&self, node: &Node) {
-        hub::abort(node);
+        registry::abort(node);
     }
 
     fn report(&self, node: &Node, report: &mut NodeReport) {

@@ -5,19 +5,19 @@ use macula::identity::NodeId;
 use nebula_codec::Format;
 use serde::{Deserialize, Serialize};
 
-use super::logic::frames::{self, EncodedEvent};
-use super::logic::interest::Interest;
-use super::logic::leaf_log::{EventLog, MAX_AGE, Triggers};
-use super::logic::leaf_positions::LeafPositions;
-use super::logic::leaf_protocol::{
+use super::leaves::logic::hub_log::{EventLog, MAX_AGE, Triggers};
+use super::leaves::logic::positions::LeafPositions;
+use super::leaves::logic::reader::Reader;
+use super::leaves::logic::upload_sessions::UploadSessions;
+use super::outcomes::logic::receipt::DeliveryOutcome;
+use super::publishing::logic::peer_queue::BatchHeader;
+use super::wire::frames::{self, EncodedEvent};
+use super::wire::interest::Interest;
+use super::wire::leaf_protocol::{
     Absence, Append, Backlog, Confirm, Continuity, Groups, LastUpload, LeafOrigin, Loss, Millis,
     Page, PagePart, ReplicaState, Replicate, Run, SealedSession, Segment, Source, Subscribe, Tail,
     Trailer, Upload, UploadReply, UploadSession, UploadTimes, owner,
 };
-use super::logic::leaf_reader::Reader;
-use super::logic::peer_queue::BatchHeader;
-use super::logic::receipt::DeliveryOutcome;
-use super::logic::upload_sessions::UploadSessions;
 
 const LEAF: NodeId = NodeId::from_bytes([1; 32]);
 const LEAF_NAME: &str = "till-7";

@@ -82,85 +82,58 @@
 //!
 //! Under an access policy, hubs trust each other for the events that they may subscribe to.
 
-// Control flow: `publish.rs` encodes an event, and `topic.rs` assigns its sequence number and
-// queues it for each node and group. One task per event type and node sends batches
-// (`sender.rs`). On the subscribing node, `transfer.rs` receives and orders the batches, and
-// `subscribers.rs` fills the buffers. `hub.rs` opens and closes queues as the directory changes,
-// and `announce.rs` tells publishers the subscribed keys. `group_sender.rs` and `group_worker.rs`
-// are the two sides of a queue group. `feed.rs` subscribes without the type, and `invalidation.rs`
-// removes the retained events that another publisher has replaced. Bridges use `opaque.rs` and
-// `republish.rs`.
+// Each folder is a role, and its header gives its guarantee. An event passes through `publishing/`,
+// `topic/` and `subscribing/`, or through `groups/` and `workers/`, and ends in `outcomes/`.
+// `docs/internals/architecture.md` lists which part may import which.
 
-mod announce;
 pub(crate) mod bridging;
 mod contract;
-#[cfg(feature = "json")]
-mod describe;
 mod error;
 mod event;
 pub(super) mod feature;
-#[cfg(feature = "json")]
-pub(crate) mod feed;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzz;
-mod gaps;
-#[cfg(feature = "json")]
-pub(crate) mod gateway_feed;
-mod group_sender;
-mod group_worker;
-mod hub;
-mod invalidation;
-#[cfg(feature = "json")]
-pub(crate) mod json;
+mod groups;
+mod imports;
 pub(crate) mod leaves;
-mod logic;
 mod node;
-mod opaque;
-mod publish;
-mod publisher_service;
+mod outcomes;
+mod publishing;
 #[cfg(feature = "json")]
 mod raw;
-mod republish;
-#[cfg(feature = "json")]
-mod schemas;
-mod sender;
-mod subscribe;
-mod subscribers;
-mod subscription;
-mod tap;
-mod telemetry;
+mod relay;
+mod retained;
+mod subscribing;
 #[cfg(test)]
 mod tests;
+pub(crate) mod tools;
 mod topic;
-mod transfer;
-#[cfg(feature = "json")]
-pub(crate) mod watch;
-mod worker_health;
-mod worker_slots;
+mod wire;
+mod workers;
 
 use crate::client::reply::NodeRef;
 use crate::cluster::instances::DiscoveryWatch;
 pub use crate::features::support::key::IntoKey;
 use crate::node::Node;
-#[cfg(feature = "json")]
-pub(crate) use announce::PUBLISHER;
 pub use error::{NotReceived, PublishError, SubscribeError};
 pub use event::{Event, EventInfo, KeyedEvent, NoKey, TextKey};
-pub use group_worker::{JoinGroup, StartWorker, WorkerResult};
-pub use hub::SameName;
-pub use logic::buffer::{Missed, MissedReason};
-pub use logic::keys::{BadPattern, Pattern};
-pub use opaque::{OpaqueEvent, OpaqueEvents};
-pub use publish::{Publish, Published, Publishing};
+pub use imports::opaque::{OpaqueEvent, OpaqueEvents};
+pub use publishing::publish::{Publish, Published, Publishing};
 #[cfg(feature = "json")]
 #[expect(deprecated)]
 pub use raw::{RawEvent, publish_raw, subscribe_raw};
 #[cfg(feature = "json")]
-pub(crate) use schemas::event_schema;
-pub use subscribe::{AllKeys, SomeKeys, Subscribe};
-pub use subscription::{Received, Subscription};
+pub(crate) use subscribing::announce::PUBLISHER;
+pub use subscribing::logic::buffer::{Missed, MissedReason};
+pub use subscribing::subscribe::{AllKeys, SomeKeys, Subscribe};
+pub use subscribing::subscription::{Received, Subscription};
 #[cfg(feature = "json")]
-pub(crate) use tap::key_matches;
+pub(crate) use tools::tap::key_matches;
+pub use topic::registry::SameName;
+#[cfg(feature = "json")]
+pub(crate) use topic::schemas::event_schema;
+pub use wire::keys::{BadPattern, Pattern};
+pub use workers::worker::{JoinGroup, StartWorker, WorkerResult};
 
 #[deprecated(note = "use `node.publish(..)`")]
 #[doc(hidden)]

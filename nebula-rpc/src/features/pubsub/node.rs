@@ -1,10 +1,12 @@
 //! The pub/sub methods of `Node`.
 
 use super::event::Event;
-use super::publish::Publish;
-use super::subscribe::Subscribe;
+use super::publishing::publish::Publish;
+use super::subscribing::subscribe::Subscribe;
 #[cfg(feature = "json")]
-use super::{error::PublishError, logic::keys::Pattern, raw::RawEvent, subscribe::SomeKeys};
+use super::{
+    error::PublishError, raw::RawEvent, subscribing::subscribe::SomeKeys, wire::keys::Pattern,
+};
 use crate::cluster::instances::DiscoveryWatch;
 use crate::cluster::logic::snapshot::NodeRef;
 use crate::features::support::node_of;

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::event::{Event, EventInfo, KeyedEvent};
-use super::publish::Publish;
-use super::subscribe::{SomeKeys, Subscribe};
+use super::publishing::publish::Publish;
+use super::subscribing::subscribe::{SomeKeys, Subscribe};
 use crate::node::Node;
 
 /// An event with a string topic and a JSON value: see

@@ -20,19 +20,19 @@ use macula::text::Safe;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::logic::retry::{TIME_PER_CALL, TIME_PER_EVENT, retry_delay};
+use super::logic::uploader::GroupOutcome;
 use super::{
     BACKOFF, ENQUEUE, HOLD, MAX_BACKLOG_BYTES, MAX_NAME_BYTES, PUBLISHER_SERVICE, call, decode,
     permanent_error, reply,
 };
 use crate::cluster::logic::departures::RETENTION;
-use crate::features::pubsub::hub::EventHub;
-use crate::features::pubsub::logic::frames::{self, EncodedEvent};
-use crate::features::pubsub::logic::leaf_protocol::{Backlog, Groups, Upload};
-use crate::features::pubsub::logic::leaf_retry::{TIME_PER_CALL, TIME_PER_EVENT, retry_delay};
-use crate::features::pubsub::logic::leaf_uploader::GroupOutcome;
-use crate::features::pubsub::logic::outbox::MAX_GROUPS;
-use crate::features::pubsub::logic::peer_queue::MAX_BYTES;
+use crate::features::pubsub::publishing::logic::peer_queue::MAX_BYTES;
 use crate::features::pubsub::topic::Topic;
+use crate::features::pubsub::topic::logic::outbox::MAX_GROUPS;
+use crate::features::pubsub::topic::registry::EventHub;
+use crate::features::pubsub::wire::frames::{self, EncodedEvent};
+use crate::features::pubsub::wire::leaf_protocol::{Backlog, Groups, Upload};
 use crate::features::support::spawn;
 use crate::node::Node;
 
@@ -41,7 +41,7 @@ const MAX_RETURNED_BYTES: usize = 2 * MAX_BYTES;
 
 /// By group.
 #[derive(Default)]
-pub(in crate::features::pubsub) struct HeldEvents(Mutex<BTreeMap<String, HeldQueue>>);
+pub(crate) struct HeldEvents(Mutex<BTreeMap<String, HeldQueue>>);
 
 #[derive(Default)]
 struct HeldQueue {
@@ -113,7 +113,7 @@ fn report_loss(topic: &Topic, group: &str, count: usize, reason: &str) {
     }
 }
 
-pub(super) fn report_possible_loss(topic: &Topic, count: u64, reason: &str) {
+pub(crate) fn report_possible_loss(topic: &Topic, count: u64, reason: &str) {
     if count > 0 {
         topic.metrics.dropped(count);
         tracing::warn!(target: "nebula::pubsub::transfer", event = topic.info.name, count, reason, "queue groups may have missed events");
@@ -122,7 +122,7 @@ pub(super) fn report_possible_loss(topic: &Topic, count: u64, reason: &str) {
 
 /// Holds the events of an accepted upload for the groups that lack them, and returns these groups.
 /// An event with a receipt is left to its publisher.
-pub(super) fn on_upload(
+pub(crate) fn on_upload(
     node: &Node,
     topic: &Arc<Topic>,
     upload: &Upload,
@@ -150,12 +150,7 @@ pub(super) fn on_upload(
 }
 
 /// Keeps events until a hub accepts them for this group. On overflow, the oldest are dropped.
-pub(in crate::features::pubsub) fn hold(
-    node: &Node,
-    topic: &Arc<Topic>,
-    group: &str,
-    events: &[EncodedEvent],
-) {
+pub(crate) fn hold(node: &Node, topic: &Arc<Topic>, group: &str, events: &[EncodedEvent]) {
     hold_up_to(node, topic, group, events, MAX_BYTES);
 }
 
@@ -247,7 +242,7 @@ async fn offer(node: Node, topic: Arc<Topic>, group: String, wake: Arc<Notify>) 
 }
 
 /// Offers the held events of a leaf that stops for the last time, and reports those that remain.
-pub(in crate::features::pubsub) async fn flush(node: &Node, within: Duration) {
+pub(crate) async fn flush(node: &Node, within: Duration) {
     let deadline = Instant::now() + within;
     let topics = EventHub::for_node(node).published();
     topics.iter().for_each(|topic| topic.held.0.lock().values().for_each(HeldQueue::wake));
@@ -269,7 +264,7 @@ pub(in crate::features::pubsub) async fn flush(node: &Node, within: Duration) {
 }
 
 /// Lets a hub that stops give this leaf its events back.
-pub(in crate::features::pubsub) fn serve(node: &Node) {
+pub(crate) fn serve(node: &Node) {
     let method = Method::new("hold", HOLD, [0; 8], Gate::new(MAX_GROUPS, 0));
     let mut service =
         Service::new(PUBLISHER_SERVICE, [method], Arc::new(HoldService(node.downgrade())));

@@ -13,7 +13,7 @@ use crate::cluster::IntoSelector;
 use crate::error::Result;
 use crate::features::fleet::leaves::Leaves;
 use crate::features::pubsub::event::Event;
-use crate::features::pubsub::logic::subscribing_nodes::EVENT_SERVICE_PREFIX;
+use crate::features::pubsub::publishing::logic::subscribing_nodes::EVENT_SERVICE_PREFIX;
 use crate::node::Node;
 use crate::node::cluster::ClusterHandle;
 

@@ -12,30 +12,30 @@ use macula::trust::access::Permission;
 use nebula_util::discard::Discard as _;
 use tokio::sync::oneshot;
 
+use super::logic::hub_log::{EventLog, Triggers};
+use super::logic::reader::{Reader, Trigger};
 use super::replicate::backfill;
 use super::{APPEND, call, clock, to_rpc_error};
 use crate::features::pubsub::contract::BatchReply;
-use crate::features::pubsub::logic::cursor::EventCursor;
-use crate::features::pubsub::logic::feeds::loss_marker_count;
-use crate::features::pubsub::logic::frames;
-use crate::features::pubsub::logic::leaf_log::{EventLog, Triggers};
-use crate::features::pubsub::logic::leaf_protocol::{Append, Millis, PagePart, Run, Source};
-use crate::features::pubsub::logic::leaf_reader::{Reader, Trigger};
-use crate::features::pubsub::logic::peer_queue::EventBatch;
+use crate::features::pubsub::publishing::logic::peer_queue::EventBatch;
+use crate::features::pubsub::tools::logic::feeds::loss_marker_count;
 use crate::features::pubsub::topic::Topic;
+use crate::features::pubsub::wire::cursor::EventCursor;
+use crate::features::pubsub::wire::frames;
+use crate::features::pubsub::wire::leaf_protocol::{Append, Millis, PagePart, Run, Source};
 use crate::node::Node;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-pub(super) struct HubLogs {
+pub(crate) struct HubLogs {
     /// Random, regenerated at each process start.
-    pub(super) run: u64,
+    pub(crate) run: u64,
     by_event: Mutex<BTreeMap<String, Arc<SharedLog>>>,
     complete_since: AtomicI64,
 }
 
 #[derive(Default)]
-pub(super) struct SharedLog(Mutex<LogState>);
+pub(crate) struct SharedLog(Mutex<LogState>);
 
 #[derive(Default)]
 struct LogState {
@@ -47,7 +47,7 @@ struct LogState {
 }
 
 impl HubLogs {
-    pub(super) fn for_node(node: &Node) -> Arc<Self> {
+    pub(crate) fn for_node(node: &Node) -> Arc<Self> {
         node.extensions().get_or_insert_with(|| Self {
             run: rand::random(),
             by_event: Mutex::default(),
@@ -55,32 +55,32 @@ impl HubLogs {
         })
     }
 
-    pub(super) fn open(&self, event: &str) -> Arc<SharedLog> {
+    pub(crate) fn open(&self, event: &str) -> Arc<SharedLog> {
         Arc::clone(self.by_event.lock().entry(event.to_owned()).or_default())
     }
 
     /// The logs that have publishers.
-    pub(super) fn all(&self) -> Vec<(String, Arc<SharedLog>)> {
+    pub(crate) fn all(&self) -> Vec<(String, Arc<SharedLog>)> {
         let logs = self.by_event.lock();
         let used = logs.iter().filter(|(_, log)| !log.inspect(EventLog::is_empty));
         used.map(|(event, log)| (event.clone(), Arc::clone(log))).collect()
     }
 
     /// Each run with events since this time is in the logs, or its publisher will send it.
-    pub(super) fn complete_since(&self) -> Millis {
+    pub(crate) fn complete_since(&self) -> Millis {
         self.complete_since.load(SeqCst)
     }
 
-    pub(super) fn extend_history(&self, since: Millis) {
+    pub(crate) fn extend_history(&self, since: Millis) {
         self.complete_since.fetch_min(since, SeqCst);
     }
 
-    pub(super) fn restart_history(&self, now: Millis) {
+    pub(crate) fn restart_history(&self, now: Millis) {
         self.complete_since.store(now, SeqCst);
     }
 
     /// Changes when there is something new for the other hubs.
-    pub(super) fn version(&self) -> (Millis, u64) {
+    pub(crate) fn version(&self) -> (Millis, u64) {
         let add = |sum, log: &EventLog| {
             log.runs().map(|it| it.run.id.wrapping_add(it.next())).fold(sum, u64::wrapping_add)
         };
@@ -88,7 +88,7 @@ impl HubLogs {
         (self.complete_since(), logs.values().fold(0, |sum, it| it.inspect(|log| add(sum, log))))
     }
 
-    pub(super) fn expire(&self, node: &Node) {
+    pub(crate) fn expire(&self, node: &Node) {
         let view = node.mesh().view();
         let now = clock(node);
         self.by_event.lock().retain(|_, shared| {
@@ -99,12 +99,12 @@ impl HubLogs {
 }
 
 impl SharedLog {
-    pub(super) fn inspect<R>(&self, read: impl FnOnce(&EventLog) -> R) -> R {
+    pub(crate) fn inspect<R>(&self, read: impl FnOnce(&EventLog) -> R) -> R {
         read(&self.0.lock().log)
     }
 
     /// Changes the log, and wakes the readers whose triggers that has fired.
-    pub(super) fn write<R>(&self, change: impl FnOnce(&mut EventLog, &mut Triggers) -> R) -> R {
+    pub(crate) fn write<R>(&self, change: impl FnOnce(&mut EventLog, &mut Triggers) -> R) -> R {
         let LogState { log, waiting, triggers, .. } = &mut *self.0.lock();
         let head = Arc::new(log.head());
         let mut fired = Triggers::new();
@@ -118,7 +118,7 @@ impl SharedLog {
 
     /// Returns the reader's next events, and its open runs if they differ from `open_runs`. If there
     /// is neither, it waits for them, or `until`.
-    pub(super) async fn read(
+    pub(crate) async fn read(
         &self,
         node: &Node,
         reader: &mut Reader,
@@ -173,7 +173,7 @@ impl Drop for Waiter<'_> {
     }
 }
 
-pub(super) fn append(
+pub(crate) fn append(
     node: &Node,
     publisher: NodeId,
     append: Append,
@@ -190,7 +190,7 @@ pub(super) fn append(
 
 impl Topic {
     /// This node as a publisher for leaves.
-    pub(in crate::features::pubsub) fn leaf_run(&self) -> Run {
+    pub(crate) fn leaf_run(&self) -> Run {
         let source = Source {
             name: self.this_node.name.to_string(),
             key_type: self.type_keys.key,
@@ -208,7 +208,7 @@ fn leaves_gap(EventBatch { head, events }: &EventBatch) -> bool {
 }
 
 /// Sends a batch of this node's events to the log of a hub.
-pub(in crate::features::pubsub) async fn send_to_hub(
+pub(crate) async fn send_to_hub(
     node: &Node,
     topic: &Topic,
     hub: NodeId,

@@ -6,28 +6,27 @@
 //! hubs fill the gaps in each hub's logs (`replicate.rs`).
 //!
 //! **From leaves.** A leaf uploads its queue (`upload.rs`). The hub publishes the events in a topic
-//! of its own (`relay.rs`), and replies once the subscribers have them, so that the leaf repeats
+//! of its own (`../relay/`), and replies once the subscribers have them, so that the leaf repeats
 //! what a crashed hub had. Subscribers drop duplicates and count gaps (`receive.rs`).
 //!
 //! **Queue groups.** Until a worker has a leaf's event, one node holds it for that group: the hub that
-//! has queued it, or else the leaf (`held.rs`). A hub that stops forwards its queues (`backlog.rs`).
+//! has queued it, or else the leaf (`held.rs`). A hub that stops forwards its queues.
 //! After an interrupted upload, the leaf asks whether the hub has queued it (`session.rs`).
 //!
-//! The decisions of a leaf are in `logic/leaf_uploader.rs` and `logic/leaf_follower.rs`.
+//! The decisions of a leaf are in `logic/uploader.rs` and `logic/follower.rs`.
 
-pub(super) mod backlog;
-pub(super) mod held;
+pub(crate) mod held;
 #[cfg(feature = "fleets")]
 mod listing;
-pub(super) mod logs;
-mod push;
-pub(super) mod receive;
-pub(super) mod relay;
-pub(super) mod replicate;
-pub(super) mod session;
-pub(super) mod subscription;
+pub(crate) mod logic;
+pub(crate) mod logs;
+pub(crate) mod push;
+pub(crate) mod receive;
+pub(crate) mod replicate;
+pub(crate) mod session;
+pub(crate) mod subscription;
 pub(crate) mod upkeep;
-pub(super) mod upload;
+pub(crate) mod upload;
 
 use std::time::Duration;
 
@@ -41,14 +40,15 @@ use nebula_util::wait::deadline_after;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::logic::leaf_protocol::Millis;
+use super::publishing::logic::peer_queue::MAX_BYTES;
+use super::publishing::publish::MAX_EVENT_BYTES;
+use super::relay::{backlog, uploads};
+use super::wire::leaf_protocol::Millis;
 #[cfg(feature = "fleets")]
-pub(crate) use super::logic::leaf_protocol::Trailer;
-use super::logic::leaf_retry::BACKOFF;
-pub(super) use super::logic::leaf_retry::permanent_error;
-use super::logic::peer_queue::MAX_BYTES;
-use super::publish::MAX_EVENT_BYTES;
+pub(crate) use super::wire::leaf_protocol::Trailer;
 use crate::node::Node;
+use logic::retry::BACKOFF;
+pub(crate) use logic::retry::permanent_error;
 pub(crate) use push::report_positions;
 
 pub(crate) const APPEND: u64 = method_id(HUB, "append");
@@ -66,12 +66,12 @@ const LEAF_SERVICE: &str = "nebula.leaf";
 const PUSH: u64 = method_id(LEAF_SERVICE, "push");
 /// The unadvertised service of a leaf that publishes.
 const PUBLISHER_SERVICE: &str = "nebula.leaf.publisher";
-const HOLD: u64 = method_id(PUBLISHER_SERVICE, "hold");
+pub(super) const HOLD: u64 = method_id(PUBLISHER_SERVICE, "hold");
 
-const MAX_NAME_BYTES: usize = 255;
-const MAX_SUBSCRIBE_BYTES: usize = 32 << 10;
-const MAX_UPLOAD_BYTES: usize = MAX_EVENT_BYTES + 1024;
-const MAX_BACKLOG_BYTES: usize = MAX_UPLOAD_BYTES + 1024;
+pub(super) const MAX_NAME_BYTES: usize = 255;
+pub(super) const MAX_SUBSCRIBE_BYTES: usize = 32 << 10;
+pub(super) const MAX_UPLOAD_BYTES: usize = MAX_EVENT_BYTES + 1024;
+pub(super) const MAX_BACKLOG_BYTES: usize = MAX_UPLOAD_BYTES + 1024;
 const CALL_TIMEOUT: Duration = Duration::from_secs(40);
 /// Each of these bytes adds a second to the timeout. A retry starts from the first byte, so a
 /// slower transfer never completes.
@@ -97,14 +97,14 @@ pub(crate) async fn serve(
         )?),
         UPLOAD => {
             let upload = decode(&call.body, MAX_UPLOAD_BYTES)?;
-            reply(&relay::publish(node, leaf()?, upload, is_isolated(node)).await?)
+            reply(&uploads::publish(node, leaf()?, upload, is_isolated(node)).await?)
         }
         ENQUEUE => {
             reply(&backlog::enqueue(node, caller, decode(&call.body, MAX_BACKLOG_BYTES)?).await?)
         }
         OPEN => reply(&session::open(node, leaf()?.record().node, decode(&call.body, 32)?)?),
         CLOSE => reply(&session::close(node, caller, decode(&call.body, 128)?).await),
-        CONFIRM => reply(&relay::confirm(node, caller, decode(&call.body, 32)?).await),
+        CONFIRM => reply(&uploads::confirm(node, caller, decode(&call.body, 32)?).await),
         UNSUBSCRIBE => reply(&push::unsubscribe(node, caller, decode(&call.body, 32)?)),
         _ if node.mesh().is_leaf_peer(&caller) => Err(HandlerError::Malformed(
             "a leaf cannot publish to other leaves, or list them".into(),
@@ -115,7 +115,7 @@ pub(crate) async fn serve(
     }
 }
 
-fn clock(node: &Node) -> Millis {
+pub(super) fn clock(node: &Node) -> Millis {
     node.shared.history.started_at.elapsed().as_millis() as Millis
 }
 
@@ -127,19 +127,19 @@ fn to_rpc_error(error: HandlerError) -> RpcError {
     }
 }
 
-fn decode<T: DeserializeOwned>(body: &[u8], limit: usize) -> Result<T, HandlerError> {
+pub(super) fn decode<T: DeserializeOwned>(body: &[u8], limit: usize) -> Result<T, HandlerError> {
     if body.len() > limit {
         return Err(HandlerError::Malformed(format!("the request exceeds {limit} bytes")));
     }
     postcard::from_bytes(body).map_err(|error| HandlerError::Malformed(error.to_string()))
 }
 
-fn reply(value: &impl Serialize) -> Result<Answer, HandlerError> {
+pub(super) fn reply(value: &impl Serialize) -> Result<Answer, HandlerError> {
     let body = postcard::to_stdvec(value).map_err(|it| HandlerError::Unwritable(it.to_string()))?;
     Ok(Bytes::from(body).into())
 }
 
-async fn call<R: DeserializeOwned>(
+pub(super) async fn call<R: DeserializeOwned>(
     mesh: &Mesh,
     to: NodeId,
     method: u64,

@@ -16,14 +16,14 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::logic::hub_log::MAX_AGE;
+use super::logic::reader::Reader;
 use super::logs::{HubLogs, SharedLog};
 use super::{BACKOFF, MAX_NAME_BYTES, PUSH, call, clock, permanent_error};
-use crate::features::pubsub::logic::frames::EncodedEvent;
-use crate::features::pubsub::logic::leaf_log::MAX_AGE;
-use crate::features::pubsub::logic::leaf_protocol::{
+use crate::features::pubsub::wire::frames::EncodedEvent;
+use crate::features::pubsub::wire::leaf_protocol::{
     Absence, Continuity, MAX_SUBSCRIPTIONS_PER_LEAF, Page, Subscribe, Trailer, before,
 };
-use crate::features::pubsub::logic::leaf_reader::Reader;
 use crate::features::support::spawn;
 use crate::node::Node;
 
@@ -55,21 +55,21 @@ pub(crate) fn report_positions(node: &Node) {
     node.extensions().get::<Pushers>().inspect(|it| it.handover.notify_waiters());
 }
 
-pub(super) fn subscribers(node: &Node, event: &str) -> BTreeSet<NodeId> {
+pub(crate) fn subscribers(node: &Node, event: &str) -> BTreeSet<NodeId> {
     let Some(pushers) = node.extensions().get::<Pushers>() else { return BTreeSet::new() };
     let tasks = pushers.tasks.lock();
     tasks.iter().filter(|(_, task)| task.event == event).map(|((leaf, _), _)| *leaf).collect()
 }
 
 /// Returns whether the leaf had this subscription.
-pub(super) fn unsubscribe(node: &Node, leaf: NodeId, (slot, id): (u8, u64)) -> bool {
+pub(crate) fn unsubscribe(node: &Node, leaf: NodeId, (slot, id): (u8, u64)) -> bool {
     let Some(pushers) = node.extensions().get::<Pushers>() else { return false };
     let mut tasks = pushers.tasks.lock();
     tasks.get(&(leaf, slot)).is_some_and(|task| task.subscription == id)
         && tasks.remove(&(leaf, slot)).inspect(|task| task.handle.abort()).is_some()
 }
 
-pub(super) fn subscribe(
+pub(crate) fn subscribe(
     node: &Node,
     leaf: Leaf,
     (request, Trailer(absence)): (Subscribe, Trailer<Absence>),

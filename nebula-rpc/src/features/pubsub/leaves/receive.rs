@@ -11,17 +11,17 @@ use macula::sync::Mutex;
 use nebula_codec::Format;
 use tokio::time::Instant;
 
+use super::logic::positions::LeafPositions;
 use crate::client::reply::NodeRef;
 use crate::context::Context;
 use crate::features::pubsub::event::EventInfo;
-use crate::features::pubsub::logic::buffer::{Missed, MissedReason};
-use crate::features::pubsub::logic::frames::{self, EncodedEvent};
-use crate::features::pubsub::logic::leaf_positions::LeafPositions;
-use crate::features::pubsub::logic::leaf_protocol::{LeafOrigin, Millis, Trailer, owner};
-use crate::features::pubsub::logic::sequence::OrderedBatch;
-use crate::features::pubsub::subscribers::{DeferredWork, DeliveredEvent, SharedEvent};
+use crate::features::pubsub::subscribing::logic::buffer::{Missed, MissedReason};
+use crate::features::pubsub::subscribing::logic::sequence::OrderedBatch;
+use crate::features::pubsub::subscribing::receiver::PublisherState;
 use crate::features::pubsub::topic::Topic;
-use crate::features::pubsub::transfer::PublisherState;
+use crate::features::pubsub::topic::subscribers::{DeferredWork, DeliveredEvent, SharedEvent};
+use crate::features::pubsub::wire::frames::{self, EncodedEvent};
+use crate::features::pubsub::wire::leaf_protocol::{LeafOrigin, Millis, Trailer, owner};
 use crate::node::Node;
 
 /// The number of sessions at which those of departed hubs are forgotten.
@@ -31,18 +31,18 @@ const ANNOUNCE_TIME: Millis = 5000;
 
 /// Apart from the sessions of publishers, because a hub can also publish the type itself.
 #[derive(Default)]
-pub(in crate::features::pubsub) struct RelaySessions {
+pub(crate) struct RelaySessions {
     hubs: Mutex<BTreeMap<NodeId, Arc<PublisherState>>>,
     positions: Mutex<LeafPositions>,
     subscribed_at: Mutex<Option<Instant>>,
 }
 
 impl RelaySessions {
-    pub(in crate::features::pubsub) fn start(&self) {
+    pub(crate) fn start(&self) {
         *self.subscribed_at.lock() = Some(Instant::now());
     }
 
-    pub(in crate::features::pubsub) fn get(&self, node: &Node, hub: NodeId) -> Arc<PublisherState> {
+    pub(crate) fn get(&self, node: &Node, hub: NodeId) -> Arc<PublisherState> {
         let mut hubs = self.hubs.lock();
         if hubs.len() >= MAX_SESSIONS {
             let view = node.mesh().view();
@@ -51,7 +51,7 @@ impl RelaySessions {
         Arc::clone(hubs.entry(hub).or_default())
     }
 
-    pub(in crate::features::pubsub) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.hubs.lock().clear();
         *self.positions.lock() = LeafPositions::default();
     }
@@ -59,15 +59,11 @@ impl RelaySessions {
 
 impl EventInfo {
     /// Whether the caller may name a leaf as the publisher.
-    pub(in crate::features::pubsub) fn accepts_relay(&self, cx: &Context) -> bool {
+    pub(crate) fn accepts_relay(&self, cx: &Context) -> bool {
         self.from_leaves && cx.caller().is_some_and(|it| it.tags.iter().any(|tag| &**tag == HUB))
     }
 
-    pub(in crate::features::pubsub) fn check_owner(
-        &self,
-        leaf: &str,
-        key: &[u8],
-    ) -> Result<(), String> {
+    pub(crate) fn check_owner(&self, leaf: &str, key: &[u8]) -> Result<(), String> {
         if self.own_keys && owner(key) != Some(leaf) {
             return Err(format!(
                 "`{}` has `own_keys`, so the key must be `{leaf}` or start with `{leaf}/`",
@@ -79,12 +75,12 @@ impl EventInfo {
 }
 
 /// The value of [`LEAF_HEADER`](crate::wire_keys::LEAF_HEADER) for a relayed event.
-pub(in crate::features::pubsub) fn leaf_header(event: &EncodedEvent) -> String {
+pub(crate) fn leaf_header(event: &EncodedEvent) -> String {
     LeafOrigin::read(&event.key()).map(|it| format!("{} {}", it.id, it.name)).unwrap_or_default()
 }
 
 /// Returns the leaf that has published a worker's event.
-pub(in crate::features::pubsub) fn read_leaf_header(
+pub(crate) fn read_leaf_header(
     info: EventInfo,
     cx: &Context,
     header: &str,
@@ -99,7 +95,7 @@ pub(in crate::features::pubsub) fn read_leaf_header(
 
 impl Topic {
     /// Decodes an event with field names. This runs application code, which may panic.
-    pub(super) fn decode_with_key(&self, body: &[u8]) -> Option<(SharedEvent, Bytes)> {
+    pub(crate) fn decode_with_key(&self, body: &[u8]) -> Option<(SharedEvent, Bytes)> {
         let decode = || {
             let event = (self.decode)(body, Format::Cbor, &self.dropped_fields)?;
             let key = (self.encoded_key)(&event).ok_or("cannot encode the key")?;
@@ -111,7 +107,7 @@ impl Topic {
         decoded.inspect_err(log).ok()
     }
 
-    pub(in crate::features::pubsub) fn deliver_relayed(
+    pub(crate) fn deliver_relayed(
         &self,
         state: &PublisherState,
         ordered: &OrderedBatch,

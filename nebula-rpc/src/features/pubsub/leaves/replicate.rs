@@ -15,11 +15,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::logs::HubLogs;
 use super::{BACKOFF, REPLICATE, call, clock, permanent_error, to_rpc_error};
-use crate::features::pubsub::logic::feeds::{ListedFeed, read_hubs};
-use crate::features::pubsub::logic::leaf_protocol::{
-    Millis, ReplicaState, Replicate, Run, Segment,
-};
+use crate::features::pubsub::tools::logic::feeds::{ListedFeed, read_hubs};
 use crate::features::pubsub::topic::Topic;
+use crate::features::pubsub::wire::leaf_protocol::{Millis, ReplicaState, Replicate, Run, Segment};
 use crate::features::support::DIRECTORY_TIMEOUT;
 use crate::node::Node;
 
@@ -30,7 +28,7 @@ const MAX_HANDOVER_TIME: Duration = Duration::from_secs(10);
 /// After this many failures, a hub that has crashed would have left the view.
 const FAILURES_BEFORE_WARNING: u32 = 8;
 
-pub(super) fn serve(
+pub(crate) fn serve(
     node: &Node,
     caller: NodeId,
     (sent_at, request): (Millis, Replicate),
@@ -127,7 +125,7 @@ fn has_replicas(node: &Node, hub: NodeId) -> bool {
 }
 
 /// Sends a hub the events of this node before the number `end`.
-pub(super) async fn backfill(
+pub(crate) async fn backfill(
     node: &Node,
     topic: &Topic,
     hub: NodeId,
@@ -153,7 +151,7 @@ fn note_failure(node: &Node, hub: NodeId, error: &RpcError) {
     node.mesh().note_incident(IncidentKind::HistoryNotReplicated, &name, &error.to_string());
 }
 
-pub(super) fn other_hubs(node: &Node) -> Vec<ListedFeed> {
+pub(crate) fn other_hubs(node: &Node) -> Vec<ListedFeed> {
     let mut hubs = read_hubs(&node.mesh().view());
     hubs.retain(|hub| hub.node != node.id() && has_replicas(node, hub.node));
     hubs
@@ -185,7 +183,7 @@ async fn sync(node: &Node, hub: NodeId) -> Result<bool, RpcError> {
     Ok(is_granted)
 }
 
-pub(super) async fn keep_in_sync(node: Node, hub: NodeId) {
+pub(crate) async fn keep_in_sync(node: Node, hub: NodeId) {
     let logs = HubLogs::for_node(&node);
     loop {
         let version = logs.version();
@@ -215,7 +213,7 @@ pub(super) async fn keep_in_sync(node: Node, hub: NodeId) {
 }
 
 /// Makes a hub that stops find a successor whose join is still spreading.
-pub(in crate::features::pubsub) async fn discover_hubs(node: &Node) {
+pub(crate) async fn discover_hubs(node: &Node) {
     let Some(logs) = node.extensions().get::<HubLogs>() else { return };
     // The search takes several round trips, so a distant hub needs longer to save its events.
     let max_time = if logs.all().is_empty() { DIRECTORY_TIMEOUT } else { MAX_HANDOVER_TIME };
@@ -238,7 +236,7 @@ async fn sync_once_known(node: &Node, hub: NodeId) -> Result<bool, RpcError> {
 
 /// Leaves the logs of a hub that stops with the other hubs. Even without events, they need to know
 /// that the leaves have missed none.
-pub(in crate::features::pubsub) async fn hand_over(node: &Node) {
+pub(crate) async fn hand_over(node: &Node) {
     let Some(logs) = node.extensions().get::<HubLogs>() else { return };
     let has_events = !logs.all().is_empty();
     let max_time = if has_events { MAX_HANDOVER_TIME } else { SYNC_INTERVAL };

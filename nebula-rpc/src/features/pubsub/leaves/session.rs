@@ -26,11 +26,11 @@ use macula::sync::Mutex;
 use nebula_util::fnv::method_id;
 use tokio::time::{sleep, timeout};
 
+use super::logic::retry::is_unsupported;
+use super::logic::upload_sessions::{MAX_CHUNK_BYTES, UploadSessions};
 use super::{BACKOFF, CLOSE, LEAF_SERVICE, call, clock, decode, reply};
-use crate::features::pubsub::logic::leaf_protocol::{LastUpload, SealedSession, UploadSession};
-use crate::features::pubsub::logic::leaf_retry::is_unsupported;
-use crate::features::pubsub::logic::subscribing_nodes::split_group_service;
-use crate::features::pubsub::logic::upload_sessions::{MAX_CHUNK_BYTES, UploadSessions};
+use crate::features::pubsub::publishing::logic::subscribing_nodes::split_group_service;
+use crate::features::pubsub::wire::leaf_protocol::{LastUpload, SealedSession, UploadSession};
 use crate::node::Node;
 use crate::wire_keys::FROM_LEAVES_METADATA;
 
@@ -43,17 +43,17 @@ const MAX_COPIES: usize = 3;
 /// The workers that are asked for a session: more than may have it, because others may have joined.
 const MAX_ASKED_WORKERS: usize = 8;
 
-pub(super) fn table(node: &Node) -> Arc<Mutex<UploadSessions>> {
+pub(crate) fn table(node: &Node) -> Arc<Mutex<UploadSessions>> {
     node.extensions().get_or_insert_with(Mutex::default)
 }
 
-pub(super) fn open(node: &Node, leaf: NodeId, run: u64) -> Result<UploadSession, HandlerError> {
+pub(crate) fn open(node: &Node, leaf: NodeId, run: u64) -> Result<UploadSession, HandlerError> {
     let session = UploadSession { hub: node.id(), leaf, run, id: rand::random() };
     table(node).lock().open(session).then_some(session).ok_or(HandlerError::Draining)
 }
 
 /// Returns `None` if the outcome is unknown.
-pub(super) async fn close(
+pub(crate) async fn close(
     node: &Node,
     caller: NodeId,
     session: UploadSession,
@@ -116,7 +116,7 @@ fn keepers(node: &Node) -> Vec<Arc<NodeRecord>> {
 }
 
 /// Seals the sessions of a node that stops, and returns once a keeper has them all.
-pub(in crate::features::pubsub) async fn hand_over(node: &Node) {
+pub(crate) async fn hand_over(node: &Node) {
     let chunks = table(node).lock().seal(clock(node));
     if chunks.is_empty() {
         return;
@@ -142,7 +142,7 @@ async fn copy(node: &Node, to: NodeId, chunks: &[Vec<SealedSession>]) -> Result<
 }
 
 /// Makes this member a keeper, unless it is one.
-pub(in crate::features::pubsub) fn start_keeper(node: &Node) {
+pub(crate) fn start_keeper(node: &Node) {
     let keeper = Arc::new(Keeper(node.downgrade()));
     if node.mesh().is_via_hub() || node.extensions().insert(Arc::clone(&keeper)).is_some() {
         return;

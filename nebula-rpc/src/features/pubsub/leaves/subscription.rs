@@ -16,22 +16,24 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::logic::follower::{Clocks, Follower, PageKind};
 use super::{
     BACKOFF, LEAF_SERVICE, MAX_SUBSCRIBE_BYTES, PUSH, SUBSCRIBE, UNSUBSCRIBE, call, decode,
     permanent_error, reply,
 };
 use crate::client::reply::NodeRef;
 use crate::features::pubsub::error::SubscribeError;
-use crate::features::pubsub::logic::buffer::{Missed, MissedReason};
-use crate::features::pubsub::logic::frames::EncodedEvent;
-use crate::features::pubsub::logic::interest::Interest;
-use crate::features::pubsub::logic::leaf_follower::{Clocks, Follower, PageKind};
-use crate::features::pubsub::logic::leaf_protocol::{
+use crate::features::pubsub::publishing::logic::peer_queue::MAX_BYTES;
+use crate::features::pubsub::subscribing::logic::buffer::{Missed, MissedReason};
+use crate::features::pubsub::topic::Topic;
+use crate::features::pubsub::topic::subscribers::{
+    DeferredWork, DeliveredEvent, LocalSubscription,
+};
+use crate::features::pubsub::wire::frames::EncodedEvent;
+use crate::features::pubsub::wire::interest::Interest;
+use crate::features::pubsub::wire::leaf_protocol::{
     Absence, Continuity, MAX_SUBSCRIPTIONS_PER_LEAF, Page, PagePart, Subscribe, Trailer,
 };
-use crate::features::pubsub::logic::peer_queue::MAX_BYTES;
-use crate::features::pubsub::subscribers::{DeferredWork, DeliveredEvent, LocalSubscription};
-use crate::features::pubsub::topic::Topic;
 use crate::features::support::spawn;
 use crate::node::Node;
 
@@ -64,7 +66,7 @@ impl Handler for Slots {
 }
 
 /// Subscribes at the leaf's hub until the result is dropped.
-pub(in crate::features::pubsub) async fn subscribe(
+pub(crate) async fn subscribe(
     node: &Node,
     topic: &Arc<Topic>,
     subscriber: &Arc<LocalSubscription>,

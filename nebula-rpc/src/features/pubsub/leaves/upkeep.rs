@@ -15,9 +15,11 @@ use super::logs::HubLogs;
 use super::replicate::{keep_in_sync, other_hubs};
 use super::{BACKOFF, clock, session};
 use crate::cluster::logic::departures::{Departure, RETENTION};
-use crate::features::pubsub::hub::EventHub;
-use crate::features::pubsub::logic::leaf_protocol::before;
-use crate::features::pubsub::logic::subscribing_nodes::{group_service, split_group_service};
+use crate::features::pubsub::publishing::logic::subscribing_nodes::{
+    group_service, split_group_service,
+};
+use crate::features::pubsub::topic::registry::EventHub;
+use crate::features::pubsub::wire::leaf_protocol::before;
 use crate::features::support::spawn;
 use crate::node::Node;
 use crate::wire_keys::FROM_LEAVES_METADATA;
@@ -102,7 +104,7 @@ async fn inquire(node: Node) {
 
 /// The members that accept events of leaves, by name, with the time at which each was lost.
 #[derive(Default)]
-pub(super) struct Receivers(Mutex<BTreeMap<String, Receiver>>);
+pub(crate) struct Receivers(Mutex<BTreeMap<String, Receiver>>);
 
 type Receiver = (Arc<NodeRecord>, Option<Instant>);
 
@@ -134,14 +136,14 @@ impl Receivers {
     }
 
     /// The members in the view that have this service.
-    pub(super) fn listed(node: &Node, service: &str) -> Vec<NodeId> {
+    pub(crate) fn listed(node: &Node, service: &str) -> Vec<NodeId> {
         let view = node.mesh().view();
         let records = view.nodes().iter().filter_map(|it| it.record.as_deref());
         records.filter(|it| receives(it, service)).map(|it| it.node).collect()
     }
 
     /// Whether a service that the view lacks may be running behind a partition.
-    pub(super) fn may_exist(node: &Node, service: &str) -> bool {
+    pub(crate) fn may_exist(node: &Node, service: &str) -> bool {
         let Some(known) = node.extensions().get::<Self>() else { return false };
         let view = node.mesh().view();
         let known = known.0.lock();
@@ -158,7 +160,7 @@ impl Receivers {
 /// The queue groups for the events of leaves, by service. A hub cannot tell a redeployment from a
 /// retirement, so a group outlives its last worker by a day, unless that node is forgotten.
 #[derive(Default)]
-pub(super) struct KnownGroups(Mutex<BTreeMap<String, LastWorker>>);
+pub(crate) struct KnownGroups(Mutex<BTreeMap<String, LastWorker>>);
 
 struct LastWorker {
     name: String,
@@ -166,7 +168,7 @@ struct LastWorker {
 }
 
 impl KnownGroups {
-    pub(super) fn for_node(node: &Node) -> Arc<Self> {
+    pub(crate) fn for_node(node: &Node) -> Arc<Self> {
         node.extensions().get_or_insert_with(Self::default)
     }
 
@@ -187,7 +189,7 @@ impl KnownGroups {
     }
 
     /// Adds a group that another hub knows. Returns `false` if there are too many.
-    pub(super) fn inherit(&self, service: String) -> bool {
+    pub(crate) fn inherit(&self, service: String) -> bool {
         let mut known = self.0.lock();
         let has_capacity = known.len() < MAX_RECEIVERS;
         if has_capacity {
@@ -199,7 +201,7 @@ impl KnownGroups {
     }
 
     /// The names of the groups of one event type.
-    pub(super) fn names(&self, node: &Node, event_service: &str) -> Vec<String> {
+    pub(crate) fn names(&self, node: &Node, event_service: &str) -> Vec<String> {
         let is_expected = |LastWorker { name, left_at }: &LastWorker| {
             left_at.is_none_or(|at| {
                 let departures = node.shared.history.departure_table.lock();

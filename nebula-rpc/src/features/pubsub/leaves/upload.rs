@@ -13,18 +13,20 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
+use super::logic::retry::{BURST, TIME_PER_CALL, TIME_PER_EVENT};
+use super::logic::uploader::{GroupOutcome, Request, Step, Uploader};
 use super::{CLOSE, CONFIRM, OPEN, UPLOAD, call, held};
 use crate::client::reply::NodeRef;
-use crate::features::pubsub::logic::frames;
-use crate::features::pubsub::logic::leaf_protocol::{Confirm, Groups, Trailer, Upload};
-use crate::features::pubsub::logic::leaf_retry::{BURST, TIME_PER_CALL, TIME_PER_EVENT};
-use crate::features::pubsub::logic::leaf_uploader::{GroupOutcome, Request, Step, Uploader};
-use crate::features::pubsub::logic::peer_queue::PeerQueue;
-use crate::features::pubsub::logic::receipt::{DeliveryOutcome, ReceiptSender, report_outcome};
-use crate::features::pubsub::logic::subscribing_nodes::{
+use crate::features::pubsub::outcomes::logic::receipt::{
+    DeliveryOutcome, ReceiptSender, report_outcome,
+};
+use crate::features::pubsub::publishing::logic::peer_queue::PeerQueue;
+use crate::features::pubsub::publishing::logic::subscribing_nodes::{
     EventTypeKeys, SubscribingNode, SubscribingNodes,
 };
 use crate::features::pubsub::topic::Topic;
+use crate::features::pubsub::wire::frames;
+use crate::features::pubsub::wire::leaf_protocol::{Confirm, Groups, Trailer, Upload};
 use crate::features::support::spawn;
 use crate::node::Node;
 
@@ -33,11 +35,7 @@ const BACKLOG_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_CONFIRMATIONS: usize = 64;
 
 /// Opens the topic's only queue, which outlives attachments.
-pub(in crate::features::pubsub) fn start(
-    node: &Node,
-    topic: &Arc<Topic>,
-    closed: &CancellationToken,
-) {
+pub(crate) fn start(node: &Node, topic: &Arc<Topic>, closed: &CancellationToken) {
     let any_hub = NodeRef { id: NodeId::from_bytes([0; 32]), name: "the cluster".into() };
     let nodes = vec![SubscribingNode::new(any_hub, EventTypeKeys::default(), 0)];
     let receivers = SubscribingNodes { nodes, ..SubscribingNodes::default() };
@@ -207,7 +205,7 @@ async fn unless_abandoned<T>(
     // A hub that hands this leaf over still answers.
     let abandoned = async {
         moved.await;
-        sleep(2 * super::relay::DELIVERY_TIMEOUT).await;
+        sleep(2 * crate::features::pubsub::relay::uploads::DELIVERY_TIMEOUT).await;
     };
     tokio::select! {
         result = call => result,

@@ -17,17 +17,19 @@ use tokio::time::Instant;
 
 use crate::client::reply::NodeRef;
 use crate::features::pubsub::contract::HandleReply;
-use crate::features::pubsub::logic::balancer::{WorkerBalancer, WorkerId};
-use crate::features::pubsub::logic::frames;
-use crate::features::pubsub::logic::frames::tests::encoded;
-use crate::features::pubsub::logic::group_queue::{DispatchFailure, GroupJob};
-use crate::features::pubsub::logic::outbox::{EventDestination, Outbox, OutgoingEvent};
-use crate::features::pubsub::logic::peer_queue::{BATCH_BYTES, EventBatch, UnencodedBatch};
-use crate::features::pubsub::logic::receipt::{DeliveryOutcome, Receipt};
-use crate::features::pubsub::logic::sequence::{BatchSequencer, UnknownSession};
-use crate::features::pubsub::logic::subscribing_nodes::{
+use crate::features::pubsub::groups::logic::balancer::{WorkerBalancer, WorkerId};
+use crate::features::pubsub::groups::logic::queue::{DispatchFailure, GroupJob};
+use crate::features::pubsub::outcomes::logic::receipt::{DeliveryOutcome, Receipt};
+use crate::features::pubsub::publishing::logic::peer_queue::{
+    BATCH_BYTES, EventBatch, UnencodedBatch,
+};
+use crate::features::pubsub::publishing::logic::subscribing_nodes::{
     EventTypeKeys, SubscribingNode, SubscribingNodes,
 };
+use crate::features::pubsub::subscribing::logic::sequence::{BatchSequencer, UnknownSession};
+use crate::features::pubsub::topic::logic::outbox::{EventDestination, Outbox, OutgoingEvent};
+use crate::features::pubsub::wire::frames;
+use crate::features::pubsub::wire::frames::tests::encoded;
 
 const GROUP: &str = "work";
 const TYPES: EventTypeKeys = EventTypeKeys { event: Some(1), key: Some(2) };

@@ -1,0 +1,47 @@
+//! Outlier detection for the workers of a queue group, by the [routing engine](crate::routing).
+//!
+//! A worker that fails its events is always free, so balancing alone would give it the most.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use macula::identity::NodeId;
+use tokio::time::Instant;
+
+use crate::client::reply::NodeRef;
+use crate::client::tracked::TrackedAttempt;
+use crate::cluster::instances::ServiceInstance;
+use crate::node::Node;
+use crate::routing::health::Ticket;
+use crate::routing::router::Router;
+
+pub(crate) struct WorkerHealth {
+    router: Arc<Router>,
+    nodes: BTreeMap<NodeId, NodeRef>,
+}
+
+impl WorkerHealth {
+    pub(crate) fn new(node: &Node, event: &str, group: &str) -> Self {
+        // The router of the workers' service would count a reply with a handler's error as a
+        // success.
+        let router =
+            node.calling_node().histories.routers.get(&format!("group {group} of {event}"), "");
+        Self { router, nodes: BTreeMap::new() }
+    }
+
+    pub(crate) fn set_workers(&mut self, workers: &[ServiceInstance]) {
+        let node = |it: &ServiceInstance| NodeRef { id: it.node, name: (*it.node_name).into() };
+        self.nodes = workers.iter().map(|worker| (worker.node, node(worker))).collect();
+    }
+
+    pub(crate) fn ejected(&self) -> Vec<NodeId> {
+        self.router.ejected(self.nodes.keys().copied(), Instant::now)
+    }
+
+    /// Begins to track an event, unless there is no other worker to compare this one with.
+    pub(crate) fn track(&self, worker: &NodeId) -> Option<TrackedAttempt> {
+        let node = self.nodes.get(worker).filter(|_| self.nodes.len() > 1)?;
+        let ticket = self.router.begin(worker, Ticket::remote(Instant::now(), true, false));
+        Some(TrackedAttempt::new(&self.router, node.clone(), ticket))
+    }
+}

@@ -1,0 +1,236 @@
+//! End-to-end positions in the events that bridges import.
+//!
+//! A session counts only the losses of one bridge, so a handover between bridges would erase a gap.
+//! Receivers therefore also count by the original publishers' sequence numbers. To reveal a gap that
+//! no event follows, a bridge appends its positions to a batch after each loss and each takeover.
+//!
+//! Limits: with more runs than an [`EventCursor`] holds, a receiver notices the gap of a handover
+//! only between two events of a run that it remembers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use nebula_codec::Format;
+use nebula_util::fnv::{FNV_OFFSET, fnv1a};
+
+use crate::codec;
+use crate::features::pubsub::wire::cursor::EventCursor;
+use crate::features::pubsub::wire::event_set::EventSet;
+use crate::features::pubsub::wire::frames::EventFrame;
+
+/// The maximum number of clusters whose positions a receiver remembers.
+const MAX_CLUSTERS: usize = 16_384;
+/// How many ranges of imported events a worker remembers at least. They should reach back to the
+/// last checkpoint of a bridge, or its successor counts the forgotten events as lost.
+const MAX_RANGES: usize = 16_384;
+
+/// The imports of one event type that a bridge reads, by cluster.
+#[derive(Debug, Default)]
+pub(crate) struct Imports(pub(crate) BTreeMap<String, Import>);
+
+#[derive(Debug)]
+pub(crate) struct Import {
+    /// The events before this cursor were queued for the receivers, or reported as missed.
+    pub(crate) position: EventCursor,
+    /// The keys whose retained event the other cluster had evicted when the import began.
+    pub(crate) evicted_keys: u64,
+}
+
+impl Imports {
+    pub(crate) fn advance(&mut self, cluster: Option<&str>, run: u64, next: u64) {
+        if let Some(import) = cluster.and_then(|cluster| self.0.get_mut(cluster)) {
+            import.position.advance(run, next);
+        }
+    }
+
+    pub(crate) fn evicted_keys(&self) -> u64 {
+        // Capped, because other clusters send the counts, and subscribers add them up.
+        self.0.values().map(|import| import.evicted_keys.min(u32::MAX.into())).sum()
+    }
+
+    /// Encodes the positions, unless there are none, or more than a receiver can remember.
+    pub(crate) fn encode_positions(&self) -> Option<bytes::Bytes> {
+        let runs: usize = self.0.values().map(|import| import.position.run_count().max(1)).sum();
+        if !(1..=EventCursor::MAX_RUNS).contains(&runs) {
+            return None;
+        }
+        let positions = self.0.iter().map(|(name, it)| (name.clone(), it.position.positions()));
+        codec::encode(&Vec::from_iter(positions), Format::Postcard).ok()
+    }
+}
+
+/// A receiver's position in the imported events of one type.
+#[derive(Debug, Default)]
+pub(crate) struct ImportPosition {
+    received: EventCursor,
+    /// The events before this cursor were received, or reported as missed. It can be ahead of
+    /// `received`, because the retained events of a gap follow its report.
+    counted: EventCursor,
+    /// The hashes of the clusters whose runs were all known once. Their further runs began later.
+    clusters: BTreeSet<u64>,
+}
+
+impl ImportPosition {
+    /// Whether an event is no duplicate. A bridge that takes over replays the events in flight.
+    pub(crate) fn is_new(&mut self, frame: &EventFrame<'_>) -> bool {
+        frame.origin.is_none_or(|it| self.received.advance(it.run, it.seq.saturating_add(1)))
+    }
+
+    /// Returns how many events are missing before the frames and the positions of a batch, beyond
+    /// those that its session has `reported`. The gaps that they explain are deducted from that.
+    pub(crate) fn count_gaps(
+        &mut self,
+        frames: &[EventFrame<'_>],
+        positions: Option<&[u8]>,
+        reported: &mut u64,
+    ) -> u64 {
+        let mut missing = 0_u64;
+        for frame in frames {
+            if let Some(origin) = frame.origin.filter(|origin| !origin.is_retained) {
+                let cluster = frame.cluster.unwrap_or_default();
+                missing = missing.saturating_add(self.gap(cluster, origin.run, origin.seq));
+                self.counted.advance(origin.run, origin.seq.saturating_add(1));
+            }
+        }
+        let decode = |it| codec::decode::<Vec<(String, EventCursor)>>(it, Format::Postcard).ok();
+        for (cluster, position) in positions.and_then(decode).unwrap_or_default() {
+            for (run, next) in position.positions() {
+                missing = missing.saturating_add(self.gap(&cluster, run, next));
+                self.counted.advance(run, next);
+            }
+            if self.clusters.len() < MAX_CLUSTERS {
+                self.clusters.insert(fnv1a(FNV_OFFSET, cluster.as_bytes()));
+            }
+        }
+        let unreported = missing.saturating_sub(*reported);
+        // Positions reveal all earlier gaps, so what is left must not explain a later one.
+        *reported = if positions.is_some() { 0 } else { reported.saturating_sub(missing) };
+        unreported
+    }
+
+    fn gap(&self, cluster: &str, run: u64, next: u64) -> u64 {
+        let first = || {
+            let is_known = self.clusters.contains(&fnv1a(FNV_OFFSET, cluster.as_bytes()));
+            (is_known && !self.counted.may_have_evicted()).then_some(1)
+        };
+        self.counted.get(run).or_else(first).map_or(0, |expected| next.saturating_sub(expected))
+    }
+}
+
+/// The imported events that a worker has accepted. A bridge that replaces a crashed one asks for
+/// them, and replays the others.
+#[derive(Debug, Default)]
+pub(crate) struct AcceptedEvents {
+    /// Two generations, of which the older is forgotten when the recent one is full.
+    recent: EventSet,
+    older: EventSet,
+    /// Any event before this cursor may have been accepted.
+    forgotten: EventCursor,
+}
+
+impl AcceptedEvents {
+    /// Returns `false` if the event is known to have been accepted before.
+    pub(crate) fn insert(&mut self, run: u64, seq: u64) -> bool {
+        if self.recent.contains(run, seq) || self.older.contains(run, seq) {
+            return false;
+        }
+        if self.recent.ranges().len() >= MAX_RANGES {
+            for (run, range) in self.older.ranges() {
+                self.forgotten.advance(run, range.end);
+            }
+            self.older = std::mem::take(&mut self.recent);
+        }
+        self.recent.insert(run, seq..seq.saturating_add(1));
+        true
+    }
+
+    /// The events of these runs that were accepted, and those that may have been.
+    pub(crate) fn with_runs(&self, runs: &[u64]) -> (EventSet, EventSet) {
+        let runs = Vec::from_iter(BTreeSet::from_iter(runs.iter().copied()));
+        let mut accepted = self.older.with_runs(&runs);
+        accepted.merge(&self.recent.with_runs(&runs));
+        let mut forgotten = EventSet::default();
+        runs.iter().for_each(|&run| forgotten.insert(run, 0..self.forgotten.get(run).unwrap_or(0)));
+        (accepted, forgotten)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::features::pubsub::wire::frames::Origin;
+
+    fn event(run: u64, seq: u64) -> EventFrame<'static> {
+        EventFrame {
+            seq: 0,
+            format: Format::Cbor,
+            origin: Some(Origin { run, seq, is_retained: false }),
+            cluster: Some("hq"),
+            trace: None,
+            time: 0,
+            key: &[],
+            body: &[],
+        }
+    }
+
+    fn encode(cluster: &str, positions: &[(u64, u64)]) -> bytes::Bytes {
+        let import = Import { position: positions.iter().copied().collect(), evicted_keys: 0 };
+        Imports([(cluster.to_owned(), import)].into()).encode_positions().unwrap()
+    }
+
+    #[test]
+    fn positions_keep_their_format() {
+        let sample = b"\0\0\0\0\0\0\0\0\x80\x01\x02hq\x01\x07\x05";
+        let (frames, positions) =
+            crate::features::pubsub::wire::frames::read_with_positions(sample).unwrap();
+        assert_eq!((frames.len(), positions), (0, Some(&encode("hq", &[(7, 5)])[..])));
+    }
+
+    #[test]
+    fn only_runs_that_began_after_the_first_positions_count_from_their_start() {
+        let mut position = ImportPosition::default();
+        let mut count = |cluster, positions: &[_]| {
+            position.count_gaps(&[], Some(&encode(cluster, positions)), &mut 0)
+        };
+        assert_eq!(count("hq", &[(1, 50)]), 0);
+        assert_eq!(count("lab", &[(2, 70)]), 0);
+        assert_eq!(count("hq", &[(1, 53), (3, 5)]), 3 + 4);
+    }
+
+    #[test]
+    fn loss_that_the_session_has_reported_is_not_counted_again() {
+        let mut position = ImportPosition::default();
+        assert_eq!(position.count_gaps(&[event(1, 1), event(2, 1)], None, &mut 0), 0);
+        let mut reported = 9;
+        assert_eq!(position.count_gaps(&[event(1, 5)], None, &mut reported), 0);
+        let positions = encode("hq", &[(1, 6), (2, 4)]);
+        assert_eq!(position.count_gaps(&[], Some(&positions), &mut reported), 0);
+        assert_eq!(position.count_gaps(&[event(2, 6)], None, &mut reported), 2);
+    }
+
+    #[test]
+    fn evicted_run_is_not_taken_for_a_new_one() {
+        let mut position = ImportPosition::default();
+        position.count_gaps(&[], Some(&encode("hq", &[(0, 900)])), &mut 0);
+        let events = Vec::from_iter((1..=EventCursor::MAX_RUNS as u64).map(|run| event(run, 1)));
+        position.count_gaps(&events, None, &mut 0);
+        assert_eq!(position.count_gaps(&[event(0, 900)], None, &mut 0), 0);
+    }
+
+    #[test]
+    fn worker_remembers_recent_gaps_within_a_bound() {
+        let mut worker = AcceptedEvents::default();
+        (0..10 * MAX_RANGES as u64).for_each(|number| assert!(worker.insert(7, 2 * number)));
+        let (mut accepted, mut forgotten) = worker.with_runs(&[7]);
+        assert_eq!(accepted.ranges().len(), 2 * MAX_RANGES);
+        let find = |seq| (accepted.remove(7, seq..seq + 1), forgotten.remove(7, seq..seq + 1));
+        assert_eq!([1, 20 * MAX_RANGES as u64 - 3].map(find), [(0, 1), (0, 0)]);
+    }
+
+    #[test]
+    fn overtaken_event_does_not_count_as_accepted() {
+        let mut worker = AcceptedEvents::default();
+        (1..100_000).filter(|seq| *seq != 5).for_each(|seq| assert!(worker.insert(7, seq)));
+        let accepted = EventSet::from(vec![(7, 1, 5), (7, 6, 100_000)]);
+        assert_eq!(worker.with_runs(&[7]), (accepted, EventSet::default()));
+    }
+}

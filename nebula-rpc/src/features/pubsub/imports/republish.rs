@@ -1,0 +1,305 @@
+//! How a bridge publishes the events of another cluster. Not a stable API.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::join_all;
+use macula::identity::NodeId;
+use nebula_util::fnv::fnv1a;
+use tokio::time::{Instant, timeout_at};
+
+use super::logic::positions::Import;
+use super::opaque::{OpaqueEvent, OpaqueEvents};
+use crate::cluster::instances::ServiceInstance;
+use crate::features::pubsub::contract::EventWorkerClient;
+use crate::features::pubsub::error::PublishError;
+use crate::features::pubsub::groups::sender::dispatch_to_workers;
+use crate::features::pubsub::publishing::logic::subscribing_nodes::group_service;
+use crate::features::pubsub::publishing::publish::{DEFAULT_TIMEOUT, ensure_publishing};
+use crate::features::pubsub::topic::Topic;
+use crate::features::pubsub::topic::logic::outbox::Delivery;
+use crate::features::pubsub::wire::cursor::EventCursor;
+use crate::features::pubsub::wire::event_set::EventSet;
+use crate::features::pubsub::wire::frames::Origin;
+use crate::features::support::{in_runtime, since_epoch, spawn};
+
+/// Upper bound for the bytes that an origin and a cluster's name add to a queued event.
+const MAX_IMPORT_OVERHEAD: usize = 512;
+
+/// The imported events that a queue group has not finished, and its workers.
+#[derive(Clone, Debug, Default, serde::Deserialize, Eq, PartialEq, serde::Serialize)]
+#[doc(hidden)]
+pub struct GroupBacklog {
+    /// The events that are queued or in flight.
+    pub events: EventSet,
+    /// Hashes that change when a worker restarts.
+    pub workers: BTreeSet<u64>,
+    /// How many further events did not fit into a checkpoint.
+    pub omitted: u64,
+    /// Whether the workers allow redelivery, in case none of them survives to say so.
+    pub is_idempotent: bool,
+}
+
+/// What the workers of a queue group remember of imported events.
+#[derive(Clone, Debug, Default)]
+#[doc(hidden)]
+pub struct WorkerReplies {
+    /// The events that any of them has accepted.
+    pub accepted: EventSet,
+    /// The events that are too old for one of them to tell.
+    pub forgotten: EventSet,
+    /// For each [worker](GroupBacklog::workers), whether its event type is idempotent. `None` if it
+    /// has not replied.
+    pub is_idempotent: BTreeMap<u64, Option<bool>>,
+}
+
+impl OpaqueEvents {
+    /// Discovers the subscribing nodes, as the first published event does. Before that,
+    /// [`report_missed`](Self::report_missed) reaches no node.
+    ///
+    /// This method is cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Node::publish`].
+    #[doc(hidden)]
+    pub async fn start_publishing(&self) -> Result<(), PublishError> {
+        let deadline = Instant::now() + DEFAULT_TIMEOUT;
+        in_runtime(&self.node, ensure_publishing(&self.node, &self.topic, deadline)).await
+    }
+
+    /// Publishes an event to the other nodes under its original run and number, by which
+    /// subscribers deduplicate it. The events of a run must be republished sequentially. An event with
+    /// a [time](OpaqueEvent::time) is retained as the last one of its key.
+    ///
+    /// If a queue is full, this waits up to `wait` for capacity, and then drops that queue's oldest
+    /// events, for a lossless node only if another receiver is waiting. Until that queue is half
+    /// empty, it delays no other receiver again. Without overload protection, every event waits,
+    /// and a lossless node loses none. Returns the number of dropped events. This method is cancel
+    /// safe.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Node::publish`]. The event was not published.
+    #[doc(hidden)]
+    pub async fn republish(
+        &self,
+        event: &OpaqueEvent,
+        delivery: Delivery,
+        wait: Duration,
+    ) -> Result<u64, PublishError> {
+        // A publishing loop must yield to the tasks that send events.
+        tokio::task::coop::consume_budget().await;
+        self.start_publishing().await?;
+        let now = Instant::now();
+        let wait = wait.min(DEFAULT_TIMEOUT);
+        let cluster = self.cluster.as_deref();
+        let isolates_receivers = self.node.server().has_overload_protection;
+        let republish = async {
+            for (waits_for_capacity, deadline) in
+                [(true, now + wait), (false, now + DEFAULT_TIMEOUT)]
+            {
+                loop {
+                    let changed = self.topic.changed.notified();
+                    if let Some(dropped) = self.topic.republish(
+                        event,
+                        cluster,
+                        delivery,
+                        waits_for_capacity,
+                        isolates_receivers,
+                    )? {
+                        return Ok(dropped);
+                    }
+                    if Instant::now() >= deadline || timeout_at(deadline, changed).await.is_err() {
+                        break;
+                    }
+                }
+            }
+            Err(PublishError::NoRoom { waited: DEFAULT_TIMEOUT })
+        };
+        in_runtime(&self.node, republish).await
+    }
+
+    /// Resolves when all subscribing nodes have acknowledged what was published or reported before
+    /// this call, or have left. Never resolves once this node has stopped.
+    ///
+    /// This method is cancel safe.
+    #[doc(hidden)]
+    pub fn delivered(&self) -> impl Future<Output = ()> + Send + use<> {
+        let topic = Arc::clone(&self.topic);
+        let end = self.topic.outbox.lock().next_seq();
+        async move {
+            loop {
+                let changed = topic.changed.notified();
+                if topic.outbox.lock().has_delivered(end) {
+                    return;
+                }
+                changed.await;
+            }
+        }
+    }
+
+    /// Tells subscribers that this node republishes the events of its [cluster](Self::with_cluster)
+    /// from `position` on. They report the earlier events that they lack as missed.
+    #[doc(hidden)]
+    pub fn begin_import(&self, position: EventCursor, evicted_keys: u64) {
+        let cluster = self.cluster.as_deref().unwrap_or_default();
+        self.topic.outbox.lock().begin_import(cluster, Import { position, evicted_keys });
+    }
+
+    /// Undoes [`begin_import`](Self::begin_import).
+    #[doc(hidden)]
+    pub fn end_import(&self) {
+        self.topic.outbox.lock().imports.0.remove(self.cluster.as_deref().unwrap_or_default());
+    }
+
+    /// Like [`report_missed`](Self::report_missed), for the events of `run` before `next`.
+    #[doc(hidden)]
+    pub fn skip_to(&self, (run, next): (u64, u64), count: u64) {
+        let mut outbox = self.topic.outbox.lock();
+        outbox.imports.advance(self.cluster.as_deref(), run, next);
+        outbox.report_missed(count);
+    }
+
+    /// The backlog of each queue group in these runs.
+    #[doc(hidden)]
+    pub fn group_backlogs(&self, runs: &[u64]) -> BTreeMap<String, GroupBacklog> {
+        let mut backlogs = BTreeMap::new();
+        for (name, group) in &self.topic.outbox.lock().groups {
+            let events = group.queue.unsettled.with_runs(runs);
+            let workers = group.queue.imports_in_flight.keys();
+            let workers = workers.map(|it| worker_hash(it.node, it.started)).collect();
+            let is_idempotent = group.is_idempotent;
+            backlogs
+                .insert(name.clone(), GroupBacklog { events, workers, omitted: 0, is_idempotent });
+        }
+        for (name, backlog) in &mut backlogs {
+            let listed = self.workers(name);
+            backlog.workers.extend(listed.iter().map(|it| worker_hash(it.node, it.started)));
+        }
+        backlogs
+    }
+
+    /// Asks the workers of a group which events of these runs they have accepted.
+    ///
+    /// This method is cancel safe.
+    #[doc(hidden)]
+    pub async fn ask_workers(&self, group: &str, runs: &[u64]) -> WorkerReplies {
+        let ask = async |worker: ServiceInstance| {
+            let reply = async {
+                worker.method("accepted")?;
+                let client = EventWorkerClient::named(&self.node, &worker.service).ok()?;
+                client.accepted(runs.to_vec()).to(worker.node).no_wait().await.ok()
+            };
+            (worker_hash(worker.node, worker.started), reply.await)
+        };
+        let mut replies = WorkerReplies::default();
+        let asked = Vec::from_iter(self.workers(group).into_iter().map(ask));
+        for (worker, reply) in join_all(asked).await {
+            if let Some((accepted, forgotten, _)) = &reply {
+                replies.accepted.merge(accepted);
+                replies.forgotten.merge(forgotten);
+            }
+            replies.is_idempotent.insert(worker, reply.map(|(.., is_idempotent)| is_idempotent));
+        }
+        replies
+    }
+
+    /// Queues events for a group that has no worker now, as if its last worker had just left.
+    #[doc(hidden)]
+    pub fn open_group(&self, group: &str) {
+        let opened = self.topic.outbox.lock().open_group(group);
+        if let Some(wake) = opened {
+            let topic = Arc::clone(&self.topic);
+            spawn(&self.node, dispatch_to_workers(topic, self.node.clone(), group.into(), wake));
+        }
+    }
+
+    /// Queues an event for one group. If the queue is full, its oldest events are dropped.
+    ///
+    /// # Errors
+    ///
+    /// The event is too large.
+    #[doc(hidden)]
+    pub fn replay(&self, group: &str, event: &OpaqueEvent) -> Result<(), PublishError> {
+        let encoded = event.without_annotation().encode(0)?;
+        let encoded = self.cluster.iter().fold(encoded, |it, cluster| it.with_cluster(cluster));
+        let dropped = self.topic.outbox.lock().replay(group, encoded, (event.run, event.number));
+        self.topic.metrics.dropped(dropped);
+        Ok(())
+    }
+
+    /// Removes the events of these runs that wait for a worker of the group, and returns them.
+    #[doc(hidden)]
+    pub fn withdraw(&self, group: &str, runs: &BTreeSet<u64>) -> EventSet {
+        let mut outbox = self.topic.outbox.lock();
+        let withdrawn = outbox.groups.get_mut(group).map(|it| it.queue.withdraw(runs));
+        drop(outbox);
+        self.topic.notify_changed();
+        withdrawn.unwrap_or_default()
+    }
+
+    /// Logs and counts events that a group will not get. `None` stands for every group.
+    #[doc(hidden)]
+    pub fn report_group_loss(&self, group: Option<&str>, count: u64) {
+        for (name, it) in &mut self.topic.outbox.lock().groups {
+            if count > 0 && group.is_none_or(|group| group == name) {
+                it.queue.missed = it.queue.missed.saturating_add(count).min(u32::MAX.into());
+                it.wake.notify_one();
+            }
+        }
+    }
+
+    fn workers(&self, group: &str) -> Vec<ServiceInstance> {
+        self.node.cluster().instances(&group_service(&self.topic.service, group))
+    }
+}
+
+/// Other clusters store this hash, and must not learn node ids.
+fn worker_hash(node: NodeId, started: SystemTime) -> u64 {
+    fnv1a(since_epoch(started).as_millis() as u64, node.as_bytes())
+}
+
+impl Topic {
+    /// Returns the number of dropped events, or `None` if the event has to wait.
+    fn republish(
+        &self,
+        event: &OpaqueEvent,
+        cluster: Option<&str>,
+        delivery: Delivery,
+        waits_for_capacity: bool,
+        isolates_receivers: bool,
+    ) -> Result<Option<u64>, PublishError> {
+        let annotated_key = event.key_bytes();
+        let event = &event.without_annotation();
+        let is_retained = delivery == Delivery::Retained;
+        // A live event supersedes this cluster's earlier events, whatever the other cluster's
+        // clock.
+        let time = match event.time {
+            1.. if !is_retained => self.next_timestamp(event.key_bytes()),
+            time => time,
+        };
+        let cbor = event.encode(time)?;
+        let mut outbox = self.outbox.lock();
+        if outbox.is_closed() {
+            return Err(PublishError::NodeStopped);
+        }
+        let length = cbor.len() + MAX_IMPORT_OVERHEAD;
+        let must_wait = if isolates_receivers {
+            outbox.must_delay_import(event.key_bytes(), length, waits_for_capacity)
+        } else {
+            !outbox.has_capacity_for(event.key_bytes(), length, waits_for_capacity)
+        };
+        if must_wait {
+            return Ok(None);
+        }
+        let retains = time > 0 && self.newest_event_times.lock().add(event.key_bytes(), time);
+        let origin = Origin { run: event.run, seq: event.number, is_retained };
+        let dropped =
+            outbox.republish(&cbor, annotated_key, (origin, cluster, delivery), retains).dropped;
+        drop(outbox);
+        self.metrics.published(false, dropped);
+        Ok(Some(dropped))
+    }
+}

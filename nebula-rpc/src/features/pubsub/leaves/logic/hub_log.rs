@@ -1,0 +1,303 @@
+//! A hub's replicas of the [logs](RunLog) of all publishers of one type, which its leaves read.
+//!
+//! Every hub has every event under the publisher's sequence number, so a reader can continue at
+//! another hub. The log of a departed publisher stays for the leaves that were offline.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use macula::identity::NodeId;
+
+use super::reader::{Reader, SortedKey, Trigger};
+use super::run_log::{MAX_RETAINED_BYTES, RunLog};
+use crate::features::pubsub::publishing::logic::peer_queue::{BATCH_BYTES, EventBatch, MAX_BYTES};
+use crate::features::pubsub::subscribing::logic::sequence::BatchSequencer;
+use crate::features::pubsub::tools::logic::feeds::loss_marker_count;
+use crate::features::pubsub::wire::cursor::EventCursor;
+use crate::features::pubsub::wire::frames::{self, EncodedEvent};
+use crate::features::pubsub::wire::leaf_protocol::{
+    Append, Loss, MAX_OPEN_RUNS, Millis, PagePart, Run, Segment, Tail, before, owner,
+};
+
+pub(crate) const MAX_AGE: Duration = Duration::from_secs(300);
+const MAX_RUNS: usize = EventCursor::MAX_RUNS / 2 + MAX_ARCHIVED;
+/// The limits of all archived logs together.
+const MAX_ARCHIVED: usize = 256;
+const MAX_ARCHIVED_BYTES: usize = 2 * MAX_RETAINED_BYTES;
+
+pub(crate) type Triggers = BTreeSet<Trigger>;
+
+#[derive(Debug, Default)]
+pub(crate) struct EventLog {
+    replicas: BTreeMap<u64, Replica>,
+    /// The time of the last event whose whole log was evicted.
+    pub(crate) forgotten_at: Option<Millis>,
+}
+
+#[derive(Debug)]
+struct Replica {
+    log: RunLog,
+    sequencer: BatchSequencer,
+    has_departed: bool,
+}
+
+impl Replica {
+    /// Whether the log serves only the subscriptions that are older than its events.
+    fn is_archived(&self) -> bool {
+        self.has_departed && !self.log.has_recent_events()
+    }
+
+    /// Without a position, a reader gets the retained events if the publisher returns.
+    fn has_unread(&self, reader: &Reader) -> bool {
+        let position = reader.cursor.get(self.log.run.id);
+        position.unwrap_or(1) < self.log.next()
+            && (position.is_some()
+                || !self.is_archived()
+                || reader.existed_at(self.log.last_event_at))
+    }
+}
+
+impl EventLog {
+    pub(crate) fn has_capacity_for(&self, run: u64) -> bool {
+        self.replicas.len() < MAX_RUNS || self.replicas.contains_key(&run)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.replicas.is_empty() && self.forgotten_at.is_none()
+    }
+
+    pub(crate) fn runs(&self) -> impl Iterator<Item = &RunLog> {
+        self.replicas.values().map(|it| &it.log).filter(|log| log.next() > 1)
+    }
+
+    pub(crate) fn get(&self, run: u64) -> Option<&RunLog> {
+        self.replicas.get(&run).map(|it| &it.log).filter(|log| log.next() > 1)
+    }
+
+    /// The position of a reader that has read everything.
+    pub(crate) fn head(&self) -> EventCursor {
+        let current = self.replicas.iter().filter(|(_, it)| !it.is_archived() && it.log.next() > 1);
+        current.map(|(run, it)| (*run, it.log.next())).collect()
+    }
+
+    /// The runs of which the reader may get more events.
+    pub(crate) fn open_runs(&self, reader: &Reader) -> Vec<u64> {
+        let is_open =
+            |it: &&Replica| !it.has_departed && it.log.next() > 1 || it.has_unread(reader);
+        self.replicas.values().filter(is_open).map(|it| it.log.run.id).take(MAX_OPEN_RUNS).collect()
+    }
+
+    /// Changes a replica alongside the others, unless the run belongs to another publisher.
+    fn update<R>(
+        &mut self,
+        run: Run,
+        triggers: &mut Triggers,
+        change: impl FnOnce(&mut Self, &mut Replica, &mut Triggers) -> Option<R>,
+    ) -> Option<R> {
+        let id = run.id;
+        if self.replicas.get(&id).is_some_and(|it| it.log.run.publisher != run.publisher) {
+            return None;
+        }
+        let mut replica = self.replicas.remove(&id).unwrap_or_else(|| Replica {
+            log: RunLog::new(run),
+            sequencer: BatchSequencer::default(),
+            has_departed: false,
+        });
+        if replica.log.next() == 1 || replica.is_archived() {
+            triggers.insert(Trigger::ALL);
+        }
+        let result = change(self, &mut replica, triggers);
+        self.replicas.insert(id, replica);
+        result
+    }
+
+    /// Returns the next expected sequence number, unless the session is unknown.
+    pub(crate) fn append(
+        &mut self,
+        publisher: NodeId,
+        append: Append,
+        now: Millis,
+        triggers: &mut Triggers,
+    ) -> Option<u64> {
+        let Append { source, head, events, .. } = append;
+        let skip_to = |log: &mut RunLog, seq: u64| {
+            log.skip_to(seq, now, Some((seq.saturating_sub(1), now))).then_some(Trigger::ALL)
+        };
+        self.update(
+            Run { id: head.run, publisher, source },
+            triggers,
+            |others, replica, triggers| {
+                let Replica { log, sequencer, .. } = replica;
+                for ordered in sequencer.accept(EventBatch { head, events }, |_| 0).ok()? {
+                    let end = ordered.batch.head.end;
+                    for (seq, event) in frames::split(&ordered.batch.events) {
+                        let is_marker =
+                            event.frame().is_none_or(|it| loss_marker_count(&it).is_some());
+                        if !is_marker && (log.next()..end).contains(&seq) {
+                            triggers.extend(skip_to(log, seq));
+                            others.push(log, event, now, triggers);
+                        }
+                    }
+                    triggers.extend(skip_to(log, end));
+                }
+                Some(sequencer.next())
+            },
+        )
+    }
+
+    /// Applies a segment of another replica, whose times `to_local` converts. Returns the next
+    /// sequence number, unless the segment does not fit.
+    pub(crate) fn merge(
+        &mut self,
+        run: Run,
+        segment: Segment,
+        to_local: impl Fn(Millis) -> Millis,
+        triggers: &mut Triggers,
+    ) -> Option<u64> {
+        let is_tail = matches!(segment, Segment::Tail(_));
+        // Readers see nothing before the tail.
+        let triggers = if is_tail { triggers } else { &mut Triggers::new() };
+        self.update(run, triggers, |others, Replica { log, .. }, triggers| {
+            let next = log.next();
+            match segment {
+                Segment::Losses(losses) => {
+                    for (seq, key, loss) in losses.into_iter().filter(|it| it.0 >= next) {
+                        log.record_loss(seq, &key, Loss { at: to_local(loss.at), ..loss });
+                    }
+                }
+                Segment::Retained(events) => {
+                    for (seq, at, event) in events.into_iter().filter(|it| it.0 >= next) {
+                        let key = SortedKey(event.key());
+                        log.retain(seq, to_local(at), event);
+                        others.supersede(log, &key);
+                    }
+                }
+                Segment::Tail(Tail { from, first, at, unkeyed_loss, events }) => {
+                    let end = first.checked_add(events.len() as u64).filter(|_| from <= next)?;
+                    let unkeyed_loss = unkeyed_loss.map(|(seq, at)| (seq, to_local(at)));
+                    if log.skip_to(first, to_local(at), unkeyed_loss) {
+                        triggers.insert(Trigger::ALL);
+                    }
+                    for (_, (at, event)) in (first..end).zip(events).filter(|it| it.0 >= next) {
+                        others.push(log, event, to_local(at), triggers);
+                    }
+                }
+            }
+            Some(log.next())
+        })
+    }
+
+    fn push(&mut self, log: &mut RunLog, event: EncodedEvent, at: Millis, triggers: &mut Triggers) {
+        let key = event.key();
+        if log.run.source.own_keys {
+            triggers.extend(owner(&key).map(Trigger::owner));
+        } else {
+            triggers.extend([Trigger::ANY_KEY, Trigger::key(&key)]);
+        }
+        log.push(event, at);
+        self.supersede(log, &SortedKey(key));
+    }
+
+    /// Drops the retained events of a key that differ from its newest one.
+    fn supersede(&mut self, log: &mut RunLog, key: &SortedKey) {
+        let Some((at, event)) = log.retained(key).cloned() else { return };
+        for other in self.replicas.values_mut() {
+            let Some((other_at, other_event)) = other.log.retained(key) else { continue };
+            if other_event.body() == event.body() {
+                continue;
+            }
+            // A wrong clock must not outlive its publisher.
+            if other_event.time() <= event.time() || other.is_archived() && *other_at < at {
+                other.log.invalidate(key);
+            } else {
+                log.invalidate(key);
+            }
+        }
+    }
+
+    /// Whether another publisher has replaced this event. Logs are read one after the other, so the
+    /// reader could otherwise end with the older value.
+    fn is_superseded(&self, run: u64, event: &EncodedEvent) -> bool {
+        let Some(time) = event.time() else { return false };
+        let key = SortedKey(event.key());
+        self.replicas.values().filter(|other| other.log.run.id != run).any(|other| {
+            other.log.retained(&key).is_some_and(|(_, newest)| {
+                newest.time() > Some(time)
+                    && !(other.is_archived() && newest.body() == event.body())
+            })
+        })
+    }
+
+    /// Compacts old events, and evicts the oldest archived logs. `is_alive` gets each publisher.
+    pub(crate) fn expire(
+        &mut self,
+        now: Millis,
+        is_alive: impl Fn(&NodeId) -> bool,
+        triggers: &mut Triggers,
+    ) {
+        // A node that restarts with its key begins another run.
+        let mut latest = BTreeMap::new();
+        for log in self.runs() {
+            let at = latest.entry(log.run.publisher).or_insert(Millis::MIN);
+            *at = log.last_event_at.max(*at);
+        }
+        let mut archived = BTreeSet::new();
+        for (run, replica) in &mut self.replicas {
+            let log = &mut replica.log;
+            log.expire(before(now, MAX_AGE));
+            let is_replaced =
+                log.next() > 1 && latest.get(&log.run.publisher) > Some(&log.last_event_at);
+            let has_departed = is_replaced || !is_alive(&log.run.publisher);
+            if std::mem::replace(&mut replica.has_departed, has_departed) != has_departed {
+                triggers.insert(Trigger::ALL);
+            }
+            if replica.is_archived() {
+                archived.insert((replica.log.last_event_at, *run, replica.log.compacted_bytes()));
+            }
+        }
+        let mut total = 0;
+        for (index, (at, run, bytes)) in archived.into_iter().rev().enumerate() {
+            total += bytes;
+            if index >= MAX_ARCHIVED || total > MAX_ARCHIVED_BYTES {
+                self.replicas.remove(&run);
+                self.forgotten_at = self.forgotten_at.max(Some(at));
+            }
+        }
+    }
+
+    /// Advances the reader by about one batch. If the result is empty, it is at the head.
+    pub(crate) fn read(&self, reader: &mut Reader, now: Millis) -> Vec<PagePart> {
+        let mut parts = Vec::new();
+        let mut bytes = 0;
+        let first = reader.next_run;
+        for (run, replica) in self.replicas.range(first..).chain(self.replicas.range(..first)) {
+            while replica.has_unread(reader) {
+                if reader.start.is_some() && bytes >= BATCH_BYTES {
+                    reader.next_run = *run;
+                    return parts;
+                }
+                let (mut part, next) = replica.log.read(reader, reader.cursor.get(*run));
+                reader.cursor.advance(*run, next);
+                part.events.retain(|event| !self.is_superseded(*run, event));
+                if bytes >= MAX_BYTES {
+                    part.not_kept += std::mem::take(&mut part.events).len() as u64;
+                }
+                bytes += part.events.iter().map(EncodedEvent::len).sum::<usize>();
+                if part.missed > 0 || part.not_kept > 0 || !part.events.is_empty() {
+                    parts.push(part);
+                    break;
+                }
+            }
+        }
+        reader.start.get_or_insert(now);
+        parts
+    }
+
+    /// Until one of these triggers fires, nothing that is appended concerns the reader.
+    pub(crate) fn triggers(&self, reader: &Reader) -> Vec<Trigger> {
+        let mut current = self.replicas.values().filter(|it| !it.is_archived());
+        let can_filter = current.all(|it| reader.can_compare_keys(&it.log.run.source));
+        let keys = if can_filter { &reader.keys[..] } else { &[Trigger::ANY_KEY] };
+        [&[Trigger::ALL, Trigger::owner(&reader.name)], keys].concat()
+    }
+}

@@ -1,0 +1,108 @@
+//! How far a subscribing node has received the events of each leaf.
+
+use std::collections::BTreeMap;
+
+use macula::identity::NodeId;
+use nebula_util::event_store::CompactedLog;
+
+use crate::features::pubsub::wire::leaf_protocol::{LeafOrigin, Millis, UploadTimes};
+
+/// At least this many of the most recently active leaves are remembered.
+const GENERATION_SIZE: usize = 1 << 17;
+const MAX_OTHER_RUNS: usize = 4096;
+const MAX_HUB_RUNS: usize = 1024;
+
+#[derive(Debug, Default)]
+pub(crate) struct LeafPositions {
+    /// The run and the last sequence number of each leaf, and the value of `hub_losses` then.
+    recent: BTreeMap<NodeId, (u64, u64, u64)>,
+    older: BTreeMap<NodeId, (u64, u64, u64)>,
+    /// The runs that another with the same key has interrupted. Those of clones continue.
+    other_runs: CompactedLog<(NodeId, u64), (u64, u64, u64)>,
+    /// Losses that were reported for hubs, and so are not counted again as gaps of leaves.
+    reported: u64,
+    hub_losses: u64,
+    /// What converts the clock of each hub run to the local one, from its fastest batch.
+    clock_offsets: BTreeMap<u64, Millis>,
+    has_forgotten: bool,
+}
+
+impl LeafPositions {
+    pub(crate) fn on_hub_loss(&mut self, count: u64) {
+        self.reported = self.reported.saturating_add(count);
+        self.hub_losses += u64::from(count > 0);
+    }
+
+    /// Whether this node should have received the upload before this one. `now` counts from the time
+    /// at which all hubs knew of the subscription.
+    pub(crate) fn expects_previous(
+        &mut self,
+        hub_run: u64,
+        times: UploadTimes,
+        now: Millis,
+    ) -> bool {
+        if self.clock_offsets.len() >= MAX_HUB_RUNS {
+            self.clock_offsets.clear();
+        }
+        let offset = self.clock_offsets.entry(hub_run).or_insert(Millis::MAX);
+        *offset = now.saturating_sub(times.this).min(*offset);
+        !self.has_forgotten && times.previous.is_some_and(|at| at.saturating_add(*offset) > 0)
+    }
+
+    /// Returns how many events are missing before this one, or `None` for a duplicate.
+    pub(crate) fn accept(
+        &mut self,
+        origin: &LeafOrigin<'_>,
+        expects_previous: bool,
+    ) -> Option<u64> {
+        let latest = self.recent.get(&origin.id).or_else(|| self.older.get(&origin.id)).copied();
+        let interrupted = latest.filter(|(run, ..)| *run != origin.run);
+        let resumed = interrupted.and_then(|_| self.other_runs.get(&(origin.id, origin.run)));
+        let known = resumed.map(|(_, position)| *position).or(latest);
+        let gap = match known.filter(|(run, ..)| *run == origin.run) {
+            Some((_, last, _)) => origin.seq.checked_sub(last)?.checked_sub(1)?,
+            None if expects_previous => origin.seq.saturating_sub(1),
+            None => origin.lost,
+        };
+        // A report from before the leaf's last event says nothing about this gap.
+        let credit =
+            if known.is_some_and(|it| it.2 == self.hub_losses) { 0 } else { self.reported };
+        if let Some(position) = interrupted {
+            self.other_runs.push((origin.id, position.0), position, 0);
+            self.other_runs.pop_excess(MAX_OTHER_RUNS, usize::MAX);
+        }
+        if self.recent.len() >= GENERATION_SIZE {
+            self.has_forgotten |= !self.older.is_empty();
+            self.older = std::mem::take(&mut self.recent);
+        }
+        self.recent.insert(origin.id, (origin.run, origin.seq, self.hub_losses));
+        let reported = gap.saturating_sub(origin.lost).min(credit);
+        self.reported -= reported;
+        // The numbers come from the leaf, and must not overflow a subscriber's sums.
+        Some((gap - reported).min(u32::MAX.into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn duplicates_are_dropped_and_each_loss_is_counted_once() {
+        let origin = |run, seq, lost| LeafOrigin {
+            id: NodeId::from_bytes([1; 32]),
+            name: "till",
+            run,
+            seq,
+            lost,
+        };
+        let mut positions = LeafPositions::default();
+        let accepted = [(5, 2), (5, 2), (4, 0), (6, 0), (9, 0)]
+            .map(|(seq, lost)| positions.accept(&origin(1, seq, lost), false));
+        assert_eq!(accepted, [Some(2), None, None, Some(0), Some(2)]);
+        positions.on_hub_loss(3);
+        assert_eq!(positions.accept(&origin(1, 15, 1), false), Some(2));
+        assert_eq!(positions.accept(&origin(2, 1, 0), false), Some(0));
+        assert_eq!(positions.accept(&origin(3, 1, u64::MAX), false), Some(u32::MAX.into()));
+    }
+}

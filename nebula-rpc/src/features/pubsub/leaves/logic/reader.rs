@@ -1,0 +1,173 @@
+//! The subscription of a leaf, as its hub sees it.
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+use nebula_util::event_store::CompactedLog;
+use nebula_util::fnv::fnv1a;
+
+use crate::features::pubsub::wire::cursor::EventCursor;
+use crate::features::pubsub::wire::interest::{FilterUpdate, Interest, KeyFilter};
+use crate::features::pubsub::wire::leaf_protocol::{Millis, Source, Subscribe, before, owner};
+
+/// A hash of what readers wait for. A collision only wakes a reader in vain.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) struct Trigger(u64);
+
+impl Trigger {
+    /// A loss or a change of the publishers, which concerns all readers.
+    pub(crate) const ALL: Self = Self(0);
+    pub(crate) const ANY_KEY: Self = Self(1);
+
+    pub(crate) fn key(key: &[u8]) -> Self {
+        Self(fnv1a(2, key))
+    }
+
+    pub(crate) fn owner(name: &str) -> Self {
+        Self(fnv1a(3, name.as_bytes()))
+    }
+}
+
+/// An event key. Strings sort by their content and not by their length, so a prefix is a range.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct SortedKey(pub(crate) Bytes);
+
+/// What follows the length of a string key.
+fn content(mut key: &[u8]) -> &[u8] {
+    while let [length, rest @ ..] = key {
+        key = rest;
+        if *length < 0x80 {
+            break;
+        }
+    }
+    key
+}
+
+impl Ord for SortedKey {
+    fn cmp(&self, other: &Self) -> Ordering {
+        content(&self.0).cmp(content(&other.0)).then_with(|| self.0.cmp(&other.0))
+    }
+}
+
+impl PartialOrd for SortedKey {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+/// One key, or the string keys with a prefix.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+struct KeyRange {
+    first: SortedKey,
+    is_prefix: bool,
+}
+
+impl KeyRange {
+    /// The key `parent`, and the keys below it.
+    fn subtree(parent: &str, separator: char) -> Vec<Self> {
+        let key = postcard::to_stdvec(parent).unwrap_or_default();
+        let prefix = format!("\0{parent}{separator}");
+        vec![
+            Self { first: SortedKey(key.into()), is_prefix: false },
+            Self { first: SortedKey(prefix.into()), is_prefix: true },
+        ]
+    }
+
+    /// Disjoint ranges that cover the interests, unless a pattern starts with a wildcard.
+    fn covering(interests: &[Interest]) -> Option<Vec<Self>> {
+        let mut ranges = Vec::new();
+        for interest in interests {
+            match interest {
+                Interest::Key(key) => {
+                    ranges.push(Self { first: SortedKey(key.clone()), is_prefix: false })
+                }
+                Interest::Pattern(pattern) => {
+                    let literal = pattern.split(['*', '#']).next().filter(|it| !it.is_empty())?;
+                    ranges.extend(Self::subtree(literal.trim_end_matches('.'), '.'));
+                }
+            }
+        }
+        ranges.sort();
+        ranges.dedup_by(|later, earlier| earlier.contains(&later.first));
+        Some(ranges)
+    }
+
+    fn contains(&self, key: &SortedKey) -> bool {
+        *key == self.first || self.is_prefix && content(&key.0).starts_with(content(&self.first.0))
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Reader {
+    pub(crate) name: String,
+    key_type: Option<u64>,
+    filter: KeyFilter,
+    ranges: Option<Vec<KeyRange>>,
+    pub(crate) keys: Vec<Trigger>,
+    /// When the subscription started. `None` before its first read.
+    pub(crate) start: Option<Millis>,
+    pub(crate) is_resumed: bool,
+    pub(crate) cursor: EventCursor,
+    /// The run at which the next read starts, so that a busy publisher cannot starve the others.
+    pub(crate) next_run: u64,
+}
+
+impl Reader {
+    pub(crate) fn new(name: &str, request: Subscribe, now: Millis) -> Self {
+        let Subscribe { key_type, only, resume, .. } = request;
+        let trigger = |interest: &Interest| match interest {
+            Interest::Key(key) => Trigger::key(key),
+            Interest::Pattern(_) => Trigger::ANY_KEY,
+        };
+        let keys =
+            only.as_ref().map_or(vec![Trigger::ANY_KEY], |it| it.iter().map(trigger).collect());
+        let ranges = only.as_deref().and_then(KeyRange::covering);
+        let mut filter = KeyFilter::default();
+        filter.update(FilterUpdate { replaces: true, only, ..FilterUpdate::default() });
+        let (start, cursor) = resume.map(|(age, cursor)| (before(now, age), cursor)).unzip();
+        Self {
+            name: name.to_owned(),
+            key_type,
+            filter,
+            ranges,
+            keys,
+            start,
+            is_resumed: start.is_some(),
+            cursor: cursor.unwrap_or_default(),
+            next_run: 0,
+        }
+    }
+
+    pub(crate) fn can_compare_keys(&self, source: &Source) -> bool {
+        self.key_type.is_some() && self.key_type == source.key_type
+    }
+
+    pub(crate) fn wants(&self, source: &Source, key: &[u8]) -> bool {
+        (!source.own_keys || owner(key) == Some(&self.name))
+            && (!self.can_compare_keys(source) || self.filter.matches(key))
+    }
+
+    pub(crate) fn existed_at(&self, time: Millis) -> bool {
+        self.start.is_some_and(|start| start <= time)
+    }
+
+    /// The wanted entries from the number `from` on, in any order. A device with its own keys does
+    /// not visit those of the rest of the fleet.
+    pub(crate) fn select<'a, V>(
+        &'a self,
+        source: &'a Source,
+        table: &'a CompactedLog<SortedKey, V>,
+        from: u64,
+    ) -> impl Iterator<Item = (u64, &'a SortedKey, &'a V)> {
+        let ranges = if source.own_keys {
+            Some(KeyRange::subtree(&self.name, '/'))
+        } else {
+            self.ranges.clone().filter(|_| self.can_compare_keys(source))
+        };
+        let scanned = ranges.is_none().then(|| table.since(from)).into_iter().flatten();
+        let found = ranges.into_iter().flatten().flat_map(move |range| {
+            table.by_key(range.first.clone()).take_while(move |(_, key, _)| range.contains(key))
+        });
+        scanned.chain(found).filter(move |(seq, key, _)| *seq >= from && self.wants(source, &key.0))
+    }
+}

@@ -1,0 +1,177 @@
+//! A hub's record of the last upload that it has queued in each session of a leaf.
+//!
+//! Guarantee: only an open session accepts uploads, so the answer to `close` is final, also on a
+//! node that has inherited the session. After an eviction or a crash, there is no answer.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use macula::identity::NodeId;
+use nebula_util::event_store::CompactedLog;
+
+use crate::features::pubsub::wire::leaf_protocol::{
+    LastUpload, Millis, SealedSession, UploadSession, before,
+};
+
+const GENERATION_SIZE: usize = 1 << 16;
+const MAX_INHERITED: usize = 4 * GENERATION_SIZE;
+const MAX_INHERITED_BYTES: usize = 64 << 20;
+/// A session that is older is not handed over again.
+const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
+/// The size at which a request with sealed sessions is full.
+pub(crate) const MAX_CHUNK_BYTES: usize = 128 << 10;
+
+/// By leaf and run. The two generations approximate LRU eviction.
+#[derive(Default)]
+pub(crate) struct UploadSessions {
+    recent: BTreeMap<(NodeId, u64), Entry>,
+    older: BTreeMap<(NodeId, u64), Entry>,
+    /// By leaf, run and id, with the time at which their hub has stopped.
+    inherited: CompactedLog<(NodeId, u64, u64), (LastUpload, Millis)>,
+    is_sealed: bool,
+}
+
+struct Entry {
+    id: u64,
+    is_open: bool,
+    last: LastUpload,
+}
+
+impl UploadSessions {
+    /// Replaces the previous session of this run. Returns `false` if the table is sealed.
+    pub(crate) fn open(&mut self, UploadSession { leaf, run, id, .. }: UploadSession) -> bool {
+        if !self.is_sealed {
+            self.older.remove(&(leaf, run));
+            self.insert((leaf, run), Entry { id, is_open: true, last: None });
+        }
+        !self.is_sealed
+    }
+
+    /// Returns whether the upload may be queued. An empty upload leaves the last one in place.
+    pub(crate) fn record(&mut self, session: UploadSession, upload: LastUpload) -> bool {
+        let is_sealed = self.is_sealed;
+        let Some(entry) = self.get(session).filter(|it| it.is_open && !is_sealed) else {
+            return false;
+        };
+        entry.last = upload.or(entry.last.take());
+        true
+    }
+
+    pub(crate) fn close(&mut self, session: UploadSession) -> Option<LastUpload> {
+        if let Some(entry) = self.get(session) {
+            entry.is_open = false;
+            return Some(entry.last.clone());
+        }
+        let (_, (last, _)) = self.inherited.get(&(session.leaf, session.run, session.id))?;
+        Some(last.clone())
+    }
+
+    /// Rejects all further changes, and returns the sessions in chunks, oldest first.
+    pub(crate) fn seal(&mut self, now: Millis) -> Vec<Vec<SealedSession>> {
+        self.is_sealed = true;
+        let inherited = self.inherited.since(0).map(|(_, key, (last, at))| (*key, last, *at));
+        let own = (self.older.iter().chain(&self.recent))
+            .map(|(&(leaf, run), entry)| ((leaf, run, entry.id), &entry.last, now));
+        let mut chunks: Vec<Vec<_>> = Vec::new();
+        let mut bytes = 0;
+        for ((leaf, run, id), last, sealed_at) in inherited.chain(own) {
+            let age = Duration::from_millis(now.abs_diff(sealed_at));
+            if age >= MAX_AGE {
+                continue;
+            }
+            let session = SealedSession { leaf, run, id, last: last.clone(), age };
+            match chunks.last_mut().filter(|_| bytes < MAX_CHUNK_BYTES) {
+                Some(chunk) => chunk.push(session),
+                None => {
+                    chunks.push(vec![session]);
+                    bytes = 0;
+                }
+            }
+            bytes += size(last);
+        }
+        chunks
+    }
+
+    /// Keeps the sessions of a node that stops. Returns `false` if this table is sealed too.
+    pub(crate) fn inherit(&mut self, sessions: Vec<SealedSession>, now: Millis) -> bool {
+        if self.is_sealed {
+            return false;
+        }
+        for SealedSession { leaf, run, id, last, age } in sessions {
+            let bytes = size(&last);
+            self.inherited.push((leaf, run, id), (last, before(now, age)), bytes);
+            while self.inherited.pop_excess(MAX_INHERITED, MAX_INHERITED_BYTES).is_some() {}
+        }
+        true
+    }
+
+    fn get(&mut self, UploadSession { leaf, run, id, .. }: UploadSession) -> Option<&mut Entry> {
+        if let Some(entry) = self.older.remove(&(leaf, run)) {
+            self.insert((leaf, run), entry);
+        }
+        self.recent.get_mut(&(leaf, run)).filter(|it| it.id == id)
+    }
+
+    fn insert(&mut self, key: (NodeId, u64), entry: Entry) {
+        if self.recent.len() >= GENERATION_SIZE {
+            self.older = std::mem::take(&mut self.recent);
+        }
+        self.recent.insert(key, entry);
+    }
+}
+
+/// The approximate memory of a session, which exceeds its encoded size.
+fn size(last: &LastUpload) -> usize {
+    let groups = last.iter().flat_map(|(_, groups)| groups);
+    size_of::<SealedSession>() + groups.map(|it| size_of::<String>() + it.len()).sum::<usize>()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_open_session_accepts_uploads() {
+        let node = NodeId::from_bytes([1; 32]);
+        let session = UploadSession { hub: node, leaf: node, run: 1, id: 1 };
+        let upload = |seq| Some((seq, vec!["billing".to_owned()]));
+        let mut sessions = UploadSessions::default();
+        assert!(!sessions.record(session, upload(0)));
+        sessions.open(session);
+        assert!(sessions.record(session, upload(1)));
+        for _ in 0..2 {
+            assert_eq!(sessions.close(session), Some(upload(1)));
+            assert!(!sessions.record(session, upload(2)));
+        }
+        sessions.open(UploadSession { id: 2, ..session });
+        assert!(!sessions.record(session, upload(2)));
+        assert_eq!(sessions.close(session), None);
+    }
+
+    #[test]
+    fn sealed_sessions_outlive_several_nodes_until_they_expire() {
+        let node = NodeId::from_bytes([1; 32]);
+        let session = |run| UploadSession { hub: node, leaf: node, run, id: 1 };
+        let upload = |seq| Some((seq, vec!["billing".to_owned()]));
+        let mut table = UploadSessions::default();
+        for run in 0..5000 {
+            assert!(table.open(session(run)) && table.record(session(run), upload(run)));
+            assert!(table.record(session(run), None));
+        }
+        let half = MAX_AGE.as_millis() as Millis / 2;
+        for _ in 0..2 {
+            let chunks = table.seal(half);
+            assert!(!table.open(session(9)) && !table.record(session(0), upload(9)));
+            assert!(!table.inherit(Vec::new(), half));
+            assert!(chunks.len() > 1);
+            table = UploadSessions::default();
+            for chunk in chunks {
+                assert!(postcard::to_stdvec(&chunk).unwrap().len() <= MAX_CHUNK_BYTES);
+                assert!(table.inherit(chunk, 0));
+            }
+            assert!(!table.record(session(0), upload(9)));
+            assert!((0..5000).all(|run| table.close(session(run)) == Some(upload(run))));
+        }
+        assert!(table.seal(half).is_empty());
+    }
+}

@@ -1,0 +1,357 @@
+//! The state machine with which a leaf uploads the batches of one event type.
+//!
+//! Guarantee: a batch is sent until a hub accepts or rejects it, but queue groups get it at most
+//! once unless it is idempotent. Each upload names a session. If its reply is lost, closing that
+//! session tells whether the batch was queued.
+//!
+//! The leaf also counts the events that its hub may still have queued for groups. If no node knows
+//! the session, that hub has crashed or is unreachable, and these events are reported as lost.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use macula::identity::NodeId;
+use macula::rpc::{Executed, RpcError};
+use nebula_util::backoff::Backoff;
+use tokio::time::Instant;
+
+use super::retry::{BACKOFF, is_unsupported, permanent_error, retry_delay};
+use crate::features::pubsub::wire::leaf_protocol::{
+    Groups, LastUpload, Trailer, UploadReply, UploadSession,
+};
+
+/// Beyond this many batches that a hub may have queued, the newest are counted as one.
+const MAX_TRACKED_BATCHES: usize = 256;
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Session {
+    Closed,
+    Open(UploadSession),
+    /// This hub runs 0.1.2.
+    Unsupported(NodeId),
+    /// Another session can begin only once this one is accounted for.
+    Closing(UploadSession),
+}
+
+/// Which queue groups have the current batch from earlier attempts.
+#[derive(Debug)]
+enum Delivery {
+    NotQueued,
+    /// An attempt has lost its reply, and its session is closing.
+    InDoubt,
+    Queued(Vec<String>),
+    Unknown,
+}
+
+/// The next request to the leaf's hub.
+#[derive(Debug, Eq, PartialEq)]
+pub(crate) enum Request {
+    Open,
+    Upload { session: Option<u64>, skips_groups: bool, previous_age: Option<Duration> },
+    Close(UploadSession),
+}
+
+/// What follows a reply.
+#[derive(Debug, Eq, PartialEq)]
+pub(crate) enum Step {
+    Continue,
+    Retry(Duration, RpcError),
+    Accepted(GroupOutcome),
+    Rejected(String),
+}
+
+/// What an accepted batch means for the queue groups.
+#[derive(Debug, Eq, PartialEq)]
+pub(crate) enum GroupOutcome {
+    /// A hub of 0.1.2 names no groups.
+    Unnamed,
+    Known(Groups),
+    /// Any of these groups may have or lack the batch.
+    Unknown(Groups),
+}
+
+#[derive(Debug)]
+pub(crate) struct Uploader {
+    is_idempotent: bool,
+    session: Session,
+    /// The first sequence number and the length of the current batch.
+    batch: (Option<u64>, u64),
+    delivery: Delivery,
+    backoff: Backoff,
+    /// When the last accepted batch was sent.
+    previous: Option<Instant>,
+    /// The batches that a hub may still have queued: when each was accepted, and its length.
+    unconfirmed: VecDeque<(Instant, u64)>,
+    lost_with_hub: u64,
+}
+
+impl Uploader {
+    pub(crate) fn new(is_idempotent: bool) -> Self {
+        Self {
+            is_idempotent,
+            session: Session::Closed,
+            batch: (None, 0),
+            delivery: Delivery::NotQueued,
+            backoff: BACKOFF,
+            previous: None,
+            unconfirmed: VecDeque::new(),
+            lost_with_hub: 0,
+        }
+    }
+
+    /// Begins the next batch. An empty one only asks for the hub's backlog, and may be abandoned.
+    pub(crate) fn begin(&mut self, first_seq: Option<u64>, count: u64) {
+        self.batch = (first_seq, count);
+        self.delivery = Delivery::NotQueued;
+        self.backoff.reset();
+    }
+
+    /// Whether a hub may still have events of this leaf queued for a group.
+    pub(crate) fn has_unconfirmed(&self) -> bool {
+        !self.unconfirmed.is_empty()
+    }
+
+    /// An upper bound of the events that lost hubs had queued, since the last call.
+    pub(crate) fn take_lost_with_hub(&mut self) -> u64 {
+        std::mem::take(&mut self.lost_with_hub)
+    }
+
+    pub(crate) fn next_request(&mut self, hub: NodeId, now: Instant) -> Request {
+        if let Session::Open(UploadSession { hub: former, .. }) | Session::Unsupported(former) =
+            self.session
+            && former != hub
+        {
+            self.end_session();
+        }
+        let session = match self.session {
+            Session::Closed => return Request::Open,
+            Session::Closing(session) => return Request::Close(session),
+            Session::Open(session) => Some(session.id),
+            Session::Unsupported(_) => None,
+        };
+        let previous_age = self.previous.map(|at| now.saturating_duration_since(at));
+        Request::Upload { session, skips_groups: !self.is_for_groups(), previous_age }
+    }
+
+    pub(crate) fn on_open(&mut self, hub: NodeId, reply: Result<UploadSession, RpcError>) -> Step {
+        self.session = match reply {
+            // A reply that names another hub must not cause an endless sequence of sessions.
+            Ok(session) => Session::Open(UploadSession { hub, ..session }),
+            Err(error) if is_unsupported(&error) => Session::Unsupported(hub),
+            Err(error) => return self.retry(error),
+        };
+        Step::Continue
+    }
+
+    pub(crate) fn on_upload(
+        &mut self,
+        reply: Result<UploadReply, RpcError>,
+        sent_at: Instant,
+        now: Instant,
+    ) -> Step {
+        let (Trailer(groups), Trailer(backlog_age)) = match reply {
+            Ok(reply) => reply,
+            Err(error) => return self.on_upload_error(error),
+        };
+        let outcome = match (groups, std::mem::replace(&mut self.delivery, Delivery::NotQueued)) {
+            (None, _) => GroupOutcome::Unnamed,
+            (Some(groups), Delivery::NotQueued) => GroupOutcome::Known(groups),
+            (Some(Groups { queued: skipped, mut absent }), Delivery::Queued(queued)) => {
+                absent.extend(skipped);
+                GroupOutcome::Known(Groups { queued, absent })
+            }
+            (Some(groups), Delivery::InDoubt | Delivery::Unknown) => GroupOutcome::Unknown(groups),
+        };
+        // Queues are FIFO, so a batch that is older than their oldest event has left them.
+        self.unconfirmed.retain(|(accepted_at, _)| {
+            backlog_age.is_some_and(|age| sent_at.saturating_duration_since(*accepted_at) <= age)
+        });
+        if let (_, count @ 1..) = self.batch {
+            self.previous = Some(sent_at);
+            let is_queued = matches!(&outcome, GroupOutcome::Known(it) if !it.queued.is_empty());
+            if is_queued && backlog_age.is_some() {
+                let is_full = self.unconfirmed.len() >= MAX_TRACKED_BATCHES;
+                let merged = self.unconfirmed.pop_back_if(|_| is_full).map_or(0, |it| it.1);
+                self.unconfirmed.push_back((now, merged + count));
+            }
+        }
+        Step::Accepted(outcome)
+    }
+
+    /// The reply is `None` if no node knows the session.
+    pub(crate) fn on_close(&mut self, reply: Result<Option<LastUpload>, RpcError>) -> Step {
+        let last = match reply {
+            Ok(last) => last,
+            Err(error) if is_unsupported(&error) => None,
+            Err(error) => return self.retry(error),
+        };
+        self.session = Session::Closed;
+        if last.is_none() {
+            self.lost_with_hub += self.unconfirmed.drain(..).map(|it| it.1).sum::<u64>();
+        }
+        if let Delivery::InDoubt = self.delivery {
+            self.delivery = match last {
+                None => Delivery::Unknown,
+                Some(Some((seq, groups))) if Some(seq) == self.batch.0 => Delivery::Queued(groups),
+                Some(_) => Delivery::NotQueued,
+            };
+        }
+        Step::Continue
+    }
+
+    fn on_upload_error(&mut self, error: RpcError) -> Step {
+        if let Some(reason) = permanent_error(&error) {
+            return Step::Rejected(reason);
+        }
+        if !self.is_idempotent && self.is_for_groups() && error.executed() != Executed::No {
+            let has_session = matches!(self.session, Session::Open(_));
+            self.delivery = if has_session { Delivery::InDoubt } else { Delivery::Unknown };
+        }
+        // Otherwise the hub may have forgotten the session.
+        if !matches!(error, RpcError::Overloaded { .. }) {
+            self.end_session();
+        }
+        self.retry(error)
+    }
+
+    fn is_for_groups(&self) -> bool {
+        matches!(self.delivery, Delivery::NotQueued) && self.batch.1 > 0
+    }
+
+    fn end_session(&mut self) {
+        let has_questions = matches!(self.delivery, Delivery::InDoubt) || self.has_unconfirmed();
+        self.session = match self.session {
+            Session::Open(session) if has_questions => Session::Closing(session),
+            _ => Session::Closed,
+        };
+    }
+
+    fn retry(&mut self, error: RpcError) -> Step {
+        Step::Retry(retry_delay(&error, &mut self.backoff), error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HUB: NodeId = NodeId::from_bytes([1; 32]);
+    const OTHER_HUB: NodeId = NodeId::from_bytes([2; 32]);
+    const SESSION: UploadSession = UploadSession { hub: HUB, leaf: HUB, run: 1, id: 7 };
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn groups(queued: &[&str], absent: &[&str]) -> Groups {
+        let names = |names: &[&str]| names.iter().map(ToString::to_string).collect();
+        Groups { queued: names(queued), absent: names(absent) }
+    }
+
+    fn reply(backlog_age: Option<Duration>) -> Result<UploadReply, RpcError> {
+        Ok((Trailer(Some(groups(&["billing"], &[]))), Trailer(backlog_age)))
+    }
+
+    /// Returns an uploader with a session, and three events from the number 5 on.
+    #[expect(clippy::disallowed_methods, reason = "the tests work with any start time")]
+    fn start(is_idempotent: bool) -> (Uploader, Instant) {
+        let (mut uploader, now) = (Uploader::new(is_idempotent), Instant::now());
+        uploader.begin(Some(5), 3);
+        assert!(!reopen(&mut uploader, HUB, now));
+        (uploader, now)
+    }
+
+    /// Opens a session, and returns whether the upload then skips the groups.
+    fn reopen(uploader: &mut Uploader, hub: NodeId, now: Instant) -> bool {
+        assert_eq!(uploader.next_request(hub, now), Request::Open);
+        assert_eq!(uploader.on_open(hub, Ok(SESSION)), Step::Continue);
+        match uploader.next_request(hub, now) {
+            Request::Upload { session: Some(7), skips_groups, .. } => skips_groups,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn closed_session_decides_whether_groups_get_an_interrupted_batch() {
+        let billing = || groups(&["billing"], &[]);
+        let queued = |seq| Some(Some((seq, vec!["audit".to_owned()])));
+        for (last, skips_groups, outcome) in [
+            (Some(None), false, GroupOutcome::Known(billing())),
+            (queued(4), false, GroupOutcome::Known(billing())),
+            (queued(5), true, GroupOutcome::Known(groups(&["audit"], &["billing"]))),
+            (None, true, GroupOutcome::Unknown(billing())),
+        ] {
+            let (mut uploader, now) = start(false);
+            let step = uploader.on_upload(Err(RpcError::Disconnected), now, now);
+            assert!(matches!(step, Step::Retry(..)));
+            assert!(matches!(uploader.on_close(Err(RpcError::Draining)), Step::Retry(..)));
+            assert_eq!(uploader.next_request(OTHER_HUB, now), Request::Close(SESSION));
+            assert_eq!(uploader.on_close(Ok(last)), Step::Continue);
+            assert_eq!(reopen(&mut uploader, OTHER_HUB, now), skips_groups);
+            assert_eq!(uploader.on_upload(reply(None), now, now), Step::Accepted(outcome));
+        }
+    }
+
+    #[test]
+    fn groups_get_a_batch_again_if_it_is_idempotent_or_was_not_queued() {
+        for (is_idempotent, error) in [(true, RpcError::Disconnected), (false, RpcError::Draining)]
+        {
+            let (mut uploader, now) = start(is_idempotent);
+            uploader.on_upload(Err(error), now, now);
+            assert!(!reopen(&mut uploader, HUB, now));
+        }
+    }
+
+    #[test]
+    fn overload_keeps_the_session_and_a_permanent_error_rejects_the_batch() {
+        let (mut uploader, now) = start(false);
+        let overloaded = RpcError::Overloaded { retry_after: SECOND };
+        let step = uploader.on_upload(Err(overloaded.clone()), now, now);
+        assert_eq!(step, Step::Retry(SECOND, overloaded));
+        let upload = Request::Upload { session: Some(7), skips_groups: false, previous_age: None };
+        assert_eq!(uploader.next_request(HUB, now), upload);
+        let step = uploader.on_upload(Err(RpcError::Malformed("no".into())), now, now);
+        assert!(matches!(step, Step::Rejected(_)));
+    }
+
+    #[test]
+    fn interrupted_batch_skips_the_groups_without_a_session() {
+        let (mut uploader, now) = start(false);
+        assert_eq!(uploader.next_request(OTHER_HUB, now), Request::Open);
+        uploader.on_open(OTHER_HUB, Err(RpcError::UnknownMethod));
+        let upload = Request::Upload { session: None, skips_groups: false, previous_age: None };
+        assert_eq!(uploader.next_request(OTHER_HUB, now), upload);
+        uploader.on_upload(Err(RpcError::Disconnected), now, now);
+        assert!(reopen(&mut uploader, HUB, now));
+    }
+
+    #[test]
+    fn lost_hub_costs_only_the_batches_that_it_still_had_queued() {
+        for (last, lost) in [(None, 20 + 100), (Some(None), 0)] {
+            let (mut uploader, start) = start(true);
+            for (seconds, count, age) in [(0, 3, 0), (10, 20, 10), (20, 100, 15)] {
+                let now = start + seconds * SECOND;
+                uploader.begin(Some(5), count);
+                uploader.on_upload(reply(Some(age * SECOND)), now, now);
+            }
+            assert_eq!(uploader.next_request(OTHER_HUB, start), Request::Close(SESSION));
+            uploader.on_close(Ok(last));
+            assert_eq!([(); 2].map(|()| uploader.take_lost_with_hub()), [lost, 0]);
+        }
+    }
+
+    #[test]
+    fn empty_batch_confirms_earlier_ones_and_is_not_the_previous_upload() {
+        let (mut uploader, start) = start(false);
+        for _ in 0..2 * MAX_TRACKED_BATCHES {
+            uploader.on_upload(reply(Some(SECOND)), start, start);
+        }
+        let tracked = Vec::from_iter(uploader.unconfirmed.iter().map(|it| it.1 as usize));
+        assert_eq!(tracked.len(), MAX_TRACKED_BATCHES);
+        assert_eq!(tracked.iter().sum::<usize>(), 6 * MAX_TRACKED_BATCHES);
+        let now = start + SECOND;
+        uploader.begin(None, 0);
+        uploader.on_upload(reply(None), now, now);
+        assert!(!uploader.has_unconfirmed());
+        let previous_age = Some(SECOND);
+        let upload = Request::Upload { session: Some(7), skips_groups: true, previous_age };
+        assert_eq!(uploader.next_request(HUB, now), upload);
+    }
+}

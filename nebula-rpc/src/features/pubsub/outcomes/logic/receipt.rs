@@ -1,0 +1,114 @@
+//! Delivery receipts: report the outcome of an event to a waiting publisher.
+
+use std::sync::Arc;
+
+use macula::sync::Mutex;
+use nebula_util::discard::Discard as _;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+use crate::features::pubsub::wire::leaf_protocol::Groups;
+
+/// The outcome of an event that was published with `acknowledged()`.
+#[derive(Clone, Debug, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
+pub(crate) enum DeliveryOutcome {
+    /// The node's subscribers have the event, or a worker has handled it.
+    Done,
+    /// The event did not arrive.
+    NotDelivered,
+    /// The event may have arrived.
+    Unknown,
+    /// A worker returned this error.
+    Failed(String),
+}
+
+/// The sending half of a receipt.
+#[derive(Debug)]
+pub(crate) struct ReceiptSender {
+    sender: oneshot::Sender<(DeliveryOutcome, Groups)>,
+    /// Whether a worker may be handling the event, or the publisher has withdrawn it.
+    state: Arc<Mutex<ReceiptState>>,
+}
+
+/// The receiving half of a receipt, held by the publisher.
+#[derive(Debug)]
+pub(crate) struct Receipt {
+    receiver: oneshot::Receiver<(DeliveryOutcome, Groups)>,
+    state: Arc<Mutex<ReceiptState>>,
+}
+
+/// The dispatch state of an event for a worker.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum ReceiptState {
+    /// The event is queued on this node.
+    Queued,
+    /// The event was sent.
+    Sent,
+    /// The publisher timed out before the event was sent.
+    Withdrawn,
+}
+
+/// Creates both ends of a receipt.
+pub(crate) fn receipt() -> (ReceiptSender, Receipt) {
+    let (sender, receiver) = oneshot::channel();
+    let state = Arc::new(Mutex::new(ReceiptState::Queued));
+    let receipt = Receipt { receiver, state: Arc::clone(&state) };
+    (ReceiptSender { sender, state }, receipt)
+}
+
+impl ReceiptSender {
+    /// Reports the outcome at a hub, which has relayed the event to these groups.
+    pub(crate) fn report_relayed(self, delivery: DeliveryOutcome, groups: Groups) {
+        self.sender.send((delivery, groups)).discard("the receiver may be gone");
+    }
+
+    /// Marks the event as sent. Returns `false` if the publisher has withdrawn it.
+    pub(crate) fn try_mark_sent(&self) -> bool {
+        let mut state = self.state.lock();
+        if *state == ReceiptState::Queued {
+            *state = ReceiptState::Sent;
+        }
+        *state == ReceiptState::Sent
+    }
+
+    pub(crate) fn is_awaited(&self) -> bool {
+        !self.sender.is_closed()
+    }
+
+    /// Marks the event as queued again, because it definitely was not handled.
+    pub(crate) fn mark_queued(&self) {
+        *self.state.lock() = ReceiptState::Queued;
+    }
+
+    /// Whether the publisher timed out before the event was sent.
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        *self.state.lock() == ReceiptState::Withdrawn
+    }
+}
+
+impl Receipt {
+    /// Waits for the outcome until the deadline. An event that was not sent by then is withdrawn.
+    pub(crate) async fn wait(self, deadline: Instant) -> DeliveryOutcome {
+        self.wait_relayed(deadline).await.0
+    }
+
+    /// Like [`wait`](Self::wait), and also returns the groups to which a hub has relayed the event.
+    pub(crate) async fn wait_relayed(self, deadline: Instant) -> (DeliveryOutcome, Groups) {
+        if let Ok(delivery) = timeout_at(deadline, self.receiver).await {
+            return delivery.unwrap_or((DeliveryOutcome::Unknown, Groups::default()));
+        }
+        let mut state = self.state.lock();
+        if *state == ReceiptState::Sent {
+            return (DeliveryOutcome::Unknown, Groups::default());
+        }
+        *state = ReceiptState::Withdrawn;
+        (DeliveryOutcome::NotDelivered, Groups::default())
+    }
+}
+
+/// Reports the outcome to the publisher, which may have dropped its receipt.
+pub(crate) fn report_outcome(receipt: Option<ReceiptSender>, delivery: DeliveryOutcome) {
+    if let Some(receipt) = receipt {
+        receipt.report_relayed(delivery, Groups::default());
+    }
+}

@@ -1,0 +1,458 @@
+//! The send queue for one event type and one peer: batching, a send window and retransmission.
+//!
+//! Protocol: events are sent in batches that cover contiguous ranges of sequence numbers, so the
+//! peer detects a missing batch. A batch is retransmitted until it is acknowledged. The first batch
+//! opens the session, and no other is sent until it is acknowledged.
+//!
+//! Limits: [`MAX_EVENTS`] and [`MAX_BYTES`]. The newest event always fits. Beyond the limits the
+//! oldest events are dropped, and the next batch reports how many.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::features::pubsub::imports::logic::positions::Imports;
+use crate::features::pubsub::outcomes::logic::receipt::{
+    DeliveryOutcome, ReceiptSender, report_outcome,
+};
+use crate::features::pubsub::wire::frames::{self, EncodedEvent};
+use crate::features::pubsub::wire::interest::KeyFilter;
+
+/// The maximum number of events queued for a peer.
+pub(crate) const MAX_EVENTS: usize = 65_536;
+/// The maximum total size of the events queued for a peer, in bytes.
+pub(crate) const MAX_BYTES: usize = 4 << 20;
+/// The size of a full multi-event batch, in bytes. Such a batch always uses the lane, the
+/// connection's shared stream for small messages.
+pub(crate) const BATCH_BYTES: usize = 30 << 10;
+/// The batch size limit while replies are fast. On a fast path, such a batch uses the lane too.
+const FAST_BATCH_BYTES: usize = 94 << 10;
+/// A reply within this time counts as fast.
+const FAST_REPLY_TIME: Duration = Duration::from_millis(2);
+/// The send window for a distant peer, in batches.
+pub(crate) const MAX_IN_FLIGHT: usize = 16;
+/// The send window for a nearby peer, in batches. Kept small, because calls queue behind in-flight
+/// batches.
+const MIN_IN_FLIGHT: usize = 4;
+/// Round-trip time per send window slot: each multiple of this adds one batch to the window.
+const RTT_PER_WINDOW_SLOT: Duration = Duration::from_micros(500);
+
+/// The range of events that a batch covers.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct BatchHeader {
+    /// A random id of the publisher, regenerated at each process start.
+    pub(crate) run: u64,
+    /// The [type key](nebula::codec::type_key) that both nodes share: that of the event type, or
+    /// failing that, of the key type. It must match the receiver's. `None` if neither type is known
+    /// to match. All events are then encoded with field names, and the receiver must ignore the
+    /// event keys in the frames.
+    pub(crate) type_key: Option<u64>,
+    /// The first sequence number that the batch covers.
+    pub(crate) first: u64,
+    /// The exclusive end of the covered range.
+    pub(crate) end: u64,
+    /// How many events were dropped before this batch.
+    pub(crate) lost: u64,
+    /// Set in the first batch of a session: the number of the first event published in the session.
+    /// Events with smaller numbers are retained events.
+    pub(crate) opened: Option<u64>,
+}
+
+/// A batch of events for a peer.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct EventBatch {
+    pub(crate) head: BatchHeader,
+    /// Encoded as [`frames`](crate::features::pubsub::wire::frames).
+    pub(crate) events: Bytes,
+}
+
+/// A batch whose events are not concatenated yet. That step takes time and needs no lock.
+#[derive(Debug)]
+pub(crate) struct UnencodedBatch {
+    head: BatchHeader,
+    supports_timestamps: bool,
+    events: Vec<(u64, EncodedEvent)>,
+    /// The already encoded events, if this is a retransmission.
+    encoded: Bytes,
+    /// Whether the batch empties the queue for the first time in its session, or since a loss.
+    needs_positions: bool,
+    positions: Option<Bytes>,
+}
+
+impl UnencodedBatch {
+    /// Adds the positions of a bridge, if the peer needs them. The outbox must still be locked.
+    pub(crate) fn add_positions(&mut self, imports: &Imports) {
+        self.positions = self.needs_positions.then(|| imports.encode_positions()).flatten();
+    }
+
+    /// Rewrites the events. Those of a retransmission were rewritten before.
+    pub(crate) fn map_events(&mut self, rewrite: impl Fn(&EncodedEvent) -> EncodedEvent) {
+        self.events.iter_mut().for_each(|(_, event)| *event = rewrite(event));
+    }
+
+    /// Concatenates the events.
+    pub(crate) fn encode(self) -> EventBatch {
+        let Self { head, supports_timestamps, events, encoded, positions, .. } = self;
+        if !encoded.is_empty() {
+            return EventBatch { head, events: encoded };
+        }
+        let mut events = frames::write_all(&events, supports_timestamps);
+        if let Some(positions) = positions {
+            events.extend_from_slice(frames::POSITIONS_MARKER);
+            events.extend_from_slice(&positions);
+        }
+        EventBatch { head, events: events.into() }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct QueuedEvent {
+    seq: u64,
+    pub(crate) event: EncodedEvent,
+    receipt: Option<ReceiptSender>,
+}
+
+/// The parameters shared by all batches of a session.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SendSession {
+    /// As in [`BatchHeader`].
+    pub(crate) run: u64,
+    /// The sequence number at which the session starts.
+    pub(crate) start: u64,
+    /// As in [`BatchHeader`].
+    pub(crate) type_key: Option<u64>,
+    /// Whether the peer supports event timestamps.
+    pub(crate) supports_timestamps: bool,
+}
+
+/// The send queue for one peer.
+#[derive(Debug)]
+pub(crate) struct PeerQueue {
+    pub(crate) filter: KeyFilter,
+    session: SendSession,
+    is_open: bool,
+    /// Whether any batch has been built.
+    has_built_batch: bool,
+    events: VecDeque<QueuedEvent>,
+    bytes: usize,
+    /// The end of the last batch.
+    batched_until: u64,
+    lost: u64,
+    /// The end of the sequence numbers that stand for [upstream losses](Self::add_lost).
+    lost_until: u64,
+    /// Whether the session has begun or lost events since the queue was last emptied.
+    needs_positions: bool,
+    /// The sequence number that the peer expects next, according to its acknowledgements.
+    acked_until: u64,
+    /// The end and the number of events of each batch that is not confirmed.
+    unacked: VecDeque<(u64, usize)>,
+    in_flight: usize,
+    /// The minimum recent round-trip time.
+    min_rtt: Duration,
+    /// The size limit of the next batch, in bytes. A single event may exceed it.
+    max_batch_bytes: usize,
+    /// Batches to retransmit, by their first sequence number.
+    to_resend: BTreeMap<u64, EventBatch>,
+    /// Batches that arrived out of order and wait in the peer's reorder buffer. They count as in
+    /// flight, and are kept in case the session ends.
+    out_of_order: BTreeMap<u64, EventBatch>,
+    /// Receipts of events that were sent, by number.
+    receipts: BTreeMap<u64, ReceiptSender>,
+}
+
+impl PeerQueue {
+    /// Creates a queue for a session, seeded with the retained events.
+    pub(crate) fn new(session: SendSession, retained: Vec<(u64, EncodedEvent)>) -> Self {
+        let batched_until = retained.first().map_or(session.start, |(seq, _)| *seq);
+        let bytes = retained.iter().map(|(_, event)| event.len()).sum();
+        let retained = retained.into_iter();
+        Self {
+            filter: KeyFilter::default(),
+            session,
+            is_open: false,
+            has_built_batch: false,
+            events: retained
+                .map(|(seq, event)| QueuedEvent { seq, event, receipt: None })
+                .collect(),
+            bytes,
+            batched_until,
+            lost: 0,
+            lost_until: 0,
+            needs_positions: true,
+            acked_until: 0,
+            unacked: VecDeque::new(),
+            in_flight: 0,
+            min_rtt: Duration::ZERO,
+            max_batch_bytes: BATCH_BYTES,
+            to_resend: BTreeMap::new(),
+            out_of_order: BTreeMap::new(),
+            receipts: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn session(&self) -> SendSession {
+        self.session
+    }
+
+    /// Whether an event of this length fits without dropping others.
+    pub(crate) fn has_capacity(&self, length: usize) -> bool {
+        self.events.is_empty()
+            || (self.events.len() < MAX_EVENTS && self.bytes + length <= MAX_BYTES)
+    }
+
+    /// Whether publishers that wait for capacity should resume.
+    pub(crate) fn is_half_empty(&self) -> bool {
+        self.events.len() <= MAX_EVENTS / 2 && self.bytes <= MAX_BYTES / 2
+    }
+
+    /// Whether everything was sent and acknowledged.
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.has_unsent() && self.in_flight == 0 && self.to_resend.is_empty()
+    }
+
+    /// Whether the peer has acknowledged everything before the sequence number `end`.
+    pub(crate) fn has_delivered(&self, end: u64) -> bool {
+        self.acked_until >= end || self.is_idle()
+    }
+
+    /// The sequence number that the peer expects next; zero until it has the session's first batch.
+    pub(crate) fn acked_until(&self) -> u64 {
+        self.acked_until
+    }
+
+    /// The number of events that are queued, or sent but not acknowledged.
+    pub(crate) fn backlog(&self) -> usize {
+        self.events.len() + self.unacked.iter().map(|(_, events)| events).sum::<usize>()
+    }
+
+    /// Makes room by a `policy`, which returns how many events it has dropped, and how many the
+    /// next batch must report as lost. Returns the former.
+    pub(crate) fn shed(&mut self, policy: fn(&mut VecDeque<QueuedEvent>) -> (u64, u64)) -> u64 {
+        let (dropped, lost) = policy(&mut self.events);
+        self.bytes = self.events.iter().map(|queued| queued.event.len()).sum();
+        self.lost += lost;
+        self.needs_positions = true;
+        dropped
+    }
+
+    fn has_unsent(&self) -> bool {
+        !self.events.is_empty() || self.lost_until > self.batched_until
+    }
+
+    /// Appends an event. Returns how many older ones were dropped to make room.
+    pub(crate) fn push(
+        &mut self,
+        seq: u64,
+        event: EncodedEvent,
+        receipt: Option<ReceiptSender>,
+    ) -> u64 {
+        let before = self.lost;
+        while !self.has_capacity(event.len()) {
+            let Some(oldest) = self.events.pop_front() else { break };
+            self.bytes -= oldest.event.len();
+            self.lost += 1;
+            report_outcome(oldest.receipt, DeliveryOutcome::NotDelivered);
+        }
+        self.bytes += event.len();
+        self.events.push_back(QueuedEvent { seq, event, receipt });
+        self.lost - before
+    }
+
+    /// Counts events that were lost upstream of this node. The loss takes the unused sequence
+    /// number `seq`, so that a batch can report it even if no event follows.
+    pub(crate) fn add_lost(&mut self, seq: u64, count: u64) {
+        self.lost_until = seq + 1;
+        self.needs_positions = true;
+        // Capped, because the count comes from a peer and later additions must not overflow.
+        self.lost = self.lost.saturating_add(count).min(u64::MAX / 4);
+    }
+
+    /// Whether there is a batch to send. As in Nagle's algorithm, only full batches are sent while
+    /// others are in flight, so an idle connection sends events immediately and a busy connection
+    /// sends large batches.
+    pub(crate) fn has_batch(&self) -> bool {
+        match self.in_flight {
+            0 if !self.is_open => true,
+            0 => !self.to_resend.is_empty() || (self.has_unsent() && self.has_window()),
+            _ if !self.is_open => false,
+            _ => !self.to_resend.is_empty() || (self.bytes >= BATCH_BYTES && self.has_window()),
+        }
+    }
+
+    /// Whether the send window allows another batch.
+    fn has_window(&self) -> bool {
+        let slots = self.min_rtt.as_micros() / RTT_PER_WINDOW_SLOT.as_micros();
+        let window = usize::try_from(slots).unwrap_or(MAX_IN_FLIGHT);
+        self.in_flight + self.out_of_order.len() < window.clamp(MIN_IN_FLIGHT, MAX_IN_FLIGHT)
+    }
+
+    /// The next batch to send, if there [is one](Self::has_batch).
+    pub(crate) fn next_batch(&mut self) -> Option<UnencodedBatch> {
+        if !self.has_batch() {
+            return None;
+        }
+        let mut batch = match self.to_resend.pop_first() {
+            Some((_, EventBatch { head, events })) => UnencodedBatch {
+                head,
+                supports_timestamps: false,
+                events: Vec::new(),
+                encoded: events,
+                needs_positions: false,
+                positions: None,
+            },
+            None => self.build_batch(),
+        };
+        if !self.is_open {
+            // A batch that reopens a session carries no retained events.
+            batch.head.opened.get_or_insert(batch.head.first);
+        }
+        self.in_flight += 1;
+        Some(batch)
+    }
+
+    /// Records a round-trip sample. The estimate falls immediately but rises slowly, because a long
+    /// sample may only mean that the peer is busy.
+    pub(crate) fn record_round_trip(&mut self, time: Duration) {
+        let ceiling = self.min_rtt + self.min_rtt / 16 + Duration::from_micros(10);
+        self.min_rtt = time.min(ceiling);
+        self.max_batch_bytes = if time <= FAST_REPLY_TIME { FAST_BATCH_BYTES } else { BATCH_BYTES };
+    }
+
+    /// Records the acknowledgement of a batch. `next` is the sequence number that the peer expects
+    /// next.
+    pub(crate) fn on_ack(&mut self, batch: EventBatch, next: u64) {
+        self.in_flight -= 1;
+        self.is_open = true;
+        if batch.head.end > next {
+            self.out_of_order.insert(batch.head.first, batch);
+        }
+        self.acked_until = self.acked_until.max(next);
+        self.unacked.retain(|(end, _)| *end > next);
+        self.out_of_order = self.out_of_order.split_off(&next);
+        let waiting = self.receipts.split_off(&next);
+        for (_, receipt) in std::mem::replace(&mut self.receipts, waiting) {
+            report_outcome(Some(receipt), DeliveryOutcome::Done);
+        }
+    }
+
+    /// Fails the receipts of the events that the peer could not decode.
+    pub(crate) fn fail_undecodable(&mut self, undecodable: &[u64]) {
+        for receipt in undecodable.iter().filter_map(|seq| self.receipts.remove(seq)) {
+            let reason = "cannot decode the event: the subscriber has an incompatible event type";
+            report_outcome(Some(receipt), DeliveryOutcome::Failed(reason.to_owned()));
+        }
+    }
+
+    /// Takes the receipts of the events that were sent, by their sequence numbers.
+    pub(crate) fn take_receipts(&mut self) -> BTreeMap<u64, ReceiptSender> {
+        std::mem::take(&mut self.receipts)
+    }
+
+    /// Schedules retransmission of a batch that may not have arrived.
+    pub(crate) fn retransmit(&mut self, batch: EventBatch) {
+        self.in_flight -= 1;
+        self.to_resend.insert(batch.head.first, batch);
+    }
+
+    /// Drops the events of a batch that cannot be sent. They count as lost, and the batch is resent
+    /// without them.
+    pub(crate) fn abandon(&mut self, mut batch: EventBatch) {
+        let events = frames::read_with_positions(&batch.events).map_or(0, |it| it.0.len());
+        self.needs_positions = true;
+        batch.head.lost += events as u64;
+        let later = self.receipts.split_off(&batch.head.end);
+        let lost = self.receipts.split_off(&batch.head.first);
+        lost.into_values()
+            .for_each(|receipt| report_outcome(Some(receipt), DeliveryOutcome::NotDelivered));
+        self.receipts.extend(later);
+        batch.events = Bytes::new();
+        self.retransmit(batch);
+    }
+
+    /// Resends the batch in a new session, because the peer does not recognize the current session.
+    pub(crate) fn reopen(&mut self, batch: EventBatch) {
+        self.is_open = false;
+        self.needs_positions = true;
+        self.to_resend.append(&mut self.out_of_order);
+        self.retransmit(batch);
+    }
+
+    /// Closes the queue because the peer has left or has no subscribers any more.
+    pub(crate) fn close(&mut self) {
+        let receipts = std::mem::take(&mut self.receipts).into_values();
+        receipts.for_each(|receipt| report_outcome(Some(receipt), DeliveryOutcome::Unknown));
+        let events = std::mem::take(&mut self.events).into_iter();
+        events.for_each(|event| report_outcome(event.receipt, DeliveryOutcome::NotDelivered));
+        self.bytes = 0;
+    }
+
+    /// Dequeues events for a batch. The first batch contains all retained events.
+    fn build_batch(&mut self) -> UnencodedBatch {
+        let mut events = Vec::new();
+        let mut length = 0;
+        let mut end = self.session.start.max(self.batched_until);
+        while let Some(QueuedEvent { seq, event, .. }) = self.events.front() {
+            let fits = length + event.len() <= self.max_batch_bytes;
+            if !fits && length > 0 && *seq >= self.session.start {
+                break;
+            }
+            length += event.len();
+            end = end.max(seq + 1);
+            let Some(sent) = self.events.pop_front() else { break };
+            self.bytes -= sent.event.len();
+            if let Some(receipt) = sent.receipt {
+                if !receipt.try_mark_sent() {
+                    // The event was already reported to the publisher as not delivered.
+                    continue;
+                }
+                self.receipts.insert(sent.seq, receipt);
+            }
+            events.push((sent.seq, sent.event));
+        }
+        if self.events.is_empty() {
+            end = end.max(self.lost_until);
+        }
+        self.unacked.push_back((end, events.len()));
+        let first = std::mem::replace(&mut self.batched_until, end);
+        let lost = std::mem::take(&mut self.lost);
+        let SendSession { run, start, type_key, supports_timestamps } = self.session;
+        let opened = (!std::mem::replace(&mut self.has_built_batch, true)).then_some(start);
+        let head = BatchHeader { run, type_key, first, end, lost, opened };
+        self.needs_positions |= lost > 0;
+        UnencodedBatch {
+            head,
+            supports_timestamps,
+            events,
+            encoded: Bytes::new(),
+            needs_positions: self.events.is_empty() && std::mem::take(&mut self.needs_positions),
+            positions: None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nebula_codec::Format;
+
+    use super::*;
+    use crate::features::pubsub::wire::frames::tests::encoded;
+
+    #[test]
+    fn batches_are_larger_while_replies_are_fast() {
+        let session = SendSession { run: 1, start: 0, type_key: None, supports_timestamps: true };
+        let mut queue = PeerQueue::new(session, Vec::new());
+        for seq in 0..100 {
+            queue.push(seq, encoded(Format::Postcard, None, &[], &[7; 10_000]), None);
+        }
+        let events = [1, 1, 3, 1].map(|milliseconds| {
+            let batch = queue.next_batch().unwrap().encode();
+            let BatchHeader { first, end, .. } = batch.head;
+            queue.record_round_trip(Duration::from_millis(milliseconds));
+            queue.on_ack(batch, end);
+            end - first
+        });
+        assert_eq!(events, [3, 9, 9, 3]);
+    }
+}

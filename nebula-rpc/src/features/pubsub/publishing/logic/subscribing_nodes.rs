@@ -1,0 +1,173 @@
+//! The subscribing nodes of each event type, read from the directory.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use macula::directory::{NodeStatus, ServiceRecord, View};
+use macula::identity::NodeId;
+
+use crate::client::reply::NodeRef;
+use crate::features::pubsub::wire::leaf_protocol::RELAYED;
+use crate::wire_keys::{
+    FROM_LEAVES_METADATA, KEY_TYPE_METADATA, ORIGINS_METADATA, TYPE_KEY_METADATA,
+};
+
+/// The name prefix of services that receive events.
+pub(crate) const EVENT_SERVICE_PREFIX: &str = "event:";
+
+/// The [type keys](nebula::codec::type_key) of an event on a node; `None` if values need field
+/// names.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) struct EventTypeKeys {
+    /// The type key of the event.
+    pub(crate) event: Option<u64>,
+    /// The type key of the event's key, combined with the field name.
+    pub(crate) key: Option<u64>,
+}
+
+/// A node with subscribers.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct SubscribingNode {
+    pub(crate) node: NodeRef,
+    pub(crate) type_keys: EventTypeKeys,
+    /// Whether the node runs 0.1.0-beta, which neither advertises its key type nor supports event
+    /// timestamps.
+    pub(crate) is_legacy: bool,
+    /// Whether the node deduplicates republished events.
+    pub(crate) supports_origins: bool,
+    /// The start time of the node's receiving service, in milliseconds since the Unix epoch. A
+    /// restarted service is a new subscriber.
+    pub(crate) started_at_ms: u64,
+}
+
+/// The remote subscribers of one event type, and its queue groups on all nodes.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(crate) struct SubscribingNodes {
+    /// Sorted by id.
+    pub(crate) nodes: Vec<SubscribingNode>,
+    pub(crate) groups: BTreeSet<String>,
+}
+
+impl EventTypeKeys {
+    /// Those of both ends of a hub's relay.
+    pub(crate) const RELAYED: Self = Self { event: Some(RELAYED), key: Some(RELAYED) };
+}
+
+impl SubscribingNode {
+    pub(crate) fn new(node: NodeRef, type_keys: EventTypeKeys, started_at_ms: u64) -> Self {
+        Self { node, type_keys, is_legacy: false, supports_origins: true, started_at_ms }
+    }
+
+    /// Whether events for this subscriber must be encoded with field names.
+    pub(crate) fn needs_field_names(&self, local: EventTypeKeys) -> bool {
+        let has_same_event = local.event.is_some() && self.type_keys.event == local.event;
+        !(has_same_event && (self.is_legacy || self.has_same_key_type(local)))
+    }
+
+    /// Whether the subscriber advertises the same key type.
+    fn has_same_key_type(&self, local: EventTypeKeys) -> bool {
+        local.key.is_some() && self.type_keys.key == local.key
+    }
+
+    /// The type key that both nodes share. This is the event type's, or the key type's if events
+    /// are sent with field names. Without a shared type key, the subscriber cannot compare the
+    /// event keys that it receives.
+    pub(crate) fn shared_type_key(&self, local: EventTypeKeys) -> Option<u64> {
+        if self.needs_field_names(local) {
+            local.key.filter(|_| self.has_same_key_type(local))
+        } else {
+            local.event
+        }
+    }
+}
+
+/// The service name for a queue group's workers.
+pub(crate) fn group_service(service: &str, group: &str) -> String {
+    format!("{service}@{group}")
+}
+
+/// Splits a worker service name into the event's service name and the group name.
+pub(crate) fn split_group_service(service: &str) -> Option<(&str, &str)> {
+    service.split_once('@')
+}
+
+/// Reads the subscribers of one type that accept the events of leaves, including this node.
+pub(crate) fn read_subscribers_of_leaves(view: &View, event_service: &str) -> SubscribingNodes {
+    let mut subscribers = SubscribingNodes::default();
+    let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
+    for record in records.filter(|it| it.status == NodeStatus::Serving) {
+        for service in
+            record.services.iter().filter(|it| it.metadata.get(FROM_LEAVES_METADATA).is_some())
+        {
+            if service.name == event_service {
+                let node = NodeRef { id: record.node, name: record.name.as_str().into() };
+                subscribers.nodes.push(SubscribingNode::new(
+                    node,
+                    EventTypeKeys::RELAYED,
+                    service.started,
+                ));
+            } else if let Some((_, group)) =
+                split_group_service(&service.name).filter(|it| it.0 == event_service)
+            {
+                subscribers.groups.insert(group.to_owned());
+            }
+        }
+    }
+    subscribers.nodes.sort_by_key(|it| it.node.id);
+    subscribers
+}
+
+/// Reads the subscribers of all event types, by service name. `service_filter` restricts the result to one
+/// service.
+pub(crate) fn read_subscribing_nodes(
+    view: &View,
+    this_node: NodeId,
+    service_filter: Option<&str>,
+) -> BTreeMap<String, SubscribingNodes> {
+    let mut all = BTreeMap::<String, SubscribingNodes>::new();
+    let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
+    // While this node drains, its own workers still handle its events.
+    for record in records.filter(|it| it.status == NodeStatus::Serving || it.node == this_node) {
+        for service in
+            record.services.iter().filter(|service| service.name.starts_with(EVENT_SERVICE_PREFIX))
+        {
+            let (name, group) = match split_group_service(&service.name) {
+                Some((name, group)) => (name, Some(group)),
+                None => (&*service.name, None),
+            };
+            if service_filter.is_some_and(|service_filter| service_filter != name) {
+                continue;
+            }
+            let subscribers = all.entry(name.to_owned()).or_default();
+            if let Some(group) = group {
+                subscribers.groups.insert(group.to_owned());
+            } else if record.node != this_node {
+                let read = |key: &str| u64::from_str_radix(service.metadata.get(key)?, 16).ok();
+                let type_keys =
+                    EventTypeKeys { event: read(TYPE_KEY_METADATA), key: read(KEY_TYPE_METADATA) };
+                let node = NodeRef { id: record.node, name: record.name.as_str().into() };
+                let is_legacy = is_legacy_subscriber(service);
+                let started_at_ms = service.started;
+                let supports_origins = supports_origins(service);
+                subscribers.nodes.push(SubscribingNode {
+                    node,
+                    type_keys,
+                    is_legacy,
+                    supports_origins,
+                    started_at_ms,
+                });
+            }
+        }
+    }
+    all.values_mut().for_each(|subscribers| subscribers.nodes.sort_by_key(|other| other.node.id));
+    all
+}
+
+/// Whether a subscriber runs 0.1.0-beta, the only release that omits its key type.
+fn is_legacy_subscriber(service: &ServiceRecord) -> bool {
+    service.metadata.get(KEY_TYPE_METADATA).is_none()
+}
+
+/// Whether a subscriber deduplicates republished events. Releases up to 0.1.0 do not.
+fn supports_origins(service: &ServiceRecord) -> bool {
+    service.metadata.get(ORIGINS_METADATA).is_some()
+}

@@ -1,0 +1,235 @@
+//! The task that sends the events of one type to one subscribing node or feed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use macula::fleet::HUB;
+use macula::identity::NodeId;
+use macula::rpc::RpcError;
+use nebula_util::fnv::method_id;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::logic::peer_queue::{EventBatch, PeerQueue};
+use crate::client::error::CallError;
+use crate::features::pubsub::contract::{BatchReply, EventReceiverClient};
+use crate::features::pubsub::imports::logic::imported_keys::{self, annotate};
+use crate::features::pubsub::imports::logic::positions::Imports;
+use crate::features::pubsub::leaves::logs::send_to_hub;
+use crate::features::pubsub::leaves::permanent_error;
+use crate::features::pubsub::subscribing::gaps::report_before_session;
+use crate::features::pubsub::tools::logic::feeds::ListedFeed;
+use crate::features::pubsub::topic::Topic;
+use crate::features::pubsub::wire::frames::EncodedEvent;
+use crate::node::Node;
+use crate::wire_keys::{ANNOTATED_KEYS_METADATA, POSITIONS_METADATA};
+
+/// Delay before a failed batch is retransmitted.
+const RETRANSMIT_DELAY: Duration = Duration::from_millis(50);
+const DENIED_RETRANSMIT_DELAY: Duration = Duration::from_secs(1);
+
+/// The receiver of a send queue.
+pub(crate) enum Recipient {
+    Node(NodeId),
+    Feed(ListedFeed),
+}
+
+/// Sends events until their queue is closed.
+pub(crate) async fn send_events(
+    topic: Arc<Topic>,
+    node: Node,
+    recipient: Recipient,
+    wake: Arc<Notify>,
+) {
+    let (peer, service) = match &recipient {
+        Recipient::Node(peer) => (*peer, &topic.service),
+        Recipient::Feed(feed) => (feed.node, &feed.service),
+    };
+    let client = match EventReceiverClient::named(&node, service) {
+        Ok(client) => client,
+        Err(error) => {
+            return tracing::error!(
+                target: "nebula::pubsub::transfer",
+                %error,
+                "cannot send events"
+            );
+        }
+    };
+    while matches!(recipient, Recipient::Node(_))
+        && let Some(session) = with_queue(&topic, &recipient, &wake, |it, _| it.session())
+        && let Err(error) = report_before_session(&topic, &node, &client, peer, session).await
+        && !is_permanent_error(&error)
+    {
+        tracing::debug!(target: "nebula::pubsub::transfer", %peer, %error, "cannot report earlier events as missed; retrying");
+        tokio::time::sleep(RETRANSMIT_DELAY).await;
+    }
+    let reports_undecodable = reports_undecodable(&node, peer, service);
+    let annotates_keys =
+        topic.has_keys && advertises(&node, peer, service, ANNOTATED_KEYS_METADATA);
+    let reads_positions = advertises(&node, peer, service, POSITIONS_METADATA);
+    let is_hub = service == HUB;
+    // Not an async closure: with the probed reply types of this client, rustc reports a query cycle
+    // (E0391), but only in optimised builds that are not incremental.
+    let call = |batch: EventBatch, acked_until| {
+        let (node, topic, client) = (&node, &topic, &client);
+        async move {
+            SendResult::Ok(if is_hub {
+                (Box::pin(send_to_hub(node, topic, peer, batch)).await?, Vec::new())
+            } else if reports_undecodable {
+                client.deliver(batch.head, batch.events, acked_until).to(peer).await?
+            } else {
+                (client.receive(batch.head, batch.events).to(peer).await?, Vec::new())
+            })
+        }
+    };
+    let mut calls = FuturesUnordered::new();
+    loop {
+        loop {
+            let next = |queue: &mut PeerQueue, imports: &Imports| {
+                let mut batch = queue.next_batch();
+                if let Some(batch) = batch.as_mut().filter(|_| reads_positions) {
+                    batch.add_positions(imports);
+                }
+                (batch, queue.is_half_empty(), queue.acked_until())
+            };
+            let Some((batch, has_capacity, acked_until)) =
+                with_queue(&topic, &recipient, &wake, next)
+            else {
+                return;
+            };
+            if has_capacity {
+                topic.notify_changed();
+            }
+            let Some(mut batch) = batch else { break };
+            if matches!(recipient, Recipient::Feed(_)) && !is_hub {
+                batch.map_events(|it| it.with_key(&topic.cbor_key(it).unwrap_or_default()));
+            } else if annotates_keys {
+                batch.map_events(|it| annotate(it, &topic.cbor_key(it).unwrap_or_default()));
+            }
+            let batch = batch.encode();
+            calls.push(send(batch.clone(), call(batch, acked_until)));
+        }
+        tokio::select! {
+            Some((batch, reply, elapsed)) = calls.next() => {
+                let apply_reply = |queue: &mut PeerQueue, _: &Imports| match reply {
+                    Ok((BatchReply::Next(next), undecodable)) => {
+                        queue.record_round_trip(elapsed);
+                        queue.fail_undecodable(&undecodable);
+                        queue.on_ack(batch, next);
+                    }
+                    Ok((BatchReply::Reopen, _)) => queue.reopen(batch),
+                    Err(error) if error.is_permanent => queue.abandon(batch),
+                    Err(_) => queue.retransmit(batch),
+                };
+                if with_queue(&topic, &recipient, &wake, apply_reply).is_none() {
+                    return;
+                }
+            }
+            () = wake.notified() => {}
+        }
+    }
+}
+
+impl Topic {
+    /// The key of an event in CBOR, if it can be read. This runs application code.
+    pub(crate) fn cbor_key(&self, event: &EncodedEvent) -> Option<Bytes> {
+        let key = event.key();
+        if self.is_opaque() && !key.is_empty() {
+            return imported_keys::to_cbor(event);
+        }
+        (self.key_to_cbor)(&key).ok()
+    }
+}
+
+/// Whether a subscriber serves `deliver`, which reports undecodable events. Releases up to 0.1.1 do
+/// not.
+fn reports_undecodable(node: &Node, peer: NodeId, service: &str) -> bool {
+    let deliver = method_id(service, "deliver");
+    node.mesh().view().providers(deliver).iter().any(|provider| provider.node == peer)
+}
+
+/// Whether a subscriber has this metadata key. Releases up to 0.1.2 never ask for annotated keys, and
+/// those up to 0.1.3 never for positions.
+fn advertises(node: &Node, peer: NodeId, service: &str, key: &str) -> bool {
+    let Some(record) = node.mesh().record(&peer) else { return false };
+    let service = record.services.iter().find(|it| it.name == service);
+    service.is_some_and(|it| it.metadata.get(key).is_some())
+}
+
+/// Calls `work` with the queue of this task, if it still exists.
+fn with_queue<R>(
+    topic: &Topic,
+    recipient: &Recipient,
+    wake: &Arc<Notify>,
+    work: impl FnOnce(&mut PeerQueue, &Imports) -> R,
+) -> Option<R> {
+    let outbox = &mut *topic.outbox.lock();
+    let (queue, queue_wake) = match recipient {
+        Recipient::Node(peer) => outbox.peers.get_mut(peer).map(|it| (&mut it.queue, &it.wake)),
+        Recipient::Feed(feed) => outbox.feeds.get_mut(&feed.id).map(|it| (&mut it.queue, &it.wake)),
+    }?;
+    Arc::ptr_eq(queue_wake, wake).then(|| work(queue, &outbox.imports))
+}
+
+/// Whether the error is permanent, so that retrying the same message would fail again.
+pub(crate) fn is_permanent_error(error: &CallError) -> bool {
+    matches!(error, CallError::TooLarge { .. } | CallError::Protocol(_) | CallError::Denied(_))
+}
+
+/// The reply, with the sequence numbers of the events that the peer cannot decode.
+type SendResult = Result<(BatchReply, Vec<u64>), SendError>;
+
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+struct SendError {
+    message: String,
+    is_permanent: bool,
+}
+
+impl From<CallError> for SendError {
+    fn from(error: CallError) -> Self {
+        Self { message: error.to_string(), is_permanent: is_permanent_error(&error) }
+    }
+}
+
+impl From<RpcError> for SendError {
+    fn from(error: RpcError) -> Self {
+        let reason = permanent_error(&error);
+        Self {
+            is_permanent: reason.is_some(),
+            message: reason.unwrap_or_else(|| error.to_string()),
+        }
+    }
+}
+
+/// Awaits the call that sends a batch, and returns the batch with the reply and the elapsed time.
+/// After a failure, sleeps before returning.
+async fn send(
+    batch: EventBatch,
+    call: impl Future<Output = SendResult>,
+) -> (EventBatch, SendResult, Duration) {
+    let sent_at = Instant::now();
+    let reply = call.await;
+    let elapsed = sent_at.elapsed();
+    match &reply {
+        Ok((BatchReply::Next(_), _)) => return (batch, reply, elapsed),
+        Ok((BatchReply::Reopen, _)) => {}
+        // An abandoned batch is resent without its events, to report their loss.
+        Err(error) if error.is_permanent && batch.events.is_empty() => {
+            tokio::time::sleep(DENIED_RETRANSMIT_DELAY).await;
+        }
+        Err(error) if error.is_permanent => {
+            tracing::warn!(target: "nebula::pubsub::transfer", %error, "cannot send event batch");
+        }
+        Err(error) => tracing::debug!(
+            target: "nebula::pubsub::transfer",
+            %error,
+            "cannot send event batch; retrying"
+        ),
+    }
+    tokio::time::sleep(RETRANSMIT_DELAY).await;
+    (batch, reply, elapsed)
+}

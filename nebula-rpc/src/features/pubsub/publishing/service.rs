@@ -1,0 +1,208 @@
+//! The service through which subscribing nodes set key filters and fetch retained events.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use macula::identity::NodeId;
+use macula::trust::access::Permission;
+
+use super::logic::subscribing_nodes::split_group_service;
+use crate::client::reply::NodeRef;
+use crate::context::Context;
+use crate::features::pubsub::contract::{EventSource, KeptEvents};
+use crate::features::pubsub::subscribing::gaps;
+use crate::features::pubsub::tools::logic::feeds::read_feeds;
+use crate::features::pubsub::topic::Topic;
+use crate::features::pubsub::topic::logic::outbox::Outbox;
+use crate::features::pubsub::topic::registry::{EventHub, Receivers};
+use crate::features::pubsub::wire::frames;
+use crate::features::pubsub::wire::interest::{FilterUpdate, Interest, KeyFilter};
+use crate::node::Node;
+
+/// The service that subscribing nodes call.
+pub(crate) struct PublisherService {
+    pub(crate) hub: Arc<EventHub>,
+    pub(crate) node: Node,
+}
+
+impl PublisherService {
+    fn topic(&self, service: &str) -> Option<Arc<Topic>> {
+        self.hub.published().into_iter().find(|topic| topic.service == service && !topic.is_relay())
+    }
+}
+
+/// Whether the directory lists the caller's receiving service with a start time of `since` or
+/// later.
+fn is_listed(node: &Node, caller: NodeId, event: &str, since: u64) -> bool {
+    let view = node.mesh().view();
+    let record = view.node(&caller).and_then(|node| node.record.as_deref());
+    let mut services = record.into_iter().flat_map(|record| &record.services);
+    services.any(|service| service.name == event && service.started >= since)
+}
+
+impl EventSource for PublisherService {
+    async fn subscribe(&self, cx: &Context, event: String, update: FilterUpdate) -> bool {
+        let Some(caller) = cx.caller() else { return false };
+        // The receiver of a denied caller would never appear in the view.
+        let mesh = self.node.mesh();
+        let needed = Permission::to_serve(&event, |_| None);
+        if mesh.record(&caller.id).is_some()
+            && needed.is_some_and(|it| mesh.denial(caller.id, it).is_some())
+        {
+            return false;
+        }
+        let mut versions = self.node.mesh().watch_view();
+        // Without a topic, the reply depends on the caller's record, which may not have arrived.
+        let (topic, group) = loop {
+            versions.mark_unchanged();
+            if let Some((event, group)) = split_group_service(&event)
+                && let Some(topic) = self.topic(event)
+            {
+                break (topic, Some(group));
+            }
+            if let Some(topic) = self.topic(&event) {
+                break (topic, None);
+            }
+            if is_listed(&self.node, caller.id, &event, update.since)
+                || versions.changed().await.is_err()
+            {
+                return false;
+            }
+        };
+        // Waits until the queues reflect the caller's record.
+        loop {
+            let changed = topic.changed.notified();
+            if let Some(group) = group {
+                // A new worker is checking whether this node dispatches events to its group.
+                if topic.outbox.lock().groups.get(group).is_some_and(|group| group.has_workers) {
+                    return true;
+                }
+            } else if topic.set_filter(caller.id, &update) {
+                topic.notify_changed();
+                return true;
+            }
+            changed.await;
+        }
+    }
+
+    async fn last_events(
+        &self,
+        cx: &Context,
+        event: String,
+        wanted: Option<Vec<Interest>>,
+    ) -> Option<KeptEvents> {
+        let topic = self.topic(&event)?;
+        let caller = cx.caller()?;
+        self.node.mesh().authorize(caller.id, Permission::Subscribe(topic.info.name)).ok()?;
+        let peer =
+            topic.outbox.lock().peers.get(&caller.id).map(|peer| peer.subscribing_node.clone());
+        let peer = peer.filter(|peer| !peer.is_legacy);
+        let has_different_key_type =
+            peer.as_ref().is_some_and(|peer| peer.shared_type_key(topic.type_keys).is_none());
+        let supports_origins = peer.as_ref().is_some_and(|peer| peer.supports_origins);
+        Some(topic.retained_events(
+            wanted.filter(|_| !has_different_key_type),
+            peer.is_some(),
+            supports_origins,
+        ))
+    }
+
+    async fn count_filtered(&self, cx: &Context, event: String, millis: u64) -> u64 {
+        let age = Duration::from_millis(millis);
+        let count = |topic: Arc<Topic>| gaps::count_filtered(&topic, cx.caller()?.id, age);
+        self.topic(&event).and_then(count).unwrap_or(0)
+    }
+
+    async fn open_feed(&self, id: u64) {
+        let mut versions = self.node.mesh().watch_view();
+        while !read_feeds(&self.node.mesh().view()).iter().any(|feed| feed.id == id) {
+            if versions.changed().await.is_err() {
+                return;
+            }
+        }
+        let receivers = Receivers::read(&self.node, None);
+        for topic in self.hub.published() {
+            receivers.apply(&topic, &self.node);
+            let is_open =
+                |it: &Outbox| it.feeds.get(&id).is_none_or(|it| it.queue.acked_until() > 0);
+            topic.wait_until(is_open).await;
+        }
+    }
+}
+
+impl Topic {
+    pub(crate) async fn wait_until(&self, is_done: impl Fn(&Outbox) -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if is_done(&self.outbox.lock()) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Updates a node's event filter. Returns whether the update was applied or is obsolete.
+    fn set_filter(&self, node: NodeId, update: &FilterUpdate) -> bool {
+        let mut update = update.clone();
+        let mut outbox = self.outbox.lock();
+        let peer = outbox.peers.get_mut(&node);
+        if let Some(peer) = peer.filter(|peer| peer.subscribing_node.started_at_ms >= update.since)
+        {
+            let subscriber = &peer.subscribing_node;
+            let may_mismatch =
+                subscriber.is_legacy && subscriber.type_keys.event != self.type_keys.event;
+            if may_mismatch
+                && self.has_keys
+                && update.only.as_ref().is_some_and(|keys| !keys.is_empty())
+            {
+                self.warn_key_mismatch(&subscriber.node);
+            }
+            if !subscriber.is_legacy && subscriber.shared_type_key(self.type_keys).is_none() {
+                // The subscriber does not know yet that its keys have a different type.
+                update.only = None;
+            }
+            peer.queue.filter.update(update);
+            return true;
+        }
+        outbox.is_closed()
+    }
+
+    /// Warns once that a subscribing node compares keys whose types may differ.
+    fn warn_key_mismatch(&self, node: &NodeRef) {
+        if !self.has_logged_key_mismatch.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                target: "nebula::pubsub::hub",
+                event = self.info.name, %node,
+                "subscriptions with keys may receive events of other keys, or none: the \
+                 subscriber has a different event type and an older nebula release; upgrade \
+                 it, or subscribe there without keys"
+            );
+        }
+    }
+
+    /// The retained events of this node for the wanted keys.
+    pub(crate) fn retained_events(
+        &self,
+        wanted: Option<Vec<Interest>>,
+        supports_timestamps: bool,
+        supports_origins: bool,
+    ) -> KeptEvents {
+        let mut filter = KeyFilter::default();
+        filter.update(FilterUpdate { replaces: true, only: wanted, ..FilterUpdate::default() });
+        let outbox = self.outbox.lock();
+        let (mut events, forgotten) = outbox.retained_events(|key| filter.matches(key));
+        let run = outbox.run();
+        let next = outbox.next_seq();
+        drop(outbox);
+        if !supports_origins {
+            events.iter_mut().for_each(|(_, event)| *event = event.without_cluster());
+        }
+        KeptEvents {
+            run,
+            next,
+            events: frames::write_all(&events, supports_timestamps).into(),
+            forgotten,
+        }
+    }
+}

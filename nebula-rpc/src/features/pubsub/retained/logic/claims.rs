@@ -1,0 +1,172 @@
+//! Write-invalidate protocol among the publishers of a type with `keep_last`.
+//!
+//! Guarantee: once all claims are delivered, every retained event of a key equals its newest one, so
+//! an older value cannot reappear when the newest one's node stops.
+//!
+//! A publisher that starts to retain a key sends a *claim* to the other publishers: the key, and the
+//! time and digest of its event. A receiver drops its older event, and answers a newer one with its
+//! own claim. If the two events are equal, both nodes keep theirs under the later time, and *share*
+//! the key. Further events of a key cost nothing while it is not shared.
+//!
+//! Limits: [`MAX_PENDING`] undelivered claims per publisher. Events are equal if their encodings
+//! are. A claim without a digest equals nothing: one from 0.1.2, or one that a third node forwards,
+//! which cannot know whether the claimant has changed the value since.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use macula::identity::NodeId;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+
+use super::event_times::NewestEventTimes;
+use super::store::RetainedEvents;
+use crate::features::pubsub::wire::frames::EncodedEvent;
+
+const MAX_PENDING: usize = 32_768;
+const MAX_CLAIMS_PER_CALL: usize = 256;
+/// How many departed publishers are recognized when they return.
+const MAX_DEPARTED: usize = 1024;
+
+/// The newest event of a key that a publisher knows.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Claim {
+    pub(crate) key: Bytes,
+    /// Nanoseconds since the Unix epoch.
+    pub(crate) time: u64,
+    /// The digest of the event's body, if the publisher retains it.
+    pub(crate) digest: Option<[u8; 32]>,
+}
+
+pub(crate) fn digest(event: &EncodedEvent) -> [u8; 32] {
+    blake3::hash(&event.body()).into()
+}
+
+/// The claims that this node owes to the other publishers of one event type.
+#[derive(Debug, Default)]
+pub(crate) struct Claims {
+    pub(crate) queues: BTreeMap<NodeId, ClaimQueue>,
+    /// Whether the others send their claims to this node, which they stop doing when it drains.
+    is_listed: bool,
+    /// Forwarded to a publisher that returns from a partition, because the claimant may be gone.
+    received: NewestEventTimes,
+    departed: BTreeSet<NodeId>,
+}
+
+/// The claims that one publisher has not acknowledged.
+#[derive(Debug, Default)]
+pub(crate) struct ClaimQueue {
+    pending: BTreeMap<Bytes, u64>,
+    /// Wakes the task that sends the claims.
+    pub(crate) wake: Arc<Notify>,
+}
+
+impl Claims {
+    /// Sets the publishers that the directory lists. Returns the new ones.
+    pub(crate) fn set_publishers(
+        &mut self,
+        mut listed: BTreeSet<NodeId>,
+        this_node: NodeId,
+        retained: &RetainedEvents,
+    ) -> Vec<(NodeId, Arc<Notify>)> {
+        let was_listed = std::mem::replace(&mut self.is_listed, listed.remove(&this_node));
+        if was_listed && !self.is_listed {
+            // This node can no longer answer the claims that are in flight.
+            for queue in self.queues.values_mut() {
+                retained.times().for_each(|(key, time)| queue.push(&key, time));
+            }
+        }
+        self.queues.retain(|id, _| {
+            let remains = listed.remove(id);
+            if !remains {
+                if self.departed.len() >= MAX_DEPARTED {
+                    self.departed.pop_first();
+                }
+                self.departed.insert(*id);
+            }
+            remains
+        });
+        let open = |id| {
+            let queue = self.queues.entry(id).or_default();
+            retained.times().for_each(|(key, time)| queue.push(&key, time));
+            if self.departed.remove(&id) {
+                self.received.iter().for_each(|(key, time)| queue.push(&key, time));
+            }
+            (id, Arc::clone(&queue.wake))
+        };
+        listed.into_iter().map(open).collect()
+    }
+
+    /// Claims the key of an event that is about to be retained, unless only this node holds the key.
+    pub(crate) fn on_publish(&mut self, event: &EncodedEvent, retained: &RetainedEvents) {
+        let (key, Some(time)) = (event.key(), event.time()) else { return };
+        if !self.is_listed || !retained.is_exclusive(&key) {
+            self.queues.values_mut().for_each(|queue| queue.push(&key, time));
+        }
+    }
+
+    /// Applies the claim of another publisher. Returns whether the two now share its key.
+    pub(crate) fn on_claim(
+        &mut self,
+        from: NodeId,
+        claim: &Claim,
+        retained: &mut RetainedEvents,
+    ) -> bool {
+        let Claim { key, time, .. } = claim;
+        self.received.add(key, *time);
+        let Some(local) = retained.get(key) else { return false };
+        let Some(local_time) = local.time() else { return false };
+        let is_equal = claim.digest.is_some_and(|theirs| theirs == digest(local));
+        if is_equal {
+            retained.share(key, local_time.max(*time));
+        } else if local_time < *time {
+            retained.invalidate(key);
+        }
+        if let Some(queue) = self.queues.get_mut(&from).filter(|_| local_time > *time) {
+            queue.push(key, local_time);
+        }
+        is_equal
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.queues.values().all(|queue| queue.pending.is_empty())
+    }
+}
+
+impl ClaimQueue {
+    fn push(&mut self, key: &[u8], time: u64) {
+        if self.pending.len() < MAX_PENDING {
+            // Copy the key, so that it does not keep the event's buffer alive.
+            let known = self.pending.entry(Bytes::copy_from_slice(key)).or_default();
+            *known = time.max(*known);
+            self.wake.notify_one();
+        }
+    }
+
+    /// Removes the `acknowledged` claims, and returns the next ones to send.
+    pub(crate) fn advance(
+        &mut self,
+        acknowledged: &[Claim],
+        retained: &RetainedEvents,
+    ) -> Vec<Claim> {
+        for Claim { key, time, .. } in acknowledged {
+            if self.pending.get(key).is_some_and(|pending| pending <= time) {
+                self.pending.remove(key);
+            }
+        }
+        let claim = |(key, pending): (&Bytes, &u64)| {
+            // The event may have been replaced since its key was queued.
+            let event = retained.get(key).filter(|event| event.time() >= Some(*pending));
+            let time = event.and_then(EncodedEvent::time).unwrap_or(*pending);
+            Claim { key: key.clone(), time, digest: event.map(digest) }
+        };
+        self.pending.iter().take(MAX_CLAIMS_PER_CALL).map(claim).collect()
+    }
+}
+
+impl Drop for ClaimQueue {
+    fn drop(&mut self) {
+        self.wake.notify_one();
+    }
+}

@@ -1,0 +1,7 @@
+//! Sans-I/O logic of subscribing, without a clock, tasks or a network.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+pub(crate) mod buffer;
+pub(crate) mod sequence;

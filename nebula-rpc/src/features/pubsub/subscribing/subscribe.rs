@@ -1,0 +1,485 @@
+//! Subscribing to events: [`Subscribe`].
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::stream::FuturesUnordered;
+use macula::trust::access::Permission;
+use nebula_codec::Format;
+use nebula_util::discard::Discard as _;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::announce::{PUBLISHER, announce, announce_to, broadcast_record};
+use super::gaps::report_filtered;
+use super::logic::buffer::{BufferedEvent, Missed, MissedReason};
+use super::receiver::start_receiver;
+use super::subscription::Subscription;
+use crate::client::reply::NodeRef;
+use crate::codec;
+use crate::features::pubsub::contract::{EventSourceClient, KeptEvents};
+use crate::features::pubsub::error::SubscribeError;
+use crate::features::pubsub::event::{Event, KeyedEvent, TextKey};
+use crate::features::pubsub::leaves;
+use crate::features::pubsub::topic::Topic;
+use crate::features::pubsub::topic::registry::EventHub;
+use crate::features::pubsub::topic::subscribers::LocalSubscription;
+use crate::features::pubsub::wire::frames;
+use crate::features::pubsub::wire::interest::{Interest, KeySelection};
+use crate::features::pubsub::wire::key_bytes::{
+    MAX_KEY_BYTES, has_deterministic_encoding, key_bytes,
+};
+use crate::features::pubsub::wire::keys::Pattern;
+use crate::features::pubsub::workers::worker::JoinGroup;
+use crate::features::support::key::IntoKey;
+use crate::features::support::{DIRECTORY_TIMEOUT, in_runtime, others_serving, run_in_task, spawn};
+use crate::node::Node;
+
+/// The default buffer capacity of a subscription, in events.
+const DEFAULT_BUFFER_CAPACITY: usize = 1024;
+/// The maximum number of subscriptions to one type of events on a node.
+pub(crate) const MAX_SUBSCRIPTIONS: usize = 65_536;
+/// The maximum number of pattern subscriptions to one event type on a node.
+pub(crate) const MAX_PATTERN_SUBSCRIPTIONS: usize = 1024;
+/// How long a new subscription or worker waits for all publishers to learn of it.
+pub(crate) const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a node keeps receiving events of a type after its last subscription is dropped.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Builder for a subscription: see [`Node::subscribe`](nebula::Node::subscribe). Awaiting it starts
+/// the subscription.
+///
+/// Without a key or a pattern, the subscription receives all events of the type. The typestate
+/// `Keys` records whether such a filter is set.
+///
+/// # Cancel safety
+///
+/// Dropping the future removes the subscription.
+#[must_use = "a subscription does not start until it is awaited: `.await`"]
+pub struct Subscribe<'n, E, Keys = AllKeys> {
+    node: &'n Node,
+    key_selection: Result<KeySelection, SubscribeError>,
+    buffer: usize,
+    is_lossless: bool,
+    excludes_local: bool,
+    kind: PhantomData<fn() -> (E, Keys)>,
+}
+
+/// Marks a [`Subscribe`] without keys and patterns.
+#[derive(Clone, Copy, Debug)]
+pub enum AllKeys {}
+
+/// Marks a [`Subscribe`] with keys or patterns.
+#[derive(Clone, Copy, Debug)]
+pub enum SomeKeys {}
+
+impl<'n, E: Event> Subscribe<'n, E> {
+    pub(crate) fn new(node: &'n Node) -> Self {
+        let key_selection = Ok(KeySelection::Everything);
+        Self {
+            node,
+            key_selection,
+            buffer: DEFAULT_BUFFER_CAPACITY,
+            is_lossless: false,
+            excludes_local: false,
+            kind: PhantomData,
+        }
+    }
+
+    /// Joins a queue group: each event goes to one worker of the group, on any node.
+    ///
+    /// Events avoid a worker that fails far more often than the others.
+    ///
+    /// Call this first. Groups do not support the other options, and the worker fails to start if
+    /// any is set.
+    pub fn group(self, name: impl Into<String>) -> JoinGroup<'n, E> {
+        let has_unsupported_options =
+            self.buffer != DEFAULT_BUFFER_CAPACITY || self.is_lossless || self.excludes_local;
+        JoinGroup::new(self.node, name.into(), has_unsupported_options)
+    }
+}
+
+impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
+    /// Subscribes to events with this key. Can be called multiple times.
+    pub fn key(self, key: impl IntoKey<E::Key>) -> Subscribe<'n, E, SomeKeys>
+    where
+        E: KeyedEvent,
+    {
+        self.add_interest(key.with_key(|key| {
+            let bytes = key_bytes(key)?;
+            if bytes.len() > MAX_KEY_BYTES {
+                return Err(SubscribeError::KeyTooLarge { limit: MAX_KEY_BYTES });
+            }
+            if !has_deterministic_encoding(key) {
+                let key_type = std::any::type_name::<E::Key>();
+                return Err(SubscribeError::UnorderedKey { event: E::INFO.name, key_type });
+            }
+            Ok(Interest::Key(bytes.into()))
+        }))
+    }
+
+    /// Subscribes to events with any of these keys. An empty list matches no event.
+    pub fn keys<K: IntoKey<E::Key>>(
+        self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> Subscribe<'n, E, SomeKeys>
+    where
+        E: KeyedEvent,
+    {
+        keys.into_iter().fold(self.with_keys(), Subscribe::key)
+    }
+
+    /// Subscribes to events whose key matches a [pattern](Pattern), such as `eu.*.orders`. Can be
+    /// called multiple times, and combined with keys.
+    pub fn matching(self, pattern: &str) -> Subscribe<'n, E, SomeKeys>
+    where
+        E: KeyedEvent,
+        E::Key: TextKey,
+    {
+        self.add_interest(match pattern.parse::<Pattern>() {
+            Ok(pattern) if pattern.has_wildcards() => Ok(Interest::Pattern(pattern.to_string())),
+            // All string keys are encoded like a `String`.
+            Ok(pattern) => codec::encode(&pattern.to_string(), Format::Postcard)
+                .map(Interest::Key)
+                .map_err(Into::into),
+            Err(error) => Err(error.into()),
+        })
+    }
+
+    /// Sets the buffer capacity in events. The default is 1024, and 0 is treated as 1.
+    ///
+    /// The buffer is also limited to 4 MiB of encoded events, but the newest event always fits. On
+    /// overflow the oldest events are dropped, and the subscription yields a
+    /// [`Missed`](crate::features::pubsub::Missed). A [`lossless`](Self::lossless) subscription applies backpressure
+    /// at these limits instead, so events that are already in flight may exceed them.
+    pub fn buffer(mut self, events: usize) -> Self {
+        self.buffer = events;
+        self
+    }
+
+    /// Applies backpressure to publishers when the buffer is full, instead of dropping events.
+    ///
+    /// A full buffer blocks every publisher whose events match any of this node's subscriptions to
+    /// this type, and stalls those other subscriptions too.
+    pub fn lossless(mut self) -> Self {
+        self.is_lossless = true;
+        self
+    }
+
+    /// Excludes the events that this node publishes itself.
+    pub fn from_others(mut self) -> Self {
+        self.excludes_local = true;
+        self
+    }
+
+    fn add_interest(
+        self,
+        interest: Result<Interest, SubscribeError>,
+    ) -> Subscribe<'n, E, SomeKeys> {
+        let mut subscribe: Subscribe<'n, E, SomeKeys> = self.with_keys();
+        match (&mut subscribe.key_selection, interest) {
+            (Ok(KeySelection::Only(interests)), Ok(interest)) => drop(interests.insert(interest)),
+            (key_selection @ Ok(_), Err(error)) => *key_selection = Err(error),
+            _ => {}
+        }
+        subscribe
+    }
+
+    /// Switches the typestate to `SomeKeys`.
+    fn with_keys(self) -> Subscribe<'n, E, SomeKeys> {
+        let Self { node, key_selection, buffer, is_lossless, excludes_local, .. } = self;
+        let key_selection = key_selection.map(|key_selection| match key_selection {
+            KeySelection::Everything => KeySelection::Only(Default::default()),
+            only => only,
+        });
+        Subscribe { node, key_selection, buffer, is_lossless, excludes_local, kind: PhantomData }
+    }
+
+    /// Returns a future that resolves the topic by calling `topic`, and subscribes to it.
+    pub(crate) fn subscribe_to(
+        self,
+        topic: impl FnOnce(&Node) -> Result<Arc<Topic>, SubscribeError> + Send + 'static,
+    ) -> BoxFuture<'n, Result<Subscription<E>, SubscribeError>> {
+        let Self { node, key_selection, buffer, is_lossless, excludes_local, .. } = self;
+        Box::pin(in_runtime(node, async move {
+            let topic = topic(node)?;
+            let excluded_node = excludes_local.then_some(node.id());
+            let subscriber =
+                LocalSubscription::new(key_selection?, is_lossless, excluded_node, buffer);
+            let registered = register(node, topic, subscriber, E::INFO.keep_last, excludes_local);
+            Ok(Subscription::new(registered.await?))
+        }))
+    }
+}
+
+/// Adds a subscriber to its topic, and announces it to the publishers.
+// Boxed so that it is compiled once, and not for each type of event.
+pub(crate) fn register(
+    node: &Node,
+    topic: Arc<Topic>,
+    subscriber: LocalSubscription,
+    keep_last: bool,
+    excludes_local: bool,
+) -> BoxFuture<'_, Result<SubscriptionGuard, SubscribeError>> {
+    Box::pin(async move {
+        let authorized = node.mesh().authorize(node.id(), Permission::Subscribe(topic.info.name));
+        authorized.map_err(|denial| SubscribeError::Denied(denial.to_string().into()))?;
+        let hub = EventHub::for_node(node);
+        let mut registration = SubscriptionGuard::new(&topic, node, subscriber)?;
+        if topic.is_via_hub {
+            let task =
+                leaves::subscription::subscribe(node, &topic, &registration.subscriber).await?;
+            registration.leaf_task = Some(task);
+            return Ok(registration);
+        }
+        let started_receiver =
+            run_in_task(node, start_receiver(Arc::clone(&topic), node.clone())).await?;
+        hub.watch_publishers(node);
+        // A node that starts publishing later discovers this node and notifies it.
+        if started_receiver {
+            broadcast_record(node).await;
+        } else {
+            wait_for_directory(node).await;
+        }
+        // Announcements to slower publishers finish in the background.
+        if keep_last {
+            let (retained, unanswered) = registration.fetch_retained_events(excludes_local).await;
+            // A new session begins with the retained events anyway, however late.
+            let is_reported =
+                !started_receiver && node.behavior().reports_unfetched_retained_events;
+            registration.seed_retained(retained, if is_reported { &unanswered } else { &[] });
+        } else {
+            let publishers = others_serving(node, PUBLISHER).into_iter();
+            let announcements = join_all(publishers.map(|it| registration.announce_to(it)));
+            timeout(ANNOUNCE_TIMEOUT, announcements)
+                .await
+                .discard("a late announcement reports its gap");
+            registration.subscriber.skip_past_losses();
+        }
+        topic.timeline.subscribed_at.lock().get_or_insert_with(Instant::now);
+        topic.notify_changed();
+        Ok(registration)
+    })
+}
+
+/// Waits, with a short timeout, for the directory records of all nodes.
+async fn wait_for_directory(node: &Node) {
+    let mut view_changes = node.mesh().watch_view();
+    let complete = async {
+        while !node.mesh().view().is_complete() && view_changes.changed().await.is_ok() {}
+    };
+    timeout(DIRECTORY_TIMEOUT, complete).await.discard("later publishers report their gap");
+}
+
+impl<'n, E: Event, Keys> IntoFuture for Subscribe<'n, E, Keys> {
+    type Output = Result<Subscription<E>, SubscribeError>;
+    type IntoFuture = BoxFuture<'n, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        self.subscribe_to(|node| Ok(EventHub::for_node(node).topic::<E>(node)?))
+    }
+}
+
+impl<E, Keys> fmt::Debug for Subscribe<'_, E, Keys> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Subscribe")
+            .field("buffer", &self.buffer)
+            .field("is_lossless", &self.is_lossless)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A guard that keeps a subscriber registered in its topic.
+pub(crate) struct SubscriptionGuard {
+    pub(crate) topic: Arc<Topic>,
+    pub(crate) subscriber: Arc<LocalSubscription>,
+    node: Node,
+    id: u64,
+    leaf_task: Option<AbortOnDropHandle<()>>,
+}
+
+impl SubscriptionGuard {
+    fn new(
+        topic: &Arc<Topic>,
+        node: &Node,
+        subscriber: LocalSubscription,
+    ) -> Result<Self, SubscribeError> {
+        let subscriber = Arc::new(subscriber);
+        let mut subscribers = topic.subscribers.write();
+        let has_patterns = subscriber.key_selection.has_patterns();
+        if subscribers.len() >= MAX_SUBSCRIPTIONS {
+            return Err(SubscribeError::TooMany { limit: MAX_SUBSCRIPTIONS });
+        }
+        if has_patterns && subscribers.pattern_subscription_count() >= MAX_PATTERN_SUBSCRIPTIONS {
+            return Err(SubscribeError::TooManyPatterns { limit: MAX_PATTERN_SUBSCRIPTIONS });
+        }
+        let id = subscribers.add(&subscriber).ok_or(SubscribeError::NodeStopped)?;
+        drop(subscribers);
+        topic.report_backlog();
+        topic.refresh_cached_flags();
+        Ok(Self { topic: Arc::clone(topic), subscriber, node: node.clone(), id, leaf_task: None })
+    }
+
+    /// Announces the subscription to a publisher. If the caller stops waiting for that, the
+    /// subscription later [reports](super::gaps) what it has missed meanwhile.
+    fn announce_to(&self, publisher: NodeRef) -> oneshot::Receiver<()> {
+        let (done, acknowledged) = oneshot::channel();
+        let topic = Arc::clone(&self.topic);
+        let node = self.node.clone();
+        let subscription = Arc::downgrade(&self.subscriber);
+        let since = Instant::now();
+        let reports_loss = node.behavior().reports_missed_for_keys
+            || self.subscriber.key_selection == KeySelection::Everything;
+        spawn(&self.node, async move {
+            announce_to(Arc::clone(&topic), node.clone(), publisher.id).await;
+            if done.send(()).is_err() && reports_loss && subscription.strong_count() > 0 {
+                report_filtered(&topic, &node, publisher, subscription, since).await;
+            }
+        });
+        acknowledged
+    }
+
+    /// Announces the subscription to each publisher, and fetches its retained events. Also returns
+    /// the publishers that did not reply in time.
+    async fn fetch_retained_events(
+        &self,
+        excludes_local: bool,
+    ) -> (Vec<(NodeRef, KeptEvents)>, Vec<NodeRef>) {
+        let deadline = Instant::now() + ANNOUNCE_TIMEOUT;
+        let client = EventSourceClient::new(&self.node);
+        let fetch = async |publisher: NodeRef| {
+            self.announce_to(publisher.clone()).await.discard("the next call fails too");
+            let has_same_key_type =
+                self.topic.publisher_state(publisher.id).has_same_key_type.load(Ordering::SeqCst);
+            let key_selection =
+                self.subscriber.key_selection.interests().filter(|_| has_same_key_type);
+            let call = client.last_events(self.topic.service.clone(), key_selection);
+            match call.to(publisher.id).no_wait().await {
+                Ok(retained) => {
+                    let needed = Permission::Publish(self.topic.info.name);
+                    let is_allowed =
+                        |_: &_| self.node.mesh().authorize(publisher.id, needed).is_ok();
+                    let retained = retained.filter(is_allowed);
+                    Some((publisher, retained))
+                }
+                Err(error) => {
+                    tracing::debug!(
+                        target: "nebula::pubsub::subscribe",
+                        %error,
+                        "cannot fetch retained events from publisher"
+                    );
+                    None
+                }
+            }
+        };
+        let mut unanswered = others_serving(&self.node, PUBLISHER);
+        let mut fetches = FuturesUnordered::from_iter(unanswered.clone().into_iter().map(fetch));
+        let mut retained_by_publisher = Vec::new();
+        while let Ok(Some(reply)) = timeout_at(deadline, fetches.next()).await {
+            let Some((publisher, retained)) = reply else { continue };
+            unanswered.retain(|it| it.id != publisher.id);
+            retained_by_publisher.extend(retained.map(|retained| (publisher, retained)));
+        }
+        // A publisher that has left took its retained events with it.
+        let remaining = others_serving(&self.node, PUBLISHER);
+        unanswered.retain(|it| remaining.contains(it));
+        if self.topic.is_published() && !excludes_local {
+            let retained =
+                self.topic.retained_events(self.subscriber.key_selection.interests(), true, true);
+            retained_by_publisher.push((NodeRef::clone(&self.topic.this_node), retained));
+        }
+        (retained_by_publisher, unanswered)
+    }
+
+    /// Seeds the subscription with the newest retained event of each key across all publishers.
+    fn seed_retained(
+        &self,
+        retained_by_publisher: Vec<(NodeRef, KeptEvents)>,
+        unanswered: &[NodeRef],
+    ) {
+        let mut start_positions = BTreeMap::new();
+        let mut evictions = Vec::new();
+        let mut retained_events = Vec::new();
+        let mut newest = BTreeMap::new();
+        for (publisher, retained) in retained_by_publisher {
+            let publisher = Arc::new(publisher);
+            start_positions.insert(publisher.id, (retained.run, retained.next));
+            if retained.forgotten > 0 {
+                evictions.push(Missed::new(&publisher, retained.forgotten, MissedReason::NotKept));
+            }
+            // Keeps a node's events in sequence number order, even if it published several
+            // concurrently, or an earlier one has the time of another publisher's equal event.
+            let mut latest = 0;
+            for frame in frames::read(&retained.events).unwrap_or_default() {
+                latest = frame.time.max(latest);
+                let log = &self.topic.dropped_fields;
+                let Ok(event) = (self.topic.decode)(frame.body, frame.format, log) else {
+                    continue;
+                };
+                let key = (self.topic.encoded_key)(&event)
+                    .filter(|key| self.subscriber.key_selection.matches(key));
+                let Some(key) = key else { continue };
+                let time = (frame.time, publisher.id);
+                let known = newest.entry(key.clone()).or_insert(time);
+                *known = time.max(*known);
+                let bytes = frame.key.len() + frame.body.len();
+                let publisher = Arc::clone(&publisher);
+                let seq = frame.seq;
+                let trace = frame.trace.map(Box::new);
+                let cluster = frame.cluster.map(Arc::from);
+                let event = BufferedEvent { publisher, seq, event, trace, cluster, bytes };
+                retained_events.push((time, latest, key, event));
+            }
+        }
+        for (key, (time, _)) in newest.iter().filter(|(_, (time, _))| *time > 0) {
+            self.topic.newest_event_times.lock().add(key, *time);
+        }
+        // Nodes of 0.1.0-beta do not send publish times.
+        retained_events.retain(|(time, _, key, _)| time.0 == 0 || newest.get(key) == Some(time));
+        retained_events.sort_by_key(|((_, publisher), order, ..)| (*order, *publisher));
+        let retained_events =
+            retained_events.into_iter().map(|((time, _), _, _, event)| (time, event)).collect();
+        let forgotten = evictions.iter().map(|missed| missed.count).sum();
+        self.topic.metrics.missed(MissedReason::NotKept, forgotten);
+        self.topic.metrics.missed(MissedReason::NotFetched, unanswered.len() as u64);
+        evictions.extend(unanswered.iter().map(|it| Missed::new(it, 1, MissedReason::NotFetched)));
+        self.subscriber.seed_retained(start_positions, retained_events, evictions);
+    }
+}
+
+impl Drop for SubscriptionGuard {
+    fn drop(&mut self) {
+        let mut subscribers = self.topic.subscribers.write();
+        let narrows_filter = subscribers.remove(self.id);
+        let is_last = subscribers.len() == 0;
+        drop(subscribers);
+        self.topic.refresh_cached_flags();
+        // Publishers may have been blocked on this subscription.
+        self.topic.notify_changed();
+        let topic = Arc::clone(&self.topic);
+        let node = self.node.clone();
+        // Publishers detect a departing node on their own.
+        if (narrows_filter || is_last) && !node.mesh().is_draining() && !topic.is_via_hub {
+            let epoch = topic.idle_epoch.fetch_add(u64::from(is_last), Ordering::SeqCst) + 1;
+            spawn(&self.node, async move {
+                announce(&topic, &node).await;
+                if is_last {
+                    // Strong references would keep the port of a stopped node open meanwhile.
+                    let idle = Arc::downgrade(&topic);
+                    drop((topic, node));
+                    sleep(IDLE_TIMEOUT).await;
+                    if let Some(topic) = idle.upgrade() {
+                        topic.stop_receiver_if_unused(epoch).await;
+                    }
+                }
+            });
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! The receiving side of a [feed](super::logic::feeds).
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use macula::directory::FEED_EVENT_METADATA;
+use macula::identity::NodeId;
+use macula::sync::Mutex;
+use tokio::sync::mpsc;
+
+use super::json::to_json;
+use super::logic::feeds::{FEED_PREFIX, loss_marker_count};
+use crate::cluster::instances::ServiceInstance;
+use crate::context::Context;
+use crate::features::pubsub::contract::{BatchReply, EventReceiver, EventSourceClient};
+use crate::features::pubsub::imports::logic::positions::ImportPosition;
+use crate::features::pubsub::publishing::logic::peer_queue::{BatchHeader, EventBatch};
+use crate::features::pubsub::subscribing::announce::{PUBLISHER, broadcast_record};
+use crate::features::pubsub::subscribing::logic::sequence::{BatchSequencer, OrderedBatch};
+use crate::features::pubsub::subscribing::subscribe::ANNOUNCE_TIMEOUT;
+use crate::features::pubsub::wire::frames::{self, EventFrame};
+use crate::node::Node;
+use crate::service::instance::{Service, ServiceError, ServiceHandle};
+use crate::wire_keys::{FEED_ID_METADATA, POSITIONS_METADATA};
+
+/// The number of sessions at which those of departed publishers are forgotten.
+const MAX_SESSIONS: usize = 8192;
+
+/// An item of an [`EventFeed`](crate::bridging::EventFeed). Keys and events are JSON.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[doc(hidden)]
+pub enum FeedItem {
+    /// The publishers know of the feed, and the preceding items include their retained events.
+    Subscribed,
+    Event {
+        key: Option<String>,
+        json: String,
+        /// Set if the type has `keep_last`.
+        published: Option<SystemTime>,
+        /// Whether this may be a retained event, which the reader has seen or seen replaced.
+        is_replay: bool,
+    },
+    /// Events were lost. Their key and their number may be unknown.
+    Missed { key: Option<String>, count: Option<u64> },
+}
+
+/// Whether a publisher sends its events to feeds. Releases up to 0.1.1 do not.
+pub(crate) fn supports_feeds(publisher: &ServiceInstance) -> bool {
+    publisher.method("open_feed").is_some()
+}
+
+/// Starts a feed of the events with this name, and waits briefly until the publishers know of it.
+pub(crate) async fn subscribe(
+    node: &Node,
+    event: &str,
+    items: &mpsc::Sender<Vec<FeedItem>>,
+) -> Result<ServiceHandle, ServiceError> {
+    let id = rand::random();
+    // Names are reused, because each stays allocated on all publishers.
+    let mut index = 0_u32;
+    let service = loop {
+        let sessions = Mutex::default();
+        let feed = FeedService { id, node: node.clone(), items: items.downgrade(), sessions };
+        let feed = Service::new(feed).name(format!("{FEED_PREFIX}{index}"));
+        let feed =
+            feed.metadata(FEED_EVENT_METADATA, event).metadata(FEED_ID_METADATA, format!("{id:x}"));
+        match node.serve(feed.metadata(POSITIONS_METADATA, "1")).await {
+            Err(ServiceError::NameTaken(_)) => index += 1,
+            served => break served?,
+        }
+    };
+    broadcast_record(node).await;
+    let client = EventSourceClient::new(node);
+    let open = async |publisher: NodeId| {
+        let call = client.open_feed(id).to(publisher).no_wait().timeout(ANNOUNCE_TIMEOUT);
+        if let Err(error) = call.await {
+            // The publisher finds the feed in the directory later, which reports the gap.
+            tracing::debug!(target: "nebula::pubsub::announce", %error, "cannot announce feed");
+        }
+    };
+    let mut publishers = node.cluster().instances(PUBLISHER);
+    publishers.retain(supports_feeds);
+    join_all(publishers.into_iter().map(|publisher| open(publisher.node))).await;
+    Ok(service)
+}
+
+struct FeedService {
+    id: u64,
+    node: Node,
+    items: mpsc::WeakSender<Vec<FeedItem>>,
+    sessions: Mutex<Sessions>,
+}
+
+#[derive(Default)]
+struct Sessions {
+    /// By publisher and run. Each version of the event type has its own run. The number counts the
+    /// reported losses that no gap in imported events has matched.
+    sequencers: BTreeMap<(NodeId, u64), (BatchSequencer, u64)>,
+    import_position: ImportPosition,
+}
+
+impl EventReceiver for FeedService {
+    async fn subscribed_for(&self, _cx: &Context, _run: u64) -> Option<u64> {
+        None
+    }
+
+    async fn receive(&self, cx: &Context, head: BatchHeader, events: Bytes) -> BatchReply {
+        let Some(caller) = cx.caller() else { return BatchReply::Reopen };
+        let next = self.accept(caller.id, EventBatch { head, events }).await;
+        next.map_or(BatchReply::Reopen, BatchReply::Next)
+    }
+
+    async fn deliver(
+        &self,
+        cx: &Context,
+        head: BatchHeader,
+        events: Bytes,
+        _confirmed: u64,
+    ) -> (BatchReply, Vec<u64>) {
+        (self.receive(cx, head, events).await, Vec::new())
+    }
+}
+
+impl FeedService {
+    /// Returns the next expected sequence number, or `None` if the batch is rejected.
+    async fn accept(&self, publisher: NodeId, batch: EventBatch) -> Option<u64> {
+        // An earlier feed with this service name may have had other events.
+        let items = self.items.upgrade().filter(|_| batch.head.type_key == Some(self.id))?;
+        // Reserved first, so that a cancelled call cannot lose an accepted batch.
+        let permit = items.reserve().await.ok()?;
+        let mut sessions = self.sessions.lock();
+        let session = (publisher, batch.head.run);
+        let sequencers = &mut sessions.sequencers;
+        if sequencers.len() >= MAX_SESSIONS && !sequencers.contains_key(&session) {
+            let view = self.node.mesh().view();
+            sequencers.retain(|(id, _), _| *id != publisher && view.node(id).is_some());
+        }
+        let (next, accepted) = sessions.accept(session, &batch)?;
+        permit.send(accepted);
+        Some(next)
+    }
+}
+
+impl Sessions {
+    fn accept(&mut self, id: (NodeId, u64), batch: &EventBatch) -> Option<(u64, Vec<FeedItem>)> {
+        let count = |range: Range<u64>| {
+            let (frames, _) = frames::read_with_positions(&batch.events).unwrap_or_default();
+            frames.iter().filter(|frame| range.contains(&frame.seq)).count() as u64
+        };
+        let (sequencer, reported) = self.sequencers.entry(id).or_default();
+        let initial_session_start = batch.head.opened.filter(|_| sequencer.next() == 0);
+        let ordered = sequencer.accept(batch.clone(), count).ok()?;
+        let next = sequencer.next();
+        // A publisher that started during a partition has published without knowing of the feed.
+        let unseen =
+            initial_session_start.map_or(0, |start| start.saturating_sub(1 + count(0..start)));
+        let mut items = Vec::from_iter(missed_item(unseen));
+        *reported = reported.saturating_add(unseen);
+        let position = &mut self.import_position;
+        for OrderedBatch { missed, batch, first_new_seq } in &ordered {
+            let missed = missed.saturating_add(batch.head.lost);
+            let Some((mut frames, positions)) = frames::read_with_positions(&batch.events) else {
+                items.extend(missed_item(missed));
+                items.push(FeedItem::Missed { key: None, count: None });
+                continue;
+            };
+            frames.retain(|frame| frame.seq >= *first_new_seq);
+            let losses = frames.iter().filter_map(loss_marker_count).chain([missed]);
+            *reported = losses.fold(*reported, u64::saturating_add);
+            let gaps = position.count_gaps(&frames, positions, reported);
+            items.extend(missed_item(missed.saturating_add(gaps)));
+            let new = frames.iter().filter(|frame| position.is_new(frame));
+            items.extend(new.map(|frame| to_feed_item(frame, batch.head.opened)));
+        }
+        Some((next, items))
+    }
+}
+
+/// Reports lost events of unknown keys, if there are any.
+pub(crate) fn missed_item(count: u64) -> Option<FeedItem> {
+    (count > 0).then_some(FeedItem::Missed { key: None, count: Some(count) })
+}
+
+fn to_feed_item(frame: &EventFrame<'_>, session_start: Option<u64>) -> FeedItem {
+    let key = to_json(frame.key).ok();
+    if let count @ Some(_) = loss_marker_count(frame) {
+        return FeedItem::Missed { key, count };
+    }
+    let Ok(json) = to_json(frame.body) else { return FeedItem::Missed { key, count: Some(1) } };
+    let published = SystemTime::UNIX_EPOCH.checked_add(Duration::from_nanos(frame.time));
+    let is_replay = session_start.is_some_and(|start| frame.seq < start)
+        || frame.origin.is_some_and(|origin| origin.is_retained);
+    FeedItem::Event { key, json, published: published.filter(|_| frame.time > 0), is_replay }
+}

@@ -1,0 +1,74 @@
+//! The events of a gateway: a [feed](super::feed), with taps where that is impossible.
+
+use tokio::sync::mpsc;
+
+use super::feed::{FeedItem, missed_item, subscribe, supports_feeds};
+use super::watch::{EventWatch, TapItem, WatchedEvent, log_denial};
+use crate::features::support::spawn;
+use crate::node::Node;
+use crate::node::report::WantedEvents;
+use crate::service::instance::ServiceError;
+
+/// The batches that wait for the reader. Further events stay in the publishers' queues.
+const BUFFERED_BATCHES: usize = 4;
+
+/// A subscription to all events with one name, as JSON. Dropping it unsubscribes. Not a stable API.
+#[doc(hidden)]
+pub type EventFeed = mpsc::Receiver<Vec<FeedItem>>;
+
+/// Starts a feed, which closes when the node stops. Not a stable API.
+///
+/// Publishers up to 0.1.1 are tapped instead, as are all publishers if the node cannot serve.
+#[doc(hidden)]
+pub fn event_feed(node: &Node, name: &str) -> EventFeed {
+    let (items, feed) = mpsc::channel(BUFFERED_BATCHES);
+    spawn(node, run(node.clone(), name.to_owned(), items));
+    feed
+}
+
+async fn run(node: Node, name: String, items: mpsc::Sender<Vec<FeedItem>>) {
+    let service = match subscribe(&node, &name, &items).await {
+        Ok(service) => Some(service),
+        Err(ServiceError::NodeStopped | ServiceError::Denied(_)) => return,
+        Err(error) => {
+            tracing::warn!(
+                target: "nebula::diagnostics::event_watch",
+                event = name,
+                %error,
+                "cannot subscribe to events; tapping them instead, which may lose some"
+            );
+            None
+        }
+    };
+    let filter = WantedEvents { name, key: None, replays_retained: true };
+    let EventWatch(mut taps) = match service {
+        Some(_) => EventWatch::with_publishers(&node, filter, |it| !supports_feeds(it)),
+        None => EventWatch::with_publishers(&node, filter, |_| true),
+    };
+    let mut next = Some(vec![FeedItem::Subscribed]);
+    while let Some(batch) = next
+        && items.send(batch).await.is_ok()
+    {
+        next = tokio::select! {
+            tapped = taps.recv() => tapped.map(to_items),
+            () = items.closed() => None,
+        };
+    }
+    drop(items);
+    if let Some(service) = service.filter(|_| !node.has_stopped())
+        && let Err(error) = service.stop().await
+    {
+        tracing::debug!(target: "nebula::diagnostics::event_watch", %error, "cannot stop feed");
+    }
+}
+
+fn to_items(tapped: TapItem) -> Vec<FeedItem> {
+    if let TapItem::Denied(error) = &tapped {
+        log_denial(error);
+    }
+    let TapItem::Event(WatchedEvent { key, json, published, missed, .. }) = tapped else {
+        return vec![FeedItem::Missed { key: None, count: None }];
+    };
+    let event = FeedItem::Event { key: Some(key.to_string()), json, published, is_replay: true };
+    missed_item(missed).into_iter().chain([event]).collect()
+}

@@ -1,0 +1,170 @@
+//! The publisher's side of feeds: subscriptions by name, for gateways that lack the event type.
+//!
+//! A feed uses the sessions and batches of other subscriptions, but gets all versions and all keys,
+//! both keys and bodies in CBOR. Its queue serves many clients, so on overflow it applies *longest
+//! queue drop*: the keys with the largest backlog lose their events, and a marker counts them.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use macula::directory::{FEED_EVENT_METADATA, NodeStatus, View};
+use macula::fleet::{HUB, is_hub};
+use macula::identity::NodeId;
+use nebula_codec::Format;
+use nebula_util::fnv::fnv1a;
+use tokio::sync::Notify;
+
+use crate::features::pubsub::publishing::logic::peer_queue::{
+    MAX_BYTES, MAX_EVENTS, PeerQueue, QueuedEvent,
+};
+use crate::features::pubsub::wire::frames::{EncodedEvent, EventFrame};
+use crate::wire_keys::FEED_ID_METADATA;
+
+/// The name prefix of the services that receive the events of a feed.
+pub(crate) const FEED_PREFIX: &str = "nebula.feed.";
+
+/// A feed that the directory lists.
+#[derive(Clone, Debug)]
+pub(crate) struct ListedFeed {
+    pub(crate) id: u64,
+    pub(crate) node: NodeId,
+    pub(crate) service: String,
+    pub(crate) event: String,
+}
+
+/// The feeds of all nodes, including this node.
+pub(crate) fn read_feeds(view: &View) -> Vec<ListedFeed> {
+    let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
+    let feeds = records.filter(|record| record.status == NodeStatus::Serving).flat_map(|record| {
+        let services = record.services.iter().filter(|it| it.name.starts_with(FEED_PREFIX));
+        services.filter_map(|service| {
+            Some(ListedFeed {
+                id: u64::from_str_radix(service.metadata.get(FEED_ID_METADATA)?, 16).ok()?,
+                node: record.node,
+                service: service.name.clone(),
+                event: service.metadata.get(FEED_EVENT_METADATA)?.to_owned(),
+            })
+        })
+    });
+    feeds.collect()
+}
+
+/// Each hub is a feed of all event types with `to_leaves`.
+pub(crate) fn read_hubs(view: &View) -> Vec<ListedFeed> {
+    let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
+    let feeds = records.filter(|record| is_hub(record)).filter_map(|record| {
+        let service = record.services.iter().find(|it| it.name == HUB)?;
+        let id = fnv1a(service.started, record.node.as_bytes());
+        Some(ListedFeed { id, node: record.node, service: HUB.to_owned(), event: String::new() })
+    });
+    feeds.collect()
+}
+
+/// The send queue for one event type and one feed.
+#[derive(Debug)]
+pub(crate) struct FeedQueue {
+    pub(crate) queue: PeerQueue,
+    /// Wakes the task that sends the events.
+    pub(crate) wake: Arc<Notify>,
+}
+
+impl FeedQueue {
+    /// Appends an event. Returns how many older ones were dropped to make room.
+    pub(crate) fn push(&mut self, seq: u64, event: &EncodedEvent) -> u64 {
+        let shed = if self.queue.has_capacity(event.len()) { 0 } else { self.queue.shed(shed) };
+        let dropped = shed + self.queue.push(seq, event.clone(), None);
+        if self.queue.has_batch() {
+            self.wake.notify_one();
+        }
+        dropped
+    }
+}
+
+impl Drop for FeedQueue {
+    fn drop(&mut self) {
+        self.wake.notify_one();
+    }
+}
+
+/// The number of lost events that a frame stands for, if it is a marker. Only markers are not CBOR.
+pub(crate) fn loss_marker_count(frame: &EventFrame<'_>) -> Option<u64> {
+    let count = frame.body.try_into().ok().filter(|_| frame.format == Format::Postcard);
+    count.map(u64::from_be_bytes)
+}
+
+fn marker(key: &[u8], count: u64) -> EncodedEvent {
+    let write = |out: &mut Vec<u8>, bytes: &[u8]| {
+        out.extend_from_slice(bytes);
+        Ok::<_, Infallible>(())
+    };
+    let body = |out: &mut Vec<u8>| write(out, &count.to_be_bytes());
+    let Ok(marker) = EncodedEvent::encode(Format::Postcard, None, 0, |out| write(out, key), body);
+    marker
+}
+
+/// The share of a queue's capacity that an event takes, in bytes.
+fn cost(queued: &QueuedEvent) -> usize {
+    queued.event.len().max(MAX_BYTES / MAX_EVENTS)
+}
+
+fn queued_loss_count(queued: &QueuedEvent) -> Option<u64> {
+    loss_marker_count(&queued.event.frame()?)
+}
+
+#[derive(Default)]
+struct KeyBacklog {
+    entries: usize,
+    cost: usize,
+    lost: u64,
+}
+
+/// Frees at least a third of a full queue, so that the amortized cost per event is low. Returns the
+/// number of dropped events, and the number of lost events that no marker reports.
+fn shed(events: &mut VecDeque<QueuedEvent>) -> (u64, u64) {
+    let count_events =
+        |all: &VecDeque<_>| all.iter().filter(|it| queued_loss_count(it).is_none()).count();
+    let before = count_events(events);
+    let mut longest = longest_backlogs(events);
+    // A key keeps its newest event, and the entry before it becomes the marker.
+    events.retain_mut(|queued| {
+        let key = queued.event.key();
+        let Some(backlog) = longest.get_mut(&key) else { return true };
+        backlog.entries -= 1;
+        backlog.lost += queued_loss_count(queued).unwrap_or(1);
+        if backlog.entries == 1 {
+            queued.event = marker(&key, backlog.lost);
+        }
+        backlog.entries <= 1
+    });
+    // The backlog may be spread over so many keys that none of them is long.
+    let mut total: usize = events.iter().map(cost).sum();
+    let mut unmarked = 0;
+    while total > MAX_BYTES / 3 * 2
+        && let Some(oldest) = events.pop_front()
+    {
+        total -= cost(&oldest);
+        unmarked += queued_loss_count(&oldest).unwrap_or(1);
+    }
+    ((before - count_events(events)) as u64, unmarked)
+}
+
+/// The largest backlogs, which together take half of the capacity.
+fn longest_backlogs(events: &VecDeque<QueuedEvent>) -> BTreeMap<Bytes, KeyBacklog> {
+    let mut backlogs = BTreeMap::<Bytes, KeyBacklog>::new();
+    for queued in events {
+        let backlog = backlogs.entry(queued.event.key()).or_default();
+        backlog.entries += 1;
+        backlog.cost += cost(queued);
+    }
+    let mut backlogs = Vec::from_iter(backlogs);
+    backlogs.sort_by_key(|(_, backlog)| Reverse(backlog.cost));
+    let mut taken = 0;
+    let longest = backlogs.into_iter().take_while(|(_, backlog)| {
+        taken += backlog.cost;
+        taken - backlog.cost < MAX_BYTES / 2
+    });
+    longest.collect()
+}

@@ -1,0 +1,186 @@
+//! Event taps, which give operators a copy of the events that this node publishes.
+//!
+//! A tap is not a subscriber: publishers neither wait for it nor count it, and a slow tap misses
+//! events.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use nebula_codec::Format;
+use tokio::sync::mpsc;
+
+use crate::codec;
+use crate::features::pubsub::topic::Topic;
+use crate::features::pubsub::topic::registry::EventHub;
+use crate::features::pubsub::wire::frames::EncodedEvent;
+use crate::features::pubsub::wire::keys::Pattern;
+use crate::features::pubsub::wire::leaf_protocol::LeafOrigin;
+use crate::node::Node;
+use crate::node::report::WantedEvents;
+
+/// The buffer capacity of a tap, in events.
+const BUFFER_CAPACITY: usize = 256;
+
+/// The sending half of a tap, held by a topic.
+#[derive(Clone, Debug)]
+pub(crate) struct TapSender {
+    /// The index of the topic in the tap's topic list.
+    topic: usize,
+    events: mpsc::Sender<(usize, EncodedEvent)>,
+    missed: Arc<AtomicU64>,
+}
+
+impl TapSender {
+    /// Sends a copy, unless the tap is full.
+    pub(crate) fn send(&self, event: &EncodedEvent) {
+        if self.events.try_send((self.topic, event.clone())).is_err() {
+            self.missed.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.events.is_closed()
+    }
+}
+
+/// Copies of the events with one name, in all its versions.
+pub(crate) struct EventTap {
+    hub: Arc<EventHub>,
+    wanted: WantedEvents,
+    topics: Vec<Arc<Topic>>,
+    sender: TapSender,
+    events: mpsc::Receiver<(usize, EncodedEvent)>,
+    /// The retained events, if requested.
+    retained: Option<VecDeque<(usize, EncodedEvent)>>,
+}
+
+/// A copy of an event.
+pub(crate) struct EventCopy {
+    /// The key in CBOR.
+    pub(crate) key: Bytes,
+    /// The event in CBOR.
+    pub(crate) body: Bytes,
+    /// The number of events that were dropped since the last one.
+    pub(crate) missed: u64,
+    /// The publish time in nanoseconds since the Unix epoch, if the event type has `keep_last`.
+    pub(crate) time: Option<u64>,
+}
+
+impl EventTap {
+    /// Begins to copy events.
+    pub(crate) fn new(node: &Node, wanted: WantedEvents) -> Self {
+        let (events, receiver) = mpsc::channel(BUFFER_CAPACITY);
+        let sender = TapSender { topic: 0, events, missed: Arc::default() };
+        let hub = EventHub::for_node(node);
+        let topics = Vec::new();
+        let retained = wanted.replays_retained.then(VecDeque::new);
+        let mut tap = Self { hub, wanted, topics, sender, events: receiver, retained };
+        tap.attach_to_new_types();
+        tap
+    }
+
+    /// Attaches to newly registered event types with this name. Their first event may still be
+    /// waiting for its receivers.
+    pub(crate) fn attach_to_new_types(&mut self) {
+        for topic in self.hub.topics_where(|topic| topic.info.name == self.wanted.name) {
+            if !self.topics.iter().any(|known| Arc::ptr_eq(known, &topic)) {
+                let index = self.topics.len();
+                let mut outbox = topic.outbox.lock();
+                if let Some(retained) = &mut self.retained {
+                    let events = outbox.retained_for_taps();
+                    retained.extend(events.into_iter().map(|(_, event)| (index, event)));
+                }
+                outbox.add_tap(TapSender { topic: index, ..self.sender.clone() });
+                drop(outbox);
+                topic.refresh_cached_flags();
+                self.topics.push(topic);
+            }
+        }
+    }
+
+    /// The next event.
+    pub(crate) async fn next(&mut self) -> EventCopy {
+        loop {
+            let retained = self.retained.as_mut().and_then(VecDeque::pop_front);
+            let (topic, event) = match retained {
+                Some(retained) => retained,
+                // The tap holds a sender itself, so the channel never closes.
+                None => match self.events.recv().await {
+                    Some(event) => event,
+                    None => std::future::pending().await,
+                },
+            };
+            let Some(topic) = self.topics.get(topic) else { continue };
+            let key = event.key();
+            // A hub cannot decode the real key.
+            let leaf = topic.is_relay().then(|| LeafOrigin::read(&key)).flatten();
+            let key = leaf
+                .map_or_else(
+                    || topic.cbor_key(&event),
+                    |leaf| codec::encode(&leaf.name.to_owned(), Format::Cbor).ok(),
+                )
+                .unwrap_or_default();
+            if self.wanted.key.as_deref().is_none_or(|wanted| key_matches(&key, wanted)) {
+                let missed = self.sender.missed.swap(0, Ordering::Relaxed);
+                return EventCopy { key, body: event.body(), missed, time: event.time() };
+            }
+        }
+    }
+}
+
+/// Whether a CBOR key matches `wanted`, which may be a literal string, a pattern or an integer.
+pub(crate) fn key_matches(key: &[u8], wanted: &str) -> bool {
+    if let Ok(key) = codec::decode::<String>(key, Format::Cbor) {
+        return key == wanted
+            || wanted.parse::<Pattern>().is_ok_and(|pattern| pattern.matches(&key));
+    }
+    let number = codec::decode::<i128>(key, Format::Cbor);
+    number.is_ok_and(|key| wanted.trim().parse() == Ok(key))
+}
+
+impl Drop for EventTap {
+    fn drop(&mut self) {
+        self.events.close();
+        for topic in &self.topics {
+            topic.outbox.lock().remove_closed_taps();
+            topic.refresh_cached_flags();
+        }
+    }
+}
+
+/// The name, version and event count of each event type that this node has published.
+pub(crate) fn published_events(node: &Node) -> Vec<(&'static str, u32, u64)> {
+    let topics = EventHub::for_node(node).published().into_iter();
+    topics
+        .map(|topic| (topic.info.name, topic.info.version, topic.outbox.lock().published()))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_matches_by_string_pattern_or_number() {
+        let text = codec::encode(&"sensors.kitchen".to_owned(), Format::Cbor).unwrap();
+        for (wanted, is_meant) in [
+            ("sensors.kitchen", true),
+            ("sensors.*", true),
+            ("#", true),
+            ("sensors", false),
+            ("", false),
+        ] {
+            assert_eq!(key_matches(&text, wanted), is_meant, "{wanted}");
+        }
+        let number = codec::encode(&42_u8, Format::Cbor).unwrap();
+        assert!(
+            key_matches(&number, "42") && !key_matches(&number, "4") && !key_matches(&number, "#")
+        );
+        let negative = codec::encode(&-7_i64, Format::Cbor).unwrap();
+        assert!(key_matches(&negative, "-7"));
+        let none = codec::encode(&(), Format::Cbor).unwrap();
+        assert!(!key_matches(&none, "0") && !key_matches(b"", "0"));
+    }
+}

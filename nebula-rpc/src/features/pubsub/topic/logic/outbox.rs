@@ -1,0 +1,542 @@
+//! Fan-out of this node's outgoing events of one type.
+//!
+//! Each event gets a sequence number and is queued for each interested node and group. All
+//! subscribers see the events in sequence number order.
+
+mod republish;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use macula::identity::NodeId;
+use tokio::sync::Notify;
+
+pub use self::republish::Delivery;
+use super::pacing::ReceiverState;
+use crate::client::reply::NodeRef;
+use crate::features::pubsub::groups::logic::queue::{GroupJob, JobQueue};
+use crate::features::pubsub::imports::logic::positions::Imports;
+use crate::features::pubsub::leaves::logic::reader::SortedKey;
+use crate::features::pubsub::leaves::logic::run_log::RunLog;
+use crate::features::pubsub::outcomes::logic::receipt::{Receipt, ReceiptSender, receipt};
+use crate::features::pubsub::publishing::logic::peer_queue::{PeerQueue, SendSession};
+use crate::features::pubsub::publishing::logic::subscribing_nodes::{
+    EventTypeKeys, SubscribingNode, SubscribingNodes,
+};
+use crate::features::pubsub::retained::logic::claims::{Claim, Claims, digest};
+use crate::features::pubsub::retained::logic::store::RetainedEvents;
+use crate::features::pubsub::tools::logic::feeds::{FeedQueue, ListedFeed};
+use crate::features::pubsub::tools::tap::TapSender;
+use crate::features::pubsub::wire::frames::EncodedEvent;
+
+/// The maximum number of groups that events of one type go to.
+pub(crate) const MAX_GROUPS: usize = 256;
+
+/// The outgoing queues of one event type.
+#[derive(Debug)]
+pub(crate) struct Outbox {
+    /// A random id, regenerated at each process start.
+    run: u64,
+    /// The sequence number of the next event.
+    next_seq: u64,
+    /// How many sequence numbers a bridge has used for reports instead of events.
+    reports: u64,
+    pub(crate) peers: BTreeMap<NodeId, RemoteSubscriber>,
+    pub(crate) groups: BTreeMap<String, WorkerGroup>,
+    /// By their ids. They neither count as receivers nor give receipts, because a browser must not
+    /// satisfy a publisher that waits for a worker.
+    pub(crate) feeds: BTreeMap<u64, FeedQueue>,
+    claims: Claims,
+    /// The retained events, if the type has `keep_last`.
+    retained: Option<RetainedEvents>,
+    /// On a bridge: the same events with [annotated keys](crate::features::pubsub::imports::logic::imported_keys).
+    annotated_retained: Option<RetainedEvents>,
+    /// On a bridge: the imports that it reads.
+    pub(crate) imports: Imports,
+    /// What new hubs get, if the type has `to_leaves`.
+    pub(crate) leaf_log: Option<Box<RunLog>>,
+    /// Taps that receive a copy of every event, for operators.
+    taps: Vec<TapSender>,
+    needed_encodings: NeededEncodings,
+    /// The directory version from which `peers` and `groups` were last updated.
+    directory_version: u64,
+    is_closed: bool,
+}
+
+/// Another node with subscribers.
+#[derive(Debug)]
+pub(crate) struct RemoteSubscriber {
+    pub(crate) subscribing_node: SubscribingNode,
+    /// Whether the subscriber's event type differs from the local one, so that events are sent with
+    /// field names.
+    needs_field_names: bool,
+    pub(crate) queue: PeerQueue,
+    /// The sequence number after the last event that the key filter has withheld.
+    pub(crate) filtered_until: u64,
+    receiver_state: ReceiverState,
+    /// Wakes the task that sends the events.
+    pub(crate) wake: Arc<Notify>,
+}
+
+/// A group of workers.
+#[derive(Debug, Default)]
+pub(crate) struct WorkerGroup {
+    pub(crate) queue: JobQueue,
+    receiver_state: ReceiverState,
+    /// Whether the directory lists a worker. If not, the queue is kept for a grace period.
+    pub(crate) has_workers: bool,
+    /// On a hub: the queue only keeps its events until a worker joins, and takes no new ones.
+    pub(crate) is_suspended: bool,
+    /// On a bridge: whether the latest workers allow redelivery.
+    pub(crate) is_idempotent: bool,
+    /// Wakes the task that calls the workers.
+    pub(crate) wake: Arc<Notify>,
+}
+
+/// An event in the encodings that its receivers need.
+#[derive(Clone, Debug)]
+pub(crate) struct OutgoingEvent {
+    pub(crate) key: Bytes,
+    /// The most compact encoding that the type allows.
+    pub(crate) compact: Option<EncodedEvent>,
+    /// The encoding with field names.
+    pub(crate) cbor: Option<EncodedEvent>,
+}
+
+/// The encodings that the receivers of a type need.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) struct NeededEncodings {
+    pub(crate) compact: bool,
+    pub(crate) cbor: bool,
+}
+
+impl OutgoingEvent {
+    /// The length of the longest encoding.
+    pub(crate) fn len(&self) -> usize {
+        [&self.compact, &self.cbor].into_iter().flatten().map(EncodedEvent::len).max().unwrap_or(0)
+    }
+}
+
+/// The destinations for which an event was queued.
+#[derive(Debug, Default)]
+pub(crate) struct PublishSummary {
+    pub(crate) seq: u64,
+    pub(crate) nodes: usize,
+    pub(crate) groups: usize,
+    /// How many older events were dropped to make room.
+    pub(crate) dropped: u64,
+    /// The delivery receipt for each receiver, if receipts were requested.
+    pub(crate) receipts: Vec<(EventDestination, Receipt)>,
+}
+
+/// A receiver of events.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) enum EventDestination {
+    Node(NodeRef),
+    Group(String),
+}
+
+impl Outbox {
+    pub(crate) fn new(run: u64, retains_events: bool) -> Self {
+        Self {
+            run,
+            next_seq: 1,
+            reports: 0,
+            peers: BTreeMap::new(),
+            groups: BTreeMap::new(),
+            feeds: BTreeMap::new(),
+            claims: Claims::default(),
+            retained: retains_events.then(RetainedEvents::default),
+            annotated_retained: None,
+            imports: Imports::default(),
+            leaf_log: None,
+            taps: Vec::new(),
+            needed_encodings: NeededEncodings { compact: false, cbor: retains_events },
+            directory_version: 0,
+            is_closed: false,
+        }
+    }
+
+    pub(crate) fn run(&self) -> u64 {
+        self.run
+    }
+
+    /// The sequence number of the next event.
+    pub(crate) fn next_seq(&self) -> u64 {
+        self.next_seq
+    }
+
+    /// The number of events published so far.
+    pub(crate) fn published(&self) -> u64 {
+        self.next_seq - 1 - self.reports
+    }
+
+    /// The encodings that receivers need. Retained events have field names, because their receivers
+    /// are not known yet.
+    pub(crate) fn needed_encodings(&self) -> NeededEncodings {
+        self.needed_encodings
+    }
+
+    fn update_needed_encodings(&mut self) {
+        let needs_field_names = |peer: &RemoteSubscriber| peer.needs_field_names;
+        self.needed_encodings = NeededEncodings {
+            compact: !self.peers.values().all(needs_field_names),
+            cbor: self.retained.is_some()
+                || self.leaf_log.is_some()
+                || !self.taps.is_empty()
+                || !self.feeds.is_empty()
+                || !self.groups.is_empty()
+                || self.peers.values().any(needs_field_names),
+        };
+    }
+
+    /// Whether an event has the encodings that receivers need.
+    pub(crate) fn can_send(&self, event: &OutgoingEvent) -> bool {
+        let NeededEncodings { compact, cbor } = self.needed_encodings;
+        (event.compact.is_some() || !compact) && (event.cbor.is_some() || !cbor)
+    }
+
+    /// Whether an event can be published now. With `waits_for_capacity`, every destination queue must have
+    /// capacity; otherwise only the queues to lossless nodes.
+    pub(crate) fn has_capacity(&self, event: &OutgoingEvent, waits_for_capacity: bool) -> bool {
+        self.has_capacity_for(&event.key, event.len(), waits_for_capacity)
+            && (!waits_for_capacity
+                || self.feeds.values().all(|feed| feed.queue.has_capacity(event.len())))
+    }
+
+    pub(crate) fn has_capacity_for(
+        &self,
+        key: &[u8],
+        length: usize,
+        waits_for_capacity: bool,
+    ) -> bool {
+        let blocks = |peer: &RemoteSubscriber| {
+            (waits_for_capacity || peer.queue.filter.is_lossless())
+                && !peer.queue.has_capacity(length)
+                && peer.queue.filter.matches(key)
+        };
+        !self.peers.values().any(blocks)
+            && (!waits_for_capacity
+                || self.groups.values().all(|group| group.queue.has_capacity(length)))
+    }
+
+    /// Assigns a sequence number to an event and enqueues it.
+    pub(crate) fn publish(
+        &mut self,
+        event: &OutgoingEvent,
+        needs_receipts: bool,
+    ) -> PublishSummary {
+        self.enqueue(event, needs_receipts, false)
+    }
+
+    /// With `is_admitted`, the caller has checked the capacity of the groups, which evict nothing.
+    pub(crate) fn enqueue(
+        &mut self,
+        event: &OutgoingEvent,
+        needs_receipts: bool,
+        is_admitted: bool,
+    ) -> PublishSummary {
+        let seq = self.next_seq;
+        self.next_seq += 1;
+        let mut queued = PublishSummary { seq, ..PublishSummary::default() };
+        let OutgoingEvent { key, compact, cbor } = event;
+        for peer in self.peers.values_mut() {
+            if !peer.queue.filter.matches(key) {
+                peer.filtered_until = self.next_seq;
+                continue;
+            }
+            let Some(event) = (if peer.needs_field_names { cbor } else { compact }) else {
+                continue;
+            };
+            let receiver = || EventDestination::Node(peer.subscribing_node.node.clone());
+            let receipt = needs_receipts.then(|| add_receipt(&mut queued.receipts, receiver()));
+            queued.dropped += peer.queue.push(seq, event.clone(), receipt);
+            queued.nodes += 1;
+            if peer.queue.has_batch() {
+                peer.wake.notify_one();
+            }
+        }
+        for (name, group) in self.groups.iter_mut().filter(|(_, group)| !group.is_suspended) {
+            let Some(cbor) = cbor else { continue };
+            let receiver = || EventDestination::Group(name.clone());
+            let receipt = needs_receipts.then(|| add_receipt(&mut queued.receipts, receiver()));
+            let job = GroupJob::new(cbor.clone(), receipt);
+            if is_admitted {
+                group.queue.append(job);
+            } else {
+                queued.dropped += group.queue.push(job);
+            }
+            queued.groups += 1;
+            group.wake.notify_one();
+        }
+        if let Some(cbor) = cbor {
+            if let Some(retained) = &mut self.retained {
+                self.claims.on_publish(cbor, retained);
+                retained.insert(seq, cbor.clone());
+            }
+            self.feeds.values_mut().for_each(|feed| queued.dropped += feed.push(seq, cbor));
+            self.taps.iter().for_each(|tap| tap.send(cbor));
+        }
+        queued
+    }
+
+    fn send_queues(&self) -> impl Iterator<Item = &PeerQueue> {
+        let feeds = self.feeds.values().map(|feed| &feed.queue);
+        self.peers.values().map(|peer| &peer.queue).chain(feeds)
+    }
+
+    /// Adds a tap that gets a copy of each event. The tap never delays a receiver.
+    pub(crate) fn add_tap(&mut self, tap: TapSender) {
+        self.taps.push(tap);
+        self.update_needed_encodings();
+    }
+
+    pub(crate) fn remove_closed_taps(&mut self) {
+        self.taps.retain(|tap| !tap.is_closed());
+        self.update_needed_encodings();
+    }
+
+    pub(crate) fn has_workers(&self, group: &str) -> bool {
+        self.groups.get(group).is_some_and(|group| group.has_workers)
+    }
+
+    /// The number of nodes subscribed to this key, plus the groups with workers.
+    pub(crate) fn count_receivers(&self, key: &[u8]) -> usize {
+        let nodes = self.peers.values().filter(|peer| peer.queue.filter.matches(key)).count();
+        nodes + self.groups.values().filter(|group| group.has_workers).count()
+    }
+
+    /// The retained events whose key passes the filter, and how many such keys were evicted.
+    pub(crate) fn retained_events(
+        &self,
+        matches: impl Fn(&[u8]) -> bool,
+    ) -> (Vec<(u64, EncodedEvent)>, u64) {
+        let Some(retained) = &self.retained else { return Default::default() };
+        let evicted = retained.count_evicted(&matches).saturating_add(self.imports.evicted_keys());
+        (retained.matching(&matches), evicted)
+    }
+
+    /// The retained events with which a tap starts.
+    pub(crate) fn retained_for_taps(&self) -> Vec<(u64, EncodedEvent)> {
+        let retained = self.annotated_retained.as_ref().or(self.retained.as_ref());
+        retained.map(|it| it.matching(|_| true)).unwrap_or_default()
+    }
+
+    /// Reconciles the queues with the directory: opens a queue for each new receiver, and closes
+    /// the queues of departed receivers. A stale `directory_version` is ignored. `type_keys` are the local type
+    /// keys. Returns the new receivers, each with the `Notify` that wakes its task.
+    pub(crate) fn set_subscribing_nodes(
+        &mut self,
+        directory_version: u64,
+        current: &SubscribingNodes,
+        type_keys: EventTypeKeys,
+    ) -> Vec<(EventDestination, Arc<Notify>)> {
+        let mut new = Vec::new();
+        if !self.accepts_version(directory_version) {
+            return new;
+        }
+        self.directory_version = directory_version;
+        self.peers.retain(|_, peer| {
+            let id = peer.subscribing_node.node.id;
+            let index = current.nodes.binary_search_by_key(&id, |subscriber| subscriber.node.id);
+            let is_listed = index.ok().and_then(|index| current.nodes.get(index))
+                == Some(&peer.subscribing_node);
+            if !is_listed {
+                peer.close();
+            }
+            is_listed
+        });
+        for subscriber in &current.nodes {
+            self.peers.entry(subscriber.node.id).or_insert_with(|| {
+                let type_key = subscriber.shared_type_key(type_keys);
+                let supports_timestamps = !subscriber.is_legacy;
+                let session = SendSession {
+                    run: self.run,
+                    start: self.next_seq,
+                    type_key,
+                    supports_timestamps,
+                };
+                let retained = self.retained.as_ref().map(|retained| retained.matching(|_| true));
+                let queue = PeerQueue::new(session, retained.unwrap_or_default());
+                let needs_field_names = subscriber.needs_field_names(type_keys);
+                let wake = Arc::new(Notify::new());
+                new.push((EventDestination::Node(subscriber.node.clone()), Arc::clone(&wake)));
+                let receiver_state = ReceiverState::default();
+                RemoteSubscriber {
+                    subscribing_node: subscriber.clone(),
+                    needs_field_names,
+                    queue,
+                    filtered_until: 0,
+                    receiver_state,
+                    wake,
+                }
+            });
+        }
+        for (name, group) in &mut self.groups {
+            let has_workers = current.groups.contains(name);
+            group.is_suspended &= !has_workers;
+            if std::mem::replace(&mut group.has_workers, has_workers) != has_workers {
+                group.wake.notify_one();
+            }
+        }
+        for name in current.groups.iter().take(MAX_GROUPS) {
+            self.groups.entry(name.clone()).or_insert_with(|| {
+                let group = WorkerGroup { has_workers: true, ..WorkerGroup::default() };
+                new.push((EventDestination::Group(name.clone()), Arc::clone(&group.wake)));
+                group
+            });
+        }
+        self.update_needed_encodings();
+        new
+    }
+
+    /// Whether the queues may be reconciled with this version of the directory.
+    pub(crate) fn accepts_version(&self, directory_version: u64) -> bool {
+        !self.is_closed && directory_version >= self.directory_version
+    }
+
+    /// Opens and closes the queues of feeds. Returns the new feeds.
+    pub(crate) fn set_feeds(&mut self, listed: &[&ListedFeed]) -> Vec<(ListedFeed, Arc<Notify>)> {
+        let ids = BTreeSet::from_iter(listed.iter().map(|feed| feed.id));
+        self.feeds.retain(|id, _| ids.contains(id));
+        let mut new = Vec::new();
+        for &feed in listed {
+            self.feeds.entry(feed.id).or_insert_with(|| {
+                let session = SendSession {
+                    run: self.run,
+                    start: self.next_seq,
+                    type_key: Some(feed.id),
+                    supports_timestamps: true,
+                };
+                let retained = self.annotated_retained.as_ref().or(self.retained.as_ref());
+                let retained = retained.map(|retained| retained.matching(|_| true));
+                let wake = Arc::new(Notify::new());
+                new.push((feed.clone(), Arc::clone(&wake)));
+                FeedQueue { queue: PeerQueue::new(session, retained.unwrap_or_default()), wake }
+            });
+        }
+        self.update_needed_encodings();
+        new
+    }
+
+    /// Sets the nodes that exchange [claims](Claims). Returns the new ones.
+    pub(crate) fn set_retaining_nodes(
+        &mut self,
+        listed: BTreeSet<NodeId>,
+        this_node: NodeId,
+    ) -> Vec<(NodeId, Arc<Notify>)> {
+        let Some(retained) = &self.retained else { return Vec::new() };
+        self.claims.set_publishers(listed, this_node, retained)
+    }
+
+    /// Applies a [claim](Claims::on_claim). Returns whether its key is now shared.
+    pub(crate) fn on_claim(&mut self, from: NodeId, claim: &Claim) -> bool {
+        let key = SortedKey(claim.key.clone());
+        if let Some(log) = &mut self.leaf_log
+            && let Some((_, event)) = log.retained(&key)
+            && event.time() < Some(claim.time)
+            && claim.digest != Some(digest(event))
+        {
+            log.invalidate(&key);
+        }
+        self.retained.as_mut().is_some_and(|retained| self.claims.on_claim(from, claim, retained))
+    }
+
+    /// Removes the `acknowledged` claims, and returns the next ones for `peer`. Returns `None` if
+    /// the queue that `wake` belongs to is closed.
+    pub(crate) fn advance_claims(
+        &mut self,
+        (peer, wake): (NodeId, &Arc<Notify>),
+        acknowledged: &[Claim],
+    ) -> Option<Vec<Claim>> {
+        let queue = self.claims.queues.get_mut(&peer).filter(|it| Arc::ptr_eq(&it.wake, wake))?;
+        Some(queue.advance(acknowledged, self.retained.as_ref()?))
+    }
+
+    /// The number of undelivered events, counted once per receiver.
+    pub(crate) fn backlog(&self) -> usize {
+        let groups = self.groups.values().map(|group| group.queue.backlog());
+        self.send_queues().map(PeerQueue::backlog).chain(groups).sum()
+    }
+
+    /// Opens a suspended queue, unless the group has a queue or there are too many.
+    pub(crate) fn open_suspended_group(&mut self, name: &str) -> Option<Arc<Notify>> {
+        if self.is_closed || self.groups.len() >= MAX_GROUPS || self.groups.contains_key(name) {
+            return None;
+        }
+        let group = self.groups.entry(name.to_owned()).or_default();
+        group.is_suspended = true;
+        Some(Arc::clone(&group.wake))
+    }
+
+    /// Queues events for one group only, if it has a queue.
+    pub(crate) fn append_to_group(
+        &mut self,
+        name: &str,
+        events: impl IntoIterator<Item = EncodedEvent>,
+    ) {
+        let Some(group) = self.groups.get_mut(name) else { return };
+        for event in events {
+            group.queue.append(GroupJob::new(event, None));
+        }
+        group.wake.notify_one();
+    }
+
+    /// Closes the queue of a group that has no workers. Returns how many events were left, or
+    /// `None` if the group has workers again.
+    pub(crate) fn close_unused_group(&mut self, name: &str) -> Option<usize> {
+        let has_workers = self.has_workers(name);
+        (!has_workers).then(|| self.close_group(name))
+    }
+
+    /// Closes the queue of a group. Returns how many events were left.
+    pub(crate) fn close_group(&mut self, name: &str) -> usize {
+        let remaining = self.groups.remove(name).map_or(0, |mut group| group.queue.close());
+        self.update_needed_encodings();
+        remaining
+    }
+
+    /// Whether everything was sent.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.send_queues().all(PeerQueue::is_idle)
+            && self.claims.is_idle()
+            && self.groups.values().all(|group| group.queue.is_idle() || group.is_suspended)
+    }
+
+    /// Closes all queues on node shutdown.
+    pub(crate) fn close(&mut self) {
+        self.is_closed = true;
+        self.feeds.clear();
+        self.claims = Claims::default();
+        std::mem::take(&mut self.peers).values_mut().for_each(RemoteSubscriber::close);
+        std::mem::take(&mut self.groups).values_mut().for_each(WorkerGroup::close);
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+}
+
+impl RemoteSubscriber {
+    fn close(&mut self) {
+        self.queue.close();
+        self.wake.notify_one();
+    }
+}
+
+impl WorkerGroup {
+    fn close(&mut self) {
+        self.queue.close();
+        self.wake.notify_one();
+    }
+}
+
+fn add_receipt(
+    receipts: &mut Vec<(EventDestination, Receipt)>,
+    receiver: EventDestination,
+) -> ReceiptSender {
+    let (sender, receipt) = receipt();
+    receipts.push((receiver, receipt));
+    sender
+}

@@ -1,0 +1,136 @@
+//! The part of the [`Outbox`] that only bridges use.
+
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+
+use super::super::pacing::{self, FillLevel};
+use super::{Outbox, PublishSummary, RemoteSubscriber, WorkerGroup};
+use crate::features::pubsub::groups::logic::queue::GroupJob;
+use crate::features::pubsub::imports::logic::positions::Import;
+use crate::features::pubsub::wire::frames::{EncodedEvent, Origin};
+
+/// How an event of another cluster is [republished](crate::pubsub::OpaqueEvents::republish).
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+#[doc(hidden)]
+pub enum Delivery {
+    /// No node of this cluster has published the event. All receivers get it.
+    New,
+    /// Another node may have published the event. Subscribers get it unless they have it already.
+    /// Receivers that cannot deduplicate do not get it: queue groups skip it, and nodes that run
+    /// 0.1.0 or earlier count it as missed.
+    Replay,
+    /// The event is the last one of its key. Subscribers get it unless they have it or a newer one,
+    /// and it is retained for later subscriptions. Queue groups skip it.
+    Retained,
+}
+
+impl Outbox {
+    /// Whether an imported event of this length [has to wait](pacing) for a receiver.
+    pub(crate) fn must_delay_import(&mut self, key: &[u8], length: usize, may_wait: bool) -> bool {
+        let can_enqueue = self.has_capacity_for(key, length, may_wait);
+        // Subscribers of other keys count too, because their events wait behind this one.
+        let peers =
+            self.peers.values_mut().map(|RemoteSubscriber { queue, receiver_state, .. }| {
+                let has_capacity = queue.has_capacity(length) || !queue.filter.matches(key);
+                (receiver_state, FillLevel::new(has_capacity, queue.is_half_empty()))
+            });
+        let groups =
+            self.groups.values_mut().map(|WorkerGroup { queue, receiver_state, .. }| {
+                (receiver_state, FillLevel::new(queue.has_capacity(length), queue.is_half_empty()))
+            });
+        pacing::must_wait(peers.chain(groups), may_wait, can_enqueue)
+    }
+
+    /// Like [`publish`](Self::publish), for an event with an origin. With `retains`, it replaces
+    /// the retained event of its key. Only feeds and taps get `annotated_key`.
+    pub(crate) fn republish(
+        &mut self,
+        event: &EncodedEvent,
+        annotated_key: &[u8],
+        (origin, cluster, delivery): (Origin, Option<&str>, Delivery),
+        retains: bool,
+    ) -> PublishSummary {
+        let seq = self.next_seq;
+        self.next_seq += 1;
+        let mut queued = PublishSummary { seq, ..PublishSummary::default() };
+        let imported = cluster.map_or_else(|| event.clone(), |name| event.with_cluster(name));
+        let key = event.key();
+        let with_origin = imported.with_origin(origin);
+        for peer in self.peers.values_mut().filter(|peer| peer.queue.filter.matches(&key)) {
+            match (peer.subscribing_node.supports_origins, delivery) {
+                (true, _) => queued.dropped += peer.queue.push(seq, with_origin.clone(), None),
+                (_, Delivery::New) => queued.dropped += peer.queue.push(seq, event.clone(), None),
+                (_, Delivery::Replay) => peer.queue.add_lost(seq, 1),
+                (_, Delivery::Retained) => {}
+            }
+            if peer.queue.has_batch() {
+                peer.wake.notify_one();
+            }
+        }
+        let annotate = |it: &EncodedEvent| {
+            if key == annotated_key { it.clone() } else { it.with_key(annotated_key) }
+        };
+        for feed in self.feeds.values_mut() {
+            queued.dropped += feed.push(seq, &annotate(&with_origin));
+        }
+        if delivery == Delivery::New {
+            for group in self.groups.values_mut() {
+                let job = GroupJob::imported(imported.clone(), (origin.run, origin.seq));
+                queued.dropped += group.queue.push(job);
+                group.wake.notify_one();
+            }
+            self.taps.iter().for_each(|tap| tap.send(&annotate(event)));
+        }
+        if !origin.is_retained {
+            self.imports.advance(cluster, origin.run, origin.seq.saturating_add(1));
+        }
+        if retains {
+            self.annotated_retained.get_or_insert_default().insert(seq, annotate(&imported));
+            self.retained.get_or_insert_default().insert(seq, imported);
+        }
+        queued
+    }
+
+    /// Queues an imported event for one group. Returns how many older ones were dropped.
+    pub(crate) fn replay(&mut self, group: &str, event: EncodedEvent, origin: (u64, u64)) -> u64 {
+        let Some(group) = self.groups.get_mut(group) else { return 0 };
+        group.wake.notify_one();
+        group.queue.push(GroupJob::imported(event, origin))
+    }
+
+    /// Begins an import, and sends its position to the receivers.
+    pub(crate) fn begin_import(&mut self, cluster: &str, import: Import) {
+        self.imports.0.insert(cluster.to_owned(), import);
+        if self.send_queues().next().is_some() {
+            self.report_missed(0);
+        }
+    }
+
+    /// Opens the queue of a group that has no worker now. Returns `None` if it has a queue.
+    pub(crate) fn open_group(&mut self, name: &str) -> Option<Arc<Notify>> {
+        let wake = self.open_suspended_group(name)?;
+        self.groups.get_mut(name)?.is_suspended = false;
+        Some(wake)
+    }
+
+    /// Makes all subscribing nodes report `count` missed events.
+    pub(crate) fn report_missed(&mut self, count: u64) {
+        for peer in self.peers.values_mut() {
+            peer.queue.add_lost(self.next_seq, count);
+            peer.wake.notify_one();
+        }
+        for feed in self.feeds.values_mut() {
+            feed.queue.add_lost(self.next_seq, count);
+            feed.wake.notify_one();
+        }
+        self.next_seq += 1;
+        self.reports += 1;
+    }
+
+    /// Whether all subscribing nodes have acknowledged the events before the number `end`.
+    pub(crate) fn has_delivered(&self, end: u64) -> bool {
+        !self.is_closed && self.send_queues().all(|queue| queue.has_delivered(end))
+    }
+}

@@ -1,0 +1,54 @@
+//! Backpressure on a bridge's import, with which no receiver holds up the others for long.
+//!
+//! A receiver whose queue fills up gets one wait to drain half of it. If it is slower, it is
+//! *lagging* until it has done so: it then loses its oldest events whenever another receiver would
+//! otherwise run out of events.
+
+/// The state of one receiver.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) enum ReceiverState {
+    #[default]
+    KeepingUp,
+    Draining,
+    Lagging,
+}
+
+/// How full a receiver's queue is.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum FillLevel {
+    Low,
+    High,
+    Full,
+}
+
+impl FillLevel {
+    pub(crate) fn new(has_capacity: bool, is_half_empty: bool) -> Self {
+        match (has_capacity, is_half_empty) {
+            (false, _) => Self::Full,
+            (true, false) => Self::High,
+            (true, true) => Self::Low,
+        }
+    }
+}
+
+/// Updates the receivers, and returns whether an event has to wait. `may_wait` is false once its
+/// wait has timed out, and `can_enqueue` says whether every queue either has capacity or accepts a loss.
+pub(crate) fn must_wait<'a>(
+    receivers: impl Iterator<Item = (&'a mut ReceiverState, FillLevel)>,
+    may_wait: bool,
+    can_enqueue: bool,
+) -> bool {
+    let mut is_any_draining = false;
+    let mut is_any_low = false;
+    for (receiver_state, level) in receivers {
+        *receiver_state = match (*receiver_state, level) {
+            (_, FillLevel::Low) => ReceiverState::KeepingUp,
+            (ReceiverState::KeepingUp, FillLevel::Full) => ReceiverState::Draining,
+            (ReceiverState::Draining, _) if !may_wait => ReceiverState::Lagging,
+            (unchanged, _) => unchanged,
+        };
+        is_any_draining |= *receiver_state == ReceiverState::Draining;
+        is_any_low |= level == FillLevel::Low;
+    }
+    (may_wait && is_any_draining) || !(can_enqueue || is_any_low)
+}

@@ -1,0 +1,330 @@
+//! The requests that carry events from and to leaves, encoded with postcard.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use macula::identity::NodeId;
+use serde::{Deserialize, Deserializer, Serialize};
+
+use super::cursor::EventCursor;
+use super::frames::{self, EncodedEvent};
+use super::interest::{Interest, decode_string_key};
+use crate::features::pubsub::publishing::logic::peer_queue::{BATCH_BYTES, BatchHeader};
+
+/// The value of the metadata `leaves` for a worker whose events a hub may redeliver.
+pub(crate) const IDEMPOTENT: &str = "idempotent";
+/// The type key of the batches in which a hub relays the events of its leaves.
+pub(crate) const RELAYED: u64 = u64::from_be_bytes(*b"fromleaf");
+pub(crate) const MAX_SUBSCRIPTIONS_PER_LEAF: u8 = 32;
+/// More than a batch of the smallest events has.
+pub(crate) const MAX_UPLOADED_EVENTS: usize = 2048;
+pub(crate) const MAX_OPEN_RUNS: usize = 256;
+
+/// A reading of one node's monotonic clock. Times before that node's start are negative.
+pub(crate) type Millis = i64;
+
+pub(crate) fn before(time: Millis, by: Duration) -> Millis {
+    time.saturating_sub(by.as_millis().try_into().unwrap_or(Millis::MAX))
+}
+
+/// An option at the end of a message, which older nodes neither send nor read. 0.1.2 has no
+/// trailers, and 0.1.3 lacks the age of a backlog and the format of a listing.
+#[derive(Debug, Serialize)]
+pub(crate) struct Trailer<T>(pub(crate) Option<T>);
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Trailer<T> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        // postcard is not self-describing, so the end of an older node's message is an error.
+        Ok(Self(Option::deserialize(from).unwrap_or_default()))
+    }
+}
+
+/// From a publisher to a hub. The reply is a `BatchReply`.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Append {
+    /// The name, followed by the version from 2 on, as in `Sold:2`.
+    pub(crate) event: String,
+    pub(crate) source: Source,
+    pub(crate) head: BatchHeader,
+    pub(crate) events: Bytes,
+}
+
+/// A publisher, and its version of the event type.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Source {
+    pub(crate) name: String,
+    pub(crate) key_type: Option<u64>,
+    pub(crate) own_keys: bool,
+}
+
+/// From a publisher or a hub to a hub, after the sender's clock.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) enum Replicate {
+    /// Asks for the next sequence number of each run.
+    Offer {
+        event: String,
+        runs: Vec<u64>,
+        forgotten_at: Option<Millis>,
+    },
+    Segment {
+        event: String,
+        hub_run: u64,
+        run: Run,
+        segment: Segment,
+    },
+    /// The sender has offered all runs that had events since this time.
+    Complete {
+        hub_run: u64,
+        since: Millis,
+    },
+}
+
+/// The reply to [`Replicate`].
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct ReplicaState {
+    /// Random, so that a transfer cannot continue across a restart of the hub.
+    pub(crate) hub_run: u64,
+    pub(crate) next: Vec<u64>,
+}
+
+/// One process of a publisher.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Run {
+    pub(crate) id: u64,
+    pub(crate) publisher: NodeId,
+    pub(crate) source: Source,
+}
+
+/// A part of the log of a run. Each `u64` is a sequence number.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) enum Segment {
+    Losses(Vec<(u64, Bytes, Loss)>),
+    Retained(Vec<(u64, Millis, EncodedEvent)>),
+    Tail(Tail),
+}
+
+/// The last event of a key that a log no longer has.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(crate) struct Loss {
+    pub(crate) at: Millis,
+    /// Whether it was evicted as the retained event of its key.
+    pub(crate) was_retained: bool,
+}
+
+/// The events from `first` on. The segments before it cover `from..first`, which ends by `at`.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Tail {
+    pub(crate) from: u64,
+    pub(crate) first: u64,
+    pub(crate) at: Millis,
+    pub(crate) unkeyed_loss: Option<(u64, Millis)>,
+    pub(crate) events: Vec<(Millis, EncodedEvent)>,
+}
+
+/// The trailer of a [`Subscribe`]: what a hub must know to prove that the leaf has missed nothing.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Absence {
+    pub(crate) duration: Duration,
+    pub(crate) open_runs: Vec<u64>,
+    /// How long the leaf has waited for this hub's first page, over all its attachments.
+    pub(crate) waited: Duration,
+}
+
+/// The trailer of the first [`Page`], and of each that changes it.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Continuity {
+    /// The name of the hub, if its logs do not cover the leaf's absence.
+    pub(crate) broken_at: Option<String>,
+    /// The runs of which the leaf may get more events.
+    pub(crate) open_runs: Vec<u64>,
+}
+
+/// The trailer of the first [`LeafOrigin`] of an upload, in the hub's clock.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(crate) struct UploadTimes {
+    pub(crate) this: Millis,
+    pub(crate) previous: Option<Millis>,
+}
+
+/// From a leaf to its hub. It replaces the leaf's subscription with the same slot.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Subscribe {
+    pub(crate) slot: u8,
+    /// Random, so that the pages of an earlier request are recognized.
+    pub(crate) id: u64,
+    pub(crate) event: String,
+    pub(crate) key_type: Option<u64>,
+    pub(crate) only: Option<Vec<Interest>>,
+    /// The age and the position of a subscription that has started at another hub.
+    pub(crate) resume: Option<(Duration, EventCursor)>,
+}
+
+/// From a hub to a leaf, which replies whether it still has the subscription.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Page {
+    pub(crate) subscription: u64,
+    /// Counts from 1. A retransmission has the same number.
+    pub(crate) number: u64,
+    /// The positions that have changed since the previous page.
+    pub(crate) cursor: EventCursor,
+    pub(crate) parts: Vec<PagePart>,
+}
+
+/// The losses, and then the events, of one publisher.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct PagePart {
+    pub(crate) publisher: (NodeId, String),
+    pub(crate) missed: u64,
+    pub(crate) not_kept: u64,
+    pub(crate) events: Vec<EncodedEvent>,
+}
+
+/// From a leaf to its hub. Its trailers are the previous upload's age and an [`UploadSession`] id.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Upload {
+    pub(crate) event: String,
+    pub(crate) run: u64,
+    /// The number of events that the leaf has dropped before these.
+    pub(crate) lost: u64,
+    /// Workers may have these events already, and must not get them twice.
+    pub(crate) skips_groups: bool,
+    /// The sequence numbers of the events that need receipts, in ascending order.
+    pub(crate) acknowledged: Vec<u64>,
+    pub(crate) events: Bytes,
+}
+
+/// The reply to `open`, whose request is the run, and the request of `close`.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct UploadSession {
+    pub(crate) hub: NodeId,
+    pub(crate) leaf: NodeId,
+    pub(crate) run: u64,
+    /// Random, so that no other leaf can close the session, and a restarted hub does not know it.
+    pub(crate) id: u64,
+}
+
+/// The first sequence number and the groups of the last upload that was queued in a session.
+pub(crate) type LastUpload = Option<(u64, Vec<String>)>;
+
+/// A session that a node hands over when it stops. A request has a list of them.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct SealedSession {
+    pub(crate) leaf: NodeId,
+    pub(crate) run: u64,
+    pub(crate) id: u64,
+    pub(crate) last: LastUpload,
+    /// The time since its hub has stopped.
+    pub(crate) age: Duration,
+}
+
+/// The reply to an [`Upload`]: the groups and, unless their queues are idle, for how long their
+/// oldest event has waited.
+pub(crate) type UploadReply = (Trailer<Groups>, Trailer<Duration>);
+
+/// The queue groups of an [`Upload`].
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Groups {
+    /// The groups for which the hub has queued the events.
+    pub(crate) queued: Vec<String>,
+    /// The groups that lack the events, but whose workers may return.
+    pub(crate) absent: Vec<String>,
+}
+
+/// Events of leaves that one group has yet to handle: from a hub that stops to another hub or to
+/// their leaf, and from a leaf to its hub. Without events, it asks whether some would be accepted.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Backlog {
+    pub(crate) event: String,
+    pub(crate) group: String,
+    pub(crate) events: Vec<EncodedEvent>,
+}
+
+impl Backlog {
+    /// Replaces the events by the next batch of a queue.
+    pub(crate) fn refill(&mut self, queue: &mut VecDeque<EncodedEvent>) {
+        let mut bytes = 0;
+        let fitting = queue.iter().take(MAX_UPLOADED_EVENTS).take_while(|event| {
+            let is_first = bytes == 0;
+            bytes += event.len();
+            is_first || bytes <= BATCH_BYTES
+        });
+        let count = fitting.count();
+        self.events = queue.drain(..count).collect();
+    }
+
+    /// Gives the events a leaf's proved identity. Returns `None` if they are invalid.
+    pub(crate) fn relayed(&self, id: NodeId, name: &str) -> Option<Vec<EncodedEvent>> {
+        // Workers read no positions.
+        let origin = LeafOrigin { id, name, run: 0, seq: 0, lost: 0 };
+        self.events.iter().map(|event| with_origin(&event.frame()?, &origin, None)).collect()
+    }
+}
+
+/// From a leaf to its hub: the run and the sequence number of an uploaded event that needs a
+/// receipt. The reply is its `DeliveryOutcome`, with the names of its groups as a trailer.
+pub(crate) type Confirm = (u64, u64);
+
+/// The key of a relayed event. Subscribers take the real key from the event, because a leaf could
+/// send any.
+#[derive(Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct LeafOrigin<'a> {
+    pub(crate) id: NodeId,
+    pub(crate) name: &'a str,
+    pub(crate) run: u64,
+    pub(crate) seq: u64,
+    pub(crate) lost: u64,
+}
+
+impl<'a> LeafOrigin<'a> {
+    pub(crate) fn read(key: &'a [u8]) -> Option<Self> {
+        postcard::from_bytes(key).ok()
+    }
+}
+
+impl Upload {
+    pub(crate) fn first_seq(&self) -> Option<u64> {
+        self.events.first_chunk().copied().map(u64::from_be_bytes)
+    }
+
+    /// Re-encodes the events with the leaf's proved identity. Returns `None` if they are invalid.
+    pub(crate) fn relayed(
+        &self,
+        id: NodeId,
+        name: &str,
+        times: UploadTimes,
+    ) -> Option<Vec<(u64, EncodedEvent)>> {
+        let frames = frames::read(&self.events).filter(|it| it.len() <= MAX_UPLOADED_EVENTS)?;
+        let mut lost = self.lost;
+        let mut times = Some(times);
+        let relay = |frame: frames::EventFrame<'_>| {
+            let origin = LeafOrigin {
+                id,
+                name,
+                run: self.run,
+                seq: frame.seq,
+                lost: std::mem::take(&mut lost),
+            };
+            Some((frame.seq, with_origin(&frame, &origin, times.take())?))
+        };
+        frames.into_iter().map(relay).collect()
+    }
+}
+
+fn with_origin(
+    frame: &frames::EventFrame<'_>,
+    origin: &LeafOrigin<'_>,
+    times: Option<UploadTimes>,
+) -> Option<EncodedEvent> {
+    let key = |out: &mut Vec<u8>| postcard::to_io(&(origin, Trailer(times)), out).map(drop);
+    let body = |out: &mut Vec<u8>| {
+        out.extend_from_slice(frame.body);
+        Ok(())
+    };
+    EncodedEvent::encode(nebula_codec::Format::Cbor, frame.trace, 0, key, body).ok()
+}
+
+/// The name of the leaf that owns a string key: the part before the first `/`.
+pub(crate) fn owner(key: &[u8]) -> Option<&str> {
+    decode_string_key(key)?.split('/').next()
+}

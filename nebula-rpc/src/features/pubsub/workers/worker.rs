@@ -1,0 +1,373 @@
+//! Queue group workers: each event goes to one worker of the group.
+
+use std::fmt;
+use std::future::Future;
+use std::marker::PhantomData;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use macula::sync::Mutex;
+use nebula_codec::Format;
+use nebula_util::cancel::SpawnOnDrop;
+use nebula_util::discard::Discard as _;
+use nebula_util::panics::panicked;
+use tokio::time::{Instant, sleep};
+use tracing::Instrument as _;
+
+use super::slots::WorkerSlots;
+use crate::client::reply::NodeRef;
+use crate::context::Context;
+use crate::context::trace::parent_span;
+use crate::features::pubsub::contract::{EventWorker, HandleReply};
+use crate::features::pubsub::error::SubscribeError;
+use crate::features::pubsub::event::{Event, EventInfo};
+use crate::features::pubsub::imports::logic::positions::AcceptedEvents;
+use crate::features::pubsub::leaves::receive::read_leaf_header;
+use crate::features::pubsub::publishing::logic::subscribing_nodes::group_service;
+use crate::features::pubsub::subscribing::announce::announce_worker;
+use crate::features::pubsub::subscribing::subscription::Received;
+use crate::features::pubsub::wire::event_set::EventSet;
+use crate::features::pubsub::wire::key_bytes::key_bytes;
+use crate::features::pubsub::wire::leaf_protocol::IDEMPOTENT;
+use crate::features::support::{StopHook, in_runtime};
+use crate::node::Node;
+use crate::service::instance::{Service, ServiceError, ServiceHandle};
+use crate::wire_keys::{
+    CLUSTER_HEADER, CONCURRENCY_METADATA, FROM_LEAVES_METADATA, IDEMPOTENT_METADATA, LEAF_HEADER,
+    ORIGIN_HEADER, QUEUED_HEADER,
+};
+use crate::work::WorkLog;
+use crate::work::guard::WorkStart;
+use crate::work::meter::WorkMeter;
+use crate::work::report::WorkKind;
+
+/// The probe sent in place of an event to ask whether a worker is free. It is invalid CBOR, so a
+/// 0.1.0-beta worker replies with a decode error as soon as it has a free slot.
+pub(crate) const CAPACITY_PROBE: &[u8] = &[0xff];
+
+/// How often a worker checks the remaining time of a running handler.
+const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Paces the retries of a hub whose record has not arrived.
+const UNKNOWN_HUB_DELAY: Duration = Duration::from_millis(50);
+/// The extendable timeout that 0.1.0-beta publishers give a handler.
+const LEGACY_HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Whether an event comes from a publisher of 0.1.0-beta. Later releases give the handler a day, so
+/// their calls match only in the last seconds of that day.
+fn has_legacy_timeout(cx: &Context) -> bool {
+    cx.remaining() <= LEGACY_HANDLER_TIMEOUT
+}
+
+/// Whether a call is the [`CAPACITY_PROBE`], which publishers send since 0.1.0.
+fn is_capacity_probe(body: &[u8]) -> bool {
+    body == CAPACITY_PROBE
+}
+
+/// Workers record the handlers of a group, and publishers its backlog and its lost events.
+pub(crate) fn group_meter(node: &Node, event: &str, group: &str) -> Arc<WorkMeter> {
+    node.work().meter(WorkKind::Event, &format!("{event}@{group}"))
+}
+
+/// Builder for joining a queue group: see [`Subscribe::group`](crate::features::pubsub::Subscribe::group).
+///
+/// - An event is queued on the publishing node until a worker is free. When the last worker leaves,
+///   the queue is kept for a minute in case another joins.
+/// - If a worker's node is lost, only an `idempotent` event is redelivered. It fails permanently
+///   once three workers were lost with it.
+/// - If a worker cannot decode an event, the other workers are tried.
+/// - A worker that fails far more events than the others is ejected like the provider of a service:
+///   events wait for the others until a probe succeeds. The comparison needs about eight events that
+///   the others have finished in the last 30 s.
+/// - Handlers have no timeout, but `nebula doctor` reports one that hangs. After 24 hours,
+///   the publishing node logs that the event may have failed.
+#[must_use = "no events are handled until `.each(..)` is awaited"]
+pub struct JoinGroup<'n, E> {
+    node: &'n Node,
+    group: String,
+    /// Whether options were set that groups do not support.
+    has_unsupported_options: bool,
+    max_concurrent: u32,
+    event: PhantomData<fn() -> E>,
+}
+
+impl<'n, E: Event> JoinGroup<'n, E> {
+    pub(crate) fn new(node: &'n Node, group: String, has_unsupported_options: bool) -> Self {
+        Self { node, group, has_unsupported_options, max_concurrent: 1, event: PhantomData }
+    }
+
+    /// Sets how many events this worker handles concurrently. The default is one.
+    pub fn concurrency(mut self, events: u32) -> Self {
+        self.max_concurrent = events.max(1);
+        self
+    }
+
+    /// Handles each event with `handle`, which returns nothing or a `Result<(), E>`. Awaiting the
+    /// result starts the worker.
+    ///
+    /// A handler error is logged, and returned to a publisher that waits for the result
+    /// ([`acknowledged`](crate::features::pubsub::Publish::acknowledged)). The event is not redelivered to another
+    /// worker.
+    ///
+    /// A handler that captures a variable must clone it for each event:
+    /// `move |sold: Received<Sold>| { let db = db.clone(); async move { .. } }`.
+    pub fn each<F, R>(self, handle: F) -> StartWorker<'n>
+    where
+        F: Fn(Received<E>) -> R + Send + Sync + 'static,
+        R: Future<Output: WorkerResult> + Send + 'static,
+    {
+        #[cfg(feature = "json")]
+        crate::features::pubsub::topic::schemas::register_type::<E>(self.node);
+        let handle = Arc::new(handle);
+        let dropped_fields = Arc::clone(&self.node.server().dropped_fields);
+        let admitted = self.node.server().admitted.clone();
+        let is_aborted = self.node.behavior().shutdown_aborts_unfinished_work;
+        let unfinished = is_aborted.then(|| self.node.server().unfinished.clone());
+        let worker = WorkerService {
+            slots: WorkerSlots::new(self.max_concurrent),
+            event: E::INFO,
+            accepted: Mutex::default(),
+            meter: group_meter(self.node, E::INFO.name, &self.group),
+            log: Arc::clone(&self.node.server().work),
+            handle: Box::new(move |body, publisher, cx| {
+                let event = crate::features::pubsub::event::decode::<E>(
+                    &body,
+                    Format::Cbor,
+                    &dropped_fields,
+                )?;
+                let publisher = cx.header(LEAF_HEADER).map_or(Ok(publisher), |leaf| {
+                    read_leaf_header(E::INFO, cx, leaf, &key_bytes(event.key()).unwrap_or_default())
+                })?;
+                let trace = cx.trace().map(Box::new);
+                let cluster = cx.header(CLUSTER_HEADER).map(Arc::from);
+                let event = Received::new(Arc::new(event), Arc::new(publisher), trace, cluster);
+                let handle = Arc::clone(&handle);
+                let handler = admitted.track(async move { handle(event).await.into_result() });
+                let Some(unfinished) = &unfinished else { return Ok(handler.boxed()) };
+                let aborted = || Err("the handler was aborted by a shutdown".to_owned());
+                Ok(unfinished.supervise(handler).map(move |it| it.unwrap_or_else(aborted)).boxed())
+            }),
+        };
+        let name = group_service(&E::INFO.service(), &self.group);
+        StartWorker {
+            node: self.node,
+            group: self.group,
+            has_unsupported_options: self.has_unsupported_options,
+            name,
+            worker,
+        }
+    }
+}
+
+/// The return type of a worker's handler: `()` or a `Result<(), E>`.
+pub trait WorkerResult {
+    /// Converts to a result that carries the error message, if any.
+    fn into_result(self) -> Result<(), String>;
+}
+
+impl WorkerResult for () {
+    fn into_result(self) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+impl<E: fmt::Display> WorkerResult for Result<(), E> {
+    fn into_result(self) -> Result<(), String> {
+        self.map_err(|error| error.to_string())
+    }
+}
+
+/// A worker that has not started. Awaiting it starts the worker and returns the [`ServiceHandle`]
+/// that pauses and stops it. Pausing or stopping lets in-flight events finish.
+///
+/// The future resolves once the publishers know of the group. Dropping the handle does not stop the
+/// worker.
+///
+/// # Cancel safety
+///
+/// Once the future has been polled, the start continues even if the future is dropped, and
+/// [`Node::local_services`](nebula::Node::local_services) lists the service.
+#[must_use = "a worker does nothing until it is started: `.await`"]
+pub struct StartWorker<'n> {
+    node: &'n Node,
+    group: String,
+    has_unsupported_options: bool,
+    name: String,
+    worker: WorkerService,
+}
+
+impl<'n> IntoFuture for StartWorker<'n> {
+    type Output = Result<ServiceHandle, SubscribeError>;
+    type IntoFuture = BoxFuture<'n, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move {
+            if self.has_unsupported_options {
+                return Err(SubscribeError::GroupOptions);
+            }
+            if self.node.mesh().is_via_hub() {
+                return Err(SubscribeError::Service("a leaf cannot join a queue group".into()));
+            }
+            if self.group.is_empty() || self.group.contains('@') {
+                return Err(SubscribeError::GroupName(self.group));
+            }
+            let concurrency = self.worker.slots.count().to_string();
+            // On stop, wait for the worker to finish its in-flight events.
+            let stop = StopHook::new("FinishEvents", &self.worker.slots, |slots, _| async move {
+                slots.drained().await;
+                Ok(())
+            });
+            let from_leaves = self.worker.event.from_leaves;
+            let is_idempotent = self.worker.event.idempotent;
+            let mut service = Service::new(self.worker).name(self.name);
+            if is_idempotent {
+                service = service.metadata(IDEMPOTENT_METADATA, "1");
+            }
+            if from_leaves {
+                crate::features::pubsub::leaves::session::start_keeper(self.node);
+                service = service
+                    .metadata(FROM_LEAVES_METADATA, if is_idempotent { IDEMPOTENT } else { "1" });
+            }
+            let service = service.metadata(CONCURRENCY_METADATA, concurrency).plugin(stop);
+            let node = self.node.clone();
+            let start = SpawnOnDrop::new(self.node.runtime(), async move {
+                let worker = node.serve(service).await?;
+                announce_worker(&node, &worker).await;
+                Ok(worker)
+            });
+            in_runtime(self.node, start).await.map_err(|error| match error {
+                ServiceError::NameTaken(_) => SubscribeError::InGroup(self.group),
+                ServiceError::Name(_) => SubscribeError::GroupName(self.group),
+                ServiceError::Denied(reason) => SubscribeError::Denied(reason),
+                error => error.into(),
+            })
+        })
+    }
+}
+
+impl fmt::Debug for StartWorker<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StartWorker").field("group", &self.group).finish_non_exhaustive()
+    }
+}
+
+impl<E> fmt::Debug for JoinGroup<'_, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("JoinGroup").field("group", &self.group).finish_non_exhaustive()
+    }
+}
+
+type HandlerFuture = BoxFuture<'static, Result<(), String>>;
+
+/// Decodes an event and starts its handler. Fails if the event cannot be decoded.
+type WorkerHandlerFn =
+    dyn Fn(Bytes, NodeRef, &Context) -> Result<HandlerFuture, String> + Send + Sync;
+
+/// The service of a worker.
+struct WorkerService {
+    slots: Arc<WorkerSlots>,
+    event: EventInfo,
+    accepted: Mutex<AcceptedEvents>,
+    meter: Arc<WorkMeter>,
+    log: Arc<WorkLog>,
+    handle: Box<WorkerHandlerFn>,
+}
+
+impl WorkerService {
+    /// Runs a handler as a unit of work, in the publisher's trace.
+    fn record(&self, cx: &Context, arrived: Instant, handler: HandlerFuture) -> HandlerFuture {
+        let parent = cx.trace();
+        if let Some(span) = parent {
+            self.log.link(span, parent_span(cx.headers()));
+        }
+        let queued_ms = cx.header(QUEUED_HEADER).and_then(|it| it.parse::<u32>().ok());
+        let queued = Duration::from_millis(queued_ms.unwrap_or(0).into()) + arrived.elapsed();
+        let work = self.meter.begin(WorkStart { parent, queued, ..WorkStart::default() });
+        let run = async move {
+            let result = AssertUnwindSafe(work.scope(handler)).catch_unwind().await;
+            let result =
+                result.unwrap_or_else(|panic| Err(format!("the handler {}", panicked(panic))));
+            work.finish_with(&result);
+            result
+        };
+        run.in_current_span().boxed()
+    }
+
+    async fn run(&self, cx: &Context, body: Bytes) -> HandleReply {
+        let publisher = match cx.caller() {
+            Some(caller) => NodeRef { id: caller.id, name: caller.name.as_ref().into() },
+            None => return HandleReply::Busy,
+        };
+        if is_capacity_probe(&body) {
+            return if self.slots.reserve(publisher.id).await {
+                HandleReply::Unreadable("no event".to_owned())
+            } else {
+                HandleReply::Busy
+            };
+        }
+        // The call has overtaken the record that proves its caller to be a hub.
+        if publisher.name.is_empty() && cx.header(LEAF_HEADER).is_some() {
+            sleep(UNKNOWN_HUB_DELAY).await;
+            return HandleReply::Busy;
+        }
+        let arrived = Instant::now();
+        let Some(slot) = self.slots.take(publisher.id, has_legacy_timeout(cx)).await else {
+            return HandleReply::Busy;
+        };
+        let handler = match (self.handle)(body, publisher, cx) {
+            Ok(handler) => handler,
+            Err(error) => return HandleReply::Unreadable(error),
+        };
+        if let Some((run, seq)) = cx.header(ORIGIN_HEADER).and_then(|it| it.split_once(','))
+            && let (Ok(run), Ok(seq)) = (run.parse(), seq.parse())
+            && !self.accepted.lock().insert(run, seq)
+            && !self.event.idempotent
+        {
+            // A bridge that was taken for crashed has a backlog that its successor has replayed.
+            return HandleReply::Done;
+        }
+        let handler = self.record(cx, arrived, handler);
+        // Spawned, so that the handler is not aborted if the publisher leaves.
+        let mut handler = tokio::spawn(slot.run(handler).boxed());
+        let result = loop {
+            tokio::select! {
+                result = &mut handler => break result,
+                () = sleep(DEADLINE_CHECK_INTERVAL) => {
+                    if has_legacy_timeout(cx) {
+                        cx.extend(LEGACY_HANDLER_TIMEOUT).discard("the call then times out");
+                    }
+                }
+            }
+        };
+        match result.unwrap_or_else(|error| Err(format!("the handler panicked: {error}"))) {
+            Ok(()) => HandleReply::Done,
+            Err(error) => {
+                tracing::warn!(
+                    target: "nebula::pubsub::group_worker",
+                    event = self.event.name,
+                    error = ?error,
+                    "event handler failed"
+                );
+                HandleReply::Failed(error)
+            }
+        }
+    }
+}
+
+impl EventWorker for WorkerService {
+    async fn handle(&self, cx: &Context, event: Bytes) -> HandleReply {
+        self.run(cx, event).await
+    }
+
+    async fn handle_idempotent(&self, cx: &Context, event: Bytes) -> HandleReply {
+        self.run(cx, event).await
+    }
+
+    async fn accepted(&self, runs: Vec<u64>) -> (EventSet, EventSet, bool) {
+        let (accepted, forgotten) = self.accepted.lock().with_runs(&runs);
+        (accepted, forgotten, self.event.idempotent)
+    }
+}
