@@ -1,5 +1,5 @@
 //! Each top-level module of `nebula-rpc/src` imports only the modules listed below it in the
-//! architecture page's table, and likewise for the modules of `client/`.
+//! architecture page's table, and likewise for the modules of `client/` and `features/pubsub/`.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,12 @@ fn layers(column: &str) -> BTreeMap<String, usize> {
     let table = tables.iter().find(|table| table.header[0] == column).unwrap();
     let rows = table.column(column).into_iter().enumerate();
     let modules = rows.flat_map(|(layer, cell)| code(cell).map(move |name| (name, layer)));
-    modules.map(|(name, layer)| (module_name(name).to_owned(), layer)).collect()
+    modules.map(|(name, layer)| (module_name(name), layer)).collect()
 }
 
-fn module_name(file: &str) -> &str {
-    file.split(['/', '.']).next().unwrap()
+/// The top-level module of a file. A `logic` folder inside it counts as `MODULE_logic`.
+fn module_name(file: &str) -> String {
+    file.replace("/logic/", "_logic/").split(['/', '.']).next().unwrap().to_owned()
 }
 
 /// Returns the top-level names that a file's non-test code uses. `depth` is the number of `super`s
@@ -102,6 +103,39 @@ fn no_module_of_the_client_imports_one_above_it() {
             let is_sibling = other == Some(layer) && is_file(own) && is_file(&name);
             if name != own && other <= Some(layer) && !is_sibling {
                 upward.push(format!("{path} imports `client::{name}`"));
+            }
+        }
+    }
+    assert!(upward.is_empty(), "import from a lower module, or move the item: {upward:#?}");
+}
+
+/// A role's driver and its `logic/` are parts of their own, because the topic lies between them.
+#[test]
+fn no_part_of_pubsub_imports_one_above_it() {
+    let (layers, mut upward) = (layers("part of pub/sub"), Vec::new());
+    for file in files("nebula-rpc/src/features/pubsub", ".rs") {
+        let path = file.strip_prefix("nebula-rpc/src/features/pubsub/").unwrap();
+        let parts = Vec::from_iter(path.trim_end_matches(".rs").split('/'));
+        if parts == ["mod"] || parts.contains(&"tests") {
+            continue;
+        }
+        let own = module_name(path);
+        let layer = layers.get(&own).unwrap_or_else(|| panic!("the table does not list `{own}`"));
+        let depth = parts.len() - usize::from(parts.ends_with(&["mod"]));
+
+        let source = read(&file).replace("super::logic", "own").replace("::logic", "_logic");
+        let roots = ["crate::features::pubsub::", "crate::pubsub::", &"super::".repeat(depth)];
+        let mut names = imports_from(&source, &roots);
+        if own.ends_with("_logic") && depth > 1 {
+            let from_driver = imports_from(&source, &[&"super::".repeat(depth - 1)]);
+            names.extend(from_driver.iter().map(|_| parts[0].to_owned()));
+        }
+
+        for name in names {
+            let other = layers.get(&name);
+            let is_sibling = other == Some(layer) && parts.len() == 1;
+            if name != own && other <= Some(layer) && !is_sibling {
+                upward.push(format!("{path} imports `pubsub::{name}`"));
             }
         }
     }

@@ -36,6 +36,7 @@ use crate::features::pubsub::leaves::{
     self as events, APPEND, CLOSE, CONFIRM, ENQUEUE, OPEN, REPLICATE, SUBSCRIBE, SUBSCRIBERS,
     UNSUBSCRIBE, UPLOAD,
 };
+use crate::features::pubsub::relay::service::serve as serve_events;
 use crate::node::Node;
 use crate::wire_keys::HINTS_HEADER;
 
@@ -126,7 +127,7 @@ impl Handler for HubService {
                 });
                 async move {
                     let node = node.ok_or(HandlerError::Draining)?;
-                    events::serve(&node, method, call, is_isolated).await
+                    serve_events(&node, method, call, is_isolated).await
                 }
                 .boxed()
             }

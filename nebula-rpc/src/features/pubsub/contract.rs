@@ -4,15 +4,16 @@ use bytes::Bytes;
 use macula_macros::{api, service};
 use serde::{Deserialize, Serialize};
 
-use super::publishing::logic::peer_queue::BatchHeader;
 use super::retained::logic::claims::Claim;
+use super::wire::batch::BatchHeader;
 use super::wire::event_set::EventSet;
 use super::wire::interest::{FilterUpdate, Interest};
+use crate::client::error::CallError;
 use crate::context::Context;
 
 /// Receives events. Served by each node with subscribers, under the event name.
 #[service(global, name = "nebula.subscriber")]
-pub(super) trait EventReceiver {
+pub(crate) trait EventReceiver {
     /// Delivers a batch of events to the subscribers' buffers. Safe to retry: see
     /// [`sequence`](super::subscribing::logic::sequence).
     #[api(idempotent, timeout = "10s")]
@@ -37,7 +38,7 @@ pub(super) trait EventReceiver {
 
 /// The reply to a batch.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) enum BatchReply {
+pub(crate) enum BatchReply {
     /// The batch was received. Carries the next expected sequence number.
     Next(u64),
     /// The session is unknown, or the events have a different type. The sender must reopen the
@@ -47,7 +48,7 @@ pub(super) enum BatchReply {
 
 /// Served by each node that publishes events.
 #[service(global, name = "nebula.publisher")]
-pub(super) trait EventSource {
+pub(crate) trait EventSource {
     /// Updates the caller's filter for an event type. Returns `false` if this node does not publish
     /// the type.
     #[api(idempotent, timeout = "5s")]
@@ -75,7 +76,7 @@ pub(super) trait EventSource {
 
 /// Served by each publisher of a type with `keep_last`, under a name derived from that type.
 #[service(global, name = "nebula.retained")]
-pub(super) trait EventRetainer {
+pub(crate) trait EventRetainer {
     /// Invalidates the retained events that are older than these [claims](super::retained::logic::claims).
     #[api(idempotent, timeout = "5s")]
     async fn claim(&self, cx: &Context, claims: Vec<(Bytes, u64)>);
@@ -88,21 +89,21 @@ pub(super) trait EventRetainer {
 
 /// A node's retained events.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(super) struct KeptEvents {
-    pub(super) run: u64,
+pub(crate) struct KeptEvents {
+    pub(crate) run: u64,
     /// The sequence number of the next event.
-    pub(super) next: u64,
+    pub(crate) next: u64,
     /// Encoded as [`frames`](super::wire::frames).
-    pub(super) events: Bytes,
+    pub(crate) events: Bytes,
     /// How many of the requested keys were evicted because the node published too many. Nodes of
     /// release 0.1.0-beta omit this field.
     #[serde(default)]
-    pub(super) forgotten: u64,
+    pub(crate) forgotten: u64,
 }
 
 /// Handles the events of a queue group. Served by each worker, under the event and group names.
 #[service(global, name = "nebula.worker", policy = "round_robin")]
-pub(super) trait EventWorker {
+pub(crate) trait EventWorker {
     /// Handles an event that is encoded with field names.
     #[api(timeout = "30s", max_extensions = 1000)]
     async fn handle(&self, cx: &Context, event: Bytes) -> HandleReply;
@@ -122,7 +123,7 @@ pub(super) trait EventWorker {
 /// The type name is part of the signature key of the methods that return it, so renaming it would
 /// break calls from nodes of other releases.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) enum HandleReply {
+pub(crate) enum HandleReply {
     /// The event was handled.
     Done,
     /// The handler ran and returned this error.
@@ -131,4 +132,13 @@ pub(super) enum HandleReply {
     Busy,
     /// Not handled: the worker's program has a different type for the event.
     Unreadable(String),
+}
+
+/// The probe sent in place of an event to ask whether a worker is free. It is invalid CBOR, so a
+/// 0.1.0-beta worker replies with a decode error as soon as it has a free slot.
+pub(crate) const CAPACITY_PROBE: &[u8] = &[0xff];
+
+/// Whether the error is permanent, so that retrying the same message would fail again.
+pub(crate) fn is_permanent_error(error: &CallError) -> bool {
+    matches!(error, CallError::TooLarge { .. } | CallError::Protocol(_) | CallError::Denied(_))
 }

@@ -3,9 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::outcomes::logic::receipt::DeliveryOutcome;
-use super::topic::logic::outbox::EventDestination;
-use super::topic::registry::SameName;
+use super::outcomes::logic::receipt::{DeliveryOutcome, EventDestination};
 use super::wire::keys::BadPattern;
 use crate::client::reply::NodeRef;
 use crate::codec::CodecError;
@@ -265,3 +263,11 @@ impl IntoStatus for SubscribeError {
 
 impl_from_service_error!(SubscribeError);
 impl_into_status_and_error!(SubscribeError);
+
+/// Another event type has the same name.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[error(
+    "event types `{0}` and `{1}` have the same name; rename one with \
+     `#[event(name = \"..\")]`"
+)]
+pub struct SameName(pub(crate) &'static str, pub(crate) &'static str);

@@ -1,6 +1,8 @@
 //! The types of events and their keys.
 
+use std::any::Any;
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use nebula_codec::Format;
 use nebula_codec::dropped_fields::strict_if;
@@ -169,3 +171,6 @@ pub trait TextKey: Wire {}
 impl TextKey for String {}
 impl TextKey for Box<str> {}
 impl TextKey for Cow<'static, str> {}
+
+/// An event that several subscriptions share.
+pub(crate) type SharedEvent = Arc<dyn Any + Send + Sync>;

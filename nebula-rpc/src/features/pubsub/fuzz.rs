@@ -10,7 +10,7 @@ use super::leaves::logic::positions::LeafPositions;
 use super::leaves::logic::reader::Reader;
 use super::leaves::logic::upload_sessions::UploadSessions;
 use super::outcomes::logic::receipt::DeliveryOutcome;
-use super::publishing::logic::peer_queue::BatchHeader;
+use super::wire::batch::BatchHeader;
 use super::wire::frames::{self, EncodedEvent};
 use super::wire::interest::Interest;
 use super::wire::leaf_protocol::{

@@ -101,8 +101,9 @@ mod outcomes;
 mod publishing;
 #[cfg(feature = "json")]
 mod raw;
-mod relay;
+pub(crate) mod relay;
 mod retained;
+mod shutdown;
 mod subscribing;
 #[cfg(test)]
 mod tests;
@@ -115,23 +116,17 @@ use crate::client::reply::NodeRef;
 use crate::cluster::instances::DiscoveryWatch;
 pub use crate::features::support::key::IntoKey;
 use crate::node::Node;
-pub use error::{NotReceived, PublishError, SubscribeError};
+pub use error::{NotReceived, PublishError, SameName, SubscribeError};
 pub use event::{Event, EventInfo, KeyedEvent, NoKey, TextKey};
-pub use imports::opaque::{OpaqueEvent, OpaqueEvents};
+pub use imports::logic::opaque_event::OpaqueEvent;
+pub use imports::opaque::OpaqueEvents;
+pub use outcomes::missed::{Missed, MissedReason};
 pub use publishing::publish::{Publish, Published, Publishing};
 #[cfg(feature = "json")]
 #[expect(deprecated)]
 pub use raw::{RawEvent, publish_raw, subscribe_raw};
-#[cfg(feature = "json")]
-pub(crate) use subscribing::announce::PUBLISHER;
-pub use subscribing::logic::buffer::{Missed, MissedReason};
 pub use subscribing::subscribe::{AllKeys, SomeKeys, Subscribe};
 pub use subscribing::subscription::{Received, Subscription};
-#[cfg(feature = "json")]
-pub(crate) use tools::tap::key_matches;
-pub use topic::registry::SameName;
-#[cfg(feature = "json")]
-pub(crate) use topic::schemas::event_schema;
 pub use wire::keys::{BadPattern, Pattern};
 pub use workers::worker::{JoinGroup, StartWorker, WorkerResult};
 

@@ -19,16 +19,17 @@ use crate::client::error::CallError;
 use crate::client::error::attempt::Executed;
 use crate::client::tracked::TrackedAttempt;
 use crate::cluster::instances::ServiceInstance;
-use crate::features::pubsub::contract::{EventWorkerClient, HandleReply};
+use crate::features::pubsub::contract::{
+    CAPACITY_PROBE, EventWorkerClient, HandleReply, is_permanent_error,
+};
 use crate::features::pubsub::leaves::receive::leaf_header;
+use crate::features::pubsub::outcomes::metrics::group_meter;
 use crate::features::pubsub::publishing::logic::subscribing_nodes::{
     EVENT_SERVICE_PREFIX, group_service,
 };
-use crate::features::pubsub::publishing::sender::is_permanent_error;
 use crate::features::pubsub::topic::Topic;
 use crate::features::pubsub::topic::logic::outbox::WorkerGroup;
 use crate::features::pubsub::wire::leaf_protocol::IDEMPOTENT;
-use crate::features::pubsub::workers::worker::{CAPACITY_PROBE, group_meter};
 use crate::node::Node;
 use crate::routing::outcome::Outcome;
 use crate::wire_keys::{

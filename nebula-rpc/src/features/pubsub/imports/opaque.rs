@@ -3,21 +3,17 @@
 use std::any::TypeId;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use macula::identity::NodeId;
-use nebula_codec::Format;
-use serde::{Deserialize, Serialize};
 
-use super::logic::imported_keys;
+use super::logic::opaque_event::{OpaqueBatch, OpaqueEvent};
 use crate::client::reply::NodeRef;
-use crate::context::trace::TraceContext;
 use crate::features::pubsub::contract::EventSourceClient;
-use crate::features::pubsub::error::{PublishError, SubscribeError};
-use crate::features::pubsub::event::{Event, EventInfo, NoKey};
+use crate::features::pubsub::error::{PublishError, SameName, SubscribeError};
+use crate::features::pubsub::event::EventInfo;
 use crate::features::pubsub::outcomes::metrics::TopicMetrics;
 use crate::features::pubsub::publishing::logic::subscribing_nodes::EventTypeKeys;
-use crate::features::pubsub::publishing::publish::{MAX_EVENT_BYTES, publish_encoded};
+use crate::features::pubsub::publishing::publish::publish_encoded;
 use crate::features::pubsub::subscribing::announce::PUBLISHER;
 use crate::features::pubsub::subscribing::logic::sequence::OrderedBatch;
 use crate::features::pubsub::subscribing::subscribe::{
@@ -26,114 +22,12 @@ use crate::features::pubsub::subscribing::subscribe::{
 use crate::features::pubsub::subscribing::subscription::Subscription;
 use crate::features::pubsub::topic::Topic;
 use crate::features::pubsub::topic::logic::outbox::OutgoingEvent;
-use crate::features::pubsub::topic::registry::{EventHub, SameName};
-use crate::features::pubsub::topic::subscribers::{LocalSubscription, SharedEvent};
-use crate::features::pubsub::wire::frames::{self, EncodedEvent, EventFrame};
+use crate::features::pubsub::topic::registry::Topics;
+use crate::features::pubsub::topic::subscribers::LocalSubscription;
+use crate::features::pubsub::wire::frames;
 use crate::features::pubsub::wire::interest::KeySelection;
-use crate::features::pubsub::wire::key_bytes::MAX_KEY_BYTES;
 use crate::features::support::{in_runtime, others_serving};
 use crate::node::Node;
-
-/// An event as its publisher encoded it, with field names: see [`OpaqueEvents`].
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct OpaqueEvent {
-    /// A random id of the publisher, regenerated at each start.
-    pub run: u64,
-    /// The sequence number, consecutive within one event type and run.
-    pub number: u64,
-    /// The publish time in nanoseconds since the Unix epoch if the event type has `keep_last`,
-    /// otherwise zero. It is not serialized, and only [`OpaqueEvents::republish`] uses it.
-    #[serde(skip)]
-    #[doc(hidden)]
-    pub time: u64,
-    /// Between bridges, it may be [annotated](imported_keys).
-    key: Bytes,
-    body: Bytes,
-    trace: Option<String>,
-}
-
-impl OpaqueEvent {
-    /// The combined size of the key and the value, in bytes.
-    pub fn size(&self) -> usize {
-        self.key.len() + self.body.len()
-    }
-
-    /// The encoded key. Equal keys of one event type have equal bytes.
-    #[doc(hidden)]
-    pub fn key_bytes(&self) -> &Bytes {
-        &self.key
-    }
-
-    /// Removes the key's CBOR form, which bridges up to 0.1.2 would take for a part of the key.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn without_annotation(&self) -> Self {
-        let key = imported_keys::split(&self.key).map_or_else(|| self.key.clone(), |(key, _)| key);
-        Self { key, ..self.clone() }
-    }
-
-    pub(crate) fn read(frame: &EventFrame<'_>, run: u64) -> Option<SharedEvent> {
-        Self::from_frame(frame, run).map(|event| Arc::new(event.without_annotation()) as _)
-    }
-
-    fn from_frame(frame: &EventFrame<'_>, run: u64) -> Option<Self> {
-        let key = Bytes::copy_from_slice(frame.key);
-        let body = Bytes::copy_from_slice(frame.body);
-        let trace = frame.trace.map(|trace| trace.to_string());
-        let event = Self { run, number: frame.seq, time: frame.time, key, body, trace };
-        (frame.format == Format::Cbor).then_some(event)
-    }
-
-    pub(crate) fn encode(&self, time: u64) -> Result<EncodedEvent, PublishError> {
-        if self.key.len() > MAX_KEY_BYTES {
-            return Err(PublishError::KeyTooLarge { bytes: self.key.len(), limit: MAX_KEY_BYTES });
-        }
-        if self.size() > MAX_EVENT_BYTES {
-            return Err(PublishError::TooLarge { bytes: self.size(), limit: MAX_EVENT_BYTES });
-        }
-        let trace: Option<TraceContext> = self.trace.as_ref().and_then(|text| text.parse().ok());
-        let write = |out: &mut Vec<u8>, bytes: &[u8]| {
-            out.extend_from_slice(bytes);
-            Ok::<_, PublishError>(())
-        };
-        EncodedEvent::encode(
-            Format::Cbor,
-            trace,
-            time,
-            |out| write(out, &self.key),
-            |out| write(out, &self.body),
-        )
-    }
-}
-
-impl Event for OpaqueEvent {
-    const INFO: EventInfo = EventInfo::new("nebula.opaque", 1);
-    type Key = NoKey;
-
-    fn key(&self) -> &NoKey {
-        &NoKey
-    }
-}
-
-/// Events of one publisher, in order: see [`OpaqueEvents::observe`].
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-#[doc(hidden)]
-pub struct OpaqueBatch {
-    /// The node that published the events.
-    pub publisher: NodeRef,
-    /// The publisher's [run](OpaqueEvent::run).
-    pub run: u64,
-    /// Set in the first batch of a connection to the publisher: the sequence number of the first
-    /// live event. Events with lower numbers are retained events.
-    pub opened: Option<u64>,
-    /// The events. A gap in their sequence numbers is a loss.
-    pub events: Vec<OpaqueEvent>,
-    /// The sequence number that follows the batch.
-    pub end: u64,
-}
-
-pub(crate) type Observer = Arc<dyn Fn(&OpaqueBatch) + Send + Sync>;
 
 /// Keeps the callback of [`OpaqueEvents::observe`] subscribed until it is dropped.
 #[must_use = "dropping it unsubscribes"]
@@ -178,13 +72,13 @@ impl OpaqueEvents {
     ///
     /// The node already has a Rust type registered for these events.
     pub fn new(node: &Node, name: &str) -> Result<Self, SameName> {
-        let hub = EventHub::for_node(node);
-        let known = hub.topics_where(|topic| topic.info.name == name).pop();
+        let topics = Topics::for_node(node);
+        let known = topics.topics_where(|topic| topic.info.name == name).pop();
         let name = known.map_or_else(|| &*name.to_owned().leak(), |topic| topic.info.name);
         let info = EventInfo::new(name, 1);
         // Other nodes then exchange all events unfiltered, encoded with field names.
         let create = || Topic::untyped(node, name, EventTypeKeys::default());
-        let topic = hub.get_or_create_topic::<OpaqueEvent>(info, create)?;
+        let topic = topics.get_or_create_topic::<OpaqueEvent>(info, create)?;
         Ok(Self { node: node.clone(), topic, cluster: None })
     }
 

@@ -9,8 +9,9 @@ use macula::identity::NodeId;
 use nebula_util::fnv::fnv1a;
 use tokio::time::{Instant, timeout_at};
 
+use super::logic::opaque_event::OpaqueEvent;
 use super::logic::positions::Import;
-use super::opaque::{OpaqueEvent, OpaqueEvents};
+use super::opaque::OpaqueEvents;
 use crate::cluster::instances::ServiceInstance;
 use crate::features::pubsub::contract::EventWorkerClient;
 use crate::features::pubsub::error::PublishError;

@@ -6,7 +6,6 @@
 //! Limits: [`MAX_BYTES`] for each group, and [`RETENTION`] without a worker. Dropped events are
 //! logged and counted.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +14,6 @@ use macula::rpc::admission::Gate;
 use macula::rpc::{
     Answer, Executed, Handler, HandlerError, HandlerFuture, Incoming, Method, RpcError, Service,
 };
-use macula::sync::Mutex;
 use macula::text::Safe;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -23,84 +21,21 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::logic::retry::{TIME_PER_CALL, TIME_PER_EVENT, retry_delay};
 use super::logic::uploader::GroupOutcome;
 use super::{
-    BACKOFF, ENQUEUE, HOLD, MAX_BACKLOG_BYTES, MAX_NAME_BYTES, PUBLISHER_SERVICE, call, decode,
-    permanent_error, reply,
+    BACKOFF, ENQUEUE, HOLD, MAX_BACKLOG_BYTES, PUBLISHER_SERVICE, call, decode, permanent_error,
+    reply,
 };
-use crate::cluster::logic::departures::RETENTION;
-use crate::features::pubsub::publishing::logic::peer_queue::MAX_BYTES;
 use crate::features::pubsub::topic::Topic;
+use crate::features::pubsub::topic::held::HeldQueue;
 use crate::features::pubsub::topic::logic::outbox::MAX_GROUPS;
-use crate::features::pubsub::topic::registry::EventHub;
+use crate::features::pubsub::topic::registry::Topics;
+use crate::features::pubsub::wire::batch::MAX_BYTES;
 use crate::features::pubsub::wire::frames::{self, EncodedEvent};
-use crate::features::pubsub::wire::leaf_protocol::{Backlog, Groups, Upload};
+use crate::features::pubsub::wire::leaf_protocol::{Backlog, Upload};
 use crate::features::support::spawn;
 use crate::node::Node;
 
 /// A hub that stops may return a full queue, and the events that it had in flight.
 const MAX_RETURNED_BYTES: usize = 2 * MAX_BYTES;
-
-/// By group.
-#[derive(Default)]
-pub(crate) struct HeldEvents(Mutex<BTreeMap<String, HeldQueue>>);
-
-#[derive(Default)]
-struct HeldQueue {
-    events: VecDeque<EncodedEvent>,
-    bytes: usize,
-    in_flight: usize,
-    /// Dropped on overflow, and not yet reported.
-    dropped: usize,
-    absent_since: Option<Instant>,
-    /// Wakes the task that offers the events, while there is one.
-    sender: Option<Arc<Notify>>,
-}
-
-impl HeldQueue {
-    fn has_expired(&self) -> bool {
-        self.absent_since.is_some_and(|it| it.elapsed() >= RETENTION)
-    }
-
-    fn wake(&self) {
-        self.sender.iter().for_each(|it| it.notify_one());
-    }
-
-    /// Returns the number of events that are lost and not yet reported.
-    fn clear(&mut self) -> usize {
-        self.bytes = 0;
-        std::mem::take(&mut self.events).len() + std::mem::take(&mut self.dropped)
-    }
-}
-
-impl HeldEvents {
-    /// Returns `None` if the group is new and exceeds a limit.
-    fn with<R>(&self, group: &str, work: impl FnOnce(&mut HeldQueue) -> R) -> Option<R> {
-        let mut groups = self.0.lock();
-        if !groups.contains_key(group) && groups.len() < MAX_GROUPS && group.len() <= MAX_NAME_BYTES
-        {
-            groups.insert(group.to_owned(), HeldQueue::default());
-        }
-        groups.get_mut(group).map(work)
-    }
-
-    /// Returns the known groups that a hub has skipped.
-    fn learn(&self, Groups { queued, absent }: &Groups) -> Vec<String> {
-        for group in queued.iter().chain(absent) {
-            self.with(group, |_| ());
-        }
-        let mut skipped = Vec::new();
-        self.0.lock().retain(|group, queue| {
-            if queued.contains(group) {
-                queue.absent_since.take().inspect(|_| queue.wake());
-            } else if !queue.has_expired() || absent.contains(group) {
-                queue.absent_since = queue.absent_since.filter(|_| !queue.has_expired());
-                queue.absent_since.get_or_insert_with(Instant::now);
-                skipped.push(group.clone());
-            }
-            !queue.has_expired() || queue.sender.is_some()
-        });
-        skipped
-    }
-}
 
 fn memory(events: &[EncodedEvent]) -> usize {
     events.iter().map(EncodedEvent::len).sum::<usize>() + size_of_val(events)
@@ -172,7 +107,7 @@ fn hold_up_to(node: &Node, topic: &Arc<Topic>, group: &str, events: &[EncodedEve
     match new_sender {
         Some(Some(wake)) => {
             let task = offer(node.clone(), Arc::clone(topic), group.to_owned(), wake);
-            spawn(node, EventHub::for_node(node).closed.clone().run_until_cancelled_owned(task));
+            spawn(node, Topics::for_node(node).closed.clone().run_until_cancelled_owned(task));
         }
         Some(None) => {}
         None => report_loss(topic, group, events.len(), "there are too many groups"),
@@ -244,7 +179,7 @@ async fn offer(node: Node, topic: Arc<Topic>, group: String, wake: Arc<Notify>) 
 /// Offers the held events of a leaf that stops for the last time, and reports those that remain.
 pub(crate) async fn flush(node: &Node, within: Duration) {
     let deadline = Instant::now() + within;
-    let topics = EventHub::for_node(node).published();
+    let topics = Topics::for_node(node).published();
     topics.iter().for_each(|topic| topic.held.0.lock().values().for_each(HeldQueue::wake));
     for topic in topics {
         loop {
@@ -283,10 +218,8 @@ impl HoldService {
         let node = node.filter(|it| !it.mesh().is_draining()).ok_or(HandlerError::Draining)?;
         let Backlog { event, group, events } = decode(&call.body, MAX_BACKLOG_BYTES)?;
         let fits = |queue: &mut HeldQueue| queue.bytes + memory(&events) <= MAX_RETURNED_BYTES;
-        let topic = EventHub::for_node(&node)
-            .published()
-            .into_iter()
-            .find(|it| it.versioned_name() == event);
+        let topic =
+            Topics::for_node(&node).published().into_iter().find(|it| it.versioned_name() == event);
         let topic = topic.filter(|it| it.held.with(&group, fits) == Some(true));
         let topic = topic.ok_or(HandlerError::Draining)?;
         hold_up_to(&node, &topic, &group, &events, MAX_RETURNED_BYTES);

@@ -17,11 +17,10 @@ use super::logic::reader::{Reader, Trigger};
 use super::replicate::backfill;
 use super::{APPEND, call, clock, to_rpc_error};
 use crate::features::pubsub::contract::BatchReply;
-use crate::features::pubsub::publishing::logic::peer_queue::EventBatch;
-use crate::features::pubsub::tools::logic::feeds::loss_marker_count;
 use crate::features::pubsub::topic::Topic;
+use crate::features::pubsub::wire::batch::EventBatch;
 use crate::features::pubsub::wire::cursor::EventCursor;
-use crate::features::pubsub::wire::frames;
+use crate::features::pubsub::wire::frames::{self, loss_marker_count};
 use crate::features::pubsub::wire::leaf_protocol::{Append, Millis, PagePart, Run, Source};
 use crate::node::Node;
 

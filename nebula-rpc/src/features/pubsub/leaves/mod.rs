@@ -34,15 +34,13 @@ use bytes::Bytes;
 use macula::Mesh;
 use macula::fleet::{HUB, hub_request};
 use macula::identity::NodeId;
-use macula::rpc::{Answer, DeadlineBudget, HandlerError, Incoming, RpcError};
+use macula::rpc::{Answer, DeadlineBudget, HandlerError, RpcError};
 use nebula_util::fnv::method_id;
 use nebula_util::wait::deadline_after;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::publishing::logic::peer_queue::MAX_BYTES;
-use super::publishing::publish::MAX_EVENT_BYTES;
-use super::relay::{backlog, uploads};
+use super::wire::batch::MAX_EVENT_BYTES;
 use super::wire::leaf_protocol::Millis;
 #[cfg(feature = "fleets")]
 pub(crate) use super::wire::leaf_protocol::Trailer;
@@ -68,7 +66,6 @@ const PUSH: u64 = method_id(LEAF_SERVICE, "push");
 const PUBLISHER_SERVICE: &str = "nebula.leaf.publisher";
 pub(super) const HOLD: u64 = method_id(PUBLISHER_SERVICE, "hold");
 
-pub(super) const MAX_NAME_BYTES: usize = 255;
 pub(super) const MAX_SUBSCRIBE_BYTES: usize = 32 << 10;
 pub(super) const MAX_UPLOAD_BYTES: usize = MAX_EVENT_BYTES + 1024;
 pub(super) const MAX_BACKLOG_BYTES: usize = MAX_UPLOAD_BYTES + 1024;
@@ -78,42 +75,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(40);
 const MIN_BYTES_PER_SECOND: usize = 4 << 10;
 /// A device's link may have 2 kB/s, which its event types, calls and streams share.
 const MIN_LEAF_BYTES_PER_SECOND: usize = 256;
-
-/// Runs one of a hub's methods for events.
-pub(crate) async fn serve(
-    node: &Node,
-    method: u64,
-    call: Incoming,
-    is_isolated: fn(&Node) -> bool,
-) -> Result<Answer, HandlerError> {
-    let caller = call.caller.node;
-    let leaf = || node.mesh().leaf(&caller).ok_or(HandlerError::Draining);
-    match method {
-        SUBSCRIBE => reply(&push::subscribe(
-            node,
-            node.mesh().calling_leaf(&call.lease).ok_or(HandlerError::Draining)?,
-            decode(&call.body, MAX_SUBSCRIBE_BYTES)?,
-            is_isolated,
-        )?),
-        UPLOAD => {
-            let upload = decode(&call.body, MAX_UPLOAD_BYTES)?;
-            reply(&uploads::publish(node, leaf()?, upload, is_isolated(node)).await?)
-        }
-        ENQUEUE => {
-            reply(&backlog::enqueue(node, caller, decode(&call.body, MAX_BACKLOG_BYTES)?).await?)
-        }
-        OPEN => reply(&session::open(node, leaf()?.record().node, decode(&call.body, 32)?)?),
-        CLOSE => reply(&session::close(node, caller, decode(&call.body, 128)?).await),
-        CONFIRM => reply(&uploads::confirm(node, caller, decode(&call.body, 32)?).await),
-        UNSUBSCRIBE => reply(&push::unsubscribe(node, caller, decode(&call.body, 32)?)),
-        _ if node.mesh().is_leaf_peer(&caller) => Err(HandlerError::Malformed(
-            "a leaf cannot publish to other leaves, or list them".into(),
-        )),
-        SUBSCRIBERS => reply(&push::subscribers(node, &decode::<String>(&call.body, 1024)?)),
-        REPLICATE => reply(&replicate::serve(node, caller, decode(&call.body, 2 * MAX_BYTES)?)?),
-        _ => reply(&logs::append(node, caller, decode(&call.body, MAX_BYTES)?)?),
-    }
-}
 
 pub(super) fn clock(node: &Node) -> Millis {
     node.shared.history.started_at.elapsed().as_millis() as Millis

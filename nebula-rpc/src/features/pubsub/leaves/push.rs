@@ -19,10 +19,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::logic::hub_log::MAX_AGE;
 use super::logic::reader::Reader;
 use super::logs::{HubLogs, SharedLog};
-use super::{BACKOFF, MAX_NAME_BYTES, PUSH, call, clock, permanent_error};
+use super::{BACKOFF, PUSH, call, clock, permanent_error};
 use crate::features::pubsub::wire::frames::EncodedEvent;
 use crate::features::pubsub::wire::leaf_protocol::{
-    Absence, Continuity, MAX_SUBSCRIPTIONS_PER_LEAF, Page, Subscribe, Trailer, before,
+    Absence, Continuity, MAX_NAME_BYTES, MAX_SUBSCRIPTIONS_PER_LEAF, Page, Subscribe, Trailer,
+    before,
 };
 use crate::features::support::spawn;
 use crate::node::Node;

@@ -1,61 +1,26 @@
 //! Delivers the events that hubs relay to this node.
 
-use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use macula::fleet::HUB;
 use macula::identity::NodeId;
-use macula::sync::Mutex;
 use nebula_codec::Format;
-use tokio::time::Instant;
 
-use super::logic::positions::LeafPositions;
 use crate::client::reply::NodeRef;
 use crate::context::Context;
-use crate::features::pubsub::event::EventInfo;
-use crate::features::pubsub::subscribing::logic::buffer::{Missed, MissedReason};
+use crate::features::pubsub::event::{EventInfo, SharedEvent};
+use crate::features::pubsub::outcomes::missed::{Missed, MissedReason};
 use crate::features::pubsub::subscribing::logic::sequence::OrderedBatch;
-use crate::features::pubsub::subscribing::receiver::PublisherState;
 use crate::features::pubsub::topic::Topic;
-use crate::features::pubsub::topic::subscribers::{DeferredWork, DeliveredEvent, SharedEvent};
+use crate::features::pubsub::topic::sessions::PublisherState;
+use crate::features::pubsub::topic::subscribers::{DeferredWork, DeliveredEvent};
 use crate::features::pubsub::wire::frames::{self, EncodedEvent};
 use crate::features::pubsub::wire::leaf_protocol::{LeafOrigin, Millis, Trailer, owner};
-use crate::node::Node;
 
-/// The number of sessions at which those of departed hubs are forgotten.
-const MAX_SESSIONS: usize = 1024;
 /// The time in which all hubs learn of a new subscriber.
 const ANNOUNCE_TIME: Millis = 5000;
-
-/// Apart from the sessions of publishers, because a hub can also publish the type itself.
-#[derive(Default)]
-pub(crate) struct RelaySessions {
-    hubs: Mutex<BTreeMap<NodeId, Arc<PublisherState>>>,
-    positions: Mutex<LeafPositions>,
-    subscribed_at: Mutex<Option<Instant>>,
-}
-
-impl RelaySessions {
-    pub(crate) fn start(&self) {
-        *self.subscribed_at.lock() = Some(Instant::now());
-    }
-
-    pub(crate) fn get(&self, node: &Node, hub: NodeId) -> Arc<PublisherState> {
-        let mut hubs = self.hubs.lock();
-        if hubs.len() >= MAX_SESSIONS {
-            let view = node.mesh().view();
-            hubs.retain(|id, _| view.node(id).is_some());
-        }
-        Arc::clone(hubs.entry(hub).or_default())
-    }
-
-    pub(crate) fn clear(&self) {
-        self.hubs.lock().clear();
-        *self.positions.lock() = LeafPositions::default();
-    }
-}
 
 impl EventInfo {
     /// Whether the caller may name a leaf as the publisher.

@@ -23,12 +23,12 @@ use super::{
 };
 use crate::client::reply::NodeRef;
 use crate::features::pubsub::error::SubscribeError;
-use crate::features::pubsub::publishing::logic::peer_queue::MAX_BYTES;
-use crate::features::pubsub::subscribing::logic::buffer::{Missed, MissedReason};
+use crate::features::pubsub::outcomes::missed::{Missed, MissedReason};
 use crate::features::pubsub::topic::Topic;
 use crate::features::pubsub::topic::subscribers::{
     DeferredWork, DeliveredEvent, LocalSubscription,
 };
+use crate::features::pubsub::wire::batch::MAX_BYTES;
 use crate::features::pubsub::wire::frames::EncodedEvent;
 use crate::features::pubsub::wire::interest::Interest;
 use crate::features::pubsub::wire::leaf_protocol::{

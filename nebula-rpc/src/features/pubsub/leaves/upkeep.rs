@@ -18,7 +18,7 @@ use crate::cluster::logic::departures::{Departure, RETENTION};
 use crate::features::pubsub::publishing::logic::subscribing_nodes::{
     group_service, split_group_service,
 };
-use crate::features::pubsub::topic::registry::EventHub;
+use crate::features::pubsub::topic::registry::Topics;
 use crate::features::pubsub::wire::leaf_protocol::before;
 use crate::features::support::spawn;
 use crate::node::Node;
@@ -33,7 +33,7 @@ fn is_serving_hub(node: &Node) -> bool {
 
 pub(crate) fn start(node: &Node) {
     session::start_keeper(node);
-    let closed = EventHub::for_node(node).closed.clone();
+    let closed = Topics::for_node(node).closed.clone();
     spawn(node, closed.run_until_cancelled_owned(run(node.clone())));
 }
 

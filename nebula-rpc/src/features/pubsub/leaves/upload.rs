@@ -26,7 +26,9 @@ use crate::features::pubsub::publishing::logic::subscribing_nodes::{
 };
 use crate::features::pubsub::topic::Topic;
 use crate::features::pubsub::wire::frames;
-use crate::features::pubsub::wire::leaf_protocol::{Confirm, Groups, Trailer, Upload};
+use crate::features::pubsub::wire::leaf_protocol::{
+    Confirm, DELIVERY_TIMEOUT, Groups, Trailer, Upload,
+};
 use crate::features::support::spawn;
 use crate::node::Node;
 
@@ -205,7 +207,7 @@ async fn unless_abandoned<T>(
     // A hub that hands this leaf over still answers.
     let abandoned = async {
         moved.await;
-        sleep(2 * crate::features::pubsub::relay::uploads::DELIVERY_TIMEOUT).await;
+        sleep(2 * DELIVERY_TIMEOUT).await;
     };
     tokio::select! {
         result = call => result,

@@ -6,3 +6,4 @@
 
 pub(crate) mod logic;
 pub(crate) mod metrics;
+pub(crate) mod missed;

@@ -8,5 +8,7 @@
 
 pub(crate) mod logic;
 pub(crate) mod publish;
+pub(crate) mod receivers;
 pub(crate) mod sender;
 pub(crate) mod service;
+pub(crate) mod span;

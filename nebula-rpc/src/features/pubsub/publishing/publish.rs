@@ -14,25 +14,24 @@ use nebula_codec::Format;
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
 
+use super::receivers::start_publishing;
+use super::span::{are_spans_enabled, begin_span, end_span};
 use crate::codec;
 use crate::context::trace::TraceContext;
 use crate::features::pubsub::error::{NotReceived, PublishError};
-use crate::features::pubsub::event::Event;
-use crate::features::pubsub::outcomes::logic::receipt::DeliveryOutcome;
-use crate::features::pubsub::outcomes::metrics::{are_spans_enabled, begin_span, end_span};
+use crate::features::pubsub::event::{Event, SharedEvent};
+use crate::features::pubsub::outcomes::logic::receipt::{DeliveryOutcome, EventDestination};
 use crate::features::pubsub::topic::logic::outbox::{
-    EventDestination, NeededEncodings, OutgoingEvent, PublishSummary,
+    NeededEncodings, OutgoingEvent, PublishSummary,
 };
-use crate::features::pubsub::topic::registry::{EventHub, start_publishing};
-use crate::features::pubsub::topic::subscribers::SharedEvent;
+use crate::features::pubsub::topic::registry::Topics;
 use crate::features::pubsub::topic::{NotPublished, Topic};
+use crate::features::pubsub::wire::batch::MAX_EVENT_BYTES;
 use crate::features::pubsub::wire::frames::EncodedEvent;
 use crate::features::pubsub::wire::key_bytes::{MAX_KEY_BYTES, encode_key, key_bytes};
 use crate::features::support::{in_runtime, run_in_task};
 use crate::node::Node;
 
-/// The maximum length of an encoded event, in bytes.
-pub(crate) const MAX_EVENT_BYTES: usize = 1 << 20;
 /// How long `wait`, `at_least` and `acknowledged` wait by default.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest timeout.
@@ -218,7 +217,7 @@ fn publish_now<E: Event>(
     let topic = match node.extensions().get::<CachedTopic<E>>() {
         Some(topic) => topic,
         None => {
-            let topic = EventHub::for_node(node).topic::<E>(node)?;
+            let topic = Topics::for_node(node).topic::<E>(node)?;
             node.extensions().get_or_insert_with(|| CachedTopic::<E>(topic, PhantomData))
         }
     };
@@ -296,7 +295,7 @@ pub(crate) async fn ensure_publishing(
         return Err(PublishError::Denied(reason.into()));
     }
     if !topic.is_published() {
-        let begin = start_publishing(EventHub::for_node(node), Arc::clone(topic), node.clone());
+        let begin = start_publishing(Topics::for_node(node), Arc::clone(topic), node.clone());
         let started = timeout_at(deadline, run_in_task(node, begin)).await;
         started.map_err(|_| PublishError::Service("timed out starting the publisher".into()))??;
     }

@@ -13,9 +13,9 @@ use nebula_util::fnv::method_id;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::logic::peer_queue::{EventBatch, PeerQueue};
+use super::logic::peer_queue::PeerQueue;
 use crate::client::error::CallError;
-use crate::features::pubsub::contract::{BatchReply, EventReceiverClient};
+use crate::features::pubsub::contract::{BatchReply, EventReceiverClient, is_permanent_error};
 use crate::features::pubsub::imports::logic::imported_keys::{self, annotate};
 use crate::features::pubsub::imports::logic::positions::Imports;
 use crate::features::pubsub::leaves::logs::send_to_hub;
@@ -23,6 +23,7 @@ use crate::features::pubsub::leaves::permanent_error;
 use crate::features::pubsub::subscribing::gaps::report_before_session;
 use crate::features::pubsub::tools::logic::feeds::ListedFeed;
 use crate::features::pubsub::topic::Topic;
+use crate::features::pubsub::wire::batch::EventBatch;
 use crate::features::pubsub::wire::frames::EncodedEvent;
 use crate::node::Node;
 use crate::wire_keys::{ANNOTATED_KEYS_METADATA, POSITIONS_METADATA};
@@ -172,11 +173,6 @@ fn with_queue<R>(
         Recipient::Feed(feed) => outbox.feeds.get_mut(&feed.id).map(|it| (&mut it.queue, &it.wake)),
     }?;
     Arc::ptr_eq(queue_wake, wake).then(|| work(queue, &outbox.imports))
-}
-
-/// Whether the error is permanent, so that retrying the same message would fail again.
-pub(crate) fn is_permanent_error(error: &CallError) -> bool {
-    matches!(error, CallError::TooLarge { .. } | CallError::Protocol(_) | CallError::Denied(_))
 }
 
 /// The reply, with the sequence numbers of the events that the peer cannot decode.

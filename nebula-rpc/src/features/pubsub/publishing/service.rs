@@ -8,6 +8,7 @@ use macula::identity::NodeId;
 use macula::trust::access::Permission;
 
 use super::logic::subscribing_nodes::split_group_service;
+use super::receivers::Receivers;
 use crate::client::reply::NodeRef;
 use crate::context::Context;
 use crate::features::pubsub::contract::{EventSource, KeptEvents};
@@ -15,20 +16,23 @@ use crate::features::pubsub::subscribing::gaps;
 use crate::features::pubsub::tools::logic::feeds::read_feeds;
 use crate::features::pubsub::topic::Topic;
 use crate::features::pubsub::topic::logic::outbox::Outbox;
-use crate::features::pubsub::topic::registry::{EventHub, Receivers};
+use crate::features::pubsub::topic::registry::Topics;
 use crate::features::pubsub::wire::frames;
 use crate::features::pubsub::wire::interest::{FilterUpdate, Interest, KeyFilter};
 use crate::node::Node;
 
 /// The service that subscribing nodes call.
 pub(crate) struct PublisherService {
-    pub(crate) hub: Arc<EventHub>,
+    pub(crate) topics: Arc<Topics>,
     pub(crate) node: Node,
 }
 
 impl PublisherService {
     fn topic(&self, service: &str) -> Option<Arc<Topic>> {
-        self.hub.published().into_iter().find(|topic| topic.service == service && !topic.is_relay())
+        self.topics
+            .published()
+            .into_iter()
+            .find(|topic| topic.service == service && !topic.is_relay())
     }
 }
 
@@ -122,7 +126,7 @@ impl EventSource for PublisherService {
             }
         }
         let receivers = Receivers::read(&self.node, None);
-        for topic in self.hub.published() {
+        for topic in self.topics.published() {
             receivers.apply(&topic, &self.node);
             let is_open =
                 |it: &Outbox| it.feeds.get(&id).is_none_or(|it| it.queue.acked_until() > 0);

@@ -15,18 +15,20 @@ use macula::rpc::{Executed, HandlerError};
 use macula::trust::access::Permission;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::uploads::{self, DELIVERY_TIMEOUT, EVENT_COST};
+use super::uploads::{self, EVENT_COST};
 use crate::features::pubsub::groups::sender::dispatch_to_workers;
 use crate::features::pubsub::leaves::replicate::other_hubs;
 use crate::features::pubsub::leaves::upkeep::{KnownGroups, Receivers};
-use crate::features::pubsub::leaves::{ENQUEUE, HOLD, MAX_NAME_BYTES, call};
+use crate::features::pubsub::leaves::{ENQUEUE, HOLD, call};
 use crate::features::pubsub::publishing::logic::subscribing_nodes::{
     EVENT_SERVICE_PREFIX, group_service,
 };
 use crate::features::pubsub::topic::Topic;
-use crate::features::pubsub::topic::registry::EventHub;
+use crate::features::pubsub::topic::registry::Topics;
 use crate::features::pubsub::wire::frames::EncodedEvent;
-use crate::features::pubsub::wire::leaf_protocol::{Backlog, LeafOrigin, MAX_UPLOADED_EVENTS};
+use crate::features::pubsub::wire::leaf_protocol::{
+    Backlog, DELIVERY_TIMEOUT, LeafOrigin, MAX_NAME_BYTES, MAX_UPLOADED_EVENTS,
+};
 use crate::features::support::spawn;
 use crate::node::Node;
 
@@ -79,7 +81,7 @@ async fn inherit(
     if !is_hub || !KnownGroups::for_node(node).inherit(service) {
         return Err(HandlerError::Draining);
     }
-    let may_create = EventHub::for_node(node).topics_where(Topic::is_relay).len() < MAX_RELAYS;
+    let may_create = Topics::for_node(node).topics_where(Topic::is_relay).len() < MAX_RELAYS;
     let topic = uploads::open(node, &event, may_create).await?.ok_or(HandlerError::Draining)?;
     let _admission = topic.upload_admission.lock().await;
     let opened = topic.outbox.lock().open_suspended_group(&group);
@@ -128,7 +130,7 @@ struct HandoverQueue<'a> {
 impl<'a> HandoverQueue<'a> {
     fn all(node: &'a Node) -> Vec<Self> {
         let mut queues = Vec::new();
-        for topic in EventHub::for_node(node).topics_where(Topic::is_relay) {
+        for topic in Topics::for_node(node).topics_where(Topic::is_relay) {
             let queue = |group| Self { node, topic: Arc::clone(&topic), group };
             queues.extend(topic.outbox.lock().groups.keys().cloned().map(queue));
         }

@@ -4,4 +4,5 @@
 //! queued them (`uploads.rs`). A hub that stops forwards the queues of its groups (`backlog.rs`).
 
 pub(crate) mod backlog;
+pub(crate) mod service;
 pub(crate) mod uploads;

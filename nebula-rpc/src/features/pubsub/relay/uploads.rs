@@ -16,26 +16,28 @@ use tokio::time::{Instant, timeout};
 
 use crate::features::pubsub::event::EventInfo;
 use crate::features::pubsub::groups::logic::queue::JobQueue;
-use crate::features::pubsub::imports::opaque::OpaqueEvent;
+use crate::features::pubsub::imports::logic::opaque_event::OpaqueEvent;
 use crate::features::pubsub::leaves::upkeep::{KnownGroups, Receivers};
 use crate::features::pubsub::leaves::{clock, session};
-use crate::features::pubsub::outcomes::logic::receipt::{DeliveryOutcome, Receipt};
+use crate::features::pubsub::outcomes::logic::receipt::{
+    DeliveryOutcome, EventDestination, Receipt,
+};
 use crate::features::pubsub::publishing::logic::subscribing_nodes::{
     EVENT_SERVICE_PREFIX, EventTypeKeys, SubscribingNodes, group_service,
     read_subscribers_of_leaves,
 };
 use crate::features::pubsub::publishing::publish::ensure_publishing;
+use crate::features::pubsub::publishing::receivers::load_subscribing_nodes;
 use crate::features::pubsub::topic::Topic;
-use crate::features::pubsub::topic::logic::outbox::{EventDestination, Outbox, OutgoingEvent};
-use crate::features::pubsub::topic::registry::{EventHub, load_subscribing_nodes};
+use crate::features::pubsub::topic::logic::outbox::{Outbox, OutgoingEvent};
+use crate::features::pubsub::topic::registry::Topics;
 use crate::features::pubsub::wire::frames::EncodedEvent;
 use crate::features::pubsub::wire::leaf_protocol::{
-    Confirm, Groups, Trailer, Upload, UploadReply, UploadSession, UploadTimes, before,
+    Confirm, DELIVERY_TIMEOUT, Groups, Trailer, Upload, UploadReply, UploadSession, UploadTimes,
+    before,
 };
 use crate::node::Node;
 
-/// How long a slow subscriber may delay a leaf's next batch.
-pub(crate) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(1);
 const RECEIPT_TIMEOUT: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 const SMALL_BATCH_BYTES: usize = 4 << 10;
@@ -226,8 +228,8 @@ pub(crate) async fn open(
     event: &str,
     is_for_hub: bool,
 ) -> Result<Option<Arc<Topic>>, HandlerError> {
-    let hub = EventHub::for_node(node);
-    let topic = match hub.topics_where(|it| it.is_relay() && it.info.name == event).pop() {
+    let topics = Topics::for_node(node);
+    let topic = match topics.topics_where(|it| it.is_relay() && it.info.name == event).pop() {
         Some(topic) => topic,
         None => {
             let service = format!("{EVENT_SERVICE_PREFIX}{event}");
@@ -240,8 +242,8 @@ pub(crate) async fn open(
             }
             let name = &*event.to_owned().leak();
             let create = || Topic::untyped(node, name, EventTypeKeys::RELAYED);
-            let created =
-                hub.get_or_create_topic::<OpaqueEvent>(EventInfo::new(name, RELAY_VERSION), create);
+            let created = topics
+                .get_or_create_topic::<OpaqueEvent>(EventInfo::new(name, RELAY_VERSION), create);
             created.map_err(|error| HandlerError::Malformed(error.to_string()))?
         }
     };

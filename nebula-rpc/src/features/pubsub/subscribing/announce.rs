@@ -8,20 +8,17 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use macula::identity::NodeId;
 use nebula_util::backoff::Backoff;
-use nebula_util::discard::Discard as _;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
-use super::receiver::{AnnouncedInterests, started_at_millis};
-use super::subscribe::ANNOUNCE_TIMEOUT;
 use crate::client::error::CallError;
 use crate::client::reply::NodeRef;
 use crate::features::pubsub::contract::EventSourceClient;
 use crate::features::pubsub::topic::Topic;
-use crate::features::pubsub::topic::registry::EventHub;
-use crate::features::pubsub::wire::interest::{FilterUpdate, Interest};
+use crate::features::pubsub::topic::registry::Topics;
+use crate::features::pubsub::topic::sessions::AnnouncedInterests;
+use crate::features::pubsub::wire::interest::Interest;
 use crate::features::support::{DIRECTORY_TIMEOUT, others_serving, spawn, watch_providers};
 use crate::node::Node;
-use crate::service::instance::ServiceHandle;
 
 /// The name of the service that every publishing node runs.
 pub(crate) const PUBLISHER: &str = "nebula.publisher";
@@ -93,34 +90,18 @@ pub(crate) async fn broadcast_record(node: &Node) {
     node.mesh().sync_directory(deadline, |service| service == PUBLISHER).await;
 }
 
-/// Announces a new group worker. Returns once the publishers know of it, or after a short timeout.
-pub(crate) async fn announce_worker(node: &Node, worker: &ServiceHandle) {
-    EventHub::for_node(node).add_local_worker(node, worker.name());
-    broadcast_record(node).await;
-    let client = EventSourceClient::new(node);
-    let update = FilterUpdate { since: started_at_millis(worker), ..FilterUpdate::default() };
-    // A publisher replies once it has this node's record.
-    let notify = async |publisher: NodeRef| {
-        let announcement =
-            client.subscribe(worker.name().to_owned(), update.clone()).to(publisher.id);
-        if let Err(error) = announcement.no_wait().await {
-            tracing::debug!(
-                target: "nebula::pubsub::announce",
-                %error,
-                "cannot announce worker to publisher"
-            );
-        }
-    };
-    let announcement = join_all(others_serving(node, PUBLISHER).into_iter().map(notify));
-    timeout(ANNOUNCE_TIMEOUT, announcement).await.discard("the record announces it too");
+/// Announces this node's interests to publishers that join or rejoin, and forgets departed
+/// publishers. Only the first call has an effect.
+pub(crate) fn watch_publishers(topics: Arc<Topics>, node: &Node) {
+    if !topics.is_watching_publishers.swap(true, Ordering::SeqCst) {
+        spawn(node, follow_publishers(topics, node.clone()));
+    }
 }
 
-/// Announces this node's interests to publishers that join or rejoin, and forgets departed
-/// publishers.
-pub(crate) async fn watch_publishers(hub: Arc<EventHub>, node: Node) {
+async fn follow_publishers(topics: Arc<Topics>, node: Node) {
     let mut watch = watch_providers(&node, PUBLISHER.into());
     while watch.changed().await.is_some() {
-        for topic in hub.topics_where(|topic| topic.subscribers.read().len() > 0) {
+        for topic in topics.topics_where(|topic| topic.subscribers.read().len() > 0) {
             topic.forget_departed_publishers(&node);
             let task_node = node.clone();
             spawn(&node, async move { announce(&topic, &task_node).await });
@@ -172,7 +153,7 @@ mod tests {
         crate::testing::run(1, async |mut cluster| {
             let node = cluster.node("subscriber").start().await;
             let _events = node.subscribe::<SubscribedEvent>().await.unwrap();
-            let topic = EventHub::for_node(&node).topic::<SubscribedEvent>(&node).unwrap();
+            let topic = Topics::for_node(&node).topic::<SubscribedEvent>(&node).unwrap();
             let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);
             a.publish(SubscribedEvent).at_least(1).acknowledged().await.unwrap();
             b.publish(UnrelatedEvent).await.unwrap();

@@ -7,75 +7,33 @@
 //! The keys of events that were never queued are unknown, so a late subscription with keys may have
 //! lost none of them. Its reports are therefore opt-in, by the flag `reports_missed_for_keys`.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use macula::identity::NodeId;
-use macula::sync::Mutex;
 use nebula_util::discard::Discard as _;
 use nebula_util::fnv::method_id;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::logic::buffer::{Missed, MissedReason};
 use crate::client::error::CallError;
 use crate::client::reply::NodeRef;
 use crate::features::pubsub::contract::{EventReceiverClient, EventSourceClient};
-use crate::features::pubsub::publishing::logic::peer_queue::{BatchHeader, SendSession};
+use crate::features::pubsub::outcomes::missed::{Missed, MissedReason};
+use crate::features::pubsub::publishing::logic::peer_queue::SendSession;
 use crate::features::pubsub::topic::Topic;
 use crate::features::pubsub::topic::subscribers::{DeferredWork, LocalSubscription};
+use crate::features::pubsub::wire::batch::BatchHeader;
 use crate::features::pubsub::wire::frames::{self, EncodedEvent};
 use crate::features::support::spawn;
 use crate::node::Node;
 
 /// Checkpoints spare each event a reading of the clock.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
-const MAX_CHECKPOINTS: usize = 256;
 /// How long a stopping node tries to report its backlog.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-
-/// When this node published and subscribed to a type.
-#[derive(Default)]
-pub(crate) struct Timeline {
-    /// The sequence number of the next event at various times, oldest first.
-    checkpoints: Mutex<Vec<(Instant, u64)>>,
-    /// The sequence number of the last checkpoint.
-    checkpoint_seq: AtomicU64,
-    /// When the first subscription of the receiving service was ready.
-    pub(crate) subscribed_at: Mutex<Option<Instant>>,
-}
-
-impl Timeline {
-    /// Returns whether this is the first checkpoint.
-    fn record(&self, next_seq: u64) -> bool {
-        let mut checkpoints = self.checkpoints.lock();
-        let is_first = checkpoints.is_empty();
-        checkpoints.pop_if(|(_, seq)| *seq == next_seq);
-        if checkpoints.len() == MAX_CHECKPOINTS {
-            let recent = checkpoints.split_off(MAX_CHECKPOINTS / 2);
-            *checkpoints = checkpoints.iter().copied().step_by(2).chain(recent).collect();
-        }
-        checkpoints.push((Instant::now(), next_seq));
-        self.checkpoint_seq.store(next_seq, Ordering::Relaxed);
-        is_first
-    }
-
-    /// Gives the first event after a checkpoint its exact time. The outbox must be locked.
-    #[inline]
-    pub(crate) fn on_publish(&self, seq: u64) {
-        if self.checkpoint_seq.load(Ordering::Relaxed) == seq {
-            self.record(seq);
-        }
-    }
-
-    /// The first event that is known to be younger than `age`.
-    fn first_within(&self, age: Duration) -> Option<u64> {
-        self.checkpoints.lock().iter().find(|(at, _)| at.elapsed() < age).map(|(_, seq)| *seq)
-    }
-}
 
 /// Hubs and bridges replay events from their logs, so a gap in their sessions need not be a loss.
 fn reports_gaps(topic: &Topic) -> bool {

@@ -1,27 +1,27 @@
 //! The service that receives batches of events for the subscriptions of a node.
 
 use std::borrow::Cow;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use macula::sync::Mutex;
 use macula::trust::access::Permission;
 
 use super::announce::announce_to;
-use super::logic::buffer::{Missed, MissedReason};
-use super::logic::sequence::{BatchSequencer, OrderedBatch};
+use super::logic::sequence::OrderedBatch;
 use crate::client::reply::NodeRef;
 use crate::context::Context;
 use crate::features::pubsub::contract::{BatchReply, EventReceiver};
+use crate::features::pubsub::event::SharedEvent;
+use crate::features::pubsub::imports::logic::opaque_event::OpaqueEvent;
 use crate::features::pubsub::imports::logic::positions::ImportPosition;
-use crate::features::pubsub::imports::opaque::OpaqueEvent;
-use crate::features::pubsub::publishing::logic::peer_queue::{BatchHeader, EventBatch, MAX_EVENTS};
+use crate::features::pubsub::outcomes::missed::{Missed, MissedReason};
 use crate::features::pubsub::publishing::logic::subscribing_nodes::EventTypeKeys;
 use crate::features::pubsub::topic::Topic;
-use crate::features::pubsub::topic::subscribers::{DeferredWork, DeliveredEvent, SharedEvent};
+use crate::features::pubsub::topic::sessions::PublisherState;
+use crate::features::pubsub::topic::subscribers::{DeferredWork, DeliveredEvent};
+use crate::features::pubsub::wire::batch::{BatchHeader, EventBatch, MAX_EVENTS};
 use crate::features::pubsub::wire::frames::{self, EventFrame};
-use crate::features::pubsub::wire::interest::InterestPosition;
 use crate::features::pubsub::wire::leaf_protocol::RELAYED;
 use crate::features::support::{StopHook, since_epoch, spawn};
 use crate::node::Node;
@@ -36,40 +36,6 @@ const GRANT_ROLLOUT_TIME: std::time::Duration = std::time::Duration::from_secs(1
 
 /// How many empty sessions a publisher may open despite backpressure, to report [gaps](super::gaps).
 const MAX_EXEMPT_SESSIONS: u64 = 8;
-
-/// A subscribing node's state for one publisher.
-#[derive(Debug, Default)]
-pub(crate) struct PublisherState {
-    /// Locked while events are decoded and delivered, to preserve their order. The mutex is async
-    /// because decoding runs application code, which must not block other threads.
-    sequencer: tokio::sync::Mutex<BatchSequencer>,
-    /// The interests announced to the publisher so far. Locked during an announcement.
-    pub(crate) announced: tokio::sync::Mutex<Option<AnnouncedInterests>>,
-    /// How many sessions the publisher has opened. Each new session resets its copy of the
-    /// interests.
-    pub(crate) session_count: AtomicU64,
-    /// Whether the publisher's key type matches the local one, according to its last session.
-    pub(crate) has_same_key_type: AtomicBool,
-    /// Whether this node lacked its grant just before that session.
-    was_denied: AtomicBool,
-    /// The empty sessions since the publisher was last free of backpressure.
-    exempt_sessions: AtomicU64,
-    /// The losses that its sessions have reported, and that no gap in imported events has matched.
-    reported: Mutex<u64>,
-    /// The run and the sequence number of each undecodable event. Every reply repeats them until
-    /// the publisher confirms them, because replies can be lost.
-    pub(crate) undecodable: Mutex<Vec<(u64, u64)>>,
-}
-
-/// The interests that were announced to a publisher.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct AnnouncedInterests {
-    /// The publisher's session count at that time.
-    pub(crate) session_count: u64,
-    /// `None` if the node does not publish this type. A node opens a session before it starts
-    /// publishing.
-    pub(crate) position: Option<InterestPosition>,
-}
 
 /// The service that receives events for the subscriptions of a node.
 pub(crate) struct EventReceiverService {

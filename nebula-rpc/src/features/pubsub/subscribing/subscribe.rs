@@ -17,9 +17,9 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::announce::{PUBLISHER, announce, announce_to, broadcast_record};
+use super::announce::{PUBLISHER, announce, announce_to, broadcast_record, watch_publishers};
 use super::gaps::report_filtered;
-use super::logic::buffer::{BufferedEvent, Missed, MissedReason};
+use super::logic::buffer::BufferedEvent;
 use super::receiver::start_receiver;
 use super::subscription::Subscription;
 use crate::client::reply::NodeRef;
@@ -28,8 +28,9 @@ use crate::features::pubsub::contract::{EventSourceClient, KeptEvents};
 use crate::features::pubsub::error::SubscribeError;
 use crate::features::pubsub::event::{Event, KeyedEvent, TextKey};
 use crate::features::pubsub::leaves;
+use crate::features::pubsub::outcomes::missed::{Missed, MissedReason};
 use crate::features::pubsub::topic::Topic;
-use crate::features::pubsub::topic::registry::EventHub;
+use crate::features::pubsub::topic::registry::Topics;
 use crate::features::pubsub::topic::subscribers::LocalSubscription;
 use crate::features::pubsub::wire::frames;
 use crate::features::pubsub::wire::interest::{Interest, KeySelection};
@@ -37,7 +38,6 @@ use crate::features::pubsub::wire::key_bytes::{
     MAX_KEY_BYTES, has_deterministic_encoding, key_bytes,
 };
 use crate::features::pubsub::wire::keys::Pattern;
-use crate::features::pubsub::workers::worker::JoinGroup;
 use crate::features::support::key::IntoKey;
 use crate::features::support::{DIRECTORY_TIMEOUT, in_runtime, others_serving, run_in_task, spawn};
 use crate::node::Node;
@@ -93,16 +93,11 @@ impl<'n, E: Event> Subscribe<'n, E> {
         }
     }
 
-    /// Joins a queue group: each event goes to one worker of the group, on any node.
-    ///
-    /// Events avoid a worker that fails far more often than the others.
-    ///
-    /// Call this first. Groups do not support the other options, and the worker fails to start if
-    /// any is set.
-    pub fn group(self, name: impl Into<String>) -> JoinGroup<'n, E> {
-        let has_unsupported_options =
+    /// The node, and whether any option differs from its default.
+    pub(crate) fn into_parts(self) -> (&'n Node, bool) {
+        let has_options =
             self.buffer != DEFAULT_BUFFER_CAPACITY || self.is_lossless || self.excludes_local;
-        JoinGroup::new(self.node, name.into(), has_unsupported_options)
+        (self.node, has_options)
     }
 }
 
@@ -231,7 +226,7 @@ pub(crate) fn register(
     Box::pin(async move {
         let authorized = node.mesh().authorize(node.id(), Permission::Subscribe(topic.info.name));
         authorized.map_err(|denial| SubscribeError::Denied(denial.to_string().into()))?;
-        let hub = EventHub::for_node(node);
+        let topics = Topics::for_node(node);
         let mut registration = SubscriptionGuard::new(&topic, node, subscriber)?;
         if topic.is_via_hub {
             let task =
@@ -241,7 +236,7 @@ pub(crate) fn register(
         }
         let started_receiver =
             run_in_task(node, start_receiver(Arc::clone(&topic), node.clone())).await?;
-        hub.watch_publishers(node);
+        watch_publishers(topics, node);
         // A node that starts publishing later discovers this node and notifies it.
         if started_receiver {
             broadcast_record(node).await;
@@ -283,7 +278,7 @@ impl<'n, E: Event, Keys> IntoFuture for Subscribe<'n, E, Keys> {
     type IntoFuture = BoxFuture<'n, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        self.subscribe_to(|node| Ok(EventHub::for_node(node).topic::<E>(node)?))
+        self.subscribe_to(|node| Ok(Topics::for_node(node).topic::<E>(node)?))
     }
 }
 

@@ -11,11 +11,12 @@ use std::task::{Context, Poll, ready};
 
 use futures_util::Stream;
 
-use super::logic::buffer::{BufferedEvent, Missed};
+use super::logic::buffer::BufferedEvent;
 use super::subscribe::SubscriptionGuard;
 use crate::client::reply::NodeRef;
 use crate::context::trace::TraceContext;
 use crate::features::pubsub::event::Event;
+use crate::features::pubsub::outcomes::missed::Missed;
 use crate::features::pubsub::topic::subscribers::BufferEntry;
 
 /// An ordered stream of events. Dropping it unsubscribes.

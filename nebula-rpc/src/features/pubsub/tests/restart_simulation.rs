@@ -19,15 +19,16 @@ use crate::client::reply::NodeRef;
 use crate::features::pubsub::contract::HandleReply;
 use crate::features::pubsub::groups::logic::balancer::{WorkerBalancer, WorkerId};
 use crate::features::pubsub::groups::logic::queue::{DispatchFailure, GroupJob};
-use crate::features::pubsub::outcomes::logic::receipt::{DeliveryOutcome, Receipt};
-use crate::features::pubsub::publishing::logic::peer_queue::{
-    BATCH_BYTES, EventBatch, UnencodedBatch,
+use crate::features::pubsub::outcomes::logic::receipt::{
+    DeliveryOutcome, EventDestination, Receipt,
 };
+use crate::features::pubsub::publishing::logic::peer_queue::UnencodedBatch;
 use crate::features::pubsub::publishing::logic::subscribing_nodes::{
     EventTypeKeys, SubscribingNode, SubscribingNodes,
 };
 use crate::features::pubsub::subscribing::logic::sequence::{BatchSequencer, UnknownSession};
-use crate::features::pubsub::topic::logic::outbox::{EventDestination, Outbox, OutgoingEvent};
+use crate::features::pubsub::topic::logic::outbox::{Outbox, OutgoingEvent};
+use crate::features::pubsub::wire::batch::{BATCH_BYTES, EventBatch};
 use crate::features::pubsub::wire::frames;
 use crate::features::pubsub::wire::frames::tests::encoded;
 

@@ -6,7 +6,8 @@ use futures_util::{FutureExt as _, StreamExt as _, stream};
 use serde_json::Value;
 
 use crate::diagnostics::contract::NodeDiagnosticsClient;
-use crate::features::pubsub::{PUBLISHER, event_schema};
+use crate::features::pubsub::subscribing::announce::PUBLISHER;
+use crate::features::pubsub::topic::schemas::event_schema;
 use crate::features::support::others_serving;
 use crate::node::Node;
 use crate::node::cluster::ClusterHandle;

@@ -5,49 +5,31 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream::{self, Stream};
 use nebula_codec::Format;
 use tokio::sync::mpsc;
+use tokio::time::{MissedTickBehavior, interval};
 
+use super::logic::tap_sender::TapSender;
 use crate::codec;
 use crate::features::pubsub::topic::Topic;
-use crate::features::pubsub::topic::registry::EventHub;
+use crate::features::pubsub::topic::registry::Topics;
 use crate::features::pubsub::wire::frames::EncodedEvent;
 use crate::features::pubsub::wire::keys::Pattern;
 use crate::features::pubsub::wire::leaf_protocol::LeafOrigin;
 use crate::node::Node;
-use crate::node::report::WantedEvents;
+use crate::node::report::{TappedEvent, TimedEvent, WantedEvents};
 
 /// The buffer capacity of a tap, in events.
 const BUFFER_CAPACITY: usize = 256;
 
-/// The sending half of a tap, held by a topic.
-#[derive(Clone, Debug)]
-pub(crate) struct TapSender {
-    /// The index of the topic in the tap's topic list.
-    topic: usize,
-    events: mpsc::Sender<(usize, EncodedEvent)>,
-    missed: Arc<AtomicU64>,
-}
-
-impl TapSender {
-    /// Sends a copy, unless the tap is full.
-    pub(crate) fn send(&self, event: &EncodedEvent) {
-        if self.events.try_send((self.topic, event.clone())).is_err() {
-            self.missed.fetch_add(1, Ordering::Relaxed);
-        }
-    }
-
-    pub(crate) fn is_closed(&self) -> bool {
-        self.events.is_closed()
-    }
-}
-
 /// Copies of the events with one name, in all its versions.
 pub(crate) struct EventTap {
-    hub: Arc<EventHub>,
+    registry: Arc<Topics>,
     wanted: WantedEvents,
     topics: Vec<Arc<Topic>>,
     sender: TapSender,
@@ -73,10 +55,10 @@ impl EventTap {
     pub(crate) fn new(node: &Node, wanted: WantedEvents) -> Self {
         let (events, receiver) = mpsc::channel(BUFFER_CAPACITY);
         let sender = TapSender { topic: 0, events, missed: Arc::default() };
-        let hub = EventHub::for_node(node);
+        let registry = Topics::for_node(node);
         let topics = Vec::new();
         let retained = wanted.replays_retained.then(VecDeque::new);
-        let mut tap = Self { hub, wanted, topics, sender, events: receiver, retained };
+        let mut tap = Self { registry, wanted, topics, sender, events: receiver, retained };
         tap.attach_to_new_types();
         tap
     }
@@ -84,7 +66,7 @@ impl EventTap {
     /// Attaches to newly registered event types with this name. Their first event may still be
     /// waiting for its receivers.
     pub(crate) fn attach_to_new_types(&mut self) {
-        for topic in self.hub.topics_where(|topic| topic.info.name == self.wanted.name) {
+        for topic in self.registry.topics_where(|topic| topic.info.name == self.wanted.name) {
             if !self.topics.iter().any(|known| Arc::ptr_eq(known, &topic)) {
                 let index = self.topics.len();
                 let mut outbox = topic.outbox.lock();
@@ -152,10 +134,36 @@ impl Drop for EventTap {
 
 /// The name, version and event count of each event type that this node has published.
 pub(crate) fn published_events(node: &Node) -> Vec<(&'static str, u32, u64)> {
-    let topics = EventHub::for_node(node).published().into_iter();
+    let topics = Topics::for_node(node).published().into_iter();
     topics
         .map(|topic| (topic.info.name, topic.info.version, topic.outbox.lock().published()))
         .collect()
+}
+
+/// How often an event stream polls for new types and for node shutdown.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Streams the matching events that a node publishes, until the node stops.
+pub(crate) fn events_of(node: Node, filter: WantedEvents) -> impl Stream<Item = TimedEvent> + Send {
+    let mut ticks = interval(POLL_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let tap = EventTap::new(&node, filter);
+    stream::unfold((tap, node, ticks), |(mut tap, node, mut ticks)| async move {
+        loop {
+            tokio::select! {
+                EventCopy { key, body, missed, time } = tap.next() => {
+                    let event = TappedEvent { key, body, missed };
+                    return Some((TimedEvent { event, time }, (tap, node, ticks)));
+                }
+                _ = ticks.tick() => {
+                    if node.mesh().is_draining() {
+                        return None;
+                    }
+                    tap.attach_to_new_types();
+                }
+            }
+        }
+    })
 }
 
 #[cfg(test)]

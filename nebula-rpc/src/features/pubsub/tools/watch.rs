@@ -15,13 +15,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::json::json;
+use super::tap::{events_of, key_matches};
 use crate::client::error::CallError;
 use crate::client::reply::NodeRef;
 use crate::cluster::instances::ServiceInstance;
 use crate::codec;
 use crate::diagnostics::contract::NodeDiagnosticsClient;
-use crate::features::pubsub::feature::events_of;
-use crate::features::pubsub::{PUBLISHER, key_matches};
+use crate::features::pubsub::subscribing::announce::PUBLISHER;
 use crate::features::support::node_of;
 use crate::node::Node;
 use crate::node::cluster::ClusterHandle;

@@ -3,11 +3,14 @@
 //! Guarantee: an event gets its sequence number and enters all queues under one lock, that of the
 //! outbox, so all receivers see the same order.
 
+pub(crate) mod held;
 pub(crate) mod logic;
 pub(crate) mod registry;
 #[cfg(feature = "json")]
 pub(crate) mod schemas;
+pub(crate) mod sessions;
 pub(crate) mod subscribers;
+pub(crate) mod timeline;
 
 use std::any::{TypeId, type_name};
 use std::collections::BTreeMap;
@@ -23,18 +26,17 @@ use nebula_util::fnv::fnv1a;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::event::{self, Event, EventInfo};
+use super::event::{self, Event, EventInfo, SharedEvent};
 use super::imports::logic::positions::ImportPosition;
-use super::leaves::held::HeldEvents;
-use super::leaves::receive::RelaySessions;
 use super::outcomes::metrics::TopicMetrics;
+use super::outcomes::missed::MissedReason;
 use super::publishing::logic::subscribing_nodes::{EVENT_SERVICE_PREFIX, EventTypeKeys};
 use super::retained::logic::event_times::NewestEventTimes;
-use super::subscribing::gaps::Timeline;
-use super::subscribing::logic::buffer::MissedReason;
-use super::subscribing::receiver::PublisherState;
+use super::topic::held::HeldEvents;
 use super::topic::logic::outbox::{NeededEncodings, Outbox, OutgoingEvent, PublishSummary};
-use super::topic::subscribers::{DeferredWork, DeliveredEvent, LocalSubscriptions, SharedEvent};
+use super::topic::sessions::{PublisherState, RelaySessions};
+use super::topic::subscribers::{DeferredWork, DeliveredEvent, LocalSubscriptions};
+use super::topic::timeline::Timeline;
 use super::wire::key_bytes::key_bytes;
 use super::wire::leaf_protocol::Millis;
 use crate::client::reply::NodeRef;

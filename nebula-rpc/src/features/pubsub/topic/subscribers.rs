@@ -3,7 +3,6 @@
 //! No application code runs under the locks of this file: events are decoded before locking, and
 //! dropped after unlocking.
 
-use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -16,18 +15,15 @@ use tokio::time::Instant;
 
 use crate::client::reply::NodeRef;
 use crate::context::trace::TraceContext;
-use crate::features::pubsub::imports::opaque::Observer;
-use crate::features::pubsub::subscribing::logic::buffer::{
-    BufferedEvent, Missed, SubscriptionBuffer,
-};
+use crate::features::pubsub::event::SharedEvent;
+use crate::features::pubsub::imports::logic::opaque_event::Observer;
+use crate::features::pubsub::outcomes::missed::Missed;
+use crate::features::pubsub::subscribing::logic::buffer::{BufferedEvent, SubscriptionBuffer};
 use crate::features::pubsub::wire::frames::EventFrame;
 use crate::features::pubsub::wire::interest::{
     Interest, KeySelection, NodeInterests, decode_string_key,
 };
 use crate::features::pubsub::wire::keys::Pattern;
-
-/// An event that several subscriptions share.
-pub(crate) type SharedEvent = Arc<dyn Any + Send + Sync>;
 
 /// An event for the subscriptions of this node.
 #[derive(Clone, Copy)]

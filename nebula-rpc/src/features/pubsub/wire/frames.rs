@@ -312,6 +312,12 @@ fn read_trace(bytes: &mut &[u8], is_sampled: bool) -> Option<TraceContext> {
     TraceContext::from_ids(*trace, *span, is_sampled)
 }
 
+/// The number of lost events that a frame stands for, if it is a marker. Only markers are not CBOR.
+pub(crate) fn loss_marker_count(frame: &EventFrame<'_>) -> Option<u64> {
+    let count = frame.body.try_into().ok().filter(|_| frame.format == Format::Postcard);
+    count.map(u64::from_be_bytes)
+}
+
 #[cfg(test)]
 pub(crate) mod tests {
     use std::convert::Infallible;

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use macula::identity::NodeId;
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::batch::{BATCH_BYTES, BatchHeader};
 use super::cursor::EventCursor;
 use super::frames::{self, EncodedEvent};
 use super::interest::{Interest, decode_string_key};
-use crate::features::pubsub::publishing::logic::peer_queue::{BATCH_BYTES, BatchHeader};
 
 /// The value of the metadata `leaves` for a worker whose events a hub may redeliver.
 pub(crate) const IDEMPOTENT: &str = "idempotent";
@@ -328,3 +328,8 @@ fn with_origin(
 pub(crate) fn owner(key: &[u8]) -> Option<&str> {
     decode_string_key(key)?.split('/').next()
 }
+
+pub(crate) const MAX_NAME_BYTES: usize = 255;
+
+/// How long a slow subscriber may delay a leaf's next batch.
+pub(crate) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(1);

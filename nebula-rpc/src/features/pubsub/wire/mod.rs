@@ -6,6 +6,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
+pub(crate) mod batch;
 pub(crate) mod cursor;
 pub(crate) mod event_set;
 pub(crate) mod frames;

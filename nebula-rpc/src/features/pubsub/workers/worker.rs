@@ -9,31 +9,39 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use macula::sync::Mutex;
 use nebula_codec::Format;
 use nebula_util::cancel::SpawnOnDrop;
 use nebula_util::discard::Discard as _;
 use nebula_util::panics::panicked;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
 
 use super::slots::WorkerSlots;
 use crate::client::reply::NodeRef;
 use crate::context::Context;
 use crate::context::trace::parent_span;
-use crate::features::pubsub::contract::{EventWorker, HandleReply};
+use crate::features::pubsub::contract::{
+    CAPACITY_PROBE, EventSourceClient, EventWorker, HandleReply,
+};
 use crate::features::pubsub::error::SubscribeError;
 use crate::features::pubsub::event::{Event, EventInfo};
 use crate::features::pubsub::imports::logic::positions::AcceptedEvents;
 use crate::features::pubsub::leaves::receive::read_leaf_header;
+use crate::features::pubsub::outcomes::metrics::group_meter;
 use crate::features::pubsub::publishing::logic::subscribing_nodes::group_service;
-use crate::features::pubsub::subscribing::announce::announce_worker;
+use crate::features::pubsub::publishing::receivers::add_local_worker;
+use crate::features::pubsub::subscribing::announce::{PUBLISHER, broadcast_record};
+use crate::features::pubsub::subscribing::receiver::started_at_millis;
+use crate::features::pubsub::subscribing::subscribe::ANNOUNCE_TIMEOUT;
+use crate::features::pubsub::subscribing::subscribe::Subscribe;
 use crate::features::pubsub::subscribing::subscription::Received;
 use crate::features::pubsub::wire::event_set::EventSet;
+use crate::features::pubsub::wire::interest::FilterUpdate;
 use crate::features::pubsub::wire::key_bytes::key_bytes;
 use crate::features::pubsub::wire::leaf_protocol::IDEMPOTENT;
-use crate::features::support::{StopHook, in_runtime};
+use crate::features::support::{StopHook, in_runtime, others_serving};
 use crate::node::Node;
 use crate::service::instance::{Service, ServiceError, ServiceHandle};
 use crate::wire_keys::{
@@ -43,11 +51,6 @@ use crate::wire_keys::{
 use crate::work::WorkLog;
 use crate::work::guard::WorkStart;
 use crate::work::meter::WorkMeter;
-use crate::work::report::WorkKind;
-
-/// The probe sent in place of an event to ask whether a worker is free. It is invalid CBOR, so a
-/// 0.1.0-beta worker replies with a decode error as soon as it has a free slot.
-pub(crate) const CAPACITY_PROBE: &[u8] = &[0xff];
 
 /// How often a worker checks the remaining time of a running handler.
 const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -67,12 +70,20 @@ fn is_capacity_probe(body: &[u8]) -> bool {
     body == CAPACITY_PROBE
 }
 
-/// Workers record the handlers of a group, and publishers its backlog and its lost events.
-pub(crate) fn group_meter(node: &Node, event: &str, group: &str) -> Arc<WorkMeter> {
-    node.work().meter(WorkKind::Event, &format!("{event}@{group}"))
+impl<'n, E: Event> Subscribe<'n, E> {
+    /// Joins a queue group: each event goes to one worker of the group, on any node.
+    ///
+    /// Events avoid a worker that fails far more often than the others.
+    ///
+    /// Call this first. Groups do not support the other options, and the worker fails to start if
+    /// any is set.
+    pub fn group(self, name: impl Into<String>) -> JoinGroup<'n, E> {
+        let (node, has_unsupported_options) = self.into_parts();
+        JoinGroup::new(node, name.into(), has_unsupported_options)
+    }
 }
 
-/// Builder for joining a queue group: see [`Subscribe::group`](crate::features::pubsub::Subscribe::group).
+/// Builder for joining a queue group: see [`Subscribe::group`].
 ///
 /// - An event is queued on the publishing node until a worker is free. When the last worker leaves,
 ///   the queue is kept for a minute in case another joins.
@@ -370,4 +381,26 @@ impl EventWorker for WorkerService {
         let (accepted, forgotten) = self.accepted.lock().with_runs(&runs);
         (accepted, forgotten, self.event.idempotent)
     }
+}
+
+/// Announces a new group worker. Returns once the publishers know of it, or after a short timeout.
+pub(crate) async fn announce_worker(node: &Node, worker: &ServiceHandle) {
+    add_local_worker(node, worker.name());
+    broadcast_record(node).await;
+    let client = EventSourceClient::new(node);
+    let update = FilterUpdate { since: started_at_millis(worker), ..FilterUpdate::default() };
+    // A publisher replies once it has this node's record.
+    let notify = async |publisher: NodeRef| {
+        let announcement =
+            client.subscribe(worker.name().to_owned(), update.clone()).to(publisher.id);
+        if let Err(error) = announcement.no_wait().await {
+            tracing::debug!(
+                target: "nebula::pubsub::announce",
+                %error,
+                "cannot announce worker to publisher"
+            );
+        }
+    };
+    let announcement = join_all(others_serving(node, PUBLISHER).into_iter().map(notify));
+    timeout(ANNOUNCE_TIMEOUT, announcement).await.discard("the record announces it too");
 }

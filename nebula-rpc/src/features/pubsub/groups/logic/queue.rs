@@ -15,7 +15,7 @@ use crate::features::pubsub::contract::HandleReply;
 use crate::features::pubsub::outcomes::logic::receipt::{
     DeliveryOutcome, ReceiptSender, report_outcome,
 };
-use crate::features::pubsub::publishing::logic::peer_queue::{MAX_BYTES, MAX_EVENTS};
+use crate::features::pubsub::wire::batch::{MAX_BYTES, MAX_EVENTS};
 use crate::features::pubsub::wire::event_set::EventSet;
 use crate::features::pubsub::wire::frames::EncodedEvent;
 

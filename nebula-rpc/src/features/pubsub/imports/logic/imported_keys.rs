@@ -11,8 +11,7 @@ use bytes::Bytes;
 use nebula_codec::Format;
 
 use crate::codec;
-use crate::features::pubsub::tools::logic::feeds::loss_marker_count;
-use crate::features::pubsub::wire::frames::EncodedEvent;
+use crate::features::pubsub::wire::frames::{EncodedEvent, loss_marker_count};
 use crate::features::pubsub::wire::key_bytes::MAX_KEY_BYTES;
 
 /// No string starts like this in postcard.

@@ -4,4 +4,5 @@
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 pub(crate) mod imported_keys;
+pub(crate) mod opaque_event;
 pub(crate) mod positions;

@@ -10,11 +10,10 @@ use macula::identity::NodeId;
 
 use super::reader::{Reader, SortedKey, Trigger};
 use super::run_log::{MAX_RETAINED_BYTES, RunLog};
-use crate::features::pubsub::publishing::logic::peer_queue::{BATCH_BYTES, EventBatch, MAX_BYTES};
 use crate::features::pubsub::subscribing::logic::sequence::BatchSequencer;
-use crate::features::pubsub::tools::logic::feeds::loss_marker_count;
+use crate::features::pubsub::wire::batch::{BATCH_BYTES, EventBatch, MAX_BYTES};
 use crate::features::pubsub::wire::cursor::EventCursor;
-use crate::features::pubsub::wire::frames::{self, EncodedEvent};
+use crate::features::pubsub::wire::frames::{self, EncodedEvent, loss_marker_count};
 use crate::features::pubsub::wire::leaf_protocol::{
     Append, Loss, MAX_OPEN_RUNS, Millis, PagePart, Run, Segment, Tail, before, owner,
 };

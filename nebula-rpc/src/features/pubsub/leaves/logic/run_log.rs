@@ -10,7 +10,7 @@ use bytes::Bytes;
 use nebula_util::event_store::{ByteSize, CompactedLog, RingLog};
 
 use super::reader::{Reader, SortedKey};
-use crate::features::pubsub::publishing::logic::peer_queue::{BATCH_BYTES, MAX_BYTES, MAX_EVENTS};
+use crate::features::pubsub::wire::batch::{BATCH_BYTES, MAX_BYTES, MAX_EVENTS};
 use crate::features::pubsub::wire::frames::EncodedEvent;
 use crate::features::pubsub::wire::leaf_protocol::{Loss, Millis, PagePart, Run, Segment, Tail};
 

@@ -7,6 +7,7 @@ use nebula_util::discard::Discard as _;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
+use crate::client::reply::NodeRef;
 use crate::features::pubsub::wire::leaf_protocol::Groups;
 
 /// The outcome of an event that was published with `acknowledged()`.
@@ -111,4 +112,11 @@ pub(crate) fn report_outcome(receipt: Option<ReceiptSender>, delivery: DeliveryO
     if let Some(receipt) = receipt {
         receipt.report_relayed(delivery, Groups::default());
     }
+}
+
+/// A receiver of events.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) enum EventDestination {
+    Node(NodeRef),
+    Group(String),
 }

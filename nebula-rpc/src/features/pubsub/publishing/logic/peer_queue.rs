@@ -11,62 +11,26 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use crate::features::pubsub::imports::logic::positions::Imports;
 use crate::features::pubsub::outcomes::logic::receipt::{
     DeliveryOutcome, ReceiptSender, report_outcome,
 };
+use crate::features::pubsub::wire::batch::{
+    BATCH_BYTES, BatchHeader, EventBatch, MAX_BYTES, MAX_EVENTS, MAX_IN_FLIGHT,
+};
 use crate::features::pubsub::wire::frames::{self, EncodedEvent};
 use crate::features::pubsub::wire::interest::KeyFilter;
 
-/// The maximum number of events queued for a peer.
-pub(crate) const MAX_EVENTS: usize = 65_536;
-/// The maximum total size of the events queued for a peer, in bytes.
-pub(crate) const MAX_BYTES: usize = 4 << 20;
-/// The size of a full multi-event batch, in bytes. Such a batch always uses the lane, the
-/// connection's shared stream for small messages.
-pub(crate) const BATCH_BYTES: usize = 30 << 10;
 /// The batch size limit while replies are fast. On a fast path, such a batch uses the lane too.
 const FAST_BATCH_BYTES: usize = 94 << 10;
 /// A reply within this time counts as fast.
 const FAST_REPLY_TIME: Duration = Duration::from_millis(2);
-/// The send window for a distant peer, in batches.
-pub(crate) const MAX_IN_FLIGHT: usize = 16;
 /// The send window for a nearby peer, in batches. Kept small, because calls queue behind in-flight
 /// batches.
 const MIN_IN_FLIGHT: usize = 4;
 /// Round-trip time per send window slot: each multiple of this adds one batch to the window.
 const RTT_PER_WINDOW_SLOT: Duration = Duration::from_micros(500);
-
-/// The range of events that a batch covers.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct BatchHeader {
-    /// A random id of the publisher, regenerated at each process start.
-    pub(crate) run: u64,
-    /// The [type key](nebula::codec::type_key) that both nodes share: that of the event type, or
-    /// failing that, of the key type. It must match the receiver's. `None` if neither type is known
-    /// to match. All events are then encoded with field names, and the receiver must ignore the
-    /// event keys in the frames.
-    pub(crate) type_key: Option<u64>,
-    /// The first sequence number that the batch covers.
-    pub(crate) first: u64,
-    /// The exclusive end of the covered range.
-    pub(crate) end: u64,
-    /// How many events were dropped before this batch.
-    pub(crate) lost: u64,
-    /// Set in the first batch of a session: the number of the first event published in the session.
-    /// Events with smaller numbers are retained events.
-    pub(crate) opened: Option<u64>,
-}
-
-/// A batch of events for a peer.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct EventBatch {
-    pub(crate) head: BatchHeader,
-    /// Encoded as [`frames`](crate::features::pubsub::wire::frames).
-    pub(crate) events: Bytes,
-}
 
 /// A batch whose events are not concatenated yet. That step takes time and needs no lock.
 #[derive(Debug)]

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use crate::features::pubsub::publishing::logic::peer_queue::{EventBatch, MAX_IN_FLIGHT};
+use crate::features::pubsub::wire::batch::{EventBatch, MAX_IN_FLIGHT};
 
 /// The capacity of the reorder buffer. A publisher never has more batches in flight.
 const MAX_REORDERED_BATCHES: usize = MAX_IN_FLIGHT;

@@ -17,10 +17,9 @@ use nebula_codec::Format;
 use nebula_util::fnv::fnv1a;
 use tokio::sync::Notify;
 
-use crate::features::pubsub::publishing::logic::peer_queue::{
-    MAX_BYTES, MAX_EVENTS, PeerQueue, QueuedEvent,
-};
-use crate::features::pubsub::wire::frames::{EncodedEvent, EventFrame};
+use crate::features::pubsub::publishing::logic::peer_queue::{PeerQueue, QueuedEvent};
+use crate::features::pubsub::wire::batch::{MAX_BYTES, MAX_EVENTS};
+use crate::features::pubsub::wire::frames::{EncodedEvent, loss_marker_count};
 use crate::wire_keys::FEED_ID_METADATA;
 
 /// The name prefix of the services that receive the events of a feed.
@@ -87,12 +86,6 @@ impl Drop for FeedQueue {
     fn drop(&mut self) {
         self.wake.notify_one();
     }
-}
-
-/// The number of lost events that a frame stands for, if it is a marker. Only markers are not CBOR.
-pub(crate) fn loss_marker_count(frame: &EventFrame<'_>) -> Option<u64> {
-    let count = frame.body.try_into().ok().filter(|_| frame.format == Format::Postcard);
-    count.map(u64::from_be_bytes)
 }
 
 fn marker(key: &[u8], count: u64) -> EncodedEvent {

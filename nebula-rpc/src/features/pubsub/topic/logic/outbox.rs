@@ -14,12 +14,13 @@ use tokio::sync::Notify;
 
 pub use self::republish::Delivery;
 use super::pacing::ReceiverState;
-use crate::client::reply::NodeRef;
 use crate::features::pubsub::groups::logic::queue::{GroupJob, JobQueue};
 use crate::features::pubsub::imports::logic::positions::Imports;
 use crate::features::pubsub::leaves::logic::reader::SortedKey;
 use crate::features::pubsub::leaves::logic::run_log::RunLog;
-use crate::features::pubsub::outcomes::logic::receipt::{Receipt, ReceiptSender, receipt};
+use crate::features::pubsub::outcomes::logic::receipt::{
+    EventDestination, Receipt, ReceiptSender, receipt,
+};
 use crate::features::pubsub::publishing::logic::peer_queue::{PeerQueue, SendSession};
 use crate::features::pubsub::publishing::logic::subscribing_nodes::{
     EventTypeKeys, SubscribingNode, SubscribingNodes,
@@ -27,7 +28,7 @@ use crate::features::pubsub::publishing::logic::subscribing_nodes::{
 use crate::features::pubsub::retained::logic::claims::{Claim, Claims, digest};
 use crate::features::pubsub::retained::logic::store::RetainedEvents;
 use crate::features::pubsub::tools::logic::feeds::{FeedQueue, ListedFeed};
-use crate::features::pubsub::tools::tap::TapSender;
+use crate::features::pubsub::tools::logic::tap_sender::TapSender;
 use crate::features::pubsub::wire::frames::EncodedEvent;
 
 /// The maximum number of groups that events of one type go to.
@@ -128,13 +129,6 @@ pub(crate) struct PublishSummary {
     pub(crate) dropped: u64,
     /// The delivery receipt for each receiver, if receipts were requested.
     pub(crate) receipts: Vec<(EventDestination, Receipt)>,
-}
-
-/// A receiver of events.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum EventDestination {
-    Node(NodeRef),
-    Group(String),
 }
 
 impl Outbox {

@@ -9,8 +9,9 @@ use proptest::prelude::*;
 
 use super::BatchSequencer;
 use crate::features::pubsub::publishing::logic::peer_queue::{
-    EventBatch, MAX_BYTES, PeerQueue, SendSession, UnencodedBatch,
+    PeerQueue, SendSession, UnencodedBatch,
 };
+use crate::features::pubsub::wire::batch::{EventBatch, MAX_BYTES};
 use crate::features::pubsub::wire::frames::tests::encoded;
 use crate::features::pubsub::wire::frames::{self, EncodedEvent};
 

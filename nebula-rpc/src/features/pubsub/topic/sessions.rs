@@ -1,0 +1,79 @@
+//! A subscribing node's state for each publisher, and for each hub that relays the events of leaves.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use macula::identity::NodeId;
+use macula::sync::Mutex;
+use tokio::time::Instant;
+
+use crate::features::pubsub::leaves::logic::positions::LeafPositions;
+use crate::features::pubsub::subscribing::logic::sequence::BatchSequencer;
+use crate::features::pubsub::wire::interest::InterestPosition;
+use crate::node::Node;
+
+/// A subscribing node's state for one publisher.
+#[derive(Debug, Default)]
+pub(crate) struct PublisherState {
+    /// Locked while events are decoded and delivered, to preserve their order. The mutex is async
+    /// because decoding runs application code, which must not block other threads.
+    pub(crate) sequencer: tokio::sync::Mutex<BatchSequencer>,
+    /// The interests announced to the publisher so far. Locked during an announcement.
+    pub(crate) announced: tokio::sync::Mutex<Option<AnnouncedInterests>>,
+    /// How many sessions the publisher has opened. Each new session resets its copy of the
+    /// interests.
+    pub(crate) session_count: AtomicU64,
+    /// Whether the publisher's key type matches the local one, according to its last session.
+    pub(crate) has_same_key_type: AtomicBool,
+    /// Whether this node lacked its grant just before that session.
+    pub(crate) was_denied: AtomicBool,
+    /// The empty sessions since the publisher was last free of backpressure.
+    pub(crate) exempt_sessions: AtomicU64,
+    /// The losses that its sessions have reported, and that no gap in imported events has matched.
+    pub(crate) reported: Mutex<u64>,
+    /// The run and the sequence number of each undecodable event. Every reply repeats them until
+    /// the publisher confirms them, because replies can be lost.
+    pub(crate) undecodable: Mutex<Vec<(u64, u64)>>,
+}
+
+/// The interests that were announced to a publisher.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AnnouncedInterests {
+    /// The publisher's session count at that time.
+    pub(crate) session_count: u64,
+    /// `None` if the node does not publish this type. A node opens a session before it starts
+    /// publishing.
+    pub(crate) position: Option<InterestPosition>,
+}
+
+/// The number of sessions at which those of departed hubs are forgotten.
+const MAX_SESSIONS: usize = 1024;
+
+/// Apart from the sessions of publishers, because a hub can also publish the type itself.
+#[derive(Default)]
+pub(crate) struct RelaySessions {
+    pub(crate) hubs: Mutex<BTreeMap<NodeId, Arc<PublisherState>>>,
+    pub(crate) positions: Mutex<LeafPositions>,
+    pub(crate) subscribed_at: Mutex<Option<Instant>>,
+}
+
+impl RelaySessions {
+    pub(crate) fn start(&self) {
+        *self.subscribed_at.lock() = Some(Instant::now());
+    }
+
+    pub(crate) fn get(&self, node: &Node, hub: NodeId) -> Arc<PublisherState> {
+        let mut hubs = self.hubs.lock();
+        if hubs.len() >= MAX_SESSIONS {
+            let view = node.mesh().view();
+            hubs.retain(|id, _| view.node(id).is_some());
+        }
+        Arc::clone(hubs.entry(hub).or_default())
+    }
+
+    pub(crate) fn clear(&self) {
+        self.hubs.lock().clear();
+        *self.positions.lock() = LeafPositions::default();
+    }
+}
