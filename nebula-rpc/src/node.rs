@@ -173,8 +173,8 @@ impl Node {
     /// A snapshot of the known live nodes. It is refreshed in the background with each change of
     /// the cluster and every second. Reading it takes no lock and sends nothing.
     ///
-    /// A crashed node stays listed for a few seconds. A node of the topology that has never joined
-    /// is not listed.
+    /// A crashed node stays listed for a few seconds. [`ClusterHandle::known_nodes`] also lists lost
+    /// and declared nodes, and [`ClusterHandle::refresh_nodes`] fetches the metrics on demand.
     #[inline]
     pub fn nodes(&self) -> Nodes {
         self.shared.live.nodes()

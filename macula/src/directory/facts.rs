@@ -6,7 +6,8 @@
 //! the fact, so clocks are never compared. The age omits only network transit time. For each node,
 //! the fact with the highest `(incarnation, seq)` wins. A fact older than [`MAX_AGE`] is neither
 //! sent nor accepted, and any fresher fact replaces it, so a forged sequence number does no lasting
-//! harm.
+//! harm. When a node's record gets a new incarnation, a tombstone replaces its fact, because the node
+//! may have restarted, and need not publish a fact again.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -42,7 +43,7 @@ pub(crate) struct LoadReportTable {
     remote: BTreeMap<NodeId, StoredLoadReport>,
 }
 
-/// A fact as it was received.
+/// A fact as it was received, or a tombstone, whose `seq` is 0.
 #[derive(Clone, Debug)]
 struct StoredLoadReport {
     incarnation: u64,
@@ -91,6 +92,29 @@ impl LoadReportTable {
         Self { max_bytes, ..self }
     }
 
+    /// Sets the incarnation of the local node's later facts.
+    pub(crate) fn set_incarnation(&mut self, incarnation: u64) {
+        self.incarnation = incarnation;
+    }
+
+    /// Discards the facts that `node` has published under a lower incarnation until now.
+    pub(crate) fn supersede(&mut self, node: NodeId, incarnation: u64, now: Instant) {
+        let is_outdated = match self.remote.get(&node) {
+            Some(known) => known.incarnation < incarnation,
+            None => self.remote.len() < MAX_NODES,
+        };
+        if is_outdated {
+            let entry =
+                LoadReportBatchEntry { node, incarnation, seq: 0, age_ms: 0, bytes: Bytes::new() };
+            self.remote.insert(node, StoredLoadReport::from_entry(&entry, now));
+        }
+    }
+
+    /// Returns the local fact as a batch for a peer, which is empty if there is none.
+    pub(crate) fn local_batch(&self, now: Instant) -> Vec<LoadReportBatchEntry> {
+        Vec::from_iter(self.local.as_ref().map(|row| row.entry(self.node, now)))
+    }
+
     /// Replaces the local node's fact.
     ///
     /// # Errors
@@ -122,7 +146,10 @@ impl LoadReportTable {
                 continue;
             }
             if let Some(known) = self.remote.get_mut(&entry.node) {
-                if row.full_version() > known.full_version() || !known.is_fresh(now) {
+                // A node up to 0.1.4 that rejoins keeps the incarnation of its start in its facts.
+                let follows_tombstone = known.is_tombstone() && row.age < known.age(now);
+                let is_newer = row.full_version() > known.full_version() || follows_tombstone;
+                if is_newer || !known.is_fresh(now) {
                     *known = row;
                 }
                 continue;
@@ -152,7 +179,7 @@ impl LoadReportTable {
         let local =
             self.local.iter().map(|row| (&self.node, row)).filter(|(_, row)| row.is_fresh(now));
         let mut remote: Vec<_> = (self.remote.iter())
-            .filter(|(_, row)| row.is_fresh(now))
+            .filter(|(_, row)| row.is_fresh(now) && !row.is_tombstone())
             .map(|(node, row)| (row.age(now), rng.next_u32(), node, row))
             .collect();
         let order = |entry: &(Duration, u32, &NodeId, &StoredLoadReport)| (entry.0, entry.1);
@@ -182,7 +209,7 @@ impl LoadReportTable {
     /// Returns the latest fact of `node`, regardless of age. `node` may be the local node.
     pub(crate) fn get(&self, node: &NodeId, now: Instant) -> Option<LoadReport> {
         let row = if *node == self.node { self.local.as_ref()? } else { self.remote.get(node)? };
-        Some(LoadReport { bytes: row.bytes.clone(), age: row.age(now) })
+        (!row.is_tombstone()).then(|| LoadReport { bytes: row.bytes.clone(), age: row.age(now) })
     }
 
     /// Removes the facts of nodes that are not alive. The local fact is kept.
@@ -211,6 +238,10 @@ impl StoredLoadReport {
             age_ms: age.try_into().unwrap_or(u32::MAX),
             bytes: self.bytes.clone(),
         }
+    }
+
+    fn is_tombstone(&self) -> bool {
+        self.seq == 0
     }
 
     fn full_version(&self) -> (u64, u64) {
@@ -341,6 +372,22 @@ mod tests {
 
     fn nodes(batch: &[LoadReportBatchEntry]) -> Vec<NodeId> {
         batch.iter().map(|entry| entry.node).collect()
+    }
+
+    #[test]
+    fn new_incarnation_discards_only_the_facts_that_precede_it() {
+        let now = origin();
+        let mut facts = merged(vec![entry(1, 5, 8, 0), entry(2, 6, 1, 0)], now);
+        (1..=2).for_each(|node| facts.supersede(id(node), 6, now));
+        assert_eq!(nodes(&facts.batch(1000, now, &mut rng())), [id(2)]);
+
+        // Gossip brings a later fact of the earlier run.
+        facts.merge(vec![entry(1, 5, 9, 1500)], now + ms(1000));
+        assert_eq!(facts.get(&id(1), now + ms(1000)), None);
+
+        // The node has only rejoined, and runs an older release.
+        facts.merge(vec![entry(1, 5, 10, 500)], now + ms(1000));
+        assert_eq!(facts.get(&id(1), now + ms(1000)).unwrap().bytes, "1.5.10");
     }
 
     #[test]

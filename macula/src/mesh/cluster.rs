@@ -160,10 +160,16 @@ impl Cluster {
         signed_record: SignedRecord,
         certificate: Option<Arc<Certificate>>,
     ) -> (RecordInsertResult, bool) {
-        let node = signed_record.record().node;
+        let NodeRecord { node, incarnation, .. } = **signed_record.record();
         let mut state = self.state();
-        let inserted = state.replica.insert(signed_record, Instant::now().into_std());
+        let now = Instant::now().into_std();
+        let previous = state.replica.get(&node).map(|signed| signed.record().incarnation);
+        let inserted = state.replica.insert(signed_record, now);
         if matches!(inserted, RecordInsertResult::New | RecordInsertResult::Updated) {
+            if previous.is_some_and(|previous| previous < incarnation) {
+                state.load_reports.supersede(node, incarnation, now);
+                state.broadcasts.supersede(node, incarnation, now);
+            }
             match certificate {
                 Some(certificate) => state.certificates.insert(node, certificate),
                 None => state.certificates.remove(&node),
@@ -339,6 +345,8 @@ impl ClusterState {
     /// Replaces this node's record. The caller must [`publish`](Cluster::publish) the change.
     pub(super) fn set_local_record(&mut self, signed_record: SignedRecord) {
         self.local_record = signed_record.clone();
+        self.load_reports.set_incarnation(signed_record.record().incarnation);
+        self.broadcasts.set_incarnation(signed_record.record().incarnation);
         self.unpublished.insert(signed_record.record().node);
         self.replica.insert(signed_record, Instant::now().into_std());
         self.record_changed_at = Instant::now();

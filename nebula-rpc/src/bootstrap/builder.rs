@@ -435,8 +435,13 @@ impl NodeBuilder {
     /// vacancies, and only its members replace each other.
     ///
     /// A call that matches several groups expects the sum of their counts, but cannot know of a
-    /// group that has no running or lost member. A [`majority`](crate::call::majority) must
-    /// therefore select one group. Callers up to 0.1.3 ignore the declaration.
+    /// group that has never run. A [`majority`](crate::call::majority) must therefore select one
+    /// group. Callers up to 0.1.3 ignore the declaration.
+    ///
+    /// A group whose members have all shut down stays expected for a day. To retire it sooner,
+    /// [forget](crate::ClusterHandle::forget) the members that a call lists as missing. Before
+    /// [`V0_1_5`](crate::BehaviorVersion::V0_1_5), only a call whose selector names the group's tag
+    /// expects it.
     ///
     /// ```
     /// let builder = nebula::Node::builder("cache-x7k2p").replica_group("shard-2").replicas(3);

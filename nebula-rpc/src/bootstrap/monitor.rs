@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::Mesh;
+use macula::directory::View;
 use macula::rpc::CallCounts;
 use tokio::time::Instant;
 
@@ -229,8 +230,8 @@ impl ClusterObserver for NodeMonitor {
         due
     }
 
-    fn on_refresh(&mut self, mesh: &Mesh, nodes: Nodes) {
+    fn on_refresh(&mut self, mesh: &Mesh, snapshot: (Arc<View>, Nodes)) {
         self.proxies.iter().for_each(|proxy| proxy.refresh(mesh));
-        self.recorder.refresh(mesh, nodes);
+        self.recorder.refresh(mesh, snapshot);
     }
 }

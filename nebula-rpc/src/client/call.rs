@@ -131,11 +131,13 @@ impl<'a, M: Method> Call<'a, M> {
 
     /// Sends the call to the node that `choose` picks from the method's current providers.
     ///
-    /// [`NodeInfo::load`] is current, and includes this node's calls in flight. Unless all nodes
-    /// are unresponsive, an unresponsive node is returned only by [`by_name`](Nodes::by_name),
-    /// [`get`](Nodes::get), [`with_tag`](Nodes::with_tag) or [`matching`](Nodes::matching), and
-    /// only if no other node matches. A node that was ejected for failed calls reports the highest
-    /// load, CPU and memory usage.
+    /// The providers are sorted by name, and their metrics can be seconds old, so many callers that
+    /// pick a minimum choose the same node. To spread load, use [`balance_by`](Self::balance_by).
+    ///
+    /// Unless all nodes are unresponsive, an unresponsive node is returned only by
+    /// [`by_name`](Nodes::by_name), [`get`](Nodes::get), [`with_tag`](Nodes::with_tag) or
+    /// [`matching`](Nodes::matching), and only if no other node matches. A node that was ejected for
+    /// failed calls reports the highest load, CPU and memory usage.
     ///
     /// The closure runs once, so the call cannot fail over: see
     /// [`pick_with_failover`](Self::pick_with_failover).
@@ -162,7 +164,8 @@ impl<'a, M: Method> Call<'a, M> {
     /// # trait Render { #[api(idempotent)] async fn frame(&self, number: u32) -> Vec<u8>; }
     /// # async fn run(render: RenderClient) -> nebula::Result<()> {
     /// let call = render.frame(7);
-    /// let image = call.pick_with_failover(|nodes| nodes.iter().min_by_key(|it| it.load())).await?;
+    /// let has_model = |node: &nebula::NodeInfo| node.gauge("model_loaded") == Some(1.0);
+    /// let image = call.pick_with_failover(move |nodes| nodes.iter().find(has_model)).await?;
     /// # Ok(())
     /// # }
     /// ```

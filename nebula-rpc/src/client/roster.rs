@@ -17,7 +17,7 @@ use crate::client::reply::NodeRef;
 use crate::client::reply::topology_mismatch::TopologyMismatch;
 use crate::client::strategy::threshold::sealed::Required;
 use crate::cluster::logic::conflict::hash_of;
-use crate::cluster::logic::roster::{Absences, Roster, RosterInput, changed_voters};
+use crate::cluster::logic::roster::{Absences, Roster, RosterInput, changed_voters, names_tag};
 use crate::cluster::peer_topologies::PeerTopology;
 use crate::cluster::topology_cell::DeclaredTopology;
 use crate::cluster::{Selector, Topology, TopologyHash};
@@ -199,7 +199,9 @@ impl CallingNode {
         providers: &[NodeRef],
         (selector, topology): (&Selector, Option<&Topology>),
     ) -> Roster {
-        let known = &self.live.known_nodes(&self.mesh, service);
+        let expects_group =
+            |tag: &str| self.behavior.expects_stopped_groups || names_tag(selector, tag);
+        let known = &self.live.known_nodes(&self.mesh, service, expects_group);
         let infer_within = self.behavior.infers_roster_from_tags.then_some(scope);
         Roster::new(RosterInput { providers, selector, topology, known, infer_within })
     }

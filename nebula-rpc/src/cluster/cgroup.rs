@@ -1,9 +1,9 @@
 //! Measures memory and CPU usage against the limits of the process's control group (`cgroups(7)`),
 //! version 1 or 2.
 //!
-//! The lowest limit of the group and its ancestors applies, such as that of a systemd slice, and
-//! usage is that of the group which has this limit. Memory usage is the working set as Kubernetes
-//! defines it: without inactive page cache, which the kernel reclaims first.
+//! The process runs out when its group, an ancestor such as a systemd slice, or the machine does. So
+//! the tightest limit applies, which is the one with the highest utilization. Memory usage is the
+//! working set as Kubernetes defines it: without inactive page cache, which the kernel reclaims first.
 //!
 //! Limits: the hierarchies must be mounted in `/sys/fs/cgroup`.
 
@@ -12,21 +12,20 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use super::logic::runtime::Runtime;
+
 /// Limits change rarely: when a pod is resized, or the process is moved.
 const LIMIT_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Caches the limits, and keeps the previous CPU measurement as the baseline for the next.
+/// Caches the limits of the process's group and its ancestors.
 #[derive(Debug, Default)]
 pub(super) struct CgroupSampler {
     /// The root of the file system.
     root: PathBuf,
     refreshed_at: Option<Instant>,
     /// In bytes.
-    memory_limit: Option<(Group, u64)>,
-    /// In processors: the quota, or the size of the cpuset if that is lower.
-    cpu_quota: Option<(Group, f64)>,
-    /// The time of the last measurement, the CPU time used until then, and the last result.
-    last_cpu: Option<(Instant, Duration, u16)>,
+    memory_limits: Vec<(Group, u64)>,
+    cpu_limits: Vec<CpuLimit>,
 }
 
 impl CgroupSampler {
@@ -34,49 +33,68 @@ impl CgroupSampler {
         Self { root: "/".into(), ..Self::default() }
     }
 
-    /// Rereads the limits, if that is due. A limit of `machine_memory` bytes or more is ignored.
-    pub(super) fn refresh_limits(&mut self, machine_memory: u64, now: Instant) {
-        if self.refreshed_at.is_some_and(|at| now < at + LIMIT_REFRESH_INTERVAL) {
-            return;
+    /// Replaces the machine's CPU and memory usage in the sample by that of any tighter group.
+    pub(super) fn apply(&mut self, sample: &mut Runtime, now: Instant) {
+        if self.refreshed_at.is_none_or(|at| now >= at + LIMIT_REFRESH_INTERVAL) {
+            self.refreshed_at = Some(now);
+            self.refresh_limits(sample.memory_total);
         }
-        self.refreshed_at = Some(now);
+
+        for (group, limit) in &self.memory_limits {
+            let Some(used) = group.working_set().map(|used| used.min(*limit)) else { continue };
+            // Compares the two ratios without rounding.
+            let ours = u128::from(used) * u128::from(sample.memory_total);
+            if ours >= u128::from(sample.memory_used) * u128::from(*limit) {
+                (sample.memory_used, sample.memory_total) = (used, *limit);
+            }
+        }
+
+        let groups = self.cpu_limits.iter_mut().filter_map(|limit| limit.permille(now));
+        sample.cpu_permille = groups.fold(sample.cpu_permille, u16::max);
+    }
+
+    /// Rereads the limits. One of `machine_memory` bytes or more is never the tightest.
+    fn refresh_limits(&mut self, machine_memory: u64) {
         let membership = read_kernel_file(self.root.join("proc/self/cgroup")).unwrap_or_default();
         let mount = self.root.join("sys/fs/cgroup");
-        self.memory_limit = groups(&mount, &membership, "memory")
+        self.memory_limits = groups(&mount, &membership, "memory")
             .filter_map(|group| group.memory_limit().map(|limit| (group, limit)))
             .filter(|(_, limit)| (1..machine_memory).contains(limit))
-            .min_by_key(|(_, limit)| *limit);
+            .collect();
+
         let stat = read_kernel_file(self.root.join("proc/stat")).unwrap_or_default();
         // The first of these lines has the sum.
         let processors = stat.lines().filter(|line| line.starts_with("cpu")).skip(1).count();
         let machine_processors = u32::try_from(processors).unwrap_or(u32::MAX);
-        let cpu_quota = groups(&mount, &membership, "cpu")
-            .filter_map(|group| {
-                let cpuset = group.cpuset_size().filter(|size| *size < machine_processors);
-                let limits = group.cpu_quota().into_iter().chain(cpuset.map(f64::from));
-                limits.min_by(f64::total_cmp).map(|quota| (group, quota))
-            })
-            .min_by(|(_, one), (_, other)| one.total_cmp(other));
-        if cpu_quota != self.cpu_quota {
-            self.cpu_quota = cpu_quota;
-            self.last_cpu = None;
-        }
+        let previous = std::mem::take(&mut self.cpu_limits);
+        let cpu_limit = |group: Group| {
+            let cpuset = group.cpuset_size().filter(|size| *size < machine_processors);
+            let limits = group.cpu_quota().into_iter().chain(cpuset.map(f64::from));
+            let processors = limits.min_by(f64::total_cmp)?;
+            let last = previous.iter().find(|it| it.group == group).and_then(|it| it.last);
+            Some(CpuLimit { group, processors, last })
+        };
+        self.cpu_limits = groups(&mount, &membership, "cpu").filter_map(cpu_limit).collect();
     }
+}
 
-    /// The working set and the memory limit, in bytes; `None` without a limit.
-    pub(super) fn memory(&self) -> Option<(u64, u64)> {
-        let (group, limit) = self.memory_limit.as_ref()?;
-        Some((group.working_set()?.min(*limit), *limit))
-    }
+/// The CPU limit of one group, with the previous measurement as the baseline for the next.
+#[derive(Debug)]
+struct CpuLimit {
+    group: Group,
+    /// The quota, or the size of the cpuset if that is lower.
+    processors: f64,
+    /// The time of the last measurement, the CPU time used until then, and the last result.
+    last: Option<(Instant, Duration, u16)>,
+}
 
-    /// The quota utilization since the last measurement, in permille and capped at 1000; `None`
-    /// without a quota.
-    pub(super) fn cpu_permille(&mut self, now: Instant) -> Option<u16> {
-        let (group, processors) = self.cpu_quota.as_ref()?;
-        let used = group.cpu_time()?;
-        let utilization = match self.last_cpu {
+impl CpuLimit {
+    /// The utilization since the last measurement, capped at 1000.
+    fn permille(&mut self, now: Instant) -> Option<u16> {
+        let used = self.group.cpu_time()?;
+        let utilization = match self.last {
             Some((sampled_at, previously_used, _)) if now > sampled_at => {
-                let allowed = (now - sampled_at).as_secs_f64() * processors;
+                let allowed = (now - sampled_at).as_secs_f64() * self.processors;
                 let utilization = used.saturating_sub(previously_used).as_secs_f64() / allowed;
                 // The cast saturates, and converts NaN to 0.
                 ((utilization * 1000.0).round() as u16).min(1000)
@@ -84,7 +102,7 @@ impl CgroupSampler {
             Some((_, _, utilization)) => utilization,
             None => 0,
         };
-        self.last_cpu = Some((now, used, utilization));
+        self.last = Some((now, used, utilization));
         Some(utilization)
     }
 }
@@ -257,9 +275,31 @@ mod tests {
         }
 
         fn sampler(&self) -> CgroupSampler {
-            let mut sampler = CgroupSampler { root: self.0.path().into(), ..CgroupSampler::new() };
-            sampler.refresh_limits(MACHINE_MEMORY, Instant::now());
-            sampler
+            CgroupSampler { root: self.0.path().into(), ..CgroupSampler::new() }
+        }
+    }
+
+    impl CgroupSampler {
+        /// A sample on a machine whose memory and processors are this full, in permille.
+        fn sample(&mut self, machine: u16, now: Instant) -> Runtime {
+            let mut sample = Runtime {
+                cpu_permille: machine,
+                memory_used: MACHINE_MEMORY * u64::from(machine) / 1000,
+                memory_total: MACHINE_MEMORY,
+                ..Runtime::default()
+            };
+            self.apply(&mut sample, now);
+            sample
+        }
+
+        /// The memory of the tightest group, on an idle machine.
+        fn memory(&mut self) -> Option<(u64, u64)> {
+            let Runtime { memory_used, memory_total, .. } = self.sample(0, Instant::now());
+            (memory_total != MACHINE_MEMORY).then_some((memory_used, memory_total))
+        }
+
+        fn cpu_permille(&mut self, now: Instant) -> Option<u16> {
+            Some(self.sample(0, now).cpu_permille).filter(|_| !self.cpu_limits.is_empty())
         }
     }
 
@@ -279,14 +319,47 @@ mod tests {
     }
 
     #[test]
-    fn lowest_limit_among_the_ancestors_applies_and_is_reread() {
+    fn limit_of_an_ancestor_applies_and_limits_are_reread() {
         let host = Host::new("0::/slice/unit");
         host.write("slice/unit", &[("memory.max", "max"), ("memory.current", "4")]);
         let mut sampler = host.write("slice", MEMORY_V2).sampler();
         assert_eq!(sampler.memory(), Some((10, 256)));
         host.write("slice/unit", &[("memory.max", "64")]);
-        sampler.refresh_limits(MACHINE_MEMORY, Instant::now() + LIMIT_REFRESH_INTERVAL);
+        sampler.sample(0, Instant::now() + LIMIT_REFRESH_INTERVAL);
         assert_eq!(sampler.memory(), Some((4, 64)));
+    }
+
+    #[test]
+    fn fullest_of_the_groups_and_the_machine_applies() {
+        let start = Instant::now();
+        for membership in ["0::/slice/unit", "4:memory:/slice/unit\n3:cpu,cpuacct:/slice/unit"] {
+            // The unit uses a tenth of its limits, and its siblings nine tenths of the slice's.
+            let host = Host::new(membership);
+            host.write("slice", &[("memory.max", "1000"), ("memory.current", "900")]);
+            host.write("slice/unit", &[("memory.max", "100"), ("memory.current", "10")]);
+            host.write("slice", &[("cpu.max", "200 100"), ("cpu.stat", "usage_usec 0")]);
+            host.write("slice/unit", &[("cpu.max", "100 100"), ("cpu.stat", "usage_usec 0")]);
+            host.write("memory/slice", &[("memory.limit_in_bytes", "1000")]);
+            host.write("memory/slice", &[("memory.usage_in_bytes", "900")]);
+            host.write("memory/slice/unit", &[("memory.limit_in_bytes", "100")]);
+            host.write("memory/slice/unit", &[("memory.usage_in_bytes", "10")]);
+            host.write("cpu/slice", &[("cpu.cfs_quota_us", "2"), ("cpu.cfs_period_us", "1")]);
+            host.write("cpu/slice/unit", &[("cpu.cfs_quota_us", "1"), ("cpu.cfs_period_us", "1")]);
+            host.write("cpuacct/slice", &[("cpuacct.usage", "0")]);
+            host.write("cpuacct/slice/unit", &[("cpuacct.usage", "0")]);
+            let mut sampler = host.sampler();
+            sampler.sample(0, start);
+
+            host.write("slice", &[("cpu.stat", "usage_usec 1800000")]);
+            host.write("slice/unit", &[("cpu.stat", "usage_usec 100000")]);
+            host.write("cpuacct/slice", &[("cpuacct.usage", "1800000000")]);
+            host.write("cpuacct/slice/unit", &[("cpuacct.usage", "100000000")]);
+            for (machine, expected) in [(500, 900), (1000, 1000)] {
+                let sample = sampler.sample(machine, start + SECOND);
+                assert_eq!(sample.cpu_permille, expected, "{membership}");
+                assert_eq!(sample.memory_permille(), Some(expected.into()), "{membership}");
+            }
+        }
     }
 
     #[test]
@@ -325,12 +398,16 @@ mod tests {
         let stat = "cpu  1\ncpu0 1\ncpu1 1\ncpu2 1\ncpu3 1\n";
         fs::write(host.0.path().join("proc/stat"), stat).unwrap();
         host.write("", &[("cpuset.cpus.effective", "0-3\n")]);
-        assert_eq!(host.sampler().cpu_quota, None, "all processors are no limit");
+        assert_eq!(
+            host.sampler().cpu_permille(Instant::now()),
+            None,
+            "all processors are no limit"
+        );
         host.write("unit", MEMORY_V2);
         host.write("unit", &[("cpuset.cpus.effective", "0-1,3\n"), ("memory.high", "64")]);
-        let sampler = host.sampler();
+        let mut sampler = host.sampler();
         assert_eq!(sampler.memory(), Some((10, 64)));
-        assert_eq!(sampler.cpu_quota.map(|(_, processors)| processors), Some(3.0));
+        assert_eq!(Vec::from_iter(sampler.cpu_limits.iter().map(|it| it.processors)), [3.0]);
     }
 
     #[test]

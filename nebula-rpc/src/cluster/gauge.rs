@@ -129,6 +129,12 @@ impl GaugeRegistry {
         gauges.iter().filter_map(|(name, gauge)| Some((&**name, gauge.get()?))).collect()
     }
 
+    /// The current values for a peer, unless this node has never created a gauge.
+    pub(crate) fn encoded(&self) -> Option<Vec<u8>> {
+        let has_gauges = !self.gauges.lock().is_empty();
+        has_gauges.then(|| self.values().encode())
+    }
+
     /// Waits until the first gauge is created, then publishes the gauges forever.
     pub(crate) async fn publish(&self, mesh: &Mesh) {
         self.created.notified().await;

@@ -1,6 +1,7 @@
 //! Maintains a read-optimized view of the cluster: the node snapshot, the callers, and the inputs of
 //! rosters.
 
+mod absent;
 mod known;
 mod seen;
 
@@ -65,6 +66,8 @@ pub(crate) struct LiveCluster {
     seen: Mutex<BTreeMap<String, SeenNode>>,
     /// Locked after `seen`.
     pub(crate) departures: Arc<Mutex<DepartureTable>>,
+    /// The latest view whose departures are in that table.
+    pub(crate) recorded_view: ArcSwap<View>,
     /// When a roster first needed the departures that other nodes know.
     departures_needed_at: OnceLock<Instant>,
     has_fetched_departures: AtomicBool,
@@ -100,6 +103,7 @@ impl LiveCluster {
             refreshed: tokio::sync::watch::Sender::new(()),
             seen: Mutex::default(),
             departures: Arc::default(),
+            recorded_view: ArcSwap::default(),
             departures_needed_at: OnceLock::new(),
             has_fetched_departures: AtomicBool::new(false),
             refresh_requested: Notify::new(),
@@ -184,18 +188,11 @@ impl LiveCluster {
         is_known
     }
 
-    /// Updates the state from the current view of the mesh.
-    pub(crate) fn refresh(&self, mesh: &Mesh, callers: &CallerDirectory) {
-        let has_joined = mesh.has_joined() && !mesh.is_standalone();
+    /// Replaces the snapshot, and returns it with the view that it was made from.
+    pub(crate) fn take_snapshot(&self, mesh: &Mesh) -> (Arc<View>, Nodes) {
+        // Concurrent callers must not store their snapshots out of order.
+        let _guard = self.last_refresh.lock();
         let view = mesh.view();
-        if has_joined && view.nodes().len() > 1 {
-            self.joined_at.get_or_init(Instant::now);
-            if view.is_complete() && !self.has_synced.load(Relaxed) {
-                // Recorded first, so that these members do not count as newly joined.
-                self.record_providers(mesh, &view);
-                self.has_synced.store(true, Relaxed);
-            }
-        }
         let facts = mesh.facts(view.nodes().iter().map(|node| node.id));
         let gauges = mesh.broadcast_facts(view.nodes().iter().map(|node| node.id));
         let nodes = view.nodes().iter().zip(facts).zip(gauges).filter_map(
@@ -205,14 +202,31 @@ impl LiveCluster {
                 Some(NodeInfo::new(NodeFacts { gauges: gauges.unwrap_or_default(), ..facts }))
             },
         );
-        self.nodes.store(Nodes::new(nodes.collect()).0);
+        let nodes = Nodes::new(nodes.collect());
+        self.nodes.store(Arc::clone(&nodes.0));
+        (view, nodes)
+    }
+
+    /// Updates the state from the current view of the mesh, and returns the new snapshot.
+    pub(crate) fn refresh(&self, mesh: &Mesh, callers: &CallerDirectory) -> (Arc<View>, Nodes) {
+        let has_joined = mesh.has_joined() && !mesh.is_standalone();
+        let (view, nodes) = self.take_snapshot(mesh);
+        if has_joined && view.nodes().len() > 1 {
+            self.joined_at.get_or_init(Instant::now);
+            if view.is_complete() && !self.has_synced.load(Relaxed) {
+                // Recorded first, so that these members do not count as newly joined.
+                self.record_providers(mesh, &view);
+                self.has_synced.store(true, Relaxed);
+            }
+        }
         self.note_change();
         #[cfg(feature = "testing")]
         self.refreshed.send_replace(());
         let mut last_refresh = self.last_refresh.lock();
         if Arc::ptr_eq(&last_refresh.view, &view) {
             // Only samples and final records of departed nodes can be new.
-            return self.release_departed(&mut self.seen.lock(), mesh, &view);
+            self.release_departed(&mut self.seen.lock(), mesh, &view);
+            return (view, nodes);
         }
         self.record_providers(mesh, &view);
         self.warn_of_duplicate_names(&view);
@@ -229,7 +243,8 @@ impl LiveCluster {
         let current_callers =
             last_refresh.callers.iter().map(|(node, (_, caller))| (*node, caller.clone()));
         callers.store(current_callers.collect());
-        last_refresh.view = view;
+        last_refresh.view = Arc::clone(&view);
+        (view, nodes)
     }
 
     /// Logs a warning when several nodes begin to share a name: a selector matches all of them, and
@@ -303,8 +318,8 @@ pub(crate) trait ClusterObserver {
     /// Returns the time of the next sample, which is the next second except on an idle leaf.
     fn schedule_sample(&mut self, mesh: &Mesh) -> Instant;
 
-    /// Called with each new snapshot.
-    fn on_refresh(&mut self, mesh: &Mesh, nodes: Nodes);
+    /// Called with each new snapshot, and the view that it was made from.
+    fn on_refresh(&mut self, mesh: &Mesh, snapshot: (Arc<View>, Nodes));
 }
 
 /// Updates the state with each change of the mesh and shares samples of this machine, as long as
@@ -349,9 +364,9 @@ pub(crate) async fn run_refresh_loop(
                 mesh.broadcast_shared_fact();
             }
         }
-        live.refresh(&mesh, &callers);
+        let snapshot = live.refresh(&mesh, &callers);
         live.check_contracts(&mesh, &contracts);
-        observer.on_refresh(&mesh, live.nodes());
+        observer.on_refresh(&mesh, snapshot);
         // A refresh takes a while in a large cluster, so bursts of changes are coalesced.
         let delay = delay_after_refresh(&mesh.view());
         if delay >= Duration::from_millis(1) {

@@ -130,14 +130,7 @@ impl UsageSampler {
             sample.cpu_permille = ((system.global_cpu_usage() * 10.0).round() as u16).min(1000);
             sample.memory_used = system.used_memory();
             sample.memory_total = system.total_memory();
-            self.cgroup.refresh_limits(sample.memory_total, now);
-            if let Some((working_set, limit)) = self.cgroup.memory() {
-                sample.memory_used = working_set;
-                sample.memory_total = limit;
-            }
-            if let Some(used) = self.cgroup.cpu_permille(now) {
-                sample.cpu_permille = used;
-            }
+            self.cgroup.apply(&mut sample, now);
         }
         if let Ok(handle) = Handle::try_current() {
             let metrics = handle.metrics();

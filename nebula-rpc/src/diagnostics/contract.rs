@@ -90,4 +90,9 @@ pub(crate) trait NodeDiagnostics {
     /// Returns samples of work, filtered by name and trace. Not supported up to 0.1.1.
     #[api(idempotent, timeout = "5s", max_concurrent = 4)]
     async fn samples(&self, name: Option<String>, trace_id: Option<String>) -> WorkSamples;
+
+    /// Returns the node's latest sample and its current gauges, each encoded as in a datagram. Not
+    /// supported up to 0.1.4.
+    #[api(idempotent, timeout = "5s")]
+    async fn facts(&self) -> Option<[Vec<u8>; 2]>;
 }

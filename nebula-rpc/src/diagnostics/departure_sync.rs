@@ -207,8 +207,8 @@ fn is_fetched(result: Result<(), String>) -> bool {
 }
 
 /// Calls a method of the diagnostics service directly on the mesh, so that the application's
-/// interceptors do not see a call at each start.
-async fn fetch<T: Wire>(mesh: &Mesh, peer: NodeId, method: &str) -> Result<T, String> {
+/// interceptors do not see it.
+pub(super) async fn fetch<T: Wire>(mesh: &Mesh, peer: NodeId, method: &str) -> Result<T, String> {
     let mut methods = <NodeDiagnosticsClient as Service>::INFO.methods().iter();
     let info = methods.find(|info| info.method_name() == method).ok_or("unknown method")?;
     let mut headers = Headers::new();

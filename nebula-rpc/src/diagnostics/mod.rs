@@ -34,6 +34,7 @@ mod recorder;
 pub mod recording;
 mod roster;
 mod service;
+mod snapshot;
 
 pub use macula::{Incident, IncidentCause, IncidentKind};
 

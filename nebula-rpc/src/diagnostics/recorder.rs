@@ -114,26 +114,20 @@ impl HistoryRecorder {
         if mesh.is_hidden() { 0 } else { self.history.departure_table.lock().missing_count() }
     }
 
-    /// Call with each new snapshot of the cluster.
-    pub(crate) fn refresh(&mut self, mesh: &Mesh, nodes: Nodes) {
+    /// Call with each new snapshot of the cluster, and the view that it was made from.
+    pub(crate) fn refresh(&mut self, mesh: &Mesh, (view, nodes): (Arc<View>, Nodes)) {
         // A leaf sees only its hub.
         if mesh.is_via_hub() || mesh.is_draining() {
             return;
         }
         self.sync.fetch_once(mesh);
-        let view = mesh.view();
         let now = self.history.now();
         self.resolve_unconfirmed_departures(mesh, |(_, vanished_at)| {
             now.saturating_sub(*vanished_at) >= FINAL_RECORD_TIMEOUT
         });
-        // A view may be newer than the snapshot, so an unchanged view does not prove that nothing
-        // has changed.
-        let has_changed = |(previous, known): &(Arc<View>, Nodes)| {
-            !Arc::ptr_eq(previous, &view) || known.len() != nodes.len()
-        };
         let previous = self.last_snapshot.take();
         if let Some((previous_view, previous)) =
-            previous.as_ref().filter(|last_snapshot| has_changed(last_snapshot))
+            previous.as_ref().filter(|(previous, _)| !Arc::ptr_eq(previous, &view))
         {
             self.record_departures(mesh, (previous_view, previous), &nodes);
             self.record_arrivals(mesh, previous, &nodes);
@@ -147,13 +141,16 @@ impl HistoryRecorder {
             now.saturating_sub(*joined_at) < REPLACEMENT_STARTUP_WINDOW
                 && nodes.get(*id).is_some_and(is_unmatched)
         });
-        let live_names = view.nodes().iter().filter_map(|node| Some(&*node.record.as_ref()?.name));
-        table.prune(live_names, now);
+        let mut returned =
+            Vec::from_iter(view.nodes().iter().filter_map(|it| it.record.as_deref()));
+        returned.retain(|live| table.get(&live.name).is_some_and(|it| !it.is_restarting_as(live)));
+        table.prune(returned.iter().map(|record| &*record.name), now);
         if self.seats.update(&mut table, &occupants, now) {
             self.live.note_change();
         }
         let digest = table.digest_with_expired();
         drop(table);
+        self.live.recorded_view.store(Arc::clone(&view));
         self.digest.send_if_modified(|known| std::mem::replace(known, digest) != digest);
         // Nodes that are already present when this node joins are not new arrivals.
         if previous.is_some() || mesh.has_joined() && view.nodes().len() == nodes.len() {

@@ -76,6 +76,10 @@ impl NodeDiagnostics for DiagnosticsService {
         self.node().map(find).unwrap_or_default()
     }
 
+    async fn facts(&self) -> Option<[Vec<u8>; 2]> {
+        super::snapshot::export_facts(&self.node()?)
+    }
+
     async fn cluster_history(&self) -> ClusterHistory {
         self.node()
             .map(|node| node.history().local_cluster_history(node.mesh()))

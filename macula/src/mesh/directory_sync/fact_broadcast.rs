@@ -64,6 +64,31 @@ impl Mesh {
         let get = |node| state.broadcasts().get(&node, now).map(|fact| (fact.bytes, fact.age));
         nodes.into_iter().map(get).collect()
     }
+
+    /// Returns this node's gossiped and broadcast fact, for a peer's
+    /// [`import_facts`](Self::import_facts). A `broadcast` replaces the latter first, without being
+    /// sent to other nodes.
+    ///
+    /// # Errors
+    ///
+    /// Returns the bytes if they exceed the limit of a broadcast.
+    #[doc(hidden)]
+    pub fn export_facts(&self, broadcast: Option<Bytes>) -> Result<[Vec<u8>; 2], Bytes> {
+        let mut state = self.0.core.cluster.state();
+        let now = Instant::now().into_std();
+        if let Some(fact) = broadcast {
+            state.broadcasts_mut().set_local(fact, now)?;
+        }
+        let tables = [state.load_reports(), state.broadcasts()];
+        Ok(tables.map(|table| encode_batch(&table.local_batch(now)).unwrap_or_default()))
+    }
+
+    /// Merges what a peer has [exported](Self::export_facts), as if it had arrived in datagrams.
+    #[doc(hidden)]
+    pub fn import_facts(&self, [gossiped, broadcast]: &[Vec<u8>; 2]) {
+        self.0.directory.on_load_reports(gossiped);
+        self.0.directory.on_broadcast(broadcast);
+    }
 }
 
 impl DirectorySync {

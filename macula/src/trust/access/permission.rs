@@ -64,7 +64,7 @@ impl<'a> Permission<'a> {
             | (
                 ServiceKind::Diagnostics,
                 "report" | "report_of" | "cluster_history" | "departures" | "figures"
-                | "event_schema" | "route_view" | "leaf_certificates",
+                | "event_schema" | "route_view" | "leaf_certificates" | "facts",
             ) => None,
             (ServiceKind::Raft | ServiceKind::JobAdmin | ServiceKind::Diagnostics, _)
             | (ServiceKind::SharedState, "reclaim_ids") => Some(Self::Administer(service, method)),

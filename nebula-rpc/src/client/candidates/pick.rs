@@ -1,4 +1,4 @@
-//! Lets the application's closure pick among the candidates, with their current load and health.
+//! Lets the application's closure pick among the candidates, with their last known load and health.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -183,7 +183,7 @@ impl Candidates {
         Ok(Self::from_nodes(local_node, chosen))
     }
 
-    /// Returns the candidates with their live load and their health.
+    /// Returns the candidates with their health, and a load that includes this node's calls.
     fn choices(&self, local_node: &CallingNode, plan: &CallPlan) -> Vec<PickCandidate> {
         let mesh = &local_node.mesh;
         let snapshot = local_node.live.nodes();

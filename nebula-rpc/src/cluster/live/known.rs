@@ -10,17 +10,25 @@ use macula::directory::{NodeRecord, NodeStatus};
 use macula::trust::access::Permission;
 
 use super::LiveCluster;
-use super::seen::SeenNode;
+use super::seen::{SeenNode, started_services};
 use crate::cluster::logic::departures::seats::{Occupant, Presence};
-use crate::cluster::logic::roster::{KnownNode, MemberState, Relation};
+use crate::cluster::logic::roster::{Groups, KnownNode, MemberState, Relation};
 use crate::cluster::{NodeInfo, Nodes, Runtime};
 
 /// The first release whose records list the services that are not advertised.
 const FIRST_WITH_STANDINGS: semver::Version = semver::Version::new(0, 1, 3);
 
 impl LiveCluster {
-    /// The live and the departed nodes, as far as this service is concerned.
-    pub(crate) fn known_nodes(&self, mesh: &Mesh, service: &str) -> Vec<KnownNode> {
+    /// The live and the departed nodes, as far as this service is concerned. A replica group that has
+    /// neither a running nor a lost member is included if `expects_group` accepts its tag.
+    pub(crate) fn known_nodes(
+        &self,
+        mesh: &Mesh,
+        service: &str,
+        expects_group: impl Fn(&str) -> bool,
+    ) -> Vec<KnownNode> {
+        // Read before the table, so that a node which departs meanwhile is in one of the two.
+        let recorded = self.recorded_view.load_full();
         let view = mesh.view();
         self.record_providers(mesh, &view);
         let (hash, nodes) = (service_hash(service), self.nodes());
@@ -46,12 +54,32 @@ impl LiveCluster {
                 known.push(declared_by(&node.record, hash, relation));
             }
         }
+
+        // Latest first. The last member of a group speaks for it, unless that member is forgotten.
+        let mut departed = Vec::from_iter(departures.with_times());
+        departed.sort_by_key(|(_, at)| *at);
+        let departed = departed.iter().rev().map(|(departure, _)| *departure);
+        let unrecorded = recorded.nodes().iter().filter(|node| view.node(&node.id).is_none());
+        let unrecorded = unrecorded
+            .filter_map(|node| node.record.as_deref())
+            .filter(|record| started_services(record).contains(&hash))
+            .map(|record| (declared_by(record, hash, Relation::Left), false));
+        let declarers = departed.clone().filter(|it| it.declaration(hash).0 > 0);
+        let declarers = declarers.map(|it| (KnownNode::last_of_group(it, hash), it.is_forgotten));
+        let mut groups = BTreeSet::from_iter(Groups::new(&known).0.into_iter().map(str::to_owned));
+        for (node, is_forgotten) in unrecorded.chain(declarers) {
+            let Some(tag) = &node.group else { continue };
+            if groups.insert(tag.clone()) && !is_forgotten && expects_group(tag) {
+                known.push(node);
+            }
+        }
+
+        // The others that have left only name the vacancies.
         if known.iter().any(|node| node.replicas > 0) {
-            let mut left = Vec::from_iter(departures.with_times().filter(|(it, _)| {
+            let left = departed.filter(|it| {
                 it.has_left && !it.is_forgotten && it.all_services().any(|it| it == hash)
-            }));
-            left.sort_by_key(|(_, at)| *at);
-            known.extend(left.into_iter().rev().map(|(departure, _)| {
+            });
+            known.extend(left.map(|departure| {
                 let tags = departure.tags.iter().cloned().collect();
                 KnownNode::new(&departure.name, tags, Relation::Left)
             }));

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use macula::Mesh;
-use macula::directory::standing::{self, Advertising, service_hash};
+use macula::directory::standing::{self, Advertising, Standing, service_hash};
 use macula::directory::{MAX_METHODS, MAX_SERVICES, NodeRecord, NodeStatus, View};
 use macula::identity::NodeId;
 use tokio::time::Instant;
@@ -94,7 +94,7 @@ impl SeenNode {
 }
 
 /// The application's services that the node advertises or has withdrawn.
-fn started_services(record: &NodeRecord) -> BTreeSet<u64> {
+pub(super) fn started_services(record: &NodeRecord) -> BTreeSet<u64> {
     let advertised = record.services.iter().filter(|service| !is_internal_service(&service.name));
     let standings = standing::extract(record).into_iter();
     let withdrawn = standings.filter(|it| it.state == Advertising::Withdrawn).map(|it| it.service);
@@ -137,10 +137,14 @@ impl LiveCluster {
         let seen = self.seen.lock();
         let seen = seen.get(&record.name).filter(|seen| seen.record.node == record.node);
         let mut withdrawn = seen.map_or_else(|| started_services(record), SeenNode::services);
-        for service in &record.services {
-            withdrawn.remove(&service_hash(&service.name));
-        }
-        let counts = standing::extract(record).into_iter().filter(|it| it.replicas > 0);
+        let listed = BTreeSet::from_iter(record.services.iter().map(|it| service_hash(&it.name)));
+        withdrawn.retain(|service| !listed.contains(service));
+
+        // The view omits the services that the access policy denies, whose counts must not apply.
+        let is_denied =
+            |it: &Standing| it.state == Advertising::Advertised && !listed.contains(&it.service);
+        let counts = standing::extract(record).into_iter();
+        let counts = counts.filter(|it| it.replicas > 0 && !is_denied(it));
         let counts = counts.map(|it| (it.service, it.replicas)).collect();
         Membership::new(record.incarnation, withdrawn)
             .with_declarations(counts, standing::extract_group(record))

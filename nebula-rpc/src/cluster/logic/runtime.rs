@@ -27,13 +27,14 @@ const MAX_ERROR_RATE: u32 = (1 << 21) - 1;
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Runtime {
-    /// The CPU usage of the machine since the previous sample, in thousandths of all processors (0
-    /// to 1000). Under a cgroup CPU quota, it is the used share of that quota.
+    /// The CPU utilization since the previous sample, in thousandths (0 to 1000): the highest among
+    /// the machine and the cgroups that limit the process.
     pub cpu_permille: u16,
-    /// The memory in use on the machine, in bytes. Under a cgroup memory limit, as in a container or
-    /// a systemd unit, it is the working set of that cgroup: its usage without inactive page cache.
+    /// The bytes in use of `memory_total`. For a cgroup, that is its working set: its usage without
+    /// inactive page cache.
     pub memory_used: u64,
-    /// The memory of the machine, or the lowest cgroup limit on the process, in bytes.
+    /// The tightest memory limit, in bytes: that of the machine, or of a cgroup of the process, as
+    /// in a container or a systemd unit, whichever has the highest utilization.
     pub memory_total: u64,
     /// The resident memory of the process, in bytes. Known on Linux only.
     pub process_memory: u64,

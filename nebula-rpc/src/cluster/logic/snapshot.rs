@@ -1,8 +1,7 @@
 //! Contains [`Nodes`], a snapshot of all known nodes.
 //!
 //! Guarantee: reading does no I/O and never waits. A snapshot is immutable. Its iterators return
-//! owned values, so a closure may return them. A configured node that has never joined is not
-//! included; a node without a sample is.
+//! owned values, so a closure may return them. A live node is included even without a sample.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -347,13 +346,14 @@ impl NodeInfo {
     /// plus the other calls that the node reported with its last reply, or else in its last
     /// [sample](Self::runtime). `None` without a connection.
     ///
-    /// In a [`pick`](crate::Call::pick) closure, the value is current and never `None`.
+    /// The other callers' share can be seconds old, so callers that choose the minimum may all
+    /// choose the same node. In a [`pick`](crate::Call::pick) closure, the value is never `None`.
     pub fn load(&self) -> Option<u16> {
         self.1.load.or(self.0.load)
     }
 
     /// The value of one of the node's [gauges](crate::Node::gauge). `None` if the node has not set
-    /// it, runs 0.1.0 or older, or has sent no gauges for 15 s.
+    /// it since its start, runs 0.1.0 or older, or has sent no gauges for 15 s.
     pub fn gauge(&self, name: &str) -> Option<f64> {
         self.0.gauges.get(name)
     }
@@ -396,15 +396,15 @@ impl NodeInfo {
         self.0.services.iter().map(String::as_str)
     }
 
-    /// The memory in use on its machine, in thousandths (0 to 1000). 1001 if it is unknown, so that
-    /// `min_by_key` never prefers a node without a sample.
+    /// The utilization of the node's [tightest memory limit](Runtime::memory_total), in thousandths
+    /// (0 to 1000). 1001 if it is unknown, so that `min_by_key` never prefers a node without a sample.
     pub fn memory_permille(&self) -> u32 {
         let measured = self.runtime().filter(|_| !self.1.is_ejected);
         measured.and_then(Runtime::memory_permille).unwrap_or(Self::UNKNOWN_PERMILLE)
     }
 
-    /// The CPU usage of its machine, in thousandths of all processors (0 to 1000). 1001 if it is
-    /// unknown, so that `min_by_key` never prefers a node without a sample.
+    /// The node's [CPU utilization](Runtime::cpu_permille), in thousandths (0 to 1000). 1001 if it
+    /// is unknown, so that `min_by_key` never prefers a node without a sample.
     pub fn cpu_permille(&self) -> u32 {
         let measured =
             self.runtime().filter(|runtime| runtime.memory_total > 0 && !self.1.is_ejected);

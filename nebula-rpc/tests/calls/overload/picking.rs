@@ -1,4 +1,4 @@
-//! `pick` closures see current load and health.
+//! `pick` closures see the caller's own load, and health.
 
 use nebula::nodes::{NodeInfo, Nodes};
 use nebula::testing::{ms, run};

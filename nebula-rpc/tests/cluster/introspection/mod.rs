@@ -7,3 +7,4 @@ mod fixture;
 mod history;
 mod node_info;
 mod routes;
+mod snapshot;

@@ -144,3 +144,66 @@ fn isolated_replicas_have_no_majority_and_no_complete_reply_from_version_0_1_4_o
         });
     }
 }
+
+async fn start_shard(cluster: &mut Cluster, name: &str, count: u16) -> TestNode {
+    let node = cluster.node(name).with(|it| it.replica_group(&name[..1]).replicas(count));
+    let node = node.start().await;
+    node.serve(Empty).await.unwrap();
+    cluster.settle().await;
+    node
+}
+
+#[test]
+fn stopped_group_stays_in_the_total_until_it_serves_again() {
+    for (version, selector, is_expected) in
+        [(V0_1_4, "*", false), (V0_1_4, "&x | &y", true), (BehaviorVersion::V0_1_5, "*", true)]
+    {
+        run(1, async |mut cluster| {
+            cluster.behavior_version(version);
+            let x = start_shard(&mut cluster, "x0", 1).await;
+            let y = start_shard(&mut cluster, "y0", 1).await;
+            let is_complete = async |caller: &Node| {
+                let store = StoreClient::new(caller);
+                let store = store.with(|it| it.on(selector.parse::<Selector>().unwrap()));
+                let is_complete = store.put().all().await.unwrap().is_complete();
+                assert_eq!(store.get().failover_if(Option::is_none).await.is_ok(), is_complete);
+                is_complete
+            };
+
+            cluster.shutdown(&y).await.unwrap();
+            cluster.settle().await;
+            let newcomer = cluster.node("new").start().await;
+            assert_eq!([is_complete(&x).await, is_complete(&newcomer).await], [!is_expected; 2]);
+
+            // The node joins long before it has loaded its data.
+            let y = cluster.restart(&y).await;
+            sleep(100 * SECOND).await;
+            assert_eq!(is_complete(&x).await, !is_expected, "{version:?}: {selector}");
+            y.serve(Empty).await.unwrap();
+            cluster.settle().await;
+            assert!(is_complete(&x).await && is_complete(&newcomer).await);
+        });
+    }
+}
+
+#[test]
+fn stopped_members_do_not_keep_a_group_that_has_shrunk_or_is_forgotten() {
+    run(1, async |mut cluster| {
+        let x = start_shard(&mut cluster, "x0", 1).await;
+        let mut shard = Vec::new();
+        for (name, count) in [("y0", 2), ("y1", 2), ("y2", 1)] {
+            shard.push(start_shard(&mut cluster, name, count).await);
+        }
+        let store = StoreClient::new(&x);
+        for (stopped, missing) in shard.iter().zip(["", "", "y2"]) {
+            cluster.shutdown(stopped).await.unwrap();
+            sleep(5 * SECOND).await;
+            let replies = store.put().all().await.unwrap();
+            assert_eq!(replies.missing().join(" "), missing);
+            assert_eq!(replies.is_complete(), missing.is_empty());
+        }
+
+        assert!(x.cluster().forget("y2").await);
+        assert!(store.put().all().await.unwrap().is_complete());
+    });
+}

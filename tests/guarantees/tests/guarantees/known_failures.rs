@@ -31,12 +31,6 @@ pub(crate) enum Witness {
 pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
     // Totals, readiness and plugins.
     KnownFailure {
-        fault: "a replica group whose members all stop gracefully leaves the total",
-        rules: &[Rule::CompleteMeansAll, Rule::NoFalseAbsence],
-        witness: Script("unary+all/undeclared/stop_far/replica_groups"),
-        cells: &["all,lookup/*/stop_far,scale_down/replica_groups"],
-    },
-    KnownFailure {
         fault: "one late readiness check withdraws a provider, so a slow database withdraws all",
         rules: &[Rule::OptionGivesMore],
         witness: Script("unary/remote/database_stall_4s/ready_hook"),

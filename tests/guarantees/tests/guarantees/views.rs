@@ -1,7 +1,7 @@
 //! After a faulty run, no view calls healthy what the history shows as failing.
 //!
 //! The views are the nodes' reports, from which `doctor`, `work`, `calls`, `why`, the dashboard and
-//! the metrics are computed.
+//! the metrics are computed, and the snapshot of nodes.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::paths::{PATHS, Path};
 use crate::selection::rotate;
 use crate::work_record::belongs_to;
 use crate::workload::Behaviour;
-use crate::world::FAR_ZONE;
+use crate::world::{FAR_ZONE, World, provider_id};
 
 /// The other paths differ from `remote` only in how a call finds its provider.
 const RECORDING_PATHS: [&str; 5] = ["local", "remote", "nested", "gateway", "bridged"];
@@ -93,9 +93,25 @@ async fn run(cluster: Cluster, path: &'static Path, fault: Fault) -> Vec<String>
     println!("{}/{fault:?}: {} views of failing work", path.name, verdicts.len());
     // Only some paths let their origin make multicast calls, which a crash of the majority fails.
     assert!(!verdicts.is_empty() || matches!(fault, Fault::MajorityCrash), "nothing has failed");
+    verdicts.push(judge_snapshot(&world).await.map_err(|why| format!("{}: {why}", path.name)));
     // The cells check the recovery and the shutdown. These nodes end with the run's process.
     drop(requests);
     verdicts.into_iter().filter_map(Result::err).collect()
+}
+
+/// A provider's snapshot shows exactly the stopped providers as down, and a refresh names them.
+async fn judge_snapshot(world: &World) -> Result<(), String> {
+    let observer = world.provider(world.running_providers()[0]);
+    let stale = observer.cluster().refresh_nodes(Duration::from_secs(5)).await;
+    let stale = Vec::from_iter(stale.iter().filter_map(|node| provider_id(&node.name)));
+    let down = observer.cluster().known_nodes().iter().filter(|node| !node.connected());
+    let down = Vec::from_iter(down.filter_map(|node| provider_id(node.name())));
+
+    let stopped = world.stopped_providers();
+    if down == stopped && stale == stopped {
+        return Ok(());
+    }
+    Err(format!("{stopped:?} have stopped, but {down:?} are down and {stale:?} are stale"))
 }
 
 /// `None` unless the history shows that the work has kept failing.

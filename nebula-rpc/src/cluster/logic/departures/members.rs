@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use macula::directory::MAX_SERVICES;
-use macula::directory::standing::service_hash;
+use macula::directory::standing::{self, service_hash};
+use macula::directory::{MAX_SERVICES, NodeRecord};
 use serde::{Deserialize, Serialize};
 
 use super::{Departure, DepartureTable};
@@ -93,6 +93,19 @@ impl Departure {
     pub(crate) fn declaration(&self, service: u64) -> (u16, Option<&str>) {
         let Membership { counts, group, .. } = &self.membership;
         (counts.get(&service).copied().unwrap_or(0), group.as_deref())
+    }
+
+    /// Whether the node has left its replica group, and has returned with this record, but has yet
+    /// to start one of its services. Until then, only the departure declares the group's count.
+    pub(crate) fn is_restarting_as(&self, record: &NodeRecord) -> bool {
+        let Membership { counts, group, .. } = &self.membership;
+        let is_started = |service: &u64| {
+            record.services.iter().any(|it| service_hash(&it.name) == *service)
+                || standing::extract(record).iter().any(|it| it.service == *service)
+        };
+        self.has_left
+            && group.as_ref().is_some_and(|tag| record.tags.contains(tag))
+            && !counts.keys().all(is_started)
     }
 
     /// Whether two reports of one node are of the same departure, however far apart their times

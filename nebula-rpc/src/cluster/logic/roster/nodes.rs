@@ -38,7 +38,7 @@ pub(crate) enum Relation {
     MayBeStarting,
     Unrelated,
     /// It had the service, and has shut down gracefully or is doing so. It names a vacancy, and
-    /// declares a count for as long as its handlers may run.
+    /// declares a count for as long as its handlers may run, or its group has no other member.
     Left,
 }
 
@@ -72,6 +72,14 @@ impl KnownNode {
         let had_another_role =
             !departure.has_left && departure.all_services().all(|it| it != service);
         had_another_role.then(|| node(Relation::Unrelated))
+    }
+
+    /// A departed node whose declaration still applies, because its group has no other member.
+    pub(crate) fn last_of_group(departure: &Departure, service: u64) -> Self {
+        let (replicas, group) = departure.declaration(service);
+        let tags = departure.tags.iter().cloned().collect();
+        let node = Self::new(&departure.name, tags, Relation::Left);
+        Self { replicas, group: group.map(str::to_owned), ..node }
     }
 
     pub(crate) fn is(&self, state: MemberState) -> bool {

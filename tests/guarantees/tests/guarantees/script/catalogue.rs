@@ -97,6 +97,7 @@ pub(crate) const TWINS: &[&str] = &[
     "unary+cast/remote/provider_crash/near_only+version",
     "quorum/undeclared/zone_crash/straggler_budget+service_replicas",
     "unary+all/undeclared/stop_far/replica_groups",
+    "all+lookup/undeclared/stop_far@before+start_far_slowly/replica_groups",
     "annotated/remote/provider_stall_2s/api_routing,api_spawn,api_no_wait,api_queue,api_no_queue",
     "annotated/remote/all_hangs/api_run_to_completion",
     "keyed/remote/stop_one/few_actors+brief_actors+strict_actors+reactivated_actors",

@@ -192,7 +192,8 @@ pub(super) fn rows() -> Vec<Case> {
         row(
             "Mesh::flush Mesh::answering Mesh::probe Mesh::refresh ClusterHandle::refresh \
              Node::wait_for_services Node::wait_for_nodes Node::until_signal Cluster::settle \
-             Mesh::until_idle Mesh::sync_directory Mesh::first_to_answer",
+             Mesh::until_idle Mesh::sync_directory Mesh::first_to_answer \
+             ClusterHandle::refresh_nodes",
             async |w, cut| {
                 let (mesh, db) = (w.web.mesh(), w.db.id());
                 cut.run(mesh.until_idle()).await;
@@ -205,6 +206,10 @@ pub(super) fn rows() -> Vec<Case> {
                 cut.run(w.web.until_signal()).await;
                 cut.run(mesh.sync_directory(tokio::time::Instant::now() + SECOND, |_| true)).await;
                 cut.run(w.web.cluster().refresh(SECOND)).await;
+                assert_eq!(
+                    cut.next(async || w.web.cluster().refresh_nodes(SECOND).await).await,
+                    []
+                );
                 assert_eq!(cut.next(async || mesh.answering(&[db], SECOND).await).await, [db]);
                 let winner = cut.next(async || mesh.first_to_answer(&[db], SECOND).await).await;
                 assert_eq!(winner, Some(db));

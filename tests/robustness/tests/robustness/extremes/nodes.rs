@@ -161,14 +161,15 @@ pub(super) fn rows() -> Vec<Case> {
             },
         ),
         row(
-            "ClusterHandle::refresh ClusterHandle::figures ClusterHandle::objects \
-             ClusterHandle::drain Node::wait_for_services",
+            "ClusterHandle::refresh ClusterHandle::refresh_nodes ClusterHandle::figures \
+             ClusterHandle::objects ClusterHandle::drain Node::wait_for_services",
             [WORKS; 2],
             async |w, x| {
                 w.db.serve(crate::world::pages()).await?;
                 w.web.wait_for_services(["Shop"], x.time()).await?;
                 for cluster in [w.web.cluster(), w.db.cluster()] {
                     cluster.refresh(x.time()).await;
+                    cluster.refresh_nodes(x.time()).await;
                     cluster.figures(w.db.id(), x.time()).await?;
                     cluster.objects(w.db.id(), "Visits", None, x.u32()).await?;
                     cluster.drain(w.db.id(), x.time()).await?;
