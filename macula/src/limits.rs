@@ -27,7 +27,8 @@ pub struct Limits {
     pub admission_timeout: Duration,
     /// Maximum number of concurrent admission handshakes: 256. Above the limit, new connections are
     /// rejected. Above half of it, new peers must first pass address validation. With zero, the
-    /// node accepts no incoming connections.
+    /// node accepts no incoming connections. After a stall, the dials that peers have abandoned
+    /// meanwhile count too, so a limit of only a few per peer delays the rejoin by seconds.
     pub max_admissions: usize,
     /// Timeout for a dial, including the admission proof: 3 s. A leaf waits up to four times as long
     /// after failed dials or on a slow link, and longer for a node that has begun to answer.

@@ -250,7 +250,8 @@ const LIMITS: &[DrawnOption] = &[
             it.dial_timeout = ms(1000);
             it.admission_timeout = ms(1000);
             it.idle_timeout = ms(10_000);
-            it.max_admissions = 4;
+            // The dials that peers abandon during a stall count too, and delay a rejoin above it.
+            it.max_admissions = 32;
         })],
     ),
     option(

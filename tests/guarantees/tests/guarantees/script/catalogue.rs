@@ -101,6 +101,7 @@ pub(crate) const TWINS: &[&str] = &[
     "annotated/remote/provider_stall_2s/api_routing,api_spawn,api_no_wait,api_queue,api_no_queue",
     "annotated/remote/all_hangs/api_run_to_completion",
     "keyed/remote/stop_one/few_actors+brief_actors+strict_actors+reactivated_actors",
+    "annotated/bridged_twice/caller_stall_8s/api_no_queue+no_tcp_links+short_handshakes",
     "unary+keyed/bridged_twice/hop_drain/meshed_bridges",
     "unary/to_leaf/hop_drain/few_leaves",
 ];
