@@ -2,7 +2,6 @@
 //! rules apply to it.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use super::timeline::{
     faults, healthy_providers, is_only_under, latency_objective, possible_members, served_at,
@@ -20,8 +19,6 @@ use crate::history::{
 const PROBE_SHARE: f64 = 0.02;
 /// The share of requests that a neighbour may cost.
 const NEIGHBOUR_SHARE: f64 = 0.03;
-/// How long a node must be silent before its callers suspect it.
-const SUSPICION_TIME: Duration = Duration::from_millis(500);
 const PLANNED: &[FaultKind] = &[Shutdown, Withdrawal, Maintenance, TopologyConflict];
 
 /// Every request is served before the first fault, and after the recovery.
@@ -40,13 +37,7 @@ pub(super) fn failover(history: &History) -> Verdict {
         let lost = BTreeSet::from_iter(faults(history, request).flat_map(|it| &it.providers));
         let is_replaced =
             faults(history, request).all(|it| it.replaced.is_some_and(|at| at <= request.started));
-        // Both attempts of a hedged call can go to nodes whose loss is not yet known. A call that
-        // loses two nodes fails by design.
-        let may_lose_both = contract.cancels_losers
-            && lost.len() > 1
-            && faults(history, request).any(|it| request.started < it.at + SUSPICION_TIME);
         contract.completion == Completion::Replied
-            && !may_lose_both
             && lost.len() <= contract.survivable_losses
             && (can_fail_over || is_replaced)
             && faults(history, request).any(|it| !PLANNED.contains(&it.kind))
