@@ -110,7 +110,8 @@ impl Gateway {
     }
 
     /// Exposes the events of this name, from all nodes, as server-sent events. `?key=lobby` filters
-    /// for events whose key equals that string or matches that [pattern](nebula::pubsub::Pattern).
+    /// for events whose key equals that string or matches that [pattern](nebula::pubsub::Pattern). A
+    /// string that is not a valid pattern, such as `New York`, matches only itself.
     ///
     /// **Without a [`scope`](Self::scope), every client can read all of these events.** If the
     /// gateway has a [`caller`](Self::caller), it then warns in its log and in `nebula doctor`.

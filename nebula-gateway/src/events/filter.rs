@@ -5,6 +5,9 @@ use nebula::pubsub::Pattern;
 
 use crate::scope::Keys;
 
+/// The longest key that an event can have.
+const MAX_KEY_BYTES: usize = 1024;
+
 /// The key of an event.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum EventKey {
@@ -36,55 +39,75 @@ fn canonical_integer(text: &str) -> Option<String> {
     signed.or_else(|_| text.parse::<u128>().map(|number| number.to_string())).ok()
 }
 
+/// The value of `?key=`.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+enum Requested {
+    /// Any string that is not a valid pattern with wildcards.
+    Key(String),
+    Pattern(Pattern),
+}
+
+impl Requested {
+    fn new(text: &str) -> Result<Self, Status> {
+        if text.len() > MAX_KEY_BYTES {
+            let reason = format!("a key has at most {MAX_KEY_BYTES} bytes");
+            return Err(Status::parameter_invalid("key").with("reason", reason));
+        }
+
+        let pattern = text.parse().ok().filter(Pattern::has_wildcards);
+        Ok(pattern.map_or_else(|| Self::Key(text.to_owned()), Self::Pattern))
+    }
+}
+
 /// The intersection of the keys that a client may read and those that it has requested.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct Filter {
     granted: Keys,
-    requested: Option<Pattern>,
+    requested: Option<Requested>,
 }
 
 impl Filter {
     pub(super) fn new(granted: Keys, requested: Option<&str>) -> Result<Self, Status> {
-        let requested = requested.map(str::parse).transpose();
-        let requested =
-            requested.map_err(|error| Status::parameter_invalid("key").with("reason", error))?;
-        let filter = Self { granted, requested };
-        if filter.requested_key().is_some_and(|key| !filter.granted.contains(key)) {
+        let requested = requested.map(Requested::new).transpose()?;
+        if matches!(&requested, Some(Requested::Key(key)) if !granted.contains(key)) {
             return Err(Status::forbidden("this client may not read the events of this key"));
         }
-        Ok(filter)
-    }
-
-    fn requested_key(&self) -> Option<&str> {
-        self.requested.as_ref().filter(|it| !it.has_wildcards()).map(Pattern::as_str)
+        Ok(Self { granted, requested })
     }
 
     pub(super) fn matches(&self, key: &EventKey) -> bool {
-        let Self { granted, requested } = self;
-        let requested = requested.as_ref();
-        match key {
-            EventKey::Text(key) => {
-                granted.contains(key) && requested.is_none_or(|pattern| pattern.matches(key))
+        let is_granted = match key {
+            EventKey::Text(key) => self.granted.contains(key),
+            EventKey::Integer(key) => self.granted.is_all || self.granted.exact.contains(key),
+            EventKey::Other(_) => self.granted.is_all,
+        };
+        let is_requested = || match (&self.requested, key) {
+            (None, _) => true,
+            (Some(Requested::Key(wanted)), EventKey::Text(key)) => wanted == key,
+            (Some(Requested::Key(wanted)), EventKey::Integer(key)) => {
+                canonical_integer(wanted).as_ref() == Some(key)
             }
-            EventKey::Integer(key) => {
-                (granted.is_all || granted.exact.contains(key))
-                    && requested
-                        .is_none_or(|it| canonical_integer(it.as_str()).as_ref() == Some(key))
-            }
-            EventKey::Other(_) => granted.is_all && requested.is_none(),
-        }
+            (Some(Requested::Pattern(pattern)), EventKey::Text(key)) => pattern.matches(key),
+            (Some(_), _) => false,
+        };
+        is_granted && is_requested()
     }
 
     /// Every key that passes starts with one of these strings.
     pub(super) fn prefixes(&self) -> Vec<String> {
-        if let Some(key) = self.requested_key() {
-            canonical_integer(key).into_iter().chain([key.to_owned()]).collect()
-        } else if self.granted.is_all {
-            let literal =
-                self.requested.as_ref().and_then(|it| it.as_str().split(['*', '#']).next());
-            vec![literal.unwrap_or_default().trim_end_matches('.').to_owned()]
-        } else {
-            self.granted.exact.iter().chain(&self.granted.prefixes).cloned().collect()
+        let Self { granted, requested } = self;
+        match requested {
+            Some(Requested::Key(key)) => {
+                canonical_integer(key).into_iter().chain([key.clone()]).collect()
+            }
+            _ if !granted.is_all => {
+                granted.exact.iter().chain(&granted.prefixes).cloned().collect()
+            }
+            Some(Requested::Pattern(pattern)) => {
+                let literal = pattern.as_str().split(['*', '#']).next().unwrap_or_default();
+                vec![literal.trim_end_matches('.').to_owned()]
+            }
+            None => vec![String::new()],
         }
     }
 }

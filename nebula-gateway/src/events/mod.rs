@@ -12,13 +12,14 @@ use std::convert::Infallible;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::Arc;
 
+use axum::Extension;
 use axum::extract::{Query, State};
 use axum::http::header::ACCEPT;
 use axum::http::request::Parts;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream::BoxStream;
-use futures_util::{Stream, StreamExt as _, stream};
+use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use macula::sync::Mutex;
 use macula::trust::access::Permission;
 use nebula::bridging::{FeedItem, event_feed};
@@ -35,6 +36,7 @@ use crate::access::AccessControl;
 use crate::recording::recorded_as;
 use crate::response::{CallFailure, disable_proxy_buffering};
 use crate::scope::Scope;
+use crate::server::OpeningFrames;
 use crate::wire_keys::LAST_EVENT_ID_HEADER;
 
 /// An SSE id that belongs to no feed.
@@ -103,11 +105,28 @@ fn respond(
     updates: impl Stream<Item = Event> + Send + 'static,
     scope: Scope,
 ) -> Response {
+    let mut revoked = scope.into_revoked();
+    if (&mut revoked).now_or_never().is_some() {
+        // The client gets no event, so its next connection must not resume after those.
+        let id = if initial.is_empty() { id } else { UNRESUMABLE_ID };
+        return event_stream(vec![Event::default().id(id)], stream::empty());
+    }
+
     // A browser remembers an id without data, but dispatches no event.
     initial.push(Event::default().id(id));
-    let events = stream::iter(initial).chain(updates).take_until(scope.into_revoked());
-    let events = Sse::new(events.map(Ok::<_, Infallible>));
-    disable_proxy_buffering(events.keep_alive(KeepAlive::default()).into_response())
+    event_stream(initial, updates.take_until(revoked))
+}
+
+/// A shutdown may cut off the `updates`, but not the `opening` events. Without their id, a browser
+/// would reconnect as a new client, and not learn of its gap.
+fn event_stream(
+    opening: Vec<Event>,
+    updates: impl Stream<Item = Event> + Send + 'static,
+) -> Response {
+    let opening_frames = OpeningFrames(opening.len());
+    let events = Sse::new(stream::iter(opening).chain(updates).map(Ok::<_, Infallible>));
+    let response = (Extension(opening_frames), events.keep_alive(KeepAlive::default()));
+    disable_proxy_buffering(response.into_response())
 }
 
 fn forbidden() -> Status {
@@ -127,7 +146,7 @@ fn retry_if_transient(error: Response, request: &Parts) -> Response {
     if last_id(request).is_none() {
         comment = comment.id(UNRESUMABLE_ID);
     }
-    recorded_as(error, Sse::new(stream::iter([Ok::<_, Infallible>(comment)])).into_response())
+    recorded_as(error, event_stream(vec![comment], stream::empty()))
 }
 
 impl ExposedEvents {

@@ -9,6 +9,7 @@ use std::future::{Future, IntoFuture};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Poll, ready};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -18,8 +19,8 @@ use axum::extract::{ConnectInfo, Request};
 use axum::http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::{HeaderValue, Method, StatusCode, Version};
 use axum::response::{IntoResponse as _, Response};
-use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -255,14 +256,32 @@ impl ServerState {
         // Close only `GET` event streams at shutdown, since clients do not reconnect after a
         // `POST`.
         if is_event_stream && method == Method::GET {
-            response.map(|events| {
-                Body::from_stream(events.into_data_stream().take_until(self.until_stopping()))
-            })
+            let opening = response.extensions().get().map_or(0, |OpeningFrames(count)| *count);
+            response.map(|events| self.close_when_stopping(events, opening))
         } else {
             response
         }
     }
+
+    /// Ends a body when the server stops, but not before its `opening` frames.
+    fn close_when_stopping(self, body: Body, mut opening: usize) -> Body {
+        let mut frames = body.into_data_stream();
+        let mut stopping = self.until_stopping().boxed();
+        let frames = stream::poll_fn(move |cx| {
+            if opening == 0 && stopping.poll_unpin(cx).is_ready() {
+                return Poll::Ready(None);
+            }
+            let frame = ready!(frames.poll_next_unpin(cx));
+            opening = opening.saturating_sub(1);
+            Poll::Ready(frame)
+        });
+        Body::from_stream(frames.fuse())
+    }
 }
+
+/// An extension of an event stream: the number of frames that its client gets even in a shutdown.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OpeningFrames(pub(crate) usize);
 
 /// Whether a response has no content.
 fn has_no_body(response: &Response) -> bool {

@@ -419,7 +419,8 @@ async fn serve(app: Router) -> std::net::SocketAddr {
 async fn events_reach_a_client_over_http() {
     let node = node("events").await;
     let app = Gateway::new(&node).expose_events("Said").router();
-    let wrong = Request::get("/events/Said?key=a..b").body(Body::empty()).unwrap();
+    let wrong =
+        Request::get(format!("/events/Said?key={}", "a".repeat(1025))).body(Body::empty()).unwrap();
     assert_eq!(app.clone().oneshot(wrong).await.unwrap().status(), 400);
     let addr = serve(app).await;
     let mut client = tokio::net::TcpStream::connect(addr).await.unwrap();

@@ -121,6 +121,44 @@ async fn client_can_only_narrow_its_retained_live_and_resumed_events() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn key_that_is_no_pattern_matches_only_itself() {
+    let mut cluster = Cluster::new(1);
+    let node = start(&mut cluster).await;
+    let keys = [
+        ("New York", "New%20York"),
+        ("#general", "%23general"),
+        ("Acme-Inc.", "Acme-Inc."),
+        ("a..b", "a..b"),
+        ("a*", "a*"),
+        ("line\nbreak", "line%0Abreak"),
+        ("", ""),
+    ];
+    for doc in keys.map(|(key, _)| key).into_iter().chain(["ab", "Acme-Inc", "general"]) {
+        node.publish(Changed { doc: doc.into() }).await.unwrap();
+    }
+
+    let app = gateway(&node, Scope::all());
+    for (key, encoded) in keys {
+        let mut browser = Browser::open(&app, &format!("/events/Changed?key={encoded}"), "").await;
+        node.publish(Changed { doc: key.into() }).await.unwrap();
+        assert_eq!(docs(&mut browser).await, [key; 2], "retained and live");
+    }
+
+    let foreign = Request::get("/events/Changed?key=New%20York");
+    assert_eq!(status(&gateway(&node, acme()), foreign).await, 403);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stream_that_is_revoked_before_it_opens_has_an_id_and_no_event() {
+    let mut cluster = Cluster::new(1);
+    let node = start(&mut cluster).await;
+    node.publish(Changed { doc: "acme.a".into() }).await.unwrap();
+    let app = gateway(&node, acme().until(ready(())));
+    let mut browser = Browser::open(&app, "/events/Changed", "").await;
+    assert_eq!((browser.next().await, &*browser.last_id), (None, "none"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn integer_keys_match_exactly_and_a_revoked_stream_closes() {
     let mut cluster = Cluster::new(2);
     let node = start(&mut cluster).await;

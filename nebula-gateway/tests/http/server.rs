@@ -191,6 +191,38 @@ async fn event_streams_close_at_shutdown() {
     node.shutdown().await.unwrap();
 }
 
+#[event(key = room, keep_last)]
+#[derive(Debug, Deserialize, Serialize)]
+struct Topic {
+    room: u32,
+}
+
+#[tokio::test]
+async fn event_stream_that_opens_during_the_shutdown_has_its_retained_events_and_an_id() {
+    let realm = TestRealm::new();
+    let node = realm.node("gateway").start().await.unwrap();
+    for room in 0..3 {
+        node.publish(Topic { room }).await.unwrap();
+    }
+    let gateway = Gateway::new(&node).expose_events("Topic").multiplex_events(true);
+    let server = start(gateway.router()).await;
+
+    // The requests wait in the accept backlog until the shutdown has begun.
+    let clients = ["/events/Topic", "/events?Topic"].map(|path| {
+        let mut client = TcpStream::connect(server.at).unwrap();
+        send(&mut client, path);
+        client
+    });
+    server.stop().await;
+
+    for client in clients {
+        let response = answer(client).await;
+        assert!(response.starts_with("HTTP/1.1 200") && response.contains("\nid: "), "{response}");
+        assert_eq!(response.matches("data: ").count(), 3, "{response}");
+    }
+    node.shutdown().await.unwrap();
+}
+
 async fn fetch(at: SocketAddr, path: &str) -> String {
     exchange(at, &format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")).await.0
 }
