@@ -204,7 +204,6 @@ impl DirectoryWatcher {
         self.imports.set_unresponsive(inner, all_imports);
         if is_tick {
             bridge.usages.evict_idle(Instant::now());
-            self.event_exports.evict_idle(Instant::now());
             self.diagnosis.check_cluster_name(&inner_view, outer_view.0);
             self.diagnosis.check_exports(
                 &self.services,

@@ -65,7 +65,9 @@
 //!
 //! Every exporting bridge keeps a bounded log of each exported event in memory. One bridge of the
 //! importing cluster reads it, and stores its position on the other bridges of both clusters. An
-//! import begins with the events that are published after its first bridge has started.
+//! import begins with the events that are published after its first bridge has started. A position
+//! does not expire. Beyond 4,096 clusters for an exported event, or 16,384 imports, a bridge evicts
+//! the one that it has not used for the longest time.
 //!
 //! Subscribers detect gaps from the original publishers' sequence numbers, whichever bridges lie
 //! between. Each queue group has a position of its own, which the exporting bridges store under the
@@ -80,10 +82,11 @@
 //!
 //! | event | result |
 //! |---|---|
-//! | A subscribing node stalls. | The import stops applying backpressure, so other nodes can miss events too, even with `lossless`. |
+//! | A subscribing node or a queue group is slow. | The imports wait for it in turn. It loses its oldest events only while another receiver would otherwise run out of events, even with `lossless`. |
 //! | The clusters are partitioned. | The import resumes from its position. Events that no log still holds are counted as missed. |
+//! | An exporting bridge responds, but gets no events, as when it is partitioned from its own cluster. | Within about 4 s, the import changes to the log that is furthest ahead. It skips an event only if no responsive log has it. |
 //! | An exporting bridge stops or crashes. | The import resumes in the log of another one. A new one copies the logs and positions of a running one, for up to 10 s before it starts. Without another one, the events that were published meanwhile are counted as missed, if their publisher is still running. |
-//! | An importing bridge stops. | Another one, or its successor within 24 hours, resumes from its position, and replays the backlog of each queue group. If no other bridge is reachable, it dispatches that backlog itself, within its grace period. |
+//! | An importing bridge stops. | Another one, or its successor, resumes from its position, and replays the backlog of each queue group. If no other bridge is reachable, it dispatches that backlog itself, within its grace period. |
 //! | An importing bridge crashes. | The same, from a position that is about a second old. Subscriptions drop the duplicates. A queue group gets the events that its workers say they lack. |
 //! | A worker is gone too, or the bridge or a worker runs 0.1.3 or earlier. | Unless the events are `idempotent`, the group skips those that a missing worker may have had: its backlog, and at most 8,192 later events of each publisher. After a bridge of 0.1.3 or earlier, only the log limits that number. If the bridge could reach none of the surviving ones, later events can be handled twice. |
 //! | The importing bridges are partitioned from each other, or one returns from a stall. | Each one reads, and dispatches the backlog. Subscriptions drop the duplicates. A worker drops only those that it has handled itself, unless they are `idempotent`, so a queue group can handle events twice. |
@@ -106,8 +109,8 @@
 
 // Control flow: `directory.rs` watches the directories of both realms, and serves the proxy
 // services that `offers.rs` derives from them. `forward.rs` forwards calls as opaque bytes, to the
-// nodes that `route.rs` lists. In `events/`, `export.rs` fills a log, and `reader.rs` republishes
-// from it, after `takeover.rs` has resumed from a `checkpoint.rs`. `diagnosis.rs` explains what is missing. A caller
+// nodes that `route.rs` lists. In `events/`, `export.rs` fills a log, `source.rs` reads it, and
+// `reader.rs` republishes the events, after `takeover.rs` has resumed from a `checkpoint.rs`. `diagnosis.rs` explains what is missing. A caller
 // finds bridges in nebula's `client/candidates/`, and fails over to them in `client/driver/`.
 
 /// Tests the code in the guide.

@@ -5,11 +5,12 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use nebula::bridging::method_id;
 use nebula::{CallError, NodeId};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::commit::{COMMIT_INTERVAL, STORE_TIMEOUT};
@@ -75,13 +76,9 @@ async fn copy_all(
 ) -> Result<(), CallError> {
     let client = ImporterClient::new(&bridge.inner);
     for import in imports.snapshot() {
-        let (checkpoint, expires_at) = {
-            let state = import.state.lock();
-            (state.checkpoint.clone(), state.expires_at)
-        };
-        let Some(checkpoint) = checkpoint else { continue };
-        let ttl = expires_at.saturating_duration_since(Instant::now());
-        let call = client.adopt(import.event.clone(), import.cluster.clone(), checkpoint, ttl);
+        let Some(checkpoint) = import.state.lock().checkpoint.clone() else { continue };
+        let (event, cluster) = (import.event.clone(), import.cluster.clone());
+        let call = client.adopt(event, cluster, checkpoint, Duration::MAX);
         call.to(to).timeout(STORE_TIMEOUT).no_wait().await?;
     }
     Ok(())

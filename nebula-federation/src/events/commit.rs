@@ -20,7 +20,7 @@ use crate::wire_keys::GROUPS_METADATA;
 pub(super) const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for storing a checkpoint on one bridge.
 pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often an unchanged checkpoint is stored again, so that it does not expire.
+/// How often an unchanged checkpoint is stored again, because bridges up to 0.1.4 let it expire.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 /// An incarnation of a bridge that stores a copy of the checkpoint.

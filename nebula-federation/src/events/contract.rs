@@ -35,8 +35,17 @@ pub(super) trait EventFeed {
     #[api(idempotent, timeout = "5s")]
     async fn store(&self, cx: &Context, update: CheckpointUpdate) -> Result<bool, String>;
 
-    /// Stores the checkpoint, and returns the losses before `position` and the offset to fetch
-    /// from. With `all_retained`, it also returns retained events that are before `position`.
+    /// Returns the end of the log, and of each run that has advanced `since` an earlier end. Since
+    /// 0.1.5.
+    #[api(idempotent, timeout = "5s")]
+    async fn end(
+        &self,
+        cx: &Context,
+        since: Option<LogOffset>,
+    ) -> Result<(LogOffset, EventCursor), String>;
+
+    /// Stores the checkpoint, and returns the losses after `position`, followed by the first unread
+    /// entries. With `all_retained`, it also returns retained events that are before `position`.
     #[api(idempotent, timeout = "2m")]
     async fn seek(
         &self,
@@ -103,7 +112,7 @@ pub(super) trait Importer {
     #[api(idempotent, timeout = "5s")]
     async fn store(&self, event: String, cluster: String, update: CheckpointUpdate) -> bool;
 
-    /// Stores another bridge's copy of a checkpoint, which expires there after `ttl`.
+    /// Stores another bridge's copy of a checkpoint. A bridge of 0.1.4 deletes it after `ttl`.
     #[api(idempotent, timeout = "5s")]
     async fn adopt(&self, event: String, cluster: String, checkpoint: Checkpoint, ttl: Duration);
 }

@@ -32,8 +32,8 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) const MAX_PAGE_BYTES: usize = 256 << 10;
 /// The maximum number of clusters whose checkpoints are stored per event.
 const MAX_CONSUMERS: usize = 4096;
-/// How long the checkpoint of an inactive cluster is stored.
-pub(super) const CHECKPOINT_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
+/// An entry that was used within this time is not evicted from a full table of checkpoints.
+pub(super) const MIN_RETENTION: Duration = Duration::from_secs(5 * 60);
 
 /// The exported events of a bridge. Dropping it unsubscribes from them.
 #[derive(Debug, Default)]
@@ -108,14 +108,6 @@ impl EventExports {
         exports.map(|(name, ..)| name.as_str())
     }
 
-    pub(crate) fn evict_idle(&self, now: Instant) {
-        for (_, feed, _) in &self.0 {
-            feed.consumers
-                .lock()
-                .retain(|_, it| now.duration_since(it.last_seen) < CHECKPOINT_RETENTION);
-        }
-    }
-
     /// Resolves when the connected readers have read what the logs hold now.
     pub(crate) async fn flush(&self) {
         let end_indices =
@@ -155,8 +147,14 @@ impl Feed {
         let mut consumers = self.consumers.lock();
         let last_seen = Instant::now();
         if consumers.len() >= MAX_CONSUMERS && !consumers.contains_key(cluster) {
-            return Err(format!("more than {MAX_CONSUMERS} clusters import this event"));
+            let least_recent = consumers.iter().min_by_key(|(_, consumer)| consumer.last_seen);
+            let evicted = least_recent
+                .filter(|(_, consumer)| last_seen - consumer.last_seen >= MIN_RETENTION)
+                .map(|(cluster, _)| cluster.clone())
+                .ok_or_else(|| format!("more than {MAX_CONSUMERS} clusters import this event"))?;
+            consumers.remove(&evicted);
         }
+
         let new = Consumer { checkpoint: None, sent: None, last_fetch: None, last_seen };
         let consumer = consumers.entry(cluster.to_owned()).or_insert(new);
         consumer.last_seen = last_seen;
@@ -237,6 +235,17 @@ impl FeedService {
         }
         let usage = self.bridge.usages.for_cluster(&cluster, Instant::now());
         Ok((cluster, usage))
+    }
+
+    /// Records the entries that the reader of this epoch is sent, for its successor.
+    fn record_sent(&self, cluster: &str, epoch: u64, entries: &[Item]) -> Result<(), String> {
+        self.feed.with_consumer(cluster, |consumer| {
+            if let Some((_, sent)) = consumer.sent.as_mut().filter(|sent| sent.0 == epoch) {
+                for (run, end) in entries.iter().map(Item::position_after) {
+                    sent.advance(run, end);
+                }
+            }
+        })
     }
 }
 
@@ -322,6 +331,16 @@ impl EventFeed for FeedService {
         self.feed.with_consumer(&cluster, |consumer| update.apply(&mut consumer.checkpoint))
     }
 
+    async fn end(
+        &self,
+        cx: &Context,
+        since: Option<LogOffset>,
+    ) -> Result<(LogOffset, EventCursor), String> {
+        self.caller(cx)?;
+        let log = self.feed.log.lock();
+        Ok((log.end_offset(), log.end_cursor_since(since)))
+    }
+
     async fn seek(
         &self,
         cx: &Context,
@@ -331,12 +350,27 @@ impl EventFeed for FeedService {
     ) -> Result<Page, String> {
         let (cluster, usage) = self.caller(cx)?;
         let _permit = usage.try_acquire(self.flow).ok_or(QUOTA_EXCEEDED)?;
-        let page = self.feed.log.lock().seek(&position, all_retained);
-        usage.charge(self.flow, page.items.iter().map(Item::size).sum());
+        usage.pace(self.flow, 0).await;
+
+        // A full log would evict its oldest entry before a `fetch` could arrive.
+        let max_bytes = MAX_PAGE_BYTES.min(usage.burst_bytes());
+        let (mut page, entries) = {
+            let log = self.feed.log.lock();
+            let head = log.seek(&position, all_retained);
+            let entries = log.read(head.next, max_bytes);
+            (head, entries)
+        };
+
         self.feed.with_consumer(&cluster, |consumer| {
             consumer.checkpoint.get_or_insert_default().merge(&checkpoint);
             consumer.sent = Some((checkpoint.reader.epoch, position));
         })?;
+        if let Some(Page { items, next }) = entries {
+            self.record_sent(&cluster, checkpoint.reader.epoch, &items)?;
+            page.items.extend(items);
+            page.next = next;
+        }
+        usage.charge(self.flow, page.items.iter().map(Item::size).sum());
         Ok(adapt_to_reader(page, cx))
     }
 
@@ -361,15 +395,7 @@ impl EventFeed for FeedService {
         };
         let Some(page) = page else { return Ok(None) };
         usage.charge(self.flow, page.items.iter().map(Item::size).sum());
-        self.feed.with_consumer(&cluster, |consumer| {
-            if let Some((_, sent)) =
-                consumer.sent.as_mut().filter(|(sent_epoch, _)| *sent_epoch == epoch)
-            {
-                for (run, end) in page.items.iter().map(Item::position_after) {
-                    sent.advance(run, end);
-                }
-            }
-        })?;
+        self.record_sent(&cluster, epoch, &page.items)?;
         Ok(Some(adapt_to_reader(page, cx)))
     }
 }

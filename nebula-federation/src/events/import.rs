@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use macula::sync::Mutex;
-use nebula::bridging::EventCursor;
+use macula::trust::access::Permission;
+use nebula::bridging::{EventCursor, in_cluster};
 use nebula::{NodeId, Service};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -16,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::checkpoint::{Checkpoint, CheckpointUpdate};
 use super::contract::Importer;
 use super::election::{Markers, Winners};
-use super::export::CHECKPOINT_RETENTION;
+use super::export::MIN_RETENTION;
 use super::{bootstrap, reader};
 use crate::error::BridgeError;
 use crate::names::AllowList;
@@ -27,6 +28,8 @@ use crate::wire_keys::GROUPS_METADATA;
 /// How long a bridge stays a candidate for a cluster that does not respond, so that a short outage
 /// does not move the import.
 const UNREACHABLE_GRACE: Duration = Duration::from_secs(5);
+/// How long a reader stays after its cluster has gone. The checkpoint stays until it is evicted.
+const IDLE_READER_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 /// The maximum number of pairs of an event and a cluster.
 const MAX_IMPORTS: usize = 16_384;
 
@@ -36,12 +39,21 @@ pub(super) struct Exporter {
     pub(super) node: NodeId,
     /// False for a bridge of 0.1.0, which only streams live events.
     pub(super) has_log: bool,
+    /// False for a bridge up to 0.1.4, whose log cannot be polled for its end.
+    pub(super) reports_end: bool,
     pub(super) is_responsive: bool,
 }
 
-/// Whether an exporter serves a log. A bridge of 0.1.0 lacks the method `fetch`.
-fn has_log(exporter: &Source<'_>) -> bool {
-    exporter.service.methods.iter().any(|method| method.name == "fetch")
+impl Exporter {
+    fn new(source: &Source<'_>, is_responsive: bool) -> Self {
+        let serves = |name| source.service.methods.iter().any(|method| method.name == name);
+        Self {
+            node: source.node,
+            has_log: serves("fetch"),
+            reports_end: serves("end"),
+            is_responsive,
+        }
+    }
 }
 
 /// One event of one cluster.
@@ -62,8 +74,8 @@ pub(super) struct ImportState {
     pub(super) version: u64,
     /// Without a checkpoint, the events since this time are read.
     pub(super) baseline_time: Instant,
-    /// Extended whenever an exporter responds, or the reader stores its checkpoint here.
-    pub(super) expires_at: Instant,
+    /// When an exporter last responded, or the reader stored its checkpoint here.
+    last_used: Instant,
     last_reachable: Option<Instant>,
     /// Set while this bridge is the reader. It is cancelled once the reader stops.
     stop_reader: Option<CancellationToken>,
@@ -79,28 +91,35 @@ impl ImportState {
 pub(super) struct ImportTable {
     /// See [`ReaderState::id`](super::checkpoint::ReaderState::id).
     id: u64,
-    started_at: Instant,
+    /// When the bridge started, or last evicted an import. Earlier events may have been read.
+    baseline_time: Mutex<Instant>,
     allowlist: AllowList,
     entries: Mutex<BTreeMap<(String, String), Arc<Import>>>,
 }
 
 impl ImportTable {
-    /// Returns `None` if the bridge does not import the event, or has reached its limit.
+    /// Returns `None` if the bridge does not import the event, or has too many imports in use.
     fn get_or_create(&self, event: &str, cluster: &str) -> Option<Arc<Import>> {
         self.allowlist.matching_import(event, cluster)?;
         let mut entries = self.entries.lock();
         let key = (event.to_owned(), cluster.to_owned());
         if entries.len() >= MAX_IMPORTS && !entries.contains_key(&key) {
-            return None;
+            let least_recent =
+                entries.iter().min_by_key(|(_, import)| import.state.lock().last_used);
+            let (evicted, _) = least_recent
+                .filter(|(_, import)| import.state.lock().last_used.elapsed() >= MIN_RETENTION)?;
+            let evicted = evicted.clone();
+            entries.remove(&evicted)?.state.lock().stop_reading();
+            *self.baseline_time.lock() = Instant::now();
         }
+
         let new = |(event, cluster): &(String, String)| {
             let state = Mutex::new(ImportState {
                 checkpoint: None,
                 position: EventCursor::default(),
                 version: 0,
-                // Earlier events may have been read before an evicted checkpoint.
-                baseline_time: Instant::now() - self.started_at.elapsed().min(CHECKPOINT_RETENTION),
-                expires_at: Instant::now() + CHECKPOINT_RETENTION,
+                baseline_time: *self.baseline_time.lock(),
+                last_used: Instant::now(),
                 last_reachable: None,
                 stop_reader: None,
             });
@@ -133,7 +152,7 @@ impl Importer for ImporterService {
     async fn store(&self, event: String, cluster: String, update: CheckpointUpdate) -> bool {
         let Some(import) = self.0.get_or_create(&event, &cluster) else { return true };
         let mut state = import.state.lock();
-        state.expires_at = Instant::now() + CHECKPOINT_RETENTION;
+        state.last_used = Instant::now();
         let is_reader = |state: &ImportState| {
             state.checkpoint.as_ref().is_some_and(|it| it.reader.id == self.0.id)
         };
@@ -146,14 +165,9 @@ impl Importer for ImporterService {
         is_stored
     }
 
-    async fn adopt(&self, event: String, cluster: String, checkpoint: Checkpoint, ttl: Duration) {
+    async fn adopt(&self, event: String, cluster: String, checkpoint: Checkpoint, _ttl: Duration) {
         let Some(import) = self.0.get_or_create(&event, &cluster) else { return };
-        let mut state = import.state.lock();
-        // Restarts must not keep the checkpoint of a long-gone cluster alive.
-        if state.checkpoint.is_none() && state.last_reachable.is_none() {
-            state.expires_at = Instant::now() + ttl.min(CHECKPOINT_RETENTION);
-        }
-        state.checkpoint.get_or_insert_default().merge(&checkpoint);
+        import.state.lock().checkpoint.get_or_insert_default().merge(&checkpoint);
     }
 }
 
@@ -172,10 +186,9 @@ impl EventImports {
         allowlist: &AllowList,
     ) -> Result<Self, BridgeError> {
         let id = super::random_id();
-        let started_at = Instant::now();
         let imports = Arc::new(ImportTable {
             id,
-            started_at,
+            baseline_time: Mutex::new(Instant::now()),
             allowlist: allowlist.clone(),
             entries: Mutex::default(),
         });
@@ -207,6 +220,7 @@ impl EventImports {
             if last_reachable.is_some_and(|time| now.duration_since(time) < UNREACHABLE_GRACE)
                 && let Some(entry) =
                     self.imports.allowlist.matching_import(&import.event, &import.cluster)
+                && may_publish(bridge, import)
             {
                 reachable_clusters.entry(entry).or_default().insert(import.cluster.as_str());
             }
@@ -216,9 +230,15 @@ impl EventImports {
         let view = bridge.inner.mesh().view();
         let winners = Winners::new(&view);
         for import in &entries {
-            // Without a candidate, the reader stays to keep the checkpoint replicated.
-            let Some(winner) = winners.get(&import.event, &import.cluster) else { continue };
             let mut state = import.state.lock();
+            let Some(winner) = winners.get(&import.event, &import.cluster) else {
+                // The reader stays for a while, to keep the checkpoint replicated.
+                if now.duration_since(state.last_used) >= IDLE_READER_TIMEOUT {
+                    state.stop_reading();
+                }
+                continue;
+            };
+
             if winner.is_old_release {
                 state.baseline_time = now;
             }
@@ -233,8 +253,7 @@ impl EventImports {
         }
     }
 
-    /// Updates the exporters of each import, evicts the imports of long-gone clusters, and returns
-    /// the others.
+    /// Updates the exporters of each import, and returns the imports.
     fn set_exporters(
         &self,
         bridge: &BridgeState,
@@ -243,11 +262,8 @@ impl EventImports {
     ) -> Vec<Arc<Import>> {
         let mut exporters_by_import = BTreeMap::<_, Vec<_>>::new();
         for source in sources {
-            exporters_by_import.entry((source.name, source.cluster)).or_default().push(Exporter {
-                node: source.node,
-                has_log: has_log(source),
-                is_responsive: !bridge.outer.mesh().peer(&source.node).suspect,
-            });
+            let exporter = Exporter::new(source, !bridge.outer.mesh().peer(&source.node).suspect);
+            exporters_by_import.entry((source.name, source.cluster)).or_default().push(exporter);
         }
         for (event, _) in exporters_by_import
             .keys()
@@ -255,8 +271,9 @@ impl EventImports {
         {
             bridge.report_missing(event, &format!("a bridge imports at most {MAX_IMPORTS} events"));
         }
-        let mut entries = self.imports.entries.lock();
-        entries.retain(|_, import| {
+
+        let imports = self.imports.snapshot();
+        for import in &imports {
             let exporters = exporters_by_import
                 .get(&(&*import.event, &*import.cluster))
                 .map_or(&[][..], Vec::as_slice);
@@ -266,15 +283,10 @@ impl EventImports {
             let mut state = import.state.lock();
             if exporters.iter().any(|exporter| exporter.is_responsive) {
                 state.last_reachable = Some(now);
-                state.expires_at = now + CHECKPOINT_RETENTION;
+                state.last_used = now;
             }
-            let is_expired = now >= state.expires_at;
-            if is_expired {
-                state.stop_reading();
-            }
-            !is_expired
-        });
-        entries.values().cloned().collect()
+        }
+        imports
     }
 
     /// Stops the readers, lets them store their final checkpoints, and withdraws from the election.
@@ -286,24 +298,38 @@ impl EventImports {
     }
 }
 
+/// A bridge without the grant must leave the import to one that has it.
+fn may_publish(bridge: &BridgeState, import: &Import) -> bool {
+    let permission = Permission::Publish(&import.event);
+    let denial = bridge.inner.mesh().denial(bridge.inner.id(), permission);
+    if let Some(denial) = &denial {
+        bridge.report_missing(&in_cluster(&import.event, &import.cluster), &denial.to_string());
+    }
+    denial.is_none()
+}
+
 #[cfg(test)]
 mod tests {
+    use tokio::time::advance;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn adopted_checkpoint_expires_with_its_original() {
+    async fn full_table_evicts_the_least_recently_used_import_once_it_is_idle() {
         let allowlist = AllowList { imports: ["Sale@*".to_owned()].into(), ..AllowList::default() };
-        let imports =
-            ImportTable { id: 1, started_at: Instant::now(), allowlist, entries: Mutex::default() };
-        let importer = ImporterService(Arc::new(imports));
-        let adopt = async |cluster: &str, ttl| {
-            importer.adopt("Sale".into(), cluster.into(), Checkpoint::default(), ttl).await;
-            importer.0.get_or_create("Sale", cluster).unwrap().state.lock().expires_at
-                - Instant::now()
-        };
-        let minute = Duration::from_secs(60);
-        assert_eq!(adopt("hq", minute).await, minute);
-        assert_eq!(adopt("hq", CHECKPOINT_RETENTION).await, minute);
-        assert_eq!(adopt("lab", Duration::MAX).await, CHECKPOINT_RETENTION);
+        let baseline_time = Mutex::new(Instant::now());
+        let table = ImportTable { id: 1, baseline_time, allowlist, entries: Mutex::default() };
+        for shop in 0..MAX_IMPORTS {
+            table.get_or_create("Sale", &format!("shop-{shop}")).unwrap();
+        }
+        assert!(table.get_or_create("Sale", "new").is_none());
+
+        advance(MIN_RETENTION).await;
+        for import in table.snapshot().iter().filter(|import| import.cluster != "shop-7") {
+            import.state.lock().last_used = Instant::now();
+        }
+        let new = table.get_or_create("Sale", "new").unwrap();
+        assert_eq!(new.state.lock().baseline_time, Instant::now());
+        assert!(table.snapshot().iter().all(|import| import.cluster != "shop-7"));
     }
 }

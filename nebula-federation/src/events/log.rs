@@ -73,6 +73,12 @@ pub(super) struct LogOffset {
     pub(super) index: u64,
 }
 
+impl LogOffset {
+    pub(super) fn is_in_same_log(self, other: Self) -> bool {
+        self.log == other.log
+    }
+}
+
 /// Consecutive items, and the offset that follows them.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Page {
@@ -277,6 +283,14 @@ impl Log {
 
     pub(super) fn end_cursor(&self) -> EventCursor {
         self.cursor(|_, range| range.end)
+    }
+
+    /// The end of each run that has an entry at `offset` or later. Without an offset in this log,
+    /// the end of all runs.
+    pub(super) fn end_cursor_since(&self, offset: Option<LogOffset>) -> EventCursor {
+        let since = offset.filter(|offset| offset.log == self.id).map_or(0, |offset| offset.index);
+        let changed = self.runs.iter().filter(|(_, range)| range.last_index >= since);
+        changed.map(|(run, range)| (*run, range.end)).collect()
     }
 
     /// The position before the first entry that was appended at `time` or later. `None` is earlier

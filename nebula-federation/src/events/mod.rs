@@ -2,8 +2,8 @@
 //!
 //! Each exporting bridge appends the events of its cluster to a bounded [`log`]. In an importing
 //! cluster, one bridge is [elected](election) for each event and remote cluster. Its [`reader`]
-//! long-polls one log and republishes the events. Positions are the publishers' own sequence
-//! numbers, so the reader can continue in any log of that cluster, and counts what none still has.
+//! republishes the events. Positions are the publishers' own sequence numbers, so the reader can
+//! change its [`source`] to any log of that cluster, and counts what none still has.
 //!
 //! The reader replicates its [`checkpoint`] to the other bridges of both clusters ([`commit`]). A
 //! successor [takes over](takeover) and replays from there: subscribers drop the duplicates, and
@@ -20,7 +20,9 @@ mod groups;
 mod import;
 mod log;
 mod log_copy;
+mod other_logs;
 mod reader;
+mod source;
 mod takeover;
 
 pub(crate) use contract::event_name;

@@ -1,24 +1,23 @@
 //! Reads one event from one cluster and republishes it.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join;
 use macula::sync::Mutex;
-use nebula::NodeId;
 use nebula::bridging::{Delivery, EventCursor, EventSet, has_overload_protection, in_cluster};
 use nebula::pubsub::{OpaqueEvent, OpaqueEvents, PublishError};
 use nebula_util::backoff::Backoff;
-use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::checkpoint::Checkpoint;
 use super::commit::{StoredCopies, Window};
 use super::contract::{EventFeedClient, FEED_PREFIX, ImporterClient};
-use super::import::{Exporter, Import};
+use super::import::Import;
 use super::log::Item;
 use crate::quota::Flow;
 use crate::state::BridgeState;
@@ -75,8 +74,10 @@ pub(super) struct Reader {
     /// Whether this reader has taken the import over, and has not handed it on.
     pub(super) has_taken_over: AtomicBool,
     /// Whether the retained events were republished since the takeover.
-    has_republished_retained: AtomicBool,
-    consecutive_failures: AtomicU32,
+    pub(super) has_republished_retained: AtomicBool,
+    pub(super) consecutive_failures: AtomicU32,
+    /// Until then, a gap waits for the exporters that have not returned from an outage.
+    pub(super) grace_deadline: Mutex<Instant>,
     /// Until then, full queues drop events.
     drop_events_until: Mutex<Instant>,
     flow: Flow,
@@ -101,6 +102,7 @@ impl Reader {
             has_taken_over: AtomicBool::new(false),
             has_republished_retained: AtomicBool::new(false),
             consecutive_failures: AtomicU32::new(0),
+            grace_deadline: Mutex::new(Instant::now()),
             drop_events_until: Mutex::new(Instant::now()),
             flow: Flow::from_event(&in_cluster(&import.event, &import.cluster)),
             bridge,
@@ -122,20 +124,8 @@ impl Reader {
     async fn read(&self) {
         // Another bridge may have raced to announce its marker, which would stop this reader.
         self.bridge.inner.cluster().refresh(HANDOVER_TIMEOUT).await;
-        let mut source = self.connect_with_retries().await;
-        let read = async {
-            loop {
-                let result = tokio::select! {
-                    result = self.read_from(source) => result,
-                    () = self.wait_for_better_exporter(source) => Ok(()),
-                };
-                if let Err(reason) = result {
-                    self.back_off(&reason).await;
-                }
-                source = self.connect_with_retries().await;
-            }
-        };
-        tokio::join!(read, self.confirm_periodically());
+        let source = self.connect_with_retries().await;
+        tokio::join!(self.read_exporters(source), self.confirm_periodically());
     }
 
     pub(super) async fn back_off(&self, reason: &str) {
@@ -151,68 +141,20 @@ impl Reader {
         sleep(BACKOFF.delay(consecutive_failures)).await;
     }
 
-    /// Resolves when another exporter responds and `source` does not, or has no log.
-    async fn wait_for_better_exporter(&self, source: Exporter) {
-        let has_better = |exporters: &Vec<Exporter>| {
-            let is_unresponsive =
-                !exporters.iter().any(|it| it.node == source.node && it.is_responsive);
-            let mut other_exporters =
-                exporters.iter().filter(|it| it.node != source.node && it.is_responsive);
-            other_exporters.any(|other| is_unresponsive || (other.has_log && !source.has_log))
+    /// The events that applying this item would skip, with their run.
+    pub(super) fn gap_before(&self, item: &Item) -> Option<(u64, Range<u64>)> {
+        let (run, next) = match item {
+            Item::Event(event, _) => (event.run, event.number),
+            Item::Position { run, next } => (*run, *next),
+            Item::Retained(..) => return None,
         };
-        self.import
-            .exporters
-            .subscribe()
-            .wait_for(has_better)
-            .await
-            .discard("the sender outlives this wait");
-    }
-
-    async fn read_from(&self, source: Exporter) -> Result<(), String> {
-        if source.has_log {
-            self.read_log(source.node).await
-        } else {
-            self.follow(source.node).await
-        }
-    }
-
-    async fn read_log(&self, source: NodeId) -> Result<(), String> {
-        loop {
-            self.record_groups(self.group_backlogs());
-            let (checkpoint, position) =
-                self.update_progress(|it, position| (it.clone(), position.clone()));
-            let epoch = checkpoint.reader.epoch;
-            let has_republished_retained = self.has_republished_retained.load(Ordering::Relaxed);
-            let seek = self
-                .feed
-                .seek(checkpoint, position, !has_republished_retained)
-                .to(source)
-                .no_wait();
-            let mut next = Some(seek.await.map_err(|error| error.to_string())?);
-            while let Some(page) = next {
-                for item in page.items {
-                    self.apply(item).await?;
-                }
-                self.has_republished_retained.store(true, Ordering::Relaxed);
-                let fetch = self.feed.fetch(epoch, page.next).to(source).no_wait();
-                next = fetch.await.map_err(|error| error.to_string())?;
-                self.consecutive_failures.store(0, Ordering::Relaxed);
-            }
-        }
-    }
-
-    /// Reads the live events of a bridge without a log.
-    async fn follow(&self, source: NodeId) -> Result<(), String> {
-        let mut events = self.feed.follow().to(source).await.map_err(|error| error.to_string())?;
-        self.consecutive_failures.store(0, Ordering::Relaxed);
-        while let Some(event) = events.next().await {
-            self.apply(Item::Event(event.map_err(|error| error.to_string())?, 0)).await?;
-        }
-        Err("the remote bridge has ended the stream".to_owned())
+        let state = self.import.state.lock();
+        let missed = state.checkpoint.as_ref()?.missed_events(&state.position, (run, next));
+        (missed > 0).then(|| (run, next - missed..next))
     }
 
     /// Republishes an item unless it is a duplicate. This method is cancel safe.
-    async fn apply(&self, item: Item) -> Result<(), String> {
+    pub(super) async fn apply(&self, item: Item) -> Result<(), String> {
         let usage = self.bridge.usages.for_cluster(&self.import.cluster, Instant::now());
         usage.pace(self.flow, item.size()).await;
         let (run, end) = item.position_after();
@@ -243,15 +185,9 @@ impl Reader {
                     }
                 });
                 event.run = self.scoped(run);
+                self.replay_to_groups(&event).await?;
                 if let Some(delivery) = delivery {
                     self.republish(&event, delivery).await?;
-                }
-                for (group, lacking) in &mut *self.replays.lock() {
-                    if lacking.remove(event.run, event.number..end) > 0
-                        && self.events.replay(group, &event).is_err()
-                    {
-                        self.events.report_group_loss(Some(group), 1);
-                    }
                 }
                 self.advance(run, end);
                 Ok(())
@@ -288,10 +224,35 @@ impl Reader {
         self.advance(run, next);
     }
 
-    async fn republish(&self, event: &OpaqueEvent, delivery: Delivery) -> Result<(), String> {
+    /// Queues an event that an earlier reader has published for each group that lacks it.
+    async fn replay_to_groups(&self, event: &OpaqueEvent) -> Result<(), String> {
+        let number = event.number..event.number.saturating_add(1);
+        let groups = Vec::from_iter(self.replays.lock().iter().filter_map(|(group, lacking)| {
+            lacking.contains(event.run, event.number).then(|| group.clone())
+        }));
+
+        for group in groups {
+            match self.events.replay(&group, event, self.backpressure_timeout()).await {
+                Ok(()) => {}
+                Err(PublishError::TooLarge { .. } | PublishError::KeyTooLarge { .. }) => {
+                    self.events.report_group_loss(Some(&group), 1);
+                }
+                Err(error) => return Err(error.to_string()),
+            }
+            if let Some(lacking) = self.replays.lock().get_mut(&group) {
+                lacking.remove(event.run, number.clone());
+            }
+        }
+        Ok(())
+    }
+
+    fn backpressure_timeout(&self) -> Duration {
         let is_dropping = Instant::now() < *self.drop_events_until.lock();
-        let wait = if is_dropping { Duration::ZERO } else { BACKPRESSURE_TIMEOUT };
-        match self.events.republish(event, delivery, wait).await {
+        if is_dropping { Duration::ZERO } else { BACKPRESSURE_TIMEOUT }
+    }
+
+    async fn republish(&self, event: &OpaqueEvent, delivery: Delivery) -> Result<(), String> {
+        match self.events.republish(event, delivery, self.backpressure_timeout()).await {
             Ok(1..) if !has_overload_protection(&self.bridge.inner) => {
                 *self.drop_events_until.lock() = Instant::now() + DROP_PERIOD;
             }

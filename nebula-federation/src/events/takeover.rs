@@ -15,10 +15,12 @@ use super::contract::FeedState;
 use super::groups;
 use super::import::{Exporter, Import};
 use super::reader::{HANDOVER_TIMEOUT, Reader};
+use super::source::Source;
 
 /// How long the reader waits for another exporter before it accepts a loss. After an outage, the
 /// bridges of a cluster do not all return at the same time.
 const EXPORTER_GRACE: Duration = Duration::from_secs(5);
+pub(super) const GRACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a stopping reader withdraws the events that busy workers have returned.
 const WITHDRAW_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -26,7 +28,7 @@ const WITHDRAW_INTERVAL: Duration = Duration::from_millis(25);
 type Replays = BTreeMap<String, (EventSet, u64)>;
 
 impl Reader {
-    pub(super) async fn connect_with_retries(&self) -> Exporter {
+    pub(super) async fn connect_with_retries(&self) -> Source {
         let mut grace_deadline = None;
         loop {
             let is_reachable =
@@ -41,10 +43,15 @@ impl Reader {
                 .connect(grace_deadline.is_some_and(|deadline| deadline <= Instant::now()))
                 .await
             {
-                Ok(Some(source)) => return source,
+                Ok(Some(source)) => {
+                    // A gap inside the log shows only when it is read.
+                    *self.grace_deadline.lock() =
+                        grace_deadline.unwrap_or(Instant::now() + EXPORTER_GRACE);
+                    return source;
+                }
                 Ok(None) => {
                     grace_deadline.get_or_insert(Instant::now() + EXPORTER_GRACE);
-                    sleep(EXPORTER_GRACE / 5).await;
+                    sleep(GRACE_POLL_INTERVAL).await;
                 }
                 Err(reason) => self.back_off(&reason).await,
             }
@@ -53,13 +60,13 @@ impl Reader {
 
     /// Chooses the exporter in whose log the fewest events are missing. Returns `None` if events
     /// would be lost and that is not accepted yet.
-    async fn connect(&self, accepts_loss: bool) -> Result<Option<Exporter>, String> {
+    async fn connect(&self, accepts_loss: bool) -> Result<Option<Source>, String> {
         let is_takeover = !self.has_taken_over.load(Ordering::Relaxed);
         self.events.start_publishing().await.map_err(|error| error.to_string())?;
         let released = if is_takeover { self.release_siblings().await } else { Vec::new() };
         let exporters = self.import.exporters.borrow().clone();
         let (feeds, error) = self.load_feed_states(&exporters).await;
-        let live_only = exporters.iter().find(|it| it.is_responsive && !it.has_log).copied();
+        let live_only = exporters.iter().find(|it| it.is_responsive && !it.has_log);
         if feeds.is_empty() && live_only.is_none() {
             return Err(error.unwrap_or_else(|| "no exporting bridge responds".to_owned()));
         }
@@ -104,9 +111,8 @@ impl Reader {
         if !accepts_loss && (awaits_reply || best.is_some_and(|(loss, ..)| loss > 0)) {
             return Ok(None);
         }
-        let with_log =
-            best.map(|(_, node, _)| Exporter { node, has_log: true, is_responsive: true });
-        let chosen = with_log.or(live_only);
+        let chosen = best.map(|(_, node, _)| Source::Log(node));
+        let chosen = chosen.or(live_only.map(|exporter| Source::Live(exporter.node)));
         let feed = best.map(|(.., feed)| feed);
         if checkpoint.has_baseline && (is_takeover || !had_baseline) {
             let mut start = checkpoint.delivered.clone();
@@ -114,8 +120,9 @@ impl Reader {
             let start = start.positions().into_iter().map(|(run, next)| (self.scoped(run), next));
             self.events.begin_import(start.collect(), feed.map_or(0, |it| it.evicted_keys));
         }
-        self.begin_replays(replays, &feed.map(|it| self.scoped_runs(&it.end)).unwrap_or_default());
-        checkpoint.next_epoch(self.id, chosen.map(|source| source.node));
+        let logged_runs = feeds.iter().flat_map(|(_, feed)| self.scoped_runs(&feed.end));
+        self.begin_replays(replays, &Vec::from_iter(BTreeSet::from_iter(logged_runs)));
+        checkpoint.next_epoch(self.id, chosen.map(Source::node));
         self.update_progress(|stored, stored_position| {
             *stored = checkpoint;
             *stored_position = position;
@@ -269,7 +276,7 @@ impl Reader {
     }
 
     /// Returns the state of each log that responds, and one of the errors.
-    async fn load_feed_states(
+    pub(super) async fn load_feed_states(
         &self,
         exporters: &[Exporter],
     ) -> (Vec<(NodeId, FeedState)>, Option<String>) {

@@ -234,3 +234,34 @@ async fn bridge_copies_the_log_of_another_one_only_with_the_grant_to_subscribe()
         assert_eq!(timeout(30 * SECOND, offers.next()).await.is_ok(), is_granted);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn importing_bridge_without_the_grant_to_publish_leaves_the_import_to_another() {
+    let Certified { mut world, ca, dir } = Certified::new();
+    let policy = "mode = 'deny'\nbridges = ['allow *']\n\
+        [events.Offer]\npublish = ['allow @younger']\nsubscribe = ['allow *']";
+    let member = |world: &mut World, name: &str| {
+        let certs = dir.path().join(name);
+        ca.issue(&certs, &format!("shop/member/{name}"));
+        write_private(&certs.join("policy.toml"), policy);
+        world.node("shop", name).certs(certs).allow_cookie(false)
+    };
+    let office = world.start("hq", "office").await;
+    let _hq = world.bridge("hq", "hq").export_events(["Offer"]).start().await.unwrap();
+    let till = member(&mut world, "till").start().await.unwrap();
+    let mut offers = till.subscribe::<Offer>().await.unwrap();
+
+    // The older bridge would win the election.
+    let mut importers = Vec::new();
+    for name in ["older", "younger"] {
+        let bridge = Bridge::builder("shop", member(&mut world, name), world.node(OUTER, name));
+        importers.push(bridge.import_events(["Offer@hq"]).start().await.unwrap());
+        sleep(3 * SECOND).await;
+    }
+
+    office.publish(Offer { item: 1 }).await.unwrap();
+    let offer = timeout(30 * SECOND, offers.next()).await.expect("no bridge imports the event");
+    assert_eq!(offer.unwrap().unwrap().item, 1);
+    let incidents = format!("{:?}", importers[0].inner().mesh().incidents());
+    assert!(incidents.contains("Offer@hq"), "{incidents}");
+}

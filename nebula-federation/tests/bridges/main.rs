@@ -9,6 +9,7 @@ mod event_checkpoints;
 mod event_faults;
 mod event_handovers;
 mod event_keys;
+mod event_logs;
 mod events;
 mod failures;
 mod fixture;

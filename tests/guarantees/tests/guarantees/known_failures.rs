@@ -101,25 +101,6 @@ pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
         cells: &["*group/*/*"],
     },
     KnownFailure {
-        fault: "an import stays with a bridge that has lost its own cluster",
-        rules: &[Rule::HeldWorkSurvives, Rule::PathIsTransparent, Rule::Avoidance],
-        witness: Script("feed+event/bridged_twice/hop_isolated_each"),
-        cells: &["event,feed,*group/bridged*/hop_isolated*"],
-    },
-    KnownFailure {
-        fault: "an importing bridge that returns reports events as missed that its sibling has \
-                delivered",
-        rules: &[Rule::CountsAreBounded],
-        witness: Script("feed+event/bridged_twice/hop_isolated_each"),
-        cells: &["event,feed/bridged*/!calm"],
-    },
-    KnownFailure {
-        fault: "an import evicts events from the queue of a slow group that is its only receiver",
-        rules: &[Rule::HeldWorkSurvives, Rule::Availability, Rule::PathIsTransparent],
-        witness: Script("bulky_group/many_shops/calm@17000"),
-        cells: &["bulky_group,coarse_group/many_shops,bridged/calm"],
-    },
-    KnownFailure {
         fault: "after a leaf has changed its hub, a subscriber discards the events that the old \
                 hub still had queued",
         rules: &[Rule::GracefulChange, Rule::GracefulIsInvisible],

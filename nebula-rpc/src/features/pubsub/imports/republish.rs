@@ -20,6 +20,7 @@ use crate::features::pubsub::publishing::logic::subscribing_nodes::group_service
 use crate::features::pubsub::publishing::publish::{DEFAULT_TIMEOUT, ensure_publishing};
 use crate::features::pubsub::topic::Topic;
 use crate::features::pubsub::topic::logic::outbox::Delivery;
+use crate::features::pubsub::topic::logic::pacing::Admission;
 use crate::features::pubsub::wire::cursor::EventCursor;
 use crate::features::pubsub::wire::event_set::EventSet;
 use crate::features::pubsub::wire::frames::Origin;
@@ -74,11 +75,10 @@ impl OpaqueEvents {
     /// subscribers deduplicate it. The events of a run must be republished sequentially. An event with
     /// a [time](OpaqueEvent::time) is retained as the last one of its key.
     ///
-    /// If a queue is full, this waits up to `wait` for capacity, and then drops that queue's oldest
-    /// events, for a lossless node only if another receiver is waiting. Until that queue is half
-    /// empty, it delays no other receiver again. Without overload protection, every event waits,
-    /// and a lossless node loses none. Returns the number of dropped events. This method is cancel
-    /// safe.
+    /// If a queue is full, the imports wait in turn. After `wait`, that queue loses its oldest events
+    /// whenever another receiver would otherwise run out of events, until it is half empty. Without
+    /// overload protection, each event waits that long and then evicts, except from the queue of a
+    /// lossless node. Returns the number of evicted events. This method is cancel safe.
     ///
     /// # Errors
     ///
@@ -93,33 +93,44 @@ impl OpaqueEvents {
         // A publishing loop must yield to the tasks that send events.
         tokio::task::coop::consume_budget().await;
         self.start_publishing().await?;
-        let now = Instant::now();
-        let wait = wait.min(DEFAULT_TIMEOUT);
         let cluster = self.cluster.as_deref();
+        let enqueue = |admission| self.topic.republish(event, cluster, delivery, admission);
+        in_runtime(&self.node, self.admit(wait, enqueue)).await
+    }
+
+    /// Retries `enqueue` until the queues admit its event, which is new or replayed.
+    async fn admit(
+        &self,
+        wait: Duration,
+        enqueue: impl Fn(Admission) -> Result<Option<u64>, PublishError>,
+    ) -> Result<u64, PublishError> {
         let isolates_receivers = self.node.server().has_overload_protection;
-        let republish = async {
-            for (waits_for_capacity, deadline) in
-                [(true, now + wait), (false, now + DEFAULT_TIMEOUT)]
-            {
-                loop {
-                    let changed = self.topic.changed.notified();
-                    if let Some(dropped) = self.topic.republish(
-                        event,
-                        cluster,
-                        delivery,
-                        waits_for_capacity,
-                        isolates_receivers,
-                    )? {
-                        return Ok(dropped);
-                    }
-                    if Instant::now() >= deadline || timeout_at(deadline, changed).await.is_err() {
-                        break;
-                    }
-                }
+        let mut admission = Admission { isolates_receivers, may_wait: true };
+        // The lock is fair, so each cluster gets its share of a slow receiver.
+        let _turn =
+            if isolates_receivers { Some(self.topic.import_admission.lock().await) } else { None };
+
+        let started = Instant::now();
+        let mut deadline = started + wait.min(DEFAULT_TIMEOUT);
+        loop {
+            let changed = self.topic.changed.notified();
+            if let Some(evicted) = enqueue(admission)? {
+                return Ok(evicted);
             }
-            Err(PublishError::NoRoom { waited: DEFAULT_TIMEOUT })
-        };
-        in_runtime(&self.node, republish).await
+            if Instant::now() < deadline && timeout_at(deadline, changed).await.is_ok() {
+                continue;
+            }
+
+            if isolates_receivers {
+                // No receiver is starved, so the event is better kept in its exporter's log.
+                deadline = Instant::now() + DEFAULT_TIMEOUT;
+            } else if admission.may_wait {
+                deadline = started + DEFAULT_TIMEOUT;
+            } else {
+                return Err(PublishError::NoRoom { waited: DEFAULT_TIMEOUT });
+            }
+            admission.may_wait = false;
+        }
     }
 
     /// Resolves when all subscribing nodes have acknowledged what was published or reported before
@@ -217,17 +228,30 @@ impl OpaqueEvents {
         }
     }
 
-    /// Queues an event for one group. If the queue is full, its oldest events are dropped.
+    /// Like [`republish`](Self::republish), for one group only.
+    ///
+    /// This method is cancel safe.
     ///
     /// # Errors
     ///
-    /// The event is too large.
+    /// As for [`Node::publish`]. The event was not queued.
     #[doc(hidden)]
-    pub fn replay(&self, group: &str, event: &OpaqueEvent) -> Result<(), PublishError> {
+    pub async fn replay(
+        &self,
+        group: &str,
+        event: &OpaqueEvent,
+        wait: Duration,
+    ) -> Result<(), PublishError> {
         let encoded = event.without_annotation().encode(0)?;
         let encoded = self.cluster.iter().fold(encoded, |it, cluster| it.with_cluster(cluster));
-        let dropped = self.topic.outbox.lock().replay(group, encoded, (event.run, event.number));
-        self.topic.metrics.dropped(dropped);
+
+        let enqueue = |admission| {
+            let mut outbox = self.topic.outbox.lock();
+            let is_admitted = !outbox.must_delay_import(&encoded.key(), encoded.len(), admission);
+            Ok(is_admitted
+                .then(|| outbox.replay(group, encoded.clone(), (event.run, event.number))))
+        };
+        self.topic.metrics.dropped(in_runtime(&self.node, self.admit(wait, enqueue)).await?);
         Ok(())
     }
 
@@ -269,8 +293,7 @@ impl Topic {
         event: &OpaqueEvent,
         cluster: Option<&str>,
         delivery: Delivery,
-        waits_for_capacity: bool,
-        isolates_receivers: bool,
+        admission: Admission,
     ) -> Result<Option<u64>, PublishError> {
         let annotated_key = event.key_bytes();
         let event = &event.without_annotation();
@@ -286,13 +309,8 @@ impl Topic {
         if outbox.is_closed() {
             return Err(PublishError::NodeStopped);
         }
-        let length = cbor.len() + MAX_IMPORT_OVERHEAD;
-        let must_wait = if isolates_receivers {
-            outbox.must_delay_import(event.key_bytes(), length, waits_for_capacity)
-        } else {
-            !outbox.has_capacity_for(event.key_bytes(), length, waits_for_capacity)
-        };
-        if must_wait {
+        if outbox.must_delay_import(event.key_bytes(), cbor.len() + MAX_IMPORT_OVERHEAD, admission)
+        {
             return Ok(None);
         }
         let retains = time > 0 && self.newest_event_times.lock().add(event.key_bytes(), time);

@@ -170,13 +170,12 @@ impl Topic {
         let gap_reason = if was_denied { MissedReason::Denied } else { MissedReason::Disconnected };
         let (frames, positions) = frames::read_with_positions(&batch.events).unwrap_or_default();
         let mut missed = *missed;
-        let mut reported = state.reported.lock();
-        *reported = reported.saturating_add(missed).saturating_add(head.lost);
-        if positions.is_some() || frames.iter().any(|frame| frame.origin.is_some()) {
-            let gaps = self.import_position.lock().count_gaps(&frames, positions, &mut reported);
-            missed = missed.saturating_add(gaps);
+        let is_imported = positions.is_some() || frames.iter().any(|frame| frame.origin.is_some());
+        if is_imported || missed > 0 || head.lost > 0 {
+            let losses = &mut *state.losses.lock();
+            let mut position = self.import_position.lock();
+            missed = position.count_missed((&frames, positions), (missed, head.lost), losses);
         }
-        drop(reported);
         for (count, reason) in [(missed, gap_reason), (head.lost, MissedReason::SlowConnection)] {
             if count > 0 {
                 self.metrics.missed(reason, count);

@@ -16,7 +16,7 @@ use super::logic::feeds::FEED_PREFIX;
 use crate::cluster::instances::ServiceInstance;
 use crate::context::Context;
 use crate::features::pubsub::contract::{BatchReply, EventReceiver, EventSourceClient};
-use crate::features::pubsub::imports::logic::positions::ImportPosition;
+use crate::features::pubsub::imports::logic::positions::{ImportPosition, SenderLosses};
 use crate::features::pubsub::subscribing::announce::{PUBLISHER, broadcast_record};
 use crate::features::pubsub::subscribing::logic::sequence::{BatchSequencer, OrderedBatch};
 use crate::features::pubsub::subscribing::subscribe::ANNOUNCE_TIMEOUT;
@@ -96,9 +96,8 @@ struct FeedService {
 
 #[derive(Default)]
 struct Sessions {
-    /// By publisher and run. Each version of the event type has its own run. The number counts the
-    /// reported losses that no gap in imported events has matched.
-    sequencers: BTreeMap<(NodeId, u64), (BatchSequencer, u64)>,
+    /// By publisher and run. Each version of the event type has its own run.
+    sequencers: BTreeMap<(NodeId, u64), (BatchSequencer, SenderLosses)>,
     import_position: ImportPosition,
 }
 
@@ -150,28 +149,30 @@ impl Sessions {
             let (frames, _) = frames::read_with_positions(&batch.events).unwrap_or_default();
             frames.iter().filter(|frame| range.contains(&frame.seq)).count() as u64
         };
-        let (sequencer, reported) = self.sequencers.entry(id).or_default();
+        let (sequencer, losses) = self.sequencers.entry(id).or_default();
         let initial_session_start = batch.head.opened.filter(|_| sequencer.next() == 0);
         let ordered = sequencer.accept(batch.clone(), count).ok()?;
         let next = sequencer.next();
         // A publisher that started during a partition has published without knowing of the feed.
-        let unseen =
+        let mut unseen =
             initial_session_start.map_or(0, |start| start.saturating_sub(1 + count(0..start)));
-        let mut items = Vec::from_iter(missed_item(unseen));
-        *reported = reported.saturating_add(unseen);
+
+        let mut items = Vec::new();
         let position = &mut self.import_position;
         for OrderedBatch { missed, batch, first_new_seq } in &ordered {
-            let missed = missed.saturating_add(batch.head.lost);
+            let skipped = missed.saturating_add(std::mem::take(&mut unseen));
             let Some((mut frames, positions)) = frames::read_with_positions(&batch.events) else {
-                items.extend(missed_item(missed));
+                items.extend(missed_item(skipped.saturating_add(batch.head.lost)));
                 items.push(FeedItem::Missed { key: None, count: None });
                 continue;
             };
             frames.retain(|frame| frame.seq >= *first_new_seq);
-            let losses = frames.iter().filter_map(loss_marker_count).chain([missed]);
-            *reported = losses.fold(*reported, u64::saturating_add);
-            let gaps = position.count_gaps(&frames, positions, reported);
-            items.extend(missed_item(missed.saturating_add(gaps)));
+
+            // The markers among the frames report their own losses.
+            let markers = frames.iter().filter_map(loss_marker_count);
+            let lost = markers.fold(batch.head.lost, u64::saturating_add);
+            let missed = position.count_missed((&frames, positions), (skipped, lost), losses);
+            items.extend(missed_item(missed.saturating_add(batch.head.lost)));
             let new = frames.iter().filter(|frame| position.is_new(frame));
             items.extend(new.map(|frame| to_feed_item(frame, batch.head.opened)));
         }

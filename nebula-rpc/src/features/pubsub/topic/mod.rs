@@ -82,6 +82,8 @@ pub(crate) struct Topic {
     pub(crate) held: HeldEvents,
     /// On a hub, held while the events of an upload are queued.
     pub(crate) upload_admission: tokio::sync::Mutex<()>,
+    /// On a bridge, held by the import whose event waits for capacity.
+    pub(crate) import_admission: tokio::sync::Mutex<()>,
     /// Whether this node is a leaf.
     pub(crate) is_via_hub: bool,
     pub(crate) node_started_at: Instant,
@@ -149,6 +151,7 @@ impl Topic {
             relays: RelaySessions::default(),
             held: HeldEvents::default(),
             upload_admission: tokio::sync::Mutex::default(),
+            import_admission: tokio::sync::Mutex::default(),
             is_via_hub: node.mesh().is_via_hub(),
             node_started_at: node.shared.history.started_at,
             changed: Notify::new(),

@@ -8,6 +8,7 @@ use macula::identity::NodeId;
 use macula::sync::Mutex;
 use tokio::time::Instant;
 
+use crate::features::pubsub::imports::logic::positions::SenderLosses;
 use crate::features::pubsub::leaves::logic::positions::LeafPositions;
 use crate::features::pubsub::subscribing::logic::sequence::BatchSequencer;
 use crate::features::pubsub::wire::interest::InterestPosition;
@@ -30,8 +31,7 @@ pub(crate) struct PublisherState {
     pub(crate) was_denied: AtomicBool,
     /// The empty sessions since the publisher was last free of backpressure.
     pub(crate) exempt_sessions: AtomicU64,
-    /// The losses that its sessions have reported, and that no gap in imported events has matched.
-    pub(crate) reported: Mutex<u64>,
+    pub(crate) losses: Mutex<SenderLosses>,
     /// The run and the sequence number of each undecodable event. Every reply repeats them until
     /// the publisher confirms them, because replies can be lost.
     pub(crate) undecodable: Mutex<Vec<(u64, u64)>>,

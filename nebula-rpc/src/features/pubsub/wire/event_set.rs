@@ -49,7 +49,8 @@ impl EventSet {
         removed
     }
 
-    pub(crate) fn contains(&self, run: u64, seq: u64) -> bool {
+    /// Whether the set has this event.
+    pub fn contains(&self, run: u64, seq: u64) -> bool {
         self.ends.range((run, 0)..=(run, seq)).next_back().is_some_and(|(_, end)| seq < *end)
     }
 

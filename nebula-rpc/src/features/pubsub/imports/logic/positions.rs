@@ -69,20 +69,56 @@ pub(crate) struct ImportPosition {
     clusters: BTreeSet<u64>,
 }
 
+/// The losses of one sender's sessions that no gap in imported events has matched yet.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SenderLosses {
+    /// Those that the receiver has reported, and must not report again.
+    reported: u64,
+    /// The gaps between the sessions of a bridge, which wait for its next positions.
+    unconfirmed: u64,
+    sends_positions: bool,
+}
+
 impl ImportPosition {
     /// Whether an event is no duplicate. A bridge that takes over replays the events in flight.
     pub(crate) fn is_new(&mut self, frame: &EventFrame<'_>) -> bool {
         frame.origin.is_none_or(|it| self.received.advance(it.run, it.seq.saturating_add(1)))
     }
 
-    /// Returns how many events are missing before the frames and the positions of a batch, beyond
-    /// those that its session has `reported`. The gaps that they explain are deducted from that.
-    pub(crate) fn count_gaps(
+    /// Returns how many events to report as missed before a batch, besides its `lost` ones.
+    /// `skipped` is the gap between the sender's previous session and this batch.
+    pub(crate) fn count_missed(
         &mut self,
-        frames: &[EventFrame<'_>],
-        positions: Option<&[u8]>,
-        reported: &mut u64,
+        (frames, positions): (&[EventFrame<'_>], Option<&[u8]>),
+        (mut skipped, lost): (u64, u64),
+        sender: &mut SenderLosses,
     ) -> u64 {
+        // Another bridge may have delivered what this one has skipped, so only positions can tell.
+        sender.sends_positions |= positions.is_some();
+        if sender.sends_positions && !self.counted.may_have_evicted() {
+            sender.unconfirmed = sender.unconfirmed.saturating_add(std::mem::take(&mut skipped));
+        }
+
+        let known_clusters = self.clusters.len();
+        let missing = self.count_gaps(frames, positions);
+        let reported = sender.reported.saturating_add(skipped).saturating_add(lost);
+        let unreported = missing.saturating_sub(reported);
+        sender.reported = reported.saturating_sub(missing);
+        sender.unconfirmed = sender.unconfirmed.saturating_sub(unreported);
+
+        // Positions reveal all earlier gaps, except those of a cluster that they name first.
+        if positions.is_some() {
+            let SenderLosses { unconfirmed, .. } = *sender;
+            (sender.reported, sender.unconfirmed) = (0, 0);
+            if self.clusters.len() > known_clusters {
+                skipped = skipped.saturating_add(unconfirmed);
+            }
+        }
+        skipped.saturating_add(unreported)
+    }
+
+    /// Advances past the frames and the positions of a batch, and returns how many events they skip.
+    fn count_gaps(&mut self, frames: &[EventFrame<'_>], positions: Option<&[u8]>) -> u64 {
         let mut missing = 0_u64;
         for frame in frames {
             if let Some(origin) = frame.origin.filter(|origin| !origin.is_retained) {
@@ -91,6 +127,7 @@ impl ImportPosition {
                 self.counted.advance(origin.run, origin.seq.saturating_add(1));
             }
         }
+
         let decode = |it| codec::decode::<Vec<(String, EventCursor)>>(it, Format::Postcard).ok();
         for (cluster, position) in positions.and_then(decode).unwrap_or_default() {
             for (run, next) in position.positions() {
@@ -101,10 +138,7 @@ impl ImportPosition {
                 self.clusters.insert(fnv1a(FNV_OFFSET, cluster.as_bytes()));
             }
         }
-        let unreported = missing.saturating_sub(*reported);
-        // Positions reveal all earlier gaps, so what is left must not explain a later one.
-        *reported = if positions.is_some() { 0 } else { reported.saturating_sub(missing) };
-        unreported
+        missing
     }
 
     fn gap(&self, cluster: &str, run: u64, next: u64) -> u64 {
@@ -188,9 +222,8 @@ mod tests {
     #[test]
     fn only_runs_that_began_after_the_first_positions_count_from_their_start() {
         let mut position = ImportPosition::default();
-        let mut count = |cluster, positions: &[_]| {
-            position.count_gaps(&[], Some(&encode(cluster, positions)), &mut 0)
-        };
+        let mut count =
+            |cluster, positions: &[_]| position.count_gaps(&[], Some(&encode(cluster, positions)));
         assert_eq!(count("hq", &[(1, 50)]), 0);
         assert_eq!(count("lab", &[(2, 70)]), 0);
         assert_eq!(count("hq", &[(1, 53), (3, 5)]), 3 + 4);
@@ -199,21 +232,41 @@ mod tests {
     #[test]
     fn loss_that_the_session_has_reported_is_not_counted_again() {
         let mut position = ImportPosition::default();
-        assert_eq!(position.count_gaps(&[event(1, 1), event(2, 1)], None, &mut 0), 0);
-        let mut reported = 9;
-        assert_eq!(position.count_gaps(&[event(1, 5)], None, &mut reported), 0);
+        let mut sender = SenderLosses::default();
+        let mut count = |frames: &[_], positions, lost| {
+            position.count_missed((frames, positions), (0, lost), &mut sender)
+        };
         let positions = encode("hq", &[(1, 6), (2, 4)]);
-        assert_eq!(position.count_gaps(&[], Some(&positions), &mut reported), 0);
-        assert_eq!(position.count_gaps(&[event(2, 6)], None, &mut reported), 2);
+        assert_eq!(count(&[event(1, 1), event(2, 1)], None, 0), 0);
+        assert_eq!(count(&[event(1, 5)], None, 9), 0);
+        assert_eq!(count(&[], Some(&positions), 0), 0);
+        assert_eq!(count(&[event(2, 6)], None, 0), 2);
+    }
+
+    #[test]
+    fn gap_between_the_sessions_of_a_bridge_counts_only_what_no_other_has_delivered() {
+        let after_gap_of_ten = |cluster, next| {
+            let mut position = ImportPosition::default();
+            let mut bridge = SenderLosses::default();
+            position.count_missed((&[], Some(&encode("hq", &[(1, 1)]))), (0, 0), &mut bridge);
+            let of_sibling = Vec::from_iter((1..=7).map(|seq| event(1, seq)));
+            position.count_missed((&of_sibling, None), (0, 0), &mut SenderLosses::default());
+
+            let positions = encode(cluster, &[(1, next)]);
+            position.count_missed((&[], Some(&positions)), (10, 0), &mut bridge)
+        };
+        assert_eq!(after_gap_of_ten("hq", 8), 0);
+        assert_eq!(after_gap_of_ten("hq", 11), 3);
+        assert_eq!(after_gap_of_ten("lab", 8), 10, "the start of a new import is unknown");
     }
 
     #[test]
     fn evicted_run_is_not_taken_for_a_new_one() {
         let mut position = ImportPosition::default();
-        position.count_gaps(&[], Some(&encode("hq", &[(0, 900)])), &mut 0);
+        position.count_gaps(&[], Some(&encode("hq", &[(0, 900)])));
         let events = Vec::from_iter((1..=EventCursor::MAX_RUNS as u64).map(|run| event(run, 1)));
-        position.count_gaps(&events, None, &mut 0);
-        assert_eq!(position.count_gaps(&[event(0, 900)], None, &mut 0), 0);
+        position.count_gaps(&events, None);
+        assert_eq!(position.count_gaps(&[event(0, 900)], None), 0);
     }
 
     #[test]

@@ -4,4 +4,4 @@
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 pub(crate) mod outbox;
-mod pacing;
+pub(crate) mod pacing;

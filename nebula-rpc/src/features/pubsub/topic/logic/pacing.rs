@@ -2,7 +2,16 @@
 //!
 //! A receiver whose queue fills up gets one wait to drain half of it. If it is slower, it is
 //! *lagging* until it has done so: it then loses its oldest events whenever another receiver would
-//! otherwise run out of events.
+//! otherwise run out of events. While none would, the import waits, however slow the receiver is.
+
+/// The terms on which an imported event asks for capacity.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Admission {
+    /// Whether the node has overload protection. Otherwise every full queue delays every event.
+    pub(crate) isolates_receivers: bool,
+    /// False once the event's wait for a receiver to drain has timed out.
+    pub(crate) may_wait: bool,
+}
 
 /// The state of one receiver.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -31,14 +40,13 @@ impl FillLevel {
     }
 }
 
-/// Updates the receivers, and returns whether an event has to wait. `may_wait` is false once its
-/// wait has timed out, and `can_enqueue` says whether every queue either has capacity or accepts a loss.
+/// Updates the receivers, and returns whether an event has to wait.
 pub(crate) fn must_wait<'a>(
     receivers: impl Iterator<Item = (&'a mut ReceiverState, FillLevel)>,
     may_wait: bool,
-    can_enqueue: bool,
 ) -> bool {
     let mut is_any_draining = false;
+    let mut is_any_full = false;
     let mut is_any_low = false;
     for (receiver_state, level) in receivers {
         *receiver_state = match (*receiver_state, level) {
@@ -48,7 +56,9 @@ pub(crate) fn must_wait<'a>(
             (unchanged, _) => unchanged,
         };
         is_any_draining |= *receiver_state == ReceiverState::Draining;
+        is_any_full |= level == FillLevel::Full;
         is_any_low |= level == FillLevel::Low;
     }
-    (may_wait && is_any_draining) || !(can_enqueue || is_any_low)
+
+    (may_wait && is_any_draining) || (is_any_full && !is_any_low)
 }

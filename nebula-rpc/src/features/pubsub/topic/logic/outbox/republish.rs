@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 
-use super::super::pacing::{self, FillLevel};
+use super::super::pacing::{self, Admission, FillLevel};
 use super::{Outbox, PublishSummary, RemoteSubscriber, WorkerGroup};
 use crate::features::pubsub::groups::logic::queue::GroupJob;
 use crate::features::pubsub::imports::logic::positions::Import;
@@ -28,8 +28,16 @@ pub enum Delivery {
 
 impl Outbox {
     /// Whether an imported event of this length [has to wait](pacing) for a receiver.
-    pub(crate) fn must_delay_import(&mut self, key: &[u8], length: usize, may_wait: bool) -> bool {
-        let can_enqueue = self.has_capacity_for(key, length, may_wait);
+    pub(crate) fn must_delay_import(
+        &mut self,
+        key: &[u8],
+        length: usize,
+        admission: Admission,
+    ) -> bool {
+        if !admission.isolates_receivers {
+            return !self.has_capacity_for(key, length, admission.may_wait);
+        }
+
         // Subscribers of other keys count too, because their events wait behind this one.
         let peers =
             self.peers.values_mut().map(|RemoteSubscriber { queue, receiver_state, .. }| {
@@ -40,7 +48,7 @@ impl Outbox {
             self.groups.values_mut().map(|WorkerGroup { queue, receiver_state, .. }| {
                 (receiver_state, FillLevel::new(queue.has_capacity(length), queue.is_half_empty()))
             });
-        pacing::must_wait(peers.chain(groups), may_wait, can_enqueue)
+        pacing::must_wait(peers.chain(groups), admission.may_wait)
     }
 
     /// Like [`publish`](Self::publish), for an event with an origin. With `retains`, it replaces

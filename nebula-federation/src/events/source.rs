@@ -1,0 +1,203 @@
+//! Reads the log of one exporter, and changes to another log that has more.
+//!
+//! Guarantee: the reader skips an event only if no responsive log has it, and finds an event that
+//! only another log has within two [`POLL_INTERVAL`]s. Exporters up to 0.1.4 cannot be polled, so
+//! they are read only after a gap or a failure.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use nebula::NodeId;
+use nebula_util::discard::Discard as _;
+use tokio::time::{Instant, sleep};
+
+use super::contract::FeedState;
+use super::import::Exporter;
+use super::log::Item;
+use super::other_logs::{KnownGaps, LogEnds};
+use super::reader::Reader;
+use super::takeover::GRACE_POLL_INTERVAL;
+
+/// How often the ends of the other logs are polled. It is also the time for which the source may lag
+/// behind them, because an event does not reach all logs simultaneously.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The exporter that a reader reads.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Source {
+    Log(NodeId),
+    /// A bridge of 0.1.0, which only streams live events.
+    Live(NodeId),
+}
+
+impl Source {
+    pub(super) fn node(self) -> NodeId {
+        let (Self::Log(node) | Self::Live(node)) = self;
+        node
+    }
+}
+
+impl Reader {
+    /// Republishes the events of whichever exporter has them, starting with `source`.
+    pub(super) async fn read_exporters(&self, mut source: Source) {
+        let mut gaps = KnownGaps::default();
+        loop {
+            let next = tokio::select! {
+                result = self.read_from(source, &mut gaps) => result.map(Some),
+                node = self.wait_for_log_ahead(source.node()) => Ok(Some(node)),
+                () = self.wait_for_better_exporter(source) => Ok(None),
+            };
+
+            source = match next {
+                Ok(Some(node)) => self.change_source(node).await,
+                Ok(None) => self.connect_with_retries().await,
+                Err(reason) => {
+                    self.back_off(&reason).await;
+                    self.connect_with_retries().await
+                }
+            };
+        }
+    }
+
+    async fn change_source(&self, node: NodeId) -> Source {
+        self.update_progress(|checkpoint, _| checkpoint.next_epoch(self.id, Some(node)));
+        // A successor must know which exporter to ask about the events in flight.
+        self.commit().await;
+        Source::Log(node)
+    }
+
+    /// Reads until another log may fill a gap, and returns its exporter.
+    async fn read_from(&self, source: Source, gaps: &mut KnownGaps) -> Result<NodeId, String> {
+        let Source::Log(source) = source else {
+            self.follow(source.node()).await?;
+            return Err("the remote bridge has ended the stream".to_owned());
+        };
+
+        loop {
+            self.record_groups(self.group_backlogs());
+            let (checkpoint, position) =
+                self.update_progress(|checkpoint, position| (checkpoint.clone(), position.clone()));
+            let epoch = checkpoint.reader.epoch;
+            let needs_retained = !self.has_republished_retained.load(Ordering::Relaxed);
+            let seek = self.feed.seek(checkpoint, position, needs_retained);
+            let mut next = Some(seek.to(source).no_wait().await.map_err(to_string)?);
+
+            // `None` means that the log has evicted the offset.
+            let mut is_first_page = true;
+            while let Some(page) = next {
+                let filler = self.apply_page(source, page.items, gaps).await?;
+                // A page that is cut short may have skipped events without their retained ones.
+                self.has_republished_retained.store(filler.is_none(), Ordering::Relaxed);
+                if let Some(filler) = filler {
+                    return Ok(filler);
+                }
+                // The first page of an exporter up to 0.1.4 has no entries, so it is no progress.
+                if !std::mem::take(&mut is_first_page) {
+                    *gaps = KnownGaps::default();
+                }
+
+                let fetch = self.feed.fetch(epoch, page.next).to(source).no_wait();
+                next = fetch.await.map_err(to_string)?;
+                self.consecutive_failures.store(0, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Applies the items up to the first gap that another log may fill, and returns its exporter.
+    async fn apply_page(
+        &self,
+        source: NodeId,
+        items: Vec<Item>,
+        gaps: &mut KnownGaps,
+    ) -> Result<Option<NodeId>, String> {
+        let mut other_feeds = None;
+        for item in items {
+            while let Some(gap) = self.gap_before(&item) {
+                let feeds = match other_feeds.take() {
+                    Some(feeds) => feeds,
+                    None => self.load_other_feeds(source).await,
+                };
+                if let Some(filler) = gaps.find_filler(source, gap, &feeds) {
+                    return Ok(Some(filler));
+                }
+
+                if *self.grace_deadline.lock() <= Instant::now() {
+                    other_feeds = Some(feeds);
+                    break;
+                }
+                sleep(GRACE_POLL_INTERVAL).await;
+            }
+            self.apply(item).await?;
+        }
+        Ok(None)
+    }
+
+    async fn load_other_feeds(&self, source: NodeId) -> Vec<(NodeId, FeedState)> {
+        let mut others = self.import.exporters.borrow().clone();
+        others.retain(|exporter| exporter.node != source);
+        self.load_feed_states(&others).await.0
+    }
+
+    /// Reads the live events of a bridge without a log.
+    async fn follow(&self, source: NodeId) -> Result<(), String> {
+        let mut events = self.feed.follow().to(source).await.map_err(to_string)?;
+        self.consecutive_failures.store(0, Ordering::Relaxed);
+        while let Some(event) = events.next().await {
+            self.apply(Item::Event(event.map_err(to_string)?, 0)).await?;
+        }
+        Ok(())
+    }
+
+    /// Resolves when another log has had events for one interval that the log of `source` lacks.
+    async fn wait_for_log_ahead(&self, source: NodeId) -> NodeId {
+        let mut ends = LogEnds::default();
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let exporters = self.import.exporters.borrow().clone();
+            let (own, others): (Vec<_>, Vec<_>) = (exporters.into_iter())
+                .filter(|exporter| exporter.is_responsive && exporter.reports_end)
+                .map(|exporter| exporter.node)
+                .partition(|node| *node == source);
+            ends.retain(|node| own.contains(&node) || others.contains(&node));
+
+            // The reader may only be slow, so the end of its own log decides.
+            let ahead =
+                |ends: &LogEnds| ends.furthest_ahead(source, &self.import.state.lock().position);
+            if ahead(&ends).is_some() {
+                self.poll_ends(&own, &mut ends).await;
+                if let Some(node) = ahead(&ends) {
+                    return node;
+                }
+            }
+            self.poll_ends(&others, &mut ends).await;
+        }
+    }
+
+    async fn poll_ends(&self, exporters: &[NodeId], ends: &mut LogEnds) {
+        let poll = |node: &NodeId| self.feed.end(ends.offset(*node)).to(*node).no_wait();
+        let polls = Vec::from_iter(exporters.iter().map(|node| poll(node).into_future()));
+        for (node, reply) in exporters.iter().zip(join_all(polls).await) {
+            // An unreachable bridge is reported by the checks of the outer realm.
+            ends.update(*node, reply.ok());
+        }
+    }
+
+    /// Resolves when another exporter responds and `source` does not, or has no log.
+    async fn wait_for_better_exporter(&self, source: Source) {
+        let is_live = matches!(source, Source::Live(_));
+        let has_better = |exporters: &Vec<Exporter>| {
+            let responsive = || exporters.iter().filter(|exporter| exporter.is_responsive);
+            let is_unresponsive = responsive().all(|exporter| exporter.node != source.node());
+            responsive()
+                .filter(|other| other.node != source.node())
+                .any(|other| is_unresponsive || (other.has_log && is_live))
+        };
+        let mut exporters = self.import.exporters.subscribe();
+        exporters.wait_for(has_better).await.discard("the sender outlives this wait");
+    }
+}
+
+fn to_string(error: impl ToString) -> String {
+    error.to_string()
+}
