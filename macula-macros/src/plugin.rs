@@ -9,7 +9,7 @@ use crate::recover::CompileErrors;
 use crate::{options, recover};
 
 /// Maps each hook method of `Plugin` to its `Hooks` constant.
-const HOOKS: [(&str, &str); 9] = [
+const HOOKS: [(&str, &str); 10] = [
     ("before", "BEFORE"),
     ("around", "AROUND"),
     ("after", "AFTER"),
@@ -19,6 +19,7 @@ const HOOKS: [(&str, &str); 9] = [
     ("drained", "DRAINED"),
     ("status_changed", "STATUS"),
     ("updated", "UPDATED"),
+    ("resync", "RESYNC"),
 ];
 
 /// `#[plugin(args)] item`.

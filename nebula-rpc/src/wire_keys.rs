@@ -48,6 +48,10 @@ pub(crate) const INHERITED_DEADLINE_HEADER: &str = "nebula-inherited-deadline";
 /// The header with the method's own timeout and extensions, in a cast with backpressure.
 pub(crate) const CAST_HEADER: &str = "nebula-cast";
 
+/// In a call to all providers of a service that resynchronizes, the digest of those that the caller
+/// knows. In a reply, the providers that the target knows, if they differ.
+pub(crate) const PROVIDERS_HEADER: &str = "nebula-providers";
+
 /// The header that marks a [stored call](crate::call::StoredCall).
 pub(crate) const STORED_HEADER: &str = "nebula-stored";
 

@@ -9,6 +9,9 @@
 //! bytes: the FNV-1a hash of the name, the replica count, both big endian, and the state. A service
 //! that is advertised and has no count has no entry. The node's replica group takes that unused
 //! form, which 0.1.3 ignores: the hash of `&` and the group's tag, then three zero bytes.
+//!
+//! A service that resynchronizes has a second entry, which older releases take for an unknown service
+//! that is starting. Its hash is that of the first entry's hash and the [phase](ResyncPhase).
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -45,6 +48,36 @@ pub enum Advertising {
     Starting = 1,
     /// The node has stopped advertising it.
     Withdrawn = 2,
+}
+
+/// The state of a service that reloads its state whenever it may have missed a call.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum ResyncPhase {
+    /// It does not serve, and announces `Loading` before it loads its state.
+    Idle = 0,
+    /// It may have begun to load its state.
+    Loading = 1,
+    /// It has loaded its state.
+    Serving = 2,
+}
+
+impl ResyncPhase {
+    /// Whether a call to all providers must reach the service.
+    pub fn is_active(self) -> bool {
+        self != Self::Idle
+    }
+
+    pub(crate) fn entry(self, service: u64) -> Standing {
+        let service = fnv1a(fnv1a(FNV_OFFSET, &service.to_be_bytes()), &[self as u8]);
+        Standing { service, replicas: 0, state: Advertising::Starting }
+    }
+}
+
+/// Returns the phase of the service with this [hash](service_hash), if it resynchronizes.
+pub fn resync_phase(record: &NodeRecord, service: u64) -> Option<ResyncPhase> {
+    let entries = entries(record);
+    let phases = [ResyncPhase::Idle, ResyncPhase::Loading, ResyncPhase::Serving];
+    phases.into_iter().find(|phase| entries.contains(&phase.entry(service)))
 }
 
 /// Identifies a service in a [`Standing`].

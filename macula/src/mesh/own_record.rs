@@ -225,8 +225,8 @@ impl Mesh {
         removed.is_ok()
     }
 
-    /// Publishes the current [replica counts](crate::rpc::Handler::replicas) of the services. Must be
-    /// called within a Tokio runtime.
+    /// Publishes the current [replica counts](crate::rpc::Handler::replicas) and phases of the
+    /// services. Must be called within a Tokio runtime.
     ///
     /// # Errors
     /// The record would exceed a limit. Nothing is changed.

@@ -328,6 +328,12 @@ pub trait Handler: Send + Sync + 'static {
         None
     }
 
+    /// The phase of a service that resynchronizes. Must not block or panic.
+    #[doc(hidden)]
+    fn resync_phase(&self) -> Option<crate::directory::standing::ResyncPhase> {
+        None
+    }
+
     /// Whether [leaves](crate::trust::Role::Leaf) may call the service. If not, their calls are
     /// [denied](HandlerError::Denied). Must not block or panic.
     fn is_open_to_leaves(&self) -> bool {

@@ -16,10 +16,13 @@ use crate::bootstrap::gauges::PeriodicNodeMetrics;
 use crate::bootstrap::method_metrics::MethodMetrics;
 use crate::client::proxy::Proxies;
 use crate::cluster::live::ClusterObserver;
+use crate::cluster::logic::contact::{Contact, STALL_LIMIT};
 use crate::cluster::{Nodes, Runtime};
 use crate::contract::is_internal_service;
 use crate::diagnostics::HistoryRecorder;
 use crate::routing::router::Routers;
+use crate::service::events::{NodeEvent, ServiceEventBus};
+use crate::service::freshness::observe;
 use crate::service::served::ServedService;
 use crate::service::slot::ServiceSlots;
 use crate::work::WorkLog;
@@ -29,6 +32,8 @@ use crate::work::metrics::WorkMetrics;
 
 /// A tick that runs this late does not lengthen the next window.
 const TICK_TOLERANCE: Duration = Duration::from_millis(500);
+/// An idle leaf is refreshed only every five seconds.
+const LEAF_STALL_LIMIT: Duration = Duration::from_secs(8);
 
 /// Watches one node as long as it runs.
 pub(super) struct NodeMonitor {
@@ -48,6 +53,8 @@ pub(super) struct NodeMonitor {
     /// The services and methods that had an adaptive limit at the last sample.
     limited_methods: BTreeSet<(&'static str, &'static str)>,
     recorder: HistoryRecorder,
+    /// Set if the node reports [`NodeEvent::Rejoined`].
+    rejoins: Option<(Contact, Arc<ServiceEventBus>)>,
     #[cfg(feature = "metrics")]
     gauges: PeriodicNodeMetrics,
     #[cfg(feature = "metrics")]
@@ -78,11 +85,18 @@ impl NodeMonitor {
             work_metrics: WorkMetrics::new(node),
             limited_methods: BTreeSet::new(),
             recorder,
+            rejoins: None,
             #[cfg(feature = "metrics")]
             gauges: PeriodicNodeMetrics::new(node),
             #[cfg(feature = "metrics")]
             methods: MethodMetrics::new(node),
         }
+    }
+
+    pub(super) fn report_rejoins(&mut self, mesh: &Mesh, events: &Arc<ServiceEventBus>) {
+        let stall_limit = if mesh.is_via_hub() { LEAF_STALL_LIMIT } else { STALL_LIMIT };
+        let contact = Contact::new(mesh.id(), None, stall_limit, Instant::now());
+        self.rejoins = Some((contact, Arc::clone(events)));
     }
 
     fn application_services(&self) -> impl Iterator<Item = Arc<ServedService>> + use<> {
@@ -231,6 +245,11 @@ impl ClusterObserver for NodeMonitor {
     }
 
     fn on_refresh(&mut self, mesh: &Mesh, snapshot: (Arc<View>, Nodes)) {
+        if let Some((contact, events)) = &mut self.rejoins
+            && observe(contact, mesh, &mesh.view(), Instant::now()).is_some()
+        {
+            events.broadcast(NodeEvent::Rejoined);
+        }
         self.proxies.iter().for_each(|proxy| proxy.refresh(mesh));
         self.recorder.refresh(mesh, snapshot);
     }

@@ -125,6 +125,11 @@ impl ReplyHeadersByNode {
     pub(crate) fn get(&self, node: NodeId) -> Option<&Headers> {
         self.0.iter().find(|(id, _)| *id == node).map(|(_, headers)| headers)
     }
+
+    /// The value of this header from each node that has sent it.
+    pub(crate) fn values(&self, key: &str) -> impl Iterator<Item = &str> {
+        self.0.iter().filter_map(move |(_, headers)| headers.get(key))
+    }
 }
 
 impl<T, E> From<Reply<T>> for Entry<T, E> {
@@ -223,6 +228,8 @@ impl<T, E> Replies<T, E> {
     ///
     /// A live replica that only this call's or this method's selector excludes is not missing,
     /// because it may be in another zone. So select the replicas in `#[service(on = "..")]`.
+    ///
+    /// `all` omits most absent providers that [resynchronize](crate::plugin::Plugin::resync).
     ///
     /// Empty for nodes that a closure picked. Unreachable clusters count only in
     /// [`total`](Self::total).

@@ -50,6 +50,15 @@ pub enum NodeEvent {
         /// The node's name, unless it was lost before it announced one.
         name: Option<String>,
     },
+    /// This node may have missed a call to all nodes: it has stalled for 2 to 3 s, or is back in
+    /// contact with peers that may have stopped counting it. Flush the state that such calls
+    /// maintain, and do the same after [`Missed`](Self::Missed). One outage may yield several events.
+    ///
+    /// The node does not wait for the receiver, so the old state stays visible until then. The state
+    /// of a service has no such gap with [`Plugin::resync`](crate::plugin::Plugin::resync).
+    ///
+    /// Needs [`V0_1_5`](crate::BehaviorVersion::V0_1_5).
+    Rejoined,
 }
 
 impl NodeEvent {
@@ -89,7 +98,7 @@ impl fmt::Display for ServiceEvent {
 #[derive(Debug)]
 #[must_use = "events are not received unless `next` is awaited"]
 pub struct Events {
-    services: broadcast::Receiver<ServiceEvent>,
+    services: broadcast::Receiver<NodeEvent>,
     /// `None` after the mesh has stopped.
     members: Option<broadcast::Receiver<MemberChange>>,
     reports_departure_cause: bool,
@@ -135,7 +144,7 @@ impl Events {
                     Err(RecvError::Closed) => self.members = None,
                 },
                 service = self.services.recv() => return match service {
-                    Ok(service) => Some(NodeEvent::Service(service)),
+                    Ok(event) => Some(event),
                     Err(RecvError::Lagged(missed)) => Some(NodeEvent::Missed(missed)),
                     Err(RecvError::Closed) => None,
                 },
@@ -151,7 +160,7 @@ impl Events {
     }
 }
 
-/// The channel for the events of all services of a node. It is created with the first receiver.
+/// The channel for the events of a node and its services. It is created with the first receiver.
 #[derive(Debug, Default)]
 pub(crate) struct ServiceEventBus(Mutex<EventChannel>);
 
@@ -160,12 +169,12 @@ pub(crate) struct ServiceEventBus(Mutex<EventChannel>);
 enum EventChannel {
     #[default]
     Idle,
-    Subscribed(broadcast::Sender<ServiceEvent>),
+    Subscribed(broadcast::Sender<NodeEvent>),
     Closed,
 }
 
 impl ServiceEventBus {
-    fn subscribe(&self) -> broadcast::Receiver<ServiceEvent> {
+    fn subscribe(&self) -> broadcast::Receiver<NodeEvent> {
         let mut state = self.0.lock();
         match &*state {
             EventChannel::Subscribed(sender) => sender.subscribe(),
@@ -191,6 +200,10 @@ impl ServiceEventBus {
             return;
         }
         let event = ServiceEvent { service: Arc::clone(service), old, new, at: SystemTime::now() };
+        self.broadcast(NodeEvent::Service(event));
+    }
+
+    pub(crate) fn broadcast(&self, event: NodeEvent) {
         let mut state = self.0.lock();
         if let EventChannel::Subscribed(sender) = &*state
             && sender.send(event).is_err()

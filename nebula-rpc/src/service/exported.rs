@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
 use bytes::Bytes;
+use macula::directory::standing::ResyncPhase;
 use macula::rpc::{self, DeadlineBudget, Handled, HandlerError, Headers, Incoming};
 use tokio::time::Instant;
 
@@ -298,6 +299,10 @@ impl rpc::Handler for ExportedService {
 
     fn replica_group(&self) -> Option<&str> {
         self.replicas.as_ref()?.group()
+    }
+
+    fn resync_phase(&self) -> Option<ResyncPhase> {
+        self.core.resync_phase()
     }
 
     fn is_open_to_leaves(&self) -> bool {

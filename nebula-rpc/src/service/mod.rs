@@ -10,6 +10,7 @@ pub(crate) mod describe;
 pub(crate) mod events;
 pub(crate) mod exported;
 pub(crate) mod failure;
+pub(crate) mod freshness;
 pub(crate) mod gates;
 pub(crate) mod input;
 pub(crate) mod instance;

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use macula::directory::standing::ResyncPhase;
 use macula::rpc::admission::Gate;
 use macula::sync::Mutex;
 use nebula_supervisor::lifecycle::managed::log_panic;
@@ -59,6 +60,8 @@ pub(crate) struct ServiceCore {
     closed: AtomicU8,
     /// Set from the start of a withdrawal, which may close the service only later.
     is_withdrawn: AtomicBool,
+    /// What the node's record says, if the service resynchronizes.
+    resync_phase: Mutex<Option<ResyncPhase>>,
     /// Notified when the service is closed.
     closing: Notify,
     /// The strong reference to the implementation, until the service ends.
@@ -368,6 +371,15 @@ impl ServedService {
 }
 
 impl ServiceCore {
+    pub(super) fn resync_phase(&self) -> Option<ResyncPhase> {
+        *self.resync_phase.lock()
+    }
+
+    /// Returns the previous phase.
+    pub(super) fn replace_resync_phase(&self, phase: Option<ResyncPhase>) -> Option<ResyncPhase> {
+        std::mem::replace(&mut *self.resync_phase.lock(), phase)
+    }
+
     fn new(service: Arc<dyn Dispatch>) -> Self {
         let info = service.info();
         let (gates, sequencer) = if info.is_keyed() {
@@ -384,6 +396,7 @@ impl ServiceCore {
             activity: ServiceActivity::new(method_count),
             closed,
             is_withdrawn: AtomicBool::new(false),
+            resync_phase: Mutex::default(),
             closing: Notify::new(),
             owner,
             version: OnceLock::new(),

@@ -85,7 +85,10 @@ impl ServiceTable {
             };
             Some(Standing { service: hash, replicas, state })
         };
-        services.iter().filter_map(standing).collect()
+        let phase = |service: &Arc<Service>| {
+            Some(service.handler.resync_phase()?.entry(service_hash(&service.name)))
+        };
+        services.iter().filter_map(standing).chain(services.iter().filter_map(phase)).collect()
     }
 
     pub(crate) fn standings(&self) -> &[Standing] {

@@ -215,7 +215,7 @@ impl NodeBuilder {
             let seed = settings.random_seed.unwrap_or_else(rand::random);
             let routers = Routers::new(settings.overload_protection, seed, Instant::now());
 
-            let monitor = NodeMonitor::new(
+            let mut monitor = NodeMonitor::new(
                 &settings.name,
                 behavior.version,
                 Arc::clone(&slots),
@@ -224,6 +224,10 @@ impl NodeBuilder {
                 Arc::clone(&work),
                 recorder,
             );
+            let events = Arc::default();
+            if behavior.reports_rejoin {
+                monitor.report_rejoins(&mesh, &events);
+            }
             let refresh_loop = run_refresh_loop(
                 live.clone(),
                 mesh.clone(),
@@ -284,7 +288,7 @@ impl NodeBuilder {
                 work: Arc::clone(&calling_node.work),
                 services: LocalServiceRegistry::default(),
                 changes,
-                events: Arc::default(),
+                events,
                 callers,
                 grace: settings.grace,
                 grace_deadline: OnceLock::new(),

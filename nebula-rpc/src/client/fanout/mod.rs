@@ -21,6 +21,7 @@ mod stragglers;
 pub(crate) mod successors;
 mod target_attempt;
 pub(crate) mod targets;
+mod witnesses;
 
 use std::any::Any;
 use std::future::poll_fn;

@@ -78,9 +78,10 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     pub fn all(self) -> BoxFuture<'a, Result<Replies<T, E>, NoTarget>> {
         self.run(FanoutKind::All, outcome_of_all, |mut call, classifier| async move {
             let machine = FanoutMachine::all(Arc::clone(&call.targets.nodes), || call.reject())?;
-            let replies = call
+            let mut replies = call
                 .run(machine, classifier, |all, elapsed, log| all.into_replies(elapsed, log))
                 .await;
+            call.targets.hear_witnesses(&mut replies);
             call.record_result(replies.failures().next().is_none());
             Ok(replies)
         })

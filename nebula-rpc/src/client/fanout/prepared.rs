@@ -74,7 +74,12 @@ impl PreparedCall {
                 ClientBackend::Node { local_node, local } => {
                     plan.local = spec.method.find_in(local).map(|(served, _)| served.into_arc());
                     let pick = spec.take_pick();
-                    Targets::find(local_node, plan, &kind, pick, precheck.is_ok()).await
+                    let mut targets =
+                        Targets::find(local_node, plan, &kind, pick, precheck.is_ok()).await;
+                    if matches!(kind, FanoutKind::All) {
+                        targets.call_witnesses(&mut plan.headers);
+                    }
+                    targets
                 }
             };
             if precheck.is_ok() && Instant::now() >= plan.time_budget.deadline() {

@@ -138,7 +138,8 @@ fn declared_by(record: &NodeRecord, service: u64, relation: Relation) -> KnownNo
     let replicas = standing.map_or(0, |standing| standing.replicas);
     let group = (replicas > 0).then(|| standing::extract_group(record)).flatten();
     let node = KnownNode::new(&record.name, record.tags.clone(), relation);
-    KnownNode { replicas, group: group.map(str::to_owned), ..node }
+    let resync = standing::resync_phase(record, service);
+    KnownNode { replicas, group: group.map(str::to_owned), resync, ..node }
 }
 
 fn live_node(

@@ -146,7 +146,10 @@ impl LiveCluster {
         let counts = standing::extract(record).into_iter();
         let counts = counts.filter(|it| it.replicas > 0 && !is_denied(it));
         let counts = counts.map(|it| (it.service, it.replicas)).collect();
+        let mut resyncing = started_services(record);
+        resyncing.retain(|service| standing::resync_phase(record, *service).is_some());
         Membership::new(record.incarnation, withdrawn)
+            .with_resyncing(resyncing)
             .with_declarations(counts, standing::extract_group(record))
     }
 

@@ -3,6 +3,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub(crate) mod conflict;
+pub(crate) mod contact;
 pub(crate) mod contract_conflict;
 pub(crate) mod departures;
 pub(crate) mod gauges;

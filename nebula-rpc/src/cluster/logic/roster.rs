@@ -17,6 +17,7 @@ pub(crate) mod inferred;
 mod nodes;
 #[cfg(test)]
 mod tests;
+mod witnesses;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use macula_selector::{
 pub(crate) use self::absences::Absences;
 pub use self::nodes::MemberState;
 pub(crate) use self::nodes::{Groups, KnownNode, Relation};
+pub(crate) use self::witnesses::{ProviderList, Witnessed};
 use super::snapshot::NodeRef;
 use super::topology::Topology;
 
@@ -60,6 +62,8 @@ pub(crate) struct Roster {
     pub(crate) missing: Arc<[String]>,
     /// The vacancies for which `missing` has no name.
     pub(crate) unnamed: usize,
+    /// Set if a provider resynchronizes. It applies only to a call to all.
+    pub(crate) witnessed: Option<Witnessed>,
 }
 
 /// What defines the total of a roster.
@@ -244,6 +248,7 @@ impl<'a> Census<'a> {
             replicas: self.counts.values().sum(),
             groups: self.counts.keys().flatten().map(|tag| (*tag).to_owned()).collect(),
             basis: self.basis,
+            witnessed: Witnessed::new(&self, &missing),
             missing: missing.into_iter().map(str::to_owned).collect(),
             unnamed: unnamed.values().sum(),
         }

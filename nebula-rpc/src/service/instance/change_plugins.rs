@@ -16,9 +16,9 @@ use tokio::sync::MutexGuard;
 
 use super::installed_plugin::InstalledPlugin;
 use super::{Instance, PluginSet, ServiceError};
-use crate::service::plugin::KEYED_PLUGIN;
 use crate::service::plugin::erased::{ErasedPlugin, HostedPlugin};
 use crate::service::plugin::order::resolve;
+use crate::service::plugin::{Hooks, KEYED_PLUGIN};
 
 /// The timeout of each hook in an operation, except start hooks.
 pub(super) const HOOK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -197,6 +197,9 @@ impl Instance {
         entry: &InstalledPlugin,
         reporter: &FailureReporter,
     ) -> Result<(), String> {
+        if entry.has(Hooks::RESYNC) {
+            self.invalidate_state();
+        }
         let started = entry.start(self.hook_scope(), self.start_timeout, reporter).await;
         if self.is_removed() {
             entry.abandon();

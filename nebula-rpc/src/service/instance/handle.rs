@@ -53,7 +53,9 @@ impl ServiceHandle {
 
     /// Waits until the service runs, or is paused if it starts paused.
     pub(super) async fn started(&self) -> Result<(), ServiceError> {
-        Ok(self.instance.lifecycle().start().await?)
+        self.instance.lifecycle().start().await?;
+        self.instance.first_resync().await;
+        Ok(())
     }
 
     /// Returns the name of the service.

@@ -136,6 +136,7 @@ impl Service {
             removed: AtomicBool::new(false),
             needs_readiness_check: AtomicBool::new(false),
             is_withdrawal_pending: Mutex::new(false),
+            resync: Mutex::default(),
         });
         let already_served = matches!(source, ImplementationSource::Served(_));
         let core = match source {

@@ -6,7 +6,8 @@
 //!
 //! Modules: [`builder`] describes a service and [`launch`] starts it on a node. [`handle`] is the
 //! public handle. [`change_plugins`] changes the plugins and [`reconfigure`] the configuration. An
-//! [`installed_plugin`] is one plugin with its state. [`withdrawal`] opens and closes the service.
+//! [`installed_plugin`] is one plugin with its state. [`withdrawal`] opens and closes the service, and
+//! [`resync`] reloads its state.
 
 pub(crate) mod builder;
 mod change_plugins;
@@ -16,6 +17,7 @@ pub(crate) mod handle;
 mod installed_plugin;
 mod launch;
 mod reconfigure;
+pub(crate) mod resync;
 pub(crate) mod withdrawal;
 
 use std::any::Any;
@@ -77,6 +79,8 @@ pub(crate) struct Instance {
     needs_readiness_check: AtomicBool,
     /// A withdrawal has begun, but the service is still listed. Locked while the listing changes.
     is_withdrawal_pending: Mutex<bool>,
+    /// Set while a plugin has the hook `resync`.
+    resync: Mutex<Option<resync::Resync>>,
 }
 
 /// The plugins of a service.
@@ -128,6 +132,7 @@ impl Instance {
     /// Makes the service unreachable, locally and in the cluster. The name stays reserved.
     fn unregister(&self) {
         self.slot.clear();
+        self.resync.lock().take();
         self.config.end();
         // The extensions are dropped before another service can use the name.
         self.extensions.clear();
@@ -161,7 +166,7 @@ impl Instance {
     /// Admits no calls until the readiness hooks of these plugins have been called. The plugins
     /// must already be started. [`recheck_readiness`](Self::recheck_readiness) calls the hooks later.
     fn close_until_ready(&self, entries: &[Arc<InstalledPlugin>]) {
-        if any_has_hook(entries, &[Hooks::READY]) {
+        if any_has_hook(entries, &[Hooks::READY, Hooks::RESYNC]) {
             self.needs_readiness_check.store(true, SeqCst);
             self.core().close();
         }
@@ -187,8 +192,9 @@ impl Instance {
     }
 
     /// Sets the plugins that new calls pass through.
-    fn set_chain(&self, entries: &[Arc<InstalledPlugin>]) {
-        let plugins: Vec<HostedPlugin> = entries.iter().map(|entry| entry.hosted.clone()).collect();
+    fn set_chain(self: &Arc<Self>, entries: &[Arc<InstalledPlugin>]) {
+        let mut plugins = Vec::from_iter(self.resync_gate(entries));
+        plugins.extend(entries.iter().map(|entry| entry.hosted.clone()));
         self.slot.put(self.core().with_chain(PluginChain::new(&plugins)));
     }
 }
@@ -313,11 +319,12 @@ impl ManagedService for Instance {
     }
 
     fn watches_readiness(&self) -> bool {
-        self.entries().iter().any(|entry| entry.has(Hooks::READY))
+        any_has_hook(&self.entries(), &[Hooks::READY, Hooks::RESYNC])
     }
 
     fn ready(&self, timeout: Duration) -> BoxFuture<'_, Vec<NotReady>> {
         self.check_hooks(Hooks::READY, timeout, |HostedPlugin { plugin, host }| plugin.ready(host))
+            .map(|not_ready| self.with_resync_readiness(not_ready))
             .boxed()
     }
 

@@ -28,6 +28,7 @@ impl Instance {
     }
 
     pub(super) fn begin_withdrawal(&self) {
+        self.invalidate_fresh_state();
         self.core().set_withdrawn(true);
         *self.is_withdrawal_pending.lock() = true;
         if !self.continue_withdrawal() {

@@ -21,7 +21,7 @@ use crate::payload::values::TypedPayload;
 /// `put(&self, user: User)` are a `(User,)`.
 pub struct Inbound<'c> {
     pub(super) method: &'static MethodInfo,
-    pub(super) cx: &'c mut Context,
+    pub(in crate::service) cx: &'c mut Context,
     pub(super) host: &'c Host,
     pub(super) values: &'c mut dyn TypedPayload,
     pub(super) progress: &'c mut HookProgress,

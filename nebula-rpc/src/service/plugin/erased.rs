@@ -28,6 +28,7 @@ pub(crate) trait ErasedPlugin: Send + Sync + 'static {
     fn start<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, crate::error::Result<Children>>;
     fn stop<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, crate::error::Result<()>>;
     fn ready<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, Result<(), String>>;
+    fn resync<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, crate::error::Result<()>>;
     fn drained<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, Result<(), String>>;
     fn status_changed<'a>(
         &'a self,
@@ -74,6 +75,10 @@ impl<P: Plugin> ErasedPlugin for P {
 
     fn ready<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, Result<(), String>> {
         Plugin::ready(self, host).boxed()
+    }
+
+    fn resync<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, crate::error::Result<()>> {
+        Plugin::resync(self, host).boxed()
     }
 
     fn drained<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, Result<(), String>> {

@@ -11,7 +11,7 @@ use std::ops::BitOr;
 pub struct Hooks(u16);
 
 /// Each hook and its name.
-const NAMES: [(Hooks, &str); 9] = [
+const NAMES: [(Hooks, &str); 10] = [
     (Hooks::BEFORE, "before"),
     (Hooks::AROUND, "around"),
     (Hooks::AFTER, "after"),
@@ -21,6 +21,7 @@ const NAMES: [(Hooks, &str); 9] = [
     (Hooks::DRAINED, "drained"),
     (Hooks::STATUS, "status_changed"),
     (Hooks::UPDATED, "updated"),
+    (Hooks::RESYNC, "resync"),
 ];
 
 impl Hooks {
@@ -44,7 +45,10 @@ impl Hooks {
     pub const STATUS: Self = Self(1 << 7);
     /// [`Plugin::updated`](super::Plugin::updated)
     pub const UPDATED: Self = Self(1 << 8);
-    /// All hooks. This is the default of a plugin.
+    /// [`Plugin::resync`](super::Plugin::resync)
+    pub const RESYNC: Self = Self(1 << 9);
+    /// The default of a plugin: all hooks except [`RESYNC`](Self::RESYNC), which changes how the
+    /// service is called.
     pub const ALL: Self = Self((1 << 9) - 1);
 
     /// Returns the union of both sets.
@@ -83,7 +87,7 @@ mod tests {
             assert!(!all.has(*hook), "duplicate hook {hook:?}");
             all | *hook
         });
-        assert_eq!(named, Hooks::ALL);
+        assert_eq!(named, Hooks::ALL | Hooks::RESYNC);
         assert_eq!(format!("{:?}", Hooks::AFTER | Hooks::BEFORE), r#"{"before", "after"}"#);
     }
 }

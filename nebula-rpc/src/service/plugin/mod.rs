@@ -74,8 +74,8 @@ pub(crate) const KEYED_PLUGIN: &str = "keyed";
 /// An extension of a service: see [the module](self).
 pub trait Plugin: Send + Sync + 'static {
     /// The hooks that the plugin implements. Other hooks are never called, and cost nothing. By
-    /// default, a plugin has all hooks. [`#[plugin]`](macro@crate::plugin) on the `impl` sets this
-    /// constant to the hooks that are implemented.
+    /// default, a plugin has all hooks except `resync`. [`#[plugin]`](macro@crate::plugin) on the
+    /// `impl` sets this constant to the hooks that are implemented.
     const HOOKS: Hooks = Hooks::ALL;
 
     /// The name of the plugin, which must be unique within a service. The default is the name of
@@ -158,6 +158,80 @@ pub trait Plugin: Send + Sync + 'static {
     ///
     /// The reason why the plugin is not ready.
     fn ready(&self, host: &Host) -> impl Future<Output = Result<(), String>> + Send {
+        let _ = host;
+        async { Ok(()) }
+    }
+
+    /// Flushes or reloads the service's state, because the service may have missed a call to all
+    /// nodes. The `impl` needs [`#[plugin]`](macro@crate::plugin), or [`Hooks::RESYNC`].
+    ///
+    /// **Guarantee:** write the source of truth, and then await [`all`](crate::Call::all) until its
+    /// result [is complete](crate::Replies::is_complete). From then on, no provider with this hook
+    /// that is in contact with the cluster answers a call from older state: it has run the method,
+    /// or runs this hook first.
+    ///
+    /// ```
+    /// use std::collections::HashMap;
+    /// use std::sync::{Arc, Mutex};
+    ///
+    /// use nebula::plugin::{Host, Plugin};
+    ///
+    /// struct Flush(Arc<Mutex<HashMap<String, bool>>>);
+    ///
+    /// #[nebula::plugin]
+    /// impl Plugin for Flush {
+    ///     async fn resync(&self, _: &Host) -> nebula::Result<()> {
+    ///         self.0.lock().unwrap().clear();
+    ///         Ok(())
+    ///     }
+    /// }
+    /// ```
+    ///
+    /// The hook runs before the first call; after the service was paused, drained, restarted or not
+    /// ready; after its node has stalled for 2 to 3 s; and after a partition. It runs only while all
+    /// [`ready`](Self::ready) hooks pass, and after the running calls have finished. Meanwhile, and
+    /// for 1 s before, the service is not ready, and local and remote calls fail over. Its future is
+    /// dropped if the service stops or must resynchronize again.
+    ///
+    /// A complete result needs no reply from a provider that is paused, drained or not ready. Nor
+    /// does it need one from 10 s after a provider was declared lost, or from 60 s if most members
+    /// were lost. A topology or a replica count still sets the minimum, and no quorum changes.
+    ///
+    /// # Limits
+    ///
+    /// - **A partitioned provider serves its old state** to callers on its side, including its own
+    ///   node, while the other side completes calls. It never resynchronizes if no node of that side
+    ///   returns. To refuse instead, declare a [topology](crate::Topology), so that no call is
+    ///   complete without it, or fail `ready` while [`Node::nodes`](crate::Node::nodes) lacks a
+    ///   majority of the expected nodes.
+    /// - After a partition, the smaller side resynchronizes. Both sides do, at the same time, if
+    ///   neither is twice as large, or if it has lasted for 50 s.
+    /// - Only calls of the service are covered, so read the state through a client. A stream that
+    ///   is open continues for the grace period, and [`Cache`](crate::plugins::Cache) keeps its
+    ///   replies. For other state, see [`NodeEvent::Rejoined`](crate::NodeEvent::Rejoined).
+    /// - Not covered are actors, providers that are leaves, rolling calls, and calls to all through
+    ///   a hub or a bridge. Providers need distinct names.
+    /// - A provider without the hook is missing while it is lost or withdrawn. For a caller up to
+    ///   0.1.4, so is every provider, and the guarantee needs a service without a replica count, and
+    ///   a caller that learns of a new provider within 1 s.
+    ///
+    /// # Timing assumptions
+    ///
+    /// - The monotonic clock runs during a stall. It may not while a machine is suspended.
+    /// - The two sides of a partition declare each other lost within 10 s of each other.
+    /// - A provider lists a node within 1 s of answering its ping, and within 10 s if they can
+    ///   communicate only through other members.
+    /// - A provider is in contact once it and the other providers list each other, which takes
+    ///   seconds after a repair. It closes earlier, when the first node that it has lost returns or
+    ///   calls, but a hidden or a new node may precede that.
+    ///
+    /// # Errors
+    ///
+    /// After an error, a panic or the [start timeout](crate::Service::start_limit), the hook is
+    /// retried with backoff, from 250 ms to 30 s. The failure is logged, `nebula doctor` reports it,
+    /// and calls to all nodes are incomplete meanwhile. A hook that blocks the node's only thread for
+    /// seconds is itself a stall, so move such work to `spawn_blocking`.
+    fn resync(&self, host: &Host) -> impl Future<Output = Result<()>> + Send {
         let _ = host;
         async { Ok(()) }
     }

@@ -4,6 +4,7 @@ mod churn;
 mod declarations;
 mod members;
 mod resizing;
+mod resync;
 mod seats;
 mod topologies;
 mod vacancies;

@@ -165,7 +165,7 @@ impl Report {
 pub(crate) struct Finding {
     /// An index into the operations of the scenario.
     operation: usize,
-    rule: Rule,
+    pub(crate) rule: Rule,
     summary: String,
     excerpt: String,
 }

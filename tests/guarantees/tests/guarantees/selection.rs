@@ -33,6 +33,7 @@ const CI_CELLS: &[(&str, Density)] = &[
     ("*/*/*_stalls,*_cancels,visitors,burst,hot_row,hung_method,*_reader,searches", EachOperation),
     // The roster matters most where no topology pins it.
     ("all,quorum,lookup/undeclared/drain,rollout,replacement", Every),
+    ("invalidation/undeclared/long_partition,replacement,pause,scale_up", Every),
     ("quorum/remote/second_topology", Every),
     // Records change their owners only if both are lost.
     ("record_dht/remote/majority_crash", Every),

@@ -189,8 +189,9 @@ fn runs(pattern: &str) -> Vec<Vec<Cell>> {
 
 /// Groups cells by condition and path, because the idle cluster is half the cost of a cell.
 fn share_clusters(mut cells: Vec<Cell>) -> Vec<Vec<Cell>> {
-    cells.sort_by_key(|cell| (cell.cluster(), cell.operation.name));
-    cells.chunk_by(|a, b| a.cluster() == b.cluster()).map(<[Cell]>::to_vec).collect()
+    let cluster = |cell: &Cell| (cell.cluster(), cell.operation.shares_cluster());
+    cells.sort_by_key(|cell| (cluster(cell), cell.operation.name));
+    cells.chunk_by(|a, b| cluster(a) == cluster(b)).map(<[Cell]>::to_vec).collect()
 }
 
 /// With `SHARD=3/100`, the fourth of a hundred parts. Each part is a random sample of all runs.

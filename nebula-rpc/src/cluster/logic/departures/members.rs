@@ -29,6 +29,8 @@ pub(crate) struct Membership {
     counts: BTreeMap<u64, u16>,
     /// The tag of its replica group. Not reported by nodes up to 0.1.3.
     group: Option<String>,
+    /// The services that resynchronize. Not reported by nodes up to 0.1.4.
+    resyncing: BTreeSet<u64>,
 }
 
 impl Membership {
@@ -38,6 +40,10 @@ impl Membership {
 
     pub(crate) fn with_declarations(self, counts: BTreeMap<u64, u16>, group: Option<&str>) -> Self {
         Self { counts, group: group.map(str::to_owned), ..self }
+    }
+
+    pub(crate) fn with_resyncing(self, resyncing: BTreeSet<u64>) -> Self {
+        Self { resyncing, ..self }
     }
 
     pub(super) fn merge(&mut self, other: Self) {
@@ -51,9 +57,11 @@ impl Membership {
         }
         self.incarnation = self.incarnation.max(other.incarnation);
         self.is_expired |= other.is_expired;
-        for (ours, theirs) in
-            [(&mut self.withdrawn, other.withdrawn), (&mut self.replaced, other.replaced)]
-        {
+        for (ours, theirs) in [
+            (&mut self.withdrawn, other.withdrawn),
+            (&mut self.replaced, other.replaced),
+            (&mut self.resyncing, other.resyncing),
+        ] {
             ours.extend(theirs);
             while ours.len() > MAX_SERVICES {
                 ours.pop_last();
@@ -62,7 +70,8 @@ impl Membership {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        let services = self.withdrawn.len() + self.replaced.len() + self.counts.len();
+        let services =
+            self.withdrawn.len() + self.replaced.len() + self.resyncing.len() + self.counts.len();
         services * size_of::<u64>() + self.group.as_ref().map_or(0, String::len)
     }
 
@@ -87,6 +96,10 @@ impl Departure {
 
     pub(crate) fn is_member(&self) -> bool {
         self.rosters().next().is_some()
+    }
+
+    pub(crate) fn resyncs(&self, service: u64) -> bool {
+        self.membership.resyncing.contains(&service)
     }
 
     /// The replica count that the node declared for this service or 0, and its group.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use macula::directory::standing::ResyncPhase;
+
 use crate::cluster::logic::departures::Departure;
 
 /// The state of a member of a roster. Of two nodes with one name, the earlier state applies.
@@ -52,12 +54,14 @@ pub(crate) struct KnownNode {
     pub(crate) replicas: u16,
     /// The tag that it declares as its replica group.
     pub(crate) group: Option<String>,
+    /// Set if its service resynchronizes. A lost node is idle.
+    pub(crate) resync: Option<ResyncPhase>,
 }
 
 impl KnownNode {
     /// A node that declares nothing.
     pub(crate) fn new(name: &str, tags: BTreeSet<String>, relation: Relation) -> Self {
-        Self { name: name.to_owned(), tags, relation, replicas: 0, group: None }
+        Self { name: name.to_owned(), tags, relation, replicas: 0, group: None, resync: None }
     }
 
     /// A departed node, if it is still a member of the service with this hash, or had another role.
@@ -66,7 +70,9 @@ impl KnownNode {
         if departure.rosters().any(|it| it == service) {
             let (replicas, group) = departure.declaration(service);
             let group = group.map(str::to_owned);
-            return Some(Self { replicas, group, ..node(Relation::Member(MemberState::Lost)) });
+            let resync = departure.resyncs(service).then_some(ResyncPhase::Idle);
+            let lost = node(Relation::Member(MemberState::Lost));
+            return Some(Self { replicas, group, resync, ..lost });
         }
         // The last record of a node that has left may list no services.
         let had_another_role =

@@ -6,6 +6,7 @@ mod conservation;
 mod coverage;
 mod events;
 mod exclusion;
+mod invalidation;
 mod isolation;
 mod multicast;
 mod permitted;
@@ -42,6 +43,8 @@ pub(crate) enum Rule {
     WritesAreReadBack,
     AllMeansAll,
     CompleteMeansAll,
+    NoStaleReads,
+    CompleteAgain,
     NoSilentLoss,
     MissedInPlace,
     EventOrder,
@@ -103,6 +106,8 @@ const RULES: &[(Rule, Check)] = &[
     (Rule::WritesAreReadBack, registers::writes_are_read_back),
     (Rule::AllMeansAll, multicast::all_means_all),
     (Rule::CompleteMeansAll, multicast::complete_means_all),
+    (Rule::NoStaleReads, invalidation::no_stale_reads),
+    (Rule::CompleteAgain, invalidation::complete_again),
     (Rule::NoSilentLoss, events::no_silent_loss),
     (Rule::MissedInPlace, events::missed_in_place),
     (Rule::EventOrder, events::event_order),

@@ -37,6 +37,8 @@ pub(crate) struct Contract {
     pub(crate) survivable_losses: usize,
     /// Whether "not found" covers only the providers that the caller can reach.
     pub(crate) ignores_lost_holders: bool,
+    /// Whether providers reload their state whenever they may have missed a request.
+    pub(crate) resynchronizes: bool,
     /// Whether messages are so long that the codec pools their buffers.
     pub(crate) has_long_messages: bool,
     /// The size of all requests together, if the logs of the path keep so much of them that it
@@ -64,6 +66,7 @@ impl Contract {
         cancels_losers: false,
         survivable_losses: usize::MAX,
         ignores_lost_holders: false,
+        resynchronizes: false,
         has_long_messages: false,
         logged_bytes: 0,
         min_providers: 1,

@@ -51,6 +51,10 @@ pub(crate) struct History {
     pub(crate) actors: Vec<Tenure>,
     /// In the order of acquisition.
     pub(crate) locks: Vec<Tenure>,
+    /// What caches have answered.
+    pub(crate) reads: Vec<Read>,
+    /// When a cache had loaded its state.
+    pub(crate) loads: Vec<(Time, ProviderId)>,
     pub(crate) writes: Vec<Write>,
     pub(crate) replicas: Vec<Replica>,
     /// What the successful requests to a replicated store wrote or read.
@@ -195,6 +199,20 @@ impl Request {
     pub(crate) fn success(&self) -> Option<&Outcome> {
         self.returned.as_ref().map(|(_, outcome)| outcome).filter(|it| it.error.is_none())
     }
+
+    /// When a multicast has returned a complete result.
+    pub(crate) fn completed(&self) -> Option<Time> {
+        self.returned.as_ref().filter(|(_, outcome)| outcome.is_complete).map(|(at, _)| *at)
+    }
+}
+
+/// A read that a cache has answered.
+#[derive(Clone, Debug)]
+pub(crate) struct Read {
+    pub(crate) provider: ProviderId,
+    pub(crate) started: Time,
+    /// The requests whose rows the cache did not have.
+    pub(crate) lacks: Vec<RequestId>,
 }
 
 /// The result of a request.

@@ -6,6 +6,7 @@ mod calls;
 mod dht;
 pub(crate) mod events;
 mod hot_actor;
+mod invalidation;
 mod jobs;
 pub(crate) mod keyed;
 mod leaders;
@@ -63,6 +64,7 @@ pub(crate) const OPERATIONS: &[Operation] = &[
     dht::AMONG_DHT,
     dht::RECORD_DHT,
     shared_state::SHARED,
+    invalidation::INVALIDATION,
 ];
 
 /// Only [scripts](crate::script) use these, because they are too long or too costly for every cell.
@@ -143,6 +145,12 @@ impl Operation {
             request,
             audit: |_| async {}.boxed(),
         }
+    }
+
+    /// A provider that resynchronizes starts later, and the reads of its cache probe every link. Both
+    /// would change the faults that other operations meet.
+    pub(crate) fn shares_cluster(&self) -> bool {
+        !self.contract.resynchronizes
     }
 
     const fn variant(name: &'static str, request: fn(Caller, Ticket) -> Task<Outcome>) -> Self {

@@ -38,6 +38,7 @@ pub(super) const IN_ADAPTERS: &[(&str, &str)] = &[
     ("BridgeBuilder::export BridgeBuilder::import", "bridged"),
     ("BridgeBuilder::export_events BridgeBuilder::import_events", "bridged"),
     ("NodeBuilder::bootstrap_timeout", "isolated_rollout_patient"),
+    ("Plugin::resync", "invalidation"),
     ("ServiceHandle::pause ServiceHandle::activate", "pause"),
     ("ServiceHandle::add_plugin", "plugin_add"),
     ("ServiceHandle::remove_plugin", "plugin_remove"),

@@ -119,6 +119,7 @@ impl Scenario {
         options::draw(&mut scenario.options, rng.random_range(0..=2), &cells, rng);
 
         let others = OPERATIONS.iter().filter(|it| it.name != cell.operation.name);
+        let others = others.filter(|it| it.shares_cluster() && cell.operation.shares_cluster());
         let others = Vec::from_iter(others.filter(|it| scenario.accepts(it)));
         scenario.operations.extend(others.sample(rng, 2));
         scenario.latency = ms(rng.random_range(1..=5));

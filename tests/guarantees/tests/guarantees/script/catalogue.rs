@@ -44,6 +44,9 @@ pub(crate) const TWINS: &[&str] = &[
     "event+group/bridged_twice,*_leaf/provider_stall_12s+hop_restart_each@8000",
     "quorum/undeclared/isolated_rollout*",
     "unary+long_upload+keyed+shared+event+feed+group/remote,bridged,*_leaf/ca_*",
+    // Caches miss calls while they are away.
+    "invalidation/undeclared/provider_stall_*,caller_stall_30s,partial_partition,restart_each,drain_one",
+    "invalidation/undeclared/provider_crash+calm@25000",
     // An operator does not wait.
     "unary+keyed+event+feed+group/bridged_twice,*_leaf/long_links@before+hop_restart_hastily",
     "feed/from_leaf/hop_2_250ms_away@before+link_stall_30s+restart_each+hop_restart_hastily@20000",
@@ -124,8 +127,10 @@ pub(crate) const THREADS: &[&str] = &[
 ];
 
 /// The same, but CI omits them, because a busy machine may prolong the freeze.
-pub(crate) const NIGHTLY_THREADS: &[&str] =
-    &["unary+idempotent+stream+quorum+keyed+lock+event+group/remote/provider_freezes"];
+pub(crate) const NIGHTLY_THREADS: &[&str] = &[
+    "unary+idempotent+stream+quorum+keyed+lock+event+group/remote/provider_freezes",
+    "invalidation/undeclared/provider_freezes",
+];
 
 #[test]
 fn ci_runs_each_option() {

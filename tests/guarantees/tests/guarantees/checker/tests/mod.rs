@@ -4,6 +4,7 @@ mod availability;
 mod conservation;
 mod events;
 mod exclusion;
+mod invalidation;
 mod results;
 mod state;
 mod twins;

@@ -1,0 +1,96 @@
+//! The roster of a call to all providers of a service that
+//! [resynchronizes](crate::service::instance::resync), and the lists by which its targets check it.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use macula::directory::standing::ResyncPhase;
+use nebula_util::fnv::{FNV_OFFSET, fnv1a};
+
+use super::{Census, KnownNode, MemberState, Relation};
+
+/// The hexadecimal digits of one name in a list.
+const NAME_DIGITS: usize = 8;
+
+/// A set of providers, by the hashes of their names.
+#[derive(Debug, Default)]
+pub(crate) struct ProviderList {
+    hashes: BTreeSet<u32>,
+    pub(crate) digest: String,
+}
+
+impl ProviderList {
+    pub(crate) fn new<'a>(names: impl Iterator<Item = &'a str>) -> Self {
+        let hashes = BTreeSet::from_iter(names.map(hash_name));
+        let digest = hashes.iter().fold(FNV_OFFSET, |sum, hash| fnv1a(sum, &hash.to_be_bytes()));
+        Self { hashes, digest: format!("{digest:x}") }
+    }
+
+    pub(crate) fn encode(&self) -> String {
+        self.hashes.iter().map(|hash| format!("{hash:0NAME_DIGITS$x}")).collect()
+    }
+}
+
+fn hash_name(name: &str) -> u32 {
+    let hash = fnv1a(FNV_OFFSET, name.as_bytes());
+    (hash ^ hash >> 32) as u32
+}
+
+/// What changes for a call to all providers if some of them resynchronize.
+#[derive(Debug)]
+pub(crate) struct Witnessed {
+    /// The providers that load or serve, whether the call selects them or not.
+    pub(crate) active: ProviderList,
+    /// The missing members that will resynchronize before they serve again.
+    excused: Vec<String>,
+    /// The other missing members.
+    pub(crate) missing: Arc<[String]>,
+}
+
+impl Witnessed {
+    /// Returns `None` unless one of the call's providers can be a witness.
+    pub(super) fn new(census: &Census<'_>, missing: &BTreeSet<&str>) -> Option<Self> {
+        let is_active = |node: &&KnownNode| {
+            matches!(node.relation, Relation::Member(state) if state != MemberState::Lost)
+                && node.resync.is_some_and(ResyncPhase::is_active)
+        };
+        let active = census.input.known.iter().filter(is_active);
+        let active = BTreeSet::from_iter(active.map(|node| &*node.name));
+        census.input.providers.iter().find(|node| active.contains(&*node.name))?;
+
+        // No observation overrides a topology, a name in the selector or a replica count.
+        let is_excused = |name: &&str| {
+            census.by_name.get(name).is_some_and(|node| node.resync.is_some())
+                && !active.contains(name)
+                && !census.declared.contains(name)
+                && !census.counts.get(&census.group_of(name)).is_some_and(|count| *count > 0)
+        };
+        let (excused, missing): (Vec<_>, Vec<_>) = missing.iter().copied().partition(is_excused);
+        Some(Self {
+            active: ProviderList::new(active.into_iter()),
+            excused: excused.into_iter().map(str::to_owned).collect(),
+            missing: missing.into_iter().map(str::to_owned).collect(),
+        })
+    }
+
+    /// Returns the providers in these [encoded](ProviderList::encode) lists that the call has
+    /// overlooked, with the names that are known. A list that is empty or malformed counts as one.
+    pub(crate) fn overlooked<'a>(
+        &self,
+        lists: impl Iterator<Item = &'a str>,
+    ) -> impl Iterator<Item = Option<&String>> {
+        let mut unknown = BTreeSet::new();
+        for list in lists {
+            for start in (0..list.len().max(1)).step_by(NAME_DIGITS) {
+                let digits = list.get(start..start + NAME_DIGITS);
+                let hash = digits.and_then(|digits| u32::from_str_radix(digits, 16).ok());
+                if hash.is_none_or(|hash| !self.active.hashes.contains(&hash)) {
+                    unknown.insert(hash);
+                }
+            }
+        }
+        unknown.into_iter().map(|hash| self.excused.iter().find(|it| Some(hash_name(it)) == hash))
+    }
+}

@@ -1,0 +1,182 @@
+//! The gate of a service that [resynchronizes](super::instance::resync): it rejects calls while the
+//! service may have missed one, and acts as the witness of calls to all providers.
+
+use std::iter::once;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use macula::Mesh;
+use macula::directory::View;
+use macula::directory::standing::{ResyncPhase, service_hash};
+use macula::identity::NodeId;
+use macula::rpc::MAX_HEADER_VALUE_BYTES;
+use macula::sync::Mutex;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::plugin::{Hooks, Inbound, Plugin, Refusal};
+use crate::cluster::logic::contact::{Contact, Doubt, STALL_LIMIT};
+use crate::cluster::logic::roster::ProviderList;
+use crate::wire_keys::PROVIDERS_HEADER;
+
+/// How far a service is from serving.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(super) struct Progress {
+    /// Whether nothing but a resynchronization keeps the service from serving.
+    pub(super) is_wanted: bool,
+    /// Increases whenever the state may have become outdated.
+    pub(super) epoch: u64,
+    /// Whether the hooks have succeeded in this epoch.
+    pub(super) is_fresh: bool,
+    /// Why they have not, if an attempt has failed.
+    pub(super) failure: Option<String>,
+}
+
+impl Progress {
+    pub(super) fn phase(&self) -> ResyncPhase {
+        match (self.is_wanted, self.is_fresh) {
+            (false, _) => ResyncPhase::Idle,
+            (true, false) => ResyncPhase::Loading,
+            (true, true) => ResyncPhase::Serving,
+        }
+    }
+
+    pub(super) fn invalidate(&mut self) {
+        self.epoch += 1;
+        self.is_fresh = false;
+    }
+}
+
+/// Lets calls in without a lock, for as long as nothing has changed.
+struct Pass {
+    view: Arc<View>,
+    expires_at: Instant,
+    providers: ProviderList,
+}
+
+pub(super) struct Freshness {
+    mesh: Mesh,
+    service: Arc<str>,
+    /// Also held while `progress` and `pass` change, so that they agree.
+    contact: Mutex<Contact>,
+    progress: watch::Sender<Progress>,
+    pass: ArcSwapOption<Pass>,
+}
+
+impl Freshness {
+    pub(super) fn new(mesh: Mesh, service: Arc<str>) -> Self {
+        let hash = Some(service_hash(&service));
+        let contact = Mutex::new(Contact::new(mesh.id(), hash, STALL_LIMIT, Instant::now()));
+        Self { mesh, service, contact, progress: Default::default(), pass: Default::default() }
+    }
+
+    pub(super) fn watch(&self) -> watch::Receiver<Progress> {
+        self.progress.subscribe()
+    }
+
+    pub(super) fn progress(&self) -> Progress {
+        self.progress.borrow().clone()
+    }
+
+    /// Applies a change, after the doubts that the current view and the clock raise.
+    pub(super) fn update(&self, change: impl FnOnce(&mut Progress)) {
+        self.update_for(None, change);
+    }
+
+    fn update_for(&self, caller: Option<NodeId>, change: impl FnOnce(&mut Progress)) {
+        let mut contact = self.contact.lock();
+        let (view, now) = (self.mesh.view(), Instant::now());
+        let before = self.progress();
+        let mut progress = before.clone();
+
+        let doubt = observe(&mut contact, &self.mesh, &view, now)
+            .or_else(|| contact.observe_caller(&caller?, now));
+        if let Some(cause) = doubt {
+            progress.invalidate();
+            // A hook that blocks the thread would otherwise restart itself unnoticed.
+            if cause == Doubt::Stalled && before.phase() == ResyncPhase::Loading {
+                progress.failure = Some("cannot resynchronize: the node stalled meanwhile".into());
+            }
+            if before.is_fresh || cause == Doubt::Stalled {
+                tracing::warn!(
+                    target: "nebula::service::resync",
+                    service = %self.service,
+                    ?cause,
+                    "service may have missed a call to all nodes; resynchronizing"
+                );
+            }
+        }
+        change(&mut progress);
+
+        // Callers omit a node that shuts down, although its admitted work may still call it.
+        progress.is_wanted &= !self.mesh.is_draining();
+        if progress.is_wanted != before.is_wanted {
+            progress.invalidate();
+            progress.failure = None;
+        }
+
+        let pass = (progress.phase() == ResyncPhase::Serving).then(|| {
+            let names = contact.lease_holders(now).chain(once(self.mesh.name()));
+            Pass { view, expires_at: now + STALL_LIMIT, providers: ProviderList::new(names) }
+        });
+        self.pass.store(pass.map(Arc::new));
+        if progress != before {
+            self.progress.send_replace(progress);
+        }
+    }
+
+    /// Sends this node's record to all members. Returns whether each possible witness has it.
+    pub(super) async fn reach_witnesses(&self, timeout: Duration) -> bool {
+        let unresponsive = self.mesh.refresh(timeout).await;
+        self.update(|_| ());
+        let mut contact = self.contact.lock();
+        contact.announce(Instant::now());
+        !unresponsive.iter().any(|node| contact.may_be_witness(node))
+    }
+}
+
+/// Shows the current view to a [`Contact`].
+pub(crate) fn observe(
+    contact: &mut Contact,
+    mesh: &Mesh,
+    view: &View,
+    now: Instant,
+) -> Option<Doubt> {
+    let has_left = |id: &NodeId| mesh.record(id).is_some_and(|record| record.announces_shutdown());
+    contact.observe(view, has_left, now)
+}
+
+/// The outermost link of the chain. Only services with the hook have it, so others pay nothing.
+impl Plugin for Freshness {
+    const HOOKS: Hooks = Hooks::BEFORE;
+
+    fn before(&self, call: &mut Inbound<'_>) -> Result<(), Refusal> {
+        // After a stall or a partition, a call may be handled before any timer or watcher runs.
+        let caller = call.cx.caller().map(|caller| caller.id);
+        let is_valid = |pass: &Arc<Pass>| {
+            Instant::now() <= pass.expires_at
+                && self.mesh.with_view(|view| Arc::ptr_eq(view, &pass.view))
+                && caller.is_none_or(|caller| pass.view.node(&caller).is_some())
+        };
+        let mut pass = self.pass.load();
+        if pass.as_ref().is_some_and(|pass| !is_valid(pass)) {
+            self.update_for(caller, |_| ());
+            pass = self.pass.load();
+        }
+        let Some(pass) = &*pass else { return Err(Refusal::Unavailable("resynchronizing".into())) };
+
+        let Some(digest) = call.cx.unrecorded_headers().get(PROVIDERS_HEADER) else {
+            return Ok(());
+        };
+        if digest != pass.providers.digest {
+            // The empty list stands for one that is too long for a header.
+            let list =
+                Some(pass.providers.encode()).filter(|it| it.len() <= MAX_HEADER_VALUE_BYTES);
+            let sent = call.cx.reply_header(PROVIDERS_HEADER, list.unwrap_or_default());
+            sent.map_err(|error| Refusal::Unavailable(error.to_string()))?;
+        }
+        call.cx.remove_header(PROVIDERS_HEADER);
+        Ok(())
+    }
+}

@@ -1,0 +1,410 @@
+//! Caches with the hook `resync`: each way in which one can be absent from a complete result.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+use macula::IncidentKind;
+use nebula::plugin::{Host, Plugin};
+use nebula::prelude::*;
+use nebula::testing::{Cluster, TestNode};
+use nebula::{BehaviorVersion, NodeEvent, Service, ServiceHandle};
+use tokio::time::{Instant, advance, sleep, timeout};
+
+const SECOND: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const LOAD_TIME: Duration = Duration::from_millis(100);
+
+#[service(global)]
+trait Flags {
+    #[api(idempotent)]
+    async fn get(&self) -> u64;
+    #[api(idempotent)]
+    async fn set(&self, version: u64);
+    /// Queries the database, and stores the result much later.
+    #[api(timeout = "30s")]
+    async fn fill(&self);
+}
+
+#[derive(Default)]
+struct Cache {
+    database: Arc<AtomicU64>,
+    version: AtomicU64,
+    loads: AtomicU64,
+    fails: AtomicBool,
+    hangs: AtomicBool,
+}
+
+impl Flags for Cache {
+    async fn get(&self) -> u64 {
+        self.version.load(SeqCst)
+    }
+
+    async fn set(&self, version: u64) {
+        self.version.fetch_max(version, SeqCst);
+    }
+
+    async fn fill(&self) {
+        let version = self.database.load(SeqCst);
+        sleep(8 * SECOND).await;
+        self.version.store(version, SeqCst);
+    }
+}
+
+struct Reload(Arc<Cache>);
+
+#[nebula::plugin]
+impl Plugin for Reload {
+    async fn resync(&self, _: &Host) -> nebula::Result<()> {
+        self.0.loads.fetch_add(1, SeqCst);
+        let version = self.0.database.load(SeqCst);
+        sleep(if self.0.hangs.load(SeqCst) { 3600 * SECOND } else { LOAD_TIME }).await;
+        if self.0.fails.load(SeqCst) {
+            return Err(nebula::Error::msg("the database is down"));
+        }
+        self.0.version.store(version, SeqCst);
+        Ok(())
+    }
+}
+
+struct Pod {
+    node: TestNode,
+    cache: Arc<Cache>,
+    service: ServiceHandle,
+}
+
+impl Pod {
+    fn loads(&self) -> u64 {
+        self.cache.loads.load(SeqCst)
+    }
+}
+
+struct Plane {
+    cluster: Cluster,
+    database: Arc<AtomicU64>,
+    web: TestNode,
+    pods: Vec<Pod>,
+}
+
+impl Plane {
+    async fn start(pods: usize) -> Self {
+        let mut cluster = Cluster::new(1);
+        let web = cluster.node("web").start().await;
+        let mut plane = Self { cluster, database: Arc::default(), web, pods: Vec::new() };
+        for _ in 0..pods {
+            plane.add_pod().await;
+        }
+        plane.cluster.settle().await;
+        plane
+    }
+
+    async fn add_pod(&mut self) {
+        let node = self.cluster.node(format!("pod-{}", self.pods.len())).start().await;
+        self.serve_on(node).await;
+    }
+
+    async fn serve_on(&mut self, node: TestNode) {
+        let cache = Arc::new(Cache { database: self.database.clone(), ..Cache::default() });
+        let service = Service::new(cache.clone()).plugin(Reload(cache.clone()));
+        let service = node.serve(service.start_limit(10 * SECOND)).await.unwrap();
+        assert!(service.accepts_calls(), "`serve` waits for the first load");
+        self.pods.push(Pod { node, cache, service });
+    }
+
+    fn loads(&self) -> Vec<u64> {
+        self.pods.iter().map(Pod::loads).collect()
+    }
+
+    fn isolate(&self, side: &[&TestNode]) {
+        let all = self.pods.iter().map(|pod| &pod.node).chain([&self.web]);
+        let others = Vec::from_iter(all.filter(|node| side.iter().all(|it| it.id() != node.id())));
+        self.cluster.partition(side, &others);
+    }
+
+    /// Writes the next version, and returns it once a call to all is complete.
+    async fn write_from(&self, caller: &Node, within: Duration) -> Option<u64> {
+        let version = self.database.fetch_add(1, SeqCst) + 1;
+        let flags = FlagsClient::new(caller);
+        let complete = async {
+            while !flags.set(version).timeout(SECOND).all().await.is_ok_and(|it| it.is_complete()) {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        timeout(within, complete).await.ok().map(|()| version)
+    }
+
+    async fn write(&self, within: Duration) -> u64 {
+        self.write_from(&self.web, within).await.expect("the call never became complete")
+    }
+}
+
+/// The first answer of a pod to this reader.
+async fn read(reader: &Node, pod: &Pod) -> u64 {
+    let flags = FlagsClient::new(reader);
+    let answer = async {
+        loop {
+            match flags.get().to(pod.node.id()).await {
+                Ok(version) => return version,
+                Err(_) => sleep(Duration::from_millis(5)).await,
+            }
+        }
+    };
+    timeout(60 * SECOND, answer).await.expect("the pod never served again")
+}
+
+#[tokio::test(start_paused = true)]
+async fn scaling_and_crashes_need_no_operator_and_reload_no_other_cache() {
+    let mut plane = Plane::start(4).await;
+    plane.write(SECOND).await;
+
+    plane.cluster.shutdown(&plane.pods[0].node).await.unwrap();
+    plane.write(SECOND).await;
+    plane.cluster.kill(&plane.pods[1].node);
+    plane.add_pod().await;
+    let version = plane.write(20 * SECOND).await;
+
+    assert_eq!(read(&plane.web, &plane.pods[4]).await, version);
+    assert_eq!(plane.loads(), [1; 5]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_provider_counts_during_its_lease_and_always_for_a_majority() {
+    let mut plane = Plane::start(3).await;
+    plane.cluster.kill(&plane.pods[0].node);
+    sleep(9 * SECOND).await;
+    let replies = FlagsClient::new(&plane.web).get().all().await.unwrap();
+    assert_eq!((replies.missing(), replies.total()), (&["pod-0".to_owned()][..], 3));
+
+    plane.write(15 * SECOND).await;
+    let cli = plane.cluster.node("cli").with(|node| node.hidden(true)).start().await;
+    assert!(plane.write_from(&cli, 2 * SECOND).await.is_some());
+    assert_eq!(FlagsClient::new(&plane.web).get().missing_nodes().await, ["pod-0"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn flapping_provider_reloads_alone_before_it_serves() {
+    let plane = Plane::start(3).await;
+    for round in 0..4 {
+        let pod = &plane.pods[0];
+        if round % 2 == 0 {
+            plane.isolate(&[&pod.node]);
+        } else {
+            plane.cluster.pause(&pod.node);
+        }
+        let version = plane.write(20 * SECOND).await;
+        plane.cluster.repair();
+        assert_eq!(read(&plane.web, pod).await, version);
+        plane.write(30 * SECOND).await;
+        sleep(20 * SECOND).await;
+    }
+    let loads = plane.loads();
+    assert!(loads[0] <= 9 && loads[1..] == [1, 1], "{loads:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn partitioned_minority_completes_late_and_the_majority_then_reloads() {
+    let plane = Plane::start(3).await;
+    let minority = &plane.pods[0].node;
+    plane.isolate(&[minority]);
+    assert_eq!(plane.write_from(minority, 60 * SECOND).await, None);
+    let version = plane.write_from(minority, 15 * SECOND).await.unwrap();
+
+    plane.cluster.heal();
+    assert_eq!(read(minority, &plane.pods[1]).await, version);
+    assert_eq!(read(minority, &plane.pods[2]).await, version);
+}
+
+#[tokio::test(start_paused = true)]
+async fn provider_that_only_the_caller_cannot_reach_keeps_the_call_incomplete() {
+    let plane = Plane::start(3).await;
+    plane.cluster.partition(&[&plane.web], &[&plane.pods[0].node]);
+    assert_eq!(plane.write_from(&plane.web, 90 * SECOND).await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn witness_reports_a_provider_that_the_caller_has_not_heard_of() {
+    let mut plane = Plane::start(1).await;
+    let node = plane.cluster.node("pod-1").start().await;
+    plane.cluster.settle().await;
+    plane.write(SECOND).await;
+    plane.isolate(&[&plane.web]);
+    plane.cluster.partition(&[&plane.web], &[&node]);
+    plane.serve_on(node).await;
+
+    // The targets are fixed before the caller hears anything.
+    plane.cluster.heal();
+    let replies = FlagsClient::new(&plane.web).set(1).all().await.unwrap();
+    assert_eq!((replies.len(), replies.all_ok(), replies.total()), (1, true, 2));
+    assert!(!replies.is_complete());
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_provider_rejects_a_call_that_precedes_its_timers() {
+    let plane = Plane::start(1).await;
+    let pod = &plane.pods[0];
+    let mut events = pod.node.events();
+    plane.database.store(7, SeqCst);
+
+    // The first poll moves the clock, and no other task runs before the call.
+    let mut stall = Box::pin(advance(4 * SECOND));
+    assert!(futures_util::poll!(&mut stall).is_pending());
+    assert_eq!(read(&pod.node, pod).await, 7);
+    let event = timeout(SECOND, events.next()).await;
+    assert!(matches!(event, Ok(Some(NodeEvent::Rejoined))), "{event:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_node_that_may_have_missed_calls_gets_the_event() {
+    for (version, expected) in [(BehaviorVersion::V0_1_4, false), (BehaviorVersion::V0_1_5, true)] {
+        let mut cluster = Cluster::new(1);
+        cluster.behavior_version(version);
+        let mut nodes = Vec::new();
+        for name in ["a", "b", "c"] {
+            nodes.push(cluster.node(name).start().await);
+        }
+        cluster.settle().await;
+        let events = Vec::from_iter(nodes.iter().map(|node| node.events()));
+        cluster.partition(&[&nodes[0]], &[&nodes[1], &nodes[2]]);
+        sleep(20 * SECOND).await;
+        cluster.heal();
+        cluster.settle().await;
+
+        let mut rejoined = Vec::new();
+        for mut events in events {
+            let next_rejoin =
+                async { while !matches!(events.next().await, Some(NodeEvent::Rejoined)) {} };
+            rejoined.push(timeout(SECOND, next_rejoin).await.is_ok());
+        }
+        assert_eq!(rejoined, [expected, false, false]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn withdrawn_provider_is_not_missing_and_reloads_when_it_resumes() {
+    let plane = Plane::start(2).await;
+    let pod = &plane.pods[0];
+    for way in ["pause", "drain", "deactivate"] {
+        match way {
+            "pause" => pod.service.pause(way).await.unwrap(),
+            "drain" => pod.service.drain(SECOND).await.unwrap(),
+            _ => pod.service.deactivate(way).await.unwrap(),
+        }
+        let version = plane.write(SECOND).await;
+        pod.service.activate(way).await.unwrap();
+        assert_eq!(read(&pod.node, pod).await, version, "{way}");
+    }
+    assert_eq!(plane.loads(), [4, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn load_neither_overwrites_a_call_nor_is_overwritten_by_an_earlier_one() {
+    let plane = Plane::start(2).await;
+    let pod = &plane.pods[0];
+    let flags = FlagsClient::new(&plane.web);
+    let miss_a_write_and_race_the_load = async {
+        sleep(POLL_INTERVAL).await;
+        pod.service.pause("test").await.unwrap();
+        plane.write(SECOND).await;
+        pod.service.activate("test").await.unwrap();
+        while pod.loads() == 1 {
+            sleep(LOAD_TIME / 10).await;
+        }
+        plane.write(SECOND).await
+    };
+    let (filled, version) = tokio::join!(
+        async { flags.fill().to(pod.node.id()).await },
+        miss_a_write_and_race_the_load
+    );
+    filled.unwrap();
+    assert_eq!(read(&plane.web, pod).await, version);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_or_hanging_hook_is_reported_and_retried_with_backoff() {
+    let plane = Plane::start(2).await;
+    let pod = &plane.pods[0];
+    for (fault, reason) in [(&pod.cache.fails, "database is down"), (&pod.cache.hangs, "timed out")]
+    {
+        let loads = pod.loads();
+        fault.store(true, SeqCst);
+        pod.service.restart_plugin("Reload").await.unwrap();
+        assert_eq!(plane.write_from(&plane.web, 30 * SECOND).await, None);
+
+        assert!((3..10).contains(&(pod.loads() - loads)), "{}", pod.loads());
+        assert!(FlagsClient::new(&pod.node).get().to(pod.node.id()).await.is_err());
+        assert!(pod.service.readiness().await[0].reason.contains(reason));
+        let mut incidents = pod.node.mesh().incidents().into_iter();
+        assert!(
+            incidents
+                .any(|it| it.kind == IncidentKind::ServiceFailed && it.detail.contains(reason))
+        );
+
+        fault.store(false, SeqCst);
+        let version = plane.write(40 * SECOND).await;
+        assert_eq!(read(&plane.web, pod).await, version);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hanging_hook_does_not_delay_a_shutdown() {
+    let plane = Plane::start(1).await;
+    let pod = &plane.pods[0];
+    pod.cache.hangs.store(true, SeqCst);
+    pod.service.restart_plugin("Reload").await.unwrap();
+    sleep(2 * SECOND).await;
+    assert_eq!(pod.loads(), 2);
+
+    let began = Instant::now();
+    plane.cluster.shutdown(&pod.node).await.unwrap();
+    assert!(began.elapsed() < 2 * SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopping_provider_does_not_answer_its_own_admitted_work() {
+    #[service(global)]
+    trait Front {
+        #[api]
+        async fn slow_read(&self) -> u64;
+    }
+
+    impl Front for FlagsClient {
+        async fn slow_read(&self) -> u64 {
+            sleep(2 * SECOND).await;
+            self.get().await.unwrap()
+        }
+    }
+
+    let plane = Plane::start(2).await;
+    let node = &plane.pods[0].node;
+    node.serve(Service::new::<FrontClient>(FlagsClient::new(node))).await.unwrap();
+    plane.cluster.settle().await;
+    let stop = async {
+        sleep(POLL_INTERVAL).await;
+        plane.cluster.shutdown(node).await.unwrap();
+    };
+    let write = async {
+        sleep(SECOND / 2).await;
+        plane.write(SECOND).await
+    };
+    let front = FrontClient::new(&plane.web);
+    let (seen, (), version) = tokio::join!(async { front.slow_read().await }, stop, write);
+    assert_eq!(seen.unwrap(), version);
+}
+
+#[tokio::test(start_paused = true)]
+async fn provider_without_the_hook_is_still_missing() {
+    let plane = Plane::start(3).await;
+    plane.pods[0].service.remove_plugin("Reload").await.unwrap();
+    plane.write(SECOND).await;
+    plane.cluster.kill(&plane.pods[0].node);
+    assert_eq!(plane.write_from(&plane.web, 90 * SECOND).await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_outlast_a_reload_of_all_providers() {
+    let plane = Plane::start(3).await;
+    advance(4 * SECOND).await;
+    FlagsClient::new(&plane.web).get().await.unwrap();
+    assert!(plane.loads().contains(&2));
+}

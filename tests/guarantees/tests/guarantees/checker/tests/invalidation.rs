@@ -1,0 +1,27 @@
+use super::*;
+
+/// Each request is complete, and a cache is read after the last one.
+fn invalidations() -> History {
+    let contract = Contract { targets: Targets::All, resynchronizes: true, ..CALL };
+    let mut history = served_by(&[0, 1, 2, 3, 4], contract);
+    (0..history.requests.len()).for_each(|id| history.outcome(id).is_complete = true);
+    history.reads.push(Read { provider: 0, started: Duration::from_secs(30), lacks: Vec::new() });
+    history
+}
+
+#[test]
+fn read_may_lack_a_row_only_until_its_result_is_complete() {
+    let mut history = invalidations();
+    history.reads.push(Read { provider: 1, started: WORK, lacks: vec![0] });
+    assert_rejects(Rule::NoStaleReads, &history, |it| it.reads[1].started = 3 * WORK);
+    assert_rejects(Rule::NoStaleReads, &history, |it| it.reads.clear());
+}
+
+#[test]
+fn result_may_be_incomplete_only_during_the_lease_of_a_lost_provider() {
+    let mut history = invalidations().under(FaultKind::Crash);
+    history.setting.omits_offline_providers = true;
+    history.faults[0].detected = Duration::from_secs(5);
+    history.outcome(160).is_complete = false;
+    assert_rejects(Rule::CompleteAgain, &history, |it| it.outcome(180).is_complete = false);
+}
