@@ -27,7 +27,7 @@ use macula::text::Safe;
 /// | a [behaviour option](crate::NodeBuilder#behaviour-options) | one behaviour of one node |
 ///
 /// Nodes with different versions work in one cluster. [Upgrading](crate::guide::upgrading#behaviour-versions)
-/// lists what each version changes.
+/// links to what each version changes.
 ///
 /// ```
 /// use nebula::{BehaviorVersion, Node};

@@ -1,4 +1,4 @@
-//! The ways in which a run may be worse than its simpler twin. The manual prints this table.
+//! The ways in which a run may be worse than its simpler twin. The README prints this table.
 
 use super::Rule::{self, GracefulIsInvisible, OptionGivesMore, PathIsTransparent};
 use super::timeline::{end, overcome};
@@ -18,7 +18,7 @@ pub(super) struct Row {
     /// `None` if the row applies to every comparison.
     rule: Option<Rule>,
     differences: &'static [Difference],
-    /// For the manual. It must say what `applies` checks.
+    /// For the README. It must say what `applies` checks.
     condition: &'static str,
     applies: fn(&Case<'_>) -> bool,
 }
@@ -155,7 +155,7 @@ fn overlaps(history: &History, fault: &Fault, request: &Request) -> bool {
     fault.at <= end(history, request) && request.started < overcome(history, fault)
 }
 
-/// The table in `docs/guarantees.md`.
+/// The table in the suite's README. `docs/guarantees.md` restates it for users.
 fn markdown() -> String {
     let mut table = "| with | a request may | only if |\n|---|---|---|\n".to_owned();
     for Row { rule, differences, condition, .. } in PERMITTED {
@@ -181,7 +181,7 @@ fn markdown() -> String {
 
 #[test]
 fn manual_has_this_table() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guarantees.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/README.md");
     let page = std::fs::read_to_string(path).unwrap().replace("\r\n", "\n");
     let table = markdown();
     let start = page.find(table.lines().next().unwrap()).expect("the page has the table's header");
