@@ -163,6 +163,8 @@ named_enum! {
     HistoryNotReplicated = "history_not_replicated",
     /// This node's initial sync of shared state has taken over 10 s. The detail is the cause.
     SyncOverdue = "sync_overdue",
+    /// This node has lost events of this queue group, such as `Sold@mail`. The detail is the cause.
+    EventsLost = "events_lost",
 }
 
 impl IncidentKind {

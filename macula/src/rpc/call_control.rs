@@ -261,7 +261,8 @@ impl CallControl {
     }
 
     /// Cancels a call whose caller still waits, and so needs a reply.
-    pub(super) fn abort(&self) {
+    #[doc(hidden)]
+    pub fn abort(&self) {
         self.0.is_aborted.store(true, Ordering::Release);
         self.cancel();
     }

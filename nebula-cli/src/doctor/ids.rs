@@ -201,6 +201,7 @@ finding_ids! {
     "work" {
         WorkStopped = "work-stopped": "Calls, jobs, events or requests have stopped succeeding",
         WorkFailing = "work-failing": "Jobs, events or requests keep failing",
+        EventsLost = "events-lost": "A queue group has lost events",
         WorkStuck = "work-stuck": "Jobs, events or requests run far longer than usual",
         WorkBehind = "work-behind": "A backlog is old and not shrinking",
         WorkSlower = "work-slower": "Work is much slower than before",
@@ -300,7 +301,7 @@ mod tests {
             hub-missing hub-full hub-nearly-full single-hub no-spare-hub leaf-rejected \
             history-not-replicated \
             duplicate-leaf-name work-stopped work-failing work-stuck work-behind work-slower \
-            work-quiet work-surge error-surge lock-contended \
+            events-lost work-quiet work-surge error-surge lock-contended \
             jobs-without-runner jobs-migrating policy-differs policy-unsupported policy-audit-only \
             policy-not-in-cli policy-denied policy-would-deny \
             too-many-replicas replica-counts-differ colocated-majority no-majority \

@@ -91,6 +91,7 @@ fn warning_is_a_problem_while_ongoing_and_then_expires() {
         ("abandoned_writer_ids", (60, 20), None),
         ("sync_overdue", (60, 1), Some("! storage: …has not synced…`synced()` fails")),
         ("sync_overdue", (60, 20), None),
+        ("events_lost", (200, 200), Some("! work: a lost events of X: why…not sent again")),
         ("dropped_field", (80_000, 80_000), Some("! contracts: `X` may have lost data…alias")),
         ("storage", (1, 1), Some("✗ storage")),
         ("denied", (1, 1), Some("! policy: denied by a: X: why")),

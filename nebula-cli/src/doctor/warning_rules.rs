@@ -103,6 +103,13 @@ pub(super) fn rule(kind: IncidentKind) -> Option<WarningRule> {
             RETENTION_SECONDS,
             "free disk space or repair the disk",
         ),
+        IncidentKind::EventsLost => (
+            FindingId::EventsLost,
+            None,
+            RETENTION_SECONDS,
+            "check the group's workers with `nebula events`, and their logs. If several crashed in \
+             a row, an event may crash its handler. Lost events are not sent again",
+        ),
         IncidentKind::SyncOverdue => (
             FindingId::SyncOverdue,
             None,

@@ -281,6 +281,7 @@ impl IncidentRow {
                 format!("{nodes} cannot reload {its} {subject}: {detail}")
             }
             IncidentKind::Storage => format!("{nodes} cannot write {subject}: {detail}"),
+            IncidentKind::EventsLost => format!("{nodes} lost events of {subject}: {detail}"),
             IncidentKind::SyncOverdue => format!("{nodes} {has} not synced {subject}: {detail}"),
             IncidentKind::AbandonedWriterIds => {
                 format!("crashed nodes have left {detail} writer ids in {subject}")

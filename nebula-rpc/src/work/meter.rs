@@ -87,7 +87,7 @@ impl WorkMeter {
         self.name.0
     }
 
-    pub(super) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.name.1
     }
 

@@ -10,6 +10,7 @@ mod groups;
 mod keep_last;
 mod key_types;
 mod keys;
+mod outcomes;
 mod restarts;
 mod shutdown;
 mod types;

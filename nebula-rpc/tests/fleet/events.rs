@@ -3,6 +3,7 @@
 mod backlog;
 mod clones;
 mod history;
+mod outcomes;
 mod receivers;
 mod schedules;
 

@@ -1,5 +1,7 @@
 //! The services through which nodes exchange events. They are ordinary nebula services.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use macula_macros::{api, service};
 use serde::{Deserialize, Serialize};
@@ -8,7 +10,6 @@ use super::retained::logic::claims::Claim;
 use super::wire::batch::BatchHeader;
 use super::wire::event_set::EventSet;
 use super::wire::interest::{FilterUpdate, Interest};
-use crate::client::error::CallError;
 use crate::context::Context;
 
 /// Receives events. Served by each node with subscribers, under the event name.
@@ -138,7 +139,5 @@ pub(crate) enum HandleReply {
 /// 0.1.0-beta worker replies with a decode error as soon as it has a free slot.
 pub(crate) const CAPACITY_PROBE: &[u8] = &[0xff];
 
-/// Whether the error is permanent, so that retrying the same message would fail again.
-pub(crate) fn is_permanent_error(error: &CallError) -> bool {
-    matches!(error, CallError::TooLarge { .. } | CallError::Protocol(_) | CallError::Denied(_))
-}
+/// How long a publisher waits before it asks a receiver again whose policy has denied its events.
+pub(crate) const DENIED_RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -119,7 +119,7 @@ impl NotReceived {
 
     /// Whether the receiver definitely did not get the event. If `false`, the outcome is unknown.
     pub fn is_certain(&self) -> bool {
-        self.delivery == DeliveryOutcome::NotDelivered
+        matches!(self.delivery, DeliveryOutcome::NotDelivered | DeliveryOutcome::Denied(_))
     }
 }
 
@@ -131,7 +131,9 @@ impl fmt::Display for NotReceived {
         }
         match &self.delivery {
             DeliveryOutcome::NotDelivered => f.write_str(" did not receive it"),
-            DeliveryOutcome::Failed(error) => write!(f, " failed: {error:?}"),
+            DeliveryOutcome::Failed(error) | DeliveryOutcome::Denied(error) => {
+                write!(f, " failed: {error:?}")
+            }
             DeliveryOutcome::Done | DeliveryOutcome::Unknown => {
                 f.write_str(" may have received it")
             }

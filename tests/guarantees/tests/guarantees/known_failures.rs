@@ -72,35 +72,6 @@ pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
     },
     // Events.
     KnownFailure {
-        fault: "an idempotent event whose handler a shutdown aborts is not redelivered",
-        rules: &[Rule::HeldWorkSurvives, Rule::GracefulIsInvisible, Rule::LossesAreCounted],
-        witness: Script("idempotent_group/remote/provider_hangs@-500+stop_one@2000"),
-        cells: &["idempotent_group/*/provider_hangs+stop_one"],
-    },
-    KnownFailure {
-        fault: "an event that one worker's policy denies goes to no other worker",
-        rules: &[
-            Rule::HeldWorkSurvives,
-            Rule::LossesAreCounted,
-            Rule::GracefulChange,
-            Rule::GracefulIsInvisible,
-        ],
-        witness: Script("unary+idempotent_group/remote/provider_old_policy"),
-        cells: &["*group/*/provider_old_policy"],
-    },
-    KnownFailure {
-        fault: "a leaf drops the events that its hub's policy denies",
-        rules: &[Rule::HeldWorkSurvives, Rule::GracefulChange, Rule::GracefulIsInvisible],
-        witness: Script("group/from_leaf/hop_old_policy"),
-        cells: &["*group/from_leaf/hop_old_policy"],
-    },
-    KnownFailure {
-        fault: "a publisher logs, but does not count, an event that is lost with its worker",
-        rules: &[Rule::LossesAreCounted],
-        witness: Script("group/remote/zone_crash/short_handshakes"),
-        cells: &["*group/*/*"],
-    },
-    KnownFailure {
         fault: "after a leaf has changed its hub, a subscriber discards the events that the old \
                 hub still had queued",
         rules: &[Rule::GracefulChange, Rule::GracefulIsInvisible],

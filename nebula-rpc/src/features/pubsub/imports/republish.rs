@@ -16,6 +16,7 @@ use crate::cluster::instances::ServiceInstance;
 use crate::features::pubsub::contract::EventWorkerClient;
 use crate::features::pubsub::error::PublishError;
 use crate::features::pubsub::groups::sender::dispatch_to_workers;
+use crate::features::pubsub::outcomes::logic::ledger::Loss;
 use crate::features::pubsub::publishing::logic::subscribing_nodes::group_service;
 use crate::features::pubsub::publishing::publish::{DEFAULT_TIMEOUT, ensure_publishing};
 use crate::features::pubsub::topic::Topic;
@@ -270,7 +271,7 @@ impl OpaqueEvents {
     pub fn report_group_loss(&self, group: Option<&str>, count: u64) {
         for (name, it) in &mut self.topic.outbox.lock().groups {
             if count > 0 && group.is_none_or(|group| group == name) {
-                it.queue.missed = it.queue.missed.saturating_add(count).min(u32::MAX.into());
+                it.queue.record_loss(Loss::BetweenClusters, count, "");
                 it.wake.notify_one();
             }
         }

@@ -143,7 +143,10 @@ async fn offer(node: Node, topic: Arc<Topic>, group: String, wake: Arc<Notify>) 
             Err(error) => {
                 let may_repeat = topic.info.idempotent || error.executed() == Executed::No;
                 let unknown = (!may_repeat).then(|| format!("they may have arrived: {error}"));
-                if let Some(reason) = permanent_error(error).or(unknown) {
+                // The hub's policy may only be older than the leaf's.
+                let invalid =
+                    permanent_error(error).filter(|_| !matches!(error, RpcError::Denied(_)));
+                if let Some(reason) = invalid.or(unknown) {
                     report_loss(&topic, &group, std::mem::take(&mut events).len(), &reason);
                 }
                 retry_delay(error, &mut backoff)

@@ -14,17 +14,18 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::logic::retry::{BURST, TIME_PER_CALL, TIME_PER_EVENT};
-use super::logic::uploader::{GroupOutcome, Request, Step, Uploader};
+use super::logic::uploader::{GroupOutcome, Rejection, Request, Step, Uploader};
 use super::{CLOSE, CONFIRM, OPEN, UPLOAD, call, held};
 use crate::client::reply::NodeRef;
-use crate::features::pubsub::outcomes::logic::receipt::{
-    DeliveryOutcome, ReceiptSender, report_outcome,
-};
+use crate::features::pubsub::contract::DENIED_RETRY_DELAY;
+use crate::features::pubsub::outcomes::logic::ledger::{Outcome, settle};
+use crate::features::pubsub::outcomes::logic::receipt::{DeliveryOutcome, ReceiptSender};
 use crate::features::pubsub::publishing::logic::peer_queue::PeerQueue;
 use crate::features::pubsub::publishing::logic::subscribing_nodes::{
     EventTypeKeys, SubscribingNode, SubscribingNodes,
 };
 use crate::features::pubsub::topic::Topic;
+use crate::features::pubsub::wire::batch::EventBatch;
 use crate::features::pubsub::wire::frames;
 use crate::features::pubsub::wire::leaf_protocol::{
     Confirm, DELIVERY_TIMEOUT, Groups, Trailer, Upload,
@@ -55,6 +56,8 @@ fn with_queue<R>(topic: &Topic, work: impl FnOnce(&mut PeerQueue) -> R) -> Optio
 
 async fn upload_queue(node: Node, topic: Arc<Topic>, wake: Arc<Notify>) {
     let mesh = node.mesh();
+    // Uploads have numbers of their own, so that a withdrawn event leaves no gap for subscribers.
+    let mut next_seq = 1;
     let mut lost = 0;
     let mut uploader = Uploader::new(topic.info.idempotent);
     let mut used_until = Instant::now();
@@ -66,8 +69,7 @@ async fn upload_queue(node: Node, topic: Arc<Topic>, wake: Arc<Notify>) {
     loop {
         // While the leaf is offline, events stay in the queue, where they can be withdrawn.
         let (_hub, _) = mesh.attachment().await;
-        let next = with_queue(&topic, |queue| Some((queue.next_batch()?, queue.take_receipts())));
-        let Some((batch, receipts)) = next.flatten() else {
+        let Some(batch) = with_queue(&topic, PeerQueue::next_batch).flatten() else {
             tokio::select! {
                 biased;
                 () = wake.notified() => {}
@@ -75,52 +77,62 @@ async fn upload_queue(node: Node, topic: Arc<Topic>, wake: Arc<Notify>) {
             }
             continue;
         };
-        let batch = batch.encode();
 
-        let count = frames::read(&batch.events).map_or(0, |it| it.len() as u32);
-        lost += batch.head.lost;
+        let count = batch.events.len() as u32;
+        let numbered = || (next_seq + batch.head.lost..).zip(&batch.events);
+        let events = Vec::from_iter(numbered().map(|(number, (_, event))| (number, event.clone())));
+        let acknowledged = with_queue(&topic, |queue| {
+            let awaited = numbered().filter(|(_, (seq, _))| queue.has_receipt(*seq));
+            awaited.map(|(number, _)| number).collect()
+        });
         let mut upload = Upload {
-            event: topic.versioned_name().to_owned(),
-            run: batch.head.run,
-            lost,
+            lost: lost + batch.head.lost,
+            acknowledged: acknowledged.unwrap_or_default(),
+            events: frames::write_all(&events, true).into(),
             skips_groups: false,
-            acknowledged: receipts.keys().copied().collect(),
-            events: batch.events.clone(),
+            ..empty_upload(&topic)
         };
-        match if count > 0 {
-            Some(send(mesh, &topic, &mut uploader, &mut upload).await)
-        } else {
-            None
-        } {
-            None => {}
+        let sent = match count {
+            0 => None,
+            _ => Some(send(mesh, &topic, &mut uploader, &mut upload).await),
+        };
+
+        if let Some(Err(Rejection::Denied(reason))) = sent {
+            with_queue(&topic, |queue| queue.requeue(batch));
+            Box::pin(wait_for_grant(mesh, &topic, &mut uploader, reason.into())).await;
+            continue;
+        }
+        next_seq += batch.head.lost + u64::from(count);
+        lost = upload.lost;
+        let receipts = with_queue(&topic, |queue| queue.take_receipts()).unwrap_or_default();
+        match sent {
             Some(Ok((hub, outcome))) => {
                 let absent = held::on_upload(&node, &topic, &upload, outcome);
                 lost = 0;
-                for (seq, receipt) in receipts {
+                for (&seq, receipt) in upload.acknowledged.iter().zip(receipts.into_values()) {
                     if confirmations.len() >= MAX_CONFIRMATIONS {
                         confirmations.join_next().await;
                     }
-                    confirmations.spawn(confirm(
-                        mesh.clone(),
-                        hub,
-                        (upload.run, seq),
-                        receipt,
-                        absent.clone(),
-                    ));
+                    let event = (upload.run, seq);
+                    confirmations.spawn(confirm(mesh.clone(), hub, event, receipt, absent.clone()));
                     pace(TIME_PER_CALL).await;
                 }
             }
-            Some(Err(error)) => {
+            Some(Err(Rejection::Invalid(error))) => {
                 lost += u64::from(count);
                 topic.metrics.dropped(count.into());
                 tracing::warn!(target: "nebula::pubsub::transfer", event = topic.info.name, error, "hub rejected events");
                 for receipt in receipts.into_values() {
-                    report_outcome(Some(receipt), DeliveryOutcome::Failed(error.clone()));
+                    settle(Some(receipt), Outcome::Failed(&error));
                 }
             }
+            _ => {}
         }
-        let end = batch.head.end;
-        with_queue(&topic, |queue| queue.on_ack(batch, end));
+
+        let head = batch.head;
+        with_queue(&topic, |queue| {
+            queue.on_ack(EventBatch { head, events: upload.events }, head.end)
+        });
         topic.notify_changed();
         pace(TIME_PER_CALL + TIME_PER_EVENT * count).await;
     }
@@ -141,22 +153,44 @@ async fn confirm(
             result => break result.unwrap_or((DeliveryOutcome::Unknown, Trailer(None))),
         }
     };
-    receipt.report_relayed(outcome, Groups { queued: groups.unwrap_or_default(), absent });
+    receipt.report(outcome, Groups { queued: groups.unwrap_or_default(), absent });
 }
 
-/// Sends an empty batch after a while, whose reply tells what the hub's groups have handled.
-async fn check_backlog(mesh: &Mesh, topic: &Topic, uploader: &mut Uploader) {
-    sleep(BACKLOG_CHECK_INTERVAL).await;
-    let mut upload = Upload {
+/// An upload without events, which only asks for the hub's reply.
+fn empty_upload(topic: &Topic) -> Upload {
+    Upload {
         event: topic.versioned_name().to_owned(),
         run: topic.outbox.lock().run(),
         lost: 0,
         skips_groups: true,
         acknowledged: Vec::new(),
         events: Bytes::new(),
-    };
-    let checked = Box::pin(send(mesh, topic, uploader, &mut upload)).await;
+    }
+}
+
+/// Asks after a while what the hub's groups have handled.
+async fn check_backlog(mesh: &Mesh, topic: &Topic, uploader: &mut Uploader) {
+    sleep(BACKLOG_CHECK_INTERVAL).await;
+    let checked = Box::pin(send(mesh, topic, uploader, &mut empty_upload(topic))).await;
     checked.discard("the check is repeated");
+}
+
+/// Waits until a hub permits the queued events, or their publishers have withdrawn them all. The
+/// hub's policy may only be older than the leaf's, so the events wait as they do offline.
+async fn wait_for_grant(mesh: &Mesh, topic: &Topic, uploader: &mut Uploader, reason: Arc<str>) {
+    tracing::warn!(target: "nebula::pubsub::transfer", event = topic.info.name, %reason, "hub denies events; retrying");
+    let keep_waiting = |queue: &mut PeerQueue| {
+        queue.note_denial(&reason);
+        queue.backlog() > 0
+    };
+
+    while with_queue(topic, keep_waiting) == Some(true) {
+        sleep(DENIED_RETRY_DELAY).await;
+        let probed = send(mesh, topic, uploader, &mut empty_upload(topic)).await;
+        if !matches!(probed, Err(Rejection::Denied(_))) {
+            return;
+        }
+    }
 }
 
 /// Makes the uploader's requests until a hub has accepted or rejected the events. Returns that hub.
@@ -165,7 +199,7 @@ async fn send(
     topic: &Topic,
     uploader: &mut Uploader,
     upload: &mut Upload,
-) -> Result<(NodeId, GroupOutcome), String> {
+) -> Result<(NodeId, GroupOutcome), Rejection> {
     let count = frames::read(&upload.events).map_or(0, |it| it.len() as u64);
     uploader.begin(upload.first_seq(), count);
     loop {

@@ -3,6 +3,9 @@
 
 use std::sync::Arc;
 
+use macula::IncidentKind;
+
+use super::logic::ledger::Loss;
 use super::missed::MissedReason;
 use crate::node::Node;
 use crate::work::meter::WorkMeter;
@@ -22,39 +25,63 @@ impl TopicMetrics {
         }
     }
 
+    /// Records a published event. `is_received` is whether local subscriptions got it, and
+    /// `dropped` is how many older events were dropped to make room.
     pub(crate) fn published(&self, is_received: bool, dropped: u64) {
-        self.counters.published(is_received, dropped);
+        self.counters.add(Count::Published, 1);
         self.meter.note_source();
-        if is_received {
-            self.meter.count_deliveries(1);
-        }
+        self.received(is_received.into());
+        self.dropped(dropped);
     }
 
-    /// The subscribers or the queue group record these events as failures.
+    /// Records events that have left a queue of this node undelivered.
     pub(crate) fn dropped(&self, events: u64) {
-        self.counters.dropped(events);
+        self.counters.add(Count::Dropped, events);
+    }
+
+    /// Counts and names the events that a queue group has lost. `group` is its [`group_meter`].
+    pub(crate) fn lost(&self, node: &Node, group: &WorkMeter, loss: Loss, count: u64, error: &str) {
+        let (cause, explanation) = loss.describe();
+        let separator = if error.is_empty() { "" } else { ": " };
+        let reason = format_args!("{explanation}{separator}{error}");
+        group.count_losses(cause, count, &reason);
+
+        // Publishing has counted an overflow, which is too frequent for the log.
+        if loss != Loss::Overflow {
+            let (group, reason) = (group.name(), reason.to_string());
+            self.dropped(count);
+            node.mesh().note_incident(IncidentKind::EventsLost, group, &reason);
+            tracing::warn!(target: "nebula::pubsub::group_sender", group, count, reason, "queue group lost events");
+        }
     }
 
     pub(crate) fn received(&self, events: u64) {
-        self.counters.received(events);
-        self.meter.count_deliveries(events);
+        if events > 0 {
+            self.counters.add(Count::Received, events);
+            self.meter.count_deliveries(events);
+        }
     }
 
     pub(crate) fn missed(&self, reason: MissedReason, events: u64) {
-        if events == 0 {
+        let Some(index) = REASONS.iter().position(|(it, _)| events > 0 && *it == reason) else {
             return;
-        }
-        self.counters.missed(reason, events);
+        };
+        self.counters.add(Count::Missed(index), events);
+
         // Evicted retained events were not meant for this subscription.
-        let cause = REASONS.iter().find(|(it, _)| *it == reason && reason != MissedReason::NotKept);
-        if let Some((_, cause)) = cause {
-            self.meter.count_losses(
-                cause,
-                events,
-                &format_args!("missed events: {}", reason.explanation()),
-            );
+        if reason != MissedReason::NotKept {
+            let error = format_args!("missed events: {}", reason.explanation());
+            self.meter.count_losses(REASONS[index].1, events, &error);
         }
     }
+}
+
+enum Count {
+    Published,
+    Received,
+    Dropped,
+    /// Holds an index into [`REASONS`].
+    Missed(usize),
 }
 
 /// The counters of one event type on one node.
@@ -98,7 +125,7 @@ impl TopicCounters {
             ),
             dropped: counter(
                 "nebula_events_dropped_total",
-                "events dropped by this node because a send queue was full or was closed",
+                "events that have left a queue of this node without an acknowledgement",
             ),
             missed: REASONS.map(|(_, reason)| {
                 metrics::counter!(
@@ -109,36 +136,13 @@ impl TopicCounters {
         }
     }
 
-    /// Records a published event. `is_received` is whether local subscriptions got it, and
-    /// `dropped` is how many older events were dropped from peer queues.
-    fn published(&self, is_received: bool, dropped: u64) {
-        self.published.increment(1);
-        self.received(u64::from(is_received));
-        self.dropped(dropped);
-    }
-
-    /// Records events that were removed from a send queue undelivered.
-    fn dropped(&self, events: u64) {
-        if events > 0 {
-            self.dropped.increment(events);
-        }
-    }
-
-    /// Records events received by local subscriptions.
-    fn received(&self, events: u64) {
-        if events > 0 {
-            self.received.increment(events);
-        }
-    }
-
-    /// Records events missed by local subscriptions.
-    fn missed(&self, reason: MissedReason, events: u64) {
-        if events == 0 {
-            return;
-        }
-        let known = REASONS.iter().zip(&self.missed).find(|((known, _), _)| *known == reason);
-        if let Some((_, counter)) = known {
-            counter.increment(events);
+    fn add(&self, count: Count, events: u64) {
+        match count {
+            _ if events == 0 => {}
+            Count::Published => self.published.increment(events),
+            Count::Received => self.received.increment(events),
+            Count::Dropped => self.dropped.increment(events),
+            Count::Missed(reason) => self.missed[reason].increment(events),
         }
     }
 }
@@ -152,13 +156,7 @@ impl TopicCounters {
         Self
     }
 
-    fn published(&self, _is_received: bool, _dropped: u64) {}
-
-    fn dropped(&self, _events: u64) {}
-
-    fn received(&self, _events: u64) {}
-
-    fn missed(&self, _reason: MissedReason, _events: u64) {}
+    fn add(&self, _count: Count, _events: u64) {}
 }
 
 /// Workers record the handlers of a group, and publishers its backlog and its lost events.

@@ -12,7 +12,8 @@ pub struct Missed {
     /// The node that published them.
     pub publisher: NodeRef,
     /// The number of missed events. For a loss between nodes, this includes events with keys that
-    /// the subscription did not ask for, because the keys of lost events are unknown.
+    /// the subscription did not ask for, because the keys of lost events are unknown. After a
+    /// disconnection, it may also include events that their publisher has withdrawn at its timeout.
     pub count: u64,
     /// Why the events were missed.
     pub reason: MissedReason,

@@ -1,8 +1,8 @@
 //! What became of an event: its acknowledgement or its loss.
 //!
-//! Guarantee: a waiting publisher learns the outcome from its receipt (`logic/receipt.rs`), and a
-//! subscription finds a `Missed` in the place of lost events (`missed.rs`). Losses are counted in
-//! `metrics.rs`, which also feeds `nebula work`.
+//! Guarantee: an event leaves a queue with exactly one outcome (`logic/ledger.rs`). A waiting
+//! publisher learns it from its receipt, and a subscription finds a `Missed` in the place of lost
+//! events. `metrics.rs` counts the losses, also for `nebula work` and `nebula doctor`.
 
 pub(crate) mod logic;
 pub(crate) mod metrics;

@@ -20,6 +20,7 @@ use crate::codec;
 use crate::context::trace::TraceContext;
 use crate::features::pubsub::error::{NotReceived, PublishError};
 use crate::features::pubsub::event::{Event, SharedEvent};
+use crate::features::pubsub::leaves::held::hold;
 use crate::features::pubsub::outcomes::logic::receipt::{DeliveryOutcome, EventDestination};
 use crate::features::pubsub::topic::logic::outbox::{
     NeededEncodings, OutgoingEvent, PublishSummary,
@@ -114,6 +115,9 @@ impl<'n, E: Event> Publish<'n, E> {
     ///
     /// The [timeout](Self::timeout) covers both the wait for a worker and its handler. If no worker
     /// has started by then, the event is removed from the queue, and the error says so.
+    ///
+    /// While an access policy denies the event on all workers of a group, or on a leaf's hub, the
+    /// event waits too, and the error has the reason.
     ///
     /// A subscriber that cannot decode the event makes it fail too, unless that node runs 0.1.1 or
     /// earlier. Browsers and leaves count neither here nor for [`at_least`](Self::at_least).
@@ -343,12 +347,7 @@ impl PendingPublish {
         .await?;
         // After an error, it is up to the publisher to repeat the event.
         for group in absent_groups {
-            crate::features::pubsub::leaves::held::hold(
-                node,
-                &self.topic,
-                &group,
-                uploaded.as_slice(),
-            );
+            hold(node, &self.topic, &group, uploaded.as_slice());
         }
         Ok(published)
     }

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::logic::peer_queue::PeerQueue;
 use crate::client::error::CallError;
-use crate::features::pubsub::contract::{BatchReply, EventReceiverClient, is_permanent_error};
+use crate::features::pubsub::contract::{BatchReply, DENIED_RETRY_DELAY, EventReceiverClient};
 use crate::features::pubsub::imports::logic::imported_keys::{self, annotate};
 use crate::features::pubsub::imports::logic::positions::Imports;
 use crate::features::pubsub::leaves::logs::send_to_hub;
@@ -30,7 +30,6 @@ use crate::wire_keys::{ANNOTATED_KEYS_METADATA, POSITIONS_METADATA};
 
 /// Delay before a failed batch is retransmitted.
 const RETRANSMIT_DELAY: Duration = Duration::from_millis(50);
-const DENIED_RETRANSMIT_DELAY: Duration = Duration::from_secs(1);
 
 /// The receiver of a send queue.
 pub(crate) enum Recipient {
@@ -122,7 +121,7 @@ pub(crate) async fn send_events(
                         queue.on_ack(batch, next);
                     }
                     Ok((BatchReply::Reopen, _)) => queue.reopen(batch),
-                    Err(error) if error.is_permanent => queue.abandon(batch),
+                    Err(error) if error.is_permanent => topic.metrics.dropped(queue.abandon(batch)),
                     Err(_) => queue.retransmit(batch),
                 };
                 if with_queue(&topic, &recipient, &wake, apply_reply).is_none() {
@@ -175,6 +174,11 @@ fn with_queue<R>(
     Arc::ptr_eq(queue_wake, wake).then(|| work(queue, &outbox.imports))
 }
 
+/// Whether the error is permanent, so that retrying the same message would fail again.
+fn is_permanent_error(error: &CallError) -> bool {
+    matches!(error, CallError::TooLarge { .. } | CallError::Protocol(_) | CallError::Denied(_))
+}
+
 /// The reply, with the sequence numbers of the events that the peer cannot decode.
 type SendResult = Result<(BatchReply, Vec<u64>), SendError>;
 
@@ -215,7 +219,7 @@ async fn send(
         Ok((BatchReply::Reopen, _)) => {}
         // An abandoned batch is resent without its events, to report their loss.
         Err(error) if error.is_permanent && batch.events.is_empty() => {
-            tokio::time::sleep(DENIED_RETRANSMIT_DELAY).await;
+            tokio::time::sleep(DENIED_RETRY_DELAY).await;
         }
         Err(error) if error.is_permanent => {
             tracing::warn!(target: "nebula::pubsub::transfer", %error, "cannot send event batch");

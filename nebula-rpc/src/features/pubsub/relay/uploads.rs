@@ -215,6 +215,7 @@ async fn outcome(receipts: Receipts) -> DeliveryOutcome {
             DeliveryOutcome::Done => {}
             // Other receivers may have the event.
             DeliveryOutcome::NotDelivered => return DeliveryOutcome::Unknown,
+            DeliveryOutcome::Denied(reason) => return DeliveryOutcome::Failed(reason),
             other => return other,
         }
     }

@@ -242,19 +242,11 @@ impl World {
             }
         }
         let Some(group) = outbox.groups.get_mut(GROUP) else { return };
-        while group.queue.has_next()
-            && let Some(worker) = workers.next()
-        {
-            let job = group.queue.take().unwrap();
-            if job.receipt.as_ref().unwrap().try_mark_sent() {
-                send(worker.node, Content::Job(worker, job));
-            } else {
-                workers.finished(worker, true);
-                group.queue.finish(job.event.len());
-            }
+        while let Some((job, worker)) = group.queue.next(workers) {
+            send(worker.node, Content::Job(worker, job));
         }
-        if group.queue.has_next() {
-            workers.probe_busy().for_each(|worker| send(worker.node, Content::Probe(worker)));
+        if group.queue.needs_worker() {
+            workers.probe_busy().for_each(|(worker, _)| send(worker.node, Content::Probe(worker)));
         }
     }
 
@@ -274,7 +266,7 @@ impl World {
             Content::HandledJob(worker, job) => {
                 target.is_handling &= !is_there;
                 let answer = if is_lost {
-                    Err(DispatchFailure::MayHaveRun { timed_out: false })
+                    Err(DispatchFailure::MayHaveRun { timed_out: false, error: String::new() })
                 } else {
                     Ok(HandleReply::Done)
                 };
@@ -284,7 +276,7 @@ impl World {
             _ if !has_sender => {}
             Content::Job(worker, job) => {
                 let answer = if !arrives {
-                    Err(DispatchFailure::MayHaveRun { timed_out: false })
+                    Err(DispatchFailure::MayHaveRun { timed_out: false, error: String::new() })
                 } else if target.is_stopping {
                     Err(DispatchFailure::NotRun)
                 } else if target.is_handling {
@@ -350,11 +342,8 @@ impl World {
             return;
         }
         workers.finished(worker, matches!(&answer, Ok(reply) if *reply != HandleReply::Busy));
-        let (length, queue) = (job.event.len(), &mut outbox.groups.get_mut(GROUP).unwrap().queue);
-        match job.on_reply(worker, answer, self.is_idempotent) {
-            Some(job) => queue.requeue(job),
-            None => queue.finish(length),
-        }
+        let queue = &mut outbox.groups.get_mut(GROUP).unwrap().queue;
+        queue.on_reply((job, worker), &answer, self.is_idempotent);
         self.send(publisher.node);
     }
 

@@ -1,7 +1,8 @@
 //! Queue group workers: each event goes to one worker of the group.
 
+use std::convert::Infallible;
 use std::fmt;
-use std::future::Future;
+use std::future::pending;
 use std::marker::PhantomData;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
+use macula::identity::NodeId;
 use macula::sync::Mutex;
 use nebula_codec::Format;
 use nebula_util::cancel::SpawnOnDrop;
@@ -18,7 +20,7 @@ use nebula_util::panics::panicked;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
 
-use super::slots::WorkerSlots;
+use super::slots::{WorkerSlot, WorkerSlots};
 use crate::client::reply::NodeRef;
 use crate::context::Context;
 use crate::context::trace::parent_span;
@@ -26,16 +28,16 @@ use crate::features::pubsub::contract::{
     CAPACITY_PROBE, EventSourceClient, EventWorker, HandleReply,
 };
 use crate::features::pubsub::error::SubscribeError;
-use crate::features::pubsub::event::{Event, EventInfo};
+use crate::features::pubsub::event::{self, Event, EventInfo};
 use crate::features::pubsub::imports::logic::positions::AcceptedEvents;
 use crate::features::pubsub::leaves::receive::read_leaf_header;
+use crate::features::pubsub::leaves::session::start_keeper;
 use crate::features::pubsub::outcomes::metrics::group_meter;
 use crate::features::pubsub::publishing::logic::subscribing_nodes::group_service;
 use crate::features::pubsub::publishing::receivers::add_local_worker;
 use crate::features::pubsub::subscribing::announce::{PUBLISHER, broadcast_record};
 use crate::features::pubsub::subscribing::receiver::started_at_millis;
-use crate::features::pubsub::subscribing::subscribe::ANNOUNCE_TIMEOUT;
-use crate::features::pubsub::subscribing::subscribe::Subscribe;
+use crate::features::pubsub::subscribing::subscribe::{ANNOUNCE_TIMEOUT, Subscribe};
 use crate::features::pubsub::subscribing::subscription::Received;
 use crate::features::pubsub::wire::event_set::EventSet;
 use crate::features::pubsub::wire::interest::FilterUpdate;
@@ -44,6 +46,7 @@ use crate::features::pubsub::wire::leaf_protocol::IDEMPOTENT;
 use crate::features::support::{StopHook, in_runtime, others_serving};
 use crate::node::Node;
 use crate::service::instance::{Service, ServiceError, ServiceHandle};
+use crate::service::unfinished::UnfinishedWork;
 use crate::wire_keys::{
     CLUSTER_HEADER, CONCURRENCY_METADATA, FROM_LEAVES_METADATA, IDEMPOTENT_METADATA, LEAF_HEADER,
     ORIGIN_HEADER, QUEUED_HEADER,
@@ -65,9 +68,14 @@ fn has_legacy_timeout(cx: &Context) -> bool {
     cx.remaining() <= LEGACY_HANDLER_TIMEOUT
 }
 
-/// Whether a call is the [`CAPACITY_PROBE`], which publishers send since 0.1.0.
-fn is_capacity_probe(body: &[u8]) -> bool {
-    body == CAPACITY_PROBE
+/// Keeps the call of a 0.1.0-beta publisher from timing out while its handler runs.
+async fn extend_legacy_timeout(cx: &Context) -> Infallible {
+    loop {
+        sleep(DEADLINE_CHECK_INTERVAL).await;
+        if has_legacy_timeout(cx) {
+            cx.extend(LEGACY_HANDLER_TIMEOUT).discard("the call then times out");
+        }
+    }
 }
 
 impl<'n, E: Event> Subscribe<'n, E> {
@@ -79,7 +87,8 @@ impl<'n, E: Event> Subscribe<'n, E> {
     /// any is set.
     pub fn group(self, name: impl Into<String>) -> JoinGroup<'n, E> {
         let (node, has_unsupported_options) = self.into_parts();
-        JoinGroup::new(node, name.into(), has_unsupported_options)
+        let group = name.into();
+        JoinGroup { node, group, has_unsupported_options, max_concurrent: 1, event: PhantomData }
     }
 }
 
@@ -87,8 +96,10 @@ impl<'n, E: Event> Subscribe<'n, E> {
 ///
 /// - An event is queued on the publishing node until a worker is free. When the last worker leaves,
 ///   the queue is kept for a minute in case another joins.
-/// - If a worker's node is lost, only an `idempotent` event is redelivered. It fails permanently
-///   once three workers were lost with it.
+/// - If a worker's node is lost, or its shutdown aborts the handler, only an `idempotent` event is
+///   redelivered. It is given up once three workers were lost with it.
+/// - If a worker's access policy denies the publisher, the event goes to another worker. If all
+///   deny it, it waits for a minute.
 /// - If a worker cannot decode an event, the other workers are tried.
 /// - A worker that fails far more events than the others is ejected like the provider of a service:
 ///   events wait for the others until a probe succeeds. The comparison needs about eight events that
@@ -106,10 +117,6 @@ pub struct JoinGroup<'n, E> {
 }
 
 impl<'n, E: Event> JoinGroup<'n, E> {
-    pub(crate) fn new(node: &'n Node, group: String, has_unsupported_options: bool) -> Self {
-        Self { node, group, has_unsupported_options, max_concurrent: 1, event: PhantomData }
-    }
-
     /// Sets how many events this worker handles concurrently. The default is one.
     pub fn concurrency(mut self, events: u32) -> Self {
         self.max_concurrent = events.max(1);
@@ -136,19 +143,15 @@ impl<'n, E: Event> JoinGroup<'n, E> {
         let dropped_fields = Arc::clone(&self.node.server().dropped_fields);
         let admitted = self.node.server().admitted.clone();
         let is_aborted = self.node.behavior().shutdown_aborts_unfinished_work;
-        let unfinished = is_aborted.then(|| self.node.server().unfinished.clone());
         let worker = WorkerService {
             slots: WorkerSlots::new(self.max_concurrent),
             event: E::INFO,
             accepted: Mutex::default(),
+            unfinished: is_aborted.then(|| self.node.server().unfinished.clone()),
             meter: group_meter(self.node, E::INFO.name, &self.group),
             log: Arc::clone(&self.node.server().work),
             handle: Box::new(move |body, publisher, cx| {
-                let event = crate::features::pubsub::event::decode::<E>(
-                    &body,
-                    Format::Cbor,
-                    &dropped_fields,
-                )?;
+                let event = event::decode::<E>(&body, Format::Cbor, &dropped_fields)?;
                 let publisher = cx.header(LEAF_HEADER).map_or(Ok(publisher), |leaf| {
                     read_leaf_header(E::INFO, cx, leaf, &key_bytes(event.key()).unwrap_or_default())
                 })?;
@@ -156,10 +159,7 @@ impl<'n, E: Event> JoinGroup<'n, E> {
                 let cluster = cx.header(CLUSTER_HEADER).map(Arc::from);
                 let event = Received::new(Arc::new(event), Arc::new(publisher), trace, cluster);
                 let handle = Arc::clone(&handle);
-                let handler = admitted.track(async move { handle(event).await.into_result() });
-                let Some(unfinished) = &unfinished else { return Ok(handler.boxed()) };
-                let aborted = || Err("the handler was aborted by a shutdown".to_owned());
-                Ok(unfinished.supervise(handler).map(move |it| it.unwrap_or_else(aborted)).boxed())
+                Ok(admitted.track(async move { handle(event).await.into_result() }).boxed())
             }),
         };
         let name = group_service(&E::INFO.service(), &self.group);
@@ -238,7 +238,7 @@ impl<'n> IntoFuture for StartWorker<'n> {
                 service = service.metadata(IDEMPOTENT_METADATA, "1");
             }
             if from_leaves {
-                crate::features::pubsub::leaves::session::start_keeper(self.node);
+                start_keeper(self.node);
                 service = service
                     .metadata(FROM_LEAVES_METADATA, if is_idempotent { IDEMPOTENT } else { "1" });
             }
@@ -282,6 +282,8 @@ struct WorkerService {
     slots: Arc<WorkerSlots>,
     event: EventInfo,
     accepted: Mutex<AcceptedEvents>,
+    /// Set if the node's shutdown aborts handlers.
+    unfinished: Option<UnfinishedWork>,
     meter: Arc<WorkMeter>,
     log: Arc<WorkLog>,
     handle: Box<WorkerHandlerFn>,
@@ -307,62 +309,44 @@ impl WorkerService {
         run.in_current_span().boxed()
     }
 
-    async fn run(&self, cx: &Context, body: Bytes) -> HandleReply {
-        let publisher = match cx.caller() {
-            Some(caller) => NodeRef { id: caller.id, name: caller.name.as_ref().into() },
-            None => return HandleReply::Busy,
-        };
-        if is_capacity_probe(&body) {
-            return if self.slots.reserve(publisher.id).await {
-                HandleReply::Unreadable("no event".to_owned())
-            } else {
-                HandleReply::Busy
-            };
-        }
-        // The call has overtaken the record that proves its caller to be a hub.
-        if publisher.name.is_empty() && cx.header(LEAF_HEADER).is_some() {
-            sleep(UNKNOWN_HUB_DELAY).await;
-            return HandleReply::Busy;
-        }
-        let arrived = Instant::now();
-        let Some(slot) = self.slots.take(publisher.id, has_legacy_timeout(cx)).await else {
-            return HandleReply::Busy;
-        };
-        let handler = match (self.handle)(body, publisher, cx) {
-            Ok(handler) => handler,
-            Err(error) => return HandleReply::Unreadable(error),
-        };
-        if let Some((run, seq)) = cx.header(ORIGIN_HEADER).and_then(|it| it.split_once(','))
-            && let (Ok(run), Ok(seq)) = (run.parse(), seq.parse())
-            && !self.accepted.lock().insert(run, seq)
+    /// Answers a [`CAPACITY_PROBE`], which publishers send since 0.1.0. Any other reply than `Busy`
+    /// means that a slot is reserved.
+    async fn probe(&self, publisher: NodeId) -> HandleReply {
+        let is_free = self.slots.reserve(publisher).await;
+        if is_free { HandleReply::Unreadable("no event".to_owned()) } else { HandleReply::Busy }
+    }
+
+    /// Records an imported event, and returns whether it must not run again. A bridge that was taken
+    /// for crashed has a backlog that its successor has replayed.
+    fn is_duplicate(&self, cx: &Context) -> bool {
+        let origin = cx.header(ORIGIN_HEADER).and_then(|origin| origin.split_once(','));
+        let origin = origin.and_then(|(run, seq)| run.parse().ok().zip(seq.parse().ok()));
+        origin.is_some_and(|(run, seq)| !self.accepted.lock().insert(run, seq))
             && !self.event.idempotent
-        {
-            // A bridge that was taken for crashed has a backlog that its successor has replayed.
-            return HandleReply::Done;
-        }
-        let handler = self.record(cx, arrived, handler);
+    }
+
+    /// Runs a handler, and acknowledges its event if it returns.
+    async fn run(&self, cx: &Context, slot: WorkerSlot, handler: HandlerFuture) -> HandleReply {
         // Spawned, so that the handler is not aborted if the publisher leaves.
-        let mut handler = tokio::spawn(slot.run(handler).boxed());
-        let result = loop {
-            tokio::select! {
-                result = &mut handler => break result,
-                () = sleep(DEADLINE_CHECK_INTERVAL) => {
-                    if has_legacy_timeout(cx) {
-                        cx.extend(LEGACY_HANDLER_TIMEOUT).discard("the call then times out");
-                    }
-                }
-            }
+        let task = tokio::spawn(match &self.unfinished {
+            Some(unfinished) => unfinished.supervise(slot.run(handler)).boxed(),
+            None => slot.run(handler).map(Some).boxed(),
+        });
+        let returned = tokio::select! {
+            joined = task => joined.ok().flatten(),
+            never = extend_legacy_timeout(cx) => match never {},
         };
-        match result.unwrap_or_else(|error| Err(format!("the handler panicked: {error}"))) {
-            Ok(()) => HandleReply::Done,
-            Err(error) => {
-                tracing::warn!(
-                    target: "nebula::pubsub::group_worker",
-                    event = self.event.name,
-                    error = ?error,
-                    "event handler failed"
-                );
+
+        match returned {
+            Some(Ok(())) => HandleReply::Done,
+            Some(Err(error)) => {
+                tracing::warn!(target: "nebula::pubsub::group_worker", event = self.event.name, ?error, "event handler failed");
                 HandleReply::Failed(error)
+            }
+            // Any reply would be final. An aborted call tells the publisher that the worker is lost.
+            None => {
+                cx.control().abort();
+                pending().await
             }
         }
     }
@@ -370,11 +354,30 @@ impl WorkerService {
 
 impl EventWorker for WorkerService {
     async fn handle(&self, cx: &Context, event: Bytes) -> HandleReply {
-        self.run(cx, event).await
+        let Some(caller) = cx.caller() else { return HandleReply::Busy };
+        if event == CAPACITY_PROBE {
+            return self.probe(caller.id).await;
+        }
+        // The call has overtaken the record that proves its caller to be a hub.
+        if caller.name.is_empty() && cx.header(LEAF_HEADER).is_some() {
+            sleep(UNKNOWN_HUB_DELAY).await;
+            return HandleReply::Busy;
+        }
+
+        let arrived = Instant::now();
+        let Some(slot) = self.slots.take(caller.id, has_legacy_timeout(cx)).await else {
+            return HandleReply::Busy;
+        };
+        let publisher = NodeRef { id: caller.id, name: caller.name.as_ref().into() };
+        match (self.handle)(event, publisher, cx) {
+            Err(error) => HandleReply::Unreadable(error),
+            Ok(_) if self.is_duplicate(cx) => HandleReply::Done,
+            Ok(handler) => self.run(cx, slot, self.record(cx, arrived, handler)).await,
+        }
     }
 
     async fn handle_idempotent(&self, cx: &Context, event: Bytes) -> HandleReply {
-        self.run(cx, event).await
+        EventWorker::handle(self, cx, event).await
     }
 
     async fn accepted(&self, runs: Vec<u64>) -> (EventSet, EventSet, bool) {
@@ -384,7 +387,7 @@ impl EventWorker for WorkerService {
 }
 
 /// Announces a new group worker. Returns once the publishers know of it, or after a short timeout.
-pub(crate) async fn announce_worker(node: &Node, worker: &ServiceHandle) {
+async fn announce_worker(node: &Node, worker: &ServiceHandle) {
     add_local_worker(node, worker.name());
     broadcast_record(node).await;
     let client = EventSourceClient::new(node);

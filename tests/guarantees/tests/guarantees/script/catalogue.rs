@@ -77,10 +77,12 @@ pub(crate) const TWINS: &[&str] = &[
     // A node stays reachable, but loses its cluster, a grant or its database.
     "feed+event/bridged_twice/hop_isolated_each",
     "unary+idempotent_group/remote/provider_old_policy",
+    "group+acked_group/remote,from_leaf,bridged/provider_old_policy",
     "group/from_leaf/hop_old_policy",
+    "idempotent_group+event/from_leaf/hop_old_policy",
     "singleton/remote/server_errors/strict_ready_hook",
     // Work outlasts a shutdown or a plugin.
-    "idempotent_group/remote/provider_hangs@-500+stop_one@2000",
+    "idempotent_group/remote,from_leaf,bridged/provider_hangs@-500+stop_one@2000",
     "periodic/remote/stop_one@500",
     "periodic+unary/remote/provider_hangs@-500+stop_one@500",
     "hot_exclusive/remote/stop_server",

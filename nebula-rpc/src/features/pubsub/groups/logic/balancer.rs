@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use macula::identity::NodeId;
+use tokio::time::Instant;
 
 /// How many events from this node a worker may have beyond its concurrency.
 const MAX_QUEUED: usize = 64;
@@ -48,6 +49,8 @@ struct WorkerLoad {
     max_queued: usize,
     /// The number of the last event dispatched to the worker.
     last_dispatch: u64,
+    /// The first and the last denial since the worker last permitted this node.
+    denials: Option<(Instant, Instant)>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -73,6 +76,7 @@ impl WorkerBalancer {
                 in_flight: 0,
                 max_queued: MAX_QUEUED,
                 last_dispatch: 0,
+                denials: None,
             });
         }
     }
@@ -131,12 +135,28 @@ impl WorkerBalancer {
         }
     }
 
-    /// Returns the busy workers that have no probe in flight, and marks them as probed.
-    pub(crate) fn probe_busy(&mut self) -> impl Iterator<Item = WorkerId> {
+    /// Records that a worker has denied this node at that time, or has permitted it. Returns
+    /// whether it had permitted it before.
+    pub(crate) fn set_denial(&mut self, id: WorkerId, denied_at: Option<Instant>) -> bool {
+        let Some(worker) = self.workers.get_mut(&id) else { return false };
+        let first = worker.denials.map(|(first, _)| first);
+        worker.denials = denied_at.map(|at| (first.unwrap_or(at), at));
+        first.is_none()
+    }
+
+    /// Since when all workers deny this node.
+    pub(crate) fn denying_since(&self) -> Option<Instant> {
+        let times = || self.workers.values().map(|worker| worker.denials.map(|(first, _)| first));
+        times().min()?.and(times().max()?)
+    }
+
+    /// Returns the busy workers that have no probe in flight, each with the time of its last
+    /// denial, and marks them as probed.
+    pub(crate) fn probe_busy(&mut self) -> impl Iterator<Item = (WorkerId, Option<Instant>)> {
         let busy = self.workers.iter_mut().filter(|(_, worker)| worker.state == WorkerState::Busy);
         busy.map(|(id, worker)| {
             worker.state = WorkerState::Probing;
-            *id
+            (*id, worker.denials.map(|(_, last)| last))
         })
     }
 
@@ -169,6 +189,7 @@ mod tests {
     use std::time::SystemTime;
 
     use macula::identity::NodeId;
+    use tokio::time::Instant;
 
     use super::*;
 
@@ -214,10 +235,13 @@ mod tests {
         assert_eq!((workers.next(), workers.next()), (Some(id(1)), Some(id(1))));
         workers.finished(id(1), false);
         assert_eq!(workers.next(), None);
-        assert_eq!(workers.probe_busy().collect::<Vec<_>>(), [id(0), id(1)]);
+        assert_eq!(workers.probe_busy().map(|(id, _)| id).collect::<Vec<_>>(), [id(0), id(1)]);
         assert_eq!(workers.probe_busy().count(), 0);
         workers.on_reply(id(0), false);
-        assert_eq!((workers.next(), workers.probe_busy().collect::<Vec<_>>()), (None, vec![id(0)]));
+        assert_eq!(
+            (workers.next(), workers.probe_busy().map(|(id, _)| id).collect::<Vec<_>>()),
+            (None, vec![id(0)])
+        );
         workers.clear_probes();
         assert_eq!(workers.probe_busy().count(), 2);
         workers.on_reply(id(0), true);
@@ -257,7 +281,7 @@ mod tests {
     fn older_worker_is_probed_before_each_event_unless_it_has_just_finished_one() {
         let mut workers = workers(&[None, Some(1)]);
         assert_eq!((workers.next(), workers.next()), (Some(id(1)), Some(id(1))));
-        assert_eq!(workers.probe_busy().collect::<Vec<_>>(), [id(0)]);
+        assert_eq!(workers.probe_busy().map(|(id, _)| id).collect::<Vec<_>>(), [id(0)]);
         workers.on_reply(id(0), true);
         assert_eq!((workers.next(), workers.next()), (Some(id(0)), Some(id(1))));
         workers.finished(id(0), true);

@@ -3,24 +3,24 @@
 //! An event that a worker cannot decode goes to another worker. If all other workers are busy, the
 //! event waits, and later events overtake it.
 //!
-//! Limits: the same as for a [peer queue](crate::features::pubsub::publishing::logic::peer_queue). On overflow, the oldest events are
+//! Limits: the same as for the queue of a subscribing node. On overflow, the oldest events are
 //! dropped. Events that a worker could not decode count towards [`MAX_IN_FLIGHT`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use tokio::time::Instant;
 
 use super::balancer::{WorkerBalancer, WorkerId};
 use crate::features::pubsub::contract::HandleReply;
-use crate::features::pubsub::outcomes::logic::receipt::{
-    DeliveryOutcome, ReceiptSender, report_outcome,
-};
+use crate::features::pubsub::outcomes::logic::ledger::{Loss, Outcome, settle};
+use crate::features::pubsub::outcomes::logic::receipt::ReceiptSender;
 use crate::features::pubsub::wire::batch::{MAX_BYTES, MAX_EVENTS};
 use crate::features::pubsub::wire::event_set::EventSet;
 use crate::features::pubsub::wire::frames::EncodedEvent;
 
 /// The maximum number of workers that may be lost while handling the same event.
-pub(crate) const MAX_FAILURES: u32 = 3;
+const MAX_LOST_WORKERS: u32 = 3;
 
 /// An event to be dispatched to one worker.
 #[derive(Debug)]
@@ -28,30 +28,31 @@ pub(crate) struct GroupJob {
     /// The order in which the jobs were appended to their queue.
     seq: u64,
     pub(crate) event: EncodedEvent,
-    pub(crate) receipt: Option<ReceiptSender>,
-    /// How many workers were lost while handling the event.
-    pub(crate) failures: u32,
+    receipt: Option<ReceiptSender>,
+    /// How many workers were lost while they may have handled the event.
+    lost_workers: u32,
     /// The workers that could not decode the event.
     incompatible_workers: BTreeSet<WorkerId>,
     /// The most recent decoding error.
-    pub(crate) error: String,
-    /// Whether a worker may have handled the event.
-    may_have_run: bool,
+    error: String,
     /// Set by [`JobQueue::stamp`].
     pub(crate) queued_at: Option<Instant>,
     /// The run and the sequence number of an imported event at its original publisher.
     pub(crate) origin: Option<(u64, u64)>,
 }
 
-/// Why a worker did not report the outcome of an event.
-#[derive(Clone, Copy, Debug)]
+/// Why a worker did not reply to an event or a probe.
+#[derive(Debug)]
 pub(crate) enum DispatchFailure {
-    /// The worker may have handled the event. If `timed_out` is set, the call timed out and the
-    /// handler is still running.
-    MayHaveRun { timed_out: bool },
+    /// The handler may have run. After a timeout, it may still be running.
+    MayHaveRun { timed_out: bool, error: String },
     /// The worker never received the event.
     NotRun,
+    /// The worker's policy, which may be older than that of other nodes, denies this node.
+    Denied(String),
 }
+
+pub(crate) type WorkerReply = Result<HandleReply, DispatchFailure>;
 
 impl GroupJob {
     pub(crate) fn new(event: EncodedEvent, receipt: Option<ReceiptSender>) -> Self {
@@ -59,10 +60,9 @@ impl GroupJob {
             seq: 0,
             event,
             receipt,
-            failures: 0,
+            lost_workers: 0,
             incompatible_workers: BTreeSet::new(),
             error: String::new(),
-            may_have_run: false,
             queued_at: None,
             origin: None,
         }
@@ -72,64 +72,13 @@ impl GroupJob {
         Self { origin: Some(origin), ..Self::new(event, None) }
     }
 
-    /// Records that a worker could not decode the event.
-    fn record_decode_failure(&mut self, worker: WorkerId, error: String) {
-        self.incompatible_workers.insert(worker);
-        self.error = error;
-    }
-
-    /// Reports the worker's outcome to the publisher. Returns the job if it must be redelivered.
-    pub(crate) fn on_reply(
-        mut self,
-        worker: WorkerId,
-        answer: Result<HandleReply, DispatchFailure>,
-        is_idempotent: bool,
-    ) -> Option<Self> {
-        let delivery = match answer {
-            Ok(HandleReply::Done) => Some(DeliveryOutcome::Done),
-            Ok(HandleReply::Failed(error)) => Some(DeliveryOutcome::Failed(error)),
-            Ok(HandleReply::Unreadable(error)) => {
-                self.record_decode_failure(worker, error);
-                None
-            }
-            Ok(HandleReply::Busy) | Err(DispatchFailure::NotRun) => None,
-            Err(DispatchFailure::MayHaveRun { timed_out }) => {
-                self.may_have_run = true;
-                self.failures += 1;
-                let is_final = timed_out || !is_idempotent || self.failures >= MAX_FAILURES;
-                is_final.then_some(DeliveryOutcome::Unknown)
-            }
-        };
-        if let Some(delivery) = delivery {
-            report_outcome(self.receipt, delivery);
-            return None;
-        }
-        if let Some(receipt) = self.receipt.as_ref().filter(|_| !self.may_have_run) {
-            receipt.mark_queued();
-        }
-        Some(self)
-    }
-
-    /// Reports to the publisher that the event will not be dispatched any more.
-    pub(crate) fn abandon(self) {
-        self.report_failure(DeliveryOutcome::NotDelivered);
-    }
-
-    /// Reports to the publisher that no worker can decode the event.
-    pub(crate) fn fail_as_undecodable(mut self) {
-        let error = std::mem::take(&mut self.error);
-        self.report_failure(DeliveryOutcome::Failed(error));
-    }
-
-    fn report_failure(self, delivery: DeliveryOutcome) {
-        report_outcome(
-            self.receipt,
-            if self.may_have_run { DeliveryOutcome::Unknown } else { delivery },
-        );
-    }
-
-    pub(crate) fn is_withdrawn(&self) -> bool {
+    fn is_withdrawn(&self) -> bool {
         self.receipt.as_ref().is_some_and(ReceiptSender::is_withdrawn)
+    }
+
+    /// Returns `false` if the publisher has withdrawn the event, which it cannot do afterwards.
+    fn try_mark_sent(&self) -> bool {
+        self.receipt.as_ref().is_none_or(ReceiptSender::try_mark_sent)
     }
 }
 
@@ -145,10 +94,8 @@ pub(crate) struct JobQueue {
     /// The number of dequeued jobs that have not finished.
     in_flight: usize,
     in_flight_bytes: usize,
-    /// Jobs that were dropped on overflow, until the dispatcher has recorded them.
-    pub(crate) dropped: u64,
-    /// Events that were lost before they reached this bridge, until the dispatcher has recorded them.
-    pub(crate) missed: u64,
+    /// The number of lost events and their last error, until the dispatcher has counted them.
+    pub(crate) losses: BTreeMap<Loss, (u64, String)>,
     /// The imported events that are queued or in flight.
     pub(crate) unsettled: EventSet,
     /// How many of them are in flight at each worker, which may have left the directory since.
@@ -181,9 +128,9 @@ impl JobQueue {
         self.jobs.is_empty() && self.in_flight == 0
     }
 
-    /// The number of jobs that no worker has.
+    /// The number of jobs that no worker has, and that were not withdrawn.
     pub(crate) fn backlog(&self) -> usize {
-        self.jobs.len() + self.undecodable.len()
+        self.jobs.iter().chain(self.undecodable.values()).filter(|job| !job.is_withdrawn()).count()
     }
 
     /// The number of jobs that were sent to a worker, which has not replied.
@@ -199,7 +146,7 @@ impl JobQueue {
 
     /// When the oldest job of the backlog was queued.
     pub(crate) fn oldest(&self) -> Option<Instant> {
-        self.undecodable.values().next().or(self.jobs.front())?.queued_at
+        self.undecodable.values().chain(&self.jobs).find(|job| !job.is_withdrawn())?.queued_at
     }
 
     /// Appends a job. Returns how many older ones were dropped to make room.
@@ -210,11 +157,8 @@ impl JobQueue {
         while self.jobs.len() >= max_jobs || self.bytes + job.event.len() > max_bytes {
             let Some(oldest) = self.jobs.pop_front() else { break };
             self.bytes -= oldest.event.len();
-            self.settle(oldest.origin);
-            oldest.abandon();
-            dropped += 1;
+            dropped += self.settle(oldest, Outcome::Lost(Loss::Overflow, None));
         }
-        self.dropped += dropped;
         self.append(job);
         dropped
     }
@@ -236,19 +180,22 @@ impl JobQueue {
         self.jobs.push_back(job);
     }
 
-    /// Records that a worker has replied to an imported event.
-    pub(crate) fn on_import_reply(&mut self, worker: WorkerId) {
-        match self.imports_in_flight.get_mut(&worker) {
-            Some(count @ 2..) => *count -= 1,
-            _ => drop(self.imports_in_flight.remove(&worker)),
-        }
-    }
-
-    /// Records that the job with this origin will not be dispatched again.
-    pub(crate) fn settle(&mut self, origin: Option<(u64, u64)>) {
-        if let Some((run, seq)) = origin {
+    /// The only way in which a job ends on this node. Returns 1 if it counts as lost.
+    fn settle(&mut self, job: GroupJob, outcome: Outcome<'_>) -> u64 {
+        if let Some((run, seq)) = job.origin {
             self.unsettled.remove(run, seq..seq.saturating_add(1));
         }
+        let Some(loss) = settle(job.receipt, outcome) else { return 0 };
+        let error = if let Outcome::Lost(_, Some(error)) = outcome { error } else { "" };
+        self.record_loss(loss, 1, error);
+        1
+    }
+
+    pub(crate) fn record_loss(&mut self, loss: Loss, count: u64, error: &str) {
+        let (total, last_error) = self.losses.entry(loss).or_default();
+        // Capped, because a count may come from another cluster.
+        *total = total.saturating_add(count).min(u32::MAX.into());
+        error.clone_into(last_error);
     }
 
     /// Removes the imported events of these runs that no worker has, for another bridge to replay.
@@ -275,45 +222,63 @@ impl JobQueue {
         (self.jobs, taken) = std::mem::take(&mut self.jobs).into_iter().partition(stays);
         self.bytes = self.jobs.iter().map(|job| job.event.len()).sum();
         while all && let Some((_, job)) = self.undecodable.pop_last() {
-            self.finish(job.event.len());
+            self.end_flight(&job);
             taken.push_front(job);
         }
-        taken.retain(|job| job.receipt.as_ref().is_none_or(ReceiptSender::try_mark_sent));
+        taken.retain(GroupJob::try_mark_sent);
         taken.into_iter().map(|job| job.event).collect()
     }
 
-    /// Whether a job can be taken. Drops jobs at the front of the queue that their publishers have
-    /// withdrawn.
-    pub(crate) fn has_next(&mut self) -> bool {
-        while let Some(job) = self.jobs.front() {
-            if !job.is_withdrawn() {
-                return self.in_flight < MAX_IN_FLIGHT
-                    && self.in_flight_bytes < MAX_IN_FLIGHT_BYTES;
-            }
-            self.bytes -= job.event.len();
-            self.jobs.pop_front();
-        }
-        false
+    /// Whether a job would be dispatched if a worker were free.
+    pub(crate) fn needs_worker(&self) -> bool {
+        self.can_take() || !self.undecodable.is_empty()
     }
 
-    /// Dequeues the next job.
-    pub(crate) fn take(&mut self) -> Option<GroupJob> {
+    fn can_take(&self) -> bool {
+        !self.jobs.is_empty()
+            && self.in_flight < MAX_IN_FLIGHT
+            && self.in_flight_bytes < MAX_IN_FLIGHT_BYTES
+    }
+
+    /// Dequeues the next job for which a worker is free. Pass its reply to [`Self::on_reply`].
+    pub(crate) fn next(&mut self, workers: &mut WorkerBalancer) -> Option<(GroupJob, WorkerId)> {
+        loop {
+            let (mut job, worker) =
+                self.take_undecodable(workers).or_else(|| self.take(workers))?;
+            match worker {
+                Some(worker) if job.try_mark_sent() => {
+                    if job.origin.is_some() {
+                        *self.imports_in_flight.entry(worker).or_default() += 1;
+                    }
+                    return Some((job, worker));
+                }
+                Some(worker) => workers.finished(worker, true),
+                None => {}
+            }
+
+            // No worker can decode the event, unless it was withdrawn, which is no loss.
+            let error = std::mem::take(&mut job.error);
+            self.end_flight(&job);
+            self.settle(job, Outcome::Lost(Loss::Unreadable, Some(&error)));
+        }
+    }
+
+    /// Dequeues the oldest job, with a free worker, or with `None` if the job was withdrawn.
+    fn take(&mut self, workers: &mut WorkerBalancer) -> Option<(GroupJob, Option<WorkerId>)> {
+        let is_withdrawn = self.jobs.front()?.is_withdrawn();
+        let worker =
+            if is_withdrawn { None } else { Some(self.can_take().then(|| workers.next())??) };
+
         let job = self.jobs.pop_front()?;
         self.bytes -= job.event.len();
         self.in_flight += 1;
         self.in_flight_bytes += job.event.len();
-        Some(job)
-    }
-
-    /// Whether any job that some workers could not decode is waiting for another worker.
-    pub(crate) fn has_undecodable(&self) -> bool {
-        !self.undecodable.is_empty()
+        Some((job, worker))
     }
 
     /// Dequeues the first job that can be redelivered now after a decode failure, and returns it
-    /// with its new worker. The worker is `None` if the job is finished, because no other worker is
-    /// left or the job was withdrawn.
-    pub(crate) fn take_undecodable(
+    /// with its new worker. The worker is `None` if no other is left, or the job was withdrawn.
+    fn take_undecodable(
         &mut self,
         workers: &mut WorkerBalancer,
     ) -> Option<(GroupJob, Option<WorkerId>)> {
@@ -327,39 +292,88 @@ impl JobQueue {
         let mut job = self.undecodable.remove(&seq)?;
         // Keeps the set from growing much larger than the number of workers.
         job.incompatible_workers.retain(|worker| workers.contains(worker));
-        if worker.is_none() {
-            self.finish(job.event.len());
-            self.settle(job.origin);
-        }
         Some((job, worker))
     }
 
-    /// Requeues an unfinished job at its original position, or in `undecodable` if a worker has
-    /// failed to decode it.
-    pub(crate) fn requeue(&mut self, job: GroupJob) {
-        if !job.incompatible_workers.is_empty() {
-            self.undecodable.insert(job.seq, job);
-            return;
+    /// Settles a job in flight by its worker's reply, or requeues it.
+    pub(crate) fn on_reply(
+        &mut self,
+        (mut job, worker): (GroupJob, WorkerId),
+        reply: &WorkerReply,
+        is_idempotent: bool,
+    ) {
+        match self.imports_in_flight.get_mut(&worker).filter(|_| job.origin.is_some()) {
+            Some(1) => drop(self.imports_in_flight.remove(&worker)),
+            Some(count) => *count -= 1,
+            None => {}
         }
-        self.finish(job.event.len());
-        self.bytes += job.event.len();
-        self.jobs.insert(self.jobs.partition_point(|it| it.seq < job.seq), job);
+
+        let outcome = match reply {
+            Ok(HandleReply::Done) => Outcome::Acknowledged,
+            Ok(HandleReply::Failed(error)) => Outcome::Failed(error),
+            Ok(HandleReply::Unreadable(error)) => {
+                job.incompatible_workers.insert(worker);
+                job.error.clone_from(error);
+                return self.requeue(job);
+            }
+            Ok(HandleReply::Busy) | Err(DispatchFailure::NotRun | DispatchFailure::Denied(_)) => {
+                return self.requeue(job);
+            }
+            Err(DispatchFailure::MayHaveRun { timed_out, error }) => {
+                job.lost_workers += 1;
+                if *timed_out || !is_idempotent {
+                    Outcome::Lost(Loss::WithWorker, Some(error))
+                } else if job.lost_workers >= MAX_LOST_WORKERS {
+                    Outcome::Lost(Loss::GivenUp, Some(error))
+                } else {
+                    return self.requeue(job);
+                }
+            }
+        };
+        self.end_flight(&job);
+        self.settle(job, outcome);
     }
 
-    /// Marks an in-flight job of this length as finished.
-    pub(crate) fn finish(&mut self, length: usize) {
+    /// Requeues a job at its original position, or in `undecodable` if a worker could not decode it.
+    fn requeue(&mut self, job: GroupJob) {
+        // The publisher can withdraw only an event that has certainly not run.
+        if let Some(receipt) = job.receipt.as_ref().filter(|_| job.lost_workers == 0) {
+            receipt.mark_queued();
+        }
+
+        if job.incompatible_workers.is_empty() {
+            self.end_flight(&job);
+            self.bytes += job.event.len();
+            self.jobs.insert(self.jobs.partition_point(|it| it.seq < job.seq), job);
+        } else {
+            self.undecodable.insert(job.seq, job);
+        }
+    }
+
+    fn end_flight(&mut self, job: &GroupJob) {
         self.in_flight -= 1;
-        self.in_flight_bytes -= length;
+        self.in_flight_bytes -= job.event.len();
     }
 
-    /// Closes the queue because the group has no workers left. Returns how many jobs remained.
-    pub(crate) fn close(&mut self) -> usize {
-        let remaining = self.backlog();
-        let undecodable = std::mem::take(&mut self.undecodable).into_values();
-        let jobs = std::mem::take(&mut self.jobs).into_iter().chain(undecodable);
-        jobs.for_each(GroupJob::abandon);
-        self.bytes = 0;
-        remaining
+    /// Tells the waiting publishers that all workers deny their events.
+    pub(crate) fn note_denial(&self, reason: &Arc<str>) {
+        let receipts = self.jobs.iter().filter_map(|job| job.receipt.as_ref());
+        receipts.for_each(|receipt| receipt.note_denial(reason));
+    }
+
+    /// Drops the jobs that no worker has: all, or those that were queued `until` then.
+    pub(crate) fn discard(&mut self, outcome: Outcome<'_>, until: Option<Instant>) {
+        let is_due =
+            |job: &GroupJob| until.is_none() || job.queued_at.is_some_and(|at| Some(at) <= until);
+        while let Some(job) = self.jobs.pop_front_if(|job| is_due(job)) {
+            self.bytes -= job.event.len();
+            self.settle(job, outcome);
+        }
+        while let Some(entry) = self.undecodable.first_entry().filter(|it| is_due(it.get())) {
+            let job = entry.remove();
+            self.end_flight(&job);
+            self.settle(job, outcome);
+        }
     }
 }
 
@@ -372,7 +386,7 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::features::pubsub::outcomes::logic::receipt::receipt;
+    use crate::features::pubsub::outcomes::logic::receipt::{DeliveryOutcome, Receipt, receipt};
 
     /// A worker with a start time of `started` seconds.
     fn worker(node: u8, started: u64) -> WorkerId {
@@ -404,20 +418,23 @@ mod tests {
         assert_eq!(queue.push(GroupJob::new(event(), None)), 1);
     }
 
-    /// Dispatches the next job to a worker that cannot decode it.
-    fn fail_to_decode_next(queue: &mut JobQueue, worker: WorkerId) {
-        let mut job = queue.take().unwrap();
-        job.record_decode_failure(worker, "unknown variant".to_owned());
-        queue.requeue(job);
+    const UNREADABLE: &str = "unknown variant";
+
+    /// Dispatches the next job, whose worker cannot decode it. Returns that worker.
+    fn fail_to_decode_next(queue: &mut JobQueue, workers: &mut WorkerBalancer) -> WorkerId {
+        let (job, worker) = queue.next(workers).unwrap();
+        workers.finished(worker, true);
+        queue.on_reply((job, worker), &Ok(HandleReply::Unreadable(UNREADABLE.into())), false);
+        worker
     }
 
-    /// Takes a job for redelivery after a decode failure. Returns its sequence number and its
-    /// worker.
-    fn take_again(
-        queue: &mut JobQueue,
-        workers: &mut WorkerBalancer,
-    ) -> Option<(u64, Option<WorkerId>)> {
-        queue.take_undecodable(workers).map(|(job, worker)| (job.seq, worker))
+    /// The sequence number and the worker of the next job.
+    fn next(queue: &mut JobQueue, workers: &mut WorkerBalancer) -> Option<(u64, WorkerId)> {
+        queue.next(workers).map(|(job, worker)| (job.seq, worker))
+    }
+
+    fn losses(queue: &JobQueue) -> Vec<(Loss, u64)> {
+        queue.losses.iter().map(|(loss, (count, _))| (*loss, *count)).collect()
     }
 
     #[test]
@@ -427,35 +444,33 @@ mod tests {
         set(&mut workers, &[old, new]);
         workers.finished(new, false);
         for _ in 0..2 {
-            assert_eq!(workers.next(), Some(old));
-            fail_to_decode_next(&mut queue, old);
-            workers.finished(old, true);
-            assert_eq!(take_again(&mut queue, &mut workers), None);
+            assert_eq!(fail_to_decode_next(&mut queue, &mut workers), old);
         }
-        assert!(queue.has_next() && queue.has_undecodable());
-        assert_eq!((workers.next(), queue.take().unwrap().seq), (Some(old), 2));
+        assert_eq!(next(&mut queue, &mut workers), Some((2, old)));
+        assert!(queue.next(&mut workers).is_none() && queue.needs_worker());
+
         workers.finished(new, true);
-        assert_eq!(take_again(&mut queue, &mut workers), Some((0, Some(new))));
-        assert_eq!(take_again(&mut queue, &mut workers), Some((1, Some(new))));
-        assert!(!queue.has_undecodable() && !queue.is_idle());
+        assert_eq!(next(&mut queue, &mut workers), Some((0, new)));
+        assert_eq!(next(&mut queue, &mut workers), Some((1, new)));
+        assert!(!queue.needs_worker() && !queue.is_idle());
     }
 
     #[test]
     fn event_fails_when_no_remaining_worker_can_decode_it() {
         let (mut queue, mut workers) = (queue(1), WorkerBalancer::default());
         set(&mut workers, &[worker(0, 0), worker(1, 0)]);
-        fail_to_decode_next(&mut queue, worker(0, 0));
+        fail_to_decode_next(&mut queue, &mut workers);
+
         // The job waits while there is no worker, and is offered to the same node after an upgrade.
         set(&mut workers, &[]);
-        assert_eq!(take_again(&mut queue, &mut workers), None);
+        assert_eq!(next(&mut queue, &mut workers), None);
         set(&mut workers, &[worker(0, 9)]);
-        let (mut job, next) = queue.take_undecodable(&mut workers).unwrap();
-        assert_eq!(next, Some(worker(0, 9)));
-        job.record_decode_failure(worker(0, 9), "unknown variant".to_owned());
-        queue.requeue(job);
+        assert_eq!(fail_to_decode_next(&mut queue, &mut workers), worker(0, 9));
         assert!(!queue.is_idle());
-        assert_eq!(take_again(&mut queue, &mut workers), Some((0, None)));
+
+        assert_eq!(next(&mut queue, &mut workers), None);
         assert!(queue.is_idle());
+        assert_eq!(losses(&queue), [(Loss::Unreadable, 1)]);
     }
 
     #[test]
@@ -464,86 +479,110 @@ mod tests {
             let (mut queue, mut workers) = (queue(1), WorkerBalancer::default());
             set(&mut workers, &(0..=old).map(|node| worker(node, 0)).collect::<Vec<_>>());
             workers.finished(worker(old, 0), false);
-            assert_eq!(workers.next(), Some(worker(0, 0)));
-            fail_to_decode_next(&mut queue, worker(0, 0));
-            for node in 1..old {
-                let (mut job, next) = queue.take_undecodable(&mut workers).unwrap();
-                assert_eq!(next, Some(worker(node, 0)));
-                job.record_decode_failure(worker(node, 0), "unknown variant".to_owned());
-                queue.requeue(job);
+            for node in 0..old {
+                assert_eq!(fail_to_decode_next(&mut queue, &mut workers), worker(node, 0));
             }
-            assert_eq!(take_again(&mut queue, &mut workers), None);
+            assert_eq!(next(&mut queue, &mut workers), None);
             workers.finished(worker(old, 0), true);
-            assert_eq!(take_again(&mut queue, &mut workers), Some((0, Some(worker(old, 0)))));
+            assert_eq!(next(&mut queue, &mut workers), Some((0, worker(old, 0))));
         }
     }
 
     #[test]
     fn only_current_workers_are_tracked() {
         let (mut queue, mut workers) = (queue(1), WorkerBalancer::default());
-        set(&mut workers, &[worker(0, 0), worker(1, 0)]);
-        workers.finished(worker(1, 0), false);
-        fail_to_decode_next(&mut queue, worker(0, 0));
-        for start in 1..100 {
+        for start in 0..100 {
             set(&mut workers, &[worker(0, start), worker(1, 0)]);
-            let (mut job, next) = queue.take_undecodable(&mut workers).unwrap();
-            assert_eq!(next, Some(worker(0, start)));
-            job.record_decode_failure(worker(0, start), "unknown variant".to_owned());
-            queue.requeue(job);
+            workers.finished(worker(1, 0), false);
+            assert_eq!(fail_to_decode_next(&mut queue, &mut workers), worker(0, start));
         }
         assert!(queue.undecodable[&0].incompatible_workers.len() <= 2);
     }
 
-    /// The outcome reported to the publisher after `end` has finished the job.
-    #[allow(clippy::disallowed_methods)]
-    async fn reported_outcome(
-        may_have_run: bool,
-        end: impl FnOnce(JobQueue, GroupJob),
-    ) -> DeliveryOutcome {
+    /// The ways in which a queued job is lost, each with the publisher's outcome if it has not run.
+    type End = (Loss, DeliveryOutcome, fn(&mut JobQueue, &mut WorkerBalancer));
+    fn ends() -> [End; 4] {
+        const CLOSED: Outcome<'_> = Outcome::Lost(Loss::NoReceiver, None);
+        [
+            (Loss::NoReceiver, DeliveryOutcome::NotDelivered, |queue, _| {
+                queue.discard(CLOSED, None)
+            }),
+            (Loss::NoReceiver, DeliveryOutcome::NotDelivered, |queue, workers| {
+                if queue.backlog() > 0 {
+                    fail_to_decode_next(queue, workers);
+                }
+                queue.discard(CLOSED, None);
+            }),
+            (Loss::Overflow, DeliveryOutcome::NotDelivered, |queue, _| {
+                for _ in 0..MAX_EVENTS {
+                    queue.push(GroupJob::new(event(), None));
+                }
+            }),
+            (Loss::Unreadable, DeliveryOutcome::Failed(UNREADABLE.into()), |queue, workers| {
+                if queue.backlog() > 0 {
+                    fail_to_decode_next(queue, workers);
+                }
+                assert!(queue.next(workers).is_none());
+            }),
+        ]
+    }
+
+    fn queue_with_receipt() -> (JobQueue, WorkerBalancer, Receipt) {
         let (sender, receipt) = receipt();
-        let mut queue = queue(1);
-        let mut job = queue.take().unwrap();
-        (job.receipt, job.may_have_run) = (Some(sender), may_have_run);
-        end(queue, job);
-        receipt.wait(Instant::now()).await
+        let (mut queue, mut workers) = (JobQueue::default(), WorkerBalancer::default());
+        queue.push(GroupJob::new(event(), Some(sender)));
+        set(&mut workers, &[worker(0, 0)]);
+        (queue, workers, receipt)
+    }
+
+    fn lose_worker(queue: &mut JobQueue, workers: &mut WorkerBalancer, is_idempotent: bool) {
+        let lost = DispatchFailure::MayHaveRun { timed_out: false, error: String::new() };
+        let sent = queue.next(workers).unwrap();
+        queue.on_reply(sent, &Err(lost), is_idempotent);
     }
 
     #[tokio::test]
-    async fn publisher_learns_that_a_worker_may_have_handled_the_event() {
-        for (may_have_run, expected) in
-            [(false, DeliveryOutcome::NotDelivered), (true, DeliveryOutcome::Unknown)]
-        {
-            let is_left = |mut queue: JobQueue, job| {
-                queue.requeue(job);
-                queue.close();
-            };
-            assert_eq!(reported_outcome(may_have_run, is_left).await, expected);
-            let is_left_and_unreadable = |mut queue: JobQueue, mut job: GroupJob| {
-                job.record_decode_failure(worker(0, 0), "unknown variant".to_owned());
-                queue.requeue(job);
-                queue.close();
-            };
-            assert_eq!(reported_outcome(may_have_run, is_left_and_unreadable).await, expected);
-            let is_dropped = |mut queue: JobQueue, job| {
-                queue.requeue(job);
-                let later = || GroupJob::new(event(), None);
-                assert_eq!((0..MAX_EVENTS).map(|_| queue.push(later())).sum::<u64>(), 1);
-            };
-            assert_eq!(reported_outcome(may_have_run, is_dropped).await, expected);
+    #[allow(clippy::disallowed_methods)]
+    async fn lost_event_is_counted_and_its_publisher_learns_whether_it_may_have_run() {
+        for may_have_run in [false, true] {
+            for (loss, outcome, end) in ends() {
+                let (mut queue, mut workers, receipt) = queue_with_receipt();
+                if may_have_run {
+                    lose_worker(&mut queue, &mut workers, true);
+                }
+                end(&mut queue, &mut workers);
+
+                let expected = if may_have_run { DeliveryOutcome::Unknown } else { outcome };
+                assert_eq!(receipt.wait(Instant::now()).await, expected);
+                assert_eq!(losses(&queue), [(loss, 1)]);
+            }
         }
-        let is_unreadable = |_, mut job: GroupJob| {
-            job.record_decode_failure(worker(0, 0), "unknown variant".to_owned());
-            job.fail_as_undecodable();
-        };
-        let expected = DeliveryOutcome::Failed("unknown variant".to_owned());
-        assert_eq!(reported_outcome(false, is_unreadable).await, expected);
-        assert_eq!(reported_outcome(true, is_unreadable).await, DeliveryOutcome::Unknown);
+    }
+
+    #[tokio::test]
+    #[allow(clippy::disallowed_methods)]
+    async fn withdrawn_event_is_no_loss() {
+        for (_, _, end) in ends() {
+            let (mut queue, mut workers, receipt) = queue_with_receipt();
+            assert_eq!(receipt.wait(Instant::now()).await, DeliveryOutcome::NotDelivered);
+            assert_eq!(queue.backlog(), 0);
+
+            end(&mut queue, &mut workers);
+            assert_eq!(losses(&queue), []);
+        }
     }
 
     #[test]
-    fn unreadable_events_are_among_those_that_are_left() {
-        let mut queue = queue(3);
-        fail_to_decode_next(&mut queue, worker(0, 0));
-        assert_eq!((queue.close(), queue.has_undecodable()), (3, false));
+    fn event_is_lost_with_its_first_worker_or_if_idempotent_with_its_third() {
+        for (is_idempotent, attempts, loss) in
+            [(false, 1, Loss::WithWorker), (true, 3, Loss::GivenUp)]
+        {
+            let (mut queue, mut workers, _) = queue_with_receipt();
+            for _ in 0..attempts {
+                lose_worker(&mut queue, &mut workers, is_idempotent);
+            }
+            assert!(queue.is_idle());
+            assert_eq!(losses(&queue), [(loss, 1)]);
+        }
     }
 }

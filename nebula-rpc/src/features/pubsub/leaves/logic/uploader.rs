@@ -57,7 +57,15 @@ pub(crate) enum Step {
     Continue,
     Retry(Duration, RpcError),
     Accepted(GroupOutcome),
-    Rejected(String),
+    Rejected(Rejection),
+}
+
+/// Why a hub does not take a batch.
+#[derive(Debug, Eq, PartialEq)]
+pub(crate) enum Rejection {
+    /// The hub's policy denies the batch, and no hub has it. The batch may be sent later.
+    Denied(String),
+    Invalid(String),
 }
 
 /// What an accepted batch means for the queue groups.
@@ -77,6 +85,8 @@ pub(crate) struct Uploader {
     /// The first sequence number and the length of the current batch.
     batch: (Option<u64>, u64),
     delivery: Delivery,
+    /// Whether an attempt may have given the current batch to subscribers.
+    may_have_arrived: bool,
     backoff: Backoff,
     /// When the last accepted batch was sent.
     previous: Option<Instant>,
@@ -92,6 +102,7 @@ impl Uploader {
             session: Session::Closed,
             batch: (None, 0),
             delivery: Delivery::NotQueued,
+            may_have_arrived: false,
             backoff: BACKOFF,
             previous: None,
             unconfirmed: VecDeque::new(),
@@ -103,6 +114,7 @@ impl Uploader {
     pub(crate) fn begin(&mut self, first_seq: Option<u64>, count: u64) {
         self.batch = (first_seq, count);
         self.delivery = Delivery::NotQueued;
+        self.may_have_arrived = false;
         self.backoff.reset();
     }
 
@@ -200,9 +212,18 @@ impl Uploader {
     }
 
     fn on_upload_error(&mut self, error: RpcError) -> Step {
-        if let Some(reason) = permanent_error(&error) {
-            return Step::Rejected(reason);
+        match (permanent_error(&error), &error) {
+            // The batch cannot return to its queue, where its events would get other numbers.
+            (_, RpcError::Denied(_)) if self.may_have_arrived => return self.retry(error),
+            (Some(reason), RpcError::Denied(_)) => {
+                return Step::Rejected(Rejection::Denied(reason));
+            }
+            (Some(reason), _) => return Step::Rejected(Rejection::Invalid(reason)),
+            (None, _) => {
+                self.may_have_arrived |= self.batch.1 > 0 && error.executed() != Executed::No
+            }
         }
+
         if !self.is_idempotent && self.is_for_groups() && error.executed() != Executed::No {
             let has_session = matches!(self.session, Session::Open(_));
             self.delivery = if has_session { Delivery::InDoubt } else { Delivery::Unknown };

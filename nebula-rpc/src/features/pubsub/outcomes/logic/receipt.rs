@@ -21,6 +21,9 @@ pub(crate) enum DeliveryOutcome {
     Unknown,
     /// A worker returned this error.
     Failed(String),
+    /// The event did not arrive, because its receivers deny it for this reason. Never sent.
+    #[serde(skip)]
+    Denied(String),
 }
 
 /// The sending half of a receipt.
@@ -39,11 +42,11 @@ pub(crate) struct Receipt {
 }
 
 /// The dispatch state of an event for a worker.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Debug, Eq, PartialEq)]
 enum ReceiptState {
-    /// The event is queued on this node.
-    Queued,
-    /// The event was sent.
+    /// The event is queued on this node. Holds the reason, if its receivers deny it.
+    Queued(Option<Arc<str>>),
+    /// The event was sent, and may have arrived.
     Sent,
     /// The publisher timed out before the event was sent.
     Withdrawn,
@@ -52,21 +55,21 @@ enum ReceiptState {
 /// Creates both ends of a receipt.
 pub(crate) fn receipt() -> (ReceiptSender, Receipt) {
     let (sender, receiver) = oneshot::channel();
-    let state = Arc::new(Mutex::new(ReceiptState::Queued));
+    let state = Arc::new(Mutex::new(ReceiptState::Queued(None)));
     let receipt = Receipt { receiver, state: Arc::clone(&state) };
     (ReceiptSender { sender, state }, receipt)
 }
 
 impl ReceiptSender {
-    /// Reports the outcome at a hub, which has relayed the event to these groups.
-    pub(crate) fn report_relayed(self, delivery: DeliveryOutcome, groups: Groups) {
+    /// Reports the outcome, and on a leaf the groups to which the hub has relayed the event.
+    pub(crate) fn report(self, delivery: DeliveryOutcome, groups: Groups) {
         self.sender.send((delivery, groups)).discard("the receiver may be gone");
     }
 
     /// Marks the event as sent. Returns `false` if the publisher has withdrawn it.
     pub(crate) fn try_mark_sent(&self) -> bool {
         let mut state = self.state.lock();
-        if *state == ReceiptState::Queued {
+        if matches!(*state, ReceiptState::Queued(_)) {
             *state = ReceiptState::Sent;
         }
         *state == ReceiptState::Sent
@@ -78,12 +81,35 @@ impl ReceiptSender {
 
     /// Marks the event as queued again, because it definitely was not handled.
     pub(crate) fn mark_queued(&self) {
-        *self.state.lock() = ReceiptState::Queued;
+        *self.state.lock() = ReceiptState::Queued(None);
+    }
+
+    /// Records why a queued event waits, for the error of a publisher that times out.
+    pub(crate) fn note_denial(&self, reason: &Arc<str>) {
+        if let ReceiptState::Queued(denial) = &mut *self.state.lock() {
+            *denial = Some(Arc::clone(reason));
+        }
+    }
+
+    pub(super) fn outcome_of_loss(&self, error: Option<&str>) -> DeliveryOutcome {
+        self.state.lock().outcome_of_loss(error)
     }
 
     /// Whether the publisher timed out before the event was sent.
     pub(crate) fn is_withdrawn(&self) -> bool {
         *self.state.lock() == ReceiptState::Withdrawn
+    }
+}
+
+impl ReceiptState {
+    /// What the publisher learns if the event is not acknowledged.
+    fn outcome_of_loss(&self, error: Option<&str>) -> DeliveryOutcome {
+        let Self::Queued(denial) = self else { return DeliveryOutcome::Unknown };
+        match (denial.as_deref(), error) {
+            (Some(reason), _) => DeliveryOutcome::Denied(reason.into()),
+            (None, Some(error)) => DeliveryOutcome::Failed(error.into()),
+            (None, None) => DeliveryOutcome::NotDelivered,
+        }
     }
 }
 
@@ -99,18 +125,11 @@ impl Receipt {
             return delivery.unwrap_or((DeliveryOutcome::Unknown, Groups::default()));
         }
         let mut state = self.state.lock();
-        if *state == ReceiptState::Sent {
-            return (DeliveryOutcome::Unknown, Groups::default());
+        let delivery = state.outcome_of_loss(None);
+        if *state != ReceiptState::Sent {
+            *state = ReceiptState::Withdrawn;
         }
-        *state = ReceiptState::Withdrawn;
-        (DeliveryOutcome::NotDelivered, Groups::default())
-    }
-}
-
-/// Reports the outcome to the publisher, which may have dropped its receipt.
-pub(crate) fn report_outcome(receipt: Option<ReceiptSender>, delivery: DeliveryOutcome) {
-    if let Some(receipt) = receipt {
-        receipt.report_relayed(delivery, Groups::default());
+        (delivery, Groups::default())
     }
 }
 

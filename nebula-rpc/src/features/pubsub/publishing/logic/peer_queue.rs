@@ -8,14 +8,14 @@
 //! oldest events are dropped, and the next batch reports how many.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::features::pubsub::imports::logic::positions::Imports;
-use crate::features::pubsub::outcomes::logic::receipt::{
-    DeliveryOutcome, ReceiptSender, report_outcome,
-};
+use crate::features::pubsub::outcomes::logic::ledger::{Loss, Outcome, settle};
+use crate::features::pubsub::outcomes::logic::receipt::ReceiptSender;
 use crate::features::pubsub::wire::batch::{
     BATCH_BYTES, BatchHeader, EventBatch, MAX_BYTES, MAX_EVENTS, MAX_IN_FLIGHT,
 };
@@ -35,9 +35,9 @@ const RTT_PER_WINDOW_SLOT: Duration = Duration::from_micros(500);
 /// A batch whose events are not concatenated yet. That step takes time and needs no lock.
 #[derive(Debug)]
 pub(crate) struct UnencodedBatch {
-    head: BatchHeader,
+    pub(crate) head: BatchHeader,
     supports_timestamps: bool,
-    events: Vec<(u64, EncodedEvent)>,
+    pub(crate) events: Vec<(u64, EncodedEvent)>,
     /// The already encoded events, if this is a retransmission.
     encoded: Bytes,
     /// Whether the batch empties the queue for the first time in its session, or since a loss.
@@ -186,9 +186,12 @@ impl PeerQueue {
         self.acked_until
     }
 
-    /// The number of events that are queued, or sent but not acknowledged.
+    /// The number of events that are queued, or sent but not acknowledged. Withdrawn events do not count.
     pub(crate) fn backlog(&self) -> usize {
-        self.events.len() + self.unacked.iter().map(|(_, events)| events).sum::<usize>()
+        let is_wanted =
+            |it: &&QueuedEvent| !it.receipt.as_ref().is_some_and(ReceiptSender::is_withdrawn);
+        self.events.iter().filter(is_wanted).count()
+            + self.unacked.iter().map(|(_, events)| events).sum::<usize>()
     }
 
     /// Makes room by a `policy`, which returns how many events it has dropped, and how many the
@@ -216,8 +219,8 @@ impl PeerQueue {
         while !self.has_capacity(event.len()) {
             let Some(oldest) = self.events.pop_front() else { break };
             self.bytes -= oldest.event.len();
-            self.lost += 1;
-            report_outcome(oldest.receipt, DeliveryOutcome::NotDelivered);
+            let loss = settle(oldest.receipt, Outcome::Lost(Loss::Overflow, None));
+            self.lost += u64::from(loss.is_some());
         }
         self.bytes += event.len();
         self.events.push_back(QueuedEvent { seq, event, receipt });
@@ -297,7 +300,7 @@ impl PeerQueue {
         self.out_of_order = self.out_of_order.split_off(&next);
         let waiting = self.receipts.split_off(&next);
         for (_, receipt) in std::mem::replace(&mut self.receipts, waiting) {
-            report_outcome(Some(receipt), DeliveryOutcome::Done);
+            settle(Some(receipt), Outcome::Acknowledged);
         }
     }
 
@@ -305,8 +308,13 @@ impl PeerQueue {
     pub(crate) fn fail_undecodable(&mut self, undecodable: &[u64]) {
         for receipt in undecodable.iter().filter_map(|seq| self.receipts.remove(seq)) {
             let reason = "cannot decode the event: the subscriber has an incompatible event type";
-            report_outcome(Some(receipt), DeliveryOutcome::Failed(reason.to_owned()));
+            settle(Some(receipt), Outcome::Failed(reason));
         }
+    }
+
+    /// Whether the event with this number was sent with a receipt.
+    pub(crate) fn has_receipt(&self, seq: u64) -> bool {
+        self.receipts.contains_key(&seq)
     }
 
     /// Takes the receipts of the events that were sent, by their sequence numbers.
@@ -321,18 +329,39 @@ impl PeerQueue {
     }
 
     /// Drops the events of a batch that cannot be sent. They count as lost, and the batch is resent
-    /// without them.
-    pub(crate) fn abandon(&mut self, mut batch: EventBatch) {
+    /// without them. Returns their number.
+    pub(crate) fn abandon(&mut self, mut batch: EventBatch) -> u64 {
         let events = frames::read_with_positions(&batch.events).map_or(0, |it| it.0.len());
         self.needs_positions = true;
         batch.head.lost += events as u64;
-        let later = self.receipts.split_off(&batch.head.end);
-        let lost = self.receipts.split_off(&batch.head.first);
-        lost.into_values()
-            .for_each(|receipt| report_outcome(Some(receipt), DeliveryOutcome::NotDelivered));
-        self.receipts.extend(later);
+        for (_, receipt) in self.receipts.extract_if(batch.head.first..batch.head.end, |_, _| true)
+        {
+            receipt.mark_queued();
+            settle(Some(receipt), Outcome::Lost(Loss::Rejected, None));
+        }
         batch.events = Bytes::new();
         self.retransmit(batch);
+        events as u64
+    }
+
+    /// Puts the only batch in flight back, which has not arrived.
+    pub(crate) fn requeue(&mut self, batch: UnencodedBatch) {
+        self.in_flight -= 1;
+        self.unacked.pop_back();
+        self.batched_until = batch.head.first;
+        self.lost += batch.head.lost;
+
+        for (seq, event) in batch.events.into_iter().rev() {
+            let receipt = self.receipts.remove(&seq).inspect(ReceiptSender::mark_queued);
+            self.bytes += event.len();
+            self.events.push_front(QueuedEvent { seq, event, receipt });
+        }
+    }
+
+    /// Tells the waiting publishers that the peer denies their events.
+    pub(crate) fn note_denial(&self, reason: &Arc<str>) {
+        let receipts = self.events.iter().filter_map(|queued| queued.receipt.as_ref());
+        receipts.for_each(|receipt| receipt.note_denial(reason));
     }
 
     /// Resends the batch in a new session, because the peer does not recognize the current session.
@@ -345,10 +374,10 @@ impl PeerQueue {
 
     /// Closes the queue because the peer has left or has no subscribers any more.
     pub(crate) fn close(&mut self) {
-        let receipts = std::mem::take(&mut self.receipts).into_values();
-        receipts.for_each(|receipt| report_outcome(Some(receipt), DeliveryOutcome::Unknown));
-        let events = std::mem::take(&mut self.events).into_iter();
-        events.for_each(|event| report_outcome(event.receipt, DeliveryOutcome::NotDelivered));
+        let sent = std::mem::take(&mut self.receipts).into_values().map(Some);
+        for receipt in sent.chain(self.events.drain(..).map(|queued| queued.receipt)) {
+            settle(receipt, Outcome::Lost(Loss::NoReceiver, None));
+        }
         self.bytes = 0;
     }
 

@@ -18,6 +18,7 @@ use crate::features::pubsub::groups::logic::queue::{GroupJob, JobQueue};
 use crate::features::pubsub::imports::logic::positions::Imports;
 use crate::features::pubsub::leaves::logic::reader::SortedKey;
 use crate::features::pubsub::leaves::logic::run_log::RunLog;
+use crate::features::pubsub::outcomes::logic::ledger::{Loss, Outcome};
 use crate::features::pubsub::outcomes::logic::receipt::{
     EventDestination, Receipt, ReceiptSender, receipt,
 };
@@ -87,7 +88,7 @@ pub(crate) struct WorkerGroup {
     receiver_state: ReceiverState,
     /// Whether the directory lists a worker. If not, the queue is kept for a grace period.
     pub(crate) has_workers: bool,
-    /// On a hub: the queue only keeps its events until a worker joins, and takes no new ones.
+    /// The queue only keeps its events until a worker joins, and takes no new ones.
     pub(crate) is_suspended: bool,
     /// On a bridge: whether the latest workers allow redelivery.
     pub(crate) is_idempotent: bool,
@@ -477,18 +478,10 @@ impl Outbox {
         group.wake.notify_one();
     }
 
-    /// Closes the queue of a group that has no workers. Returns how many events were left, or
-    /// `None` if the group has workers again.
-    pub(crate) fn close_unused_group(&mut self, name: &str) -> Option<usize> {
-        let has_workers = self.has_workers(name);
-        (!has_workers).then(|| self.close_group(name))
-    }
-
-    /// Closes the queue of a group. Returns how many events were left.
-    pub(crate) fn close_group(&mut self, name: &str) -> usize {
-        let remaining = self.groups.remove(name).map_or(0, |mut group| group.queue.close());
+    /// Removes the queue of a group that has neither workers nor events.
+    pub(crate) fn remove_unused_group(&mut self, name: &str) {
+        self.groups.retain(|it, group| it != name || group.has_workers || !group.queue.is_idle());
         self.update_needed_encodings();
-        remaining
     }
 
     /// Whether everything was sent.
@@ -521,7 +514,7 @@ impl RemoteSubscriber {
 
 impl WorkerGroup {
     fn close(&mut self) {
-        self.queue.close();
+        self.queue.discard(Outcome::Lost(Loss::NoReceiver, None), None);
         self.wake.notify_one();
     }
 }
