@@ -1,4 +1,4 @@
-# An image with the examples `server` and `store`, and the command line tool `nebula`:
+# An image with the examples `server`, `store` and `cache`, and the command line tool `nebula`:
 #
 #     docker build -f deploy/Dockerfile -t shop .
 #     export MACULA_COOKIE="$(docker run --rm shop nebula cookie new)"
@@ -20,13 +20,13 @@
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --release --locked -p examples --bin server --bin store -p nebula-cli --bin nebula
+RUN cargo build --release --locked -p examples --bin server --bin store -p cache --bin cache -p nebula-cli --bin nebula
 # The next image has no `mkdir`.
 RUN mkdir -p /state/votes
 
 # It has the libraries of C and no shell. Its user is not root, but 65532.
 FROM gcr.io/distroless/cc-debian12:nonroot
-COPY --from=build /src/target/release/server /src/target/release/store /src/target/release/nebula /usr/local/bin/
+COPY --from=build /src/target/release/server /src/target/release/store /src/target/release/cache /src/target/release/nebula /usr/local/bin/
 # For votes, and for the key of a node that should keep its id (`NODE__IDENTITY=/var/lib/shop/node.key`). Other nodes
 # write no files if they get the cookie as a variable. A new named volume takes its owner from this directory.
 COPY --from=build --chown=65532:65532 /state /var/lib/shop

@@ -32,12 +32,12 @@ class Services:
 
 
 def http_request(
-    address: str, port: int, path: str, timeout: float, body: str | None = None
+    address: str, port: int, path: str, timeout: float, body: str | None = None, verb: str = "POST"
 ) -> tuple[int, str]:
     """Returns the status and the body, or 0 and the error."""
     connection = http.client.HTTPConnection(address, port, timeout=timeout)
     try:
-        method = "GET" if body is None else "POST"
+        method = "GET" if body is None else verb
         connection.request(method, path, body, {"content-type": "application/json"})
         response = connection.getresponse()
         return response.status, response.read().decode()

@@ -1,6 +1,8 @@
 //! Clusters of real processes that are killed, stopped, partitioned and restarted under load.
 
 #[cfg(target_os = "linux")]
+mod caches;
+#[cfg(target_os = "linux")]
 mod chaos;
 #[cfg(target_os = "linux")]
 mod events;

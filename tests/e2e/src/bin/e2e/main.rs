@@ -1,6 +1,7 @@
 //! The programs that the end-to-end tests start: `e2e PROGRAM [ARGUMENT…]`. Each module describes
 //! its arguments. They share one binary, so that nebula is linked once.
 
+mod cache;
 mod copies;
 mod departures_from_release;
 mod events;
@@ -31,6 +32,7 @@ fn main() -> ExitCode {
     let program = args.next().unwrap_or_default();
     let args = Vec::from_iter(args);
     match program.as_str() {
+        "cache" => cache::start(&args).report(),
         "copies" => copies::start(&args).report(),
         "departures_from_release" => departures_from_release::start(&args).report(),
         "events" => events::start(&args).report(),
