@@ -308,6 +308,13 @@ pub(crate) async fn rosters(
     rosters
 }
 
+/// Whether the majority of a service can matter. The providers of one that resynchronizes are caches,
+/// even with a replica count, unless a node has called them by quorum.
+pub(crate) fn may_be_quorum(roster: &ServiceRoster, reports: &[NamedReport<'_>]) -> bool {
+    let mut called = reports.iter().flat_map(|(_, report)| &report.quorums);
+    !roster.resyncs || called.any(|it| it.service == roster.service && it.since_call.is_some())
+}
+
 /// The nodes that the selectors in the contract of a service match, if it has any.
 fn contract_scope(reports: &[NamedReport<'_>], service: &str) -> Option<Selector> {
     let services = reports.iter().flat_map(|(_, report)| &report.services);
@@ -326,6 +333,7 @@ fn colocated_majorities(
     let reported =
         reported.map(|it| (&it.service, &it.live_names, (it.required, it.members), true));
     let declared = rosters.iter().filter(|it| it.has_count() || it.has_topology);
+    let declared = declared.filter(|roster| may_be_quorum(roster, reports));
     let declared =
         declared.map(|it| (&it.service, &it.voters, (it.required(), it.total), it.has_count()));
     let (nodes, mut found) = (node.nodes(), BTreeSet::new());

@@ -159,7 +159,7 @@ pub(crate) async fn why(
         let rows = eligible.chain(excluded).map(|(node, reason)| vec![node, reason]);
         output::table(&["NODE", "REASON"], &[], rows)?;
         let is_called = quorums(&reports(&responses)).any(|(_, it)| it.service == method.service);
-        if roster.has_count() || is_called {
+        if (roster.has_count() && !roster.resyncs) || is_called {
             let (required, total) = (roster.required(), roster.total);
             let absences = roster.absences.map(|text| format!("; {text}")).unwrap_or_default();
             output::text(&format!("a majority is {required} of {total}{absences}"))?;

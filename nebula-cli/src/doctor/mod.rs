@@ -270,4 +270,4 @@ fn check_cli_seeds(node: &Node) -> Option<Finding> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -103,7 +103,7 @@ pub(super) fn check_departures(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let has_live_nodes = |host: &String| hosts.contains(host) || ips.contains(host);
     let lost = lost_by_host
         .iter()
-        .map(|(host, lost)| lost_nodes_finding(host, lost, has_live_nodes(host)));
+        .map(|(host, lost)| lost_nodes_finding(snapshot, (host, has_live_nodes(host)), lost));
     let mut findings: Vec<_> = lost.collect();
 
     findings.extend(unmissed_nodes(snapshot));
@@ -149,7 +149,9 @@ fn unmissed_nodes(snapshot: &ClusterSnapshot) -> Vec<Finding> {
             && departure.ago < NOTICE_RETENTION
     };
     let lost = snapshot.departures.iter().filter(is_recent_loss);
-    let (replaced, short_lived): (Vec<_>, _) = lost.partition(|it| it.replaced_by.is_some());
+    // The other providers have taken over from a node that had services, and is not missed.
+    let is_replaced = |it: &&Departure| it.replaced_by.is_some() || !it.services.is_empty();
+    let (replaced, short_lived): (Vec<_>, _) = lost.partition(is_replaced);
     let replaced_ids = if snapshot.reports_replaced_nodes {
         (FindingId::NodeReplaced, Some(FindingId::NodeExited))
     } else {
@@ -204,7 +206,22 @@ fn describe_unmissed(departure: &Departure, snapshot: &ClusterSnapshot) -> Strin
     }
 }
 
-fn lost_nodes_finding(host: &str, lost: &[&Departure], has_live_nodes: bool) -> Finding {
+/// Whether the cluster stops expecting the node by itself: see [`Departure::is_missed`].
+fn is_disposable(departure: &Departure, snapshot: &ClusterSnapshot) -> bool {
+    let resyncs = |service: &String| {
+        let mut rosters = snapshot.rosters.iter();
+        rosters
+            .any(|it| it.service == *service && it.resyncs && !it.has_topology && !it.has_count())
+    };
+    let Departure { services, was_relay, was_voter, .. } = departure;
+    !was_relay && !was_voter && !services.is_empty() && services.iter().all(resyncs)
+}
+
+fn lost_nodes_finding(
+    snapshot: &ClusterSnapshot,
+    (host, has_live_nodes): (&str, bool),
+    lost: &[&Departure],
+) -> Finding {
     let names: Vec<_> = lost.iter().map(|departure| &departure.name).collect();
     let ago = lost.iter().map(|departure| departure.ago).min().unwrap_or_default();
     let mut workloads =
@@ -227,13 +244,14 @@ fn lost_nodes_finding(host: &str, lost: &[&Departure], has_live_nodes: bool) -> 
         "no node remains on that machine: check whether it is down or partitioned, and \
              otherwise restart the process. Partitioned nodes keep running on their own"
     };
-    let names = Vec::from_iter(names.iter().take(8).map(|name| name.as_str())).join(" ");
-    problem(
-        FindingId::NodeLost,
-        text,
-        format!("{advice}. If the loss is permanent, run `nebula forget {names}`"),
-    )
-    .about(absent(lost.iter().map(|departure| &departure.name)))
+    let expected = lost.iter().filter(|departure| !is_disposable(departure, snapshot));
+    let expected = Vec::from_iter(expected.take(8).map(|departure| &*departure.name)).join(" ");
+    let remedy = if expected.is_empty() {
+        format!("{advice}. The finding clears within a minute, because the services resynchronize")
+    } else {
+        format!("{advice}. If the loss is permanent, run `nebula forget {expected}`")
+    };
+    problem(FindingId::NodeLost, text, remedy).about(absent(names))
 }
 
 /// Reports services without a provider.

@@ -9,15 +9,16 @@ use super::finding::{Finding, notice, problem};
 use super::ids::FindingId;
 use crate::output::{join_limited, shell_word};
 use crate::rows::{NodeRow, QuorumRow, quorum_rows};
-use crate::survey::{ClusterSnapshot, ColocatedMajority, reports};
+use crate::survey::{ClusterSnapshot, ColocatedMajority, may_be_quorum, reports};
 
 /// A surplus is no rollout if no replica has started for this long.
 const MAX_SURGE_SECONDS: u64 = 300;
 
 pub(super) fn check_replicas(snapshot: &ClusterSnapshot) -> Vec<Finding> {
-    let mut quorums = quorum_rows(&reports(&snapshot.responses));
+    let reports = reports(&snapshot.responses);
+    let mut quorums = quorum_rows(&reports);
     let mut findings = Vec::new();
-    for roster in &snapshot.rosters {
+    for roster in snapshot.rosters.iter().filter(|roster| may_be_quorum(roster, &reports)) {
         // The callers know better whether the service gets quorum calls.
         let is_called = quorums.get(&*roster.service).is_some_and(QuorumRow::fails_calls);
         let may_surge = !snapshot.lasting_surplus_is_problem || has_recent_start(roster, snapshot);

@@ -10,6 +10,7 @@ use crate::survey::ReportResponse;
 use crate::survey::samples::{departure, incident, response, seconds};
 
 mod application;
+pub(crate) mod caches;
 mod frozen_runners;
 mod on_call;
 mod outages;

@@ -13,7 +13,7 @@ use crate::confirm::confirm;
 use crate::error::CommandError;
 use crate::output::{self, join_limited};
 use crate::rows::{NamedReport, quorums, remote_nodes};
-use crate::survey::{query, query_all, reports, rosters};
+use crate::survey::{may_be_quorum, query, query_all, reports, rosters};
 
 /// A quorum, as the CLI or one of its callers counts it.
 #[derive(Clone)]
@@ -68,7 +68,7 @@ pub(super) async fn check(
     let responses = query_all(node).await;
     let reports = reports(&responses);
     let rosters = rosters(node, services, &reports).await;
-    let counted = rosters.into_iter().filter(|it| it.has_count());
+    let counted = rosters.into_iter().filter(|it| it.has_count() && may_be_quorum(it, &reports));
     let mut declared = Vec::from_iter(counted.map(|it| Quorum {
         members: it.total,
         required: it.required(),

@@ -113,3 +113,13 @@ async fn called_quorum_is_listed_after_its_last_replica_has_left() {
     sleep(40 * SECOND).await;
     assert!(tolerance(&operator).await.is_some_and(i64::is_negative));
 }
+
+#[tokio::test(start_paused = true)]
+async fn caches_with_a_count_can_be_drained_down_to_the_last() {
+    let mut cluster = Cluster::new(1);
+    let (_, operator) = crate::doctor::tests::caches::start(&mut cluster, 2).await;
+    for name in ["cache-0", "cache-1", "cache-2"] {
+        assert_eq!(try_drain(&operator, name).await, Ok(()), "{name}");
+    }
+    assert_eq!(try_drain(&operator, "cache-3").await, Err(4));
+}

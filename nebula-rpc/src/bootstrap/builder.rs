@@ -399,8 +399,9 @@ impl NodeBuilder {
     /// crash under new names every few seconds can block a majority. Callers up to 0.1.2 ignore the
     /// count.
     ///
-    /// Use a count for caches and cluster-wide operations. It cannot tell a replaced node from a
-    /// partitioned one, so give replicated data stable names and a [`topology`](Self::topology).
+    /// A count cannot tell a replaced node from a partitioned one, so give replicated data stable
+    /// names and a [`topology`](Self::topology), and caches a
+    /// [`resync`](crate::plugin::Plugin::resync) hook instead.
     ///
     /// Since [`BehaviorVersion::V0_1_4`](crate::BehaviorVersion::V0_1_4), a node with a count is not
     /// ready while it is [isolated](macula::Mesh::is_isolated), and the whole count applies even if
@@ -423,7 +424,7 @@ impl NodeBuilder {
     /// the error. While the replicas have different counts, the largest applies.
     ///
     /// ```
-    /// let builder = nebula::Node::builder("cache-x7k2p").replicas_file("/etc/shop/replicas");
+    /// let builder = nebula::Node::builder("store-x7k2p").replicas_file("/etc/shop/replicas");
     /// ```
     pub fn replicas_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.settings.replicas_file = Some(path.into());
@@ -444,7 +445,7 @@ impl NodeBuilder {
     /// expects it.
     ///
     /// ```
-    /// let builder = nebula::Node::builder("cache-x7k2p").replica_group("shard-2").replicas(3);
+    /// let builder = nebula::Node::builder("index-x7k2p").replica_group("shard-2").replicas(3);
     /// ```
     pub fn replica_group(mut self, tag: impl Into<String>) -> Self {
         self.settings.replica_group = Some(tag.into());

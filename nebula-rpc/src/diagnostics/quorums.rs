@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use macula::directory::standing;
 use macula::identity::NodeId;
 use tokio::time::Instant;
 
@@ -43,7 +44,7 @@ pub(crate) fn quorums(node: &Node) -> Vec<QuorumReport> {
         Some(QuorumReport { since_call: Some(it.at.elapsed()), ..report })
     });
     let declared = node.served_services().into_iter().filter_map(|served| {
-        let info = Some(served.info()).filter(|it| declares_replicas(node, it.service_name()))?;
+        let info = Some(served.info()).filter(|it| declares_majority(node, it.service_name()))?;
         let method = info.methods().first()?;
         let called =
             CalledMethod::named(info.service_name(), method.method_name(), Some((info, method)));
@@ -84,11 +85,12 @@ pub fn machine_with_majority(
     by_machine.into_iter().find(|(_, count)| applies && *count >= required).map(|(name, _)| name)
 }
 
-fn declares_replicas(node: &Node, service: &str) -> bool {
-    let hash = macula::directory::standing::service_hash(service);
+/// The count of a service that resynchronizes is only the minimum of a call to all.
+fn declares_majority(node: &Node, service: &str) -> bool {
+    let hash = standing::service_hash(service);
     node.mesh().record(&node.id()).is_some_and(|record| {
-        let mut standings = macula::directory::standing::extract(&record).into_iter();
-        standings.any(|it| it.service == hash && it.replicas > 0)
+        standing::extract(&record).iter().any(|it| it.service == hash && it.replicas > 0)
+            && standing::resync_phase(&record, hash).is_none()
     })
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
+use macula::directory::standing::{ResyncPhase, resync_phase};
 use macula::directory::{NodeStatus, View};
 use macula::identity::NodeId;
 use macula::{IncidentKind, Mesh};
@@ -145,7 +146,8 @@ impl HistoryRecorder {
             Vec::from_iter(view.nodes().iter().filter_map(|it| it.record.as_deref()));
         returned.retain(|live| table.get(&live.name).is_some_and(|it| !it.is_restarting_as(live)));
         table.prune(returned.iter().map(|record| &*record.name), now);
-        if self.seats.update(&mut table, &occupants, now) {
+        let has_released = table.release_resyncing(|service| serves_freely(&view, service), now);
+        if self.seats.update(&mut table, &occupants, now) || has_released {
             self.live.note_change();
         }
         let digest = table.digest_with_expired();
@@ -211,6 +213,13 @@ impl HistoryRecorder {
             false
         });
     }
+}
+
+/// Whether a provider serves this resynchronizing service, and has no topology that expects others.
+fn serves_freely(view: &View, service: u64) -> bool {
+    view.nodes().iter().filter_map(|node| node.record.as_deref()).any(|record| {
+        record.topology.is_none() && resync_phase(record, service) == Some(ResyncPhase::Serving)
+    })
 }
 
 fn has_left(mesh: &Mesh, node: &NodeInfo) -> bool {

@@ -27,6 +27,9 @@ pub struct ServiceRoster {
     pub groups: Vec<String>,
     /// The members that count but are not live, with their states and the remedies, if there are any.
     pub absences: Option<String>,
+    /// Whether a live member [resynchronizes](crate::plugin::Plugin::resync).
+    #[doc(hidden)]
+    pub resyncs: bool,
 }
 
 impl ServiceRoster {
@@ -60,6 +63,7 @@ impl ClusterHandle<'_> {
             unnamed: roster.nodes.unnamed,
             groups: roster.nodes.groups.clone(),
             absences: (!roster.absences.is_empty()).then(|| roster.absences.to_string()),
+            resyncs: roster.nodes.witnessed.is_some(),
         }
     }
 }

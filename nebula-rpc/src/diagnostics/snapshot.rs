@@ -22,8 +22,9 @@ impl ClusterHandle<'_> {
     /// Like [`Node::nodes`], but also lists the nodes that should be live and are not, as not
     /// [connected](crate::NodeInfo::connected):
     ///
-    /// - a lost node, until its name rejoins, or it is replaced or [forgotten](Self::forget). One
-    ///   that had no service is listed for at most a day;
+    /// - a lost node, until its name rejoins, it is [forgotten](Self::forget), or no
+    ///   [roster](crate::guide::multicast#the-roster) counts it any more. One that had no service is
+    ///   listed for at most a day;
     /// - a node of this node's [topology](crate::NodeBuilder::topology) that is not running.
     ///
     /// Such an entry has no metrics, and its [`last_seen`](crate::NodeInfo::last_seen) is the time

@@ -35,7 +35,8 @@ impl LiveCluster {
             }
         }
         for departure in &departures {
-            let is_lost = departure.may_still_run() || departure.is_member();
+            let is_lost =
+                departure.is_member() || (departure.may_still_run() && !departure.is_released());
             if is_lost || declared_tags(&departure.name).is_some() {
                 absent.insert(&departure.name, last_facts(departure));
             }

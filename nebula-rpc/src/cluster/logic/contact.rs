@@ -31,7 +31,7 @@ pub(crate) const DETECTION_SKEW: Duration = Duration::from_secs(10);
 /// How long a witness lists a lost provider.
 const LEASE: Duration = DETECTION_SKEW;
 /// The same if most members are lost, because the witness itself is then probably partitioned.
-const MINORITY_LEASE: Duration = Duration::from_secs(60);
+pub(crate) const MINORITY_LEASE: Duration = Duration::from_secs(60);
 /// A node that returns learns within this time that it was declared dead.
 const RENEWAL_WINDOW: Duration = Duration::from_secs(30);
 const LOST_RETENTION: Duration = Duration::from_secs(3600);

@@ -100,13 +100,14 @@ impl Departure {
 
     /// Whether the departure needs attention: the node was lost, and not replaced, revoked or
     /// forgotten. Returns `false` for a node that exposed no services and ran for less than a
-    /// minute.
+    /// minute. A node whose services all [resynchronize](crate::plugin::Plugin::resync) is missed for
+    /// only a minute, if they have other providers, and neither a replica count nor a topology.
     pub fn is_missed(&self) -> bool {
-        let had_role = !self.services.is_empty()
-            || self.was_relay
+        let is_infrastructure = self.was_relay
             || self.was_voter
             || self.tags.iter().any(|tag| tag == macula::fleet::HUB);
-        self.may_still_run() && (had_role || self.uptime >= MAX_SCRIPT_UPTIME)
+        let was_in_use = !self.services.is_empty() || self.uptime >= MAX_SCRIPT_UPTIME;
+        self.may_still_run() && (is_infrastructure || (was_in_use && !self.is_released()))
     }
 
     /// Whether the node was lost, and nothing says that it is gone.

@@ -1,18 +1,20 @@
 //! The lost members of [rosters](crate::cluster::logic::roster), as part of the departures.
 //!
 //! Guarantee: a lost provider stays a member of its services until its name rejoins, or it is
-//! forgotten or [replaced](super::seats). These facts only grow, so tables merge in any order. After a day its
+//! forgotten, [replaced](super::seats) or [not needed](DepartureTable::release_resyncing). These facts only grow, so tables merge in any order. After a day its
 //! departure expires: it leaves the history, but stays in the table, also as a tombstone.
 //!
 //! Limits: the table's 1,024 entries, beyond which the oldest member is evicted.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use macula::directory::standing::{self, service_hash};
 use macula::directory::{MAX_SERVICES, NodeRecord};
 use serde::{Deserialize, Serialize};
 
 use super::{Departure, DepartureTable};
+use crate::cluster::logic::contact::MINORITY_LEASE;
 
 /// What rosters need to know of a departed node. Services are given by their hashes.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -22,7 +24,7 @@ pub(crate) struct Membership {
     incarnation: u64,
     /// The services that the node had but did not advertise.
     withdrawn: BTreeSet<u64>,
-    /// The services whose replica count was filled without the node.
+    /// The services that do without the node, usually because their replica count is filled.
     replaced: BTreeSet<u64>,
     pub(super) is_expired: bool,
     /// The replica counts that the node declared. Not reported by nodes up to 0.1.3.
@@ -98,6 +100,12 @@ impl Departure {
         self.rosters().next().is_some()
     }
 
+    /// Whether the node had services, and each of them does without it.
+    pub(crate) fn is_released(&self) -> bool {
+        let replaced = &self.membership.replaced;
+        !replaced.is_empty() && self.all_services().all(|service| replaced.contains(&service))
+    }
+
     pub(crate) fn resyncs(&self, service: u64) -> bool {
         self.membership.resyncing.contains(&service)
     }
@@ -132,6 +140,32 @@ impl Departure {
 }
 
 impl DepartureTable {
+    /// Removes lost nodes from the rosters of services that resynchronize and have no replica count,
+    /// once no witness can hold a lease for them, if `is_served` accepts the service. An autoscaler
+    /// need not replace such a node. Returns whether a roster has changed.
+    pub(crate) fn release_resyncing(
+        &mut self,
+        is_served: impl Fn(u64) -> bool,
+        now: Duration,
+    ) -> bool {
+        let mut has_released = false;
+        for (departure, lost_at) in self.by_name.values_mut() {
+            let is_leased = now.saturating_sub(*lost_at) < MINORITY_LEASE;
+            if is_leased || departure.membership.resyncing.is_empty() {
+                continue;
+            }
+            let is_spare = |service: &u64| {
+                departure.resyncs(*service)
+                    && departure.declaration(*service).0 == 0
+                    && is_served(*service)
+            };
+            let released = Vec::from_iter(departure.rosters().filter(is_spare));
+            has_released |= !released.is_empty();
+            departure.membership.replaced.extend(released);
+        }
+        has_released
+    }
+
     /// Removes a lost node from the roster of this service. `successor` has taken its seat.
     pub(super) fn release(&mut self, name: &str, service: u64, successor: &str) {
         let Some((departure, _)) = self.by_name.get_mut(name) else { return };
@@ -145,8 +179,6 @@ impl DepartureTable {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use macula::identity::NodeId;
 
     use super::super::{MAX_COUNT, RETENTION};

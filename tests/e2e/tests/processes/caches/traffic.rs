@@ -35,7 +35,9 @@ pub(super) struct Counts {
     pub(super) complete_writes: usize,
     pub(super) incomplete_writes: usize,
     pub(super) fresh_reads: usize,
-    pub(super) failed_reads: usize,
+    /// By whether the server was healthy when the read began.
+    pub(super) failed_reads_of_healthy: usize,
+    pub(super) failed_reads_of_faulty: usize,
     /// The reads that a frozen server got after it had missed a complete write, and has answered.
     pub(super) reads_after_missed_writes: usize,
     pub(super) stale_reads_in_partitions: usize,
@@ -158,7 +160,11 @@ impl Traffic {
         };
 
         let mut counts = self.counts.lock();
-        let Some(value) = value else { return counts.failed_reads += 1 };
+        let Some(value) = value else {
+            counts.failed_reads_of_healthy += usize::from(health == Health::Healthy);
+            counts.failed_reads_of_faulty += usize::from(health != Health::Healthy);
+            return;
+        };
         let value: u64 = value.map_or(0, |value| value.parse().unwrap());
         if value >= floor.value {
             let has_missed = health == Health::Frozen && floor.began > Some(since);
