@@ -158,7 +158,8 @@ fn number_is_converted_exactly_or_rejected_when_its_type_changed() {
     assert_eq!(changed::<_, i128>(&i128::MIN), Ok(i128::MIN));
     assert_eq!(changed::<_, f64>(&1.5_f32), Ok(1.5));
     assert_eq!(changed::<_, f32>(&1.5_f64), Ok(1.5));
-    assert!(changed::<_, f32>(&0.1_f64).is_err());
+    assert_eq!(changed::<_, f32>(&0.1_f64), Ok(0.1));
+    assert!(changed::<_, f32>(&1e39_f64).is_err());
     assert_eq!(changed::<_, f64>(&(1_u64 << 53)), Ok(9_007_199_254_740_992.0));
     assert!(changed::<_, f64>(&((1_u64 << 53) + 1)).is_err());
     assert!(changed::<_, f64>(&u64::MAX).is_err());

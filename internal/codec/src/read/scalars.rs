@@ -93,7 +93,7 @@ impl<'de> ValueReader<'de> {
     #[inline]
     pub(super) fn cbor_f32(&mut self) -> Result<f32> {
         let [cbor::FLOAT_32, rest @ ..] = self.bytes else {
-            return exact_f32(cbor::take(&mut self.bytes)?);
+            return nearest_f32(cbor::take(&mut self.bytes)?);
         };
         self.bytes = rest;
         take_array(&mut self.bytes).map(f32::from_be_bytes)
@@ -211,14 +211,17 @@ fn exact_f64(item: CborToken<'_>) -> Result<f64> {
     }
 }
 
-/// Converts a number to `f32`. Fails if the conversion is lossy.
-fn exact_f32(item: CborToken<'_>) -> Result<f32> {
+/// Converts a number to `f32`. An `f64` is rounded, because hardly any decimal has an exact form in
+/// both types. Fails if it overflows, or if an integer would change.
+fn nearest_f32(item: CborToken<'_>) -> Result<f32> {
     if let CborToken::Float32(number) = item {
         return Ok(number);
     }
+
+    let is_float = matches!(item, CborToken::Float64(_));
     let number = exact_f64(item)?;
     let narrowed = number as f32;
-    if f64::from(narrowed) == number || number.is_nan() {
+    if f64::from(narrowed) == number || (is_float && !narrowed.is_infinite()) {
         Ok(narrowed)
     } else {
         Err(ReadError::new("cannot convert number to `f32` without loss of precision"))
