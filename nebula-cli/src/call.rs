@@ -34,7 +34,7 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
     let mut methods = service.iter().flat_map(|service| &service.methods);
     let method = methods.find(|method| method.name == name.method);
     let arguments = parse(&call.arguments, method).map_err(CommandError::NotRun)?;
-    let mut request = node.call_json(&name.service, &name.method, arguments);
+    let mut request = with_headers(node.call_json(&name.service, &name.method, arguments), call);
     let is_keyed = service.as_ref().map(|service| service.keyed && !is_for_leaves);
     let name = &name.service;
     match (&call.key, is_keyed) {
@@ -93,6 +93,13 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
         output::json_text(item.map_err(command_error)?.get(), Output::Json)?;
     }
     Ok(())
+}
+
+pub(crate) fn with_headers<'a, V: Wire>(
+    request: RawCall<'a, V>,
+    call: &CallCommand,
+) -> RawCall<'a, V> {
+    call.headers.iter().fold(request, |request, (name, value)| request.header(name, value))
 }
 
 /// Applies the timeout and the choice of nodes.

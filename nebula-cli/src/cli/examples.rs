@@ -52,6 +52,7 @@ pub(super) fn examples(path: &str) -> &'static [Example] {
                 "Call a node with the tag `db`, with a timeout",
                 "nebula call Users.find 42 --on '&db' --timeout 2s",
             ),
+            ("Send a header", "nebula call Users.find 42 --header tenant=acme"),
             ("Compare the versions of all nodes", "nebula call Admin.version --all"),
             ("Reload two nodes at a time", "nebula call Admin.reload --batch 2"),
             ("Call an actor of a keyed service", "nebula call Cart.add tea --key ada"),

@@ -393,11 +393,22 @@ pub(crate) struct CallCommand {
     /// Key of the actor to call, if the service is keyed
     #[arg(long, conflicts_with = "on")]
     pub(crate) key: Option<String>,
+    /// Send this request header, such as `tenant=acme`; can be repeated
+    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = header)]
+    pub(crate) headers: Vec<(String, String)>,
     /// Record all work that the call causes, and print the id for `nebula trace`
     #[arg(long)]
     pub(crate) trace: bool,
     #[command(flatten)]
     pub(crate) multicast: MulticastOptions,
+}
+
+/// Parses `NAME=VALUE`. Names are case-insensitive, as in HTTP.
+fn header(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE, such as `tenant=acme`")?;
+    let name = name.to_ascii_lowercase();
+    macula::rpc::Headers::new().insert(&name, value).map_err(|error| error.to_string())?;
+    Ok((name, value.to_owned()))
 }
 
 impl CallCommand {

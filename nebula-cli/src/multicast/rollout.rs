@@ -182,6 +182,7 @@ impl<'a> Rollout<'a> {
         let deadline = Instant::now() + self.command.multicast.health_timeout;
         loop {
             let call = self.node.call_raw(&check.service, &check.method, json!([]));
+            let call = crate::call::with_headers(call, self.command);
             let call = if self.targets.are_leaves { call.leaves() } else { call };
             // The rollout may have restarted the node with a new key.
             let is_live = self.node.nodes().get(target.id).is_some();

@@ -10,6 +10,7 @@ mod discovery;
 mod doctor_outages;
 mod exclusion;
 mod fleet;
+mod headers;
 mod jobs;
 mod leaves;
 #[cfg(unix)]
