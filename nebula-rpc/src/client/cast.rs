@@ -27,7 +27,7 @@ use crate::client::future::{CallDispatch, UnicastState};
 use crate::client::headers::is_actor_waiting;
 use crate::client::method::CalledMethod;
 use crate::client::not_a_future::not_a_future;
-use crate::client::observe::{in_span, observe_call, outcome};
+use crate::client::observe::{in_span, observe_call, outcome_of_error};
 use crate::client::plan::CallPlan;
 use crate::client::start::CallStart;
 use crate::client::via;
@@ -121,8 +121,8 @@ fn cast(
         let mut span = observe_call(&mut spec, &mut *payload, "cast");
         let begin = in_runtime(spec.node(), begin(&mut spec, &mut *payload, max_in_flight));
         let started = in_span(span.as_mut(), begin).await;
-        if let (Err(_), Some(span)) = (&started, &mut span) {
-            span.finish(outcome(&started));
+        if let (Err(error), Some(span)) = (&started, &mut span) {
+            span.fail(outcome_of_error(error), error.failure_message());
         }
         let (call, slots) = started?;
         let call = match span {

@@ -1,6 +1,7 @@
 //! Client-side instrumentation of a call: its span and its interceptors.
 
 use std::cell::Cell;
+use std::fmt;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
@@ -31,6 +32,8 @@ pub(crate) struct CallObservers {
     /// The number of attempts so far.
     attempts: u32,
     outcome: Option<&'static str>,
+    /// Why the call has failed, unless the method has returned an error.
+    reason: Option<String>,
 }
 
 thread_local! {
@@ -62,7 +65,13 @@ impl CallObservers {
             Span::none()
         };
         let has_observers = !span.is_none() || intercepted.is_some();
-        has_observers.then_some(Self { span, intercepted, attempts: 0, outcome: None })
+        has_observers.then_some(Self {
+            span,
+            intercepted,
+            attempts: 0,
+            outcome: None,
+            reason: None,
+        })
     }
 
     /// Polls the call inside its span.
@@ -85,10 +94,16 @@ impl CallObservers {
         result: &Result<(), CallError>,
         payload: &mut dyn CallPayload,
     ) {
-        self.finish(match result {
-            Ok(()) if payload.is_error() => "error",
-            result => outcome(result),
-        });
+        match result {
+            Ok(()) => self.finish(if payload.is_error() { "error" } else { "ok" }),
+            Err(error) => self.fail(outcome_of_error(error), error.failure_message()),
+        }
+    }
+
+    /// Records the outcome of a call that has failed, and the reason.
+    pub(crate) fn fail(&mut self, outcome: &'static str, reason: impl fmt::Display) {
+        self.finish(outcome);
+        self.reason = (!self.span.is_disabled() && is_error(outcome)).then(|| reason.to_string());
     }
 
     /// Records the outcome of the call.
@@ -103,11 +118,17 @@ impl Drop for CallObservers {
         // A missing outcome means that the caller dropped the call.
         let outcome = self.outcome.unwrap_or("dropped");
         self.span.record("outcome", outcome);
-        record_status(&self.span, outcome, !matches!(outcome, "ok" | "dropped" | "cancelled"));
+        record_status(&self.span, outcome, is_error(outcome));
+        // Last, because the status code resets the description.
+        self.span.record("otel.status_description", self.reason.as_deref());
         if let Some(intercepted) = self.intercepted.take() {
             intercepted.run_after_hooks(outcome);
         }
     }
+}
+
+fn is_error(outcome: &str) -> bool {
+    !matches!(outcome, "ok" | "dropped" | "cancelled")
 }
 
 /// Whether a `tracing` subscriber or an interceptor may be installed.
@@ -163,11 +184,6 @@ fn record(node: &str) {
 /// Returns the span outcome of a multicast call.
 pub(crate) fn multicast_outcome<T, E>(result: &Result<T, E>) -> &'static str {
     if result.is_ok() { "ok" } else { "failed" }
-}
-
-/// Returns the span outcome of a unicast call.
-pub(crate) fn outcome<T, E>(result: &Result<T, CallError<E>>) -> &'static str {
-    result.as_ref().map_or_else(outcome_of_error, |_| "ok")
 }
 
 /// Returns the span outcome of a failed call.
@@ -267,6 +283,7 @@ fn span(kind: &str, (service, method): (&str, &str)) -> Span {
         rpc.method = qualified.as_deref().unwrap_or(method),
         rpc.response.status_code = Empty,
         otel.status_code = Empty,
+        otel.status_description = Empty,
         "error.type" = Empty,
     )
 }

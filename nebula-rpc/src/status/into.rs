@@ -61,11 +61,20 @@ pub trait IntoStatus {
     /// Like [`public_as`](Self::public_as), with a new random reference.
     ///
     /// Withheld details are logged as a one-line warning with the reference, the type of the error,
-    /// and the name of the service if this runs in one of its handlers or plugins.
+    /// and the name of the service if this runs in one of its handlers or plugins. If only the message
+    /// is withheld, as of a failed call, it is logged at most 10 times in 10 s per process.
     ///
     /// The result is public, so redacting it again keeps its reference and logs nothing.
     fn public(&self) -> Status {
-        self.shown().unwrap_or_else(|| withheld::withhold(&self.status(), type_name::<Self>()))
+        let status = self.status();
+        let Some(shown) = self.shown() else {
+            return withheld::withhold(&status, type_name::<Self>());
+        };
+
+        if shown.message() != status.message() {
+            withheld::log_message(&status, type_name::<Self>());
+        }
+        shown
     }
 }
 

@@ -1,6 +1,11 @@
 //! Replaces an internal error status with an opaque reference id, and logs the details.
 
 use std::cell::Cell;
+use std::time::Duration;
+
+use macula::sync::Mutex;
+use nebula_util::log_throttle::LogThrottle;
+use tokio::time::Instant;
 
 use super::value::{Reference, Status};
 use crate::context::current_service;
@@ -41,6 +46,24 @@ pub(crate) fn unlogged<T>(run: impl FnOnce() -> T) -> T {
     }
     let _outer = SampleGuard(IS_SAMPLE.replace(true));
     run()
+}
+
+/// Logs a status whose code a client gets, but not its message. An outage fails every request in this
+/// way, and no reference leads to the line, so it is rate-limited.
+pub(super) fn log_message(status: &Status, error: &str) {
+    static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new(10, Duration::from_secs(10)));
+
+    if IS_SAMPLE.get() {
+        return;
+    }
+    let Some(suppressed) = THROTTLE.lock().may_log(Instant::now()) else { return };
+    tracing::warn!(
+        target: "nebula::status::withheld",
+        service = PUBLIC_REPLY_SERVICE.get().or_else(current_service),
+        error,
+        suppressed,
+        "message withheld from the caller: {status}",
+    );
 }
 
 /// Logs the status and returns its replacement for clients outside the cluster.

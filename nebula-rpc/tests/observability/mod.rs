@@ -12,4 +12,5 @@ mod span_recorder;
 mod spans;
 mod trace;
 mod warnings;
+mod withheld;
 mod work;
