@@ -29,6 +29,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use self::errors::ExtendError;
+use self::header_reads::HeaderReads;
 use self::trace::TraceContext;
 use crate::contract::ServiceInfo;
 use crate::contract::limits::{CallTimeLimits, EXTENSIONS_DEFAULT, TIMEOUT_DEFAULT};
@@ -152,7 +153,8 @@ impl Context {
 
     /// The node that made the call, as verified by the mesh; `None` if the client has no node.
     pub fn caller(&self) -> Option<&Caller> {
-        self.caller.as_deref()
+        self.record_caller_read();
+        self.unrecorded_caller()
     }
 
     /// The time left until the deadline, zero after it. Calls made inside the handler inherit it.
@@ -329,6 +331,8 @@ struct CurrentCall {
     /// The trace headers that calls inherit.
     inherited_headers: Headers,
     service: Option<&'static ServiceInfo>,
+    /// Set while a cache waits for the reply.
+    header_reads: Option<HeaderReads>,
 }
 
 impl CurrentCall {
@@ -426,6 +430,7 @@ impl HandlerScope {
             outlives_caller: false,
             inherited_headers,
             service: None,
+            header_reads: None,
         }))
     }
 

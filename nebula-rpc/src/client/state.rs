@@ -11,6 +11,7 @@ use crate::client::method::{CalledMethod, MethodContract};
 use crate::client::options::Options;
 use crate::cluster::Selector;
 use crate::context::Context;
+use crate::context::header_reads::record_inherited;
 use crate::contract::limits::{CallTimeLimits, EXTENSIONS_DEFAULT, TIMEOUT_DEFAULT};
 use crate::contract::policy::Policy;
 use crate::contract::{MethodInfo, ProviderWaitLimit, ServiceInfo};
@@ -91,6 +92,13 @@ impl ClientState {
         outer: &Headers,
     ) -> (Headers, Option<String>) {
         let listed_keys = self.backend.node().map_or(&[][..], |node| &node.inherited_headers);
+        for key in listed_keys {
+            match &self.handler_context {
+                Some(cx) => cx.record_header_read(Some(key)),
+                None => record_inherited(key),
+            }
+        }
+
         headers::merge(self.options.headers(), call.headers(), (outer, listed_keys))
     }
 

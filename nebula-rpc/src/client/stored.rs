@@ -39,6 +39,7 @@ use crate::client::state::ClientState;
 use crate::client::stored_routing::StoredRouting;
 use crate::cluster::Selector;
 use crate::context::OuterCall;
+use crate::context::header_reads::record_inherited;
 use crate::context::trace::otel;
 use crate::contract::MethodInfo;
 use crate::contract::limits::TIMEOUT_MAX;
@@ -279,6 +280,7 @@ impl StoredCall {
     ///
     /// Fails if the headers would exceed their size limit.
     pub fn with_inherited_header(mut self, key: &str) -> Result<Self, StoreError> {
+        record_inherited(key);
         if let Some(value) = self.outer.0.get(key) {
             self.headers.entry(key.to_owned()).or_insert_with(|| value.to_owned());
             let mut checked = Headers::new();

@@ -1,8 +1,11 @@
-//! Records which request headers a handler has read, because its reply may depend on them.
+//! Records what a handler has read or forwarded of its caller, because its reply may depend on that.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use macula::sync::Mutex;
+
+use super::{Caller, with_call_state};
 
 /// With more keys than this, a reply counts as depending on all headers.
 const MAX_KEYS: usize = 32;
@@ -12,6 +15,8 @@ const MAX_KEYS: usize = 32;
 pub(crate) struct HeaderSet {
     keys: BTreeSet<String>,
     is_all: bool,
+    /// Whether they also depend on the calling node.
+    pub(crate) has_caller: bool,
 }
 
 impl HeaderSet {
@@ -25,6 +30,7 @@ impl HeaderSet {
     #[cfg(feature = "plugins")]
     pub(crate) fn extend(&mut self, other: &Self) {
         self.is_all |= other.is_all;
+        self.has_caller |= other.has_caller;
         other.keys.iter().for_each(|key| self.insert(key));
     }
 
@@ -36,8 +42,8 @@ impl HeaderSet {
 }
 
 /// An [extension](super::Context::extension) in which the context and its clones record reads.
-#[derive(Debug, Default)]
-pub(crate) struct HeaderReads(Mutex<Reads>);
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HeaderReads(Arc<Mutex<Reads>>);
 
 #[derive(Debug, Default)]
 struct Reads {
@@ -53,6 +59,8 @@ struct Reads {
 impl HeaderReads {
     pub(crate) fn reach_cache(&self) {
         self.0.lock().has_reached_cache = true;
+        // A nested call inherits headers without the context.
+        with_call_state(|state| state.header_reads = Some(self.clone()));
     }
 
     /// Records the headers of a cached reply, for another cache above.
@@ -71,9 +79,20 @@ impl HeaderReads {
     }
 }
 
+/// Records that the handler on this thread forwards the header with this key, to a call or a job.
+pub(crate) fn record_inherited(key: &str) {
+    with_call_state(|state| {
+        state.header_reads.as_ref().map(|reads| reads.0.lock().later.insert(key))
+    });
+}
+
 impl super::Context {
     pub(crate) fn unrecorded_headers(&self) -> &macula::rpc::Headers {
         &self.headers
+    }
+
+    pub(crate) fn unrecorded_caller(&self) -> Option<&Caller> {
+        self.caller.as_deref()
     }
 
     /// Like [`extension`](Self::extension), for nebula's own values, which depend on no header.
@@ -83,14 +102,23 @@ impl super::Context {
 
     /// Records that the header with this key was read, or all if it is `None`.
     #[inline]
-    pub(super) fn record_header_read(&self, key: Option<&str>) {
+    pub(crate) fn record_header_read(&self, key: Option<&str>) {
+        self.record(|set| match key {
+            Some(key) => set.insert(key),
+            None => set.is_all = true,
+        });
+    }
+
+    #[inline]
+    pub(super) fn record_caller_read(&self) {
+        self.record(|set| set.has_caller = true);
+    }
+
+    #[inline]
+    fn record(&self, update: impl FnOnce(&mut HeaderSet)) {
         if let Some(HeaderReads(reads)) = self.unrecorded_extension() {
             let reads = &mut *reads.lock();
-            let set = if reads.has_reached_cache { &mut reads.later } else { &mut reads.earlier };
-            match key {
-                Some(key) => set.insert(key),
-                None => set.is_all = true,
-            }
+            update(if reads.has_reached_cache { &mut reads.later } else { &mut reads.earlier });
         }
     }
 

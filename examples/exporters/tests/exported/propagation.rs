@@ -1,10 +1,11 @@
 //! Each way to reach a handler continues the caller's trace, and failures have the error status.
 
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 
 use exporters::spans::Spans;
+use nebula::plugins::Cache;
 use nebula::prelude::*;
 use nebula::{NodeBuilder, Status, TraceContext};
 use nebula_gateway::Gateway;
@@ -62,6 +63,42 @@ impl Probe for Prober {
             "404" => Err(Status::new("not_found", 404, "no such row")),
             "timeout" => std::future::pending().await,
             _ => Ok(trace.to_string()),
+        }
+    }
+}
+
+#[service(global)]
+trait Flags {
+    /// Returns the tenant of the baggage, and the number of earlier calls.
+    #[api(idempotent)]
+    async fn list(&self) -> (String, u32);
+}
+
+#[derive(Default)]
+struct FlagStore(AtomicU32);
+
+impl Flags for FlagStore {
+    async fn list(&self) -> (String, u32) {
+        let tenant = opentelemetry::Context::current().baggage().get("tenant").unwrap().to_string();
+        (tenant, self.0.fetch_add(1, SeqCst))
+    }
+}
+
+async fn assert_cache_varies_by_baggage(server: &Node, web: &Node) {
+    let cache = Cache::ttl(Duration::from_secs(600)).method("list");
+    server.serve(Service::new(FlagStore::default()).plugin(cache)).await.unwrap();
+    until("the flags", async || web.cluster().instances("Flags").pop()).await;
+
+    // Each call has a trace of its own, and sends the entries in a random order.
+    for caller in [web, server].repeat(3) {
+        for (number, tenant) in (0..).zip(["acme", "globex"]) {
+            let entries = [("tenant", tenant), ("plan", "free"), ("region", "eu")];
+            let baggage = entries.map(|(key, value)| KeyValue::new(key, value));
+            let span = info_span!("flags");
+            span.set_parent(opentelemetry::Context::new().with_baggage(baggage)).unwrap();
+            let flags = FlagsClient::new(caller);
+            let reply = flags.list().into_future().instrument(span).await.unwrap();
+            assert_eq!(reply, (tenant.to_owned(), number));
         }
     }
 }
@@ -130,6 +167,8 @@ pub(crate) async fn check(
     };
     nebula_gateway::serve(listener, app, requests).await;
 
+    assert_cache_varies_by_baggage(&db_1, &web).await;
+
     EXPORTS_NEBULA.store(false, SeqCst);
     in_trace(run("disabled")).await.unwrap();
     LOGS_NEBULA.store(true, SeqCst);
@@ -196,6 +235,7 @@ fn assert_statuses(all: &[Exported]) {
         }
     }
     assert!(server("500").error.as_ref().unwrap().contains("the database is down"));
+    assert!(parent(server("timeout")).error.as_ref().unwrap().contains("timed out"));
     assert!(server("timeout").duration >= TIMEOUT / 5, "the span must last until the timeout");
     // `get` fails for a repeated attribute.
     assert!(parent(server("all")).get("node").is_some());

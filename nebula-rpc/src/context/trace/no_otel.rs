@@ -32,4 +32,9 @@ pub(crate) fn propagated_headers(_: TraceContext) -> Headers {
     Headers::new()
 }
 
+#[cfg(feature = "plugins")]
+pub(crate) fn baggage() -> Vec<(String, String)> {
+    Vec::new()
+}
+
 pub(crate) fn add_attempt(_: &Span, _: &str) {}

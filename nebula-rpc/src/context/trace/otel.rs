@@ -75,6 +75,32 @@ pub(crate) fn propagated_headers(span: TraceContext) -> Headers {
     headers.0
 }
 
+/// What the calling code can read or forward of its context, other than the trace: the baggage, and
+/// the propagator's other headers. Equal contexts give equal lists.
+#[cfg(feature = "plugins")]
+pub(crate) fn baggage() -> Vec<(String, String)> {
+    use std::collections::{BTreeMap, HashMap};
+
+    use opentelemetry::baggage::BaggageExt as _;
+
+    // Without a span, a propagator writes no trace ids.
+    let context = current_context().with_remote_span_context(SpanContext::NONE);
+    let mut headers = HashMap::<String, String>::new();
+    global::get_text_map_propagator(|propagator| propagator.inject_context(&context, &mut headers));
+    let mut headers = BTreeMap::from_iter(headers);
+
+    // The propagator's order is random, and a local caller's baggage arrives without a propagator.
+    let entries = context
+        .baggage()
+        .iter()
+        .map(|(key, (value, metadata))| (key.as_str(), (value.as_str(), metadata.as_str())));
+    let entries = BTreeMap::from_iter(entries);
+    if !entries.is_empty() {
+        headers.insert("baggage".to_owned(), format!("{entries:?}"));
+    }
+    headers.into_iter().collect()
+}
+
 /// Records a further attempt of a call as an event, because attributes must be unique.
 pub(crate) fn add_attempt(span: &Span, node: &str) {
     span.add_event("attempt", vec![KeyValue::new("node", node.to_owned())]);

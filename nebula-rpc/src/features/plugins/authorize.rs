@@ -215,7 +215,7 @@ impl Plugin for Authorize {
 
     fn before(&self, call: &mut Inbound<'_>) -> Result<(), Refusal> {
         let config = self.settings.current();
-        let caller = call.caller();
+        let caller = call.context().unrecorded_caller();
         if !config.judge_this_node && caller.is_some_and(|node| node.id == call.host().node_id()) {
             return Ok(());
         }

@@ -18,6 +18,7 @@ use self::store::{KeyParts, ReplyCacheInner, header_reads};
 use super::common::{ElapsedClock, PluginSettings, config_integer, require_methods};
 use super::logic::lru::LruSizeLimits;
 use crate::context::header_reads::HeaderReads;
+use crate::context::trace::otel;
 use crate::error::{Error, Result};
 use crate::service::plugin::{Around, Host, Inbound, Plugin, Refusal, Updated};
 
@@ -37,14 +38,22 @@ const MAX_TTL_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 /// hit skips the write. Only replies of `idempotent` methods can be cached. An `Err` of a method is
 /// not cached. Arguments are equal if their encodings are.
 ///
-/// A reply goes only to callers with the same values in the headers that its call has read, in the
-/// method or in a plugin below the cache, and in those that the node's calls
-/// [inherit](crate::NodeBuilder::inherit_header). A call that reads
-/// [all headers](crate::Context::headers) varies by all, including the trace. What a `before` hook
-/// has read counts only if the call then looks up an [extension](crate::Context::extension). **If a reply depends
-/// on a header through a plugin above the cache, name that header with [`vary`](Self::vary).** If it
-/// does not depend on a header that is read, such as a request id that is only logged, name that
-/// header with [`ignore`](Self::ignore). The cache logs a warning if a header's values never repeat.
+/// A reply goes only to callers that agree in all that its call may have learned of its own caller,
+/// in the method or in a plugin below the cache:
+///
+/// | in the key | if the call |
+/// |---|---|
+/// | a [header](crate::Context::header) | reads it, or passes it on to a nested call or a job |
+/// | all headers, including the trace | reads [all](crate::Context::headers) |
+/// | the [calling node](crate::Context::caller) | reads it |
+/// | what a `before` hook has read of these | looks up an [extension](crate::Context::extension) |
+/// | the headers that the node's calls [inherit](crate::NodeBuilder::inherit_header), the priority, the caller's cluster, and OpenTelemetry's baggage | always |
+///
+/// The deadline, trace ids, `tracestate`, and the task-local values of a local caller are not in the
+/// key. **If a reply depends on a header through a plugin above the cache, name that header with
+/// [`vary`](Self::vary).** If it does not depend on a header in the key, such as a request id that is
+/// only logged, or `baggage`, name that header with [`ignore`](Self::ignore). The cache logs a warning
+/// if a header's values never repeat.
 ///
 /// [Reply headers](crate::Context::reply_header) are not cached: a reply from the cache has none,
 /// unless a plugin above sets them again.
@@ -54,8 +63,7 @@ const MAX_TTL_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 /// another handle to the same cache: give a clone to the methods that write, so that they can
 /// invalidate the cache.
 ///
-/// All callers get the same replies unless [`per_caller`](Self::per_caller) is set, and the plugins
-/// below this one do not see cache hits. [`Authorize`](super::Authorize) still applies: it rejects
+/// The plugins below this one do not see cache hits. [`Authorize`](super::Authorize) still applies: it rejects
 /// calls in its `before` hook, which always runs first.
 ///
 /// Limits: 1024 replies and 64 MiB including keys by default. The least recently used replies are
@@ -182,7 +190,7 @@ impl Cache {
         self.with(|config| config.max_bytes = config_integer(bytes.into()))
     }
 
-    /// Caches replies separately for each caller. All callers without a node identity count as one
+    /// Caches replies separately for each caller, even if their calls do not read it. All callers without a node identity count as one
     /// caller.
     #[must_use]
     pub fn per_caller(self) -> Self {
@@ -309,7 +317,9 @@ impl Plugin for Cache {
         let headers = call.context().unrecorded_headers().clone();
         let inherited = inner.inherited_headers.get().map_or(&[][..], |keys| keys);
         let ignored = &inner.ignored_headers;
-        let parts = KeyParts { config: &config, args, headers, inherited, ignored };
+        let mut baggage = otel::baggage();
+        baggage.retain(|(header, _)| !ignored.contains(header));
+        let parts = KeyParts { config: &config, args, headers, baggage, inherited, ignored };
         if inner.try_reply_from_cache(&mut call, &parts) {
             return Ok(());
         }

@@ -128,7 +128,8 @@ impl Plugin for RateLimit {
 
     fn before(&self, call: &mut Inbound<'_>) -> Result<(), Refusal> {
         let config = self.settings.current();
-        let caller = if config.per_caller { call.caller().map(|caller| caller.id) } else { None };
+        let caller = call.context().unrecorded_caller().filter(|_| config.per_caller);
+        let caller = caller.map(|caller| caller.id);
         let rate = config.rate();
         let now = self.clock.nanos();
         let mut buckets = self.buckets.lock();

@@ -116,7 +116,7 @@ const TARGET: &str = "nebula::call";
 fn span(level: Verbosity, call: &Inbound<'_>) -> Span {
     let service = call.service();
     let method = call.method();
-    let caller = call.caller();
+    let caller = call.context().unrecorded_caller();
     let span = at_level!(
         level,
         span!(

@@ -3,6 +3,7 @@
 
 mod authorize;
 mod cache;
+mod cache_callers;
 mod cache_headers;
 mod concurrency_limit;
 mod local_and_remote;

@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 use macula::rpc::Headers;
+use macula::rpc::admission::PRIORITY_HEADER;
 use macula::sync::Mutex;
 use nebula_util::fnv::{FNV_OFFSET, fnv1a};
 use tokio_util::sync::CancellationToken;
@@ -16,7 +17,7 @@ use crate::features::plugins::common::{ElapsedClock, PluginSettings};
 use crate::features::plugins::logic::lru::ExpiringLruCache;
 use crate::features::plugins::logic::vary::Variants;
 use crate::service::plugin::Inbound;
-use crate::wire_keys::KEY_HEADER;
+use crate::wire_keys::{KEY_HEADER, VIA_HEADER};
 
 #[derive(Debug)]
 pub(super) struct ReplyCacheInner {
@@ -75,7 +76,9 @@ impl ReplyCacheInner {
         let mut state = self.state.lock();
         let variants = state.variants.entry(call.method().to_owned()).or_default();
         let read = variants.learn(&read).clone();
-        let defeating = parts.implicit_headers(&read).into_iter().find(|(header, value)| {
+        let baggage = parts.baggage.iter().map(|(header, value)| (&**header, Some(&**value)));
+        let headers = BTreeMap::from_iter(baggage.chain(parts.implicit_headers(&read)));
+        let defeating = headers.into_iter().find(|(header, value)| {
             value.is_some_and(|it| variants.record_value(header, fnv1a(FNV_OFFSET, it.as_bytes())))
         });
         drop(state);
@@ -141,6 +144,8 @@ pub(super) struct KeyParts<'c> {
     /// Kept, because the method consumes its arguments.
     pub(super) args: Bytes,
     pub(super) headers: Headers,
+    /// The handler reads these from OpenTelemetry, unobserved, so they are always in the key.
+    pub(super) baggage: Vec<(String, String)>,
     pub(super) inherited: &'c [String],
     pub(super) ignored: &'c [String],
 }
@@ -150,8 +155,10 @@ impl KeyParts<'_> {
     fn implicit_headers<'h>(&'h self, read: &'h HeaderSet) -> BTreeMap<&'h str, Option<&'h str>> {
         let mut headers: BTreeMap<_, _> = match read.keys() {
             Some(read) => {
-                let keys = self.inherited.iter().chain(read);
-                keys.map(|key| (key.as_str(), self.headers.get(key))).collect()
+                // Every nested call inherits these two, and the first names the caller's cluster.
+                let keys = self.inherited.iter().chain(read).map(String::as_str);
+                let keys = keys.chain([VIA_HEADER, PRIORITY_HEADER]);
+                keys.map(|key| (key, self.headers.get(key))).collect()
             }
             None => self.headers.iter().map(|(key, value)| (key, Some(value))).collect(),
         };
@@ -162,14 +169,23 @@ impl KeyParts<'_> {
     /// Encodes everything on which the reply depends if its call reads these headers.
     fn key(&self, call: &Inbound<'_>, read: &HeaderSet) -> Option<ReplyCacheKey> {
         let Self { config, args, headers, .. } = self;
-        let caller = if config.per_caller { call.caller().map(|caller| caller.id) } else { None };
-        let caller = caller.as_ref().map_or(&[][..], |id| id.as_bytes());
+        let caller = (config.per_caller || read.has_caller)
+            .then(|| call.context().unrecorded_caller().map(|caller| caller.id.as_bytes()));
         let mut vary = self.implicit_headers(read);
         vary.extend(config.vary.iter().map(|key| (key.as_str(), headers.get(key))));
+
         // Fields of variable length are encoded with their length, so that different calls have
         // different keys.
         let actor = headers.get(KEY_HEADER).filter(|_| call.is_keyed());
-        let fields = (call.service(), call.method(), actor, caller, read.keys().is_none(), vary);
+        let fields = (
+            call.service(),
+            call.method(),
+            actor,
+            caller,
+            read.keys().is_none(),
+            vary,
+            &self.baggage,
+        );
         let mut key = postcard::to_extend(&fields, Vec::with_capacity(128 + args.len())).ok()?;
         key.extend_from_slice(args);
         Some(key.into())
