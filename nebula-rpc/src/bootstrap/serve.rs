@@ -54,7 +54,8 @@ impl Node {
     /// configured).
     ///
     /// The service then accepts calls, unless a plugin is not [ready](crate::plugin::Plugin::ready)
-    /// yet, which is not an error.
+    /// yet, or its first attempt to [resync](crate::plugin::Plugin::resync) has failed, which are not
+    /// errors.
     ///
     /// Each call announces all services of the node again. If you have many, pass them to the
     /// builder, which announces them once.

@@ -100,7 +100,7 @@ impl Freshness {
             }
             if before.is_fresh || cause == Doubt::Stalled {
                 tracing::warn!(
-                    target: "nebula::service::resync",
+                    target: "nebula::service::instance",
                     service = %self.service,
                     ?cause,
                     "service may have missed a call to all nodes; resynchronizing"
@@ -126,13 +126,13 @@ impl Freshness {
         }
     }
 
-    /// Sends this node's record to all members. Returns whether each possible witness has it.
+    /// Sends this node's record to all members. Returns whether enough witnesses have it.
     pub(super) async fn reach_witnesses(&self, timeout: Duration) -> bool {
         let unresponsive = self.mesh.refresh(timeout).await;
         self.update(|_| ());
         let mut contact = self.contact.lock();
         contact.announce(Instant::now());
-        !unresponsive.iter().any(|node| contact.may_be_witness(node))
+        contact.has_witnesses_without(&unresponsive)
     }
 }
 

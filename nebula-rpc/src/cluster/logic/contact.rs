@@ -53,8 +53,8 @@ pub(crate) enum Doubt {
 struct Peer {
     /// The last record that has arrived.
     record: Option<Arc<NodeRecord>>,
-    /// Whether that record says that it loads or serves the service.
-    is_active: bool,
+    /// The phase in that record. A node without the hook is idle.
+    phase: ResyncPhase,
     present_since: Instant,
     lost_at: Option<Instant>,
     /// Whether it has called since its loss.
@@ -113,9 +113,8 @@ impl Contact {
         self.observed_at = now;
 
         // Before the table changes, because the peers of one side return one by one.
-        let mut returned = self.lost().filter(|(id, _)| view.node(id).is_some());
-        let has_reconnected = returned.any(|(_, lost_at)| self.may_have_expired(lost_at, now));
-        drop(returned);
+        let has_reconnected = (self.lost())
+            .any(|(id, lost_at)| view.node(id).is_some() && self.may_have_expired(lost_at, now));
         let has_merged = self.update_present(view, now);
         self.update_lost(view, has_left, now);
 
@@ -151,15 +150,28 @@ impl Contact {
             let survivors = || self.present().filter(|it| it.present_since <= lost_at).count() + 1;
             age < LEASE || (age < MINORITY_LEASE && survivors() < lost_together)
         };
-        let holders = self.peers.values().filter(|peer| peer.is_active);
+        let holders = self.peers.values().filter(|peer| peer.phase.is_active());
         let holders = holders.filter(move |peer| peer.lost_at.is_none_or(holds_lease));
         holders.filter_map(|peer| Some(&*peer.record.as_ref()?.name))
     }
 
-    /// Whether this member may be the witness of a call.
-    pub(crate) fn may_be_witness(&self, node: &NodeId) -> bool {
-        let peer = self.peers.get(node).filter(|peer| peer.lost_at.is_none());
-        peer.is_some_and(|peer| peer.is_active || peer.record.is_none())
+    /// Whether each complete call has a witness that is not among these members.
+    ///
+    /// An unresponsive provider lists those that were serving, and selectors cannot tell it from one
+    /// with the same tags. So it is never the only witness, and a crash delays no load.
+    pub(crate) fn has_witnesses_without(&self, unresponsive: &[NodeId]) -> bool {
+        let present = self.peers.iter().filter(|(_, peer)| peer.lost_at.is_none());
+        let (absent, reached): (Vec<_>, Vec<_>) =
+            present.partition(|(id, _)| unresponsive.contains(id));
+        let serving = reached.iter().filter(|(_, peer)| peer.phase == ResyncPhase::Serving);
+        let serving = serving.filter_map(|(_, peer)| peer.record.as_ref());
+
+        absent.iter().all(|(_, peer)| match &peer.record {
+            Some(record) => {
+                !peer.phase.is_active() || serving.clone().any(|other| other.tags == record.tags)
+            }
+            None => false,
+        })
     }
 
     /// Whether the side of a peer that was lost at this time may have ended this node's lease.
@@ -177,7 +189,7 @@ impl Contact {
         for node in view.nodes().iter().filter(|node| node.id != self.me) {
             let peer = self.peers.entry(node.id).or_insert(Peer {
                 record: None,
-                is_active: false,
+                phase: ResyncPhase::Idle,
                 present_since: now,
                 lost_at: None,
                 has_called: false,
@@ -190,8 +202,8 @@ impl Contact {
             let Some((service, record)) = self.service.zip(node.record.as_ref()) else { continue };
             if !peer.record.as_ref().is_some_and(|known| Arc::ptr_eq(known, record)) {
                 let phase = resync_phase(record, service).filter(|_| !record.announces_shutdown());
-                has_merged |= phase == Some(ResyncPhase::Serving) && !peer.is_active;
-                peer.is_active = phase.is_some_and(ResyncPhase::is_active);
+                let before = std::mem::replace(&mut peer.phase, phase.unwrap_or(ResyncPhase::Idle));
+                has_merged |= (before, peer.phase) == (ResyncPhase::Idle, ResyncPhase::Serving);
                 peer.record = Some(Arc::clone(record));
             }
         }
@@ -213,8 +225,8 @@ impl Contact {
         });
 
         for _ in MAX_LOST..self.lost().count() {
-            let oldest = self.lost().min_by_key(|(_, lost_at)| *lost_at).map(|(id, _)| *id);
-            oldest.and_then(|id| self.peers.remove(&id));
+            let Some((&oldest, _)) = self.lost().min_by_key(|(_, lost_at)| *lost_at) else { break };
+            self.peers.remove(&oldest);
         }
     }
 

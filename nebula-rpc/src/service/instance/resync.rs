@@ -20,7 +20,7 @@
 //! arrived. For W, P was therefore one of these:
 //!
 //! 1. **Idle, stopping or unknown, and in contact.** P's gate is closed, and its next load begins
-//!    after W has its announcement, and so after the write.
+//!    after W, or a provider that W lists, has its announcement, and so after the write.
 //! 2. **Lost, with an expired lease.** Either P has stalled, which its gate sees on the clock before
 //!    it admits a call, or P has lost W's side too. P doubts its state when the first node of that
 //!    side returns or calls, by the same bounds that W keeps. Then case 1 applies.
@@ -148,7 +148,7 @@ impl Instance {
             && let Err(error) = mesh.publish_replica_counts()
         {
             tracing::error!(
-                target: "nebula::service::resync",
+                target: "nebula::service::instance",
                 service = %self.name,
                 %error,
                 "cannot announce the resynchronization of a service"
@@ -212,7 +212,7 @@ impl Instance {
         while let Err(reason) = self.run_resync_hooks().await {
             let retry_in = backoff.next_delay();
             tracing::error!(
-                target: "nebula::service::resync",
+                target: "nebula::service::instance",
                 service = %self.name,
                 %reason,
                 ?retry_in,
@@ -249,7 +249,7 @@ impl Instance {
     }
 }
 
-/// Returns once each witness lists this node.
+/// Returns once each complete call has a witness that lists this node.
 async fn announce(mesh: &Mesh, freshness: &Freshness) {
     // A leaf is no member.
     if mesh.is_hidden() {

@@ -190,8 +190,9 @@ pub trait Plugin: Send + Sync + 'static {
     /// The hook runs before the first call; after the service was paused, drained, restarted or not
     /// ready; after its node has stalled for 2 to 3 s; and after a partition. It runs only while all
     /// [`ready`](Self::ready) hooks pass, and after the running calls have finished. Meanwhile, and
-    /// for 1 s before, the service is not ready, and local and remote calls fail over. Its future is
-    /// dropped if the service stops or must resynchronize again.
+    /// for 1 s before, the service is not ready, and local and remote calls fail over. That wait
+    /// grows to at most 11 s while another provider is unresponsive, and none with the same tags
+    /// serves. The future is dropped if the service stops or must resynchronize again.
     ///
     /// A complete result needs no reply from a provider that is paused, drained or not ready. Nor
     /// does it need one from 10 s after a provider was declared lost, or from 60 s if most members

@@ -161,7 +161,7 @@ async fn scaling_and_crashes_need_no_operator_and_reload_no_other_cache() {
     plane.cluster.shutdown(&plane.pods[0].node).await.unwrap();
     plane.write(SECOND).await;
     plane.cluster.kill(&plane.pods[1].node);
-    plane.add_pod().await;
+    timeout(3 * SECOND, plane.add_pod()).await.expect("a crash must not delay the replacement");
     let version = plane.write(20 * SECOND).await;
 
     assert_eq!(read(&plane.web, &plane.pods[4]).await, version);
@@ -169,7 +169,7 @@ async fn scaling_and_crashes_need_no_operator_and_reload_no_other_cache() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lost_provider_counts_during_its_lease_and_always_for_a_majority() {
+async fn lost_provider_counts_during_its_lease_and_stays_in_the_roster() {
     let mut plane = Plane::start(3).await;
     plane.cluster.kill(&plane.pods[0].node);
     sleep(9 * SECOND).await;

@@ -35,7 +35,7 @@ impl ProviderList {
 
 fn hash_name(name: &str) -> u32 {
     let hash = fnv1a(FNV_OFFSET, name.as_bytes());
-    (hash ^ hash >> 32) as u32
+    (hash ^ (hash >> 32)) as u32
 }
 
 /// What changes for a call to all providers if some of them resynchronize.

@@ -10,6 +10,8 @@ use crate::history::{
 
 /// What the path and the queues may add to the latency of the contract.
 const LATENCY_MARGIN: Duration = Duration::from_millis(400);
+/// A cache announces itself again to each peer that returns, before it loads.
+const LOAD_LIMIT: Duration = Duration::from_secs(4);
 
 /// A request that takes longer is slow.
 pub(super) fn latency_objective(history: &History) -> Duration {
@@ -71,6 +73,13 @@ pub(super) fn possible_members(history: &History, request: &Request) -> BTreeSet
 pub(super) fn healthy_providers(history: &History, request: &Request) -> BTreeSet<ProviderId> {
     let mut healthy = members(history, request);
     healthy.retain(|id| !faults(history, request).any(|fault| fault.providers.contains(id)));
+
+    // A cache does not serve before it has loaded: as a replacement, or after an even partition.
+    if faults(history, request).any(|it| it.kind == FaultKind::Crash || it.kind.disconnects()) {
+        let is_loading =
+            |at: Time| request.started < at + LATENCY_MARGIN && at < request.started + LOAD_LIMIT;
+        healthy.retain(|id| !history.loads.iter().any(|(at, it)| it == id && is_loading(*at)));
+    }
     healthy
 }
 
