@@ -165,6 +165,8 @@ named_enum! {
     SyncOverdue = "sync_overdue",
     /// This node has lost events of this queue group, such as `Sold@mail`. The detail is the cause.
     EventsLost = "events_lost",
+    /// A readiness check of the named service has been pending for over 5 s.
+    ReadinessOverdue = "readiness_overdue",
 }
 
 impl IncidentKind {

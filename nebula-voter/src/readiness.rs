@@ -14,7 +14,7 @@ use std::time::Duration;
 use macula::sync::Mutex;
 use nebula::plugin::{Host, Plugin};
 use nebula::{Node, Service, ServiceError, api, plugin, service};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::directory::discovered_voters;
 use crate::engine::VoterEngine;
@@ -23,6 +23,8 @@ use crate::writer::WriteBacklog;
 
 /// How long a voter with an empty log looks for an existing Raft group before it becomes ready.
 const GROUP_SEARCH_TIME: Duration = Duration::from_secs(10);
+/// A voter that does not describe itself in this time may belong to a Raft group.
+const GROUP_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Local-only service that gates readiness: a node is ready when all its services accept calls.
 #[service(name = "nebula.voter")]
@@ -109,9 +111,10 @@ impl ReadinessGate {
         if !self.engine.node.behavior().voter_is_ready_before_bootstrap {
             return false;
         }
-        // Taken, so that a check that times out also restarts the search.
+        // Taken, so that any sign of a group restarts the search.
         let since = self.without_group_since.lock().take().unwrap_or_else(Instant::now);
-        if self.backlog.is_hung() || self.group_may_exist().await {
+        let may_exist = timeout(GROUP_QUERY_TIMEOUT, self.group_may_exist());
+        if self.backlog.is_hung() || may_exist.await.unwrap_or(true) {
             return false;
         }
         *self.without_group_since.lock() = Some(since);

@@ -15,6 +15,27 @@ use crate::logic::error::{ConfigError, SectionId};
 use crate::logic::section::{AnyConfig, SectionDefinitions};
 use crate::logic::snapshot::{ConfigChange, ConfigPlan, ConfigSnapshot};
 
+tokio::task_local! {
+    /// The snapshots before and after the plan that the current task previews.
+    static PREVIEW: (Arc<ConfigSnapshot>, Arc<ConfigSnapshot>);
+}
+
+impl ConfigPlan {
+    /// Runs `future` as if this plan were committed. Other tasks keep the current configuration.
+    pub async fn preview<T>(&self, future: impl Future<Output = T>) -> T {
+        PREVIEW.scope((Arc::clone(&self.before), Arc::clone(&self.after)), future).await
+    }
+}
+
+/// Reads the configuration that the current task sees.
+#[inline]
+fn read<T>(state: &ArcSwap<ConfigSnapshot>, access: impl FnOnce(&ConfigSnapshot) -> T) -> T {
+    let current = state.load();
+    let previewed = PREVIEW
+        .try_with(|(before, after)| Arc::ptr_eq(before, &current).then(|| Arc::clone(after)));
+    access(previewed.unwrap_or(None).as_ref().unwrap_or(&*current))
+}
+
 /// The current configuration, shared by a service instance and its plugins.
 pub struct ConfigCell {
     state: Arc<ArcSwap<ConfigSnapshot>>,
@@ -76,17 +97,17 @@ impl ConfigCell {
 
     /// Returns the configuration of a section, if it has type `C`. Never blocks.
     pub fn get<C: Send + Sync + 'static>(&self, section_id: &SectionId) -> Option<Arc<C>> {
-        self.state.load().get(section_id)
+        read(&self.state, |snapshot| snapshot.get(section_id))
     }
 
     /// Returns the configuration of a section, whatever its type.
     pub fn value(&self, section_id: &SectionId) -> Option<AnyConfig> {
-        self.state.load().value(section_id).cloned()
+        read(&self.state, |snapshot| snapshot.value(section_id).cloned())
     }
 
     /// Returns the table of a section after all layers are merged. It may contain secrets.
     pub fn table(&self, section_id: &SectionId) -> Option<Table> {
-        self.state.load().table(section_id)
+        read(&self.state, |snapshot| snapshot.table(section_id))
     }
 
     /// Returns all sections.
@@ -145,7 +166,7 @@ impl<C: Send + Sync + 'static> Watched<C> {
         version: watch::Receiver<u64>,
         section_id: SectionId,
     ) -> Option<Self> {
-        let last_seen = state.load().get(&section_id)?;
+        let last_seen = read(&state, |snapshot| snapshot.get(&section_id))?;
         Some(Self { state, version, section_id, last_seen })
     }
 
@@ -156,7 +177,8 @@ impl<C: Send + Sync + 'static> Watched<C> {
     /// removed, returns the last one seen. Does not mark a change as seen:
     /// [`changed`](Self::changed) still returns it.
     pub fn current(&self) -> Arc<C> {
-        self.state.load().get(&self.section_id).unwrap_or_else(|| self.last_seen.clone())
+        let current = read(&self.state, |snapshot| snapshot.get(&self.section_id));
+        current.unwrap_or_else(|| self.last_seen.clone())
     }
 
     /// Waits for a configuration change, and returns the latest configuration. Returns `None` once

@@ -178,6 +178,7 @@ finding_ids! {
     }
     "failures" {
         ServiceFailed = "service-failed": "A service has failed on a node",
+        ReadinessOverdue = "readiness-overdue": "A readiness check has not answered for 5 s",
     }
     "actors" {
         ActivationFailed = "activation-failed": "The loader of a keyed service has failed",
@@ -293,7 +294,7 @@ mod tests {
             ca-unused ca-has-revocations revocations-volatile revocations-differ revocations-not-stored \
             reload-failed no-relay proxy-failed write-failed abandoned-writer-ids dht-not-replicated \
             sync-overdue locks-unavailable voter-unhealthy voter-not-member voter-disk-low \
-            no-provider service-failed activation-failed method-overloaded slow-errors \
+            no-provider service-failed readiness-overdue activation-failed method-overloaded slow-errors \
             thread-blocked node-stalled calls-not-finishing calls-failing error-outlier \
             single-bridge missing-import unpublished-export unscoped-events queue-unreadable \
             runner-errors job-overdue recurring-job-failing jobs-paused jobs-failed \

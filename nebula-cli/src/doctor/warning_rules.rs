@@ -132,6 +132,13 @@ pub(super) fn rule(kind: IncidentKind) -> Option<WarningRule> {
             "fix the cause, which the node's log describes; the node restarts the service \
              automatically",
         ),
+        IncidentKind::ReadinessOverdue => (
+            FindingId::ReadinessOverdue,
+            None,
+            RETENTION_SECONDS,
+            "check what the plugin's `ready` hook waits for; after 30 s without an answer, the node \
+             withdraws the service",
+        ),
         IncidentKind::MissingImport => (
             FindingId::MissingImport,
             Some(ONGOING_SECONDS),

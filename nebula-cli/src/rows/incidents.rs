@@ -124,8 +124,8 @@ fn is_ongoing(kind: IncidentKind) -> bool {
     use IncidentKind::{
         AbandonedWriterIds, CertificateExpiring, CertificateFlawed, DhtNotReplicated, HubIsolated,
         LoopbackAddress, MissingImport, NoRelay, NoSeed, PolicyFlawed, PolicyMissing, Provisional,
-        ReloadFailed, SameKey, ServiceFailed, SilentSeed, Storage, SyncOverdue, UnpublishedExport,
-        UnscopedEvents, VoterStopped, VoterWaits,
+        ReadinessOverdue, ReloadFailed, SameKey, ServiceFailed, SilentSeed, Storage, SyncOverdue,
+        UnpublishedExport, UnscopedEvents, VoterStopped, VoterWaits,
     };
     matches!(
         kind,
@@ -134,6 +134,7 @@ fn is_ongoing(kind: IncidentKind) -> bool {
             | CertificateFlawed
             | PolicyFlawed
             | PolicyMissing
+            | ReadinessOverdue
             | ReloadFailed
             | AbandonedWriterIds
             | DhtNotReplicated
@@ -287,6 +288,9 @@ impl IncidentRow {
                 format!("crashed nodes have left {detail} writer ids in {subject}")
             }
             IncidentKind::ServiceFailed => format!("`{subject}` has failed on {nodes}: {detail}"),
+            IncidentKind::ReadinessOverdue => {
+                format!("the readiness check of `{subject}` is overdue on {nodes}: {detail}")
+            }
             IncidentKind::VoterStopped => format!("{nodes} has stopped voting: {detail}"),
             IncidentKind::VoterWaits => format!("{nodes} grants no locks: {detail}"),
             IncidentKind::MissingImport => format!("{nodes} cannot offer `{subject}`: {detail}"),

@@ -21,7 +21,7 @@ use super::plugin::chain::PluginChain;
 use super::sequencer::{Sequencer, Ticket};
 use super::serve::Dispatch;
 use crate::behavior::Behavior;
-use crate::context::Context;
+use crate::context::{Context, current_service};
 use crate::contract::sticky_key::StickyKey;
 use crate::contract::{ServiceInfo, is_internal_service};
 use crate::payload::dropped_fields::DroppedFieldLog;
@@ -36,6 +36,8 @@ const CLOSED: u8 = 1;
 const SUSPENDED: u8 = 2;
 /// The node is shutting down, and the service accepts only the local calls of admitted work.
 const NESTED_ONLY: u8 = 4;
+/// The restart of a plugin waits for the calls in flight, which may still call their own service.
+const QUIESCING: u8 = 8;
 
 /// A service with its admission gates and its plugins. When the plugins change, a new value is
 /// created with the same gates. Local and remote calls use the same gates.
@@ -56,7 +58,7 @@ pub(crate) struct ServiceCore {
     /// Orders the calls of a keyed service.
     sequencer: Option<Arc<Sequencer>>,
     activity: ServiceActivity,
-    /// The flags [`CLOSED`], [`SUSPENDED`] and [`NESTED_ONLY`].
+    /// The flags [`CLOSED`], [`SUSPENDED`], [`NESTED_ONLY`] and [`QUIESCING`].
     closed: AtomicU8,
     /// Set from the start of a withdrawal, which may close the service only later.
     is_withdrawn: AtomicBool,
@@ -220,6 +222,7 @@ impl ServedService {
         match self.core.closed.load(SeqCst) {
             0 => true,
             NESTED_ONLY => is_nested || is_internal_service(self.info.service_name()),
+            QUIESCING => current_service() == Some(self.info.service_name()),
             _ => false,
         }
     }
@@ -295,6 +298,11 @@ impl ServedService {
         self.core.closed.fetch_and(!CLOSED, SeqCst);
     }
 
+    /// Like [`suspend`](Self::suspend), but admits the local calls of the service's own handlers.
+    pub(crate) fn quiesce(&self) {
+        self.core.closed.fetch_or(QUIESCING, SeqCst);
+    }
+
     /// Rejects new calls until [`resume`](Self::resume) is called, whether the service is open or
     /// not. Calls that were already admitted may still start.
     pub(crate) fn suspend(&self) {
@@ -303,7 +311,7 @@ impl ServedService {
 
     /// Accepts calls again, if the service is open.
     pub(crate) fn resume(&self) {
-        self.core.closed.fetch_and(!SUSPENDED, SeqCst);
+        self.core.closed.fetch_and(!(SUSPENDED | QUIESCING), SeqCst);
     }
 
     /// Drops the strong reference to the implementation. Running calls hold their own references

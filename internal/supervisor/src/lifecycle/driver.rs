@@ -19,7 +19,6 @@ use super::reconcile::{
     DualClockTime, LifecycleAction, LifecycleEvent, LifecycleMachine, LifecycleWork, jitter,
 };
 pub use super::runner::HookRunner;
-pub(super) use super::runner::READY_HOOK_TIMEOUT;
 use super::runner::ReadinessPoller;
 use super::status::{DesiredState, Failure, ServiceState, ServiceStatus};
 
@@ -218,7 +217,7 @@ impl LifecycleDriver {
             self.readiness = None;
         } else if self.readiness.is_none() {
             if self.hooks.managed.watches_readiness() {
-                self.readiness = Some(ReadinessPoller::new(&self.hooks));
+                self.readiness = Some(ReadinessPoller::new());
             } else {
                 self.readiness = Some(ReadinessPoller::without_hooks());
                 self.step(LifecycleEvent::Ready(true)).await;

@@ -61,12 +61,16 @@ pub trait ManagedService: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'_, ()>;
 
-    /// Returns whether there are readiness hooks. If not, `ready` is never called.
+    /// Returns whether there are readiness hooks. If not, readiness is never checked.
     fn watches_readiness(&self) -> bool;
 
     /// Returns the components that are not ready for calls, with reasons. An empty list means
-    /// ready. Called only while the service runs. A hook that exceeds `timeout` counts as not ready.
+    /// ready. Called only while the service runs. A hook that exceeds `timeout` keeps its last result.
     fn ready(&self, timeout: Duration) -> BoxFuture<'_, Vec<NotReady>>;
+
+    /// The periodic form of `ready`, which waits for late hooks. The driver calls it again meanwhile,
+    /// and a hook whose check is still pending then contributes its last result.
+    fn poll_readiness(&self) -> BoxFuture<'_, Vec<NotReady>>;
 
     /// Returns the components that still have work in flight from before the drain, with a
     /// description. A hook that exceeds `timeout` counts as not drained.

@@ -22,11 +22,12 @@ use nebula_util::discard::Discard as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 
-use self::driver::{LifecycleCommand, LifecycleRequest, READY_HOOK_TIMEOUT};
+use self::driver::{LifecycleCommand, LifecycleRequest};
 use self::managed::{ManagedService, SERVICE, StatusCell};
-use self::runner::wait_until_drained;
+use self::runner::{READY_CHECK_WAIT, wait_until_drained};
 pub use driver::{HookRunner, LifecycleError};
 pub use managed::NotReady;
+pub use runner::poll_drain_hooks;
 pub use status::{DesiredState, Failure, ServiceState, ServiceStatus, UnknownStatus};
 
 /// The capacity of the command channel. Callers wait while it is full.
@@ -160,7 +161,7 @@ impl LifecycleHandle {
                     .into(),
             );
         }
-        managed.ready(READY_HOOK_TIMEOUT).await
+        managed.ready(READY_CHECK_WAIT).await
     }
 
     fn request(&self, command: LifecycleCommand) -> BoxFuture<'_, Result<(), LifecycleError>> {

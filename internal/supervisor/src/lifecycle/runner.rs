@@ -1,13 +1,14 @@
 //! Runs the hooks of a service for its driver: start, stop, status changes, readiness and drain.
 
-use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
 use nebula_util::backoff::Backoff;
-use nebula_util::wait::deadline_after;
-use tokio::time::{Instant, sleep_until};
+use nebula_util::wait::{deadline_after, or_pending};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::managed::HookScope;
 use crate::lifecycle::managed::{
@@ -114,8 +115,8 @@ fn is_routine(status: &ServiceStatus) -> bool {
     }
 }
 
-/// The timeout of each readiness hook.
-pub(crate) const READY_HOOK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a readiness check waits for a hook before it uses the hook's last result.
+pub(crate) const READY_CHECK_WAIT: Duration = Duration::from_secs(1);
 /// The polling interval while the service is ready.
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The polling interval while the service is not ready.
@@ -123,8 +124,10 @@ const NOT_READY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), READ
 
 /// The readiness checks of a running service.
 pub(super) struct ReadinessPoller {
-    /// The current or next call of the hooks.
-    next_check: BoxFuture<'static, Vec<NotReady>>,
+    /// The checks in flight. Each waits for different hooks, which bounds their number.
+    checks: FuturesUnordered<BoxFuture<'static, Vec<NotReady>>>,
+    /// `None` if there are no hooks.
+    next_check: Option<Instant>,
     /// The components that were not ready at the last check.
     last_not_ready: Option<Vec<NotReady>>,
     backoff: Backoff,
@@ -132,9 +135,10 @@ pub(super) struct ReadinessPoller {
 
 impl ReadinessPoller {
     /// Calls the hooks now and then periodically.
-    pub(super) fn new(hooks: &HookRunner) -> Self {
+    pub(super) fn new() -> Self {
         Self {
-            next_check: check_readiness_at(hooks, Instant::now()),
+            checks: FuturesUnordered::new(),
+            next_check: Some(Instant::now()),
             last_not_ready: None,
             backoff: NOT_READY_BACKOFF,
         }
@@ -142,21 +146,29 @@ impl ReadinessPoller {
 
     /// For a service without readiness hooks, which is always ready.
     pub(super) fn without_hooks() -> Self {
-        Self {
-            next_check: Box::pin(pending()),
-            last_not_ready: Some(Vec::new()),
-            backoff: NOT_READY_BACKOFF,
-        }
+        Self { next_check: None, last_not_ready: Some(Vec::new()), ..Self::new() }
     }
 
-    /// Returns whether the hooks have returned at least once.
+    /// Returns whether the hooks have returned, or were late, at least once.
     pub(super) fn has_result(&self) -> bool {
         self.last_not_ready.is_some()
     }
 
     /// Waits for the next check, and returns whether the service is ready. Cancel safe.
     pub(super) async fn next(&mut self, hooks: &HookRunner) -> bool {
-        let not_ready = (&mut self.next_check).await;
+        let not_ready = loop {
+            tokio::select! {
+                biased;
+                Some(not_ready) = self.checks.next() => break not_ready,
+                () = or_pending(self.next_check.map(sleep_until)) => {
+                    let managed = Arc::clone(&hooks.managed);
+                    self.checks.push(Box::pin(async move { managed.poll_readiness().await }));
+                    // If a hook is late, the next check reports the results of the others.
+                    self.next_check = Some(Instant::now() + READY_CHECK_WAIT);
+                }
+            }
+        };
+
         let is_ready = not_ready.is_empty();
         let delay = if is_ready {
             self.backoff.reset();
@@ -164,7 +176,8 @@ impl ReadinessPoller {
         } else {
             self.backoff.next_delay()
         };
-        self.next_check = check_readiness_at(hooks, Instant::now() + delay);
+        self.next_check = Some(Instant::now() + delay);
+
         if self.last_not_ready.as_ref() != Some(&not_ready) {
             match not_ready.as_slice() {
                 // Internal services log their own problems.
@@ -192,14 +205,6 @@ impl ReadinessPoller {
     }
 }
 
-fn check_readiness_at(hooks: &HookRunner, at: Instant) -> BoxFuture<'static, Vec<NotReady>> {
-    let managed = Arc::clone(&hooks.managed);
-    Box::pin(async move {
-        sleep_until(at).await;
-        managed.ready(READY_HOOK_TIMEOUT).await
-    })
-}
-
 /// The polling interval of the drain hooks, which have no way to signal a change.
 const DRAIN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
@@ -217,10 +222,22 @@ pub(crate) async fn wait_until_drained(
     {
         return Err(vec![NotReady::new("calls", remaining)]);
     }
+    poll_drain_hooks(remaining, |timeout| managed.drained(timeout)).await
+}
+
+/// Polls `drained`, which takes a timeout, until no component has work or no time remains.
+///
+/// # Errors
+///
+/// The components that are still busy.
+pub async fn poll_drain_hooks<'a>(
+    remaining: impl Fn() -> Duration,
+    drained: impl Fn(Duration) -> BoxFuture<'a, Vec<NotReady>>,
+) -> Result<(), Vec<NotReady>> {
     let mut last_undrained: Vec<NotReady> = Vec::new();
     let mut backoff = DRAIN_BACKOFF;
     loop {
-        let mut undrained = managed.drained(remaining()).await;
+        let mut undrained = drained(remaining()).await;
         if undrained.is_empty() {
             return Ok(());
         }
@@ -233,7 +250,7 @@ pub(crate) async fn wait_until_drained(
             return Err(undrained);
         }
         last_undrained = undrained;
-        sleep_until(deadline.min(Instant::now() + backoff.next_delay())).await;
+        sleep(remaining().min(backoff.next_delay())).await;
     }
 }
 

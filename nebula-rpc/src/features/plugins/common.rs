@@ -51,7 +51,10 @@ where
     ) -> Result<Updated> {
         if let Some(effective) = host.config::<C>() {
             check(&effective)?;
-            self.effective.store(effective);
+            // Another plugin may still reject its part of the change.
+            if !host.defer_update() {
+                self.effective.store(effective);
+            }
         }
         Ok(Updated::Kept)
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::join;
 use nebula_config::{
     ConfigChange, LayerValues, Patch, SectionDefinition, SectionDefinitions, SectionId,
@@ -12,9 +13,10 @@ use nebula_config::{
 use nebula_supervisor::lifecycle::LifecycleError;
 use nebula_supervisor::lifecycle::managed::FailureReporter;
 use nebula_util::discard::Discard as _;
-use tokio::sync::MutexGuard;
+use tokio::sync::OwnedMutexGuard;
 
 use super::installed_plugin::InstalledPlugin;
+use super::retire::{Requester, Retirement};
 use super::{Instance, PluginSet, ServiceError};
 use crate::service::plugin::erased::{ErasedPlugin, HostedPlugin};
 use crate::service::plugin::order::resolve;
@@ -51,6 +53,7 @@ impl Instance {
         self: Arc<Self>,
         plugin: Arc<dyn ErasedPlugin>,
         config: Option<Patch>,
+        requester: Requester,
     ) -> Result<bool, ServiceError> {
         let name: Arc<str> = plugin.name().into();
         let change_guard = self.lock_changes().await?;
@@ -59,19 +62,24 @@ impl Instance {
             return Ok(false);
         }
         requested.push(plugin);
-        self.set_plugins(change_guard, requested, config.map(|config| (name, config))).await?;
+        let patch = config.map(|config| (name, config));
+        self.set_plugins(change_guard, requested, patch, requester).await?;
         Ok(true)
     }
 
     /// Removes a plugin that no other plugin needs.
-    pub(super) async fn remove(self: Arc<Self>, name: String) -> Result<(), ServiceError> {
+    pub(super) async fn remove(
+        self: Arc<Self>,
+        name: String,
+        requester: Requester,
+    ) -> Result<(), ServiceError> {
         let change_guard = self.lock_changes().await?;
         let PluginSet { mut requested, entries, .. } = self.plugin_set.lock().clone();
         let removed = &find_entry(&entries, &name)?.hosted.plugin;
         self.check_not_keyed(&name)?;
         check_not_needed(&entries, removed, None)?;
         requested.retain(|plugin| !Arc::ptr_eq(plugin, removed));
-        self.set_plugins(change_guard, requested, None).await
+        self.set_plugins(change_guard, requested, None, requester).await
     }
 
     /// Without the plugin that hosts its actors, a keyed service would answer no call.
@@ -89,6 +97,7 @@ impl Instance {
     pub(super) async fn replace(
         self: Arc<Self>,
         plugin: Arc<dyn ErasedPlugin>,
+        requester: Requester,
     ) -> Result<(), ServiceError> {
         let change_guard = self.lock_changes().await?;
         let PluginSet { mut requested, entries, .. } = self.plugin_set.lock().clone();
@@ -100,17 +109,18 @@ impl Instance {
             // The old plugin was only a dependency; the new one is requested explicitly.
             None => requested.push(plugin),
         }
-        self.set_plugins(change_guard, requested, None).await
+        self.set_plugins(change_guard, requested, None, requester).await
     }
 
     /// Replaces the plugins of the service with the `requested` ones and their dependencies.
     /// Plugins that are already installed are kept. New plugins are started before calls pass
-    /// through them; removed plugins are stopped once no new call passes through them.
+    /// through them; removed plugins are retired once no new call passes through them.
     async fn set_plugins(
         self: &Arc<Self>,
-        change_guard: MutexGuard<'_, ()>,
+        change_guard: OwnedMutexGuard<()>,
         requested: Vec<Arc<dyn ErasedPlugin>>,
         patch: Option<(Arc<str>, Patch)>,
+        requester: Requester,
     ) -> Result<(), ServiceError> {
         let PluginSet { entries: previous, reporter, .. } = self.plugin_set.lock().clone();
         let installed: Vec<_> =
@@ -127,6 +137,7 @@ impl Instance {
             changes.push(ConfigChange::Layer(LayerValues::plugin(&plugin, patch)?));
         }
         let plan = self.config.plan(changes)?;
+
         let entries: Vec<Arc<InstalledPlugin>> = plugins
             .iter()
             .map(|plugin| installed_entry(plugin).unwrap_or_else(|| self.new_entry(plugin)))
@@ -134,10 +145,12 @@ impl Instance {
         let obsolete: Vec<_> = previous
             .iter()
             .filter(|entry| !entries.iter().any(|other| Arc::ptr_eq(other, entry)))
+            .cloned()
             .collect();
         let cancel_removal = || obsolete.iter().for_each(|entry| entry.hosted.host.unpin_config());
         obsolete.iter().for_each(|entry| entry.hosted.host.pin_config());
         let committed = self.config.commit(plan).inspect_err(|_| cancel_removal())?;
+
         // Start only the new plugins. If an existing plugin is down, it has failed and will be
         // restarted with the service.
         let is_new =
@@ -146,34 +159,49 @@ impl Instance {
         if let Some(reporter) = reporter {
             for entry in new.iter().rev() {
                 if let Err(message) = self.start_plugin(entry, &reporter).await {
-                    for entry in &new {
-                        entry.stop(self.hook_scope(), HOOK_TIMEOUT).await;
-                    }
+                    self.stop_plugins(&new, HOOK_TIMEOUT).await;
                     self.config.roll_back(committed)?;
                     cancel_removal();
                     return Err(ServiceError::Plugin { name: entry.name().to_string(), message });
                 }
             }
         }
+
         {
             let mut plugin_set = self.plugin_set.lock();
             plugin_set.requested = requested;
             plugin_set.entries = entries.clone();
+            plugin_set.retiring = obsolete.clone();
         }
         self.close_until_ready(&new);
         self.set_chain(&entries);
         if self.is_removed() {
             // The node was dropped while the plugins were being started.
-            entries.iter().for_each(|entry| entry.abandon());
+            entries.iter().chain(&obsolete).for_each(|entry| entry.abandon());
         }
-        let stopped = async {
-            for removed in obsolete {
-                removed.stop(self.hook_scope(), HOOK_TIMEOUT).await;
-            }
-            drop(change_guard);
-        };
-        join(stopped, self.recheck_readiness()).await;
+
+        let has_calls = obsolete.iter().any(|entry| entry.in_flight.calls() > 0);
+        let retired = Arc::clone(self).retire(obsolete, change_guard).boxed();
+        if has_calls && requester.strong_count() > 0 {
+            // Any of those calls may be waiting for the handler, directly or through other calls.
+            self.release_handler(&requester);
+            tokio::spawn(retired);
+            self.recheck_readiness().await;
+        } else {
+            join(retired, self.recheck_readiness()).await;
+        }
         Ok(())
+    }
+
+    /// Drains and stops plugins that have left the chain, and then releases the change lock.
+    async fn retire(
+        self: Arc<Self>,
+        entries: Vec<Arc<InstalledPlugin>>,
+        _change_guard: OwnedMutexGuard<()>,
+    ) {
+        Retirement::new(&self, &entries).drain().await;
+        self.stop_plugins(&entries, HOOK_TIMEOUT).await;
+        self.plugin_set.lock().retiring.clear();
     }
 
     /// Restarts a single plugin. A no-op if the plugin is not started. If the restart fails, no
@@ -183,7 +211,7 @@ impl Instance {
         let PluginSet { entries, reporter, .. } = self.plugin_set.lock().clone();
         let entry = find_entry(&entries, &name)?;
         let Some(reporter) = reporter.filter(|_| entry.is_started()) else { return Ok(()) };
-        let restart_guard = self.begin_restart(std::slice::from_ref(entry), &reporter);
+        let restart_guard = self.begin_restart(std::slice::from_ref(entry), &reporter).await;
         restart_guard.restart(entry).await?;
         restart_guard.resume();
         drop(change_guard);
@@ -234,8 +262,8 @@ impl Instance {
     }
 
     /// Acquires the change lock, which serializes operations on the service.
-    pub(super) async fn lock_changes(&self) -> Result<MutexGuard<'_, ()>, ServiceError> {
-        let change_guard = self.change_lock.lock().await;
+    pub(super) async fn lock_changes(&self) -> Result<OwnedMutexGuard<()>, ServiceError> {
+        let change_guard = Arc::clone(&self.change_lock).lock_owned().await;
         if self.is_removed() { Err(LifecycleError::Stopped.into()) } else { Ok(change_guard) }
     }
 }

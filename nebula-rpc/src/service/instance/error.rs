@@ -78,8 +78,14 @@ pub enum ServiceError {
     /// changed.
     #[error("a plugin or the service panicked (nothing was changed): {0}")]
     Panicked(String),
-    /// A plugin failed to start, or rejected its new configuration. Nothing has changed.
-    #[error("plugin `{name}` failed (nothing was changed): {message}")]
+    /// A plugin failed to start, or rejected its new configuration. The previous plugins and
+    /// configuration apply.
+    ///
+    /// Nothing has changed, unless `message` reports a rollback. Then another plugin had already
+    /// applied its part in [`updated`](crate::plugin::Plugin::updated), or this plugin failed to
+    /// [restart](crate::plugin::Updated::Restart). During that restart, the new configuration was in
+    /// effect, and calls may have been rejected.
+    #[error("plugin `{name}` failed{}: {message}", unchanged(.message))]
     Plugin {
         /// The plugin.
         name: String,
@@ -117,6 +123,13 @@ impl ServiceError {
             error => error,
         }
     }
+}
+
+/// Ends the message of a [`ServiceError::Plugin`] whose change had effects.
+pub(super) const ROLLED_BACK: &str = "; the change was partly in effect, and has been rolled back";
+
+fn unchanged(message: &str) -> &'static str {
+    if message.ends_with(ROLLED_BACK) { "" } else { " (nothing was changed)" }
 }
 
 fn list(names: &[String]) -> String {

@@ -14,6 +14,7 @@ use nebula_util::panics::panic_message;
 use tokio::sync::watch;
 use toml::Table;
 
+use super::retire::Requester;
 use super::{Instance, ServiceError};
 use crate::cluster::instances::ServiceInstance;
 use crate::service::plugin::Plugin;
@@ -28,6 +29,20 @@ use crate::service::plugin::host::Extensions;
 /// If another state is requested during a transition, the latest request wins. A failed service
 /// stops its plugins, and restarts with a backoff from 1 s to 60 s. Calls in flight keep the
 /// plugins and settings that they started with.
+///
+/// # Retiring a plugin
+///
+/// A plugin that is removed, replaced or restarted stops as it would with its service: after the
+/// calls that pass through its `before`, `around` or `after` hook have finished, and
+/// [`Plugin::drained`] has succeeded. Both together get the grace period. Calls that outlast it, such
+/// as an endless stream, are not aborted, and reach the plugin after its stop. No call is waited for
+/// if the plugin has neither children nor a `stop` or `drained` hook. Later changes wait their turn.
+///
+/// A method may change its own service. If a handler removes or replaces a plugin that has calls in
+/// flight, the operation returns once new calls bypass the plugin, which stops after those calls.
+/// Otherwise the operation does not wait for the handler's own call, and waits for others for at most
+/// half of the handler's remaining time. A spawned task is no handler: if a call waits for such a
+/// task, the operation waits until that call times out.
 #[derive(Clone)]
 pub struct ServiceHandle {
     pub(super) instance: Arc<Instance>,
@@ -101,7 +116,8 @@ impl ServiceHandle {
     }
 
     /// Returns the components that are not ready to accept calls, each with a reason. An empty list
-    /// means that the service is ready.
+    /// means that the service is ready. If a [`ready`](Plugin::ready) hook takes over 1 s, its last
+    /// result applies.
     ///
     /// This method is cancel safe.
     pub async fn readiness(&self) -> Vec<NotReady> {
@@ -223,8 +239,7 @@ impl ServiceHandle {
 
     // Boxed, since the body of an `async fn` is compiled again in each crate that awaits it.
     fn stop_boxed(&self) -> BoxFuture<'_, Result<(), ServiceError>> {
-        let instance = Arc::clone(&self.instance);
-        Box::pin(self.spawn_change(async move {
+        Box::pin(self.spawn_change(|instance, _| async move {
             let stopped = instance.lifecycle().stop("stop").await;
             instance.remove_from_node().await;
             Ok(stopped?)
@@ -255,16 +270,23 @@ impl ServiceHandle {
     /// Overrides configuration values, given as a TOML string, a table, or a typed value via
     /// [`Patch::of`]. Plugin sections are nested under `plugins`.
     ///
+    /// Tables are merged, so a patch that omits an entry of a map does not remove it. To remove an
+    /// entry that this method has added, call [`reset_config`](Self::reset_config) and set the other
+    /// values again. An entry of any other layer can only be overridden. For a collection that must
+    /// shrink at run time, such as API keys, use an array, which a patch replaces as a whole, or a
+    /// [custom merge](crate::config::Schema::merged).
+    ///
     /// # Errors
     ///
-    /// The values are invalid or for an unknown plugin, or a plugin rejects them. Nothing has
-    /// changed.
+    /// The values are invalid or for an unknown plugin, or a plugin rejects them. Calls and watchers
+    /// have then not seen them, unless [`ServiceError::Plugin`] reports a rollback.
     ///
     /// # Cancel safety
     ///
     /// A change that has begun completes even if the future is dropped.
     pub async fn reconfigure(&self, patch: impl Into<Patch>) -> Result<(), ServiceError> {
-        self.spawn_change(Arc::clone(&self.instance).reconfigure(Some(patch.into()))).await
+        let patch = patch.into();
+        self.spawn_change(|instance, _| instance.reconfigure(Some(patch))).await
     }
 
     /// Removes all values that [`reconfigure`](Self::reconfigure) has set.
@@ -277,7 +299,7 @@ impl ServiceHandle {
     ///
     /// A change that has begun completes even if the future is dropped.
     pub async fn reset_config(&self) -> Result<(), ServiceError> {
-        self.spawn_change(Arc::clone(&self.instance).reconfigure(None)).await
+        self.spawn_change(|instance, _| instance.reconfigure(None)).await
     }
 
     /// Returns the names of the plugins, outermost first.
@@ -297,7 +319,8 @@ impl ServiceHandle {
     ///
     /// A change that has begun completes even if the future is dropped.
     pub async fn add_plugin(&self, plugin: impl Plugin) -> Result<bool, ServiceError> {
-        self.spawn_change(Arc::clone(&self.instance).add(Arc::new(plugin), None)).await
+        self.spawn_change(|instance, requester| instance.add(Arc::new(plugin), None, requester))
+            .await
     }
 
     /// Adds a plugin with values for its section of the configuration. These values are removed
@@ -316,12 +339,13 @@ impl ServiceHandle {
         plugin: impl Plugin,
         config: impl Into<Patch>,
     ) -> Result<bool, ServiceError> {
-        let config = config.into();
-        self.spawn_change(Arc::clone(&self.instance).add(Arc::new(plugin), Some(config))).await
+        let config = Some(config.into());
+        self.spawn_change(|instance, requester| instance.add(Arc::new(plugin), config, requester))
+            .await
     }
 
     /// Removes a plugin, and any dependencies that are no longer needed. New calls bypass the
-    /// plugin, and it is stopped. Configuration values that were set for it by
+    /// plugin, and it is [retired](Self#retiring-a-plugin). Configuration values that were set for it by
     /// [`reconfigure`](Self::reconfigure), or when it was added, are discarded. Values from other
     /// configuration layers apply again if the plugin is re-added.
     ///
@@ -333,11 +357,16 @@ impl ServiceHandle {
     ///
     /// A change that has begun completes even if the future is dropped.
     pub async fn remove_plugin(&self, name: impl Into<String>) -> Result<(), ServiceError> {
-        self.spawn_change(Arc::clone(&self.instance).remove(name.into())).await
+        let name = name.into();
+        self.spawn_change(|instance, requester| instance.remove(name, requester)).await
     }
 
     /// Replaces the plugin of the same name. The new plugin is started before the old one is
-    /// stopped.
+    /// [retired](Self#retiring-a-plugin).
+    ///
+    /// The new plugin supplies only the defaults of its section. The file, the environment, the
+    /// startup values and earlier calls of [`reconfigure`](Self::reconfigure) still override them, so
+    /// change such a value with `reconfigure`.
     ///
     /// # Errors
     ///
@@ -348,14 +377,15 @@ impl ServiceHandle {
     ///
     /// A change that has begun completes even if the future is dropped.
     pub async fn replace_plugin(&self, plugin: impl Plugin) -> Result<(), ServiceError> {
-        self.spawn_change(Arc::clone(&self.instance).replace(Arc::new(plugin))).await
+        self.spawn_change(|instance, requester| instance.replace(Arc::new(plugin), requester)).await
     }
 
     /// Restarts one plugin with its children, and nothing else.
     ///
-    /// If calls pass through the plugin, new calls are rejected as not executed during the restart,
-    /// and clients try other nodes. Calls that were already admitted may still reach the plugin. If
-    /// the plugin has a readiness hook, no call is admitted before the hook has returned.
+    /// If calls pass through the plugin, new calls are rejected as not executed while it is
+    /// [retired](Self#retiring-a-plugin) and started, and clients try other nodes. The service stays
+    /// open while it waits for streams, and its handlers can make local calls to it until they have
+    /// finished. If the plugin has a readiness hook, no call is admitted before the hook has returned.
     ///
     /// # Errors
     ///
@@ -366,7 +396,8 @@ impl ServiceHandle {
     ///
     /// A change that has begun completes even if the future is dropped.
     pub async fn restart_plugin(&self, name: impl Into<String>) -> Result<(), ServiceError> {
-        self.spawn_change(Arc::clone(&self.instance).restart_plugin(name.into())).await
+        let name = name.into();
+        self.spawn_change(|instance, _| instance.restart_plugin(name)).await
     }
 
     /// Returns the extensions: values that survive pauses and restarts and are dropped with the
@@ -376,15 +407,22 @@ impl ServiceHandle {
     }
 
     /// Runs a change in a task, so that it completes even if the caller drops its future.
-    async fn spawn_change<T: Send + 'static>(
+    async fn spawn_change<T, F>(
         &self,
-        change: impl Future<Output = Result<T, ServiceError>> + Send + 'static,
-    ) -> Result<T, ServiceError> {
+        change: impl FnOnce(Arc<Instance>, Requester) -> F,
+    ) -> Result<T, ServiceError>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, ServiceError>> + Send + 'static,
+    {
         // Checked here, since the spawned task is outside the scope of the hook.
         if self.instance.hook_scope().within_hook() {
             return Err(LifecycleError::WithinHook.into());
         }
-        match tokio::spawn(change.boxed()).await {
+
+        let handler = self.instance.register_handler();
+        let requester = handler.as_ref().map_or_else(Requester::new, Arc::downgrade);
+        match tokio::spawn(change(Arc::clone(&self.instance), requester).boxed()).await {
             Ok(result) => result,
             Err(error) => match error.try_into_panic() {
                 // Plugins can panic in their metadata methods, and values in their destructors.

@@ -9,12 +9,16 @@ use macula::sync::Mutex;
 use nebula_supervisor::children::ChildrenHandle;
 use nebula_supervisor::lifecycle::managed::{FailureReporter, HookScope};
 
+use super::readiness::ReadyState;
 use crate::service::plugin::Hooks;
 use crate::service::plugin::erased::HostedPlugin;
+use crate::service::plugin::in_flight::CallsInFlight;
 
 /// A plugin of one service, which can be started and stopped.
 pub(super) struct InstalledPlugin {
     pub(super) hosted: HostedPlugin,
+    pub(super) in_flight: Arc<CallsInFlight>,
+    pub(super) readiness: Mutex<ReadyState>,
     state: Mutex<PluginState>,
 }
 
@@ -28,7 +32,8 @@ enum PluginState {
 
 impl InstalledPlugin {
     pub(super) fn new(hosted: HostedPlugin) -> Arc<Self> {
-        Arc::new(Self { hosted, state: Mutex::new(PluginState::Stopped) })
+        let state = Mutex::new(PluginState::Stopped);
+        Arc::new(Self { hosted, in_flight: Arc::default(), readiness: Mutex::default(), state })
     }
 
     pub(super) fn name(&self) -> &Arc<str> {
@@ -37,6 +42,10 @@ impl InstalledPlugin {
 
     pub(super) fn has(&self, hook: Hooks) -> bool {
         self.hosted.plugin.hooks().has(hook)
+    }
+
+    pub(super) fn has_call_hooks(&self) -> bool {
+        self.has(Hooks::BEFORE) || self.has(Hooks::AROUND) || self.has(Hooks::AFTER)
     }
 
     /// Starts the plugin within `timeout`, and then its children, which report failures to
@@ -54,6 +63,10 @@ impl InstalledPlugin {
         } else {
             Default::default()
         };
+        self.in_flight
+            .start(self.has(Hooks::STOP) || self.has(Hooks::DRAINED) || !children.is_empty());
+        self.readiness.lock().forget();
+
         let name = Arc::clone(self.name());
         let reporter = reporter.clone();
         let reports_failures = Arc::new(AtomicBool::new(true));

@@ -132,7 +132,8 @@ impl Service {
             core: OnceLock::new(),
             plugin_set: Mutex::new(PluginSet::default()),
             start_timeout: self.start_timeout,
-            change_lock: tokio::sync::Mutex::new(()),
+            change_lock: Arc::default(),
+            waiting_handlers: Mutex::default(),
             removed: AtomicBool::new(false),
             needs_readiness_check: AtomicBool::new(false),
             is_withdrawal_pending: Mutex::new(false),
@@ -159,7 +160,7 @@ impl Service {
         core.set_version(version);
         let entries: Vec<_> = plugins.iter().map(|plugin| instance.new_entry(plugin)).collect();
         *instance.plugin_set.lock() =
-            PluginSet { requested, entries: entries.clone(), reporter: None, stopping: None };
+            PluginSet { requested, entries: entries.clone(), ..PluginSet::default() };
         instance.core.set(Arc::clone(&core)).discard("set only here");
         if !already_served {
             core.close();

@@ -6,7 +6,8 @@
 //!
 //! Modules: [`builder`] describes a service and [`launch`] starts it on a node. [`handle`] is the
 //! public handle. [`change_plugins`] changes the plugins and [`reconfigure`] the configuration. An
-//! [`installed_plugin`] is one plugin with its state. [`withdrawal`] opens and closes the service, and
+//! [`installed_plugin`] is one plugin with its state. [`retire`] waits for a plugin's work before
+//! its stop, and [`readiness`] runs its checks. [`withdrawal`] opens and closes the service, and
 //! [`resync`] reloads its state.
 
 pub(crate) mod builder;
@@ -16,8 +17,10 @@ mod error;
 pub(crate) mod handle;
 mod installed_plugin;
 mod launch;
+mod readiness;
 mod reconfigure;
 pub(crate) mod resync;
+mod retire;
 pub(crate) mod withdrawal;
 
 use std::any::Any;
@@ -28,7 +31,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use macula::sync::Mutex;
 use nebula_config::{ConfigCell, SectionId};
 use nebula_supervisor::lifecycle::managed::{
@@ -72,7 +75,9 @@ pub(crate) struct Instance {
     /// The timeout of each start hook.
     start_timeout: Duration,
     /// Held while plugins or the configuration change, and while plugins start or stop.
-    change_lock: tokio::sync::Mutex<()>,
+    change_lock: Arc<tokio::sync::Mutex<()>>,
+    /// The handlers that await a change.
+    waiting_handlers: Mutex<Vec<retire::Requester>>,
     /// The service was removed from its node. Another service may use the name now.
     removed: AtomicBool,
     /// There are started plugins whose readiness has not been checked.
@@ -90,6 +95,8 @@ struct PluginSet {
     requested: Vec<Arc<dyn ErasedPlugin>>,
     /// All plugins, including dependencies, outermost first.
     entries: Vec<Arc<InstalledPlugin>>,
+    /// The plugins that have left the chain, but have not stopped yet.
+    retiring: Vec<Arc<InstalledPlugin>>,
     /// Receives failures of the plugins. Set only while they are started.
     reporter: Option<FailureReporter>,
     /// The plugin that is being stopped.
@@ -150,7 +157,8 @@ impl Instance {
         self.removed.store(true, SeqCst);
         self.core().close();
         self.config.end();
-        self.entries().iter().for_each(|entry| entry.abandon());
+        let PluginSet { entries, retiring, .. } = self.plugin_set.lock().clone();
+        entries.iter().chain(&retiring).for_each(|entry| entry.abandon());
     }
 
     /// Whether the node's shutdown decides when the service closes, because admitted work may call it.
@@ -195,7 +203,10 @@ impl Instance {
     fn set_chain(self: &Arc<Self>, entries: &[Arc<InstalledPlugin>]) {
         let mut plugins = Vec::from_iter(self.resync_gate(entries));
         plugins.extend(entries.iter().map(|entry| entry.hosted.clone()));
-        self.slot.put(self.core().with_chain(PluginChain::new(&plugins)));
+        let on_call_path = entries.iter().filter(|entry| entry.has_call_hooks());
+        let in_flight = on_call_path.map(|entry| Arc::clone(&entry.in_flight)).collect();
+        let chain = PluginChain::new(&plugins, in_flight, Arc::downgrade(&self.slot));
+        self.slot.put(self.core().with_chain(chain));
     }
 }
 
@@ -266,19 +277,7 @@ impl ManagedService for Instance {
             let node =
                 self.node.upgrade().filter(|it| it.services.is_closed() && self.is_internal());
             let timeout = timeout.saturating_add(node.map_or(Duration::ZERO, |it| it.grace));
-            for entry in self.entries() {
-                self.plugin_set.lock().stopping = Some(Arc::clone(entry.name()));
-                // After a failure, the other plugins are stopped as well.
-                if let Some(reason) = entry.stop(self.hook_scope(), timeout).await
-                    && let Some(node) = self.node.upgrade().filter(|it| it.services.is_closed())
-                {
-                    let (plugin, service) = (entry.name(), &self.name);
-                    let failure =
-                        format!("cannot stop the plugin `{plugin}` of `{service}`: {reason}");
-                    node.unfinished.report(failure);
-                }
-            }
-            self.plugin_set.lock().stopping = None;
+            self.stop_plugins(&self.entries(), timeout).await;
         }
         .boxed()
     }
@@ -299,6 +298,8 @@ impl ManagedService for Instance {
     ) -> BoxFuture<'_, ()> {
         let old = old.clone();
         let new = new.clone();
+        // A result from before a pause or a stop says nothing about the next run.
+        self.entries().iter().for_each(|entry| entry.readiness.lock().forget());
         async move {
             for entry in self.entries().iter().filter(|entry| entry.has(Hooks::STATUS)) {
                 let HostedPlugin { plugin, host } = &entry.hosted;
@@ -323,20 +324,22 @@ impl ManagedService for Instance {
     }
 
     fn ready(&self, timeout: Duration) -> BoxFuture<'_, Vec<NotReady>> {
-        self.check_hooks(Hooks::READY, timeout, |HostedPlugin { plugin, host }| plugin.ready(host))
-            .map(|not_ready| self.with_resync_readiness(not_ready))
-            .boxed()
+        let not_ready = self.check_readiness_now(timeout);
+        not_ready.map(|not_ready| self.with_resync_readiness(not_ready)).boxed()
+    }
+
+    fn poll_readiness(&self) -> BoxFuture<'_, Vec<NotReady>> {
+        let not_ready = self.check_readiness_periodically();
+        not_ready.map(|not_ready| self.with_resync_readiness(not_ready)).boxed()
     }
 
     fn drained(&self, timeout: Duration) -> BoxFuture<'_, Vec<NotReady>> {
-        self.check_hooks(Hooks::DRAINED, timeout, |HostedPlugin { plugin, host }| {
-            plugin.drained(host)
-        })
-        .inspect(|_| {
-            // A service that has drained must not be listed.
-            self.continue_withdrawal();
-        })
-        .boxed()
+        self.undrained(self.entries(), timeout)
+            .inspect(|_| {
+                // A service that has drained must not be listed.
+                self.continue_withdrawal();
+            })
+            .boxed()
     }
 
     fn idle(&self) -> BoxFuture<'_, ()> {
@@ -356,24 +359,6 @@ impl ManagedService for Instance {
 }
 
 impl Instance {
-    /// Calls `hook` concurrently on all plugins that implement it. Returns the plugins whose check
-    /// failed, with reasons.
-    async fn check_hooks(
-        &self,
-        hook: Hooks,
-        timeout: Duration,
-        check: impl Fn(&HostedPlugin) -> BoxFuture<'_, Result<(), String>> + Sync,
-    ) -> Vec<NotReady> {
-        let mut entries = self.entries();
-        entries.retain(|entry| entry.has(hook));
-        let checks = entries.iter().map(async |entry| {
-            let result =
-                self.hook_scope().call(timeout, async { check(&entry.hosted).await }).await;
-            result.flatten().err().map(|reason| NotReady::new(entry.name().clone(), reason))
-        });
-        join_all(checks.map(FutureExt::boxed)).await.into_iter().flatten().collect()
-    }
-
     /// Advertises or withdraws the service in the cluster.
     fn set_advertised(&self, is_advertised: bool) {
         let Some(node) = self.node.upgrade() else { return };

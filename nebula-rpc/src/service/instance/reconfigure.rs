@@ -1,5 +1,10 @@
 //! Reconfigures a running service atomically, and restarts plugins while the service receives
 //! calls.
+//!
+//! A change is first *proposed* to the `updated` hooks, while calls and watchers keep the previous
+//! configuration. It is *committed* once all hooks have accepted it. Two effects can precede a
+//! rejection, and are rolled back: a hook may apply the proposal to its own state, and a plugin can
+//! only be restarted with a committed configuration.
 
 use std::sync::Arc;
 
@@ -7,15 +12,34 @@ use nebula_config::{ConfigChange, LayerValues, Patch, SectionId};
 use nebula_supervisor::lifecycle::managed::{FailureReporter, SERVICE};
 
 use super::change_plugins::HOOK_TIMEOUT;
+use super::error::ROLLED_BACK;
 use super::installed_plugin::InstalledPlugin;
-use super::{Instance, ServiceError, any_has_hook};
+use super::retire::Retirement;
+use super::{Instance, ServiceError};
 use crate::service::plugin::erased::HostedPlugin;
 use crate::service::plugin::{Hooks, Updated};
 
+/// A plugin that has accepted a proposal.
+struct Update {
+    entry: Arc<InstalledPlugin>,
+    progress: Progress,
+}
+
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Progress {
+    /// The plugin has only checked the proposal, and applies it when it is notified again.
+    Deferred,
+    /// The plugin has applied the proposal without a restart.
+    Applied,
+    /// The plugin still runs with the previous configuration.
+    AwaitsRestart,
+    /// The plugin was stopped for its restart, which may have failed.
+    Restarted,
+}
+
 impl Instance {
     /// Overrides values of the configuration. Each plugin whose section changes is notified, and
-    /// restarted if it requests that. If a plugin rejects the change, the change is rolled back and
-    /// the plugins that accepted it are notified again.
+    /// restarted if it requests that.
     ///
     /// Without a patch, this removes all values that were overridden at run time.
     pub(super) async fn reconfigure(
@@ -35,81 +59,117 @@ impl Instance {
 
     async fn apply_config(&self, change: ConfigChange) -> Result<(), ServiceError> {
         let plan = self.config.plan(vec![change])?;
-        let changed = plan.changed().to_vec();
-        let committed = self.config.commit(plan)?;
-        let Some(reporter) = self.plugin_set.lock().reporter.clone() else { return Ok(()) };
-        // The innermost plugin is notified first.
-        let mut notified = self.entries();
-        notified.reverse();
-        notified.retain(|entry| {
-            let section_id = SectionId::Plugin(Arc::clone(entry.name()));
-            entry.is_started() && entry.has(Hooks::UPDATED) && changed.contains(&section_id)
-        });
-        let mut restart = Vec::new();
-        for (index, entry) in notified.iter().enumerate() {
-            match self.notify_updated(entry).await {
-                Ok(Updated::Kept) => {}
-                Ok(Updated::Restart) => restart.push(Arc::clone(entry)),
+        let Some(reporter) = self.plugin_set.lock().reporter.clone() else {
+            // The plugins read their configuration when they start.
+            self.config.commit(plan)?;
+            return Ok(());
+        };
+
+        let mut updates = Vec::new();
+        for entry in self.affected_plugins(plan.changed()) {
+            match plan.preview(self.propose(&entry)).await {
+                Ok(progress) => updates.push(Update { entry, progress }),
                 Err(message) => {
-                    self.config.roll_back(committed)?;
-                    let notified = notified.get(..index).unwrap_or_default();
-                    self.revert(notified, &restart, 0, &reporter).await?;
-                    return Err(ServiceError::Plugin { name: entry.name().to_string(), message });
+                    entry.hosted.host.unpin_config();
+                    end_proposals(&updates);
+                    self.revert(&updates, &reporter).await?;
+                    return Err(rejection(&entry, message, &updates));
                 }
             }
         }
-        let restart_guard = self.begin_restart(&restart, &reporter);
-        for (index, entry) in restart.iter().enumerate() {
-            entry.stop(self.hook_scope(), HOOK_TIMEOUT).await;
-            if let Err(message) = self.start_plugin(entry, &reporter).await {
-                self.config.roll_back(committed)?;
-                self.revert(&notified, &restart, index + 1, &reporter).await?;
-                restart_guard.resume();
-                return Err(ServiceError::Plugin { name: entry.name().to_string(), message });
+
+        let restarts = with_progress(&updates, Progress::AwaitsRestart);
+        let restart_guard = self.begin_restart(&restarts, &reporter).await;
+        let committed = self.config.commit(plan)?;
+        end_proposals(&updates);
+
+        if let Err((entry, message)) = self.restart_updated(&mut updates, &reporter).await {
+            self.config.roll_back(committed)?;
+            for restarted in with_progress(&updates, Progress::Restarted) {
+                restart_guard.restart(&restarted).await?;
             }
+            self.revert(&updates, &reporter).await?;
+            restart_guard.resume();
+            return Err(rejection(&entry, message, &updates));
+        }
+
+        for entry in with_progress(&updates, Progress::Deferred) {
+            self.notify_final(&entry).await;
         }
         restart_guard.resume();
         Ok(())
     }
 
-    /// Reverts the `notified` plugins after the configuration was rolled back. `requested_restart`
-    /// lists the plugins that requested a restart. A restart was already attempted for the first
-    /// `attempted` of them, so these are restarted again. All other plugins are notified of the
-    /// rollback, and are restarted only if they request a restart now and are not in
-    /// `requested_restart`.
-    async fn revert(
+    /// The plugins that must be notified if these sections change, the innermost first.
+    fn affected_plugins(&self, changed: &[SectionId]) -> Vec<Arc<InstalledPlugin>> {
+        let is_affected = |entry: &Arc<InstalledPlugin>| {
+            let section_id = SectionId::Plugin(Arc::clone(entry.name()));
+            entry.is_started() && entry.has(Hooks::UPDATED) && changed.contains(&section_id)
+        };
+        self.entries().into_iter().rev().filter(is_affected).collect()
+    }
+
+    /// Proposes the previewed configuration to a plugin.
+    async fn propose(&self, entry: &InstalledPlugin) -> Result<Progress, String> {
+        entry.hosted.host.propose_config();
+        Ok(match self.notify_updated(entry).await? {
+            Updated::Restart => Progress::AwaitsRestart,
+            Updated::Kept if entry.hosted.host.has_deferred_update() => Progress::Deferred,
+            Updated::Kept => Progress::Applied,
+        })
+    }
+
+    /// Restarts the plugins that have requested it, up to the first that fails to start.
+    async fn restart_updated(
         &self,
-        notified: &[Arc<InstalledPlugin>],
-        requested_restart: &[Arc<InstalledPlugin>],
-        attempted: usize,
+        updates: &mut [Update],
         reporter: &FailureReporter,
-    ) -> Result<(), ServiceError> {
-        let mut to_restart = Vec::new();
-        for entry in notified {
-            let requested_restart =
-                requested_restart.iter().position(|other| Arc::ptr_eq(other, entry));
-            if requested_restart.is_some_and(|index| index < attempted) {
-                to_restart.push(Arc::clone(entry));
-                continue;
-            }
-            match self.notify_updated(entry).await {
-                Ok(Updated::Restart) if requested_restart.is_none() => {
-                    to_restart.push(Arc::clone(entry))
-                }
-                Ok(_) => {}
-                Err(message) => {
-                    tracing::error!(target: "nebula::service::instance::reconfigure",
-                        service = %self.name, plugin = %entry.name(), %message,
-                        "plugin rejected the rollback to its previous configuration");
-                }
+    ) -> Result<(), (Arc<InstalledPlugin>, String)> {
+        for Update { entry, progress } in updates {
+            if *progress == Progress::AwaitsRestart {
+                *progress = Progress::Restarted;
+                self.stop_plugins(std::slice::from_ref(entry), HOOK_TIMEOUT).await;
+                let started = self.start_plugin(entry, reporter).await;
+                started.map_err(|message| (Arc::clone(entry), message))?;
             }
         }
-        let restart_guard = self.begin_restart(&to_restart, reporter);
-        for entry in &to_restart {
+        Ok(())
+    }
+
+    /// Notifies the plugins that were not restarted that the previous configuration applies.
+    async fn revert(
+        &self,
+        updates: &[Update],
+        reporter: &FailureReporter,
+    ) -> Result<(), ServiceError> {
+        let mut restarts = Vec::new();
+        for Update { entry, progress } in updates {
+            if *progress == Progress::Restarted {
+                continue;
+            }
+            // Only a plugin that has applied the proposal can need a restart to undo it.
+            let updated = self.notify_final(entry).await;
+            if updated == Updated::Restart && *progress == Progress::Applied {
+                restarts.push(Arc::clone(entry));
+            }
+        }
+
+        let restart_guard = self.begin_restart(&restarts, reporter).await;
+        for entry in &restarts {
             restart_guard.restart(entry).await?;
         }
         restart_guard.resume();
         Ok(())
+    }
+
+    /// Notifies a plugin of a configuration that it has accepted before, and can no longer reject.
+    async fn notify_final(&self, entry: &InstalledPlugin) -> Updated {
+        self.notify_updated(entry).await.unwrap_or_else(|message| {
+            tracing::error!(target: "nebula::service::instance::reconfigure",
+                service = %self.name, plugin = %entry.name(), %message,
+                "plugin rejected a configuration that it had accepted");
+            Updated::Kept
+        })
     }
 
     async fn notify_updated(&self, entry: &InstalledPlugin) -> Result<Updated, String> {
@@ -118,6 +178,26 @@ impl Instance {
             self.hook_scope().call(HOOK_TIMEOUT, async { plugin.updated(host).await }).await?;
         updated.map_err(|error| format!("{error:#}"))
     }
+}
+
+fn with_progress(updates: &[Update], progress: Progress) -> Vec<Arc<InstalledPlugin>> {
+    let matching = updates.iter().filter(|update| update.progress == progress);
+    matching.map(|update| Arc::clone(&update.entry)).collect()
+}
+
+fn end_proposals(updates: &[Update]) {
+    updates.iter().for_each(|update| update.entry.hosted.host.unpin_config());
+}
+
+/// The error of a change that `entry` has rejected. It says whether the change had any effect.
+fn rejection(entry: &InstalledPlugin, mut message: String, updates: &[Update]) -> ServiceError {
+    if updates
+        .iter()
+        .any(|update| matches!(update.progress, Progress::Applied | Progress::Restarted))
+    {
+        message.push_str(ROLLED_BACK);
+    }
+    ServiceError::Plugin { name: entry.name().to_string(), message }
 }
 
 /// A guard held while plugins restart. If any of them has call hooks, no call is admitted while the
@@ -130,16 +210,19 @@ pub(super) struct PluginRestartGuard<'h> {
 }
 
 impl Instance {
-    /// Begins to restart these plugins. The caller must hold the change lock.
-    pub(super) fn begin_restart<'h>(
+    /// Drains these plugins for a restart. The caller must hold the change lock.
+    pub(super) async fn begin_restart<'h>(
         &'h self,
         entries: &'h [Arc<InstalledPlugin>],
         reporter: &'h FailureReporter,
     ) -> PluginRestartGuard<'h> {
-        if any_has_hook(entries, &[Hooks::BEFORE, Hooks::AROUND, Hooks::AFTER]) {
-            self.core().suspend();
+        let guard = PluginRestartGuard { instance: self, entries, reporter, is_complete: false };
+        let retirement = Retirement::new(self, entries);
+        if entries.iter().any(|entry| entry.has_call_hooks()) {
+            retirement.suspend_service().await;
         }
-        PluginRestartGuard { instance: self, entries, reporter, is_complete: false }
+        retirement.drain().await;
+        guard
     }
 
     /// Marks the service as failed, because a stopped plugin did not restart.
@@ -154,9 +237,9 @@ impl Instance {
 
 impl PluginRestartGuard<'_> {
     /// Restarts one of the plugins, which may already be stopped.
-    pub(super) async fn restart(&self, entry: &InstalledPlugin) -> Result<(), ServiceError> {
+    pub(super) async fn restart(&self, entry: &Arc<InstalledPlugin>) -> Result<(), ServiceError> {
         let Self { instance, reporter, .. } = self;
-        entry.stop(instance.hook_scope(), HOOK_TIMEOUT).await;
+        instance.stop_plugins(std::slice::from_ref(entry), HOOK_TIMEOUT).await;
         instance.start_plugin(entry, reporter).await.map_err(|message| {
             instance.fail_service(reporter, &format!("the plugin `{}`", entry.name()), &message);
             ServiceError::NotRestarted { name: entry.name().to_string(), message }
@@ -166,6 +249,8 @@ impl PluginRestartGuard<'_> {
     /// Ends the restart after all plugins have started.
     pub(super) fn resume(mut self) {
         self.is_complete = true;
+        // After a failure, some of the plugins were drained but not restarted.
+        self.entries.iter().for_each(|entry| entry.in_flight.set_closed(false));
         self.instance.close_until_ready(self.entries);
         self.instance.resume();
     }

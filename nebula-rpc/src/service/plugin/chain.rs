@@ -7,7 +7,7 @@
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{self, Poll, ready};
 
 use macula::rpc::RpcError;
@@ -18,6 +18,7 @@ use super::around::AroundCall;
 use super::call::{Ended, Finished, HookProgress, Inbound};
 use super::erased::HostedPlugin;
 use super::hooks::Hooks;
+use super::in_flight::CallsInFlight;
 use super::refusal::Refusal;
 use crate::context::Context;
 use crate::contract::MethodInfo;
@@ -26,6 +27,7 @@ use crate::service::failure::Failure;
 use crate::service::input::ErasedHandlerFuture;
 use crate::service::running::HandlerExecution;
 use crate::service::served::ServedService;
+use crate::service::slot::ServiceSlot;
 
 /// The plugins of a service in their order. A chain is immutable: if the plugins change, the
 /// service gets a new chain, and running calls keep the old one.
@@ -37,11 +39,19 @@ pub(crate) struct PluginChain {
     pub(super) around: Box<[HostedPlugin]>,
     /// The innermost first.
     pub(super) after: Box<[HostedPlugin]>,
+    /// The counters of the plugins that have call hooks.
+    in_flight: Box<[Arc<CallsInFlight>]>,
+    /// Holds the chain that has superseded this one.
+    slot: Weak<ServiceSlot>,
 }
 
 impl PluginChain {
     /// Creates a chain from plugins in their order, the outermost first.
-    pub(crate) fn new(plugins: &[HostedPlugin]) -> Self {
+    pub(crate) fn new(
+        plugins: &[HostedPlugin],
+        in_flight: Box<[Arc<CallsInFlight>]>,
+        slot: Weak<ServiceSlot>,
+    ) -> Self {
         let with_hook = |hook| {
             let with_hook =
                 plugins.iter().filter(|hosted| hosted.plugin.hooks().has(hook)).cloned();
@@ -51,7 +61,7 @@ impl PluginChain {
         after.reverse();
         let before = with_hook(Hooks::BEFORE);
         let around = with_hook(Hooks::AROUND);
-        Self { before: before.into(), around: around.into(), after: after.into() }
+        Self { before: before.into(), around: around.into(), after: after.into(), in_flight, slot }
     }
 
     /// Whether no plugin has a call hook.
@@ -63,6 +73,17 @@ impl PluginChain {
     /// Whether a plugin has an `around` hook, so that a call may wait for a plugin.
     pub(crate) fn has_around_hooks(&self) -> bool {
         !self.around.is_empty()
+    }
+
+    /// The counters of the plugins that must outlive their calls.
+    #[inline]
+    fn counters(&self) -> impl Iterator<Item = &Arc<CallsInFlight>> {
+        self.in_flight.iter().filter(|counter| counter.is_counted())
+    }
+
+    #[inline]
+    fn exit(&self, method: &MethodInfo) {
+        self.counters().for_each(|counter| counter.exit(method.has_streams()));
     }
 
     /// Runs the `before` hooks of a call, until one of them answers or rejects it.
@@ -115,11 +136,24 @@ pub(crate) fn begin_with_plugins(
     let chain = served.chain();
     let info = served.info();
     let Some(method) = info.at(method_index) else { return Err(RpcError::UnknownMethod.into()) };
+
+    let mut is_counted = false;
+    let mut is_admitted = true;
+    for counter in chain.counters() {
+        is_counted = true;
+        is_admitted &= counter.enter(method.has_streams());
+    }
+    if !is_admitted {
+        chain.exit(method);
+        let current = current_chain(served).ok_or(RpcError::Draining)?;
+        return begin_with_plugins(execution, &current, method_index, cx, (values, local));
+    }
+
     let mut progress = HookProgress::new(local && info.is_global());
     let started_at = (!chain.after.is_empty()).then(Instant::now);
     let result = chain.before(method, &mut cx, values, &mut progress);
     let is_short_circuited = result.is_err() || values.reply().is_some();
-    if started_at.is_none() && !is_short_circuited && !chain.has_around_hooks() {
+    if started_at.is_none() && !is_counted && !is_short_circuited && !chain.has_around_hooks() {
         *execution = Some(HandlerExecution::Handler(served.dispatch().start_handler(
             method_index,
             cx,
@@ -127,6 +161,7 @@ pub(crate) fn begin_with_plugins(
         )?));
         return Ok(());
     }
+
     let mut after_hooks = AfterHooksGuard { service: Arc::clone(served), method, cx, started_at };
     if is_short_circuited {
         let result = result.map_err(|refusal| Failure::refused(refusal, false));
@@ -147,7 +182,16 @@ pub(crate) fn begin_with_plugins(
     Ok(())
 }
 
-/// Runs the `after` hooks of a call exactly once, even if the call is dropped.
+/// Returns the service with its current plugins, for a call that has looked up `stale` but had not
+/// begun when one of its plugins was retired. Returns `None` while that plugin restarts.
+#[cold]
+fn current_chain(stale: &Arc<ServedService>) -> Option<Arc<ServedService>> {
+    let current = stale.chain().slot.upgrade()?.get_if_open()?.into_arc();
+    (current.is_same_service(stale) && !Arc::ptr_eq(&current, stale)).then_some(current)
+}
+
+/// Runs the `after` hooks of a call exactly once, even if the call is dropped. The call counts as
+/// in flight until the guard is dropped.
 pub(crate) struct AfterHooksGuard {
     pub(super) service: Arc<ServedService>,
     pub(super) method: &'static MethodInfo,
@@ -224,5 +268,6 @@ impl AfterHooksGuard {
 impl Drop for AfterHooksGuard {
     fn drop(&mut self) {
         self.report(Ended::Cancelled, None);
+        self.service.chain().exit(self.method);
     }
 }

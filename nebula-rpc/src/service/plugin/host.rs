@@ -4,6 +4,8 @@
 use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwapOption;
@@ -13,6 +15,7 @@ use nebula_config::{AnyConfig, ConfigCell, SectionId, Watched};
 use nebula_supervisor::lifecycle::ServiceStatus;
 use nebula_supervisor::lifecycle::managed::log_panic;
 
+use crate::context::current_service;
 use crate::contract::{MethodInfo, ServiceInfo};
 use crate::registry::ErasedValue;
 
@@ -38,8 +41,15 @@ pub struct Host {
     node: NodeId,
     /// The configuration section that this host returns.
     section_id: SectionId,
-    /// The pinned configuration of a plugin that is being removed, kept for calls in flight.
-    pinned_config: Arc<ArcSwapOption<Option<AnyConfig>>>,
+    pinned_config: Arc<ArcSwapOption<PinnedConfig>>,
+}
+
+/// The configuration of a plugin, while it differs from the one that its service has committed.
+enum PinnedConfig {
+    /// The plugin is being removed, and keeps this value for the calls in flight.
+    Last(Option<AnyConfig>),
+    /// A value that a plugin may still reject. The plugin's tasks see it, but its calls do not.
+    Proposed { value: Option<AnyConfig>, is_deferred: AtomicBool },
 }
 
 impl Host {
@@ -55,9 +65,33 @@ impl Host {
 
     /// Pins the current configuration, so that later changes to its section are ignored.
     pub(crate) fn pin_config(&self) {
-        let current =
-            self.instance.upgrade().map(|instance| instance.config().value(&self.section_id));
-        self.pinned_config.store(current.map(Arc::new));
+        self.pinned_config.store(Some(Arc::new(PinnedConfig::Last(self.section_value()))));
+    }
+
+    /// Pins the configuration that the current task previews, for tasks to which a hook delegates.
+    pub(crate) fn propose_config(&self) {
+        let (value, is_deferred) = (self.section_value(), AtomicBool::new(false));
+        self.pinned_config.store(Some(Arc::new(PinnedConfig::Proposed { value, is_deferred })));
+    }
+
+    /// Returns whether the configuration is only proposed. If so, the `updated` hook is called again
+    /// once the change has succeeded.
+    pub(crate) fn defer_update(&self) -> bool {
+        let pinned = self.pinned_config.load();
+        let Some(PinnedConfig::Proposed { is_deferred, .. }) = pinned.as_deref() else {
+            return false;
+        };
+        is_deferred.store(true, SeqCst);
+        true
+    }
+
+    pub(crate) fn has_deferred_update(&self) -> bool {
+        let pinned = self.pinned_config.load();
+        matches!(pinned.as_deref(), Some(PinnedConfig::Proposed { is_deferred, .. }) if is_deferred.load(SeqCst))
+    }
+
+    fn section_value(&self) -> Option<AnyConfig> {
+        self.instance.upgrade()?.config().value(&self.section_id)
     }
 
     /// Unpins the configuration, so that the current one is returned again.
@@ -111,13 +145,14 @@ impl Host {
     /// For a plugin this is the plugin's section; for a service it is everything except the
     /// sections of its plugins. A plugin that is removed or replaced keeps its last configuration.
     pub fn config<C: Send + Sync + 'static>(&self) -> Option<Arc<C>> {
-        if let Some(pinned_config) = &*self.pinned_config.load() {
-            return pinned_config
-                .as_ref()
-                .as_ref()
-                .and_then(|value| Arc::clone(value).downcast().ok());
-        }
-        self.instance.upgrade()?.config().get(&self.section_id)
+        let value = match self.pinned_config.load().as_deref() {
+            Some(PinnedConfig::Last(value)) => value.clone(),
+            Some(PinnedConfig::Proposed { value, .. }) if current_service().is_none() => {
+                value.clone()
+            }
+            _ => self.section_value(),
+        };
+        value?.downcast().ok()
     }
 
     /// Watches the current configuration.

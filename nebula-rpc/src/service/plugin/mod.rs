@@ -50,6 +50,7 @@ pub(crate) mod chain;
 pub(crate) mod erased;
 mod hooks;
 pub(crate) mod host;
+pub(crate) mod in_flight;
 pub(crate) mod order;
 pub(crate) mod refusal;
 
@@ -136,7 +137,10 @@ pub trait Plugin: Send + Sync + 'static {
 
     /// Stops the plugin, before the plugins that it depends on.
     ///
-    /// Called once for each successful start. The children of the plugin are stopped afterwards.
+    /// Called once for each successful start: after the calls that pass through the plugin have
+    /// finished and [`drained`](Self::drained) has succeeded, or else after the grace period. Only
+    /// a failed service stops its plugins immediately. The children are stopped afterwards.
+    ///
     /// After a timeout of 60 s the future is dropped, and the plugin counts as stopped. A
     /// [shutdown](crate::Node::shutdown) of the node waits only until 7 s after its grace period.
     ///
@@ -151,8 +155,13 @@ pub trait Plugin: Send + Sync + 'static {
 
     /// Readiness check, called every second while the service runs.
     ///
-    /// A service with a plugin that is not ready is not advertised. After a timeout of 1 s the
-    /// future is dropped, and the plugin counts as not ready.
+    /// A service with a plugin that is not ready is not advertised. A plugin is not ready before its
+    /// first check has succeeded. While a check is pending, the previous result applies, and after 5 s
+    /// the node logs a warning and records an incident. After a timeout of 30 s the future is dropped,
+    /// and the plugin counts as not ready. To fail sooner, give the check a timeout of its own.
+    ///
+    /// Check only what belongs to this node: if a dependency that all replicas share fails, such as
+    /// their database, all are withdrawn together, even for methods that do not need it.
     ///
     /// # Errors
     ///
@@ -238,7 +247,7 @@ pub trait Plugin: Send + Sync + 'static {
     }
 
     /// Checks whether the plugin has finished its background work. This is called while the service
-    /// drains.
+    /// drains, and before the plugin is removed, replaced or restarted.
     ///
     /// # Errors
     ///
@@ -264,13 +273,15 @@ pub trait Plugin: Send + Sync + 'static {
 
     /// Handles a change of the plugin's configuration section.
     ///
-    /// The new configuration is already in effect. After a timeout of 60 s the future is dropped,
-    /// and the update fails.
+    /// The hook sees the new configuration, and so does [`Host::config`] in the plugin's own tasks.
+    /// Calls and [watchers](crate::config::Watched) see it only when all plugins have accepted it.
+    /// Reject an unusable value here or in [`Schema::checked`], because a restart that fails has
+    /// already closed the service. After a timeout of 60 s the future is dropped, and the update fails.
     ///
     /// # Errors
     ///
-    /// If the update fails, the whole change is rolled back, and the caller that requested it
-    /// receives the error.
+    /// If the update fails, the whole change is rejected, and the caller that requested it receives
+    /// the error. The plugins that have accepted it are notified again, of the previous values.
     fn updated(&self, host: &Host) -> impl Future<Output = Result<Updated>> + Send {
         let _ = host;
         async { Ok(Updated::Kept) }
@@ -314,7 +325,8 @@ pub enum Updated {
     /// The plugin continues with the new configuration.
     Kept,
     /// Only this plugin is restarted. If it has call hooks, no call starts during the restart:
-    /// calls are rejected as not executed, and are retried on other nodes.
+    /// calls are rejected as not executed, and are retried on other nodes. See
+    /// [`restart_plugin`](crate::ServiceHandle::restart_plugin).
     Restart,
 }
 

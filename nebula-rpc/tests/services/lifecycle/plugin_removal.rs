@@ -93,16 +93,21 @@ async fn removed_plugin_keeps_its_configuration_for_running_calls() {
 
     let under_way = call();
     begun().await;
-    service.replace_plugin(round(5, false)).await.unwrap();
+    let goes_on_later = async |call| {
+        begun().await;
+        goes_on(call).await
+    };
+    let (replaced, seen) =
+        tokio::join!(service.replace_plugin(round(5, false)), goes_on_later(under_way));
+    replaced.unwrap();
+    assert_eq!([seen, notes.take()].concat(), ["4", "4"], "the call, and then the stop hook");
     service.reconfigure("plugins.round.decimals = 6").await.unwrap();
-    assert_eq!(notes.take(), ["4"], "the stop hook sees the plugin's last configuration");
-    assert_eq!(goes_on(under_way).await, ["4"]);
 
     let under_way = call();
     begun().await;
-    service.remove_plugin("round").await.unwrap();
-    assert_eq!(notes.take(), ["6"], "the stop hook sees the plugin's last configuration");
-    assert_eq!(goes_on(under_way).await, ["6"]);
+    let (removed, seen) = tokio::join!(service.remove_plugin("round"), goes_on_later(under_way));
+    removed.unwrap();
+    assert_eq!([seen, notes.take()].concat(), ["6", "6"], "the call, and then the stop hook");
 }
 
 /// The extensions of a service are dropped before its name is released.

@@ -285,7 +285,9 @@ async fn configuration_is_rolled_back_when_its_plugin_does_not_restart() {
     service.reconfigure("plugins.Pool.size = 2").await.unwrap();
     assert_eq!(notes.take(), ["starts with 1", "stops", "starts with 2"]);
     let refused = service.reconfigure("plugins.Pool.size = 10").await.unwrap_err();
-    assert_eq!(refused.to_string(), "plugin `Pool` failed (nothing was changed): 10 is too much");
+    let message = "plugin `Pool` failed: 10 is too much; the change was partly in effect, and has \
+        been rolled back";
+    assert_eq!(refused.to_string(), message);
     assert_eq!(notes.take(), ["stops", "starts with 2"]);
     assert_eq!((size(), service.running()), (2, ServiceState::Running));
     assert_eq!(client.add(1.0, 1.0).await.unwrap(), 2.0);

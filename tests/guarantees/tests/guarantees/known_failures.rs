@@ -30,18 +30,6 @@ pub(crate) enum Witness {
 
 pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
     // Totals, readiness and plugins.
-    KnownFailure {
-        fault: "one late readiness check withdraws a provider, so a slow database withdraws all",
-        rules: &[Rule::OptionGivesMore],
-        witness: Script("unary/remote/database_stall_4s/ready_hook"),
-        cells: &["*/*/database_stall_4s/ready_hook"],
-    },
-    KnownFailure {
-        fault: "a plugin that is replaced or removed stops before the calls that pass through it",
-        rules: &[Rule::PluginsOutliveCalls],
-        witness: Script("unary+stream/remote/plugin_add@before+plugin_replace"),
-        cells: &["*/*/plugin_replace,plugin_remove"],
-    },
     // Shared state, locks and actors.
     KnownFailure {
         fault: "a shutdown closes shared state under a periodic run, and records the failed run \

@@ -41,6 +41,7 @@ pub(super) const IN_ADAPTERS: &[(&str, &str)] = &[
     ("Plugin::resync", "invalidation"),
     ("ServiceHandle::pause ServiceHandle::activate", "pause"),
     ("ServiceHandle::add_plugin", "plugin_add"),
+    ("ServiceHandle::reconfigure Plugin::updated", "plugin_reconfigure"),
     ("ServiceHandle::remove_plugin", "plugin_remove"),
     ("ServiceHandle::replace_plugin", "plugin_replace"),
     ("ServiceHandle::restart_plugin", "plugin_restart"),
@@ -76,9 +77,9 @@ pub(super) const NOT_DRAWN: &[(&str, &str)] = &[
         "such a plugin answers or rejects calls by design, so the contract is that of the plugin",
     ),
     (
-        "Plugin::drained Plugin::updated Service::paused Service::start_limit \
+        "Plugin::drained Service::paused Service::start_limit \
          ServiceHandle::deactivate ServiceHandle::drain ServiceHandle::stop \
-         ServiceHandle::reconfigure ServiceHandle::reset_config",
+         ServiceHandle::reset_config",
         "no condition performs these steps of a service's life cycle yet",
     ),
     (

@@ -89,6 +89,7 @@ pub(crate) const TWINS: &[&str] = &[
     "lagging_event/from_leaf/hop_restart_each@1500",
     "retained/from_leaf/stop_one@4000+hop_restart_together@5000",
     "unary+stream/remote/plugin_add@before+plugin_remove,plugin_replace,plugin_restart",
+    "unary+stream+cast+keyed/remote,local/plugin_add@before+plugin_replace,plugin_reconfigure",
     // The other options, a few at a time.
     "unary+cast+stream/remote/provider_stall_2s/random+tenants+short_handshakes",
     "unary+idempotent+cast/remote/provider_crash/least_loaded+default_timeout+unprotected",

@@ -142,6 +142,10 @@ impl ManagedService for Fake {
         async { waiting }.boxed()
     }
 
+    fn poll_readiness(&self) -> BoxFuture<'_, Vec<NotReady>> {
+        self.ready(Duration::MAX)
+    }
+
     fn drained(&self, _: Duration) -> BoxFuture<'_, Vec<NotReady>> {
         let busy = self.busy.lock().unwrap().clone();
         async { busy }.boxed()

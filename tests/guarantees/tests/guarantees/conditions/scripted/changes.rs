@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula::{ServiceError, ServiceHandle};
 use tokio::time::sleep;
 
 use super::graceful::maintain;
 use crate::access::grant_all;
 use crate::history::{FaultKind, ProviderId};
-use crate::options::plugins::Audit;
+use crate::options::plugins::{Audit, Sink};
 use crate::world::World;
 
 /// The time in which a node has reloaded its policy, and has acted on it.
@@ -22,6 +23,7 @@ const OLD_POLICY: &str = "mode = 'deny'\njob_runners = ['allow *']\nbridges = ['
 #[derive(Clone, Copy)]
 pub(super) enum PluginChange {
     Add,
+    Reconfigure,
     Remove,
     Replace,
     Restart,
@@ -39,6 +41,7 @@ pub(super) async fn change_plugin(world: Arc<World>, change: PluginChange) {
                 service.add_plugin(audit()).await.unwrap();
                 let result = match change {
                     PluginChange::Add => Ok(()),
+                    PluginChange::Reconfigure => reconfigure_audit(&service).await,
                     PluginChange::Remove => service.remove_plugin("Audit").await,
                     PluginChange::Replace => service.replace_plugin(audit()).await,
                     PluginChange::Restart => service.restart_plugin("Audit").await,
@@ -48,6 +51,17 @@ pub(super) async fn change_plugin(world: Arc<World>, change: PluginChange) {
         }
     })
     .await;
+}
+
+/// A change that the plugin rejects, and then one for which it restarts.
+async fn reconfigure_audit(service: &ServiceHandle) -> Result<(), ServiceError> {
+    let rejected = service.reconfigure("plugins.Audit.path = ''").await;
+    assert!(matches!(rejected, Err(ServiceError::Plugin { .. })), "{rejected:?}");
+
+    service.reconfigure("plugins.Audit.path = 'other.log'").await?;
+    let sink = service.plugin_config::<Sink>("Audit");
+    assert_eq!(sink.as_deref(), Some(&Sink::File { path: "other.log".into() }));
+    Ok(())
 }
 
 pub(super) async fn revert_provider_policy(world: Arc<World>, victim: ProviderId) {

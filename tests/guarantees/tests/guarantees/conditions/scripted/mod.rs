@@ -106,6 +106,9 @@ pub(crate) const SCRIPTED_CONDITIONS: &[Condition] = &[
         failures::restart_hops_together(it).boxed()
     }),
     condition("plugin_add", Operator, 1, |it, _| change_plugin(it, PluginChange::Add).boxed()),
+    condition("plugin_reconfigure", Operator, 1, |it, _| {
+        change_plugin(it, PluginChange::Reconfigure).boxed()
+    }),
     condition("plugin_remove", Operator, 1, |it, _| {
         change_plugin(it, PluginChange::Remove).boxed()
     }),

@@ -1,0 +1,357 @@
+//! A plugin that is removed, replaced or restarted outlives its calls.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use nebula::config::Schema;
+use nebula::plugin::{Finished, Host, Inbound, Plugin, Refusal, Updated};
+use nebula::prelude::*;
+use nebula::{Children, Restart, Service, ServiceHandle};
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::services::fixture::{Notes, Site, until};
+
+const SECOND: Duration = Duration::from_secs(1);
+const MOMENT: Duration = Duration::from_millis(100);
+const GRACE: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+enum Change {
+    Remove,
+    Replace,
+    Restart,
+    Reconfigure,
+}
+
+const CHANGES: [Change; 4] =
+    [Change::Remove, Change::Replace, Change::Restart, Change::Reconfigure];
+
+impl Change {
+    async fn apply(self, service: &ServiceHandle) {
+        let notes = Notes::clone(&service.extensions().get::<Notes>().unwrap());
+        let result = match self {
+            Self::Remove => service.remove_plugin("Audit").await,
+            Self::Replace => service.replace_plugin(Audit(notes)).await,
+            Self::Restart => service.restart_plugin("Audit").await,
+            Self::Reconfigure => service.reconfigure("plugins.Audit.size = 2").await,
+        };
+        result.unwrap();
+    }
+}
+
+#[service(global)]
+trait Bank {
+    #[api]
+    async fn work(&self, time: Duration);
+    #[api]
+    async fn work_twice(&self);
+    #[api]
+    async fn ticks(&self, count: usize) -> impl Stream<Item = ()> + Send;
+    #[api]
+    async fn change(&self, changes: Vec<Change>);
+}
+
+#[derive(Default)]
+struct Teller(OnceLock<(ServiceHandle, BankClient)>);
+
+impl Bank for Teller {
+    async fn work(&self, time: Duration) {
+        sleep(time).await;
+    }
+
+    async fn work_twice(&self) {
+        sleep(SECOND).await;
+        self.0.get().unwrap().1.work(SECOND).await.unwrap();
+    }
+
+    async fn ticks(&self, count: usize) -> impl Stream<Item = ()> + Send {
+        stream::repeat(()).take(count).then(|()| sleep(MOMENT))
+    }
+
+    async fn change(&self, changes: Vec<Change>) {
+        for change in changes {
+            change.apply(&self.0.get().unwrap().0).await;
+        }
+    }
+}
+
+#[derive(Deserialize, Serialize)]
+struct Buffer {
+    size: u32,
+}
+
+struct Audit(Notes);
+
+#[nebula::plugin]
+impl Plugin for Audit {
+    fn config(&self) -> Option<Schema> {
+        Some(Schema::new(Buffer { size: 1 }))
+    }
+
+    fn after(&self, call: &mut Finished<'_>) {
+        self.0.note(call.method());
+    }
+
+    async fn updated(&self, _: &Host) -> nebula::Result<Updated> {
+        Ok(Updated::Restart)
+    }
+
+    async fn drained(&self, _: &Host) -> Result<(), String> {
+        self.0.note("drained");
+        Ok(())
+    }
+
+    async fn stop(&self, _: &Host) -> nebula::Result<()> {
+        self.0.note("stop");
+        Ok(())
+    }
+}
+
+struct Branch {
+    node: Node,
+    service: ServiceHandle,
+    notes: Notes,
+    local: BankClient,
+    remote: BankClient,
+}
+
+impl Branch {
+    async fn open() -> Self {
+        let mut site = Site::new();
+        let (node, caller) = (site.node("bank").await, site.node("web").await);
+        let (teller, notes) = (Arc::new(Teller::default()), Notes::default());
+        let service = Service::new(Arc::clone(&teller)).plugin(Audit(notes.clone()));
+        let service = node.serve(service).await.unwrap();
+        service.extensions().insert(notes.clone());
+
+        let (local, remote) = (BankClient::new(&node), BankClient::new(&caller));
+        assert!(teller.0.set((service.clone(), local.clone())).is_ok());
+        service.extensions().insert(caller);
+        until("it is discovered", || !remote.work(SECOND).available_nodes().is_empty()).await;
+        Self { node, service, notes, local, remote }
+    }
+
+    async fn begin_work(&self, time: Duration) -> JoinHandle<()> {
+        let client = self.remote.clone();
+        let call = tokio::spawn(async move { client.work(time).await.unwrap() });
+        sleep(MOMENT).await;
+        call
+    }
+
+    async fn begin_stream(&self, count: usize) -> JoinHandle<usize> {
+        let ticks = self.remote.ticks(count).await.unwrap();
+        tokio::spawn(ticks.count())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn plugin_stops_after_its_calls_casts_and_streams() {
+    for change in CHANGES {
+        let branch = Branch::open().await;
+        for client in [&branch.local, &branch.remote] {
+            client.work(2 * SECOND).cast().await.unwrap();
+            let client = client.clone();
+            tokio::spawn(async move { client.work(SECOND).await });
+        }
+        let stream = branch.begin_stream(30).await;
+        sleep(MOMENT).await;
+
+        change.apply(&branch.service).await;
+        let expected = ["work", "work", "work", "work", "ticks", "drained", "stop"];
+        assert_eq!(branch.notes.take(), expected, "{change:?}");
+        assert_eq!(stream.await.unwrap(), 30);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn plugin_stops_after_the_calls_of_an_actor() {
+    #[service(keyed)]
+    trait Account {
+        #[api]
+        async fn book(&mut self);
+    }
+
+    impl Account for String {
+        async fn book(&mut self) {
+            sleep(SECOND).await;
+        }
+    }
+
+    for change in CHANGES {
+        let (node, notes) = (Site::new().node("bank").await, Notes::default());
+        let accounts = Service::keyed(|key: String| async { Ok::<_, String>(key) });
+        let service = node.serve(accounts.plugin(Audit(notes.clone()))).await.unwrap();
+        service.extensions().insert(notes.clone());
+        for _ in 0..2 {
+            AccountClient::new(&node).key("ada").book().cast().await.unwrap();
+        }
+        sleep(MOMENT).await;
+
+        change.apply(&service).await;
+        assert_eq!(notes.take(), ["book", "book", "drained", "stop"], "{change:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn endless_stream_survives_and_costs_the_grace_period_but_no_call() {
+    for change in CHANGES {
+        let branch = Branch::open().await;
+        let stream = branch.begin_stream(usize::MAX).await;
+        let began = Instant::now();
+        let calls = async {
+            while began.elapsed() < GRACE {
+                branch.remote.work(MOMENT).await.unwrap();
+            }
+        };
+        let changed = async {
+            change.apply(&branch.service).await;
+            began.elapsed()
+        };
+
+        let (took, ()) = tokio::join!(changed, calls);
+        assert!(GRACE / 2 < took && took <= GRACE, "{change:?} took {took:?}");
+        let mut notes = branch.notes.take();
+        notes.retain(|note| note != "work");
+        assert_eq!(notes, ["drained", "stop"], "{change:?}");
+        assert!(!stream.is_finished());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn handler_that_changes_its_own_service_does_not_wait_for_itself() {
+    for change in CHANGES {
+        for is_local in [true, false] {
+            let branch = Branch::open().await;
+            let client = if is_local { &branch.local } else { &branch.remote };
+            timeout(MOMENT, client.change(vec![change])).await.unwrap().unwrap();
+            sleep(MOMENT).await;
+
+            let expected = match change {
+                Change::Remove | Change::Replace => ["change", "drained", "stop"],
+                Change::Restart | Change::Reconfigure => ["drained", "stop", "change"],
+            };
+            assert_eq!(branch.notes.take(), expected, "{change:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn handler_replies_in_time_after_two_changes_under_an_endless_stream() {
+    for change in CHANGES {
+        let branch = Branch::open().await;
+        let _stream = branch.begin_stream(usize::MAX).await;
+        branch.remote.change(vec![Change::Replace, change]).await.unwrap();
+
+        let branch = Branch::open().await;
+        let _stream = branch.begin_stream(usize::MAX).await;
+        branch.remote.change(vec![change]).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_in_flight_can_call_its_own_service_while_a_restart_waits() {
+    let branch = Branch::open().await;
+    let (worked, ()) = tokio::join!(branch.remote.work_twice(), async {
+        sleep(MOMENT).await;
+        Change::Restart.apply(&branch.service).await;
+    });
+    worked.unwrap();
+    assert_eq!(branch.notes.take(), ["work", "work_twice", "drained", "stop"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn second_replacement_waits_for_a_first_whose_future_was_dropped() {
+    let branch = Branch::open().await;
+    branch.begin_work(SECOND).await;
+    timeout(MOMENT, Change::Replace.apply(&branch.service)).await.unwrap_err();
+    branch.begin_work(2 * SECOND).await;
+
+    Change::Replace.apply(&branch.service).await;
+    assert_eq!(branch.notes.take(), ["work", "drained", "stop", "work", "drained", "stop"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_completes_a_retirement() {
+    let branch = Branch::open().await;
+    let call = branch.begin_work(2 * SECOND).await;
+    timeout(MOMENT, Change::Remove.apply(&branch.service)).await.unwrap_err();
+
+    branch.node.shutdown().await.unwrap();
+    assert_eq!(branch.notes.take(), ["work", "drained", "stop"]);
+    call.await.unwrap();
+}
+
+/// The plugin has only a `before` hook, whose result the method may still use.
+#[tokio::test(start_paused = true)]
+async fn children_stop_after_the_calls_and_the_background_work_of_their_plugin() {
+    struct Lender(Notes, AtomicU32);
+
+    #[nebula::plugin]
+    impl Plugin for Lender {
+        fn before(&self, _: &mut Inbound<'_>) -> Result<(), Refusal> {
+            Ok(())
+        }
+
+        async fn start(&self, _: &Host) -> nebula::Result<Children> {
+            let notes = self.0.clone();
+            Ok(Children::new().child("pool", Restart::Always, move |stop| {
+                let notes = notes.clone();
+                async move {
+                    stop.cancelled().await;
+                    notes.note("child");
+                }
+            }))
+        }
+
+        async fn drained(&self, _: &Host) -> Result<(), String> {
+            self.0.note("drained");
+            if self.1.fetch_add(1, SeqCst) == 0 { Err("busy".into()) } else { Ok(()) }
+        }
+    }
+
+    let branch = Branch::open().await;
+    branch.service.add_plugin(Lender(branch.notes.clone(), 0.into())).await.unwrap();
+    branch.begin_work(SECOND).await;
+    branch.service.remove_plugin("Lender").await.unwrap();
+    assert_eq!(branch.notes.take(), ["work", "drained", "drained", "child"]);
+}
+
+/// A call that has looked up the old chain on another thread begins with the new one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+async fn each_call_reaches_a_running_plugin_while_replacements_race_with_it() {
+    struct Tally(AtomicBool, Arc<AtomicU32>);
+
+    #[nebula::plugin]
+    impl Plugin for Tally {
+        fn after(&self, _: &mut Finished<'_>) {
+            self.1.fetch_add(u32::from(!self.0.load(SeqCst)), SeqCst);
+        }
+
+        async fn stop(&self, _: &Host) -> nebula::Result<()> {
+            self.0.store(true, SeqCst);
+            Ok(())
+        }
+    }
+
+    let node = Site::new().node("bank").await;
+    let recorded = Arc::new(AtomicU32::new(0));
+    let tally = || Tally(false.into(), Arc::clone(&recorded));
+    let service = node.serve(Service::new(Teller::default()).plugin(tally())).await.unwrap();
+    let callers = [(); 2].map(|()| {
+        let client = BankClient::new(&node);
+        tokio::spawn(async move {
+            for _ in 0..10_000 {
+                client.change(Vec::new()).timeout(60 * SECOND).await.unwrap();
+            }
+        })
+    });
+
+    while !callers.iter().all(JoinHandle::is_finished) {
+        service.replace_plugin(tally()).await.unwrap();
+    }
+    assert_eq!(recorded.load(SeqCst), 20_000);
+}
