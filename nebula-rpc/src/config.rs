@@ -51,6 +51,16 @@
 //! Defaults and [`Patch::of`] are merged in their serialized form. A value that would be lost
 //! because its `Serialize` skips or masks it is rejected with [`ConfigError::NotWritten`].
 //!
+//! # Enums and aliases
+//!
+//! A layer that selects another variant of an enum replaces the variant, whatever the enum's tagging.
+//! Unless the enum is externally tagged, fields that both variants have keep their values. For an
+//! `untagged` enum, set all required fields of the new variant, or the keys are logged as unused.
+//! A key with `#[serde(alias)]` overrides and merges like the field's own name.
+//!
+//! Both are found by deserializing trial values, so they are off with `NEBULA_PROBING=0`, and may fail
+//! in a section with over a thousand values.
+//!
 //! # Environment variables
 //!
 //! With the prefix `USERS`, the variable `USERS__RATE_LIMIT__PER_SECOND` sets the key
@@ -63,7 +73,8 @@
 //!
 //! 1 MiB per file, TOML string or environment variable; 32 levels of nesting; 10 000 values per
 //! layer. Integers have TOML's range, from `i64::MIN` to `i64::MAX`. `None` is represented as an
-//! absent key, so a later layer cannot unset a value from an earlier one.
+//! absent key, so a later layer cannot unset a value from an earlier one, or
+//! [remove an entry of a map](crate::ServiceHandle::reconfigure).
 //!
 //! # Names
 //!

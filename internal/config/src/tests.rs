@@ -4,6 +4,7 @@ mod cases;
 mod laws;
 mod losses;
 mod types;
+mod variants;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

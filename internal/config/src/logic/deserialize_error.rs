@@ -71,6 +71,13 @@ impl DeserializeError {
         matches!(self.kind, DeserializeErrorKind::Duplicate(_))
     }
 
+    pub(crate) fn missing_field_name(&self) -> Option<&'static str> {
+        match self.kind {
+            DeserializeErrorKind::Missing(field) => Some(field),
+            _ => None,
+        }
+    }
+
     /// Sets the location, unless an inner value has already set it.
     pub(crate) fn with_location(mut self, key: &KeyPath<'_>, config_value: &ConfigValue) -> Self {
         self.location.get_or_insert_with(|| ErrorLocation::new(key, config_value));

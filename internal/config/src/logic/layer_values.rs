@@ -19,7 +19,7 @@ use super::value::{ConfigValue, ValueKind, describe_value};
 /// A partial override of a configuration: a TOML string, a [`Table`], or any value that serde can
 /// serialize as a table.
 ///
-/// Tables are deep-merged; arrays and all other values are replaced. Plugin sections go under
+/// Tables are deep-merged; arrays, other variants of an enum and all other values are replaced. Plugin sections go under
 /// `plugins`. Limits: 1 MiB of TOML, 32 levels of nested keys and 10 000 values.
 ///
 /// ```

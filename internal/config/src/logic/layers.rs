@@ -1,7 +1,7 @@
 //! Stores the values of each layer and merges them.
 //!
 //! Guarantee: later layers override earlier ones. Tables are deep-merged; all other values are
-//! replaced. The result of a section's custom merge is final. Layers are stored separately and
+//! replaced, and so is another variant of an enum ([`typed_merge`](super::typed_merge)). The result of a section's custom merge is final. Layers are stored separately and
 //! re-merged after each change, so that a runtime update survives a reload of the file.
 //!
 //! Protocol: [`set`](OverrideLayers::set) replaces the values of a layer, except in the runtime
@@ -76,14 +76,7 @@ impl OverrideLayers {
                 let Some(updates) = self.updates.get_mut(&section_id) else { continue };
                 updates.includes_plugin_values = true;
             }
-            // With a custom merge, two updates cannot be combined in advance.
-            let has_custom_merge =
-                sections.get(&section_id).is_some_and(SectionDefinition::has_custom_merge);
-            let uncompacted = &mut self.updates.entry(section_id).or_default().uncompacted;
-            match uncompacted.last_mut() {
-                Some(last) if !has_custom_merge => last.merge(value),
-                _ => uncompacted.push(value),
-            }
+            self.add_update(&section_id, value, sections.get(&section_id));
         }
         let is_over_limit = self.runtime_value_count() > MAX_VALUES;
         for (section_id, section) in
@@ -100,6 +93,31 @@ impl OverrideLayers {
         match self.runtime_value_count() {
             0..=MAX_VALUES => Ok(()),
             _ => Err(ConfigError::TooMany { layer: Layer::Runtime }),
+        }
+    }
+
+    /// Stores a runtime update, combined with the previous ones if possible.
+    fn add_update(
+        &mut self,
+        section_id: &SectionId,
+        update: ConfigValue,
+        section: Option<&SectionDefinition>,
+    ) {
+        // With a custom merge, two updates cannot be combined in advance.
+        let can_combine = !section.is_some_and(SectionDefinition::has_custom_merge);
+        let typed = section.filter(|_| can_combine).and_then(|section| {
+            section.merge_by_type(&Vec::from_iter(self.values_of(section_id).chain([&update])))
+        });
+
+        let uncompacted = &mut self.updates.entry(section_id.clone()).or_default().uncompacted;
+        match (uncompacted.last_mut(), typed) {
+            // A plain merge would keep the variant or the alias of an earlier update.
+            (Some(_), Some(mut merged)) => {
+                merged.retain_from(Layer::Runtime);
+                *uncompacted = vec![merged];
+            }
+            (Some(last), None) if can_combine => last.merge(update),
+            _ => uncompacted.push(update),
         }
     }
 

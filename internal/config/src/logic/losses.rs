@@ -28,23 +28,24 @@ use super::reader::{DeserializeTrace, TracedStruct, read_traced};
 use super::serialize::{SerializedValue, serialize};
 use super::value::{ConfigValue, ValueKind};
 
-/// The maximum number of values that mask detection may read.
-const MAX_PROBED_VALUES: usize = 1_000_000;
+/// The maximum number of values that one search by probing may read.
+pub(crate) const MAX_PROBED_VALUES: usize = 1_000_000;
 
 /// Placeholders for the redacted part of a longer string, such as the password in a URL.
 const MASKS: [&str; 4] = ["*", "•", "redacted", "xxx"];
 
 /// The path from a section to one of its values.
-type OwnedKeyPath = Vec<KeySegment>;
+pub(crate) type OwnedKeyPath = Vec<KeySegment>;
 
 /// The result of deserializing a section into its type and serializing it again.
 #[derive(Default)]
 pub(crate) struct RoundTrip {
-    trace: DeserializeTrace,
+    pub(crate) trace: DeserializeTrace,
     /// `None` after an error.
-    serialized: Option<SerializedValue>,
+    pub(crate) serialized: Option<SerializedValue>,
     /// Whether a field was set under two of its names.
     has_duplicate: bool,
+    pub(crate) missing_field: Option<&'static str>,
 }
 
 /// [`round_trip`] for the type of a section.
@@ -55,8 +56,9 @@ pub(crate) fn round_trip<C: DeserializeOwned + Serialize>(config_value: &ConfigV
     let run = move || {
         let (value, trace) = read_traced::<C>(&config_value, &KeyPath::Root);
         let has_duplicate = value.as_ref().is_err_and(|error| error.is_duplicate());
+        let missing_field = value.as_ref().err().and_then(|error| error.missing_field_name());
         let serialized = value.ok().and_then(|value| serialize(&value).ok());
-        RoundTrip { trace, serialized, has_duplicate }
+        RoundTrip { trace, serialized, has_duplicate, missing_field }
     };
     probing::isolate(&format!("configuration {}", type_name::<C>()), run).unwrap_or_default()
 }
@@ -326,7 +328,7 @@ impl<'a> LossCheck<'a> {
     }
 }
 
-fn child_path(path: &[KeySegment], name: &str) -> OwnedKeyPath {
+pub(crate) fn child_path(path: &[KeySegment], name: &str) -> OwnedKeyPath {
     [path, &[KeySegment::Field(name.to_owned())]].concat()
 }
 

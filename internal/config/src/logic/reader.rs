@@ -4,7 +4,7 @@
 //! variable is coerced to the expected type: if a string is expected, its raw value is used.
 //!
 //! Limits: `#[serde(flatten)]` and untagged enums buffer a table before they read it. Errors then
-//! refer to the whole table, and unused keys in it are not detected.
+//! refer to the whole table, and only [probing](super::probe) finds its unused keys.
 
 use std::any::type_name;
 use std::cell::RefCell;
@@ -27,7 +27,7 @@ use super::location::{KeyPath, KeySegment, Origin};
 use super::value::{ConfigValue, ValueKind};
 
 /// The maximum number of recorded unused keys for each configuration.
-const MAX_UNUSED: usize = 16;
+pub(crate) const MAX_UNUSED: usize = 16;
 
 type Result<T, E = DeserializeError> = std::result::Result<T, E>;
 
@@ -58,6 +58,8 @@ pub(crate) struct DeserializeTrace {
     /// The numbers of fields of tuple structs and tuple variants.
     pub(crate) tuples: BTreeMap<Vec<KeySegment>, usize>,
     pub(crate) options: BTreeSet<Vec<KeySegment>>,
+    /// The externally tagged enums.
+    pub(crate) enums: BTreeSet<Vec<KeySegment>>,
     /// An id for each key. A struct field's name and its aliases share one id.
     pub(crate) field_ids: BTreeMap<Vec<KeySegment>, String>,
 }
@@ -112,6 +114,10 @@ impl<'a> ConfigReader<'a> {
 
     fn record_option(&self) {
         self.trace.borrow_mut().options.insert(self.key.segments());
+    }
+
+    fn record_enum(&self) {
+        self.trace.borrow_mut().enums.insert(self.key.segments());
     }
 
     fn record_unused(&self) {
@@ -245,6 +251,7 @@ impl<'de> Deserializer<'de> for ConfigReader<'_> {
         _: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value> {
+        self.record_enum();
         let visited = match (&self.config_value.kind, self.text()) {
             (ValueKind::Table(children), _) if children.len() == 1 => {
                 match children.iter().next() {
@@ -380,7 +387,7 @@ impl<'de> VariantAccess<'de> for ConfigReader<'_> {
 pub(crate) struct UnusedKey {
     pub(crate) key: String,
     pub(crate) origin: Origin,
-    suggestion: Option<String>,
+    pub(crate) suggestion: Option<String>,
 }
 
 impl UnusedKey {

@@ -15,8 +15,10 @@ use super::error::{ConfigError, Invalid, SectionId};
 use super::layer_values::{PLUGINS_KEY, RESERVED_KEYS};
 use super::location::{KeyPath, KeySegment, Layer, Origin, is_secret_path};
 use super::losses::{LossCheck, RoundTripFn, round_trip};
-use super::reader::{UnusedKey, read};
+use super::probe::Prober;
+use super::reader::{MAX_UNUSED, UnusedKey, read};
 use super::serialize::{SerializedValue, serialize};
+use super::typed_merge::merge_by_type;
 use super::value::{ConfigValue, describe_value};
 
 type SectionFactory =
@@ -217,8 +219,9 @@ impl SectionDefinition {
                     LossCheck::new(&serialized, Layer::Code, &config_value, round_trip::<C>)
                         .check_defaults(&defaults)
                         .map_err(|path| lost_value_error(key, &path, Layer::Code))?;
-                let (mut merged, unused) =
+                let (mut merged, mut unused) =
                     catch_config_panic(section_id, "reads", || read::<C>(&config_value, key))??;
+                add_ignored_keys(&mut unused, &config_value, key, round_trip::<C>);
                 for copy in kept {
                     catch_config_panic(section_id, "merges", || copy(&*value, &mut merged))?;
                 }
@@ -264,14 +267,26 @@ impl SectionDefinition {
         base: Option<&ConfigValue>,
         updates: impl Iterator<Item = &'a ConfigValue>,
     ) -> Result<ConfigValue, ConfigError> {
-        let mut current = base.unwrap_or(&self.code_defaults).clone();
+        let mut base = base.unwrap_or(&self.code_defaults).clone();
+        let mut current = base.clone();
+        let mut layers = Vec::new();
         for update in updates {
-            match self.custom_merge(section_id, &current, update)? {
-                Some(merged) => current = merged,
-                None => current.merge(update.clone()),
+            if let Some(merged) = self.custom_merge(section_id, &current, update)? {
+                // The result of a custom merge is final.
+                base.clone_from(&merged);
+                current = merged;
+                layers.clear();
+            } else {
+                current.merge(update.clone());
+                layers.push(update);
             }
         }
-        Ok(current)
+        Ok(merge_by_type(&base, &layers, self.round_trip).unwrap_or(current))
+    }
+
+    /// Merges `layers` into the defaults, if that takes more than a plain merge.
+    pub(crate) fn merge_by_type(&self, layers: &[&ConfigValue]) -> Option<ConfigValue> {
+        merge_by_type(&self.code_defaults, layers, self.round_trip)
     }
 
     /// Calls the custom merge, if there is one.
@@ -319,6 +334,30 @@ impl SectionDefinition {
                 Err(with_section_path(section_id, |key| lost_value_error(key, &path, layer)))
             }
             None => Ok(()),
+        }
+    }
+}
+
+/// Adds the unused keys in tables that serde buffers, such as those of an incomplete variant.
+fn add_ignored_keys(
+    unused: &mut Vec<UnusedKey>,
+    section: &ConfigValue,
+    key: &KeyPath<'_>,
+    round_trip: RoundTripFn,
+) {
+    let mut overrides = section.clone();
+    overrides.retain_from(Layer::File);
+    let Some(entries) = overrides.entries().filter(|_| unused.len() < MAX_UNUSED) else { return };
+
+    for path in Prober::new(round_trip).ignored_keys(section, &[], entries).unwrap_or_default() {
+        let key = key.join(&path);
+        let value = path.iter().try_fold(section, |table, segment| match segment {
+            KeySegment::Field(name) => table.get(name),
+            KeySegment::Index(_) => None,
+        });
+        if unused.len() < MAX_UNUSED && unused.iter().all(|known| known.key != key) {
+            let origin = value.unwrap_or(section).origin.clone();
+            unused.push(UnusedKey { key, origin, suggestion: None });
         }
     }
 }

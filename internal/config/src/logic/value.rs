@@ -7,7 +7,7 @@ use nebula_util::text::Safe;
 use toml::{Table, Value};
 
 use super::error::ConfigError;
-use super::location::{KeyPath, KeySegment, MAX_DEPTH, MAX_VALUES, Origin};
+use super::location::{KeyPath, KeySegment, Layer, MAX_DEPTH, MAX_VALUES, Origin};
 
 /// A value with its origin. Nested values have their own origins.
 #[derive(Clone)]
@@ -85,9 +85,39 @@ impl ConfigValue {
 
     /// Returns the entry of this table with this name.
     pub(crate) fn get(&self, name: &str) -> Option<&Self> {
+        self.entries()?.get(name)
+    }
+
+    pub(crate) fn entries(&self) -> Option<&BTreeMap<String, Self>> {
         match &self.kind {
-            ValueKind::Table(children) => children.get(name),
+            ValueKind::Table(children) => Some(children),
             _ => None,
+        }
+    }
+
+    /// Returns the entries of the table at a path of fields.
+    pub(crate) fn entries_at(
+        &mut self,
+        path: &[KeySegment],
+    ) -> Option<&mut BTreeMap<String, Self>> {
+        let ValueKind::Table(children) = &mut self.kind else { return None };
+        match path.split_first() {
+            None => Some(children),
+            Some((KeySegment::Field(name), rest)) => children.get_mut(name)?.entries_at(rest),
+            Some((KeySegment::Index(_), _)) => None,
+        }
+    }
+
+    /// Keeps the values from `lowest` and later layers, as a layer of their own. Returns whether any
+    /// remain.
+    pub(crate) fn retain_from(&mut self, lowest: Layer) -> bool {
+        self.replaces_lower_layers = false;
+        match &mut self.kind {
+            ValueKind::Table(children) if !children.is_empty() => {
+                children.retain(|_, child| child.retain_from(lowest));
+                !children.is_empty()
+            }
+            _ => self.origin.layer() >= lowest,
         }
     }
 
@@ -164,12 +194,7 @@ impl ConfigValue {
                     ..
                 },
             ) => {
-                for (name, overlay_child) in overlay_children {
-                    match children.get_mut(&name) {
-                        Some(config_value) => config_value.merge(overlay_child),
-                        None => drop(children.insert(name, overlay_child)),
-                    }
-                }
+                merge_entries(children, overlay_children);
                 self.origin = origin;
                 // The raw text no longer represents the whole merged table.
                 self.raw = None;
@@ -207,6 +232,19 @@ impl ConfigValue {
                 .zip(source)
                 .filter(|(config_value, source)| config_value.kind_eq(source));
             unchanged.for_each(|(config_value, source)| config_value.clone_from(source));
+        }
+    }
+}
+
+/// Merges the entries of a later layer's table into `table`.
+pub(crate) fn merge_entries(
+    table: &mut BTreeMap<String, ConfigValue>,
+    overlay: BTreeMap<String, ConfigValue>,
+) {
+    for (name, overlay_child) in overlay {
+        match table.get_mut(&name) {
+            Some(config_value) => config_value.merge(overlay_child),
+            None => drop(table.insert(name, overlay_child)),
         }
     }
 }
@@ -314,7 +352,6 @@ fn has_credentials(value: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::location::{Layer, Origin};
     use super::*;
 
     fn describe(value: impl Into<Value>, secret: bool) -> String {

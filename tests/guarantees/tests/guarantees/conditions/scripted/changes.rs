@@ -53,14 +53,14 @@ pub(super) async fn change_plugin(world: Arc<World>, change: PluginChange) {
     .await;
 }
 
-/// A change that the plugin rejects, and then one for which it restarts.
+/// A change that the plugin rejects, and then another variant, for which it restarts.
 async fn reconfigure_audit(service: &ServiceHandle) -> Result<(), ServiceError> {
     let rejected = service.reconfigure("plugins.Audit.path = ''").await;
     assert!(matches!(rejected, Err(ServiceError::Plugin { .. })), "{rejected:?}");
 
-    service.reconfigure("plugins.Audit.path = 'other.log'").await?;
+    service.reconfigure("plugins.Audit.bucket = 'audit'").await?;
     let sink = service.plugin_config::<Sink>("Audit");
-    assert_eq!(sink.as_deref(), Some(&Sink::File { path: "other.log".into() }));
+    assert_eq!(sink.as_deref(), Some(&Sink::Cloud { bucket: "audit".into() }));
     Ok(())
 }
 

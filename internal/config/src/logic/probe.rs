@@ -1,0 +1,115 @@
+//! Learns how a type reads a section, by deserializing variations of it and serializing the results.
+//!
+//! This also sees through `flatten`, `tag` and `untagged`, which hide their fields from a
+//! deserializer.
+//!
+//! Limits: a prober reads [`MAX_PROBED_VALUES`] values, and then takes every section for invalid.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use toml::Value;
+
+use super::location::KeySegment;
+use super::losses::{MAX_PROBED_VALUES, OwnedKeyPath, RoundTrip, RoundTripFn, child_path};
+use super::serialize::SerializedValue;
+use super::value::{ConfigValue, ValueKind};
+
+/// Probes the type of one section.
+pub(crate) struct Prober {
+    round_trip: RoundTripFn,
+    remaining_values: Cell<usize>,
+}
+
+impl Prober {
+    pub(crate) fn new(round_trip: RoundTripFn) -> Self {
+        Self { round_trip, remaining_values: Cell::new(MAX_PROBED_VALUES) }
+    }
+
+    pub(crate) fn has_budget(&self) -> bool {
+        self.remaining_values.get() > 0
+    }
+
+    pub(crate) fn round_trip(&self, section: &ConfigValue) -> RoundTrip {
+        self.remaining_values.update(|remaining| remaining.saturating_sub(section.count()));
+        if self.has_budget() { (self.round_trip)(section) } else { RoundTrip::default() }
+    }
+
+    /// Returns what the type has read from `section`, or `None` if it rejects the section.
+    pub(crate) fn read(&self, section: &ConfigValue) -> Option<SerializedValue> {
+        self.round_trip(section).serialized
+    }
+
+    /// Returns the keys that the type ignores in `section`, among those that `layer` has set in the
+    /// table at `path`. Returns `None` if the type rejects the section.
+    pub(crate) fn ignored_keys(
+        &self,
+        section: &ConfigValue,
+        path: &[KeySegment],
+        layer: &BTreeMap<String, ConfigValue>,
+    ) -> Option<Vec<OwnedKeyPath>> {
+        let read = self.read(section)?;
+        let mut ignored = Vec::new();
+        let mut tables = vec![(path.to_vec(), layer)];
+        while let Some((path, entries)) = tables.pop() {
+            for (name, value) in entries {
+                let key = child_path(&path, name);
+                let is_serialized = read.at(&path).is_some_and(|table| table.get(name).is_some());
+                if !is_serialized && self.accepts_anything_at(section, &key, &read) {
+                    ignored.push(key);
+                } else if let Some(entries) = value.entries() {
+                    tables.push((key, entries));
+                }
+            }
+        }
+        Some(ignored)
+    }
+
+    /// Tells an ignored key from an alias or a field that is not serialized, which would reject a
+    /// value that fits no type.
+    fn accepts_anything_at(
+        &self,
+        section: &ConfigValue,
+        key: &[KeySegment],
+        read: &SerializedValue,
+    ) -> bool {
+        if !self.has_budget() {
+            return false;
+        }
+        let kinds = [ValueKind::Scalar(Value::Boolean(true)), ValueKind::Array(Vec::new())];
+        let misfit = kinds.map(|kind| ConfigValue::new(kind, section.origin.clone()));
+        let mut probe = section.clone();
+        probe.set_at(key, ValueKind::Array(misfit.into()));
+        self.read(&probe).is_some_and(|probed| canonical(&probed) == canonical(read))
+    }
+}
+
+/// Formats a value for comparison. Arrays are sorted, because a hash set has no stable order.
+pub(crate) fn canonical(value: &SerializedValue) -> String {
+    match value {
+        SerializedValue::Array(items) => {
+            let mut items = Vec::from_iter(items.iter().map(canonical));
+            items.sort_unstable();
+            format!("[{}]", items.join(","))
+        }
+        SerializedValue::Table { entries, .. } => {
+            let entries =
+                entries.iter().map(|(name, value)| format!("{name:?}={},", canonical(value)));
+            format!("{{{}}}", String::from_iter(entries))
+        }
+        scalar => format!("{:?}", scalar.to_value()),
+    }
+}
+
+/// Whether the keys or their types differ, as they do if an enum's variant changes.
+pub(crate) fn has_changed_shape(before: &SerializedValue, after: &SerializedValue) -> bool {
+    match (before, after) {
+        (SerializedValue::Table { entries, .. }, SerializedValue::Table { entries: new, .. }) => {
+            let has_changed = |(name, before): (&String, _)| {
+                after.get(name).is_none_or(|after| has_changed_shape(before, after))
+            };
+            entries.len() != new.len() || entries.iter().any(has_changed)
+        }
+        _ => before.to_value().zip(after.to_value()).is_some_and(|(old, new)| !old.same_type(&new)),
+    }
+}

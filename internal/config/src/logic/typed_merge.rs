@@ -1,0 +1,280 @@
+//! Merges layers that change the variant of an enum, or that name a field by an alias.
+//!
+//! A plain deep merge keeps the keys of both variants, or both names. The type then rejects the
+//! table, or ignores the later layer. Serde describes neither tags nor aliases, so this module finds
+//! them by [probing](super::probe) the type, one layer and one table at a time:
+//!
+//! | if a layer's key | then |
+//! |---|---|
+//! | reads like a key of the lower layers, and conflicts with it | it is an alias, and takes that key's name |
+//! | is rejected or ignored until some lower keys are dropped | those keys belong to another variant, and are dropped |
+//!
+//! Guarantees: if the type accepts the plain merge and uses all keys of the layers, that merge is
+//! the result. Only values that the type has accepted are dropped, so no error is hidden. A layer
+//! that is incomplete on its own is merged together with the next.
+
+use std::collections::BTreeMap;
+
+use super::location::KeySegment;
+use super::losses::{RoundTripFn, child_path};
+use super::probe::{Prober, canonical, has_changed_shape};
+use super::value::{ConfigValue, ValueKind, merge_entries};
+
+type Entries = BTreeMap<String, ConfigValue>;
+
+/// Merges `layers` into `base`. Returns `None` if a plain merge does the same. The result may be
+/// invalid, and then shows the error better than a plain merge does.
+pub(crate) fn merge_by_type(
+    base: &ConfigValue,
+    layers: &[&ConfigValue],
+    round_trip: RoundTripFn,
+) -> Option<ConfigValue> {
+    let mut overrides = ConfigValue::clone(layers.first()?);
+    layers.iter().skip(1).for_each(|&layer| overrides.merge(layer.clone()));
+    let mut plain = base.clone();
+    plain.merge(overrides.clone());
+
+    let prober = Prober::new(round_trip);
+    let ignored = prober.ignored_keys(&plain, &[], overrides.entries()?);
+    if ignored.as_ref().is_some_and(Vec::is_empty) {
+        return None;
+    }
+
+    let is_plain_valid = ignored.is_some();
+    let mut merge = TypedMerge { prober, merged: base.clone(), is_plain_valid, is_edited: false };
+    let mut incomplete: Option<ConfigValue> = None;
+    for &layer in layers {
+        let mut pending =
+            incomplete.take().unwrap_or_else(|| ConfigValue::empty(layer.origin.clone()));
+        pending.merge(layer.clone());
+        if !merge.merge_table(&[], pending.entries_at(&[])?) {
+            incomplete = Some(pending);
+        }
+    }
+
+    if let Some(layer) = incomplete {
+        merge.is_edited &= !is_plain_valid;
+        merge.merged.merge(layer);
+    }
+    merge.is_edited.then_some(merge.merged)
+}
+
+struct TypedMerge {
+    prober: Prober,
+    /// The layers so far. Each step leaves it valid, so that a probe tests only one change.
+    merged: ConfigValue,
+    /// If so, later layers resolve all errors, and only ignored keys need a repair.
+    is_plain_valid: bool,
+    /// Whether a key was renamed or dropped.
+    is_edited: bool,
+}
+
+impl TypedMerge {
+    /// Merges the table of a layer at `path`. Returns `false` if the type rejects some of it.
+    fn merge_table(&mut self, path: &[KeySegment], layer: &mut Entries) -> bool {
+        if self.merge_if_used(path, layer) {
+            return true;
+        }
+
+        // One entry may depend on another, as a field does on its tag.
+        let mut pending = Vec::from_iter(layer.keys().cloned());
+        loop {
+            let count = pending.len();
+            pending.retain_mut(|name| !self.merge_entry(path, name, layer));
+            if pending.len() == count {
+                break;
+            }
+        }
+
+        let mut rest = layer.clone();
+        rest.retain(|name, _| pending.contains(name));
+        let plain = edited(&self.merged, path, |table| merge_entries(table, rest));
+        let ignored = self.count_ignored(&plain, path, layer);
+
+        let needs_repair = ignored.map_or(!self.is_plain_valid, |count| count > 0);
+        let switched = needs_repair.then(|| self.switch_variant(&plain, path, layer, ignored));
+        match switched.flatten() {
+            Some(switched) => {
+                self.merged = switched;
+                self.is_edited = true;
+            }
+            None if ignored.is_some() => self.merged = plain,
+            None => return false,
+        }
+        true
+    }
+
+    /// Merges one entry of a layer's table on its own. An alias is renamed, also in `layer`.
+    fn merge_entry(&mut self, path: &[KeySegment], name: &mut String, layer: &mut Entries) -> bool {
+        let Some(value) = layer.get_mut(name) else { return false };
+        let child = child_path(path, name);
+        let is_merged = !value.replaces_lower_layers;
+        if is_merged
+            && let Some(lower) = self.merged.entries_at(&child)
+            && let ValueKind::Table(entries) = &mut value.kind
+        {
+            let lower_names = Vec::from_iter(lower.keys().cloned());
+            if self.merge_table(&child, entries) {
+                return true;
+            }
+
+            // The error must be about the new variant, and not about a table with two.
+            let is_other_variant = !lower_names.iter().any(|name| entries.contains_key(name));
+            let is_enum = || self.prober.round_trip(&self.merged).trace.enums.contains(&child);
+            if is_other_variant && !self.is_plain_valid && is_enum() {
+                value.replaces_lower_layers = true;
+                self.is_edited = true;
+            }
+            return false;
+        }
+
+        if self.merge_if_used(path, &Entries::from([(name.clone(), value.clone())])) {
+            return true;
+        }
+        let Some(known) = self.resolve_alias(path, name, layer) else { return false };
+        if let Some(value) = layer.remove(name) {
+            layer.insert(known.clone(), value);
+        }
+        *name = known;
+        self.is_edited = true;
+        self.merge_entry(path, name, layer)
+    }
+
+    /// Merges `entries` plainly, if the type then accepts and uses all of them.
+    fn merge_if_used(&mut self, path: &[KeySegment], entries: &Entries) -> bool {
+        let plain = edited(&self.merged, path, |table| merge_entries(table, entries.clone()));
+        let is_used = self.count_ignored(&plain, path, entries) == Some(0);
+        if is_used {
+            self.merged = plain;
+        }
+        is_used
+    }
+
+    /// Returns the name under which the lower layers have set the field or variant `name`.
+    fn resolve_alias(
+        &mut self,
+        path: &[KeySegment],
+        name: &str,
+        layer: &Entries,
+    ) -> Option<String> {
+        let lower = self.merged.entries_at(path).filter(|lower| !lower.contains_key(name))?.clone();
+        let expected = canonical(&self.prober.read(&self.merged)?);
+        let reads_alike = |section: &ConfigValue| {
+            self.prober.read(section).is_some_and(|read| canonical(&read) == expected)
+        };
+
+        let mut candidates = lower.into_iter().filter(|(known, _)| !layer.contains_key(known));
+        candidates.find_map(|(known, value)| {
+            let both = edited(&self.merged, path, |table| drop(table.insert(name.into(), value)));
+            let renamed = edited(&both, path, |table| drop(table.remove(&known)));
+            (reads_alike(&renamed) && !reads_alike(&both)).then_some(known)
+        })
+    }
+
+    /// Drops lower values from the table at `path`, so that the type reads the variant that `layer`
+    /// selects. `plain` has both, and ignores `ignored` keys of the layer or is invalid.
+    fn switch_variant(
+        &mut self,
+        plain: &ConfigValue,
+        path: &[KeySegment],
+        layer: &Entries,
+        ignored: Option<usize>,
+    ) -> Option<ConfigValue> {
+        let lower = self.merged.entries_at(path)?.clone();
+        let before = self.prober.read(&self.merged)?;
+
+        // A flattened enum shares its table with other fields, but one key selects its variant.
+        let without_one = lower.keys().take_while(|_| self.prober.has_budget()).map(|name| {
+            edited(plain, path, |table| {
+                table.remove(name);
+                table.extend(layer.get(name).map(|value| (name.clone(), value.clone())));
+            })
+        });
+        let mut only_required = edited(plain, path, |table| table.clone_from(layer));
+        while let Some(field) = self.prober.round_trip(&only_required).missing_field
+            && restore_field(&mut only_required, path, &lower, field)
+        {}
+
+        let switches = without_one.chain([only_required]).filter_map(|mut section| {
+            let count = self.count_ignored(&section, path, layer);
+            let count = count.filter(|&count| ignored.is_none_or(|ignored| count < ignored))?;
+            let is_acceptable = |section: &ConfigValue| {
+                self.count_ignored(section, path, layer).is_some_and(|now| now <= count)
+            };
+            inherit(&mut section, path, &lower, &is_acceptable);
+
+            // Without a new variant, this would only reset a field that fails a type's validation.
+            let after =
+                self.prober.read(&section).filter(|after| has_changed_shape(&before, after))?;
+            let kept = section.entries_at(path)?;
+            let is_field = |name: &str| after.at(path).and_then(|table| table.get(name)).is_some();
+            let reset =
+                lower.keys().filter(|name| !kept.contains_key(*name) && is_field(name)).count();
+            Some(((count, reset), section))
+        });
+        switches.min_by_key(|(cost, _)| *cost).map(|(_, section)| section)
+    }
+
+    /// The number of keys of `layer` that the type ignores, or `None` if it rejects `section`.
+    fn count_ignored(
+        &self,
+        section: &ConfigValue,
+        path: &[KeySegment],
+        layer: &Entries,
+    ) -> Option<usize> {
+        self.prober.ignored_keys(section, path, layer).map(|keys| keys.len())
+    }
+}
+
+/// Restores each dropped value of `lower` that leaves `section` acceptable, such as a field that
+/// both variants have.
+fn inherit(
+    section: &mut ConfigValue,
+    path: &[KeySegment],
+    lower: &Entries,
+    is_acceptable: &dyn Fn(&ConfigValue) -> bool,
+) {
+    for (name, value) in lower {
+        if section.entries_at(path).is_some_and(|table| !table.contains_key(name)) {
+            let restored =
+                edited(section, path, |table| drop(table.insert(name.clone(), value.clone())));
+            if is_acceptable(&restored) {
+                *section = restored;
+            }
+        } else if let Some(lower) = value.entries() {
+            inherit(section, &child_path(path, name), lower, is_acceptable);
+        }
+    }
+}
+
+/// Restores a dropped value of `lower` with this name, at any depth. Returns whether there was one.
+fn restore_field(
+    section: &mut ConfigValue,
+    path: &[KeySegment],
+    lower: &Entries,
+    field: &str,
+) -> bool {
+    let Some(table) = section.entries_at(path) else { return false };
+    if let Some(value) = lower.get(field).filter(|_| !table.contains_key(field)) {
+        table.insert(field.to_owned(), value.clone());
+        return true;
+    }
+
+    lower.iter().any(|(name, value)| {
+        let path = child_path(path, name);
+        value.entries().is_some_and(|lower| restore_field(section, &path, lower, field))
+    })
+}
+
+/// Returns a copy of `section` in which `edit` has changed the table at `path`.
+fn edited(
+    section: &ConfigValue,
+    path: &[KeySegment],
+    edit: impl FnOnce(&mut Entries),
+) -> ConfigValue {
+    let mut copy = section.clone();
+    if let Some(table) = copy.entries_at(path) {
+        edit(table);
+    }
+    copy
+}
