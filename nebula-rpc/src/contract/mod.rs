@@ -405,6 +405,8 @@ pub(crate) const DIAGNOSTICS_SERVICE: &str = "nebula.node";
 
 /// The name of the lock service, which Raft voters serve.
 pub(crate) const LOCK_SERVICE: &str = "nebula.locks";
+/// The service of each node that has a replica of shared state.
+pub(crate) const REPLICA_SERVICE: &str = "nebula.replica";
 
 #[cfg(test)]
 mod tests {

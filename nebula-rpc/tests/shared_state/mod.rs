@@ -8,6 +8,7 @@ mod persist;
 mod presence;
 mod replicated;
 mod restarts;
+mod sources;
 mod unfinished;
 mod writer_ids;
 

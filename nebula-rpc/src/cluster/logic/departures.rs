@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use self::members::Membership;
 use crate::cluster::NodeInfo;
-use crate::contract::{LOCK_SERVICE, is_internal_service};
+use crate::contract::{LOCK_SERVICE, REPLICA_SERVICE, is_internal_service};
 
 /// How long a departure is kept.
 pub(crate) const RETENTION: Duration = Duration::from_secs(24 * 3600);
@@ -73,6 +73,9 @@ pub struct Departure {
     /// Not reported by nodes up to 0.1.2.
     #[serde(default)]
     pub(crate) membership: Membership,
+    /// Whether it had a replica of shared state. Not reported by nodes up to 0.1.4.
+    #[serde(default)]
+    pub(crate) was_replica: Option<bool>,
 }
 
 impl Departure {
@@ -95,6 +98,7 @@ impl Departure {
             is_forgotten: false,
             is_revoked: false,
             membership: Membership::default(),
+            was_replica: Some(node.services().any(|name| name == REPLICA_SERVICE)),
         }
     }
 
@@ -177,6 +181,7 @@ impl DepartureTable {
                     departure.has_left |= new.has_left;
                     departure.is_forgotten |= new.is_forgotten;
                     departure.is_revoked |= new.is_revoked;
+                    departure.was_replica = departure.was_replica.max(new.was_replica);
                     departure.replaced_by = departure.replaced_by.take().or(new.replaced_by);
                     *recorded_at = departed_at.min(*recorded_at);
                 }

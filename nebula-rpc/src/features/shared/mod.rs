@@ -29,11 +29,12 @@
 //! returned on the new node, which otherwise gets [`SharedError::SourceLeft`].
 //!
 //! A removal before the initial sync also removes the values that this sync brings, if they are
-//! older by the writers' clocks.
+//! older by the writers' clocks. An isolated node remembers up to 64 MiB of keys for that.
 //!
-//! A node that has not joined its cluster, or has lost all other members, logs a warning and starts
-//! without their state. `synced()` then [fails](crate::NodeBuilder::strict_readiness)
-//! until the node has rejoined, except for a [`Presence`].
+//! A node that has not joined its cluster, or is alone after it has lost a replica, logs a warning
+//! and starts without their state. Except for a [`Presence`], `synced()` then
+//! [fails](crate::NodeBuilder::strict_readiness) until the node has joined and fetched that state.
+//! No other node takes it for synced meanwhile, unless it runs a release before 0.1.5.
 //!
 //! # Types
 //!

@@ -1,7 +1,11 @@
 //! Anti-entropy: pulls missing state when a peer turns out to be ahead, and in periodic comparisons.
 
 use std::collections::BTreeMap;
+use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +23,7 @@ use super::logic::merge::MergeError;
 use super::logic::versions::{Delta, Seen};
 use super::service::{FirstPiece, ReplicaContractClient, ReplicatedHub, SERVICE};
 use crate::client::error::CallError;
+use crate::client::reply::NodeRef;
 use crate::codec::{self, CodecError};
 use crate::features::shared::MAX_RECEIVED_BYTES;
 use crate::features::support::others_serving;
@@ -26,7 +31,7 @@ use crate::node::Node;
 
 /// The anti-entropy interval. It has ±25% jitter, so that nodes which started together do not all
 /// compare at the same time.
-const ANTI_ENTROPY_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const ANTI_ENTROPY_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum number of peers tried in turn until one replies.
 const MAX_COMPARED_PEERS: usize = 3;
 /// The delay after a failed fetch.
@@ -34,6 +39,13 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The timeout of a first chunk. It starts short, so that another peer gets its turn, and doubles
 /// with each timeout, so that a slow link or peer succeeds in the end.
 const FIRST_CHUNK_TIMEOUT: Backoff = Backoff::new(Duration::from_secs(10), CHUNK_TIMEOUT);
+/// A fetch of the initial sync is hedged after this time.
+const HEDGE_DELAY: Duration = Duration::from_secs(1);
+/// The time in which a hedge must overtake that fetch, with which it may share a slow link.
+const HEDGE_TRIAL: Duration = Duration::from_secs(2);
+const MAX_HEDGES: usize = 3;
+/// The progress of a fetch that has all its chunks.
+const ALL_BYTES: u64 = u64::MAX;
 
 /// The size of one chunk of a transfer.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -121,9 +133,7 @@ async fn compare_with(
 ) -> Result<(), FetchError> {
     let message = hub.with(|state| state.comparison());
     let answer = client.exchange(message).to(peer).no_wait().await?;
-    if answer == Answer::Different
-        || hub.with(|state| state.has_synced_alone || state.sources.any_unfetched())
-    {
+    if answer == Answer::Different || hub.with(|state| state.sources.any_unfetched()) {
         fetch(hub, client, peer).await?;
     }
     Ok(())
@@ -136,7 +146,54 @@ pub(super) async fn fetch(
     client: &ReplicaContractClient,
     from: NodeId,
 ) -> Result<bool, FetchError> {
-    let result = fetch_and_merge(hub, client, from).await;
+    fetch_with_progress(hub, client, from, &AtomicU64::default()).await
+}
+
+/// Like [`fetch`], but while that is slow, it tries the `alternatives` one at a time. Also returns
+/// `true` if one of them is fully synced and has finished first.
+pub(super) async fn fetch_hedged(
+    hub: &ReplicatedHub,
+    client: &ReplicaContractClient,
+    from: NodeId,
+    alternatives: &[NodeRef],
+) -> Result<bool, FetchError> {
+    let progress = AtomicU64::default();
+    let hedges = async {
+        sleep(HEDGE_DELAY).await;
+        for peer in alternatives.iter().take(MAX_HEDGES) {
+            if progress.load(Relaxed) == ALL_BYTES {
+                break;
+            }
+
+            let hedge_progress = AtomicU64::default();
+            let mut hedge = pin!(fetch_with_progress(hub, client, peer.id, &hedge_progress));
+            let fetched = match timeout(HEDGE_TRIAL, &mut hedge).await {
+                Ok(fetched) => fetched,
+                Err(_) if hedge_progress.load(Relaxed) > progress.load(Relaxed) => hedge.await,
+                Err(_) => continue,
+            };
+            if matches!(fetched, Ok(true)) {
+                return fetched;
+            }
+        }
+        pending().await
+    };
+
+    tokio::select! {
+        biased;
+        fetched = fetch_with_progress(hub, client, from, &progress) => fetched,
+        fetched = hedges => fetched,
+    }
+}
+
+/// Stores the number of received bytes in `progress`.
+async fn fetch_with_progress(
+    hub: &ReplicatedHub,
+    client: &ReplicaContractClient,
+    from: NodeId,
+    progress: &AtomicU64,
+) -> Result<bool, FetchError> {
+    let result = fetch_and_merge(hub, client, from, progress).await;
     hub.with(|state| match &result {
         Ok(is_synced) => state.mark_fetched(from, *is_synced),
         Err(error) => {
@@ -152,6 +209,7 @@ async fn fetch_and_merge(
     hub: &ReplicatedHub,
     client: &ReplicaContractClient,
     from: NodeId,
+    progress: &AtomicU64,
 ) -> Result<bool, FetchError> {
     let (since, timeouts) = hub.with(|state| (state.replica.seen().clone(), state.fetch_timeouts));
     let first = client.fetch(since).timeout(FIRST_CHUNK_TIMEOUT.delay(timeouts));
@@ -163,19 +221,23 @@ async fn fetch_and_merge(
     if length == 0 {
         return Ok(is_synced);
     }
+
     let mut encoded = Vec::from(bytes);
     while (encoded.len() as u64) < length {
+        progress.store(encoded.len() as u64, Relaxed);
         let next = client.fetch_more(transfer, encoded.len() as u64).timeout(CHUNK_TIMEOUT);
         let next = next.to(from).no_wait().await.map_err(FetchError::Interrupted)?;
         let chunk = next.filter(|chunk| !chunk.is_empty()).ok_or(FetchError::Aborted)?;
         encoded.extend_from_slice(&chunk);
         hub.with(|state| state.fetches += u64::from(!state.initial_sync.is_complete()));
     }
+    progress.store(ALL_BYTES, Relaxed);
+
     // The delta may be large.
     let decoded = spawn_blocking(move || codec::decode::<Delta>(&encoded, Format::Cbor)).await;
     let delta = decoded.map_err(|_| FetchError::Aborted)??;
     // Until its initial sync is done, a node makes no guarantee about what reads return.
-    let is_starting = hub.with(|state| !state.initial_sync.is_complete());
+    let is_starting = hub.with(|state| state.initial_sync.is_fetching());
     hub.merge(delta, is_starting).await.map_err(FetchError::Merge)?;
     Ok(is_synced)
 }

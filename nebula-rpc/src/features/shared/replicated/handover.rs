@@ -14,7 +14,7 @@ use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, timeout};
 
 use super::custody::retire_ids;
-use super::isolation::{has_lost_member, is_isolated};
+use super::isolation::{has_lost_replica, is_isolated};
 use super::service::{ReplicatedHub, SERVICE};
 use crate::client::reply::NodeRef;
 use crate::error::Error;
@@ -108,7 +108,7 @@ fn check_handed_over(
     let has_replica = survivors.iter().flat_map(|it| &it.services).any(|it| it.name == SERVICE);
     let (has_unacked, has_had_peer) = hub.with(|it| (it.has_unacked_changes(), it.has_had_peer()));
     // A peer that was just declared dead may not be among the departures yet.
-    let may_have_lost_peer = has_had_peer && (!unresponsive.is_empty() || has_lost_member(node));
+    let may_have_lost_peer = has_had_peer && (!unresponsive.is_empty() || has_lost_replica(node));
     let may_have_replica = has_replica || is_isolated(node) || may_have_lost_peer;
     if is_last && has_replica || has_unacked && may_have_replica {
         return Err(Error::msg(

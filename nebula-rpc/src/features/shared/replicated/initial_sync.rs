@@ -1,7 +1,8 @@
 //! The initial sync: a starting node fetches the state of its peers, and loads its on-disk copy.
 //!
-//! Guarantee: a replica counts as synced only after a completed fetch, either from one synced peer or
-//! from every peer. No timeout makes it synced, and only this module can change the [`Phase`].
+//! Guarantee: the sync completes only after the node has joined its cluster, and has then fetched
+//! from one synced peer or from every peer. Until then, the replica is no source for other nodes.
+//! No timeout completes it, and only this module can change the [`Phase`].
 
 use std::pin::pin;
 use std::time::Duration;
@@ -9,12 +10,14 @@ use std::time::Duration;
 use macula::directory::NodeStatus;
 use macula::identity::NodeId;
 use nebula_util::backoff::Backoff;
+use nebula_util::discard::Discard as _;
 use rand::seq::SliceRandom as _;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::custody::borrow_id;
-use super::fetch::{FetchError, fetch};
+use super::fetch::{ANTI_ENTROPY_INTERVAL, FetchError, fetch_hedged};
 use super::isolation::is_isolated;
+use super::logic::sources::SourceState;
 use super::service::{ReplicaContractClient, ReplicatedHub, SERVICE};
 use crate::client::reply::NodeRef;
 use crate::features::shared::SharedError;
@@ -30,17 +33,23 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(crate) struct InitialSync {
     phase: Phase,
+    /// Whether the first attempt has ended without the cluster.
+    has_waited: bool,
     pub(super) disk: DiskSource,
     /// Whether the application has opened an object.
     pub(super) is_in_use: bool,
 }
 
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 enum Phase {
     #[default]
     Fetching,
     /// The fetch continues, but the node accepts changes, so that its peers are not held up.
     Overdue,
+    /// The node replicates with the peers that it reaches, and waits for its cluster.
+    Isolated,
+    /// The same, but the node is configured to run without its cluster, so `synced()` succeeds.
+    Standalone,
     Complete,
 }
 
@@ -63,6 +72,16 @@ impl InitialSync {
 
     pub(crate) fn is_complete(&self) -> bool {
         self.phase == Phase::Complete
+    }
+
+    /// Whether the node has the state of its cluster, or may run without it.
+    pub(crate) fn is_usable(&self) -> bool {
+        self.phase >= Phase::Standalone
+    }
+
+    /// Whether state is expected soon. An isolated node may wait indefinitely.
+    pub(crate) fn is_fetching(&self) -> bool {
+        self.phase <= Phase::Overdue
     }
 
     pub(crate) fn is_overdue(&self) -> bool {
@@ -89,55 +108,125 @@ impl InitialSync {
 
 /// Runs the initial sync. Fails only if the node stops.
 pub(super) async fn run_initial_sync(hub: &ReplicatedHub, node: &Node) -> Result<(), SharedError> {
-    let mut fetched = pin!(fetch_from_sources(hub, node));
-    let is_alone = match timeout(OVERDUE_AFTER, &mut fetched).await {
-        Ok(is_alone) => is_alone?,
-        Err(_) => {
-            tracing::warn!(
-                target: "nebula::shared::replicated::fetch",
-                cause = hub.with(|state| state.describe_sync_delay()),
-                "the initial sync of shared state is overdue; `synced()` fails until it completes"
-            );
-            hub.with(|state| state.initial_sync.phase = Phase::Overdue);
-            fetched.await?
-        }
-    };
-    if is_alone {
+    let mut phase = run_attempt(hub, node).await?;
+    if phase != Phase::Complete {
+        hub.with(|state| state.initial_sync.has_waited = true);
         tracing::warn!(
             target: "nebula::shared::replicated::fetch",
             "starting without the shared state of peers: no peer sent it"
         );
     }
-    let merge_lock = hub.merge_lock.lock().await;
-    hub.repeat_early_removals();
-    hub.with(|state| {
-        state.initial_sync.phase = Phase::Complete;
-        state.has_synced_alone = is_alone;
-        state.replica.remove_overwritten();
-        state.switch_to_borrowed_id();
-    });
-    drop(merge_lock);
-    hub.notify_changed();
-    hub.notify_progress();
+
+    while phase != Phase::Complete {
+        // These attempts also are the anti-entropy among the nodes that are isolated together.
+        timeout(ANTI_ENTROPY_INTERVAL, attempt_due(hub, node, phase)).await.discard("it is due");
+        hub.check_open()?;
+        if phase == Phase::Isolated && !is_isolated(node) {
+            hub.with(|state| state.initial_sync.phase = Phase::Fetching);
+        }
+        phase = run_attempt(hub, node).await?;
+    }
     Ok(())
 }
 
-/// Waits for the peers and the disk. Returns whether the node was isolated.
-async fn fetch_from_sources(hub: &ReplicatedHub, node: &Node) -> Result<bool, SharedError> {
+/// Fetches from the sources that the node knows now. Returns the new phase.
+async fn run_attempt(hub: &ReplicatedHub, node: &Node) -> Result<Phase, SharedError> {
+    let mut fetched = pin!(fetch_from_sources(hub, node));
+    let reached = match timeout(OVERDUE_AFTER, &mut fetched).await {
+        Ok(reached) => reached?,
+        Err(_) => {
+            mark_overdue(hub);
+            fetched.await?
+        }
+    };
+
+    let merge_lock = hub.merge_lock.lock().await;
+    if reached >= Phase::Standalone {
+        hub.repeat_early_removals();
+    }
+    let phase = hub.with(|state| {
+        state.initial_sync.phase = reached.max(state.initial_sync.phase);
+        state.replica.remove_overwritten();
+        state.switch_to_borrowed_id();
+        state.initial_sync.phase
+    });
+    drop(merge_lock);
+
+    hub.notify_changed();
+    hub.notify_progress();
+    Ok(phase)
+}
+
+fn mark_overdue(hub: &ReplicatedHub) {
+    let cause = hub.with(|state| {
+        state.initial_sync.phase = Phase::Overdue.max(state.initial_sync.phase);
+        state.initial_sync.is_overdue().then(|| state.describe_sync_delay())
+    });
+    if let Some(cause) = cause {
+        tracing::warn!(
+            target: "nebula::shared::replicated::fetch",
+            cause,
+            "the initial sync of shared state is overdue; `synced()` fails until it completes"
+        );
+    }
+}
+
+/// Waits until an attempt could get beyond `phase`, or a peer has changes to fetch.
+async fn attempt_due(hub: &ReplicatedHub, node: &Node, phase: Phase) {
+    let mut progress = hub.watch_progress(node);
+    let mut joining = node.mesh().joining();
+    while hub.check_open().is_ok()
+        && attainable_phase(node, is_isolated(node)) <= phase
+        && hub.with(|state| state.peer_ahead.take()).is_none()
+    {
+        tokio::select! {
+            () = progress.changed() => {}
+            Ok(()) = joining.changed() => {}
+        }
+    }
+}
+
+/// The phase that the state of all known peers would justify.
+fn attainable_phase(node: &Node, is_isolated: bool) -> Phase {
+    if is_isolated && node.behavior().synced_requires_peer {
+        Phase::Isolated
+    } else if is_isolated || node.mesh().is_standalone() || node.waits_for_seeds() {
+        Phase::Standalone
+    } else {
+        Phase::Complete
+    }
+}
+
+/// Waits for the peers and the disk. Returns the phase that their state justifies.
+async fn fetch_from_sources(hub: &ReplicatedHub, node: &Node) -> Result<Phase, SharedError> {
     // A node may leave meanwhile.
     let mut leaving = nodes_leaving(node);
     let unresponsive = node.cluster().refresh(DIRECTORY_TIMEOUT).await;
     leaving.extend(nodes_leaving(node));
-    hub.with(|state| leaving.into_iter().for_each(|peer| state.sources.add(peer, true)));
-    let lender = borrow_id(hub, node, &unresponsive).await;
+    for peer in leaving {
+        let is_reachable = !unresponsive.contains(&peer);
+        let source = if is_reachable { SourceState::Silent } else { SourceState::Unfetched };
+        hub.with(|state| state.sources.add(peer, source));
+    }
+
+    // Only a refresh that has found the cluster has listed all peers. A later join proves nothing.
+    let has_missed_cluster =
+        unresponsive.iter().any(|peer| peer.id == node.id()) && !node.mesh().is_standalone();
+    let attainable = attainable_phase(node, has_missed_cluster || is_isolated(node));
+
+    // A node that waits for its cluster would take another id in each attempt.
+    let is_fetching = hub.with(|state| state.initial_sync.is_fetching());
+    let lender = if is_fetching { borrow_id(hub, node, &unresponsive).await } else { None };
     let mut backoff = ROUND_BACKOFF;
     while !fetch_round(hub, node, lender, &unresponsive).await {
         hub.check_open()?;
         sleep(backoff.next_delay()).await;
     }
-    let is_alone = is_isolated(node);
+
+    // A round also ends if its peers were lost.
+    let reached = attainable.min(attainable_phase(node, is_isolated(node)));
     hub.wait_until(|| hub.with(|state| state.initial_sync.disk != DiskSource::Loading)).await?;
-    Ok(is_alone)
+    Ok(reached)
 }
 
 /// Returns whether a synced peer, or else every peer, has sent its state.
@@ -154,20 +243,41 @@ async fn fetch_round(
     peers.shuffle(&mut rand::rng());
     // Another peer may hold its changes until it has fetched from this node.
     peers.sort_by_key(|peer| (Some(peer.id) != lender, unresponsive.contains(peer)));
-    for peer in peers {
-        let fetched = fetch(hub, &client, peer.id).await;
+
+    for (index, peer) in peers.iter().enumerate() {
+        let fetched = fetch_hedged(hub, &client, peer.id, &peers[index + 1..]).await;
         hub.finalize_writer_id().await;
         match fetched {
             Ok(true) => return true,
             Ok(false) => {}
             Err(error) => {
                 is_complete = false;
-                let has_unfetched = error.is_timeout() || !matches!(error, FetchError::Call(_));
-                hub.with(|state| state.sources.add(peer, has_unfetched));
+                let was_reached = error.is_timeout() || !matches!(error, FetchError::Call(_));
+                let source =
+                    if was_reached { SourceState::Unfetched } else { SourceState::Unreachable };
+                hub.with(|state| state.sources.add(peer.clone(), source));
             }
         }
     }
-    is_complete
+    is_complete && knows_all_peers(hub, node, &peers).await
+}
+
+/// Whether the other members know no replica besides `peers`.
+///
+/// Of nodes that start together, one may join on another's word, and hear of the rest of the cluster
+/// only by gossip. So if the node has waited for its cluster or has not found all its seeds, it
+/// gives the others time to get their records, and then compares directories with them.
+async fn knows_all_peers(hub: &ReplicatedHub, node: &Node, peers: &[NodeRef]) -> bool {
+    let mesh = node.mesh();
+    let has_waited = hub.with(|state| state.initial_sync.has_waited);
+    let may_lack_members = has_waited || !mesh.joining().borrow().tried.is_empty();
+    if !may_lack_members || !mesh.has_joined() || mesh.view().nodes().len() <= 1 {
+        return true;
+    }
+
+    sleep(DIRECTORY_TIMEOUT).await;
+    mesh.sync_directory(Instant::now() + DIRECTORY_TIMEOUT, |name| name == SERVICE).await;
+    mesh.view().is_complete() && others_serving(node, SERVICE).iter().all(|it| peers.contains(it))
 }
 
 /// The participating peers that are shutting down.

@@ -2,12 +2,13 @@
 
 use crate::node::Node;
 
-/// Whether this node has not joined its cluster, or has lost all other members.
+/// Whether this node has not joined its cluster, or is alone after it has lost a replica.
 pub(super) fn is_isolated(node: &Node) -> bool {
-    !node.mesh().has_joined() || (node.mesh().view().nodes().len() <= 1 && has_lost_member(node))
+    !node.mesh().has_joined() || (node.mesh().view().nodes().len() <= 1 && has_lost_replica(node))
 }
 
-/// Whether a node that has disappeared may only be partitioned.
-pub(super) fn has_lost_member(node: &Node) -> bool {
-    node.history().departure_table.lock().iter().any(|it| it.may_still_run())
+/// Whether a replica that has disappeared may only be partitioned.
+pub(super) fn has_lost_replica(node: &Node) -> bool {
+    let departures = node.history().departure_table.lock();
+    departures.iter().any(|lost| lost.may_still_run() && lost.was_replica != Some(false))
 }

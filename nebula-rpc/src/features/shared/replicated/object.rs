@@ -6,7 +6,6 @@ use std::task::{Context as TaskContext, Poll, ready};
 use std::time::SystemTime;
 
 use super::initial_sync::DiskSource;
-use super::isolation::is_isolated;
 use super::logic::exchange::ReplicatedState;
 use super::logic::versions::{Kind, ObjectId, ValueLocation};
 use super::service::{ReplicatedHub, SERVICE};
@@ -68,7 +67,12 @@ impl ReplicatedObject {
         let now = since_epoch(SystemTime::now()).as_millis() as u64;
         self.handle.with_key_lookup(|state, keys| {
             self.hub.check_writable()?;
-            state.early_removals.record(self.location(&key), now, self.handle.decoder)?;
+            let recorded =
+                state.early_removals.record(self.location(&key), now, self.handle.decoder);
+            // A node may stay isolated for days, and must not lose the ability to remove keys.
+            if state.initial_sync.is_fetching() {
+                recorded?;
+            }
             for location in self.stored_locations(state, keys, &key) {
                 state.replica.remove(&location);
             }
@@ -130,14 +134,17 @@ impl ReplicatedObject {
             let view = node.mesh().view();
             let is_present = |node| view.node(&node).is_some();
             let remote_providers = others_serving(node, SERVICE);
-            let is_only_replica =
-                remote_providers.is_empty() && node.mesh().is_synced(&view) && !is_isolated(node);
             hub.with(|state| {
-                state.has_synced_alone &= !is_only_replica;
-                let needs_peer = state.has_synced_alone && node.behavior().synced_requires_peer;
                 if state.initial_sync.disk == DiskSource::Loading {
                     Some(vec![NodeRef { id: node.id(), name: node.name().into() }])
-                } else if state.initial_sync.is_complete() && !needs_peer {
+                } else if state.initial_sync.is_usable() {
+                    // A replica that has closed cannot confirm that this node has its state from
+                    // a disk or a peer. Without any such state, the loss is certain.
+                    let local = state.replica.writer();
+                    if state.replica.seen().iter().any(|(writer, _)| writer != local) {
+                        state.sources.forget_silent(is_present);
+                    }
+
                     let mut missing = state.sources.live(is_present);
                     // Another node may have a copy of the lost state.
                     let lost =

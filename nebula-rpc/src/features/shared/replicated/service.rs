@@ -175,7 +175,7 @@ impl ReplicaContract for ReplicaService {
 }
 
 /// The service name, which the directory lists for each participating node.
-pub(super) const SERVICE: &str = "nebula.replica";
+pub(super) const SERVICE: &str = crate::contract::REPLICA_SERVICE;
 
 /// Served by each node that uses a counter, a register, a set or a map.
 #[service(global, name = "nebula.replica")]

@@ -10,9 +10,10 @@ use std::sync::Arc;
 use macula::identity::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::leaving::{HandOverProgress, HandOverState, SyncSources};
+use super::leaving::{HandOverProgress, HandOverState};
 use super::merge::{MAX_COUNT, Merge, MergeError};
 use super::replica::Replica;
+use super::sources::{SourceState, SyncSources};
 use super::versions::{Delta, ObjectId, Seen, Version};
 use super::writer_ids::WriterIds;
 use crate::client::reply::NodeRef;
@@ -36,8 +37,6 @@ pub(crate) struct ReplicatedState {
     pub(super) writer_ids: WriterIds,
     pub(super) peers: ExchangePeers<HandOverProgress>,
     pub(crate) initial_sync: InitialSync,
-    /// Whether the node was isolated during that sync, and has fetched from no peer since.
-    pub(crate) has_synced_alone: bool,
     pub(crate) early_removals: EarlyRemovals,
     pub(crate) sources: SyncSources,
     /// A peer that has changes which this node lacks.
@@ -107,7 +106,6 @@ impl ReplicatedState {
             writer_ids: WriterIds::default(),
             peers: ExchangePeers::default(),
             initial_sync: InitialSync::default(),
-            has_synced_alone: false,
             early_removals: EarlyRemovals::default(),
             sources: SyncSources::default(),
             peer_ahead: None,
@@ -125,31 +123,40 @@ impl ReplicatedState {
 
     /// Handles a message from a peer.
     pub(crate) fn receive(&mut self, from: NodeId, message: Message) -> Answer {
+        // The sender's replica is open.
+        self.sources.advance(from, SourceState::Unfetched);
         if !self.initial_sync.accepts_changes() {
             return Answer::Behind;
         }
+
         let Message { run, content } = message;
         // The id was reclaimed from a node that was only partitioned.
         self.writer_ids.spare.remove(&run);
         match content {
             Content::Ask => Answer::Seen(self.replica.seen().last(run)),
-            Content::Changes(delta) => match self.merge(delta) {
-                Ok(()) => Answer::Seen(self.replica.seen().last(run)),
-                Err(MergeError::Behind) => {
-                    self.peer_ahead = Some(from);
-                    Answer::Behind
+            Content::Changes(delta) => {
+                let until = delta.until.clone();
+                match self.merge(delta) {
+                    Ok(()) => {
+                        self.sources.record_push(from, &until, None);
+                        Answer::Seen(self.replica.seen().last(run))
+                    }
+                    Err(MergeError::Behind) => {
+                        self.peer_ahead = Some(from);
+                        Answer::Behind
+                    }
+                    Err(MergeError::Full) => Answer::Behind,
                 }
-                Err(MergeError::Full) => Answer::Behind,
-            },
+            }
             Content::Compare(fingerprint) if fingerprint == self.replica.seen().fingerprint() => {
                 self.mark_fetched(from, false);
                 Answer::Same
             }
-            Content::Compare(_) => {
-                // While the sync is overdue, the comparison is mere anti-entropy.
-                if self.initial_sync.is_complete() {
-                    self.sources.record_comparison(from);
-                }
+            Content::Compare(fingerprint) => {
+                // The sender does not push those of its own changes that came through other nodes.
+                let mut received = Seen::default();
+                received.add(run, self.replica.seen().last(run));
+                self.sources.record_push(from, &received, Some(fingerprint));
                 self.peer_ahead = Some(from);
                 Answer::Different
             }
@@ -211,7 +218,6 @@ impl ReplicatedState {
 
     /// Records a complete fetch: see [`SyncSources::mark_fetched`].
     pub(crate) fn mark_fetched(&mut self, from: NodeId, is_fully_synced: bool) {
-        self.has_synced_alone = false;
         self.fetch_timeouts = 0;
         if is_fully_synced {
             self.initial_sync.on_synced_peer();
@@ -226,7 +232,9 @@ impl ReplicatedState {
 
     /// Whether some local changes, which may be the application's, have not reached any peer.
     pub(crate) fn has_unacked_changes(&self) -> bool {
-        self.has_application_objects && self.last_acked.unwrap_or(0) < self.replica.last_seq()
+        let has_unapplied = !self.initial_sync.is_usable() && self.early_removals.any_recorded();
+        let has_unacked = self.last_acked.unwrap_or(0) < self.replica.last_seq();
+        self.has_application_objects && (has_unapplied || has_unacked)
     }
 
     pub(crate) fn has_had_peer(&self) -> bool {
@@ -318,7 +326,7 @@ impl ExchangeProtocol for ReplicatedState {
     }
 
     fn has_pending_removals(&self) -> bool {
-        !self.initial_sync.is_complete() && self.early_removals.any_recorded()
+        self.initial_sync.is_fetching() && self.early_removals.any_recorded()
     }
 
     fn last_change(&self) -> u64 {

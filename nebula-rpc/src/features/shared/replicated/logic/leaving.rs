@@ -1,16 +1,11 @@
-//! Progress tracking for the handover of a stopping node and the initial sync of a starting node.
+//! Progress tracking for the handover of a stopping node.
 //!
 //! A stopping node compares version vectors with each peer until that peer has all of its state.
 //! While peers can still call the node, they pull what they lack. Afterwards, the node pushes it.
 
-use std::collections::BTreeMap;
-
-use macula::identity::NodeId;
-
 use super::exchange::Answer;
 use super::replica::Replica;
 use super::versions::{Delta, Seen};
-use crate::client::reply::NodeRef;
 
 /// The maximum size of a pushed message once peers can no longer fetch, in bytes.
 const MAX_FINAL_PUSH_BYTES: usize = 8 << 20;
@@ -105,84 +100,5 @@ impl HandOverProgress {
             Some(Answer::Behind) => self.seen = Seen::default(),
             None => {}
         }
-    }
-}
-
-/// The peers that participated when this node started, and whose state it has not fully received.
-#[derive(Debug, Default)]
-pub(crate) struct SyncSources(BTreeMap<NodeId, SyncSource>);
-
-#[derive(Debug)]
-struct SyncSource {
-    node: NodeRef,
-    /// Whether state is lost if the peer leaves now.
-    has_unfetched: bool,
-}
-
-impl SyncSources {
-    /// Adds a peer. `has_unfetched` means that it has state which this node will not get if the
-    /// peer leaves.
-    pub(crate) fn add(&mut self, node: NodeRef, has_unfetched: bool) {
-        let source = self.0.entry(node.id).or_insert(SyncSource { node, has_unfetched });
-        source.has_unfetched |= has_unfetched;
-    }
-
-    /// Records that this node has everything that `from` has seen. `is_fully_synced` means that
-    /// `from` is fully synced, so it also has the state of departed nodes.
-    pub(crate) fn mark_fetched(&mut self, from: NodeId, is_fully_synced: bool) {
-        if is_fully_synced {
-            self.0.clear();
-        } else {
-            self.0.remove(&from);
-        }
-    }
-
-    /// Whether this node is still missing state, or has lost some.
-    pub(crate) fn any_unfetched(&self) -> bool {
-        self.0.values().any(|source| source.has_unfetched)
-    }
-
-    /// Records that a peer is comparing version vectors with this node. A stopping peer keeps
-    /// comparing until this node has caught up.
-    pub(crate) fn record_comparison(&mut self, with: NodeId) {
-        if let Some(source) = self.0.get_mut(&with) {
-            source.has_unfetched = false;
-        }
-    }
-
-    /// The sources that are still live.
-    pub(crate) fn live(&self, is_present: impl Fn(NodeId) -> bool) -> Vec<NodeRef> {
-        let live = self.0.values().filter(|source| is_present(source.node.id));
-        live.map(|source| source.node.clone()).collect()
-    }
-
-    /// A source that left before its state was received.
-    pub(crate) fn lost(&self, is_present: impl Fn(NodeId) -> bool) -> Option<NodeRef> {
-        let mut lost = self.0.values().filter(|it| it.has_unfetched && !is_present(it.node.id));
-        lost.next().map(|source| source.node.clone())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn node(number: u8) -> NodeRef {
-        NodeRef { id: NodeId::from_bytes([number; 32]), name: format!("node-{number}").into() }
-    }
-
-    #[test]
-    fn node_that_has_left_counts_until_another_one_has_everything() {
-        let mut sources = SyncSources::default();
-        (1..=3).for_each(|number| sources.add(node(number), true));
-        sources.mark_fetched(node(1).id, false);
-        let is_present = |id| id == node(2).id;
-        assert_eq!(sources.live(is_present), [node(2)]);
-        assert_eq!(sources.lost(is_present), Some(node(3)));
-        // This peer may have lost the same state.
-        sources.mark_fetched(node(4).id, false);
-        assert!(sources.any_unfetched() && sources.lost(is_present).is_some());
-        sources.mark_fetched(node(4).id, true);
-        assert!(!sources.any_unfetched() && sources.lost(is_present).is_none());
     }
 }

@@ -10,6 +10,7 @@ mod leaving;
 pub(super) mod merge;
 pub(super) mod removals;
 pub(super) mod replica;
+pub(super) mod sources;
 pub(super) mod store;
 pub(super) mod versions;
 mod writer_ids;
