@@ -99,6 +99,11 @@ pub(crate) fn is_actor_waiting() -> bool {
     is_waiting == Some(true)
 }
 
+/// How a call chain names an actor.
+pub(crate) fn actor_hash(service: &str, key: &str) -> String {
+    format!("{:016x}", StickyKey::of(&(service, key)).as_u64())
+}
+
 /// Adds the call chain to the headers: the calling handler's actor, and the actors that are waiting
 /// for that handler.
 ///
@@ -106,8 +111,6 @@ pub(crate) fn is_actor_waiting() -> bool {
 ///
 /// Fails if the call targets one of those actors, because it would deadlock.
 pub(crate) fn propagate_call_chain(headers: &mut Headers, service: &str) -> Result<(), Refusal> {
-    let actor_hash =
-        |service: &str, key: &str| format!("{:016x}", StickyKey::of(&(service, key)).as_u64());
     let chain = with_current_call(|current, inherited| {
         let key = current.filter(|current| current.is_keyed()).zip(inherited.get(KEY_HEADER));
         let current = key.map(|(current, key)| actor_hash(current.service_name(), key));

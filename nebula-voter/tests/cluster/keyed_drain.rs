@@ -243,3 +243,64 @@ fn neither_an_idle_stream_nor_steady_calls_of_other_actors_prevent_a_drain() {
         });
     }
 }
+
+/// A chain lists at most eight actors.
+#[test]
+fn steady_calls_do_not_hold_a_shard_however_deeply_they_are_nested() {
+    for depths in [[1, 1], [2, 2], [1, 3], [10, 10]] {
+        run(6, async |mut cluster| {
+            let voters = start_voters(&mut cluster).await;
+            let nodes = start(&mut cluster, 2).await;
+            let wallets = WalletClient::new(&voters[0].0);
+            let hot = find_keys(&wallets, &nodes[0]).await.neighbours;
+            let places = places(&wallets).await;
+            let remote = places.into_iter().filter(|it| it.1.0 == nodes[1].name());
+            let remote = Vec::from_iter(remote.map(|(key, _)| key));
+
+            // There are so many callers that the shard always has a call to run.
+            let is_drained = AtomicBool::new(false);
+            let load = remote.chunks(10).zip(depths.repeat(8)).map(async |(keys, depth)| {
+                let chain = [&keys[1..depth], &hot[..2]].concat();
+                while !is_drained.load(SeqCst) {
+                    wallets.key(&keys[0]).pay(ms(0), chain.clone()).await.unwrap();
+                }
+            });
+            let drain = async {
+                sleep(SECOND).await;
+                let drained = nodes[0].service("Wallet").unwrap().drain(ms(1500)).await;
+                is_drained.store(true, SeqCst);
+                drained.unwrap();
+            };
+            tokio::join!(join_all(load), drain);
+        });
+    }
+}
+
+/// In neither case does the chain of the call to a held shard name an actor of that shard's node.
+#[test]
+fn methods_that_wait_for_a_shard_indirectly_do_not_deadlock_a_drain() {
+    for do_both_drain in [true, false] {
+        run(7, async |mut cluster| {
+            let voters = start_voters(&mut cluster).await;
+            let nodes = start(&mut cluster, 3).await;
+            let wallets = WalletClient::new(&voters[0].0);
+            let first = find_keys(&wallets, &nodes[0]).await;
+            let second = find_keys(&wallets, &nodes[1]).await;
+            let pay = async |payer: &String, payee: &String| {
+                wallets.key(payer).pay(ms(500), vec![payee.clone()]).await.unwrap();
+            };
+            let drain = async |node: &TestNode| {
+                sleep(ms(100)).await;
+                node.service("Wallet").unwrap().drain(2 * SECOND).await.unwrap();
+            };
+
+            // The first payer waits for the other held shard, or in the second payer's mailbox.
+            let payee = if do_both_drain { &second.neighbours[0] } else { &second.payer };
+            tokio::join!(
+                pay(&first.payer, payee),
+                pay(&second.payer, &first.neighbours[0]),
+                join_all(nodes[..=usize::from(do_both_drain)].iter().map(drain)),
+            );
+        });
+    }
+}

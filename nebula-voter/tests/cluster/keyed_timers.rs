@@ -1,4 +1,4 @@
-//! The timers of an exclusive service's actors continue after a planned move.
+//! The timers of an exclusive service's actors continue after a planned move or a lost lock.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -107,4 +107,34 @@ fn idle_actors_are_reactivated_once_their_new_node_reaches_the_voters() {
         sleep(2 * SECOND).await;
         assert!(moved.is_subset(&ticks.lock().unwrap()));
     });
+}
+
+/// The actors lose their locks while they are idle, run a timer or run a method. One is called
+/// during the outage, whose length exceeds the retries of a reactivation.
+#[test]
+fn timers_continue_after_an_outage_of_the_voters() {
+    for outage in [8, 200] {
+        run(2, async |mut cluster| {
+            let db = start_group(&mut cluster, &["db"], None).await.remove(0).0;
+            let ticks = Ticks::default();
+            let host = start(&mut cluster, "host", &ticks).await;
+            cluster.settle().await;
+            let games = GameClient::new(&host);
+            for key in 0..50 {
+                games.key(key).play(ms(0)).await.unwrap();
+                sleep(ms(20)).await;
+            }
+
+            cluster.partition(&[&db], &[&host]);
+            games.key(0).play(10 * SECOND).await.unwrap_err();
+            games.key(1).play(ms(0)).timeout(SECOND).await.unwrap_err();
+            sleep(outage * SECOND).await;
+            cluster.heal();
+
+            sleep(60 * SECOND).await;
+            ticks.lock().unwrap().clear();
+            sleep(2 * SECOND).await;
+            assert_eq!(ticks.lock().unwrap().len(), 50, "after {outage} s");
+        });
+    }
 }

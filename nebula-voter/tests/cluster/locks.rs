@@ -137,6 +137,27 @@ fn lock_error_names_the_remedy_without_voters() {
 }
 
 #[test]
+fn lock_waits_for_voters_that_start_within_its_timeout() {
+    for (limit, delay) in [(Some(60), 30), (None, 6)] {
+        run(4, async |mut cluster| {
+            let web = cluster.node("web").start().await;
+            let error = web.lock("invoices").timeout(5 * SECOND).await.unwrap_err();
+            assert_eq!(error, LockError::NoVoters);
+
+            let mut request = web.lock("invoices");
+            if let Some(limit) = limit {
+                request = request.timeout(limit * SECOND);
+            }
+            let start = async {
+                sleep(delay * SECOND).await;
+                crate::fixture::start_group(&mut cluster, &["db"], None).await
+            };
+            assert!(tokio::join!(request.into_future(), start).0.unwrap().is_held());
+        });
+    }
+}
+
+#[test]
 fn lock_names_the_voter_that_is_missing() {
     run(5, async |mut cluster| {
         let node = cluster.node("db-1").start().await;

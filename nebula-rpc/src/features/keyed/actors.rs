@@ -14,6 +14,7 @@ use macula::sync::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 
+use super::logic::held_shards::CallChain;
 use super::logic::mailbox::{RunTime, Waiter};
 use super::logic::peers::Member;
 use super::logic::table::{Arrival, Availability, Settings, Table};
@@ -21,6 +22,7 @@ use super::turn::{ActiveActor, Turn};
 use super::upkeep::HostContext;
 use super::waiting_cast::WaitingCast;
 use super::{Key, LeaveReason};
+use crate::client::headers::actor_hash;
 use crate::client::key::check_key;
 use crate::context::Context;
 use crate::contract::ServiceInfo;
@@ -108,9 +110,30 @@ impl<T: Send + 'static> Waiter for MailboxWaiter<T> {
         self.call().is_some_and(|call| call.has_backpressure)
     }
 
-    fn is_nested(&self) -> bool {
-        self.call().is_some_and(|call| call.headers.get(TURNS_HEADER).is_some())
+    fn chain_length(&self) -> u8 {
+        chain_length(self.call().and_then(|call| call.headers.get(TURNS_HEADER)))
     }
+}
+
+/// The chain in the headers of a call to these actors.
+struct IncomingChain<'c, T: Send + 'static>(&'c Actors<T>, &'c Context);
+
+impl<T: Send + 'static> CallChain for IncomingChain<'_, T> {
+    fn length(&self) -> u8 {
+        chain_length(self.1.header(TURNS_HEADER))
+    }
+
+    fn contains(&self, key: &str) -> bool {
+        self.0
+            .host_context()
+            .zip(self.1.header(TURNS_HEADER))
+            .is_some_and(|(host, chain)| chain.contains(&actor_hash(host.info.service_name(), key)))
+    }
+}
+
+#[inline]
+fn chain_length(chain: Option<&str>) -> u8 {
+    chain.map_or(0, |chain| u8::try_from(chain.split(',').count()).unwrap_or(u8::MAX))
 }
 
 /// The actors of one service on one node.
@@ -236,8 +259,8 @@ impl<T: Send + 'static> Actors<T> {
                 MailboxWaiter { sender, kind: WaiterKind::Call(call) }
             };
             let settings = table.settings();
-            let depth = || cx.header(TURNS_HEADER).map_or(0, |turns| turns.split(',').count());
-            let arrival = table.arrive(key, || placement_hash(key, settings), depth, &mut waiter);
+            let chain = IncomingChain(self, cx);
+            let arrival = table.arrive(key, || placement_hash(key, settings), &chain, &mut waiter);
             // Without a usable actor, the call waits for the activation like any later one.
             if let Arrival::Turn(id, actor) = &arrival
                 && actor.as_ref().is_none_or(|actor| !actor.is_usable())

@@ -24,7 +24,7 @@ use super::logic::handoff::CALLED_RANKS;
 use super::logic::peers::PeerLiveness;
 use super::upkeep::HostContext;
 use crate::contract::sticky_key::StickyKey;
-use crate::features::lock::{Lock, LockError};
+use crate::features::lock::{Lock, LockError, lock_shard};
 use crate::routing::route::KEY_CANDIDATES;
 use crate::service::plugin::Refusal;
 
@@ -172,7 +172,8 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
             return Ok(lock);
         }
         let node = host_context.host.node().ok_or_else(not_hosted_here)?;
-        let lock = match node.lock(format!("{}/{shard}", host_context.host.service())).await {
+        let lock = match lock_shard(&node, format!("{}/{shard}", host_context.host.service())).await
+        {
             Ok(lock) => Arc::new(lock),
             Err(
                 error @ (LockError::Unavailable { .. }

@@ -105,9 +105,11 @@
 //!
 //! In [exclusive mode](nebula::Service::exclusive), a running method, timer or loader keeps its
 //! shard on the node, also if the service is paused or not ready. The service stays listed, and
-//! runs the calls to that shard for which any actor waits, on whichever node. Other calls to the
-//! shard wait until it has moved, and so do those of `on_leave`, which therefore times out. A task
-//! that a method spawns and awaits needs a client `within` the method's context.
+//! runs the nested calls to that shard for which its running actors may be waiting: those that come
+//! from them, on whichever node, and those that are nested deeper than a call in the shard. Other
+//! calls to the shard wait until it has moved, and so do those of `on_leave`, which therefore times
+//! out. So does a call that waits in the mailbox of an actor whose own call is delayed in this way.
+//! A task that a method spawns and awaits needs a client `within` the method's context.
 //!
 //! A node that shuts down drains its keyed services first, so `on_leave` can still call its other
 //! services and publish events. That counts towards the grace period, but leaves the other services

@@ -207,7 +207,9 @@ impl Service {
     }
 
     /// Activates an actor of a [keyed](Self::keyed) service on its new node after a planned move,
-    /// without waiting for a call, so that its [timers](Key::every) continue.
+    /// without waiting for a call, so that its [timers](Key::every) continue. An
+    /// [exclusive](Self::exclusive) actor that has lost its lock is activated again once the voters
+    /// are back, however long that takes.
     ///
     /// The new node runs up to 32 such activations at a time, and retries a failed one with backoff
     /// for about a minute. This is best effort: it does not happen after a crash, if no other

@@ -1,7 +1,8 @@
-//! Activates a moved actor on its new node without a call, so that its timers continue.
+//! Activates an actor that has moved or lost its lock without a call, so that its timers continue.
 //!
 //! Guarantee: a node that has accepted a reactivation either runs it or hands it on, and its drain
-//! waits for that. A node that does not serve rejects it.
+//! waits for that. A node that does not serve rejects those of its peers. An outage of the voters
+//! uses up no retries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,9 +15,10 @@ use tokio::time::{Instant, sleep};
 
 use super::actors::{ActorTable, Actors, placement_hash};
 use super::exchange::Message;
-use super::logic::table::TICK;
+use super::logic::table::{Availability, TICK};
 use super::turn::Turn;
 use super::upkeep::HostContext;
+use crate::features::lock::has_session;
 
 /// The maximum number of concurrent reactivations. A move must not flood the database.
 pub(super) const MAX_REACTIVATIONS: usize = 32;
@@ -28,45 +30,43 @@ impl HostContext {
     pub(super) fn pending_reactivations(&self) -> usize {
         Arc::strong_count(&self.reactivations) - 1
     }
+
+    /// Whether the service needs locks, and the node has no session with the voters.
+    fn lacks_voters(&self) -> bool {
+        self.settings.is_exclusive && self.host.node().is_some_and(|node| !has_session(&node))
+    }
 }
 
 impl<T: Send + 'static> Actors<T> {
     /// Starts to activate the actor of a moved key, unless it exists. Returns `false` if this node
     /// does not serve, or has no capacity.
     pub(super) fn reactivate(self: &Arc<Self>, key: &str) -> bool {
+        self.spawn_reactivation(key, ActorTable::<T>::serves)
+    }
+
+    /// Restores an actor that has lost its lock, here or on its next node, if the service asks for it.
+    pub(super) fn reactivate_unlocked(self: &Arc<Self>, key: &str) {
+        self.spawn_reactivation(key, |table| table.settings().reactivates);
+    }
+
+    fn spawn_reactivation(
+        self: &Arc<Self>,
+        key: &str,
+        accepts: fn(&ActorTable<T>) -> bool,
+    ) -> bool {
         let Some(host_context) = self.host_context() else { return false };
         // Counted before the check, so that a drain which begins now cannot miss it.
         let permits = Arc::clone(&host_context.reactivations);
-        if !self.serves()
+        if !accepts(&self.table.lock())
             || host_context.pending_reactivations() > host_context.settings.max_objects
         {
             return false;
         }
+
         let actors = Arc::clone(self);
         let key = key.to_owned();
         let reactivate = async move {
-            for retry in 0..=MAX_RETRIES {
-                let permit = permits.acquire().await;
-                let reserve = |table: &mut ActorTable<T>| {
-                    table.reserve(&key, placement_hash(&key, table.settings()))
-                };
-                let Some(id) = actors.with_table(reserve) else { break };
-                if !Turn::new(Arc::clone(&actors), id, None).activate_without_call(&actors).await {
-                    break;
-                }
-                drop(permit);
-                if retry == MAX_RETRIES {
-                    tracing::warn!(
-                        target: "nebula::keyed::upkeep",
-                        service = host_context.host.service(), key = %Safe(&key),
-                        "cannot reactivate a moved actor; its next call will activate it"
-                    );
-                }
-                let retry_at = Instant::now() + BACKOFF.delay(retry);
-                while retry < MAX_RETRIES && Instant::now() < retry_at && actors.serves() {
-                    sleep(TICK).await;
-                }
-            }
+            actors.reactivate_here(&host_context, &key).await;
             // An existing actor is handed on when it is deactivated.
             if actors.table.lock().find(&key).is_none() {
                 let _permit = permits.acquire().await;
@@ -75,6 +75,46 @@ impl<T: Send + 'static> Actors<T> {
         };
         self.spawn(reactivate.boxed());
         true
+    }
+
+    /// Retries until the actor is active, belongs to another node, or has failed too often.
+    async fn reactivate_here(self: &Arc<Self>, host_context: &HostContext, key: &str) {
+        let key_hash = placement_hash(key, host_context.settings);
+        let availability = || self.table.lock().availability();
+        let mut retries = 0;
+        loop {
+            let permit = host_context.reactivations.acquire().await;
+            let before = availability();
+            let delay = BACKOFF.delay(retries);
+            if let Some(id) = self.with_table(|table| table.reserve(key, key_hash)) {
+                let turn = Turn::new(Arc::clone(self), id, None);
+                let is_transient = turn.activate_without_call(self).await;
+                let is_outage = availability() == Availability::Suspended
+                    || host_context.lacks_voters() && self.ranks_first(key);
+                if !is_outage {
+                    if !is_transient {
+                        return;
+                    }
+                    retries += 1;
+                }
+            } else if !self.with_table(|table| table.is_activation_undecided(key, key_hash)) {
+                return;
+            }
+            drop(permit);
+
+            if retries > MAX_RETRIES {
+                tracing::warn!(
+                    target: "nebula::keyed::upkeep",
+                    service = host_context.host.service(), key = %Safe(key),
+                    "cannot reactivate a moved actor; its next call will activate it"
+                );
+                return;
+            }
+            let retry_at = Instant::now() + delay;
+            while Instant::now() < retry_at && availability() == before {
+                sleep(TICK).await;
+            }
+        }
     }
 
     /// Asks the best remote node that serves to activate the actor. Returns `false` if this node
@@ -112,9 +152,5 @@ impl<T: Send + 'static> Actors<T> {
             let key_hash = placement_hash(key, host_context.settings);
             self.table.lock().successor(key_hash, &[]) == Some(host_context.mesh.id())
         })
-    }
-
-    fn serves(&self) -> bool {
-        self.table.lock().serves()
     }
 }

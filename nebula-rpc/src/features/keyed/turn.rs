@@ -33,8 +33,11 @@ impl Drop for ActorKey {
 
 impl<T> ActiveActor<T> {
     pub(super) fn is_usable(&self) -> bool {
-        (self.is_single_use || !self.key.0.is_discarded())
-            && self.lock.as_ref().is_none_or(|lock| lock.is_held())
+        (self.is_single_use || !self.key.0.is_discarded()) && !self.has_lost_lock()
+    }
+
+    fn has_lost_lock(&self) -> bool {
+        self.lock.as_ref().is_some_and(|lock| !lock.is_held())
     }
 }
 
@@ -124,10 +127,18 @@ impl<T: Send + 'static> Turn<T> {
 impl<T: Send + 'static> Drop for Turn<T> {
     fn drop(&mut self) {
         let Some(actors) = self.actors.take() else { return };
+        let mut unlocked = None;
         if self.is_mutating || !self.is_ready() {
+            let actor = self.actor.as_ref().filter(|actor| actor.has_lost_lock());
+            unlocked = actor.map(|actor| actor.key.0.clone()).filter(|key| !key.is_discarded());
             self.drop_actor();
         }
-        match actors.with_table(|table| self.finish(table)) {
+
+        let next = actors.with_table(|table| self.finish(table));
+        if let Some(key) = unlocked {
+            actors.reactivate_unlocked(key.as_str());
+        }
+        match next {
             None => {}
             Some(NextTurn::Grant(waiter, actor, run_time)) => {
                 // If the call was just cancelled, dropping the guard admits the next waiter.

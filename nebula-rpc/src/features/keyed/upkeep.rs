@@ -18,7 +18,6 @@ use macula::text::Safe;
 use macula::trust::access::Denial;
 use macula_macros::plugin;
 use nebula_supervisor::children::{Children, Restart};
-use nebula_supervisor::lifecycle::{DesiredState, ServiceState, ServiceStatus};
 use nebula_util::discard::Discard as _;
 use nebula_util::log_throttle::LogThrottle;
 use tokio::runtime::Handle;
@@ -41,6 +40,7 @@ use crate::contract::limits::TIMEOUT_MAX;
 use crate::contract::sticky_key::StickyKey;
 use crate::error::Error;
 use crate::features::lock::Lock;
+use crate::features::lock::yielding::is_suspended;
 use crate::service::instance::withdrawal::WithdrawalHook;
 use crate::service::plugin::{Host, KEYED_PLUGIN, Plugin};
 use crate::service::unfinished::UnfinishedWork;
@@ -470,14 +470,6 @@ impl<T: Send + 'static> MaintenanceTask<T> {
             self.actors.reactivate(key);
         }
     }
-}
-
-/// Whether a service that rejects calls is merely not ready.
-#[inline]
-fn is_suspended(status: &ServiceStatus) -> bool {
-    status.running == ServiceState::Running
-        && status.admin == DesiredState::Active
-        && !status.draining
 }
 
 impl<T: Send + 'static> Drop for MaintenanceTask<T> {

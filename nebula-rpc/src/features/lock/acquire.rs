@@ -56,7 +56,7 @@ impl<'n> Acquire<'n> {
     }
 
     /// Sets how long to wait. By default the request waits indefinitely for the lock, but at most
-    /// 10 s while the Raft voters are unavailable.
+    /// 10 s while the Raft voters are unavailable or have not started.
     ///
     /// The timeout includes the round trip to the voters, so zero always fails. The error names the
     /// holder.
@@ -116,6 +116,18 @@ impl<'n> IntoFuture for Acquire<'n> {
     }
 }
 
+/// Requests the lock of a shard of an exclusive keyed service.
+#[cfg(feature = "actors")]
+pub(crate) fn lock_shard(node: &Node, name: String) -> Acquire<'_> {
+    Acquire::new(node, name).purpose(LockPurpose::Shard)
+}
+
+/// Whether the node has a session, which it has while it requests locks and reaches the voters.
+#[cfg(feature = "actors")]
+pub(crate) fn has_session(node: &Node) -> bool {
+    node.extensions().get::<LockManager>().is_some_and(|manager| manager.session().is_some())
+}
+
 /// Requests a lock. `wait` says whether to queue if the lock is held.
 async fn request(
     mut claim: ClaimGuard,
@@ -163,10 +175,13 @@ async fn acquire(
     let ticket = guard.ticket;
     let is_job = guard.purpose == LockPurpose::Job;
     let needs_grant = guard.purpose == LockPurpose::Singleton { is_global: true };
+    // The voters may start after this node. Other requests report their absence early, since their
+    // callers retry or have a deadline.
+    let awaits_voters = wait && guard.purpose == LockPurpose::Lock;
     // Kept until the voters have replied, since an abandoned request may have acquired the lock.
     let mut mode = None;
     loop {
-        let session = open_session(&manager, max_unavailable).await?;
+        let session = open_session(&manager, max_unavailable, awaits_voters).await?;
         let acquire = async {
             if is_job && mode.is_none() {
                 mode = Some(manager.standby.acquire_mode(&guard.name).await);
@@ -212,6 +227,7 @@ async fn acquire(
 async fn open_session(
     manager: &LockManager,
     max_unavailable: Duration,
+    awaits_voters: bool,
 ) -> Result<Arc<VoterSession>, LockError> {
     let started_at = Instant::now();
     let mut state = manager.watch();
@@ -225,6 +241,8 @@ async fn open_session(
             SessionState::Failed(_, at) if *at < started_at => {}
             SessionState::Failed(LockError::Unavailable { .. }, _)
                 if started_at.elapsed() < max_unavailable => {}
+            SessionState::Failed(LockError::NoVoters, _)
+                if awaits_voters && started_at.elapsed() < max_unavailable => {}
             SessionState::Failed(error, _) => return Err(error.clone()),
             SessionState::Open(_) | SessionState::None => {}
         }

@@ -24,6 +24,10 @@
 //! - On the service handle, `deactivate` hands the singleton over and withdraws this node as a
 //!   candidate, whereas `pause` and `drain` keep the lock and reject calls. `activate` makes the
 //!   node a candidate again, and returns an error if another node runs the service.
+//! - A singleton that has not been [ready](crate::plugin::Plugin::ready) for 15 s hands over if
+//!   another node waits, and stands by again. While no candidate becomes ready, that time doubles
+//!   with each round, up to 10 minutes. So with standbys, a warm-up of more than 15 s is restarted a
+//!   few times, and one of more than 10 minutes never completes.
 //! - A node that [stands by](crate::ServiceHandle::stands_by) counts as ready.
 //! - If the contract does not declare `singleton`, clients wait for a failover only if they set
 //!   `wait_for_provider`.
@@ -48,6 +52,7 @@ mod shutdown;
 pub(crate) mod singleton;
 mod standby;
 mod voters;
+pub(crate) mod yielding;
 
 use std::future::Future;
 use std::time::Duration;
@@ -56,6 +61,8 @@ use nebula_supervisor::children::Outcome;
 
 use crate::node::Node;
 pub use acquire::Acquire;
+#[cfg(feature = "actors")]
+pub(crate) use acquire::{has_session, lock_shard};
 pub use error::{LockError, LockLost};
 pub use holder::{FencingToken, HeldLock, Leader, LeaderWatch, Lock};
 pub use jobs::RecurringJob;

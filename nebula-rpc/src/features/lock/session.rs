@@ -43,6 +43,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum LockPurpose {
     Lock,
+    /// The shard of an exclusive keyed service.
+    #[cfg(feature = "actors")]
+    Shard,
     Job,
     /// A local service needs no grant.
     Singleton {
@@ -54,6 +57,8 @@ impl fmt::Display for LockPurpose {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Lock => "lock request",
+            #[cfg(feature = "actors")]
+            Self::Shard => "shard",
             Self::Job => "periodic job",
             Self::Singleton { .. } => "singleton",
         })
@@ -74,8 +79,10 @@ fn find_name_conflict(
     ticket: u64,
 ) -> Option<(&LocalClaim, &LocalClaim)> {
     let waiting = claims.get(&ticket)?;
-    let conflicts =
-        |other: &&LocalClaim| other.name == waiting.name && other.purpose != LockPurpose::Lock;
+    let conflicts = |other: &&LocalClaim| {
+        other.name == waiting.name
+            && matches!(other.purpose, LockPurpose::Job | LockPurpose::Singleton { .. })
+    };
     Some((waiting, claims.range(..ticket).map(|(_, other)| other).find(conflicts)?))
 }
 

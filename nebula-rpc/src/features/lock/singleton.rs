@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::session::LockPurpose;
+use super::yielding::YieldBackoff;
 use super::{Acquire, Lock, LockError, shutdown};
 use crate::error::Error;
 use crate::features::support::spawn;
@@ -87,6 +88,7 @@ impl Election {
         }
         let mut status = service.watch();
         let mut logged_error = None;
+        let mut backoff = YieldBackoff::default();
         loop {
             let desired_state = service.status().admin;
             service.set_standby(desired_state != DesiredState::Inactive);
@@ -113,7 +115,7 @@ impl Election {
                 _ = status.wait_for(|status| status.admin != DesiredState::Paused) => continue,
             };
             match acquired {
-                Ok(lock) => self.run_service(&node, &service, lock).await,
+                Ok(lock) => self.run_service(&node, &service, lock, &mut backoff).await,
                 Err(LockError::NodeStopped) => return,
                 Err(error) => {
                     // Retries mostly fail with the same error.
@@ -132,8 +134,14 @@ impl Election {
         }
     }
 
-    /// Runs the service until the lock is lost, or the service ends.
-    async fn run_service(&self, node: &Node, service: &ServiceHandle, lock: Lock) {
+    /// Runs the service until the lock is lost or must be yielded, or the service ends.
+    async fn run_service(
+        &self,
+        node: &Node,
+        service: &ServiceHandle,
+        lock: Lock,
+        backoff: &mut YieldBackoff,
+    ) {
         let lock = Arc::new(lock);
         let mut status = service.watch();
         tracing::info!(
@@ -143,15 +151,32 @@ impl Election {
             "running singleton on this node"
         );
         self.lock.send_replace(Some(Arc::clone(&lock)));
-        let has_started = service.activate(ELECTED_REASON).await.is_ok();
-        if has_started {
+
+        let run = async {
+            if service.activate(ELECTED_REASON).await.is_err() {
+                return false;
+            }
             node.mesh().note_incident(IncidentKind::Moved, service.name(), "");
             service.set_standby(false);
             tokio::select! {
                 () = lock.lost() => {}
                 _ = status.wait_for(|status| status.has_ended()) => {}
             }
-        }
+            true
+        };
+        let has_started = tokio::select! {
+            biased;
+            has_started = run => has_started,
+            () = backoff.must_yield(node, service) => {
+                tracing::warn!(
+                    target: "nebula::lock::singleton",
+                    service = service.name(),
+                    "singleton is not ready on this node; yielding it to a standby"
+                );
+                true
+            }
+        };
+
         // No new calls start from here on.
         self.lock.send_replace(None);
         if service.status().admin != DesiredState::Inactive {

@@ -11,6 +11,7 @@ use rand::RngExt;
 
 use super::world::{Event, KEYS, Local, MAX_LAG, NODES, Record, SHARDS, Scenario, World};
 use crate::logic::claims::Question;
+use crate::logic::held_shards::CallChain;
 use crate::logic::mailbox::Waiter;
 use crate::logic::peers::DirectoryEntry;
 use crate::logic::table::{Availability, Settings, TICK, Table};
@@ -22,10 +23,14 @@ pub(super) struct Call {
     pub(super) key: usize,
 }
 
-impl Call {
-    /// No method waits for such a call here, but it runs in a shard that a stopped node holds.
-    fn is_nested(self) -> bool {
-        self.attempt.is_multiple_of(3)
+/// No method waits for a nested call here, but it runs in a shard that a stopped node holds.
+impl CallChain for Call {
+    fn length(&self) -> u8 {
+        self.attempt.is_multiple_of(3).into()
+    }
+
+    fn contains(&self, _: &str) -> bool {
+        false
     }
 }
 
@@ -41,8 +46,8 @@ impl Waiter for Queued {
         Some((0, Duration::from_secs(3600)))
     }
 
-    fn is_nested(&self) -> bool {
-        self.0.is_nested()
+    fn chain_length(&self) -> u8 {
+        self.0.length()
     }
 }
 

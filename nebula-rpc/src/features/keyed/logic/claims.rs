@@ -123,7 +123,6 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             entry.claim_acks = None;
         }
         self.mark_busy(id);
-        self.set_root(id, true);
         Claim::Activate
     }
 

@@ -25,6 +25,9 @@ pub(crate) struct Entry<N: Member, O, W> {
     pub(super) is_deactivation_awaited: bool,
     /// Whether the entry is in the table's idle list. It stays there while only timers run.
     pub(super) is_idle: bool,
+    /// The chain length of the call that has exclusive access, or for which the loader runs. Only
+    /// an exclusive service records it.
+    pub(super) chain_length: u8,
     pub(super) last_used: Duration,
     /// Call counts for the statistics window that contains `last_used`, and for the previous
     /// window.
@@ -43,6 +46,7 @@ impl<N: Member, O, W> Entry<N, O, W> {
             deactivation_reason: None,
             is_deactivation_awaited: false,
             is_idle: false,
+            chain_length: 0,
             last_used: now,
             calls: [1, 0],
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::mailbox::Waiter;
 use super::peers::Member;
-use super::table::{LeaveReason, Table};
+use super::table::{Availability, LeaveReason, Table};
 
 /// Maximum number of keys in one report of [misplaced actors](Table::misplaced_actors).
 pub(crate) const MAX_MISPLACED_KEYS: usize = 256;
@@ -155,6 +155,16 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             }
         }
         pinned
+    }
+
+    /// Whether a reactivation that cannot [reserve](Self::reserve) its key must try again: a call's
+    /// claim of the key may still fail, or no node is ready to take it.
+    pub(crate) fn is_activation_undecided(&mut self, key: &str, key_hash: N::KeyHash) -> bool {
+        match (self.availability, self.find(key)) {
+            (Availability::Stopped, _) => false,
+            (_, Some(id)) => self.entry(id).is_some_and(|entry| entry.claim_acks.is_some()),
+            (_, None) => self.successor(key_hash, &[]).is_none(),
+        }
     }
 
     /// The serving node that ranks first for this key, which may be this node.

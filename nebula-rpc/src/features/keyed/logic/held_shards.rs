@@ -3,29 +3,35 @@
 //! A running method holds its shard's lock, so no other node can run the calls to that shard for
 //! which the method waits, directly or through other nodes.
 //!
-//! Invariant: until no method, timer or loader of a shard runs, this node runs the shard's nested
-//! calls, and delays its other calls. Then it releases the shard, and does not take it back.
+//! Invariant: until no method, timer or loader of a shard runs, this node runs the calls for which
+//! one of them may be waiting, and delays the shard's other calls. Then it releases the shard, and
+//! does not take it back.
 //!
-//! Steady calls from other actors would keep the shard busy forever. So once only nested calls have
-//! run for [`NESTED_GRACE`], it admits only calls that are nested deeper, as theirs are.
+//! The call chain tells which calls those are. An actor certainly waits for a call whose chain names
+//! it. It may also wait for one whose chain is longer than its own: two nodes that drain together
+//! would deadlock if each delayed the other's nested call. A chain grows with each wait, so the
+//! delayed calls form no cycle. And no admitted call has the shortest chain of its shard, so steady
+//! calls cannot keep the shard busy.
 
-use std::time::Duration;
-
+use super::entry::Entry;
 use super::mailbox::Waiter;
 use super::peers::Member;
 use super::table::{Arrival, Availability, LeaveReason, TICK, Table};
 
-const NESTED_GRACE: Duration = Duration::from_secs(2);
+/// The actors that wait for an incoming call.
+pub(crate) trait CallChain {
+    /// Their number, which is capped.
+    fn length(&self) -> u8;
+
+    /// Whether the actor of this service with this key is among them.
+    fn contains(&self, key: &str) -> bool;
+}
 
 pub(super) struct HeldShard<N: Member, W> {
     pub(super) key_hash: N::KeyHash,
     /// The calls that fail over when the shard is released. Rejected now, they would use up their
     /// attempts.
     pub(super) delayed: Vec<W>,
-    /// The busy entries whose calls may be nested only once.
-    roots: Vec<u32>,
-    /// When the last of them finished.
-    roots_ended_at: Duration,
 }
 
 impl<N: Member, O, W: Waiter> Table<N, O, W> {
@@ -43,21 +49,20 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         self.held_shards.iter_mut().find(|shard| shard.key_hash == key_hash)
     }
 
-    /// Handles a call for which `depth` actors wait, while the service does not serve. Returns
-    /// `None` if the call may run.
+    /// Handles a call while the service does not serve. Returns `None` if the call may run.
     pub(super) fn delay(
         &mut self,
         key_hash: N::KeyHash,
-        depth: usize,
+        chain: &impl CallChain,
         waiter: &mut impl FnMut() -> W,
     ) -> Option<Arrival<O>> {
-        let (now, capacity) = (self.now, self.settings.mailbox);
+        let capacity = self.settings.mailbox;
+        let is_awaited = self.may_await(key_hash, chain);
         let Some(shard) = self.held_shard(key_hash) else { return Some(Arrival::NotServing) };
-        let is_overdue =
-            shard.roots.is_empty() && now.saturating_sub(shard.roots_ended_at) >= NESTED_GRACE;
-        if depth > usize::from(is_overdue) {
+        if is_awaited {
             return None;
         }
+
         let waiter = waiter();
         if shard.delayed.len() >= capacity && !waiter.has_backpressure() {
             return Some(Arrival::Overloaded(TICK));
@@ -66,31 +71,22 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         Some(Arrival::Queued)
     }
 
-    /// Records whether an entry now runs a loader, a timer or a call that is not nested.
-    pub(super) fn set_root(&mut self, id: u32, is_root: bool) {
-        let key_hash = self.entry(id).map(|entry| entry.key_hash);
-        for shard in &mut self.held_shards {
-            if let Some(index) = shard.roots.iter().position(|root| *root == id) {
-                shard.roots.swap_remove(index);
-                shard.roots_ended_at = self.now;
-            }
-            if is_root && Some(shard.key_hash) == key_hash {
-                shard.roots.push(id);
-            }
-        }
+    /// Whether a running actor may be waiting for a call to this shard.
+    fn may_await(&self, key_hash: N::KeyHash, chain: &impl CallChain) -> bool {
+        let length = chain.length();
+        let has_shorter_chain = |entry: &Entry<N, O, W>| {
+            let mut queued = entry.mailbox.iter().flat_map(|mailbox| mailbox.waiters());
+            entry.chain_length < length || queued.any(|waiter| waiter.chain_length() < length)
+        };
+        length > 0
+            && self.busy_entries().any(|entry| {
+                entry.key_hash == key_hash && has_shorter_chain(entry) || chain.contains(&entry.key)
+            })
     }
 
     pub(super) fn hold_busy_shards(&mut self) {
-        let hold = |key_hash| HeldShard {
-            key_hash,
-            delayed: Vec::new(),
-            roots: Vec::new(),
-            roots_ended_at: self.now,
-        };
+        let hold = |key_hash| HeldShard { key_hash, delayed: Vec::new() };
         self.held_shards = self.busy_shards().into_iter().map(hold).collect();
-        for id in Vec::from_iter(self.busy.keys().copied()) {
-            self.set_root(id, true);
-        }
         self.needs_wakeup |= self.holds_shards();
     }
 
@@ -109,14 +105,14 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         };
         if let Some(mailbox) = &mut entry.mailbox {
             let (nested, others): (Vec<_>, Vec<_>) =
-                mailbox.take_all().into_iter().partition(W::is_nested);
+                mailbox.take_all().into_iter().partition(|waiter| waiter.chain_length() > 0);
             nested.into_iter().for_each(|waiter| mailbox.push_back(waiter));
             shard.delayed.extend(others);
         }
     }
 
-    /// Lets a suspended service yield a shard that a peer claims, unless it is held. Any remaining
-    /// actor would keep the lock for which that peer waits.
+    /// Lets a suspended service yield a shard that a peer claims, unless it is held, by the rule of
+    /// `lock/yielding.rs`. Any remaining actor would keep the lock for which that peer waits.
     pub(super) fn yield_shard(&mut self, key_hash: N::KeyHash) {
         if self.settings.is_exclusive
             && self.availability == Availability::Suspended
@@ -130,9 +126,13 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         }
     }
 
+    fn busy_entries(&self) -> impl Iterator<Item = &Entry<N, O, W>> {
+        self.busy.keys().filter_map(|id| self.slots.get(*id as usize)?.as_ref())
+    }
+
     fn busy_shards(&self) -> Vec<N::KeyHash> {
         let mut shards = Vec::new();
-        for entry in self.busy.keys().filter_map(|id| self.slots.get(*id as usize)?.as_ref()) {
+        for entry in self.busy_entries() {
             if !shards.contains(&entry.key_hash) {
                 shards.push(entry.key_hash);
             }

@@ -28,8 +28,8 @@ pub(crate) trait Waiter {
         false
     }
 
-    /// Whether an actor's code waits for this call.
-    fn is_nested(&self) -> bool;
+    /// The [length](super::held_shards::CallChain::length) of the call's chain.
+    fn chain_length(&self) -> u8;
 }
 
 pub(crate) struct Mailbox<W> {

@@ -7,7 +7,7 @@
 pub(crate) mod claims;
 pub(crate) mod entry;
 pub(crate) mod handoff;
-mod held_shards;
+pub(crate) mod held_shards;
 pub(crate) mod mailbox;
 pub(crate) mod peers;
 pub(crate) mod table;

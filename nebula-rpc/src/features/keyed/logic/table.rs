@@ -11,7 +11,7 @@ use std::time::Duration;
 use hashlink::LinkedHashSet;
 
 use super::entry::Entry;
-use super::held_shards::HeldShard;
+use super::held_shards::{CallChain, HeldShard};
 use super::mailbox::Waiter;
 use super::peers::{Member, Peers};
 
@@ -188,6 +188,10 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         }
     }
 
+    pub(crate) fn availability(&self) -> Availability {
+        self.availability
+    }
+
     pub(crate) fn serves(&self) -> bool {
         self.availability == Availability::Serving
     }
@@ -210,22 +214,22 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     }
 
     /// Handles a call. `key_hash` is called for a new key, and `waiter` if the call must wait.
-    /// `depth` returns how many actors wait for the call.
     pub(crate) fn arrive(
         &mut self,
         key: &str,
         key_hash: impl Fn() -> N::KeyHash,
-        depth: impl FnOnce() -> usize,
+        chain: &impl CallChain,
         mut waiter: impl FnMut() -> W,
     ) -> Arrival<O> {
         if !self.serves()
-            && let Some(arrival) = self.delay(key_hash(), depth(), &mut waiter)
+            && let Some(arrival) = self.delay(key_hash(), chain, &mut waiter)
         {
             return arrival;
         }
+
         let now = self.now;
         let Some(id) = self.find(key) else { return self.insert(key, key_hash()) };
-        let arrival = self.acquire_or_enqueue(id, waiter);
+        let arrival = self.acquire_or_enqueue(id, || chain.length(), waiter);
         if let (Arrival::Turn(..) | Arrival::Queued, Some(entry)) = (&arrival, self.entry(id)) {
             entry.touch(now, 1);
             self.set_idle(id, false);
@@ -237,7 +241,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     pub(crate) fn arrive_for_timer(&mut self, key: &str, waiter: W) -> Arrival<O> {
         let Some(id) = self.find(key).filter(|_| self.serves()) else { return Arrival::NotServing };
         if self.entry(id).is_some_and(|entry| entry.deactivation_reason.is_none()) {
-            self.acquire_or_enqueue(id, || waiter)
+            self.acquire_or_enqueue(id, || 0, || waiter)
         } else {
             Arrival::Moving
         }
@@ -253,7 +257,12 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     }
 
     #[inline]
-    fn acquire_or_enqueue(&mut self, id: u32, waiter: impl FnOnce() -> W) -> Arrival<O> {
+    fn acquire_or_enqueue(
+        &mut self,
+        id: u32,
+        chain_length: impl FnOnce() -> u8,
+        waiter: impl FnOnce() -> W,
+    ) -> Arrival<O> {
         let now = self.now;
         let capacity = self.settings.mailbox;
         let Some(entry) = self.entry(id) else { return Arrival::Moving };
@@ -261,6 +270,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         if deactivation_reason.is_none()
             && let Some(actor) = entry.actor.take()
         {
+            self.record_chain(id, chain_length);
             self.mark_busy(id);
             return Arrival::Turn(id, Some(actor));
         }
@@ -290,6 +300,15 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         }
     }
 
+    #[inline]
+    fn record_chain(&mut self, id: u32, length: impl FnOnce() -> u8) {
+        if self.settings.is_exclusive
+            && let Some(entry) = self.entry(id)
+        {
+            entry.chain_length = length();
+        }
+    }
+
     pub(super) fn mark_busy(&mut self, id: u32) {
         if self.settings.is_exclusive {
             self.busy.insert(id, self.now);
@@ -300,8 +319,10 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     /// deactivated. Returns the next queued call to get access, and its actor.
     pub(crate) fn finish(&mut self, id: u32, actor: Option<O>) -> Option<(W, Option<O>)> {
         let next = self.pass_turn(id, actor);
+        if let Some((waiter, _)) = &next {
+            self.record_chain(id, || waiter.chain_length());
+        }
         if self.holds_shards() {
-            self.set_root(id, next.as_ref().is_some_and(|(waiter, _)| !waiter.is_nested()));
             self.release_idle_shards();
         }
         next

@@ -21,8 +21,7 @@ impl World {
         }
         let (key_hash, shared) = (self.key_hashes[call.key], Arc::new(call));
         let waiter = || Queued(Arc::clone(&shared));
-        let depth = || usize::from(call.is_nested());
-        match self.nodes[node].table().arrive(KEYS[call.key], || key_hash, depth, waiter) {
+        match self.nodes[node].table().arrive(KEYS[call.key], || key_hash, &call, waiter) {
             Arrival::Turn(id, actor) => self.take_turn(node, id, call.key, Some(call), actor),
             Arrival::Queued => self.nodes[node].queued.push(shared),
             _ => self.reply(node, call, false),

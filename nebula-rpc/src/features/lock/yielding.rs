@@ -1,0 +1,79 @@
+//! When a service that is not ready gives up its locks.
+//!
+//! Rule: a [suspended](is_suspended) service keeps a lock only until another node waits for it.
+//! It then finishes its running calls, and releases the lock.
+//!
+//! A node asks for an exclusive shard only while it is ready, so a shard is yielded immediately. A
+//! singleton's standby has not started its plugins, and may be just as unready. So a singleton is
+//! yielded after a delay, with exponential backoff while no candidate is ready.
+
+use std::time::Duration;
+
+use nebula_supervisor::lifecycle::{DesiredState, ServiceStatus};
+use nebula_util::backoff::Backoff;
+use tokio::time::{Instant, sleep};
+
+use super::contract::LEASE_DURATION;
+use super::session::LockManager;
+use crate::node::Node;
+use crate::service::instance::ServiceHandle;
+
+/// How long a singleton may be suspended. The growth also lets a long warm-up complete.
+const YIELD_DELAY: Backoff = Backoff::new(Duration::from_secs(15), Duration::from_secs(600));
+/// A node that has stood by for this many of its delays assumes that a ready node had the lock.
+const RESET_AFTER_DELAYS: u32 = 10;
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Whether a service that rejects calls is merely not ready.
+#[inline]
+pub(crate) fn is_suspended(status: &ServiceStatus) -> bool {
+    status.accepts_calls() && status.admin == DesiredState::Active
+}
+
+/// The backoff of one candidate for a singleton.
+#[derive(Debug, Default)]
+pub(super) struct YieldBackoff {
+    /// How often the service has yielded since it was last ready, and when it last did.
+    yields: Option<(u32, Instant)>,
+}
+
+impl YieldBackoff {
+    /// Waits until the service, which has just got its lock, must yield it.
+    pub(super) async fn must_yield(&mut self, node: &Node, service: &ServiceHandle) {
+        self.yields
+            .take_if(|(count, at)| at.elapsed() > RESET_AFTER_DELAYS * YIELD_DELAY.delay(*count));
+
+        let is_unready = || !service.accepts_calls() && is_suspended(&service.status());
+        let mut suspended_since = Instant::now();
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            if service.accepts_calls() {
+                self.yields = None;
+            }
+            let count = self.yields.map_or(0, |(count, _)| count);
+
+            if !is_unready() {
+                suspended_since = Instant::now();
+            } else if suspended_since.elapsed() >= YIELD_DELAY.delay(count)
+                && has_waiter(node, service.name()).await
+                // The query takes time.
+                && is_unready()
+            {
+                self.yields = Some((count.saturating_add(1), Instant::now()));
+                return;
+            }
+        }
+    }
+}
+
+/// Whether a request may be waiting for a lock that this node holds.
+async fn has_waiter(node: &Node, name: &str) -> bool {
+    let voters = &LockManager::for_node(node).voters;
+    if !voters.all_support("held") {
+        return true;
+    }
+
+    let held = voters.call_leader(LEASE_DURATION, |voters, to| voters.held().to(to).no_wait());
+    // Without the voters, no other node could take the lock, and this node is about to lose it.
+    held.await.is_ok_and(|held| held.iter().any(|lock| lock.name == name && lock.waiting > 0))
+}
