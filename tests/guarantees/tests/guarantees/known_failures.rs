@@ -38,26 +38,6 @@ pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
         witness: Script("periodic/remote/stop_one@500"),
         cells: &["periodic/*/stop_one"],
     },
-    KnownFailure {
-        fault: "an empty replica that has not joined its cluster counts as a source of the \
-                initial sync",
-        rules: &[Rule::SyncedMeansWhole],
-        witness: Script("shared/remote/zone_restart_isolated"),
-        cells: &["shared/*/zone_restart_isolated"],
-    },
-    KnownFailure {
-        fault: "a stopping node admits deeply nested calls to an exclusive shard throughout its \
-                grace period",
-        rules: &[Rule::GracefulChange, Rule::GracefulIsInvisible],
-        witness: Script("hot_exclusive/remote/stop_server"),
-        cells: &["hot_exclusive/*/stop_server"],
-    },
-    KnownFailure {
-        fault: "a singleton that is not ready keeps its lock",
-        rules: &[Rule::Avoidance],
-        witness: Script("singleton/remote/server_errors/strict_ready_hook"),
-        cells: &["singleton/*/server_errors/strict_ready_hook"],
-    },
     // Events.
     KnownFailure {
         fault: "after a leaf has changed its hub, a subscriber discards the events that the old \

@@ -56,6 +56,7 @@ pub(crate) const TWINS: &[&str] = &[
     // Slow links, disks and starts.
     "large_shared/remote/stop_one@before+slow_link@-500+start_all",
     "unary+quorum+lock+job+event/remote/slow_link",
+    "large_shared/remote/stop_far@before+provider_stall_12s+start_far@100",
     "persisted/remote/stop_all@before+start_near+start_far@3000",
     "persisted/remote/stop_all@before+slow_disk@-500+start_near+start_far@3000",
     "persisted/remote/slow_disk+stop_one@500+start_all@20000",
@@ -67,6 +68,7 @@ pub(crate) const TWINS: &[&str] = &[
     // With an option, there is no twin of 0.1.2, whose workers outlive a simulated crash.
     "group/remote/zone_crash/short_handshakes",
     "shared/remote/zone_restart_isolated",
+    "persisted/remote/zone_restart_isolated",
     // One provider fails under a heavy load.
     "busy_casts/remote/all_hangs/closest+short_timeout",
     "busy_casts/remote/provider_hangs@1000/sticky",
@@ -80,12 +82,12 @@ pub(crate) const TWINS: &[&str] = &[
     "group+acked_group/remote,from_leaf,bridged/provider_old_policy",
     "group/from_leaf/hop_old_policy",
     "idempotent_group+event/from_leaf/hop_old_policy",
-    "singleton/remote/server_errors/strict_ready_hook",
+    "singleton/remote/server_errors,all_errors/strict_ready_hook",
     // Work outlasts a shutdown or a plugin.
     "idempotent_group/remote,from_leaf,bridged/provider_hangs@-500+stop_one@2000",
     "periodic/remote/stop_one@500",
     "periodic+unary/remote/provider_hangs@-500+stop_one@500",
-    "hot_exclusive/remote/stop_server",
+    "hot_exclusive/remote/stop_server,drain_server,restart_each",
     "lagging_event/from_leaf/hop_restart_each@1500",
     "retained/from_leaf/stop_one@4000+hop_restart_together@5000",
     "unary+stream/remote/plugin_add@before+plugin_remove,plugin_replace,plugin_restart",

@@ -40,6 +40,12 @@ pub(super) async fn drain(world: Arc<World>, providers: Range<ProviderId>) {
     join_all(providers.map(|id| drain_node(&world, world.provider(id)))).await;
 }
 
+/// Drains the provider that ran the latest handler.
+pub(super) async fn drain_server(world: Arc<World>) {
+    let server = world.latest_server();
+    drain(world, server..server + 1).await;
+}
+
 /// Drains one of two hubs, or of two bridges of the providers' cluster.
 pub(super) async fn drain_hop(world: Arc<World>) {
     maintain(&world, drain_node(&world, world.intermediaries()[0].nodes[0].clone())).await;

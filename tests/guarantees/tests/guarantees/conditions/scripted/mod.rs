@@ -86,6 +86,7 @@ pub(crate) const SCRIPTED_CONDITIONS: &[Condition] = &[
     condition("stop_far", Downtime, 1, |it, _| graceful::stop(it, FAR_ZONE).boxed()),
     condition("stop_all", Downtime, 1, |it, _| graceful::stop(it, 0..PROVIDERS).boxed()),
     condition("drain_one", Operator, 1, |it, id| graceful::drain(it, id..id + 1).boxed()),
+    condition("drain_server", Operator, 3, |it, _| graceful::drain_server(it).boxed()),
     condition("drain_all", Downtime, 1, |it, _| graceful::drain(it, 0..PROVIDERS).boxed()),
     condition("start_near", Operator, 1, |it, _| graceful::start(it, NEAR_ZONE, 0).boxed()),
     condition("start_far", Operator, 1, |it, _| graceful::start(it, FAR_ZONE, 0).boxed()),
