@@ -2,7 +2,6 @@
 
 import contextlib
 import itertools
-import json
 import signal
 import subprocess
 import threading
@@ -14,7 +13,7 @@ from pathlib import Path
 
 from cluster.network import GATEWAY
 from cluster.pod import PodWorker, http_request
-from installation import MANIFESTS, Installation
+from installation import MANIFESTS, Installation, Violation
 from ledger import Ledger
 
 CACHES = "deployment/shop-cache"
@@ -103,8 +102,9 @@ def caches(shop: Installation, ledger: Ledger) -> None:
         shop.require(not traffic.violations, f"no read is stale: {traffic.violations[:3]}")
 
         pod = shop.pods(CACHES)[0]
-        shop.retry_nebula(pod, "doctor")
-        findings = json.dumps(json.loads(shop.nebula(pod, "doctor", "--json").stdout))
+        shop.retry_nebula(pod, "doctor", seconds=90)
+        findings = shop.nebula(pod, "doctor", "--json").stdout
+        shop.require("may still run" in findings, f"`doctor` mentions the lost pod: {findings}")
         shop.require("nebula forget" not in findings, f"`doctor` asks for no `forget`: {findings}")
 
 
@@ -117,22 +117,19 @@ def _operate(shop: Installation, traffic: Traffic) -> None:
     shop.wait_for_rollout(CACHES)
     traffic.wait_for_complete_writes()
 
-    # The pod gets no time for a graceful shutdown.
-    deleted = _take_victim(shop, traffic)
+    # Even a forced deletion leaves a running pod two seconds, which suffice for a graceful shutdown.
+    deleted = _freeze_one(shop, traffic)
     shop.kubectl("delete", "pod", deleted.name, "--force", "--grace-period=0")
     shop.wait_until("the pod is gone", lambda: deleted.is_gone)
     _wait_for_pods(shop, 6)
     traffic.wait_for_complete_writes()
 
-    frozen = _take_victim(shop, traffic)
-    container = frozen.container
-    assert container is not None
-    container.signal(signal.SIGSTOP)
+    frozen = _freeze_one(shop, traffic)
     try:
         traffic.wait_for_complete_writes()
-        shop.hold(2, "reads wait for the frozen pod", lambda: frozen.container is container)
+        shop.hold(2, "reads wait for the frozen pod", lambda: frozen.starts == 1)
     finally:
-        container.signal(signal.SIGCONT)
+        _signal(frozen, signal.SIGCONT)
     _wait_for_pods(shop, 6)
     traffic.avoided = None
     traffic.wait_for_complete_writes()
@@ -142,11 +139,18 @@ def _operate(shop: Installation, traffic: Traffic) -> None:
     traffic.wait_for_complete_writes()
 
 
-def _take_victim(shop: Installation, traffic: Traffic) -> PodWorker:
-    """A write through a failing pod could be stored after its successor, so the victim gets none."""
+def _freeze_one(shop: Installation, traffic: Traffic) -> PodWorker:
+    """A write through that pod could be stored after its successor, so the pod gets none."""
     traffic.avoided = victim = shop.pods(CACHES)[0]
     with traffic.writing:
-        return victim
+        _signal(victim, signal.SIGSTOP)
+    return victim
+
+
+def _signal(pod: PodWorker, number: int) -> None:
+    if pod.container is None:
+        raise Violation(f"cannot signal {pod.describe()}")
+    pod.container.signal(number)
 
 
 def _wait_for_pods(shop: Installation, count: int) -> None:
