@@ -43,7 +43,7 @@ pub(crate) struct LoadReportTable {
     remote: BTreeMap<NodeId, StoredLoadReport>,
 }
 
-/// A fact as it was received, or a tombstone, whose `seq` is 0.
+/// A fact as it was received, or a tombstone.
 #[derive(Clone, Debug)]
 struct StoredLoadReport {
     incarnation: u64,
@@ -51,6 +51,7 @@ struct StoredLoadReport {
     bytes: Bytes,
     age: Duration,
     received_at: Instant,
+    is_tombstone: bool,
 }
 
 /// The latest fact of a node.
@@ -106,7 +107,8 @@ impl LoadReportTable {
         if is_outdated {
             let entry =
                 LoadReportBatchEntry { node, incarnation, seq: 0, age_ms: 0, bytes: Bytes::new() };
-            self.remote.insert(node, StoredLoadReport::from_entry(&entry, now));
+            let row = StoredLoadReport::from_entry(&entry, now);
+            self.remote.insert(node, StoredLoadReport { is_tombstone: true, ..row });
         }
     }
 
@@ -131,6 +133,7 @@ impl LoadReportTable {
             bytes,
             age: Duration::ZERO,
             received_at: now,
+            is_tombstone: false,
         });
         Ok(())
     }
@@ -147,7 +150,7 @@ impl LoadReportTable {
             }
             if let Some(known) = self.remote.get_mut(&entry.node) {
                 // A node up to 0.1.4 that rejoins keeps the incarnation of its start in its facts.
-                let follows_tombstone = known.is_tombstone() && row.age < known.age(now);
+                let follows_tombstone = known.is_tombstone && row.age < known.age(now);
                 let is_newer = row.full_version() > known.full_version() || follows_tombstone;
                 if is_newer || !known.is_fresh(now) {
                     *known = row;
@@ -179,7 +182,7 @@ impl LoadReportTable {
         let local =
             self.local.iter().map(|row| (&self.node, row)).filter(|(_, row)| row.is_fresh(now));
         let mut remote: Vec<_> = (self.remote.iter())
-            .filter(|(_, row)| row.is_fresh(now) && !row.is_tombstone())
+            .filter(|(_, row)| row.is_fresh(now) && !row.is_tombstone)
             .map(|(node, row)| (row.age(now), rng.next_u32(), node, row))
             .collect();
         let order = |entry: &(Duration, u32, &NodeId, &StoredLoadReport)| (entry.0, entry.1);
@@ -209,7 +212,7 @@ impl LoadReportTable {
     /// Returns the latest fact of `node`, regardless of age. `node` may be the local node.
     pub(crate) fn get(&self, node: &NodeId, now: Instant) -> Option<LoadReport> {
         let row = if *node == self.node { self.local.as_ref()? } else { self.remote.get(node)? };
-        (!row.is_tombstone()).then(|| LoadReport { bytes: row.bytes.clone(), age: row.age(now) })
+        (!row.is_tombstone).then(|| LoadReport { bytes: row.bytes.clone(), age: row.age(now) })
     }
 
     /// Removes the facts of nodes that are not alive. The local fact is kept.
@@ -226,6 +229,7 @@ impl StoredLoadReport {
             bytes: entry.bytes.clone(),
             age: Duration::from_millis(entry.age_ms.into()),
             received_at: now,
+            is_tombstone: false,
         }
     }
 
@@ -238,10 +242,6 @@ impl StoredLoadReport {
             age_ms: age.try_into().unwrap_or(u32::MAX),
             bytes: self.bytes.clone(),
         }
-    }
-
-    fn is_tombstone(&self) -> bool {
-        self.seq == 0
     }
 
     fn full_version(&self) -> (u64, u64) {
