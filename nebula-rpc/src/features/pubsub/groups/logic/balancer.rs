@@ -189,7 +189,6 @@ mod tests {
     use std::time::SystemTime;
 
     use macula::identity::NodeId;
-    use tokio::time::Instant;
 
     use super::*;
 
