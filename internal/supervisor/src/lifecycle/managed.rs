@@ -26,6 +26,8 @@ use super::status::{DesiredState, ServiceState, ServiceStatus};
 
 /// The source name for a failure that was not caused by a plugin.
 pub const SERVICE: &str = "service";
+/// Why a service is not ready while it loads its state, which is no problem.
+pub const RESYNCHRONIZING: &str = "resynchronizing";
 
 /// A service with its plugins, as the lifecycle driver uses it.
 ///

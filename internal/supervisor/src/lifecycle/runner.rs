@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::managed::HookScope;
 use crate::lifecycle::managed::{
-    FailureCause, FailureReporter, ManagedService, NotReady, SERVICE, StatusCell,
+    FailureCause, FailureReporter, ManagedService, NotReady, RESYNCHRONIZING, SERVICE, StatusCell,
 };
 use crate::lifecycle::status::{ServiceState, ServiceStatus};
 
@@ -191,6 +191,11 @@ impl ReadinessPoller {
                     target: "nebula::service::lifecycle::runner",
                     service = %hooks.name,
                     "ready"
+                ),
+                [only] if only.reason == RESYNCHRONIZING => tracing::info!(
+                    target: "nebula::service::lifecycle::runner",
+                    service = %hooks.name,
+                    "resynchronizing"
                 ),
                 components => tracing::warn!(
                     target: "nebula::service::lifecycle::runner",

@@ -41,7 +41,7 @@ use macula::directory::standing::ResyncPhase;
 use macula::{IncidentKind, Mesh};
 use nebula_config::SectionId;
 use nebula_supervisor::lifecycle::NotReady;
-use nebula_supervisor::lifecycle::managed::SERVICE;
+use nebula_supervisor::lifecycle::managed::{RESYNCHRONIZING, SERVICE};
 use nebula_util::backoff::Backoff;
 use nebula_util::discard::Discard as _;
 use tokio::task::JoinSet;
@@ -120,7 +120,7 @@ impl Instance {
         if is_fresh || !not_ready.is_empty() {
             return not_ready;
         }
-        vec![NotReady::new(SERVICE, failure.unwrap_or_else(|| "resynchronizing".into()))]
+        vec![NotReady::new(SERVICE, failure.unwrap_or_else(|| RESYNCHRONIZING.into()))]
     }
 
     /// Waits for the first attempt of a service that has started.

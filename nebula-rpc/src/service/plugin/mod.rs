@@ -205,7 +205,7 @@ pub trait Plugin: Send + Sync + 'static {
     ///
     /// A complete result needs no reply from a provider that is paused, drained or not ready. Nor
     /// does it need one from 10 s after a provider was declared lost, or from 60 s if most members
-    /// were lost. A topology or a replica count still sets the minimum, and no quorum changes.
+    /// were lost. A topology or a replica count still sets the minimum, also for quorums.
     ///
     /// # Limits
     ///
@@ -214,6 +214,7 @@ pub trait Plugin: Send + Sync + 'static {
     ///   returns. To refuse instead, declare a [topology](crate::Topology), so that no call is
     ///   complete without it, or fail `ready` while [`Node::nodes`](crate::Node::nodes) lacks a
     ///   majority of the expected nodes.
+    /// - Both sides of a partition complete their calls, the smaller one after 60 s.
     /// - After a partition, the smaller side resynchronizes. Both sides do, at the same time, if
     ///   neither is twice as large, or if it has lasted for 50 s.
     /// - Only calls of the service are covered, so read the state through a client. A stream that
