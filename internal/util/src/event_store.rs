@@ -126,6 +126,11 @@ impl<K: Clone + Ord, V> CompactedLog<K, V> {
         Some((number, &self.entries.get(&number)?.1))
     }
 
+    /// The value of a key. A change must not affect its size.
+    pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        Some(&mut self.entries.get_mut(self.numbers.get(key)?)?.1)
+    }
+
     /// Removes the entry of a key.
     pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<(u64, K, V)>
     where
@@ -142,7 +147,7 @@ impl<K: Clone + Ord, V> CompactedLog<K, V> {
     }
 
     /// The entries from this number on.
-    pub fn since(&self, number: u64) -> impl Iterator<Item = (u64, &K, &V)> {
+    pub fn since(&self, number: u64) -> impl DoubleEndedIterator<Item = (u64, &K, &V)> {
         self.entries.range(number..).map(|(number, (key, value, _))| (*number, key, value))
     }
 

@@ -51,8 +51,9 @@
 //!
 //! The publishers of such a type connect to each other. A node that takes over a key tells the
 //! others, which drop their older event, so a new subscription gets the newest event or none. An
-//! older event survives only if its successor's node stops before it has reached another publisher,
-//! or if either event comes from a bridge or from a node that runs 0.1.1 or earlier.
+//! older event survives only if its successor's node stops before it has reached another publisher
+//! (for leaves, also a hub), or if either event comes from a bridge or from a node that runs 0.1.1 or
+//! earlier. A publisher of 0.1.4 or earlier can give a new hub a replaced event.
 //!
 //! A value stays while any node that published an equal one runs. Values are compared in serialized
 //! form, so avoid `HashMap` and `HashSet` in them.

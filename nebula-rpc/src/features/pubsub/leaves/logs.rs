@@ -81,7 +81,9 @@ impl HubLogs {
     /// Changes when there is something new for the other hubs.
     pub(crate) fn version(&self) -> (Millis, u64) {
         let add = |sum, log: &EventLog| {
-            log.runs().map(|it| it.run.id.wrapping_add(it.next())).fold(sum, u64::wrapping_add)
+            log.runs()
+                .map(|(run, log)| run.id.wrapping_add(log.next()))
+                .fold(sum, u64::wrapping_add)
         };
         let logs = self.by_event.lock();
         (self.complete_since(), logs.values().fold(0, |sum, it| it.inspect(|log| add(sum, log))))

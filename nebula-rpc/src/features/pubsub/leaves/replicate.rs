@@ -135,7 +135,7 @@ pub(crate) async fn backfill(
     if hub != node.id() && !has_replicas(node, hub) {
         return Ok(());
     }
-    let segments = |_, from| Some(topic.outbox.lock().leaf_log.as_ref()?.segments(from));
+    let segments = |_, from| Some(topic.outbox.lock().store.as_ref()?.segments(from));
     match transfer(node, hub, topic.versioned_name(), (vec![(run, end)], None), segments).await {
         Err(error) if permanent_error(&error).is_some() => {
             note_failure(node, hub, &error);
@@ -171,7 +171,7 @@ async fn sync(node: &Node, hub: NodeId) -> Result<bool, RpcError> {
             continue;
         }
         let heads = shared.inspect(|log| {
-            (log.runs().map(|it| (it.run.clone(), it.next())).collect(), log.forgotten_at)
+            (log.runs().map(|(run, it)| (run.clone(), it.next())).collect(), log.forgotten_at)
         });
         let segments = |run, from| shared.inspect(|log| Some(log.get(run)?.segments(from)));
         is_granted &= transfer(node, hub, &event, heads, segments).await?.1;

@@ -16,7 +16,6 @@ use super::sender::{Recipient, send_events};
 use super::service::PublisherService;
 use crate::features::pubsub::groups::sender::{dispatch_to_workers, draining_workers};
 use crate::features::pubsub::leaves::held;
-use crate::features::pubsub::leaves::logic::run_log::RunLog;
 use crate::features::pubsub::outcomes::logic::receipt::EventDestination;
 use crate::features::pubsub::retained::invalidation::{
     RETAINER_PREFIX, receive_claims, retaining_nodes, send_claims,
@@ -60,10 +59,6 @@ pub(crate) async fn start_publishing(
         }
         *is_publishing = true;
         spawn(&node, watch_directory(Arc::clone(&topics), node.clone()));
-    }
-    if topic.info.to_leaves {
-        let run = topic.leaf_run();
-        topic.outbox.lock().leaf_log.get_or_insert_with(|| Box::new(RunLog::new(run)));
     }
     if topic.info.keep_last {
         receive_claims(&topic, &node).await;

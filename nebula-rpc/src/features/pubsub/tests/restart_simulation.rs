@@ -116,7 +116,7 @@ impl Process {
     fn new(id: ProcessId) -> Self {
         Self {
             id,
-            outbox: Outbox::new(id.start * 10 + id.node as u64, false),
+            outbox: Outbox::new(id.start * 10 + id.node as u64, None),
             workers: WorkerBalancer::default(),
             known: BTreeMap::new(),
             version: 0,

@@ -32,6 +32,7 @@ use super::outcomes::metrics::TopicMetrics;
 use super::outcomes::missed::MissedReason;
 use super::publishing::logic::subscribing_nodes::{EVENT_SERVICE_PREFIX, EventTypeKeys};
 use super::retained::logic::event_times::NewestEventTimes;
+use super::retained::logic::store::EventStore;
 use super::topic::held::HeldEvents;
 use super::topic::logic::outbox::{NeededEncodings, Outbox, OutgoingEvent, PublishSummary};
 use super::topic::sessions::{PublisherState, RelaySessions};
@@ -120,6 +121,9 @@ pub(crate) enum NotPublished {
 impl Topic {
     pub(crate) fn new<E: Event>(node: &Node) -> Self {
         let this_node = Arc::new(NodeRef { id: node.id(), name: node.name().into() });
+        let is_for_leaves = E::INFO.to_leaves && !node.mesh().is_via_hub();
+        let store = is_for_leaves.then(EventStore::for_leaves);
+        let store = store.or_else(|| E::INFO.keep_last.then(EventStore::default));
         Self {
             info: E::INFO,
             service: E::INFO.service(),
@@ -139,7 +143,7 @@ impl Topic {
                 codec::encode(&codec::decode::<E::Key>(key, Format::Postcard)?, Format::Cbor)
             },
             this_node,
-            outbox: Mutex::new(Outbox::new(rand::random(), E::INFO.keep_last)),
+            outbox: Mutex::new(Outbox::new(rand::random(), store)),
             needed_encodings: AtomicU8::new(0),
             has_subscribers: AtomicBool::new(false),
             is_published: AtomicBool::new(false),
@@ -211,9 +215,8 @@ impl Topic {
         }
         let queued = outbox.publish(outgoing, needs_receipts);
         self.timeline.on_publish(queued.seq);
-        if let (Some(log), Some(event)) = (&mut outbox.leaf_log, &outgoing.cbor) {
-            log.push(event.clone(), self.node_started_at.elapsed().as_millis() as Millis);
-        }
+        let at = if self.info.to_leaves { self.node_started_at.elapsed().as_millis() } else { 0 };
+        outbox.store_event(queued.seq, at as Millis, outgoing);
         let local_deliveries = event.map_or(0, |event| {
             let publisher = &self.this_node;
             let run = outbox.run();

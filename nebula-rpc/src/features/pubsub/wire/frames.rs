@@ -64,7 +64,9 @@ pub(crate) struct Origin {
 }
 
 /// An encoded event: its frame without the sequence number. Cloning increments a reference count.
-#[derive(Clone, Debug, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
+///
+/// The default is a *placeholder* without a frame, which the logs of hubs neither retain nor deliver.
+#[derive(Clone, Debug, Default, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
 pub(crate) struct EncodedEvent(Bytes);
 
 impl EncodedEvent {

@@ -4,6 +4,9 @@
 //! same key type compare these bytes. A node with a different type decodes the event and re-encodes
 //! its key.
 
+use std::cmp::Ordering;
+
+use bytes::Bytes;
 use nebula_codec::Format;
 use nebula_codec::keys::{clear_negative_zeros, has_list};
 use nebula_codec::wire::Wire;
@@ -16,6 +19,29 @@ pub(crate) const MAX_KEY_BYTES: usize = 1024;
 /// How many times a key is re-encoded to check that its order is deterministic. For a two-element
 /// set, each attempt detects an unstable order with probability 1/2.
 const DETERMINISM_CHECKS: usize = 64;
+
+/// An event key. Strings sort by their content and not by their length, so a prefix is a range.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct SortedKey(pub(crate) Bytes);
+
+impl SortedKey {
+    /// What follows the length of a string key.
+    pub(crate) fn content(&self) -> &[u8] {
+        self.0.splitn(2, |byte| *byte < 0x80).nth(1).unwrap_or_default()
+    }
+}
+
+impl Ord for SortedKey {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.content().cmp(other.content()).then_with(|| self.0.cmp(&other.0))
+    }
+}
+
+impl PartialOrd for SortedKey {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 /// The bytes of a key.
 pub(crate) fn key_bytes<K: Wire>(key: &K) -> Result<Vec<u8>, CodecError> {

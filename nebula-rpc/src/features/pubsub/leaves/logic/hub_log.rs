@@ -1,4 +1,4 @@
-//! A hub's replicas of the [logs](RunLog) of all publishers of one type, which its leaves read.
+//! A hub's replicas of the [stores](EventStore) of all publishers of one type, which its leaves read.
 //!
 //! Every hub has every event under the publisher's sequence number, so a reader can continue at
 //! another hub. The log of a departed publisher stays for the leaves that were offline.
@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use macula::identity::NodeId;
 
-use super::reader::{Reader, SortedKey, Trigger};
-use super::run_log::{MAX_RETAINED_BYTES, RunLog};
+use super::reader::{Reader, Trigger};
+use crate::features::pubsub::retained::logic::store::{EventStore, MAX_BYTES_FOR_LEAVES};
 use crate::features::pubsub::subscribing::logic::sequence::BatchSequencer;
 use crate::features::pubsub::wire::batch::{BATCH_BYTES, EventBatch, MAX_BYTES};
 use crate::features::pubsub::wire::cursor::EventCursor;
 use crate::features::pubsub::wire::frames::{self, EncodedEvent, loss_marker_count};
+use crate::features::pubsub::wire::key_bytes::SortedKey;
 use crate::features::pubsub::wire::leaf_protocol::{
     Append, Loss, MAX_OPEN_RUNS, Millis, PagePart, Run, Segment, Tail, before, owner,
 };
@@ -22,7 +23,7 @@ pub(crate) const MAX_AGE: Duration = Duration::from_secs(300);
 const MAX_RUNS: usize = EventCursor::MAX_RUNS / 2 + MAX_ARCHIVED;
 /// The limits of all archived logs together.
 const MAX_ARCHIVED: usize = 256;
-const MAX_ARCHIVED_BYTES: usize = 2 * MAX_RETAINED_BYTES;
+const MAX_ARCHIVED_BYTES: usize = 2 * MAX_BYTES_FOR_LEAVES;
 
 pub(crate) type Triggers = BTreeSet<Trigger>;
 
@@ -35,7 +36,8 @@ pub(crate) struct EventLog {
 
 #[derive(Debug)]
 struct Replica {
-    log: RunLog,
+    run: Run,
+    log: EventStore,
     sequencer: BatchSequencer,
     has_departed: bool,
 }
@@ -43,12 +45,12 @@ struct Replica {
 impl Replica {
     /// Whether the log serves only the subscriptions that are older than its events.
     fn is_archived(&self) -> bool {
-        self.has_departed && !self.log.has_recent_events()
+        self.has_departed && self.log.recent.is_empty()
     }
 
     /// Without a position, a reader gets the retained events if the publisher returns.
     fn has_unread(&self, reader: &Reader) -> bool {
-        let position = reader.cursor.get(self.log.run.id);
+        let position = reader.cursor.get(self.run.id);
         position.unwrap_or(1) < self.log.next()
             && (position.is_some()
                 || !self.is_archived()
@@ -65,11 +67,11 @@ impl EventLog {
         self.replicas.is_empty() && self.forgotten_at.is_none()
     }
 
-    pub(crate) fn runs(&self) -> impl Iterator<Item = &RunLog> {
-        self.replicas.values().map(|it| &it.log).filter(|log| log.next() > 1)
+    pub(crate) fn runs(&self) -> impl Iterator<Item = (&Run, &EventStore)> {
+        self.replicas.values().map(|it| (&it.run, &it.log)).filter(|(_, log)| log.next() > 1)
     }
 
-    pub(crate) fn get(&self, run: u64) -> Option<&RunLog> {
+    pub(crate) fn get(&self, run: u64) -> Option<&EventStore> {
         self.replicas.get(&run).map(|it| &it.log).filter(|log| log.next() > 1)
     }
 
@@ -83,7 +85,7 @@ impl EventLog {
     pub(crate) fn open_runs(&self, reader: &Reader) -> Vec<u64> {
         let is_open =
             |it: &&Replica| !it.has_departed && it.log.next() > 1 || it.has_unread(reader);
-        self.replicas.values().filter(is_open).map(|it| it.log.run.id).take(MAX_OPEN_RUNS).collect()
+        self.replicas.values().filter(is_open).map(|it| it.run.id).take(MAX_OPEN_RUNS).collect()
     }
 
     /// Changes a replica alongside the others, unless the run belongs to another publisher.
@@ -94,11 +96,12 @@ impl EventLog {
         change: impl FnOnce(&mut Self, &mut Replica, &mut Triggers) -> Option<R>,
     ) -> Option<R> {
         let id = run.id;
-        if self.replicas.get(&id).is_some_and(|it| it.log.run.publisher != run.publisher) {
+        if self.replicas.get(&id).is_some_and(|it| it.run.publisher != run.publisher) {
             return None;
         }
         let mut replica = self.replicas.remove(&id).unwrap_or_else(|| Replica {
-            log: RunLog::new(run),
+            run,
+            log: EventStore::for_leaves(),
             sequencer: BatchSequencer::default(),
             has_departed: false,
         });
@@ -119,14 +122,14 @@ impl EventLog {
         triggers: &mut Triggers,
     ) -> Option<u64> {
         let Append { source, head, events, .. } = append;
-        let skip_to = |log: &mut RunLog, seq: u64| {
+        let skip_to = |log: &mut EventStore, seq: u64| {
             log.skip_to(seq, now, Some((seq.saturating_sub(1), now))).then_some(Trigger::ALL)
         };
         self.update(
             Run { id: head.run, publisher, source },
             triggers,
             |others, replica, triggers| {
-                let Replica { log, sequencer, .. } = replica;
+                let Replica { run, log, sequencer, .. } = replica;
                 for ordered in sequencer.accept(EventBatch { head, events }, |_| 0).ok()? {
                     let end = ordered.batch.head.end;
                     for (seq, event) in frames::split(&ordered.batch.events) {
@@ -134,7 +137,7 @@ impl EventLog {
                             event.frame().is_none_or(|it| loss_marker_count(&it).is_some());
                         if !is_marker && (log.next()..end).contains(&seq) {
                             triggers.extend(skip_to(log, seq));
-                            others.push(log, event, now, triggers);
+                            others.push(run, log, event, now, triggers);
                         }
                     }
                     triggers.extend(skip_to(log, end));
@@ -156,7 +159,7 @@ impl EventLog {
         let is_tail = matches!(segment, Segment::Tail(_));
         // Readers see nothing before the tail.
         let triggers = if is_tail { triggers } else { &mut Triggers::new() };
-        self.update(run, triggers, |others, Replica { log, .. }, triggers| {
+        self.update(run, triggers, |others, Replica { run, log, .. }, triggers| {
             let next = log.next();
             match segment {
                 Segment::Losses(losses) => {
@@ -178,7 +181,7 @@ impl EventLog {
                         triggers.insert(Trigger::ALL);
                     }
                     for (_, (at, event)) in (first..end).zip(events).filter(|it| it.0 >= next) {
-                        others.push(log, event, to_local(at), triggers);
+                        others.push(run, log, event, to_local(at), triggers);
                     }
                 }
             }
@@ -186,27 +189,34 @@ impl EventLog {
         })
     }
 
-    fn push(&mut self, log: &mut RunLog, event: EncodedEvent, at: Millis, triggers: &mut Triggers) {
+    fn push(
+        &mut self,
+        run: &Run,
+        log: &mut EventStore,
+        event: EncodedEvent,
+        at: Millis,
+        triggers: &mut Triggers,
+    ) {
         let key = event.key();
-        if log.run.source.own_keys {
+        if run.source.own_keys {
             triggers.extend(owner(&key).map(Trigger::owner));
         } else {
             triggers.extend([Trigger::ANY_KEY, Trigger::key(&key)]);
         }
-        log.push(event, at);
+        log.push(log.next(), at, event);
         self.supersede(log, &SortedKey(key));
     }
 
     /// Drops the retained events of a key that differ from its newest one.
-    fn supersede(&mut self, log: &mut RunLog, key: &SortedKey) {
-        let Some((at, event)) = log.retained(key).cloned() else { return };
+    fn supersede(&mut self, log: &mut EventStore, key: &SortedKey) {
+        let Some(new) = log.get(key).cloned() else { return };
         for other in self.replicas.values_mut() {
-            let Some((other_at, other_event)) = other.log.retained(key) else { continue };
-            if other_event.body() == event.body() {
+            let Some(known) = other.log.get(key) else { continue };
+            if known.event.body() == new.event.body() {
                 continue;
             }
             // A wrong clock must not outlive its publisher.
-            if other_event.time() <= event.time() || other.is_archived() && *other_at < at {
+            if known.time() <= new.time() || other.is_archived() && known.at < new.at {
                 other.log.invalidate(key);
             } else {
                 log.invalidate(key);
@@ -219,10 +229,10 @@ impl EventLog {
     fn is_superseded(&self, run: u64, event: &EncodedEvent) -> bool {
         let Some(time) = event.time() else { return false };
         let key = SortedKey(event.key());
-        self.replicas.values().filter(|other| other.log.run.id != run).any(|other| {
-            other.log.retained(&key).is_some_and(|(_, newest)| {
-                newest.time() > Some(time)
-                    && !(other.is_archived() && newest.body() == event.body())
+        self.replicas.values().filter(|other| other.run.id != run).any(|other| {
+            other.log.get(&key).is_some_and(|newest| {
+                newest.time() > time
+                    && !(other.is_archived() && newest.event.body() == event.body())
             })
         })
     }
@@ -236,22 +246,22 @@ impl EventLog {
     ) {
         // A node that restarts with its key begins another run.
         let mut latest = BTreeMap::new();
-        for log in self.runs() {
-            let at = latest.entry(log.run.publisher).or_insert(Millis::MIN);
+        for (run, log) in self.runs() {
+            let at = latest.entry(run.publisher).or_insert(Millis::MIN);
             *at = log.last_event_at.max(*at);
         }
         let mut archived = BTreeSet::new();
         for (run, replica) in &mut self.replicas {
-            let log = &mut replica.log;
+            let Replica { run: Run { publisher, .. }, log, .. } = replica;
             log.expire(before(now, MAX_AGE));
-            let is_replaced =
-                log.next() > 1 && latest.get(&log.run.publisher) > Some(&log.last_event_at);
-            let has_departed = is_replaced || !is_alive(&log.run.publisher);
+            let is_replaced = log.next() > 1 && latest.get(publisher) > Some(&log.last_event_at);
+            let has_departed = is_replaced || !is_alive(publisher);
             if std::mem::replace(&mut replica.has_departed, has_departed) != has_departed {
                 triggers.insert(Trigger::ALL);
             }
             if replica.is_archived() {
-                archived.insert((replica.log.last_event_at, *run, replica.log.compacted_bytes()));
+                let EventStore { last_event_at, retained, losses, .. } = &replica.log;
+                archived.insert((*last_event_at, *run, retained.bytes() + losses.bytes()));
             }
         }
         let mut total = 0;
@@ -275,7 +285,7 @@ impl EventLog {
                     reader.next_run = *run;
                     return parts;
                 }
-                let (mut part, next) = replica.log.read(reader, reader.cursor.get(*run));
+                let (mut part, next) = replica.log.read(&replica.run, reader);
                 reader.cursor.advance(*run, next);
                 part.events.retain(|event| !self.is_superseded(*run, event));
                 if bytes >= MAX_BYTES {
@@ -295,7 +305,7 @@ impl EventLog {
     /// Until one of these triggers fires, nothing that is appended concerns the reader.
     pub(crate) fn triggers(&self, reader: &Reader) -> Vec<Trigger> {
         let mut current = self.replicas.values().filter(|it| !it.is_archived());
-        let can_filter = current.all(|it| reader.can_compare_keys(&it.log.run.source));
+        let can_filter = current.all(|it| reader.can_compare_keys(&it.run.source));
         let keys = if can_filter { &reader.keys[..] } else { &[Trigger::ANY_KEY] };
         [&[Trigger::ALL, Trigger::owner(&reader.name)], keys].concat()
     }

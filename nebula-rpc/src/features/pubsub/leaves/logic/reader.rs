@@ -1,13 +1,11 @@
 //! The subscription of a leaf, as its hub sees it.
 
-use std::cmp::Ordering;
-
-use bytes::Bytes;
 use nebula_util::event_store::CompactedLog;
 use nebula_util::fnv::fnv1a;
 
 use crate::features::pubsub::wire::cursor::EventCursor;
 use crate::features::pubsub::wire::interest::{FilterUpdate, Interest, KeyFilter};
+use crate::features::pubsub::wire::key_bytes::SortedKey;
 use crate::features::pubsub::wire::leaf_protocol::{Millis, Source, Subscribe, before, owner};
 
 /// A hash of what readers wait for. A collision only wakes a reader in vain.
@@ -25,33 +23,6 @@ impl Trigger {
 
     pub(crate) fn owner(name: &str) -> Self {
         Self(fnv1a(3, name.as_bytes()))
-    }
-}
-
-/// An event key. Strings sort by their content and not by their length, so a prefix is a range.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct SortedKey(pub(crate) Bytes);
-
-/// What follows the length of a string key.
-fn content(mut key: &[u8]) -> &[u8] {
-    while let [length, rest @ ..] = key {
-        key = rest;
-        if *length < 0x80 {
-            break;
-        }
-    }
-    key
-}
-
-impl Ord for SortedKey {
-    fn cmp(&self, other: &Self) -> Ordering {
-        content(&self.0).cmp(content(&other.0)).then_with(|| self.0.cmp(&other.0))
-    }
-}
-
-impl PartialOrd for SortedKey {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
     }
 }
 
@@ -93,7 +64,7 @@ impl KeyRange {
     }
 
     fn contains(&self, key: &SortedKey) -> bool {
-        *key == self.first || self.is_prefix && content(&key.0).starts_with(content(&self.first.0))
+        *key == self.first || self.is_prefix && key.content().starts_with(self.first.content())
     }
 }
 

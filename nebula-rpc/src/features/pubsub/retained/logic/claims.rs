@@ -21,10 +21,12 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::event_times::NewestEventTimes;
-use super::store::RetainedEvents;
+use super::store::{EventStore, MAX_KEYS_FOR_LEAVES, RetainedEvent};
 use crate::features::pubsub::wire::frames::EncodedEvent;
+use crate::features::pubsub::wire::key_bytes::SortedKey;
 
-const MAX_PENDING: usize = 32_768;
+/// A new publisher is owed a claim of each retained key, and the forwarded claims.
+const MAX_PENDING: usize = MAX_KEYS_FOR_LEAVES + 32_768;
 const MAX_CLAIMS_PER_CALL: usize = 256;
 /// How many departed publishers are recognized when they return.
 const MAX_DEPARTED: usize = 1024;
@@ -39,8 +41,8 @@ pub(crate) struct Claim {
     pub(crate) digest: Option<[u8; 32]>,
 }
 
-pub(crate) fn digest(event: &EncodedEvent) -> [u8; 32] {
-    blake3::hash(&event.body()).into()
+fn digest(retained: &RetainedEvent) -> [u8; 32] {
+    blake3::hash(&retained.event.body()).into()
 }
 
 /// The claims that this node owes to the other publishers of one event type.
@@ -68,14 +70,12 @@ impl Claims {
         &mut self,
         mut listed: BTreeSet<NodeId>,
         this_node: NodeId,
-        retained: &RetainedEvents,
+        store: &EventStore,
     ) -> Vec<(NodeId, Arc<Notify>)> {
         let was_listed = std::mem::replace(&mut self.is_listed, listed.remove(&this_node));
         if was_listed && !self.is_listed {
             // This node can no longer answer the claims that are in flight.
-            for queue in self.queues.values_mut() {
-                retained.times().for_each(|(key, time)| queue.push(&key, time));
-            }
+            self.queues.values_mut().for_each(|queue| queue.push_all(store));
         }
         self.queues.retain(|id, _| {
             let remains = listed.remove(id);
@@ -89,7 +89,7 @@ impl Claims {
         });
         let open = |id| {
             let queue = self.queues.entry(id).or_default();
-            retained.times().for_each(|(key, time)| queue.push(&key, time));
+            queue.push_all(store);
             if self.departed.remove(&id) {
                 self.received.iter().for_each(|(key, time)| queue.push(&key, time));
             }
@@ -99,29 +99,27 @@ impl Claims {
     }
 
     /// Claims the key of an event that is about to be retained, unless only this node holds the key.
-    pub(crate) fn on_publish(&mut self, event: &EncodedEvent, retained: &RetainedEvents) {
-        let (key, Some(time)) = (event.key(), event.time()) else { return };
-        if !self.is_listed || !retained.is_exclusive(&key) {
-            self.queues.values_mut().for_each(|queue| queue.push(&key, time));
+    pub(crate) fn on_publish(&mut self, event: &EncodedEvent, store: &EventStore) {
+        let Some(time) = event.time().filter(|_| !self.queues.is_empty()) else { return };
+        let key = SortedKey(event.key());
+        if !self.is_listed || store.get(&key).is_none_or(|last| last.shared_time.is_some()) {
+            self.queues.values_mut().for_each(|queue| queue.push(&key.0, time));
         }
     }
 
     /// Applies the claim of another publisher. Returns whether the two now share its key.
-    pub(crate) fn on_claim(
-        &mut self,
-        from: NodeId,
-        claim: &Claim,
-        retained: &mut RetainedEvents,
-    ) -> bool {
+    pub(crate) fn on_claim(&mut self, from: NodeId, claim: &Claim, store: &mut EventStore) -> bool {
         let Claim { key, time, .. } = claim;
         self.received.add(key, *time);
-        let Some(local) = retained.get(key) else { return false };
-        let Some(local_time) = local.time() else { return false };
+        let sorted_key = SortedKey(key.clone());
+        let Some(local) = store.retained.get_mut(&sorted_key) else { return false };
+
+        let local_time = local.time();
         let is_equal = claim.digest.is_some_and(|theirs| theirs == digest(local));
         if is_equal {
-            retained.share(key, local_time.max(*time));
+            local.shared_time = Some(local_time.max(*time));
         } else if local_time < *time {
-            retained.invalidate(key);
+            store.invalidate(&sorted_key);
         }
         if let Some(queue) = self.queues.get_mut(&from).filter(|_| local_time > *time) {
             queue.push(key, local_time);
@@ -135,6 +133,10 @@ impl Claims {
 }
 
 impl ClaimQueue {
+    fn push_all(&mut self, store: &EventStore) {
+        store.retained.since(0).for_each(|(_, key, last)| self.push(&key.0, last.time()));
+    }
+
     fn push(&mut self, key: &[u8], time: u64) {
         if self.pending.len() < MAX_PENDING {
             // Copy the key, so that it does not keep the event's buffer alive.
@@ -145,11 +147,7 @@ impl ClaimQueue {
     }
 
     /// Removes the `acknowledged` claims, and returns the next ones to send.
-    pub(crate) fn advance(
-        &mut self,
-        acknowledged: &[Claim],
-        retained: &RetainedEvents,
-    ) -> Vec<Claim> {
+    pub(crate) fn advance(&mut self, acknowledged: &[Claim], store: &EventStore) -> Vec<Claim> {
         for Claim { key, time, .. } in acknowledged {
             if self.pending.get(key).is_some_and(|pending| pending <= time) {
                 self.pending.remove(key);
@@ -157,8 +155,8 @@ impl ClaimQueue {
         }
         let claim = |(key, pending): (&Bytes, &u64)| {
             // The event may have been replaced since its key was queued.
-            let event = retained.get(key).filter(|event| event.time() >= Some(*pending));
-            let time = event.and_then(EncodedEvent::time).unwrap_or(*pending);
+            let event = store.get(&SortedKey(key.clone())).filter(|it| it.time() >= *pending);
+            let time = event.map_or(*pending, RetainedEvent::time);
             Claim { key: key.clone(), time, digest: event.map(digest) }
         };
         self.pending.iter().take(MAX_CLAIMS_PER_CALL).map(claim).collect()

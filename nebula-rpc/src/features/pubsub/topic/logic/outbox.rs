@@ -16,8 +16,6 @@ pub use self::republish::Delivery;
 use super::pacing::ReceiverState;
 use crate::features::pubsub::groups::logic::queue::{GroupJob, JobQueue};
 use crate::features::pubsub::imports::logic::positions::Imports;
-use crate::features::pubsub::leaves::logic::reader::SortedKey;
-use crate::features::pubsub::leaves::logic::run_log::RunLog;
 use crate::features::pubsub::outcomes::logic::ledger::{Loss, Outcome};
 use crate::features::pubsub::outcomes::logic::receipt::{
     EventDestination, Receipt, ReceiptSender, receipt,
@@ -26,11 +24,12 @@ use crate::features::pubsub::publishing::logic::peer_queue::{PeerQueue, SendSess
 use crate::features::pubsub::publishing::logic::subscribing_nodes::{
     EventTypeKeys, SubscribingNode, SubscribingNodes,
 };
-use crate::features::pubsub::retained::logic::claims::{Claim, Claims, digest};
-use crate::features::pubsub::retained::logic::store::RetainedEvents;
+use crate::features::pubsub::retained::logic::claims::{Claim, Claims};
+use crate::features::pubsub::retained::logic::store::EventStore;
 use crate::features::pubsub::tools::logic::feeds::{FeedQueue, ListedFeed};
 use crate::features::pubsub::tools::logic::tap_sender::TapSender;
 use crate::features::pubsub::wire::frames::EncodedEvent;
+use crate::features::pubsub::wire::leaf_protocol::Millis;
 
 /// The maximum number of groups that events of one type go to.
 pub(crate) const MAX_GROUPS: usize = 256;
@@ -50,14 +49,12 @@ pub(crate) struct Outbox {
     /// satisfy a publisher that waits for a worker.
     pub(crate) feeds: BTreeMap<u64, FeedQueue>,
     claims: Claims,
-    /// The retained events, if the type has `keep_last`.
-    retained: Option<RetainedEvents>,
+    /// The retained events and the history for hubs, if the type has `keep_last` or `to_leaves`.
+    pub(crate) store: Option<EventStore>,
     /// On a bridge: the same events with [annotated keys](crate::features::pubsub::imports::logic::imported_keys).
-    annotated_retained: Option<RetainedEvents>,
+    annotated_retained: Option<EventStore>,
     /// On a bridge: the imports that it reads.
     pub(crate) imports: Imports,
-    /// What new hubs get, if the type has `to_leaves`.
-    pub(crate) leaf_log: Option<Box<RunLog>>,
     /// Taps that receive a copy of every event, for operators.
     taps: Vec<TapSender>,
     needed_encodings: NeededEncodings,
@@ -133,7 +130,7 @@ pub(crate) struct PublishSummary {
 }
 
 impl Outbox {
-    pub(crate) fn new(run: u64, retains_events: bool) -> Self {
+    pub(crate) fn new(run: u64, store: Option<EventStore>) -> Self {
         Self {
             run,
             next_seq: 1,
@@ -142,12 +139,11 @@ impl Outbox {
             groups: BTreeMap::new(),
             feeds: BTreeMap::new(),
             claims: Claims::default(),
-            retained: retains_events.then(RetainedEvents::default),
             annotated_retained: None,
             imports: Imports::default(),
-            leaf_log: None,
             taps: Vec::new(),
-            needed_encodings: NeededEncodings { compact: false, cbor: retains_events },
+            needed_encodings: NeededEncodings { compact: false, cbor: store.is_some() },
+            store,
             directory_version: 0,
             is_closed: false,
         }
@@ -177,8 +173,7 @@ impl Outbox {
         let needs_field_names = |peer: &RemoteSubscriber| peer.needs_field_names;
         self.needed_encodings = NeededEncodings {
             compact: !self.peers.values().all(needs_field_names),
-            cbor: self.retained.is_some()
-                || self.leaf_log.is_some()
+            cbor: self.store.is_some()
                 || !self.taps.is_empty()
                 || !self.feeds.is_empty()
                 || !self.groups.is_empty()
@@ -266,14 +261,18 @@ impl Outbox {
             group.wake.notify_one();
         }
         if let Some(cbor) = cbor {
-            if let Some(retained) = &mut self.retained {
-                self.claims.on_publish(cbor, retained);
-                retained.insert(seq, cbor.clone());
-            }
             self.feeds.values_mut().for_each(|feed| queued.dropped += feed.push(seq, cbor));
             self.taps.iter().for_each(|tap| tap.send(cbor));
         }
         queued
+    }
+
+    /// Adds the event that was just published to the store, and claims its key.
+    pub(crate) fn store_event(&mut self, seq: u64, at: Millis, event: &OutgoingEvent) {
+        if let (Some(store), Some(cbor)) = (&mut self.store, &event.cbor) {
+            self.claims.on_publish(cbor, store);
+            store.push(seq, at, cbor.clone());
+        }
     }
 
     fn send_queues(&self) -> impl Iterator<Item = &PeerQueue> {
@@ -307,14 +306,14 @@ impl Outbox {
         &self,
         matches: impl Fn(&[u8]) -> bool,
     ) -> (Vec<(u64, EncodedEvent)>, u64) {
-        let Some(retained) = &self.retained else { return Default::default() };
+        let Some(retained) = &self.store else { return Default::default() };
         let evicted = retained.count_evicted(&matches).saturating_add(self.imports.evicted_keys());
         (retained.matching(&matches), evicted)
     }
 
     /// The retained events with which a tap starts.
     pub(crate) fn retained_for_taps(&self) -> Vec<(u64, EncodedEvent)> {
-        let retained = self.annotated_retained.as_ref().or(self.retained.as_ref());
+        let retained = self.annotated_retained.as_ref().or(self.store.as_ref());
         retained.map(|it| it.matching(|_| true)).unwrap_or_default()
     }
 
@@ -352,7 +351,7 @@ impl Outbox {
                     type_key,
                     supports_timestamps,
                 };
-                let retained = self.retained.as_ref().map(|retained| retained.matching(|_| true));
+                let retained = self.store.as_ref().map(|retained| retained.matching(|_| true));
                 let queue = PeerQueue::new(session, retained.unwrap_or_default());
                 let needs_field_names = subscriber.needs_field_names(type_keys);
                 let wake = Arc::new(Notify::new());
@@ -404,7 +403,7 @@ impl Outbox {
                     type_key: Some(feed.id),
                     supports_timestamps: true,
                 };
-                let retained = self.annotated_retained.as_ref().or(self.retained.as_ref());
+                let retained = self.annotated_retained.as_ref().or(self.store.as_ref());
                 let retained = retained.map(|retained| retained.matching(|_| true));
                 let wake = Arc::new(Notify::new());
                 new.push((feed.clone(), Arc::clone(&wake)));
@@ -421,21 +420,13 @@ impl Outbox {
         listed: BTreeSet<NodeId>,
         this_node: NodeId,
     ) -> Vec<(NodeId, Arc<Notify>)> {
-        let Some(retained) = &self.retained else { return Vec::new() };
+        let Some(retained) = &self.store else { return Vec::new() };
         self.claims.set_publishers(listed, this_node, retained)
     }
 
     /// Applies a [claim](Claims::on_claim). Returns whether its key is now shared.
     pub(crate) fn on_claim(&mut self, from: NodeId, claim: &Claim) -> bool {
-        let key = SortedKey(claim.key.clone());
-        if let Some(log) = &mut self.leaf_log
-            && let Some((_, event)) = log.retained(&key)
-            && event.time() < Some(claim.time)
-            && claim.digest != Some(digest(event))
-        {
-            log.invalidate(&key);
-        }
-        self.retained.as_mut().is_some_and(|retained| self.claims.on_claim(from, claim, retained))
+        self.store.as_mut().is_some_and(|retained| self.claims.on_claim(from, claim, retained))
     }
 
     /// Removes the `acknowledged` claims, and returns the next ones for `peer`. Returns `None` if
@@ -446,7 +437,7 @@ impl Outbox {
         acknowledged: &[Claim],
     ) -> Option<Vec<Claim>> {
         let queue = self.claims.queues.get_mut(&peer).filter(|it| Arc::ptr_eq(&it.wake, wake))?;
-        Some(queue.advance(acknowledged, self.retained.as_ref()?))
+        Some(queue.advance(acknowledged, self.store.as_ref()?))
     }
 
     /// The number of undelivered events, counted once per receiver.

@@ -95,8 +95,8 @@ impl Outbox {
             self.imports.advance(cluster, origin.run, origin.seq.saturating_add(1));
         }
         if retains {
-            self.annotated_retained.get_or_insert_default().insert(seq, annotate(&imported));
-            self.retained.get_or_insert_default().insert(seq, imported);
+            self.annotated_retained.get_or_insert_default().retain(seq, 0, annotate(&imported));
+            self.store.get_or_insert_default().retain(seq, 0, imported);
         }
         queued
     }
