@@ -15,8 +15,8 @@ use super::wire::frames::{self, EncodedEvent};
 use super::wire::interest::Interest;
 use super::wire::leaf_protocol::{
     Absence, Append, Backlog, Confirm, Continuity, Groups, LastUpload, LeafOrigin, Loss, Millis,
-    Page, PagePart, ReplicaState, Replicate, Run, SealedSession, Segment, Source, Subscribe, Tail,
-    Trailer, Upload, UploadReply, UploadSession, UploadTimes, owner,
+    Page, PagePart, QueuePosition, ReplicaState, Replicate, Run, SealedSession, Segment, Source,
+    Subscribe, Tail, Trailer, Upload, UploadReply, UploadSession, UploadTimes, owner,
 };
 
 const LEAF: NodeId = NodeId::from_bytes([1; 32]);
@@ -94,7 +94,7 @@ pub(crate) fn run(mut bytes: &[u8]) {
             | Step::Replicate(..)
             | Step::ReplicaState(_) => {}
             Step::RelayedKey(key) => {
-                LeafOrigin::read(&key).and_then(|origin| positions.accept(&origin, true));
+                LeafOrigin::read(&key).and_then(|origin| positions.accept(&origin, true).ok());
             }
             Step::HubLoss(count) => positions.on_hub_loss(count),
             Step::Expire => {
@@ -115,8 +115,8 @@ fn relay(upload: &Upload, positions: &mut LeafPositions) {
         let key = event.key();
         let origin = LeafOrigin::read(&key).expect("a relayed event has an origin");
         assert_eq!((origin.id, origin.name, origin.seq), (LEAF, LEAF_NAME, seq));
-        positions.accept(&origin, true);
-        assert_eq!(positions.accept(&origin, true), None, "a duplicate was accepted");
+        let [_, again] = [(); 2].map(|()| positions.accept(&origin, true));
+        assert!(again.is_err(), "a duplicate was accepted");
     }
 }
 
@@ -230,9 +230,14 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
     let sessions = vec![Step::Session(session, Some(Some((4, vec!["billing".into()]))))];
     let last = Some((4, vec!["billing".into()]));
     let age = std::time::Duration::from_secs(3);
+    let position = QueuePosition { hub: session.hub, run: 6, end: 40 };
     let handover = vec![
         Step::Inherit(vec![SealedSession { leaf: LEAF, run: 9, id: 7, last, age }]),
-        Step::UploadReply((Trailer(Some(Groups::default())), Trailer(Some(age)))),
+        Step::UploadReply((
+            Trailer(Some(Groups::default())),
+            Trailer(Some(age)),
+            Trailer(Some(position)),
+        )),
     ];
     let round_trip = |step: &Step| {
         let bytes = encode(step);

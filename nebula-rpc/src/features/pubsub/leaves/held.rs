@@ -9,11 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
-use macula::rpc::admission::Gate;
-use macula::rpc::{
-    Answer, Executed, Handler, HandlerError, HandlerFuture, Incoming, Method, RpcError, Service,
-};
+use macula::rpc::{Answer, Executed, HandlerError, Incoming, RpcError};
 use macula::text::Safe;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -21,12 +17,11 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::logic::retry::{TIME_PER_CALL, TIME_PER_EVENT, retry_delay};
 use super::logic::uploader::GroupOutcome;
 use super::{
-    BACKOFF, ENQUEUE, HOLD, MAX_BACKLOG_BYTES, PUBLISHER_SERVICE, call, decode, permanent_error,
-    reply,
+    BACKOFF, ENQUEUE, InternalService, MAX_BACKLOG_BYTES, PUBLISHER_SERVICE, call, decode,
+    permanent_error, reply,
 };
 use crate::features::pubsub::topic::Topic;
 use crate::features::pubsub::topic::held::HeldQueue;
-use crate::features::pubsub::topic::logic::outbox::MAX_GROUPS;
 use crate::features::pubsub::topic::registry::Topics;
 use crate::features::pubsub::wire::batch::MAX_BYTES;
 use crate::features::pubsub::wire::frames::{self, EncodedEvent};
@@ -203,39 +198,23 @@ pub(crate) async fn flush(node: &Node, within: Duration) {
 
 /// Lets a hub that stops give this leaf its events back.
 pub(crate) fn serve(node: &Node) {
-    let method = Method::new("hold", HOLD, [0; 8], Gate::new(MAX_GROUPS, 0));
-    let mut service =
-        Service::new(PUBLISHER_SERVICE, [method], Arc::new(HoldService(node.downgrade())));
-    service.advertised = false;
+    let service = InternalService::export(node, PUBLISHER_SERVICE, &["hold"], take_back);
     if let Err(error) = node.mesh().serve(service) {
         // The hub reports the events that it cannot return.
         tracing::debug!(target: "nebula::pubsub::transfer", %error, "cannot take events back from hubs");
     }
 }
 
-struct HoldService(Box<dyn Fn() -> Option<Node> + Send + Sync>);
-
-impl HoldService {
-    fn take_back(&self, call: &Incoming) -> Result<Answer, HandlerError> {
-        let node = (self.0)().filter(|it| it.mesh().hub() == Some(call.caller.node));
-        let node = node.filter(|it| !it.mesh().is_draining()).ok_or(HandlerError::Draining)?;
-        let Backlog { event, group, events } = decode(&call.body, MAX_BACKLOG_BYTES)?;
-        let fits = |queue: &mut HeldQueue| queue.bytes + memory(&events) <= MAX_RETURNED_BYTES;
-        let topic =
-            Topics::for_node(&node).published().into_iter().find(|it| it.versioned_name() == event);
-        let topic = topic.filter(|it| it.held.with(&group, fits) == Some(true));
-        let topic = topic.ok_or(HandlerError::Draining)?;
-        hold_up_to(&node, &topic, &group, &events, MAX_RETURNED_BYTES);
-        reply(&())
-    }
-}
-
-impl Handler for HoldService {
-    fn handle(&self, call: Incoming) -> HandlerFuture {
-        std::future::ready(self.take_back(&call)).boxed()
+fn take_back(node: &Node, call: &Incoming) -> Result<Answer, HandlerError> {
+    if node.mesh().hub() != Some(call.caller.node) || node.mesh().is_draining() {
+        return Err(HandlerError::Draining);
     }
 
-    fn is_internal(&self) -> bool {
-        true
-    }
+    let Backlog { event, group, events } = decode(&call.body, MAX_BACKLOG_BYTES)?;
+    let fits = |queue: &mut HeldQueue| queue.bytes + memory(&events) <= MAX_RETURNED_BYTES;
+    let topics = Topics::for_node(node).published();
+    let topic = topics.iter().find(|it| it.versioned_name() == event);
+    let topic = topic.filter(|it| it.held.with(&group, fits) == Some(true));
+    hold_up_to(node, topic.ok_or(HandlerError::Draining)?, &group, &events, MAX_RETURNED_BYTES);
+    reply(&())
 }

@@ -7,7 +7,8 @@
 //!
 //! **From leaves.** A leaf uploads its queue (`upload.rs`). The hub publishes the events in a topic
 //! of its own (`../relay/`), and replies once the subscribers have them, so that the leaf repeats
-//! what a crashed hub had. Subscribers drop duplicates and count gaps (`receive.rs`).
+//! what a crashed hub had. If a subscriber is behind, the leaf's next hub waits for the previous one
+//! (`session.rs`). Subscribers drop duplicates and count gaps (`receive.rs`).
 //!
 //! **Queue groups.** Until a worker has a leaf's event, one node holds it for that group: the hub that
 //! has queued it, or else the leaf (`held.rs`). A hub that stops forwards its queues.
@@ -28,13 +29,19 @@ pub(crate) mod subscription;
 pub(crate) mod upkeep;
 pub(crate) mod upload;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use macula::Mesh;
 use macula::fleet::{HUB, hub_request};
 use macula::identity::NodeId;
-use macula::rpc::{Answer, DeadlineBudget, HandlerError, RpcError};
+use macula::rpc::admission::Gate;
+use macula::rpc::{
+    Answer, DeadlineBudget, Handler, HandlerError, HandlerFuture, Incoming, Method, RpcError,
+    Service,
+};
 use nebula_util::fnv::method_id;
 use nebula_util::wait::deadline_after;
 use serde::Serialize;
@@ -75,6 +82,40 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(40);
 const MIN_BYTES_PER_SECOND: usize = 4 << 10;
 /// A device's link may have 2 kB/s, which its event types, calls and streams share.
 const MIN_LEAF_BYTES_PER_SECOND: usize = 256;
+
+type AnswerFn = fn(&Node, &Incoming) -> Result<Answer, HandlerError>;
+
+/// An unadvertised service that answers without waiting, until its node has stopped.
+struct InternalService(Box<dyn Fn() -> Option<Node> + Send + Sync>, AnswerFn);
+
+impl InternalService {
+    fn export(node: &Node, name: &str, methods: &[&str], answer: AnswerFn) -> Service {
+        let method =
+            |it: &&str| Method::new(*it, method_id(name, it), [0; 8], Gate::new(1024, 1024));
+        let mut service = Service::new(
+            name,
+            methods.iter().map(method),
+            Arc::new(Self(node.downgrade(), answer)),
+        );
+        service.advertised = false;
+        service
+    }
+}
+
+impl Handler for InternalService {
+    fn handle(&self, call: Incoming) -> HandlerFuture {
+        let node = (self.0)().ok_or(HandlerError::Draining);
+        std::future::ready(node.and_then(|node| (self.1)(&node, &call))).boxed()
+    }
+
+    fn is_internal(&self) -> bool {
+        true
+    }
+
+    fn outlasts_drain(&self) -> bool {
+        true
+    }
+}
 
 pub(super) fn clock(node: &Node) -> Millis {
     node.shared.history.started_at.elapsed().as_millis() as Millis

@@ -8,6 +8,7 @@ use macula::fleet::HUB;
 use macula::identity::NodeId;
 use nebula_codec::Format;
 
+use super::logic::positions::Discarded;
 use crate::client::reply::NodeRef;
 use crate::context::Context;
 use crate::features::pubsub::event::{EventInfo, SharedEvent};
@@ -93,14 +94,16 @@ impl Topic {
             let decoded = self.decode_with_key(frame.body);
             let decoded =
                 decoded.filter(|(_, key)| self.info.check_owner(origin.name, key).is_ok());
-            if decoded.is_none() {
-                state.undecodable.lock().push((batch.head.run, frame.seq));
-            }
             // Held during the delivery, so that events through two hubs stay in order.
             let mut positions = self.relays.positions.lock();
             let expects_previous =
                 times.is_some_and(|it| positions.expects_previous(batch.head.run, it, now));
-            let Some(gap) = positions.accept(&origin, expects_previous) else { continue };
+            let accepted = positions.accept(&origin, expects_previous);
+            if decoded.is_none() || accepted == Err(Discarded::Overtaken) {
+                // This fails the event's receipt.
+                state.undecodable.lock().push((batch.head.run, frame.seq));
+            }
+            let Ok(gap) = accepted else { continue };
             let subscribers = self.subscribers.read();
             for (count, reason) in [
                 (gap, MissedReason::Disconnected),

@@ -6,6 +6,9 @@
 //! A node that stops gracefully seals its sessions, and copies them to a few *keepers*: other hubs,
 //! and nodes with workers for the events of leaves, which outlast the restart of an only hub.
 //!
+//! A leaf's events are in the subscriber queues of one hub at a time: its next hub takes no upload
+//! while the previous one still has some [queued](is_queued_elsewhere).
+//!
 //! Limit: the outcome stays unknown if the node with the session has crashed, is unreachable, or
 //! has stopped without a keeper. Nodes of 0.1.3 and older neither copy nor keep sessions.
 
@@ -18,24 +21,25 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use macula::directory::{NodeRecord, NodeStatus};
 use macula::fleet::HUB;
 use macula::identity::NodeId;
-use macula::rpc::admission::Gate;
-use macula::rpc::{
-    Answer, Handler, HandlerError, HandlerFuture, Incoming, Method, RpcError, Service,
-};
+use macula::rpc::{Answer, HandlerError, Incoming, RpcError};
 use macula::sync::Mutex;
 use nebula_util::fnv::method_id;
 use tokio::time::{sleep, timeout};
 
 use super::logic::retry::is_unsupported;
 use super::logic::upload_sessions::{MAX_CHUNK_BYTES, UploadSessions};
-use super::{BACKOFF, CLOSE, LEAF_SERVICE, call, clock, decode, reply};
+use super::{BACKOFF, CLOSE, InternalService, LEAF_SERVICE, call, clock, decode, reply};
 use crate::features::pubsub::publishing::logic::subscribing_nodes::split_group_service;
-use crate::features::pubsub::wire::leaf_protocol::{LastUpload, SealedSession, UploadSession};
+use crate::features::pubsub::topic::registry::Topics;
+use crate::features::pubsub::wire::leaf_protocol::{
+    LastUpload, QueuePosition, SealedSession, UploadSession,
+};
 use crate::node::Node;
 use crate::wire_keys::FROM_LEAVES_METADATA;
 
 const INHERIT: u64 = method_id(LEAF_SERVICE, "inherit");
 const FIND: u64 = method_id(LEAF_SERVICE, "find");
+const IS_QUEUED: u64 = method_id(LEAF_SERVICE, "is_queued");
 /// How long a node that does not answer delays a leaf's events, or a shutdown.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The keepers to which sessions are offered.
@@ -64,8 +68,7 @@ pub(crate) async fn close(
         return local;
     }
     // Its hub comes first, which exits only after a keeper has the session.
-    if session.hub != node.id()
-        && mesh.record(&session.hub).is_some_and(|it| it.tags.contains(HUB))
+    if is_other_hub(node, session.hub)
         && let Ok(Ok(Some(last))) =
             timeout(PEER_TIMEOUT, call(mesh, session.hub, CLOSE, &session)).await
     {
@@ -73,6 +76,21 @@ pub(crate) async fn close(
     }
     // The leaf reports an unknown outcome.
     timeout(PEER_TIMEOUT, find(node, session)).await.unwrap_or_default()
+}
+
+fn is_other_hub(node: &Node, id: NodeId) -> bool {
+    id != node.id() && node.mesh().record(&id).is_some_and(|it| it.tags.contains(HUB))
+}
+
+/// Whether another hub may yet deliver an upload to a subscriber. One that does not answer may do so
+/// until it leaves the cluster.
+pub(crate) async fn is_queued_elsewhere(node: &Node, position: QueuePosition) -> bool {
+    is_other_hub(node, position.hub)
+        && match timeout(PEER_TIMEOUT, call(node.mesh(), position.hub, IS_QUEUED, &position)).await
+        {
+            Ok(reply) => reply.unwrap_or_else(|error| !is_unsupported(&error)),
+            Err(_) => true,
+        }
 }
 
 /// Retries until all keepers have answered, because one that stops may be handing the session over.
@@ -143,47 +161,34 @@ async fn copy(node: &Node, to: NodeId, chunks: &[Vec<SealedSession>]) -> Result<
 
 /// Makes this member a keeper, unless it is one.
 pub(crate) fn start_keeper(node: &Node) {
-    let keeper = Arc::new(Keeper(node.downgrade()));
-    if node.mesh().is_via_hub() || node.extensions().insert(Arc::clone(&keeper)).is_some() {
+    struct IsKeeper;
+    if node.mesh().is_via_hub() || node.extensions().insert(IsKeeper).is_some() {
         return;
     }
-    let methods = [("inherit", INHERIT), ("find", FIND)]
-        .map(|(name, id)| Method::new(name, id, [0; 8], Gate::new(1024, 1024)));
-    let mut service = Service::new(LEAF_SERVICE, methods, keeper);
-    service.advertised = false;
-    if let Err(error) = node.mesh().serve(service) {
+
+    let methods = ["inherit", "find", "is_queued"];
+    if let Err(error) =
+        node.mesh().serve(InternalService::export(node, LEAF_SERVICE, &methods, answer))
+    {
         // A node that stops reports that no keeper has accepted its sessions.
         tracing::debug!(target: "nebula::pubsub::transfer", %error, "cannot keep the upload sessions of leaves");
     }
 }
 
-struct Keeper(Box<dyn Fn() -> Option<Node> + Send + Sync>);
-
-impl Keeper {
-    fn answer(&self, call: &Incoming) -> Result<Answer, HandlerError> {
-        let node = (self.0)().ok_or(HandlerError::Draining)?;
-        let table = table(&node);
-        if call.method == 0 {
+fn answer(node: &Node, call: &Incoming) -> Result<Answer, HandlerError> {
+    match call.method {
+        0 => {
             let sessions = decode(&call.body, 2 * MAX_CHUNK_BYTES)?;
-            let is_kept = table.lock().inherit(sessions, clock(&node));
+            let is_kept = table(node).lock().inherit(sessions, clock(node));
             if is_kept { reply(&()) } else { Err(HandlerError::Draining) }
-        } else {
-            let session = decode(&call.body, 128)?;
-            reply(&table.lock().close(session))
         }
-    }
-}
-
-impl Handler for Keeper {
-    fn handle(&self, call: Incoming) -> HandlerFuture {
-        std::future::ready(self.answer(&call)).boxed()
-    }
-
-    fn is_internal(&self) -> bool {
-        true
-    }
-
-    fn outlasts_drain(&self) -> bool {
-        true
+        1 => reply(&table(node).lock().close(decode(&call.body, 128)?)),
+        _ => {
+            let QueuePosition { run, end, .. } = decode(&call.body, 128)?;
+            reply(&Topics::for_node(node).published().iter().any(|topic| {
+                let outbox = topic.outbox.lock();
+                outbox.run() == run && !outbox.is_closed() && !outbox.has_delivered(end)
+            }))
+        }
     }
 }

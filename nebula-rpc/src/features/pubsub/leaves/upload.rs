@@ -212,7 +212,8 @@ async fn send(
             }
             Request::Upload { session, skips_groups, previous_age } => {
                 upload.skips_groups = skips_groups;
-                let request = (&*upload, Trailer(previous_age), Trailer(session));
+                let position = Trailer(uploader.queued_at);
+                let request = (&*upload, Trailer(previous_age), Trailer(session), position);
                 let reply = unless_abandoned(call(mesh, hub, UPLOAD, &request), moved).await;
                 uploader.on_upload(reply, sent_at, Instant::now())
             }

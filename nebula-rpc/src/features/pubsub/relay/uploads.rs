@@ -33,19 +33,22 @@ use crate::features::pubsub::topic::logic::outbox::{Outbox, OutgoingEvent};
 use crate::features::pubsub::topic::registry::Topics;
 use crate::features::pubsub::wire::frames::EncodedEvent;
 use crate::features::pubsub::wire::leaf_protocol::{
-    Confirm, DELIVERY_TIMEOUT, Groups, Trailer, Upload, UploadReply, UploadSession, UploadTimes,
-    before,
+    Confirm, DELIVERY_TIMEOUT, Groups, QueuePosition, Trailer, Upload, UploadReply, UploadSession,
+    UploadTimes, before,
 };
 use crate::node::Node;
 
 const RECEIPT_TIMEOUT: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a subscriber that is behind may delay the events of a leaf that has changed its hub.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
 const SMALL_BATCH_BYTES: usize = 4 << 10;
 /// What each event costs of a leaf's quota, in bytes.
 pub(crate) const EVENT_COST: usize = 1 << 10;
 /// No event type has this version, so a relay and this node's own topic can have the same name.
 const RELAY_VERSION: u32 = u32::MAX;
 
+type UploadRequest = (Upload, Trailer<Duration>, Trailer<u64>, Trailer<QueuePosition>);
 type Receipts = Vec<(EventDestination, Receipt)>;
 
 /// The receipts that leaves are about to ask for.
@@ -75,13 +78,21 @@ impl Unconfirmed {
 pub(crate) async fn publish(
     node: &Node,
     leaf: Leaf,
-    (upload, Trailer(previous), Trailer(session_id)): (Upload, Trailer<Duration>, Trailer<u64>),
+    (upload, Trailer(previous), Trailer(session_id), Trailer(queued_at)): UploadRequest,
     is_isolated: bool,
 ) -> Result<UploadReply, HandlerError> {
     let record = leaf.record();
     for publisher in [record.node, node.id()] {
         node.mesh().require(publisher, Some(Permission::Publish(&upload.event)))?;
     }
+
+    // Subscribers discard the events that later ones have overtaken.
+    if let Some(position) = queued_at.filter(|_| previous < Some(HANDOVER_TIMEOUT))
+        && session::is_queued_elsewhere(node, position).await
+    {
+        return Err(HandlerError::Overloaded { retry_after: DELIVERY_TIMEOUT });
+    }
+
     let now = clock(node);
     let times = UploadTimes { this: now, previous: previous.map(|age| before(now, age)) };
     let events = upload.relayed(record.node, &record.name, times);
@@ -100,7 +111,7 @@ pub(crate) async fn publish(
         Some(topic) => Some(topic.wait_for_groups(node, None, bytes).await?),
         None => None,
     };
-    let (mut of_last, queued) =
+    let (mut of_last, queued, end) =
         queue(node, topic.as_deref(), record.node, &upload, session_id, events)?;
     drop(admission);
     of_last.retain(|(receiver, _)| matches!(receiver, EventDestination::Node(_)));
@@ -113,8 +124,11 @@ pub(crate) async fn publish(
     }
     let mut absent = KnownGroups::for_node(node).names(node, &service);
     absent.retain(|group| !queued.contains(group));
-    let backlog_age = topic.and_then(|topic| backlog_age(&mut topic.outbox.lock()));
-    Ok((Trailer(Some(Groups { queued, absent })), Trailer(backlog_age)))
+    let mut outbox = topic.as_ref().map(|topic| topic.outbox.lock());
+    let backlog_age = outbox.as_deref_mut().and_then(backlog_age);
+    let lagging = outbox.filter(|outbox| !outbox.has_delivered(end));
+    let position = lagging.map(|outbox| QueuePosition { hub: node.id(), run: outbox.run(), end });
+    Ok((Trailer(Some(Groups { queued, absent })), Trailer(backlog_age), Trailer(position)))
 }
 
 /// For how long the oldest event of any group has waited for a worker. `None` if all are idle.
@@ -128,7 +142,8 @@ fn backlog_age(outbox: &mut Outbox) -> Option<Duration> {
     ages.max()
 }
 
-/// Returns the receipts of the last event that the leaf does not await, and the groups with queues.
+/// Returns the receipts of the last event that the leaf does not await, the groups with queues, and
+/// the relay's sequence number after the events.
 fn queue(
     node: &Node,
     topic: Option<&Topic>,
@@ -136,7 +151,7 @@ fn queue(
     upload: &Upload,
     session_id: Option<u64>,
     events: Vec<(u64, EncodedEvent)>,
-) -> Result<(Receipts, Vec<String>), HandlerError> {
+) -> Result<(Receipts, Vec<String>, u64), HandlerError> {
     let unconfirmed = Unconfirmed::of(node);
     // Locked throughout, so that each group gets all events or none.
     let mut outbox = topic.map(|it| it.outbox.lock());
@@ -170,7 +185,7 @@ fn queue(
             of_last = receipts;
         }
     }
-    Ok((of_last, groups))
+    Ok((of_last, groups, outbox.map_or(0, |it| it.next_seq())))
 }
 
 async fn reaches_a_receiver(node: &Node, topic: &Topic) -> bool {

@@ -32,8 +32,8 @@ pub(crate) struct PublisherState {
     /// The empty sessions since the publisher was last free of backpressure.
     pub(crate) exempt_sessions: AtomicU64,
     pub(crate) losses: Mutex<SenderLosses>,
-    /// The run and the sequence number of each undecodable event. Every reply repeats them until
-    /// the publisher confirms them, because replies can be lost.
+    /// The run and the sequence number of each undecodable or overtaken event. Every reply repeats
+    /// them until the publisher confirms them, because replies can be lost.
     pub(crate) undecodable: Mutex<Vec<(u64, u64)>>,
 }
 

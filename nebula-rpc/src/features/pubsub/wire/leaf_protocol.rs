@@ -180,7 +180,8 @@ pub(crate) struct PagePart {
     pub(crate) events: Vec<EncodedEvent>,
 }
 
-/// From a leaf to its hub. Its trailers are the previous upload's age and an [`UploadSession`] id.
+/// From a leaf to its hub. Its trailers are the previous upload's age, an [`UploadSession`] id, and
+/// the previous upload's [`QueuePosition`].
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Upload {
     pub(crate) event: String,
@@ -218,9 +219,19 @@ pub(crate) struct SealedSession {
     pub(crate) age: Duration,
 }
 
-/// The reply to an [`Upload`]: the groups and, unless their queues are idle, for how long their
-/// oldest event has waited.
-pub(crate) type UploadReply = (Trailer<Groups>, Trailer<Duration>);
+/// The reply to an [`Upload`]: the groups; unless their queues are idle, for how long their oldest
+/// event has waited; and the upload's position, unless all subscribers have its events.
+pub(crate) type UploadReply = (Trailer<Groups>, Trailer<Duration>, Trailer<QueuePosition>);
+
+/// The end of an upload in the subscriber queues of a hub, and the request of `is_queued`. Releases
+/// up to 0.1.4 lack both.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct QueuePosition {
+    pub(crate) hub: NodeId,
+    /// The run of the hub's relay, and a sequence number in it.
+    pub(crate) run: u64,
+    pub(crate) end: u64,
+}
 
 /// The queue groups of an [`Upload`].
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]

@@ -14,17 +14,34 @@ const MAX_HUB_RUNS: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(crate) struct LeafPositions {
-    /// The run and the last sequence number of each leaf, and the value of `hub_losses` then.
-    recent: BTreeMap<NodeId, (u64, u64, u64)>,
-    older: BTreeMap<NodeId, (u64, u64, u64)>,
+    recent: BTreeMap<NodeId, Position>,
+    older: BTreeMap<NodeId, Position>,
     /// The runs that another with the same key has interrupted. Those of clones continue.
-    other_runs: CompactedLog<(NodeId, u64), (u64, u64, u64)>,
+    other_runs: CompactedLog<(NodeId, u64), Position>,
     /// Losses that were reported for hubs, and so are not counted again as gaps of leaves.
     reported: u64,
     hub_losses: u64,
     /// What converts the clock of each hub run to the local one, from its fastest batch.
     clock_offsets: BTreeMap<u64, Millis>,
     has_forgotten: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Position {
+    run: u64,
+    /// All events from `first` to `last` have arrived.
+    first: u64,
+    last: u64,
+    /// The value of `hub_losses` at the last event.
+    hub_losses: u64,
+}
+
+/// Why an event is not delivered.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Discarded {
+    Duplicate,
+    /// A later event has arrived, and this one may never have.
+    Overtaken,
 }
 
 impl LeafPositions {
@@ -49,42 +66,53 @@ impl LeafPositions {
         !self.has_forgotten && times.previous.is_some_and(|at| at.saturating_add(*offset) > 0)
     }
 
-    /// Returns how many events are missing before this one, or `None` for a duplicate.
+    /// Returns how many events are missing before this one.
     pub(crate) fn accept(
         &mut self,
         origin: &LeafOrigin<'_>,
         expects_previous: bool,
-    ) -> Option<u64> {
+    ) -> Result<u64, Discarded> {
         let latest = self.recent.get(&origin.id).or_else(|| self.older.get(&origin.id)).copied();
-        let interrupted = latest.filter(|(run, ..)| *run != origin.run);
+        let interrupted = latest.filter(|it| it.run != origin.run);
         let resumed = interrupted.and_then(|_| self.other_runs.get(&(origin.id, origin.run)));
         let known = resumed.map(|(_, position)| *position).or(latest);
-        let gap = match known.filter(|(run, ..)| *run == origin.run) {
-            Some((_, last, _)) => origin.seq.checked_sub(last)?.checked_sub(1)?,
+        let same_run = known.filter(|it| it.run == origin.run);
+        let gap = match same_run {
+            Some(known) if origin.seq < known.first => return Err(Discarded::Overtaken),
+            Some(known) if origin.seq <= known.last => return Err(Discarded::Duplicate),
+            Some(known) => origin.seq - known.last - 1,
             None if expects_previous => origin.seq.saturating_sub(1),
             None => origin.lost,
         };
         // A report from before the leaf's last event says nothing about this gap.
-        let credit =
-            if known.is_some_and(|it| it.2 == self.hub_losses) { 0 } else { self.reported };
+        let credit = if known.is_some_and(|it| it.hub_losses == self.hub_losses) {
+            0
+        } else {
+            self.reported
+        };
         if let Some(position) = interrupted {
-            self.other_runs.push((origin.id, position.0), position, 0);
+            self.other_runs.push((origin.id, position.run), position, 0);
             self.other_runs.pop_excess(MAX_OTHER_RUNS, usize::MAX);
         }
         if self.recent.len() >= GENERATION_SIZE {
             self.has_forgotten |= !self.older.is_empty();
             self.older = std::mem::take(&mut self.recent);
         }
-        self.recent.insert(origin.id, (origin.run, origin.seq, self.hub_losses));
+        let first = same_run.filter(|_| gap == 0).map_or(origin.seq, |it| it.first);
+        let position =
+            Position { run: origin.run, first, last: origin.seq, hub_losses: self.hub_losses };
+        self.recent.insert(origin.id, position);
+
         let reported = gap.saturating_sub(origin.lost).min(credit);
         self.reported -= reported;
         // The numbers come from the leaf, and must not overflow a subscriber's sums.
-        Some((gap - reported).min(u32::MAX.into()))
+        Ok((gap - reported).min(u32::MAX.into()))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::Discarded::{Duplicate, Overtaken};
     use super::*;
 
     #[test]
@@ -97,12 +125,15 @@ mod tests {
             lost,
         };
         let mut positions = LeafPositions::default();
-        let accepted = [(5, 2), (5, 2), (4, 0), (6, 0), (9, 0)]
+        let accepted = [(5, 2), (5, 2), (4, 0), (6, 0), (5, 0), (9, 0), (7, 0)]
             .map(|(seq, lost)| positions.accept(&origin(1, seq, lost), false));
-        assert_eq!(accepted, [Some(2), None, None, Some(0), Some(2)]);
+        assert_eq!(
+            accepted,
+            [Ok(2), Err(Duplicate), Err(Overtaken), Ok(0), Err(Duplicate), Ok(2), Err(Overtaken)]
+        );
         positions.on_hub_loss(3);
-        assert_eq!(positions.accept(&origin(1, 15, 1), false), Some(2));
-        assert_eq!(positions.accept(&origin(2, 1, 0), false), Some(0));
-        assert_eq!(positions.accept(&origin(3, 1, u64::MAX), false), Some(u32::MAX.into()));
+        assert_eq!(positions.accept(&origin(1, 15, 1), false), Ok(2));
+        assert_eq!(positions.accept(&origin(2, 1, 0), false), Ok(0));
+        assert_eq!(positions.accept(&origin(3, 1, u64::MAX), false), Ok(u32::MAX.into()));
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! Guarantee: a batch is sent until a hub accepts or rejects it, but queue groups get it at most
 //! once unless it is idempotent. Each upload names a session. If its reply is lost, closing that
-//! session tells whether the batch was queued.
+//! session tells whether the batch was queued. It also names the position of the previous batch, so
+//! that another hub does not let it overtake.
 //!
 //! The leaf also counts the events that its hub may still have queued for groups. If no node knows
 //! the session, that hub has crashed or is unreachable, and these events are reported as lost.
@@ -17,7 +18,7 @@ use tokio::time::Instant;
 
 use super::retry::{BACKOFF, is_unsupported, permanent_error, retry_delay};
 use crate::features::pubsub::wire::leaf_protocol::{
-    Groups, LastUpload, Trailer, UploadReply, UploadSession,
+    Groups, LastUpload, QueuePosition, Trailer, UploadReply, UploadSession,
 };
 
 /// Beyond this many batches that a hub may have queued, the newest are counted as one.
@@ -90,6 +91,8 @@ pub(crate) struct Uploader {
     backoff: Backoff,
     /// When the last accepted batch was sent.
     previous: Option<Instant>,
+    /// The end of that batch, if its hub still had it queued for a subscriber.
+    pub(crate) queued_at: Option<QueuePosition>,
     /// The batches that a hub may still have queued: when each was accepted, and its length.
     unconfirmed: VecDeque<(Instant, u64)>,
     lost_with_hub: u64,
@@ -105,6 +108,7 @@ impl Uploader {
             may_have_arrived: false,
             backoff: BACKOFF,
             previous: None,
+            queued_at: None,
             unconfirmed: VecDeque::new(),
             lost_with_hub: 0,
         }
@@ -161,7 +165,7 @@ impl Uploader {
         sent_at: Instant,
         now: Instant,
     ) -> Step {
-        let (Trailer(groups), Trailer(backlog_age)) = match reply {
+        let (Trailer(groups), Trailer(backlog_age), Trailer(position)) = match reply {
             Ok(reply) => reply,
             Err(error) => return self.on_upload_error(error),
         };
@@ -180,6 +184,7 @@ impl Uploader {
         });
         if let (_, count @ 1..) = self.batch {
             self.previous = Some(sent_at);
+            self.queued_at = position;
             let is_queued = matches!(&outcome, GroupOutcome::Known(it) if !it.queued.is_empty());
             if is_queued && backlog_age.is_some() {
                 let is_full = self.unconfirmed.len() >= MAX_TRACKED_BATCHES;
@@ -267,7 +272,7 @@ mod tests {
     }
 
     fn reply(backlog_age: Option<Duration>) -> Result<UploadReply, RpcError> {
-        Ok((Trailer(Some(groups(&["billing"], &[]))), Trailer(backlog_age)))
+        Ok((Trailer(Some(groups(&["billing"], &[]))), Trailer(backlog_age), Trailer(None)))
     }
 
     /// Returns an uploader with a session, and three events from the number 5 on.

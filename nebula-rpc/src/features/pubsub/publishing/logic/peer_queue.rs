@@ -21,6 +21,7 @@ use crate::features::pubsub::wire::batch::{
 };
 use crate::features::pubsub::wire::frames::{self, EncodedEvent};
 use crate::features::pubsub::wire::interest::KeyFilter;
+use crate::features::pubsub::wire::leaf_protocol::RELAYED;
 
 /// The batch size limit while replies are fast. On a fast path, such a batch uses the lane too.
 const FAST_BATCH_BYTES: usize = 94 << 10;
@@ -307,7 +308,11 @@ impl PeerQueue {
     /// Fails the receipts of the events that the peer could not decode.
     pub(crate) fn fail_undecodable(&mut self, undecodable: &[u64]) {
         for receipt in undecodable.iter().filter_map(|seq| self.receipts.remove(seq)) {
-            let reason = "cannot decode the event: the subscriber has an incompatible event type";
+            let reason = if self.session.type_key == Some(RELAYED) {
+                "the subscriber cannot decode the event, or a later event has overtaken it"
+            } else {
+                "cannot decode the event: the subscriber has an incompatible event type"
+            };
             settle(Some(receipt), Outcome::Failed(reason));
         }
     }
