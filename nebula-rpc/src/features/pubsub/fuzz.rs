@@ -63,7 +63,7 @@ pub(crate) fn run(mut bytes: &[u8]) {
             }
             Step::Subscribe(request) => reader = Reader::new(LEAF_NAME, request, now),
             Step::Page(page) => {
-                reader.cursor.merge(&page.cursor);
+                reader.advance(&page.cursor.positions());
                 for event in page.parts.iter().flat_map(|it| &it.events) {
                     assert!(event.key().len() + event.body().len() < event.len());
                 }
@@ -106,7 +106,8 @@ pub(crate) fn run(mut bytes: &[u8]) {
         for event in pages.take_while(|it| !it.is_empty()).flatten().flat_map(|it| it.events) {
             assert!(!is_confined || owner(&event.key()) == Some(LEAF_NAME), "a key has leaked");
         }
-        assert!(log.head().ahead_of(&reader.cursor).is_empty(), "the reader has stalled");
+        let is_read = |(run, next): &(u64, u64)| reader.positions.get(run) >= Some(next);
+        assert!(log.head().iter().all(is_read), "the reader has stalled");
     }
 }
 

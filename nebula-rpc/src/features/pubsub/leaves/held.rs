@@ -14,8 +14,9 @@ use macula::text::Safe;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::logic::retry::{TIME_PER_CALL, TIME_PER_EVENT, retry_delay};
+use super::logic::retry::{pacing_time, retry_delay};
 use super::logic::uploader::GroupOutcome;
+use super::upload::pace;
 use super::{
     BACKOFF, ENQUEUE, InternalService, MAX_BACKLOG_BYTES, PUBLISHER_SERVICE, call, decode,
     permanent_error, reply,
@@ -119,7 +120,6 @@ async fn offer(node: Node, topic: Arc<Topic>, group: String, wake: Arc<Notify>) 
     let mut backoff = BACKOFF;
     let mut is_accepted = false;
     loop {
-        let (hub, _) = node.mesh().attachment().await;
         if is_accepted {
             topic.held.with(&group, |queue| {
                 batch.refill(&mut queue.events);
@@ -127,13 +127,16 @@ async fn offer(node: Node, topic: Arc<Topic>, group: String, wake: Arc<Notify>) 
                 queue.in_flight = batch.events.len();
             });
         }
+        pace(&node, pacing_time(batch.events.len(), memory(&batch.events))).await;
+        let (hub, _) = node.mesh().attachment().await;
         let result = call::<()>(node.mesh(), hub, ENQUEUE, &batch).await;
         is_accepted = result.is_ok();
         let mut events = std::mem::take(&mut batch.events);
         let delay = match &result {
             Ok(()) => {
                 backoff.reset();
-                TIME_PER_CALL + TIME_PER_EVENT * std::mem::take(&mut events).len() as u32
+                events.clear();
+                Duration::ZERO
             }
             Err(error) => {
                 let may_repeat = topic.info.idempotent || error.executed() == Executed::No;

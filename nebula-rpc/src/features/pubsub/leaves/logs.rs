@@ -19,7 +19,6 @@ use super::{APPEND, call, clock, to_rpc_error};
 use crate::features::pubsub::contract::BatchReply;
 use crate::features::pubsub::topic::Topic;
 use crate::features::pubsub::wire::batch::EventBatch;
-use crate::features::pubsub::wire::cursor::EventCursor;
 use crate::features::pubsub::wire::frames::{self, loss_marker_count};
 use crate::features::pubsub::wire::leaf_protocol::{Append, Millis, PagePart, Run, Source};
 use crate::node::Node;
@@ -40,7 +39,7 @@ pub(crate) struct SharedLog(Mutex<LogState>);
 struct LogState {
     log: EventLog,
     /// A woken reader gets the position up to which nothing has concerned it.
-    waiting: BTreeMap<u64, oneshot::Sender<Arc<EventCursor>>>,
+    waiting: BTreeMap<u64, oneshot::Sender<Arc<[(u64, u64)]>>>,
     triggers: BTreeSet<(Trigger, u64)>,
     next_id: u64,
 }
@@ -107,7 +106,7 @@ impl SharedLog {
     /// Changes the log, and wakes the readers whose triggers that has fired.
     pub(crate) fn write<R>(&self, change: impl FnOnce(&mut EventLog, &mut Triggers) -> R) -> R {
         let LogState { log, waiting, triggers, .. } = &mut *self.0.lock();
-        let head = Arc::new(log.head());
+        let head = Arc::from(log.head());
         let mut fired = Triggers::new();
         let result = change(log, &mut fired);
         let fired = fired.into_iter().flat_map(|it| triggers.range((it, 0)..=(it, u64::MAX)));
@@ -145,10 +144,10 @@ impl SharedLog {
                 waiter
             };
             tokio::select! {
-                Ok(skipped) = &mut woken => reader.cursor.merge(&skipped),
+                Ok(skipped) = &mut woken => reader.advance(&skipped),
                 () = &mut until => {
                     let state = self.0.lock();
-                    reader.cursor.merge(&woken.try_recv().unwrap_or_else(|_| state.log.head().into()));
+                    reader.advance(&woken.try_recv().unwrap_or_else(|_| state.log.head().into()));
                     return (Vec::new(), None);
                 }
             }

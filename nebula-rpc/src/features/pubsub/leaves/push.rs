@@ -20,7 +20,6 @@ use super::logic::hub_log::MAX_AGE;
 use super::logic::reader::Reader;
 use super::logs::{HubLogs, SharedLog};
 use super::{BACKOFF, PUSH, call, clock, permanent_error};
-use crate::features::pubsub::wire::frames::EncodedEvent;
 use crate::features::pubsub::wire::leaf_protocol::{
     Absence, Continuity, MAX_NAME_BYTES, MAX_SUBSCRIPTIONS_PER_LEAF, Page, Subscribe, Trailer,
     before,
@@ -163,7 +162,6 @@ impl Pusher {
         let mut open_runs = None;
         let mut number = 1;
         loop {
-            let reported = reader.cursor.clone();
             let until = async {
                 timeout(POSITION_INTERVAL, self.shared.handover.notified())
                     .await
@@ -171,7 +169,7 @@ impl Pusher {
             };
             let (parts, changed) =
                 log.read(&self.node, &mut reader, open_runs.as_deref(), until).await;
-            let cursor = reader.cursor.ahead_of(&reported);
+            let cursor = std::mem::take(&mut reader.unreported);
             if changed.is_some() || !cursor.is_empty() {
                 open_runs = changed.clone().or(open_runs);
                 let broken_at = (number == 1 && !is_covered).then(|| self.node.name().to_owned());
@@ -192,10 +190,11 @@ impl Pusher {
         while self.node.mesh().leaf(&record.node).is_some() {
             // A denial is in the audit log. The subscription continues if the grant returns.
             if self.authorize().is_ok() {
-                let bytes: usize =
-                    page.parts.iter().flat_map(|it| &it.events).map(EncodedEvent::len).sum();
-                let _permit =
-                    self.shared.in_flight.acquire_many((bytes / BYTES_PER_PERMIT) as u32).await;
+                let _permit = self
+                    .shared
+                    .in_flight
+                    .acquire_many((page.bytes() / BYTES_PER_PERMIT) as u32)
+                    .await;
                 let error =
                     match call(self.node.mesh(), record.node, PUSH, &(&page, &trailer)).await {
                         Ok(is_subscribed) => return is_subscribed,

@@ -13,7 +13,7 @@ use macula::sync::Mutex;
 use nebula_util::discard::Discard as _;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::logic::follower::{Clocks, Follower, PageKind};
@@ -194,8 +194,27 @@ impl SubscriptionTask {
         }
         self.follower.on_accepted(hub, Instant::now());
         while let Some(push) = self.pages.recv().await {
+            // A page can be larger than the whole buffer.
+            let may_exceed = self.wait_for_reader(&push.0).await;
+            self.subscriber.with_buffer(|buffer| buffer.is_lossless = may_exceed);
             self.receive(hub, push);
+            self.subscriber.with_buffer(|buffer| buffer.is_lossless = false);
         }
+    }
+
+    /// While the leaf catches up, waits until the page fits into the buffer, or that is empty, and
+    /// returns `true`. The position has not advanced yet, so the next hub repeats an abandoned page.
+    async fn wait_for_reader(&mut self, page: &Page) -> bool {
+        let Self { topic, subscriber, follower, .. } = self;
+        let events = page.parts.iter().map(|part| part.events.len()).sum();
+        let bytes = page.bytes();
+        let fits = || subscriber.with_buffer(|buffer| buffer.has_capacity(events, bytes));
+        let Some(deadline) = follower.catch_up_deadline(page, fits(), Instant::now()) else {
+            return false;
+        };
+
+        let is_ready = |_: &_| fits() || subscriber.with_buffer(|buffer| buffer.len() == 0);
+        timeout_at(deadline, topic.wait_until(is_ready)).await.is_ok()
     }
 
     fn next_request(&mut self, hub: NodeId) -> (Subscribe, Trailer<Absence>) {
@@ -221,10 +240,13 @@ impl SubscriptionTask {
             return;
         };
         if let Some(name) = continuity.and_then(|it| it.broken_at) {
-            self.report_lost_history(&NodeRef { id: hub, name: name.into() });
+            let part =
+                PagePart { publisher: (hub, name), missed: 1, not_kept: 0, events: Vec::new() };
+            self.deliver(&part, MissedReason::HistoryLost);
         }
         if kind == PageKind::Initial {
-            self.subscriber.grow(page.parts.iter().map(|it| it.events.len() + 1).sum());
+            let entries = page.parts.iter().map(|it| it.events.len() + 1).sum();
+            self.subscriber.with_buffer(|buffer| buffer.grow(entries));
         }
         let reason = match kind {
             PageKind::Initial | PageKind::Resumed => MissedReason::Disconnected,
@@ -234,14 +256,6 @@ impl SubscriptionTask {
         if let Some(started) = self.started.take() {
             started.send(Ok(())).discard("the caller may have stopped waiting");
         }
-    }
-
-    fn report_lost_history(&self, hub: &NodeRef) {
-        let missed = Missed::new(hub, 1, MissedReason::HistoryLost);
-        self.topic.metrics.missed(missed.reason, 1);
-        let mut deferred = DeferredWork::default();
-        self.subscriber.push_missed(missed, &mut deferred);
-        self.topic.metrics.missed(MissedReason::SlowSubscriber, deferred.run());
     }
 
     fn deliver(&mut self, part: &PagePart, reason: MissedReason) {

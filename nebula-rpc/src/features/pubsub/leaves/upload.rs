@@ -7,13 +7,14 @@ use bytes::Bytes;
 use macula::Mesh;
 use macula::identity::NodeId;
 use macula::rpc::RpcError;
+use macula::sync::Mutex;
 use nebula_util::discard::Discard as _;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::logic::retry::{BURST, TIME_PER_CALL, TIME_PER_EVENT};
+use super::logic::retry::{BURST, TIME_PER_CALL, pacing_time};
 use super::logic::uploader::{GroupOutcome, Rejection, Request, Step, Uploader};
 use super::{CLOSE, CONFIRM, OPEN, UPLOAD, call, held};
 use crate::client::reply::NodeRef;
@@ -36,6 +37,9 @@ use crate::node::Node;
 /// How long an idle leaf waits before it asks whether its hub still has its events queued.
 const BACKLOG_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_CONFIRMATIONS: usize = 64;
+/// Each turn at the pacer waits for the backlogs of all types, so confirmations take it together.
+/// Their upload pays for the remainder.
+const CONFIRMATIONS_PER_TURN: u32 = 32;
 
 /// Opens the topic's only queue, which outlives attachments.
 pub(crate) fn start(node: &Node, topic: &Arc<Topic>, closed: &CancellationToken) {
@@ -50,6 +54,28 @@ pub(crate) fn start(node: &Node, topic: &Arc<Topic>, closed: &CancellationToken)
     }
 }
 
+/// The time up to which this leaf's requests for events have used their share of its quota.
+struct Pacer(Mutex<Instant>);
+
+/// Waits until the leaf is attached, and may send requests of this cost. All event types share one
+/// token bucket, so that no backlog takes the half of the quota that is left for calls.
+pub(super) async fn pace(node: &Node, cost: Duration) {
+    let (_hub, _) = node.mesh().attachment().await;
+    let now = Instant::now();
+    let pacer = node.extensions().get_or_insert_with(|| Pacer(Mutex::new(now)));
+    let start = {
+        let mut used_until = pacer.0.lock();
+        let start = now.max(*used_until);
+        *used_until = start + cost;
+        start
+    };
+
+    // Even a sleep of zero would wait for the timer's next tick.
+    if start > now + BURST {
+        sleep(start - (now + BURST)).await;
+    }
+}
+
 fn with_queue<R>(topic: &Topic, work: impl FnOnce(&mut PeerQueue) -> R) -> Option<R> {
     topic.outbox.lock().peers.values_mut().next().map(|peer| work(&mut peer.queue))
 }
@@ -60,11 +86,6 @@ async fn upload_queue(node: Node, topic: Arc<Topic>, wake: Arc<Notify>) {
     let mut next_seq = 1;
     let mut lost = 0;
     let mut uploader = Uploader::new(topic.info.idempotent);
-    let mut used_until = Instant::now();
-    let mut pace = |cost| {
-        used_until = used_until.max(Instant::now()) + cost;
-        sleep(used_until.saturating_duration_since(Instant::now() + BURST))
-    };
     let mut confirmations = JoinSet::new();
     loop {
         // While the leaf is offline, events stay in the queue, where they can be withdrawn.
@@ -73,7 +94,7 @@ async fn upload_queue(node: Node, topic: Arc<Topic>, wake: Arc<Notify>) {
             tokio::select! {
                 biased;
                 () = wake.notified() => {}
-                () = check_backlog(mesh, &topic, &mut uploader), if uploader.has_unconfirmed() => {}
+                () = check_backlog(&node, &topic, &mut uploader), if uploader.has_unconfirmed() => {}
             }
             continue;
         };
@@ -94,12 +115,12 @@ async fn upload_queue(node: Node, topic: Arc<Topic>, wake: Arc<Notify>) {
         };
         let sent = match count {
             0 => None,
-            _ => Some(send(mesh, &topic, &mut uploader, &mut upload).await),
+            _ => Some(send(&node, &topic, &mut uploader, &mut upload).await),
         };
 
         if let Some(Err(Rejection::Denied(reason))) = sent {
             with_queue(&topic, |queue| queue.requeue(batch));
-            Box::pin(wait_for_grant(mesh, &topic, &mut uploader, reason.into())).await;
+            Box::pin(wait_for_grant(&node, &topic, &mut uploader, reason.into())).await;
             continue;
         }
         next_seq += batch.head.lost + u64::from(count);
@@ -109,13 +130,16 @@ async fn upload_queue(node: Node, topic: Arc<Topic>, wake: Arc<Notify>) {
             Some(Ok((hub, outcome))) => {
                 let absent = held::on_upload(&node, &topic, &upload, outcome);
                 lost = 0;
-                for (&seq, receipt) in upload.acknowledged.iter().zip(receipts.into_values()) {
+                let awaited = upload.acknowledged.iter().zip(receipts.into_values());
+                for (number, (&seq, receipt)) in (1..).zip(awaited) {
                     if confirmations.len() >= MAX_CONFIRMATIONS {
                         confirmations.join_next().await;
                     }
                     let event = (upload.run, seq);
                     confirmations.spawn(confirm(mesh.clone(), hub, event, receipt, absent.clone()));
-                    pace(TIME_PER_CALL).await;
+                    if number % CONFIRMATIONS_PER_TURN == 0 {
+                        pace(&node, TIME_PER_CALL * CONFIRMATIONS_PER_TURN).await;
+                    }
                 }
             }
             Some(Err(Rejection::Invalid(error))) => {
@@ -134,7 +158,6 @@ async fn upload_queue(node: Node, topic: Arc<Topic>, wake: Arc<Notify>) {
             queue.on_ack(EventBatch { head, events: upload.events }, head.end)
         });
         topic.notify_changed();
-        pace(TIME_PER_CALL + TIME_PER_EVENT * count).await;
     }
 }
 
@@ -169,15 +192,15 @@ fn empty_upload(topic: &Topic) -> Upload {
 }
 
 /// Asks after a while what the hub's groups have handled.
-async fn check_backlog(mesh: &Mesh, topic: &Topic, uploader: &mut Uploader) {
+async fn check_backlog(node: &Node, topic: &Topic, uploader: &mut Uploader) {
     sleep(BACKLOG_CHECK_INTERVAL).await;
-    let checked = Box::pin(send(mesh, topic, uploader, &mut empty_upload(topic))).await;
+    let checked = Box::pin(send(node, topic, uploader, &mut empty_upload(topic))).await;
     checked.discard("the check is repeated");
 }
 
 /// Waits until a hub permits the queued events, or their publishers have withdrawn them all. The
 /// hub's policy may only be older than the leaf's, so the events wait as they do offline.
-async fn wait_for_grant(mesh: &Mesh, topic: &Topic, uploader: &mut Uploader, reason: Arc<str>) {
+async fn wait_for_grant(node: &Node, topic: &Topic, uploader: &mut Uploader, reason: Arc<str>) {
     tracing::warn!(target: "nebula::pubsub::transfer", event = topic.info.name, %reason, "hub denies events; retrying");
     let keep_waiting = |queue: &mut PeerQueue| {
         queue.note_denial(&reason);
@@ -186,7 +209,7 @@ async fn wait_for_grant(mesh: &Mesh, topic: &Topic, uploader: &mut Uploader, rea
 
     while with_queue(topic, keep_waiting) == Some(true) {
         sleep(DENIED_RETRY_DELAY).await;
-        let probed = send(mesh, topic, uploader, &mut empty_upload(topic)).await;
+        let probed = send(node, topic, uploader, &mut empty_upload(topic)).await;
         if !matches!(probed, Err(Rejection::Denied(_))) {
             return;
         }
@@ -195,13 +218,18 @@ async fn wait_for_grant(mesh: &Mesh, topic: &Topic, uploader: &mut Uploader, rea
 
 /// Makes the uploader's requests until a hub has accepted or rejected the events. Returns that hub.
 async fn send(
-    mesh: &Mesh,
+    node: &Node,
     topic: &Topic,
     uploader: &mut Uploader,
     upload: &mut Upload,
 ) -> Result<(NodeId, GroupOutcome), Rejection> {
     let count = frames::read(&upload.events).map_or(0, |it| it.len() as u64);
+    let confirmations = upload.acknowledged.len() as u32 % CONFIRMATIONS_PER_TURN;
+    let cost = pacing_time(count as usize, upload.events.len()) + TIME_PER_CALL * confirmations;
+
+    let mesh = node.mesh();
     uploader.begin(upload.first_seq(), count);
+    pace(node, cost).await;
     loop {
         let (hub, moved) = mesh.attachment().await;
         let sent_at = Instant::now();
@@ -228,6 +256,8 @@ async fn send(
             Step::Retry(delay, error) => {
                 tracing::debug!(target: "nebula::pubsub::transfer", %error, "cannot send event batch; retrying");
                 sleep(delay).await;
+                // A hub charges for the uploads that it rejects too.
+                pace(node, cost).await;
             }
             Step::Accepted(outcome) => return Ok((hub, outcome)),
             Step::Rejected(reason) => return Err(reason),

@@ -136,16 +136,6 @@ impl EventSource for PublisherService {
 }
 
 impl Topic {
-    pub(crate) async fn wait_until(&self, is_done: impl Fn(&Outbox) -> bool) {
-        loop {
-            let changed = self.changed.notified();
-            if is_done(&self.outbox.lock()) {
-                return;
-            }
-            changed.await;
-        }
-    }
-
     /// Updates a node's event filter. Returns whether the update was applied or is obsolete.
     fn set_filter(&self, node: NodeId, update: &FilterUpdate) -> bool {
         let mut update = update.clone();

@@ -154,6 +154,9 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
     /// overflow the oldest events are dropped, and the subscription yields a
     /// [`Missed`](crate::features::pubsub::Missed). A [`lossless`](Self::lossless) subscription applies backpressure
     /// at these limits instead, so events that are already in flight may exceed them.
+    ///
+    /// A leaf that catches up after it has attached gets its backlog as fast as the subscription
+    /// reads, for up to two minutes.
     pub fn buffer(mut self, events: usize) -> Self {
         self.buffer = events;
         self

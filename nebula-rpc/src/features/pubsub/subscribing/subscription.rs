@@ -62,7 +62,12 @@ impl<E: Event> Subscription<E> {
                     let SubscriptionGuard { subscriber, topic, .. } = &self.registration;
                     match ready!(subscriber.poll_take(cx, &mut self.prefetched)) {
                         None => return Poll::Ready(None),
-                        Some(true) if subscriber.is_lossless => topic.notify_changed(),
+                        // A leaf that catches up waits for capacity too.
+                        Some(was_full)
+                            if was_full && subscriber.is_lossless || topic.is_via_hub =>
+                        {
+                            topic.notify_changed()
+                        }
                         Some(_) => {}
                     }
                 }

@@ -261,6 +261,17 @@ impl Topic {
         self.changed.notify_waiters();
     }
 
+    /// Waits until `is_done` holds, which is checked after each change.
+    pub(crate) async fn wait_until(&self, is_done: impl Fn(&Outbox) -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if is_done(&self.outbox.lock()) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
     /// Refreshes the cached `needed_encodings` and `has_subscribers`, after subscribers have joined or left.
     pub(crate) fn refresh_cached_flags(&self) {
         // Hold the lock across both stores, so that a racing update cannot write stale values.

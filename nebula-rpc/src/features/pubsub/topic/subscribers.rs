@@ -178,9 +178,12 @@ impl LocalSubscription {
         drop(replaced);
     }
 
-    /// Adds capacity for retained events.
-    pub(crate) fn grow(&self, events: usize) {
-        self.state.lock().buffer.grow(events);
+    /// Runs `work` under the buffer's lock, so it must drop no event.
+    pub(crate) fn with_buffer<R>(
+        &self,
+        work: impl FnOnce(&mut SubscriptionBuffer<SharedEvent>) -> R,
+    ) -> R {
+        work(&mut self.state.lock().buffer)
     }
 
     /// Starts the subscription now: earlier losses are not reported.

@@ -166,9 +166,17 @@ pub(crate) struct Page {
     pub(crate) subscription: u64,
     /// Counts from 1. A retransmission has the same number.
     pub(crate) number: u64,
-    /// The positions that have changed since the previous page.
+    /// The positions that have changed since the previous page. Zero stands for a run that the hub
+    /// has evicted, which leaves up to 0.1.4 ignore.
     pub(crate) cursor: EventCursor,
     pub(crate) parts: Vec<PagePart>,
+}
+
+impl Page {
+    /// The size of all events.
+    pub(crate) fn bytes(&self) -> usize {
+        self.parts.iter().flat_map(|part| &part.events).map(EncodedEvent::len).sum()
+    }
 }
 
 /// The losses, and then the events, of one publisher.

@@ -2,6 +2,9 @@
 //!
 //! Guarantee: each page is accepted once, and only for the latest request. That request tells a hub
 //! the position, and never understates for how long no hub has served the subscription.
+//!
+//! A backlog arrives faster than it was published, so the leaf applies backpressure while it
+//! catches up. Otherwise a slow reader loses its oldest events, as on a member.
 
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
@@ -12,7 +15,9 @@ use nebula_util::event_store::CompactedLog;
 use tokio::time::Instant;
 
 use super::hub_log::MAX_AGE;
+use crate::features::pubsub::wire::batch::BATCH_BYTES;
 use crate::features::pubsub::wire::cursor::EventCursor;
+use crate::features::pubsub::wire::frames::EncodedEvent;
 use crate::features::pubsub::wire::leaf_protocol::{Absence, Continuity, MAX_OPEN_RUNS, Page};
 
 /// With a filter of a quarter of its size, this many positions fit into a request.
@@ -20,6 +25,8 @@ const MAX_RESUMED_RUNS: usize = 1024;
 /// The limits of the keys whose newest event a subscription remembers.
 const MAX_KEYS: usize = 1024;
 const MAX_KEY_BYTES: usize = 64 << 10;
+/// A reader that is slower than its publishers never catches up, and must not stay behind forever.
+const MAX_CATCH_UP_TIME: Duration = Duration::from_secs(120);
 /// How long a leaf may take to notice that its hub is gone: twice the default idle timeout.
 const DETECTION_TIME: Duration = Duration::from_secs(60);
 /// If the wall clock gains this much on the monotonic one, the device has probably been suspended.
@@ -62,7 +69,9 @@ pub(crate) struct Follower {
     state: State,
     /// When the request that got the initial page was sent.
     started_at: Option<Instant>,
-    cursor: EventCursor,
+    /// The next sequence number of each run, least recently advanced first.
+    positions: Vec<(u64, u64)>,
+    catch_up_deadline: Option<Instant>,
     /// `None` after a hub of 0.1.2, whose history no other hub inherits.
     open_runs: Option<Vec<u64>>,
     /// The last time at which a hub is known to have served this subscription.
@@ -78,7 +87,8 @@ impl Follower {
         Self {
             state: State::Detached,
             started_at: None,
-            cursor: EventCursor::default(),
+            positions: Vec::new(),
+            catch_up_deadline: None,
             open_runs: None,
             served_until: now,
             awaited_hub: None,
@@ -100,7 +110,7 @@ impl Follower {
         let wall_time = now.wall.duration_since(self.served_until.wall).unwrap_or_default();
         let gained = wall_time.saturating_sub(unserved);
         let suspended = if SUSPENSION.contains(&gained) { gained } else { Duration::ZERO };
-        let cursor = self.cursor.positions().into_iter().rev().take(MAX_RESUMED_RUNS).collect();
+        let cursor = self.positions.iter().copied().collect();
         let resume = self.started_at.map(|at| (since(at) + suspended, cursor));
         let waited = self.awaited_hub.map(|(_, at)| since(at)).unwrap_or_default();
         let absence = |open_runs| Absence { duration: unserved + suspended, open_runs, waited };
@@ -109,6 +119,26 @@ impl Follower {
 
     pub(crate) fn on_accepted(&mut self, hub: NodeId, now: Instant) {
         self.awaited_hub.get_or_insert((hub, now));
+    }
+
+    /// Until when a page may wait for the reader. `fits` says whether the buffer has capacity for it.
+    pub(crate) fn catch_up_deadline(
+        &mut self,
+        page: &Page,
+        fits: bool,
+        now: Instant,
+    ) -> Option<Instant> {
+        // Only retained events make a part exceed a batch by more than its last event.
+        let is_replay = page.parts.iter().any(|part| {
+            part.events.iter().rev().skip(1).map(EncodedEvent::len).sum::<usize>() >= BATCH_BYTES
+        });
+        if fits && page.bytes() < BATCH_BYTES {
+            // The hub has nothing more.
+            self.catch_up_deadline = None;
+        } else if is_replay || matches!(self.state, State::Requested { .. }) {
+            self.catch_up_deadline = Some(now + MAX_CATCH_UP_TIME);
+        }
+        self.catch_up_deadline.filter(|deadline| now < *deadline)
     }
 
     /// Returns `None` for a retransmission, or a page of an earlier request.
@@ -138,7 +168,10 @@ impl Follower {
         self.state = State::Following { id: page.subscription, last_page: page.number };
         self.awaited_hub = None;
         self.served_until = now;
-        self.cursor.merge(&page.cursor);
+
+        self.positions.retain(|(run, _)| page.cursor.get(*run).is_none());
+        self.positions.extend(page.cursor.positions().into_iter().filter(|(_, next)| *next > 0));
+        self.positions.drain(..self.positions.len().saturating_sub(MAX_RESUMED_RUNS));
         Some(kind)
     }
 
@@ -212,6 +245,32 @@ mod tests {
         assert_eq!(follower.on_page(&page(2, 1), None, at(5)), Some(PageKind::Resumed));
         // That hub has sent no trailer, so no other has its history.
         assert!(follower.request(HUB, 3, at(6)).1.is_none());
+    }
+
+    #[test]
+    fn position_of_zero_forgets_a_run() {
+        let (mut follower, at) = following();
+        let page = Page { cursor: vec![(9, 0), (10, 4)].into(), ..page(1, 2) };
+        follower.on_page(&page, None, at(0));
+        let (_, cursor) = follower.request(HUB, 2, at(1)).0.unwrap();
+        assert_eq!(cursor.positions(), [(10, 4)]);
+    }
+
+    #[test]
+    fn only_the_pages_after_an_attachment_wait_for_the_reader() {
+        let (mut follower, at) = following();
+        let deadline = |follower: &mut Follower, fits, seconds| {
+            follower.catch_up_deadline(&page(2, 1), fits, at(seconds).monotonic)
+        };
+        assert_eq!(deadline(&mut follower, false, 0), None);
+
+        follower.request(HUB, 2, at(1));
+        let end = Some(at(1).monotonic + MAX_CATCH_UP_TIME);
+        assert_eq!(deadline(&mut follower, false, 1), end);
+        follower.on_page(&page(2, 1), None, at(1));
+        let later = [(false, 100), (false, 121), (true, 2), (false, 3)];
+        let deadlines = later.map(|(fits, seconds)| deadline(&mut follower, fits, seconds));
+        assert_eq!(deadlines, [end, None, None, None]);
     }
 
     #[test]

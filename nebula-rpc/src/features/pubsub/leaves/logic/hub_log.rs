@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use macula::identity::NodeId;
+use nebula_util::event_store::CompactedLog;
 
 use super::reader::{Reader, Trigger};
 use crate::features::pubsub::retained::logic::store::{EventStore, MAX_BYTES_FOR_LEAVES};
@@ -32,6 +33,8 @@ pub(crate) struct EventLog {
     replicas: BTreeMap<u64, Replica>,
     /// The time of the last event whose whole log was evicted.
     pub(crate) forgotten_at: Option<Millis>,
+    /// The runs that were evicted last. Any other run without a replica may still arrive.
+    evicted: CompactedLog<u64, ()>,
 }
 
 #[derive(Debug)]
@@ -50,7 +53,7 @@ impl Replica {
 
     /// Without a position, a reader gets the retained events if the publisher returns.
     fn has_unread(&self, reader: &Reader) -> bool {
-        let position = reader.cursor.get(self.run.id);
+        let position = reader.positions.get(&self.run.id).copied();
         position.unwrap_or(1) < self.log.next()
             && (position.is_some()
                 || !self.is_archived()
@@ -76,7 +79,7 @@ impl EventLog {
     }
 
     /// The position of a reader that has read everything.
-    pub(crate) fn head(&self) -> EventCursor {
+    pub(crate) fn head(&self) -> Vec<(u64, u64)> {
         let current = self.replicas.iter().filter(|(_, it)| !it.is_archived() && it.log.next() > 1);
         current.map(|(run, it)| (*run, it.log.next())).collect()
     }
@@ -269,13 +272,22 @@ impl EventLog {
             total += bytes;
             if index >= MAX_ARCHIVED || total > MAX_ARCHIVED_BYTES {
                 self.replicas.remove(&run);
+                self.evicted.push(run, (), 0);
+                self.evicted.pop_excess(MAX_RUNS, usize::MAX);
                 self.forgotten_at = self.forgotten_at.max(Some(at));
             }
         }
     }
 
-    /// Advances the reader by about one batch. If the result is empty, it is at the head.
+    /// Advances the reader by about one batch. If the result is empty, it is at the head. The
+    /// reader forgets the evicted runs, so that its positions do not grow with each deployment.
     pub(crate) fn read(&self, reader: &mut Reader, now: Millis) -> Vec<PagePart> {
+        let is_evicted =
+            |run: &u64| self.evicted.get(run).is_some() && !self.replicas.contains_key(run);
+        for (run, _) in reader.positions.extract_if(.., |run, _| is_evicted(run)) {
+            reader.unreported.advance(run, 0);
+        }
+
         let mut parts = Vec::new();
         let mut bytes = 0;
         let first = reader.next_run;
@@ -286,7 +298,7 @@ impl EventLog {
                     return parts;
                 }
                 let (mut part, next) = replica.log.read(&replica.run, reader);
-                reader.cursor.advance(*run, next);
+                reader.advance(&[(*run, next)]);
                 part.events.retain(|event| !self.is_superseded(*run, event));
                 if bytes >= MAX_BYTES {
                     part.not_kept += std::mem::take(&mut part.events).len() as u64;

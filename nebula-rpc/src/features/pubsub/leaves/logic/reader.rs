@@ -1,5 +1,7 @@
 //! The subscription of a leaf, as its hub sees it.
 
+use std::collections::BTreeMap;
+
 use nebula_util::event_store::CompactedLog;
 use nebula_util::fnv::fnv1a;
 
@@ -78,7 +80,10 @@ pub(crate) struct Reader {
     /// When the subscription started. `None` before its first read.
     pub(crate) start: Option<Millis>,
     pub(crate) is_resumed: bool,
-    pub(crate) cursor: EventCursor,
+    /// The next sequence number of each run.
+    pub(crate) positions: BTreeMap<u64, u64>,
+    /// The changes of the positions that the next page must carry.
+    pub(crate) unreported: EventCursor,
     /// The run at which the next read starts, so that a busy publisher cannot starve the others.
     pub(crate) next_run: u64,
 }
@@ -104,8 +109,19 @@ impl Reader {
             keys,
             start,
             is_resumed: start.is_some(),
-            cursor: cursor.unwrap_or_default(),
+            positions: cursor.iter().flat_map(EventCursor::positions).collect(),
+            unreported: EventCursor::default(),
             next_run: 0,
+        }
+    }
+
+    /// Moves each of these runs forward, unless the reader is further.
+    pub(crate) fn advance(&mut self, positions: &[(u64, u64)]) {
+        for &(run, next) in positions {
+            if self.positions.get(&run) < Some(&next) {
+                self.positions.insert(run, next);
+                self.unreported.advance(run, next);
+            }
         }
     }
 

@@ -1,4 +1,4 @@
-//! When a request between a leaf and a hub is retried.
+//! When a request between a leaf and a hub is sent or retried.
 
 use std::time::Duration;
 
@@ -9,10 +9,14 @@ use nebula_util::backoff::Backoff;
 
 pub(crate) const BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
-/// These delays leave half of a leaf's default quota for its calls.
 pub(crate) const TIME_PER_CALL: Duration = Duration::from_millis(10);
-pub(crate) const TIME_PER_EVENT: Duration = Duration::from_micros(625);
 pub(crate) const BURST: Duration = Duration::from_secs(2);
+
+/// The time for which a request occupies the leaf's pacer: twice what it costs of the default quota,
+/// in which every 16 events or 16 KiB count as another call.
+pub(crate) fn pacing_time(events: usize, bytes: usize) -> Duration {
+    TIME_PER_CALL * (1 + bytes / (16 << 10)) as u32 + TIME_PER_CALL * events as u32 / 16
+}
 
 /// The reason for which a peer will reject a request again.
 pub(crate) fn permanent_error(error: &RpcError) -> Option<String> {

@@ -66,7 +66,7 @@ impl EventStore {
     /// Returns what follows the reader's position, and its new position.
     pub(crate) fn read(&self, run: &Run, reader: &Reader) -> (PagePart, u64) {
         let Run { publisher, source, .. } = run;
-        let position = reader.cursor.get(run.id);
+        let position = reader.positions.get(&run.id).copied();
         let publisher = (*publisher, source.name.clone());
         let mut part = PagePart { publisher, missed: 0, not_kept: 0, events: Vec::new() };
         // The start of a resumed subscription is an estimate, so a position overrides it.

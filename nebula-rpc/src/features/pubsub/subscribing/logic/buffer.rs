@@ -43,7 +43,7 @@ pub(crate) struct SubscriptionBuffer<E> {
     max_events: usize,
     max_bytes: usize,
     /// If set, nothing is dropped, and the caller must check [`is_full`](Self::is_full) instead.
-    is_lossless: bool,
+    pub(crate) is_lossless: bool,
 }
 
 impl<E> SubscriptionBuffer<E> {
@@ -57,6 +57,11 @@ impl<E> SubscriptionBuffer<E> {
     /// Whether another event would evict an older one.
     pub(crate) fn is_full(&self) -> bool {
         self.entries.len() >= self.max_events || self.bytes >= self.max_bytes
+    }
+
+    /// Whether this many events, with this total size, would evict nothing.
+    pub(crate) fn has_capacity(&self, events: usize, bytes: usize) -> bool {
+        self.entries.len() + events <= self.max_events && self.bytes + bytes <= self.max_bytes
     }
 
     /// The number of buffered events and losses.
