@@ -97,6 +97,7 @@ pub(crate) async fn publish(
     let times = UploadTimes { this: now, previous: previous.map(|age| before(now, age)) };
     let events = upload.relayed(record.node, &record.name, times);
     let events = events.ok_or_else(|| HandlerError::Malformed("invalid event batch".into()))?;
+    let count = events.len() as u64;
     leaf.charge(events.len() * EVENT_COST);
     let topic = open(node, &upload.event, false).await?;
     let service = format!("{EVENT_SERVICE_PREFIX}{}", upload.event);
@@ -120,6 +121,7 @@ pub(crate) async fn publish(
         && let Some(topic) = &topic
         && !reaches_a_receiver(node, topic).await
     {
+        topic.outbox.lock().rejected.add(end - count, count);
         return Err(HandlerError::Overran);
     }
     let mut absent = KnownGroups::for_node(node).names(node, &service);

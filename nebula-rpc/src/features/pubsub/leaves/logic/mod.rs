@@ -7,6 +7,7 @@ pub(crate) mod follower;
 pub(crate) mod hub_log;
 pub(crate) mod positions;
 pub(crate) mod reader;
+pub(crate) mod rejected;
 pub(crate) mod retry;
 pub(crate) mod run_log;
 pub(crate) mod upload_sessions;

@@ -16,6 +16,7 @@ pub use self::republish::Delivery;
 use super::pacing::ReceiverState;
 use crate::features::pubsub::groups::logic::queue::{GroupJob, JobQueue};
 use crate::features::pubsub::imports::logic::positions::Imports;
+use crate::features::pubsub::leaves::logic::rejected::RejectedUploads;
 use crate::features::pubsub::outcomes::logic::ledger::{Loss, Outcome};
 use crate::features::pubsub::outcomes::logic::receipt::{
     EventDestination, Receipt, ReceiptSender, receipt,
@@ -55,6 +56,8 @@ pub(crate) struct Outbox {
     annotated_retained: Option<EventStore>,
     /// On a bridge: the imports that it reads.
     pub(crate) imports: Imports,
+    /// On a hub: the uploads of leaves that it has queued, and then rejected.
+    pub(crate) rejected: RejectedUploads,
     /// Taps that receive a copy of every event, for operators.
     taps: Vec<TapSender>,
     needed_encodings: NeededEncodings,
@@ -141,6 +144,7 @@ impl Outbox {
             claims: Claims::default(),
             annotated_retained: None,
             imports: Imports::default(),
+            rejected: RejectedUploads::default(),
             taps: Vec::new(),
             needed_encodings: NeededEncodings { compact: false, cbor: store.is_some() },
             store,
@@ -337,6 +341,8 @@ impl Outbox {
             let is_listed = index.ok().and_then(|index| current.nodes.get(index))
                 == Some(&peer.subscribing_node);
             if !is_listed {
+                let acked_until = peer.queue.acked_until().max(peer.queue.session().start);
+                self.rejected.on_session_closed(id, acked_until);
                 peer.close();
             }
             is_listed
@@ -347,7 +353,7 @@ impl Outbox {
                 let supports_timestamps = !subscriber.is_legacy;
                 let session = SendSession {
                     run: self.run,
-                    start: self.next_seq,
+                    start: self.next_seq - self.rejected.count_for(&subscriber.node.id),
                     type_key,
                     supports_timestamps,
                 };
