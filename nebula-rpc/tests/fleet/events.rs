@@ -1,10 +1,13 @@
 //! Events from and to leaves.
 
 mod backlog;
+mod catch_up;
 mod clones;
+mod handover;
 mod history;
 mod outcomes;
 mod receivers;
+mod retained;
 mod schedules;
 
 use std::sync::{Arc, Mutex};

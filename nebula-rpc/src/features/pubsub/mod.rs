@@ -71,6 +71,10 @@
 //! partition, or if the only hub is their publisher. A member that was partitioned may learn of a
 //! gap only with the leaf's next event.
 //!
+//! When a leaf changes its hub, its events wait for up to a minute until all subscribers have those
+//! that the previous hub has queued. A subscriber that is further behind, or any if the leaf or a hub
+//! runs 0.1.4 or earlier, may get a [`Missed`] for them instead.
+//!
 //! A leaf holds events for a queue group without workers only if the leaf or its hub has seen that
 //! group. Newer events may overtake the held ones, and the leaf logs what it drops.
 //!

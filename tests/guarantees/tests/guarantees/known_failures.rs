@@ -38,27 +38,6 @@ pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
         witness: Script("periodic/remote/stop_one@500"),
         cells: &["periodic/*/stop_one"],
     },
-    // Events.
-    KnownFailure {
-        fault: "after a leaf has changed its hub, a subscriber discards the events that the old \
-                hub still had queued",
-        rules: &[Rule::GracefulChange, Rule::GracefulIsInvisible],
-        witness: Race("lagging_event/from_leaf/hop_restart_each@1500"),
-        cells: &["lagging_event/from_leaf/hop_restart_each"],
-    },
-    KnownFailure {
-        fault: "after an outage, a subscriber gets all events of the leaves, and a `Missed` for them",
-        rules: &[Rule::CountsAreBounded],
-        witness: Script("feed/to_leaf/link_stall_8s"),
-        cells: &["event,feed/*_leaf/!calm"],
-    },
-    KnownFailure {
-        fault: "hubs that restart together retain a replaced event again, from its publisher's \
-                history",
-        rules: &[Rule::RetainedIsNewest],
-        witness: Script("retained/from_leaf/stop_one@4000+hop_restart_together@5000"),
-        cells: &["retained/from_leaf/hop_restart_together"],
-    },
 ];
 
 impl KnownFailure {

@@ -104,13 +104,27 @@ pub(super) fn queue_order(history: &History) -> Verdict {
     })
 }
 
-/// A new subscription gets the newest retained event of a key, or none.
+/// A new subscription gets the newest retained event of a key. It may get none only if all nodes that
+/// published that event have exited.
 pub(super) fn retained_is_newest(history: &History) -> Verdict {
     let Some((subscribed, got)) = history.retained else { return Ok(()) };
-    let mut later = history.publications.iter().skip_while(|it| it.request != got).skip(1);
+    let Some(got) = got else {
+        let newest = history.publications.last().map(|it| it.request);
+        return forbid(
+            history,
+            "were not retained, although a publisher of theirs runs",
+            |request| {
+                let mut copies = history.publications.iter().filter(|it| it.request == request.id);
+                Some(request.id) == newest && copies.any(|it| !has_exited(history, it.publisher))
+            },
+        );
+    };
+
+    let mut later = history.publications.iter().skip_while(|it| it.request != got);
     // During a fault, the previous publisher may not hear that its event was replaced.
     let replacement = later.find(|it| {
-        it.at + PROPAGATION_TIME <= subscribed
+        it.request != got
+            && it.at + PROPAGATION_TIME <= subscribed
             && faults(history, &history.requests[it.request]).next().is_none()
     });
 

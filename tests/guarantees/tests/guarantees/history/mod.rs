@@ -42,7 +42,7 @@ pub(crate) struct History {
     pub(crate) publications: Vec<Publication>,
     pub(crate) subscriptions: Vec<Subscription>,
     /// When a new subscription began at the end of the run, and the retained event that it got.
-    pub(crate) retained: Option<(Time, RequestId)>,
+    pub(crate) retained: Option<(Time, Option<RequestId>)>,
     /// The sender's own account of the requests that it has accepted, at the end of the run.
     pub(crate) tally: Option<Tally>,
     /// The calls that reached a plugin after it had stopped.

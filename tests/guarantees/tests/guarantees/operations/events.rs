@@ -45,8 +45,16 @@ pub(super) const FEED: Operation = Operation {
     contract: CONTRACT,
     rate: 10,
     serve: |node, provider| serve_editor(node, provider).boxed(),
-    prepare: |caller| subscribe_to_updates(caller).boxed(),
+    prepare: |caller| subscribe_to_updates(caller, 1024).boxed(),
     ..Operation::new("feed", |it, ticket| publish_update(it, ticket).boxed())
+};
+
+/// The caller's buffer suffices for the steady load, but not for the backlog of an outage.
+pub(super) const NARROW_FEED: Operation = Operation {
+    name: "narrow_feed",
+    volley: 1,
+    prepare: |caller| subscribe_to_updates(caller, 2).boxed(),
+    ..FEED
 };
 
 #[event(key = key, to_leaves, from_leaves)]
@@ -172,8 +180,8 @@ async fn serve_editor(node: Node, provider: Provider) {
     node.serve(Editor(node.clone(), provider)).await.unwrap();
 }
 
-async fn subscribe_to_updates(caller: Caller) {
-    let mut updates = caller.node.subscribe::<Update>().key(USER_KEY).await.unwrap();
+async fn subscribe_to_updates(caller: Caller, buffer: usize) {
+    let mut updates = caller.node.subscribe::<Update>().key(USER_KEY).buffer(buffer).await.unwrap();
     let inbox = Inbox::new(&caller.workload, Process::default());
     tokio::spawn(async move {
         while let Some(item) = updates.next().await {

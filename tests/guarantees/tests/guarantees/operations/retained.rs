@@ -10,7 +10,9 @@ use tokio::time::{sleep, timeout};
 
 use super::Operation;
 use super::shared_state::run_wall_clock;
-use crate::history::{Completion, Contract, Outcome, PROVIDERS, Process, Publication, Targets};
+use crate::history::{
+    Completion, Contract, Outcome, PROVIDERS, Process, ProviderId, Publication, Targets,
+};
 use crate::workload::{Caller, Ticket};
 
 /// Between two values. The wall clock, which orders them, advances meanwhile.
@@ -35,11 +37,20 @@ pub(super) const RETAINED: Operation = Operation {
     ..Operation::new("retained", |it, ticket| replace(it, ticket).boxed())
 };
 
+/// A provider of each zone publishes the same setting, and then more than a member gets of them.
+pub(super) const SHARED_RETAINED: Operation = Operation {
+    name: "shared_retained",
+    volley: 1,
+    request: |it, ticket| share(it, ticket).boxed(),
+    ..RETAINED
+};
+
 #[event(key = name, keep_last, to_leaves)]
 #[derive(Debug, Deserialize, Serialize)]
 struct Setting {
     name: String,
     ticket: Ticket,
+    padding: String,
 }
 
 async fn replace(caller: Caller, ticket: Ticket) -> Outcome {
@@ -47,12 +58,32 @@ async fn replace(caller: Caller, ticket: Ticket) -> Outcome {
     let turn = request % PROVIDERS;
     sleep(INTERVAL * turn as u32).await;
 
-    let id = PROVIDERS - 1 - turn;
+    publish(&caller, PROVIDERS - 1 - turn, ticket, &[]).await
+}
+
+async fn share(caller: Caller, ticket: Ticket) -> Outcome {
+    let others = ["terms", "logo"];
+    let first = publish(&caller, 0, ticket, &others).await;
+    if first.error.is_some() {
+        return first;
+    }
+
+    sleep(INTERVAL).await;
+    publish(&caller, PROVIDERS - 1, ticket, &others).await
+}
+
+/// Publishes the price, and then a large setting with each of the other names.
+async fn publish(caller: &Caller, id: ProviderId, ticket: Ticket, others: &[&str]) -> Outcome {
+    let request = ticket.request().expect("no neighbour changes the setting");
     let at = caller.workload.now();
     let node = caller.world.provider(id);
-    if let Err(error) = node.publish(Setting { name: "price".into(), ticket }).await {
-        return Outcome::failed(None, error);
+    for (name, bytes) in [("price", 0)].into_iter().chain(others.iter().map(|it| (*it, 600_000))) {
+        let setting = Setting { name: name.into(), ticket, padding: "x".repeat(bytes) };
+        if let Err(error) = node.publish(setting).await {
+            return Outcome::failed(None, error);
+        }
     }
+
     let publisher = Process { provider: Some(id), ..Process::default() };
     caller.workload.history.lock().publications.push(Publication { request, publisher, at });
     Outcome::ok()
@@ -60,10 +91,10 @@ async fn replace(caller: Caller, ticket: Ticket) -> Outcome {
 
 async fn read(Caller { workload, node, .. }: Caller) {
     let at = workload.now();
-    let mut settings = node.subscribe::<Setting>().await.unwrap();
+    let mut settings = node.subscribe::<Setting>().key("price").await.unwrap();
     let mut latest = None;
     while let Ok(Some(item)) = timeout(READ_TIME, settings.next()).await {
         latest = item.ok().and_then(|setting| setting.ticket.request());
     }
-    workload.history.lock().retained = latest.map(|request| (at, request));
+    workload.history.lock().retained = Some((at, latest));
 }

@@ -29,6 +29,7 @@ pub(crate) const TWINS: &[&str] = &[
     "unary+among+leaf_lookup+all/*_leaf/hop_1_50ms_away",
     "unary+idempotent+leaf_lookup+all+event+feed+lone_group/*_leaf/hop_*_stall_2s@1000,hop_1_stall_35s@1000",
     "unary+idempotent+event+feed+lone_group/bridged_twice/hop_*_stall_35s@1000",
+    "narrow_feed/from_leaf/hop_*_stall_35s@1000",
     "leaf_lookup+all/bare_hubs/stop_far@before+calm",
     // A graceful operation, in a healthy cluster and during an outage.
     "unary+cast+stream+upload+quorum+keyed+pipelined+job+shared+event+feed+group/remote/restart_each,drain_one",
@@ -88,8 +89,9 @@ pub(crate) const TWINS: &[&str] = &[
     "periodic/remote/stop_one@500",
     "periodic+unary/remote/provider_hangs@-500+stop_one@500",
     "hot_exclusive/remote/stop_server,drain_server,restart_each",
-    "lagging_event/from_leaf/hop_restart_each@1500",
+    "lagging_event/from_leaf/hop_restart_each@1500,hop_drain@1500",
     "retained/from_leaf/stop_one@4000+hop_restart_together@5000",
+    "shared_retained/from_leaf/stop_far@2000+hop_restart_together@5000",
     "unary+stream/remote/plugin_add@before+plugin_remove,plugin_replace,plugin_restart",
     "unary+stream+cast+keyed/remote,local/plugin_add@before+plugin_replace,plugin_reconfigure",
     // The other options, a few at a time.

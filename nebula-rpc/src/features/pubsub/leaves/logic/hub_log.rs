@@ -322,3 +322,36 @@ impl EventLog {
         [&[Trigger::ALL, Trigger::owner(&reader.name)], keys].concat()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::features::pubsub::wire::leaf_protocol::{Source, Subscribe};
+
+    #[test]
+    fn reader_forgets_evicted_runs_but_not_those_that_may_still_arrive() {
+        const UNKNOWN: u64 = u64::MAX;
+        let resume = Some((Duration::ZERO, vec![(UNKNOWN, 5)].into()));
+        let request =
+            Subscribe { slot: 0, id: 1, event: String::new(), key_type: None, only: None, resume };
+        let mut reader = Reader::new("till", request, 0);
+        let mut log = EventLog::default();
+        let triggers = &mut Triggers::new();
+
+        for id in 0..2 * MAX_ARCHIVED as u64 {
+            let now = id as Millis * 1000;
+            let source = Source { name: "web".into(), key_type: None, own_keys: false };
+            let run = Run { id, publisher: NodeId::from_bytes([1; 32]), source };
+            let tail = Tail { from: 1, first: 2, at: now, unkeyed_loss: None, events: Vec::new() };
+            log.merge(run, Segment::Tail(tail), |at| at, triggers);
+            log.expire(now, |_| false, triggers);
+            log.read(&mut reader, now);
+
+            let changes = std::mem::take(&mut reader.unreported).positions();
+            let evicted = id.checked_sub(MAX_ARCHIVED as u64).map(|evicted| (evicted, 0));
+            assert_eq!(changes, Vec::from_iter(evicted.into_iter().chain([(id, 2)])));
+        }
+        assert_eq!(reader.positions.len(), MAX_ARCHIVED + 1);
+        assert_eq!(reader.positions.get(&UNKNOWN), Some(&5));
+    }
+}

@@ -46,7 +46,10 @@ fn overtaken_event_of_a_single_worker_is_rejected() {
 }
 
 #[test]
-fn retained_event_that_was_replaced_is_rejected() {
-    let valid = History { retained: Some((300 * WORK, 199)), ..events() };
-    assert_rejects(Rule::RetainedIsNewest, &valid, |it| it.retained = Some((300 * WORK, 198)));
+fn replaced_or_missing_retained_event_is_rejected() {
+    let valid = History { retained: Some((300 * WORK, Some(199))), ..events() };
+    assert_rejects(Rule::RetainedIsNewest, &valid, |it| {
+        it.retained = Some((300 * WORK, Some(198)))
+    });
+    assert_rejects(Rule::RetainedIsNewest, &valid, |it| it.retained = Some((300 * WORK, None)));
 }

@@ -1,0 +1,104 @@
+//! A leaf that returns has a backlog in both directions.
+
+use std::time::Duration;
+
+use nebula::Service;
+use nebula::pubsub::MissedReason;
+use nebula::testing::TestNode;
+
+use super::*;
+
+async fn disconnect(fleet: &Fleet, web: &TestNode) {
+    fleet.cluster.around(&fleet.leaves[0]).delay(ms(25));
+    fleet.cluster.partition(&[&fleet.leaves[0]], &[&fleet.hubs[0], web]);
+    within(90 * SECOND, || fleet.leaves[0].mesh().hub().is_none()).await;
+}
+
+async fn reconnect(fleet: &Fleet) {
+    fleet.cluster.heal();
+    within(90 * SECOND, || fleet.leaves[0].mesh().hub().is_some()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn backlog_waits_for_the_reader() {
+    // After the longer outage, only the retained events remain, which arrive in a page per publisher.
+    for (outage, work_time) in [(Duration::ZERO, ms(10)), (310 * SECOND, ms(0))] {
+        let mut fleet = Fleet::new(1);
+        let (web, _) = fleet.start(1, 1).await;
+        let mut configs = fleet.leaves[0].subscribe::<Config>().buffer(50).await.unwrap();
+        disconnect(&fleet, &web).await;
+        for number in 0..2000 {
+            let publisher = if number % 2 == 0 { &web } else { &fleet.hubs[0] };
+            publisher.publish(Config(format!("till-0/{number}"), number)).await.unwrap();
+        }
+        sleep(outage).await;
+        reconnect(&fleet).await;
+
+        let mut numbers = Vec::new();
+        while numbers.len() < 2000 {
+            numbers.push(configs.next().await.unwrap().unwrap().1);
+            sleep(work_time).await;
+            // The leaf reattaches while a page waits.
+            if numbers.len() == 100 {
+                fleet.hubs[0].mesh().redirect_leaves(Duration::ZERO);
+                fleet.hubs[0].mesh().accept_leaves();
+            }
+        }
+        numbers.sort_unstable();
+        assert_eq!((numbers, drain(&mut configs).await), (Vec::from_iter(0..2000), vec![]));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_reader_gets_the_newest_events_unless_the_leaf_catches_up() {
+    for is_offline in [false, true] {
+        let mut fleet = Fleet::new(1);
+        let (web, _) = fleet.start(1, 1).await;
+        let mut prices = fleet.leaves[0].subscribe::<Price>().buffer(1).await.unwrap();
+        if is_offline {
+            disconnect(&fleet, &web).await;
+        }
+        for number in 0..3000 {
+            web.publish(Price("tea".into(), number)).await.unwrap();
+        }
+        reconnect(&fleet).await;
+        // A backlog waits for two minutes.
+        sleep(if is_offline { 125 } else { 1 } * SECOND).await;
+
+        let missed = prices.next().await.unwrap().unwrap_err();
+        assert_eq!((missed.count, missed.reason), (2999, MissedReason::SlowSubscriber));
+        assert_eq!(drain(&mut prices).await, [Ok(2999)]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn backlogs_of_all_types_leave_half_of_the_quota_for_calls() {
+    #[event(from_leaves)]
+    #[derive(Deserialize, Serialize)]
+    struct Photo(String);
+
+    let mut fleet = Fleet::new(1);
+    let (web, _) = fleet.start(1, 1).await;
+    web.serve(Service::new(Ledger).open_to_leaves()).await.unwrap();
+    let _subscriptions = (
+        web.subscribe::<Sold>().await.unwrap(),
+        web.subscribe::<Reading>().await.unwrap(),
+        web.subscribe::<Photo>().await.unwrap(),
+    );
+    let leaf = &fleet.leaves[0];
+    disconnect(&fleet, &web).await;
+    for number in 0..8000 {
+        leaf.publish(Sold("till-0".into(), number)).await.unwrap();
+        leaf.publish(Reading(String::new(), number)).await.unwrap();
+    }
+    for _ in 0..10 {
+        leaf.publish(Photo("x".repeat(200_000))).await.unwrap();
+    }
+    reconnect(&fleet).await;
+
+    let sales = SalesClient::new(leaf);
+    for _ in 0..50 {
+        sales.caller().await.unwrap();
+        sleep(ms(100)).await;
+    }
+}
