@@ -123,7 +123,7 @@ impl SharedLog {
         node: &Node,
         reader: &mut Reader,
         open_runs: Option<&[u64]>,
-        until: impl Future<Output = ()>,
+        until: impl Future,
     ) -> (Vec<PagePart>, Option<Vec<u64>>) {
         let mut until = std::pin::pin!(until);
         loop {
@@ -145,7 +145,7 @@ impl SharedLog {
             };
             tokio::select! {
                 Ok(skipped) = &mut woken => reader.advance(&skipped),
-                () = &mut until => {
+                _ = &mut until => {
                     let state = self.0.lock();
                     reader.advance(&woken.try_recv().unwrap_or_else(|_| state.log.head().into()));
                     return (Vec::new(), None);
@@ -188,18 +188,6 @@ pub(crate) fn append(
     })
 }
 
-impl Topic {
-    /// This node as a publisher for leaves.
-    pub(crate) fn leaf_run(&self) -> Run {
-        let source = Source {
-            name: self.this_node.name.to_string(),
-            key_type: self.type_keys.key,
-            own_keys: self.info.own_keys,
-        };
-        Run { id: self.outbox.lock().run(), publisher: self.this_node.id, source }
-    }
-}
-
 /// Whether the hub may lack events before or within the batch.
 fn leaves_gap(EventBatch { head, events }: &EventBatch) -> bool {
     let frames = frames::read(events).unwrap_or_default();
@@ -215,16 +203,15 @@ pub(crate) async fn send_to_hub(
     batch: EventBatch,
 ) -> Result<BatchReply, RpcError> {
     node.mesh().require(hub, Some(Permission::Subscribe(topic.info.name))).map_err(to_rpc_error)?;
-    let run = topic.leaf_run();
+    let name = node.name().to_owned();
+    let source = Source { name, key_type: topic.type_keys.key, own_keys: topic.info.own_keys };
     if leaves_gap(&batch) {
-        backfill(node, topic, hub, run.clone(), batch.head.end).await?;
+        let run = Run { id: batch.head.run, publisher: node.id(), source: source.clone() };
+        backfill(node, topic, hub, run, batch.head.end).await?;
     }
-    let request = Append {
-        event: topic.versioned_name().to_owned(),
-        source: run.source,
-        head: batch.head,
-        events: batch.events,
-    };
+
+    let EventBatch { head, events } = batch;
+    let request = Append { event: topic.versioned_name().to_owned(), source, head, events };
     if hub == node.id() {
         return append(node, hub, request).map_err(to_rpc_error);
     }

@@ -90,13 +90,10 @@ struct InternalService(Box<dyn Fn() -> Option<Node> + Send + Sync>, AnswerFn);
 
 impl InternalService {
     fn export(node: &Node, name: &str, methods: &[&str], answer: AnswerFn) -> Service {
-        let method =
-            |it: &&str| Method::new(*it, method_id(name, it), [0; 8], Gate::new(1024, 1024));
-        let mut service = Service::new(
-            name,
-            methods.iter().map(method),
-            Arc::new(Self(node.downgrade(), answer)),
-        );
+        let gate = || Gate::new(1024, 1024);
+        let methods =
+            methods.iter().map(|it| Method::new(*it, method_id(name, it), [0; 8], gate()));
+        let mut service = Service::new(name, methods, Arc::new(Self(node.downgrade(), answer)));
         service.advertised = false;
         service
     }

@@ -11,7 +11,6 @@ use macula::rpc::HandlerError;
 use macula::sync::Mutex;
 use macula::text::Safe;
 use macula::trust::access::Permission;
-use nebula_util::discard::Discard as _;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -162,11 +161,7 @@ impl Pusher {
         let mut open_runs = None;
         let mut number = 1;
         loop {
-            let until = async {
-                timeout(POSITION_INTERVAL, self.shared.handover.notified())
-                    .await
-                    .discard("either sends a position");
-            };
+            let until = timeout(POSITION_INTERVAL, self.shared.handover.notified());
             let (parts, changed) =
                 log.read(&self.node, &mut reader, open_runs.as_deref(), until).await;
             let cursor = std::mem::take(&mut reader.unreported);

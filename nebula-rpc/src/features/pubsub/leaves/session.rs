@@ -85,12 +85,9 @@ fn is_other_hub(node: &Node, id: NodeId) -> bool {
 /// Whether another hub may yet deliver an upload to a subscriber. One that does not answer may do so
 /// until it leaves the cluster.
 pub(crate) async fn is_queued_elsewhere(node: &Node, position: QueuePosition) -> bool {
+    let is_queued = || timeout(PEER_TIMEOUT, call(node.mesh(), position.hub, IS_QUEUED, &position));
     is_other_hub(node, position.hub)
-        && match timeout(PEER_TIMEOUT, call(node.mesh(), position.hub, IS_QUEUED, &position)).await
-        {
-            Ok(reply) => reply.unwrap_or_else(|error| !is_unsupported(&error)),
-            Err(_) => true,
-        }
+        && is_queued().await.map_or(true, |it| it.unwrap_or_else(|error| !is_unsupported(&error)))
 }
 
 /// Retries until all keepers have answered, because one that stops may be handing the session over.
@@ -166,10 +163,9 @@ pub(crate) fn start_keeper(node: &Node) {
         return;
     }
 
-    let methods = ["inherit", "find", "is_queued"];
-    if let Err(error) =
-        node.mesh().serve(InternalService::export(node, LEAF_SERVICE, &methods, answer))
-    {
+    let service =
+        InternalService::export(node, LEAF_SERVICE, &["inherit", "find", "is_queued"], answer);
+    if let Err(error) = node.mesh().serve(service) {
         // A node that stops reports that no keeper has accepted its sessions.
         tracing::debug!(target: "nebula::pubsub::transfer", %error, "cannot keep the upload sessions of leaves");
     }

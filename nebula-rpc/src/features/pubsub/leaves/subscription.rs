@@ -209,7 +209,7 @@ impl SubscriptionTask {
         let events = page.parts.iter().map(|part| part.events.len()).sum();
         let bytes = page.bytes();
         let fits = || subscriber.with_buffer(|buffer| buffer.has_capacity(events, bytes));
-        let Some(deadline) = follower.catch_up_deadline(page, fits(), Instant::now()) else {
+        let Some(deadline) = follower.deadline(page, fits(), Instant::now()) else {
             return false;
         };
 

@@ -169,18 +169,22 @@ fn queue(
             return Err(HandlerError::Draining);
         }
     }
-    let last = events
-        .iter()
-        .map(|(seq, _)| *seq)
-        .rfind(|seq| upload.acknowledged.binary_search(seq).is_err());
+    let is_acknowledged = |seq: &u64| upload.acknowledged.binary_search(seq).is_ok();
+    let last = events.iter().map(|(seq, _)| *seq).rfind(|seq| !is_acknowledged(seq));
     let skips_a_group = upload.skips_groups && !groups.is_empty();
     let mut of_last = Receipts::new();
     for (seq, event) in events {
-        let is_awaited = !skips_a_group && upload.acknowledged.binary_search(&seq).is_ok();
+        let is_awaited = !skips_a_group && is_acknowledged(&seq);
         let needs_receipts = is_awaited || Some(seq) == last;
-        let receipts = topic.zip(outbox.as_mut()).map_or_else(Receipts::new, |(topic, outbox)| {
-            topic.relay(outbox, event, upload.skips_groups, needs_receipts)
-        });
+        let mut receipts = Receipts::new();
+        if let Some((topic, outbox)) = topic.zip(outbox.as_mut()) {
+            // The nodes of a relay take the first encoding, and groups the second.
+            let cbor = (!upload.skips_groups).then(|| event.clone());
+            let event = OutgoingEvent { key: event.key(), compact: Some(event), cbor };
+            let queued = outbox.enqueue(&event, needs_receipts, true);
+            topic.metrics.published(false, queued.dropped);
+            receipts = queued.receipts;
+        }
         if is_awaited {
             unconfirmed.lock().insert((leaf, (upload.run, seq)), receipts);
         } else if needs_receipts {
@@ -193,14 +197,8 @@ fn queue(
 async fn reaches_a_receiver(node: &Node, topic: &Topic) -> bool {
     let deadline = Instant::now() + PING_TIMEOUT;
     let receivers = Receivers::listed(node, &topic.service).into_iter();
-    let mut pings =
-        FuturesUnordered::from_iter(receivers.map(|id| node.mesh().read_clock(id, deadline)));
-    while let Some(reply) = pings.next().await {
-        if reply.is_ok() {
-            return true;
-        }
-    }
-    false
+    let pings = receivers.map(|id| node.mesh().read_clock(id, deadline));
+    FuturesUnordered::from_iter(pings).any(|reply| std::future::ready(reply.is_ok())).await
 }
 
 /// A request of its own, so that a slow worker does not delay the leaf's next events.
@@ -330,23 +328,5 @@ impl Topic {
         };
         let overloaded = |_| HandlerError::Overloaded { retry_after: DELIVERY_TIMEOUT };
         timeout(DELIVERY_TIMEOUT, until_capacity).await.map_err(overloaded)?
-    }
-
-    fn relay(
-        &self,
-        outbox: &mut Outbox,
-        event: EncodedEvent,
-        skips_groups: bool,
-        needs_receipts: bool,
-    ) -> Receipts {
-        // The nodes of a relay take the first encoding, and groups the second.
-        let event = OutgoingEvent {
-            key: event.key(),
-            compact: Some(event.clone()),
-            cbor: (!skips_groups).then_some(event),
-        };
-        let queued = outbox.enqueue(&event, needs_receipts, true);
-        self.metrics.published(false, queued.dropped);
-        queued.receipts
     }
 }

@@ -259,7 +259,8 @@ pub(crate) fn register(
             timeout(ANNOUNCE_TIMEOUT, announcements)
                 .await
                 .discard("a late announcement reports its gap");
-            registration.subscriber.skip_past_losses();
+            // The subscription starts now, so earlier losses are not reported.
+            drop(registration.subscriber.with_buffer(|buffer| buffer.skip_past_losses()));
         }
         topic.timeline.subscribed_at.lock().get_or_insert_with(Instant::now);
         topic.notify_changed();

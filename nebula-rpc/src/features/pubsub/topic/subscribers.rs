@@ -186,12 +186,6 @@ impl LocalSubscription {
         work(&mut self.state.lock().buffer)
     }
 
-    /// Starts the subscription now: earlier losses are not reported.
-    pub(crate) fn skip_past_losses(&self) {
-        let discarded = self.state.lock().buffer.skip_past_losses();
-        drop(discarded);
-    }
-
     /// Moves the next events and losses into `prefetched`, which must be empty. Returns whether the
     /// buffer was full, or `None` at the end of the stream.
     pub(crate) fn poll_take(

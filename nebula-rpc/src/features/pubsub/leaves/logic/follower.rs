@@ -122,12 +122,7 @@ impl Follower {
     }
 
     /// Until when a page may wait for the reader. `fits` says whether the buffer has capacity for it.
-    pub(crate) fn catch_up_deadline(
-        &mut self,
-        page: &Page,
-        fits: bool,
-        now: Instant,
-    ) -> Option<Instant> {
+    pub(crate) fn deadline(&mut self, page: &Page, fits: bool, now: Instant) -> Option<Instant> {
         // Only retained events make a part exceed a batch by more than its last event.
         let is_replay = page.parts.iter().any(|part| {
             part.events.iter().rev().skip(1).map(EncodedEvent::len).sum::<usize>() >= BATCH_BYTES
@@ -260,7 +255,7 @@ mod tests {
     fn only_the_pages_after_an_attachment_wait_for_the_reader() {
         let (mut follower, at) = following();
         let deadline = |follower: &mut Follower, fits, seconds| {
-            follower.catch_up_deadline(&page(2, 1), fits, at(seconds).monotonic)
+            follower.deadline(&page(2, 1), fits, at(seconds).monotonic)
         };
         assert_eq!(deadline(&mut follower, false, 0), None);
 

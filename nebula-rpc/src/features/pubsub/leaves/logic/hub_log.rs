@@ -125,29 +125,24 @@ impl EventLog {
         triggers: &mut Triggers,
     ) -> Option<u64> {
         let Append { source, head, events, .. } = append;
+        let run = Run { id: head.run, publisher, source };
         let skip_to = |log: &mut EventStore, seq: u64| {
             log.skip_to(seq, now, Some((seq.saturating_sub(1), now))).then_some(Trigger::ALL)
         };
-        self.update(
-            Run { id: head.run, publisher, source },
-            triggers,
-            |others, replica, triggers| {
-                let Replica { run, log, sequencer, .. } = replica;
-                for ordered in sequencer.accept(EventBatch { head, events }, |_| 0).ok()? {
-                    let end = ordered.batch.head.end;
-                    for (seq, event) in frames::split(&ordered.batch.events) {
-                        let is_marker =
-                            event.frame().is_none_or(|it| loss_marker_count(&it).is_some());
-                        if !is_marker && (log.next()..end).contains(&seq) {
-                            triggers.extend(skip_to(log, seq));
-                            others.push(run, log, event, now, triggers);
-                        }
+        self.update(run, triggers, |others, replica, triggers| {
+            for ordered in replica.sequencer.accept(EventBatch { head, events }, |_| 0).ok()? {
+                let end = ordered.batch.head.end;
+                for (seq, event) in frames::split(&ordered.batch.events) {
+                    let is_marker = event.frame().is_none_or(|it| loss_marker_count(&it).is_some());
+                    if !is_marker && (replica.log.next()..end).contains(&seq) {
+                        triggers.extend(skip_to(&mut replica.log, seq));
+                        others.push(replica, event, now, triggers);
                     }
-                    triggers.extend(skip_to(log, end));
                 }
-                Some(sequencer.next())
-            },
-        )
+                triggers.extend(skip_to(&mut replica.log, end));
+            }
+            Some(replica.sequencer.next())
+        })
     }
 
     /// Applies a segment of another replica, whose times `to_local` converts. Returns the next
@@ -162,7 +157,8 @@ impl EventLog {
         let is_tail = matches!(segment, Segment::Tail(_));
         // Readers see nothing before the tail.
         let triggers = if is_tail { triggers } else { &mut Triggers::new() };
-        self.update(run, triggers, |others, Replica { run, log, .. }, triggers| {
+        self.update(run, triggers, |others, replica, triggers| {
+            let log = &mut replica.log;
             let next = log.next();
             match segment {
                 Segment::Losses(losses) => {
@@ -184,30 +180,23 @@ impl EventLog {
                         triggers.insert(Trigger::ALL);
                     }
                     for (_, (at, event)) in (first..end).zip(events).filter(|it| it.0 >= next) {
-                        others.push(run, log, event, to_local(at), triggers);
+                        others.push(replica, event, to_local(at), triggers);
                     }
                 }
             }
-            Some(log.next())
+            Some(replica.log.next())
         })
     }
 
-    fn push(
-        &mut self,
-        run: &Run,
-        log: &mut EventStore,
-        event: EncodedEvent,
-        at: Millis,
-        triggers: &mut Triggers,
-    ) {
+    fn push(&mut self, to: &mut Replica, event: EncodedEvent, at: Millis, triggers: &mut Triggers) {
         let key = event.key();
-        if run.source.own_keys {
+        if to.run.source.own_keys {
             triggers.extend(owner(&key).map(Trigger::owner));
         } else {
             triggers.extend([Trigger::ANY_KEY, Trigger::key(&key)]);
         }
-        log.push(log.next(), at, event);
-        self.supersede(log, &SortedKey(key));
+        to.log.push(to.log.next(), at, event);
+        self.supersede(&mut to.log, &SortedKey(key));
     }
 
     /// Drops the retained events of a key that differ from its newest one.

@@ -85,11 +85,9 @@ impl LeafPositions {
             None => origin.lost,
         };
         // A report from before the leaf's last event says nothing about this gap.
-        let credit = if known.is_some_and(|it| it.hub_losses == self.hub_losses) {
-            0
-        } else {
-            self.reported
-        };
+        let hub_losses = self.hub_losses;
+        let credit =
+            if known.is_some_and(|it| it.hub_losses == hub_losses) { 0 } else { self.reported };
         if let Some(position) = interrupted {
             self.other_runs.push((origin.id, position.run), position, 0);
             self.other_runs.pop_excess(MAX_OTHER_RUNS, usize::MAX);
@@ -99,8 +97,7 @@ impl LeafPositions {
             self.older = std::mem::take(&mut self.recent);
         }
         let first = same_run.filter(|_| gap == 0).map_or(origin.seq, |it| it.first);
-        let position =
-            Position { run: origin.run, first, last: origin.seq, hub_losses: self.hub_losses };
+        let position = Position { run: origin.run, first, last: origin.seq, hub_losses };
         self.recent.insert(origin.id, position);
 
         let reported = gap.saturating_sub(origin.lost).min(credit);

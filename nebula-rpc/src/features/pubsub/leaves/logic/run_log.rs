@@ -57,10 +57,10 @@ impl EventStore {
         let retained = retained.map(|(seq, _, it)| (seq, it.at, it.event.clone()));
         let at = events.first().map_or(self.last_event_at, |(at, _)| *at);
         let tail = Tail { from, first, at, unkeyed_loss: self.unkeyed_loss, events };
-        (chunks(losses.into_iter(), |it| it.1.len()).map(Segment::Losses))
-            .chain(chunks(retained, |it| it.2.len()).map(Segment::Retained))
-            .chain((from < self.next()).then_some(Segment::Tail(tail)))
-            .collect()
+        let losses = chunks(losses.into_iter(), SEGMENT_BYTES, |it| size_of_val(it) + it.1.len());
+        let retained = chunks(retained, SEGMENT_BYTES, |it| size_of_val(it) + it.2.len());
+        let tables = losses.map(Segment::Losses).chain(retained.map(Segment::Retained));
+        tables.chain((from < self.next()).then_some(Segment::Tail(tail))).collect()
     }
 
     /// Returns what follows the reader's position, and its new position.
@@ -88,7 +88,9 @@ impl EventStore {
             if has_lost && from < first {
                 part.missed = next - from - retained.len() as u64;
             }
-            let newest = chunk(&mut retained.values().rev(), MAX_REPLAY_BYTES, |it| it.len());
+            let newest = chunks(retained.values().rev(), MAX_REPLAY_BYTES, |it| it.len())
+                .next()
+                .unwrap_or_default();
             part.not_kept += (retained.len() - newest.len()) as u64;
             part.events.extend(newest.into_iter().rev().copied().cloned());
         }
@@ -107,21 +109,16 @@ impl EventStore {
     }
 }
 
-/// Takes items until they have `limit` bytes.
-fn chunk<T>(
-    items: &mut impl Iterator<Item = T>,
-    limit: usize,
-    size: impl Fn(&T) -> usize,
-) -> Vec<T> {
-    let mut bytes = 0;
-    let next = || (bytes < limit).then(|| items.next())?.inspect(|it| bytes += size(it));
-    std::iter::from_fn(next).collect()
-}
-
-fn chunks<T>(
+/// Splits items into chunks, each of which is full once it has `limit` bytes.
+pub(super) fn chunks<T>(
     mut items: impl Iterator<Item = T>,
+    limit: usize,
     size: fn(&T) -> usize,
 ) -> impl Iterator<Item = Vec<T>> {
-    let next = move || chunk(&mut items, SEGMENT_BYTES, |it| size_of::<T>() + size(it));
-    std::iter::repeat_with(next).take_while(|it| !it.is_empty())
+    let chunk = move || {
+        let mut bytes = 0;
+        let next = || (bytes < limit).then(|| items.next())?.inspect(|it| bytes += size(it));
+        Vec::from_iter(std::iter::from_fn(next))
+    };
+    std::iter::repeat_with(chunk).take_while(|it| !it.is_empty())
 }

@@ -3,29 +3,28 @@
 //! Guarantee: only an open session accepts uploads, so the answer to `close` is final, also on a
 //! node that has inherited the session. After an eviction or a crash, there is no answer.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use macula::identity::NodeId;
 use nebula_util::event_store::CompactedLog;
 
+use super::run_log::chunks;
 use crate::features::pubsub::wire::leaf_protocol::{
     LastUpload, Millis, SealedSession, UploadSession, before,
 };
 
-const GENERATION_SIZE: usize = 1 << 16;
-const MAX_INHERITED: usize = 4 * GENERATION_SIZE;
+const MAX_SESSIONS: usize = 1 << 17;
+const MAX_INHERITED: usize = 2 * MAX_SESSIONS;
 const MAX_INHERITED_BYTES: usize = 64 << 20;
 /// A session that is older is not handed over again.
 const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
 /// The size at which a request with sealed sessions is full.
 pub(crate) const MAX_CHUNK_BYTES: usize = 128 << 10;
 
-/// By leaf and run. The two generations approximate LRU eviction.
 #[derive(Default)]
 pub(crate) struct UploadSessions {
-    recent: BTreeMap<(NodeId, u64), Entry>,
-    older: BTreeMap<(NodeId, u64), Entry>,
+    /// By leaf and run, least recently used first.
+    own: CompactedLog<(NodeId, u64), Entry>,
     /// By leaf, run and id, with the time at which their hub has stopped.
     inherited: CompactedLog<(NodeId, u64, u64), (LastUpload, Millis)>,
     is_sealed: bool,
@@ -41,8 +40,8 @@ impl UploadSessions {
     /// Replaces the previous session of this run. Returns `false` if the table is sealed.
     pub(crate) fn open(&mut self, UploadSession { leaf, run, id, .. }: UploadSession) -> bool {
         if !self.is_sealed {
-            self.older.remove(&(leaf, run));
-            self.insert((leaf, run), Entry { id, is_open: true, last: None });
+            self.own.push((leaf, run), Entry { id, is_open: true, last: None }, 0);
+            self.own.pop_excess(MAX_SESSIONS, usize::MAX);
         }
         !self.is_sealed
     }
@@ -70,26 +69,14 @@ impl UploadSessions {
     pub(crate) fn seal(&mut self, now: Millis) -> Vec<Vec<SealedSession>> {
         self.is_sealed = true;
         let inherited = self.inherited.since(0).map(|(_, key, (last, at))| (*key, last, *at));
-        let own = (self.older.iter().chain(&self.recent))
-            .map(|(&(leaf, run), entry)| ((leaf, run, entry.id), &entry.last, now));
-        let mut chunks: Vec<Vec<_>> = Vec::new();
-        let mut bytes = 0;
-        for ((leaf, run, id), last, sealed_at) in inherited.chain(own) {
+        let own =
+            self.own.since(0).map(|(_, &(leaf, run), it)| ((leaf, run, it.id), &it.last, now));
+        let sessions = inherited.chain(own).map(|((leaf, run, id), last, sealed_at)| {
             let age = Duration::from_millis(now.abs_diff(sealed_at));
-            if age >= MAX_AGE {
-                continue;
-            }
-            let session = SealedSession { leaf, run, id, last: last.clone(), age };
-            match chunks.last_mut().filter(|_| bytes < MAX_CHUNK_BYTES) {
-                Some(chunk) => chunk.push(session),
-                None => {
-                    chunks.push(vec![session]);
-                    bytes = 0;
-                }
-            }
-            bytes += size(last);
-        }
-        chunks
+            SealedSession { leaf, run, id, last: last.clone(), age }
+        });
+        chunks(sessions.filter(|it| it.age < MAX_AGE), MAX_CHUNK_BYTES, |it| size(&it.last))
+            .collect()
     }
 
     /// Keeps the sessions of a node that stops. Returns `false` if this table is sealed too.
@@ -106,17 +93,9 @@ impl UploadSessions {
     }
 
     fn get(&mut self, UploadSession { leaf, run, id, .. }: UploadSession) -> Option<&mut Entry> {
-        if let Some(entry) = self.older.remove(&(leaf, run)) {
-            self.insert((leaf, run), entry);
-        }
-        self.recent.get_mut(&(leaf, run)).filter(|it| it.id == id)
-    }
-
-    fn insert(&mut self, key: (NodeId, u64), entry: Entry) {
-        if self.recent.len() >= GENERATION_SIZE {
-            self.older = std::mem::take(&mut self.recent);
-        }
-        self.recent.insert(key, entry);
+        let (_, key, entry) = self.own.remove(&(leaf, run))?;
+        self.own.push(key, entry, 0);
+        self.own.get_mut(&key).filter(|it| it.id == id)
     }
 }
 

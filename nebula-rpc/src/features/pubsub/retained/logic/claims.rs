@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use macula::identity::NodeId;
+use nebula_util::event_store::CompactedLog;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
@@ -53,7 +54,7 @@ pub(crate) struct Claims {
     is_listed: bool,
     /// Forwarded to a publisher that returns from a partition, because the claimant may be gone.
     received: NewestEventTimes,
-    departed: BTreeSet<NodeId>,
+    departed: CompactedLog<NodeId, ()>,
 }
 
 /// The claims that one publisher has not acknowledged.
@@ -77,20 +78,15 @@ impl Claims {
             // This node can no longer answer the claims that are in flight.
             self.queues.values_mut().for_each(|queue| queue.push_all(store));
         }
-        self.queues.retain(|id, _| {
-            let remains = listed.remove(id);
-            if !remains {
-                if self.departed.len() >= MAX_DEPARTED {
-                    self.departed.pop_first();
-                }
-                self.departed.insert(*id);
-            }
-            remains
-        });
+        for (id, _) in self.queues.extract_if(.., |id, _| !listed.remove(id)) {
+            self.departed.push(id, (), 0);
+            self.departed.pop_excess(MAX_DEPARTED, usize::MAX);
+        }
+
         let open = |id| {
             let queue = self.queues.entry(id).or_default();
             queue.push_all(store);
-            if self.departed.remove(&id) {
+            if self.departed.remove(&id).is_some() {
                 self.received.iter().for_each(|(key, time)| queue.push(&key, time));
             }
             (id, Arc::clone(&queue.wake))

@@ -25,19 +25,14 @@ impl NewestEventTimes {
         if key.len() > MAX_KEY_BYTES {
             return true;
         }
-        if let Some(known) = self.times.get_mut(key) {
-            if time < *known {
-                return false;
-            }
-            let Some((_, key)) = self.keys_by_time.take(&(*known, Bytes::copy_from_slice(key)))
-            else {
-                return true;
-            };
-            *known = time;
-            self.keys_by_time.insert((time, key));
-            return true;
+        let known = self.times.get_key_value(key);
+        if known.is_some_and(|(_, known)| time < *known) {
+            return false;
         }
-        let key = Bytes::copy_from_slice(key);
+
+        let replaced =
+            known.and_then(|(key, known)| self.keys_by_time.take(&(*known, key.clone())));
+        let key = replaced.map_or_else(|| Bytes::copy_from_slice(key), |(_, key)| key);
         self.keys_by_time.insert((time, key.clone()));
         self.times.insert(key, time);
         if self.times.len() > MAX_KEYS
