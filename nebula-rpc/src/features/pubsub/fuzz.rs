@@ -137,21 +137,16 @@ fn two_events(first: u64) -> Bytes {
 }
 
 fn subscribe() -> Subscribe {
-    Subscribe {
-        slot: 2,
-        id: 77,
-        event: "Price".into(),
-        key_type: Some(8),
-        only: None,
-        resume: None,
-    }
+    let event = "Price".into();
+    Subscribe { slot: 2, id: 77, event, key_type: Some(8), only: None, resume: None }
 }
 
 pub(crate) fn samples() -> Vec<Vec<u8>> {
+    let source = || Source { name: "web".into(), key_type: Some(8), own_keys: true };
     let append = |run, first, opened| {
         Step::Append(Append {
             event: "Price".into(),
-            source: Source { name: "web".into(), key_type: Some(8), own_keys: true },
+            source: source(),
             head: BatchHeader { run, type_key: None, first, end: first + 2, lost: 0, opened },
             events: two_events(first),
         })
@@ -191,12 +186,12 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
         Step::RelayedKey(encode(&origin).into()),
     ];
     let segment = |segment| {
-        let source = Source { name: "web".into(), key_type: Some(8), own_keys: true };
-        let run = Run { id: 9, publisher: PUBLISHER, source };
+        let run = Run { id: 9, publisher: PUBLISHER, source: source() };
         Step::Replicate(70, Replicate::Segment { event: "Price".into(), hub_run: 6, run, segment })
     };
     let loss = Loss { at: -20, was_retained: true };
-    let events = vec![(60, event("till-7", 4))];
+    let events = vec![(60, event("till-7", 4)), (61, EncodedEvent::default())];
+    let tail = Tail { from: 1, first: 4, at: 60, unkeyed_loss: Some((1, -30)), events };
     let replication = vec![
         Step::Replicate(
             70,
@@ -205,13 +200,7 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
         Step::ReplicaState(ReplicaState { hub_run: 6, next: vec![1] }),
         segment(Segment::Losses(vec![(2, encode(&"till-7").into(), loss)])),
         segment(Segment::Retained(vec![(3, 50, event("till-7/tea", 3))])),
-        segment(Segment::Tail(Tail {
-            from: 1,
-            first: 4,
-            at: 60,
-            unkeyed_loss: Some((1, -30)),
-            events,
-        })),
+        segment(Segment::Tail(tail)),
         Step::Replicate(70, Replicate::Complete { hub_run: 6, since: -100 }),
         Step::Trailers(
             Absence { duration: MAX_AGE, open_runs: vec![9], waited: MAX_AGE },

@@ -83,16 +83,10 @@ pub(crate) fn subscribe(
         handover: Notify::new(),
     });
     let slot = (leaf.record().node, request.slot);
-    let pusher = Pusher {
-        node: node.clone(),
-        leaf,
-        event: request.event.clone(),
-        shared: Arc::clone(&pushers),
-        is_isolated,
-    };
+    let (subscription, event, shared) = (request.id, request.event.clone(), Arc::clone(&pushers));
+    let pusher = Pusher { node: node.clone(), leaf, event: event.clone(), shared, is_isolated };
     pusher.authorize()?;
-    let subscription = request.id;
-    let event = request.event.clone();
+
     let mut tasks = pushers.tasks.lock();
     let task = spawn(node, async move {
         tokio::select! {
@@ -169,8 +163,8 @@ impl Pusher {
                 open_runs = changed.clone().or(open_runs);
                 let broken_at = (number == 1 && !is_covered).then(|| self.node.name().to_owned());
                 let trailer = Trailer(changed.map(|open_runs| Continuity { broken_at, open_runs }));
-                if !Box::pin(self.push(Page { subscription, number, cursor, parts }, trailer)).await
-                {
+                let page = Page { subscription, number, cursor, parts };
+                if !Box::pin(self.push(page, trailer)).await {
                     return;
                 }
                 number += 1;
@@ -182,19 +176,16 @@ impl Pusher {
     async fn push(&self, mut page: Page, trailer: Trailer<Continuity>) -> bool {
         let record = self.leaf.record();
         let mut backoff = BACKOFF;
-        while self.node.mesh().leaf(&record.node).is_some() {
+        let mesh = self.node.mesh();
+        while mesh.leaf(&record.node).is_some() {
             // A denial is in the audit log. The subscription continues if the grant returns.
             if self.authorize().is_ok() {
-                let _permit = self
-                    .shared
-                    .in_flight
-                    .acquire_many((page.bytes() / BYTES_PER_PERMIT) as u32)
-                    .await;
-                let error =
-                    match call(self.node.mesh(), record.node, PUSH, &(&page, &trailer)).await {
-                        Ok(is_subscribed) => return is_subscribed,
-                        Err(error) => error,
-                    };
+                let permits = (page.bytes() / BYTES_PER_PERMIT) as u32;
+                let _permit = self.shared.in_flight.acquire_many(permits).await;
+                let error = match call(mesh, record.node, PUSH, &(&page, &trailer)).await {
+                    Ok(is_subscribed) => return is_subscribed,
+                    Err(error) => error,
+                };
                 tracing::debug!(target: "nebula::pubsub::transfer", leaf = %Safe(&record.name), %error, "cannot send events to leaf; retrying");
                 for part in page.parts.iter_mut().filter(|_| permanent_error(&error).is_some()) {
                     part.missed =

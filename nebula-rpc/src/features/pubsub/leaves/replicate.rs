@@ -56,11 +56,9 @@ pub(crate) fn serve(
                 mesh.require(run.publisher, Some(Permission::Publish(&event)))?;
             }
             let next = logs.open(&event).write(|log, triggers| {
-                let next = log
-                    .has_capacity_for(run.id)
-                    .then(|| log.merge(run, segment, to_local, triggers));
+                let next = log.merge(run, segment, to_local, triggers);
                 log.expire(now, |publisher| view.node(publisher).is_some(), triggers);
-                next.flatten()
+                next
             });
             vec![next.ok_or(HandlerError::Overloaded { retry_after: SYNC_INTERVAL })?]
         }
@@ -188,15 +186,13 @@ pub(crate) async fn keep_in_sync(node: Node, hub: NodeId) {
     loop {
         let version = logs.version();
         let mut backoff = BACKOFF;
-        let mut retry_at = None;
-        for failures in 1.. {
+        let mut failures = 0;
+        let is_granted = loop {
             let error = match sync(&node, hub).await {
-                Ok(is_granted) => {
-                    retry_at = (!is_granted).then(|| Instant::now() + DENIED_SYNC_INTERVAL);
-                    break;
-                }
+                Ok(is_granted) => break is_granted,
                 Err(error) => error,
             };
+            failures += 1;
             if failures < FAILURES_BEFORE_WARNING {
                 tracing::debug!(target: "nebula::pubsub::transfer", %hub, %error, "cannot replicate events to hub; retrying");
             } else {
@@ -204,7 +200,9 @@ pub(crate) async fn keep_in_sync(node: Node, hub: NodeId) {
                 tracing::warn!(target: "nebula::pubsub::transfer", %hub, %error, "cannot replicate events to hub; retrying");
             }
             sleep(backoff.next_delay()).await;
-        }
+        };
+
+        let retry_at = (!is_granted).then(|| Instant::now() + DENIED_SYNC_INTERVAL);
         sleep(SYNC_INTERVAL).await;
         while logs.version() == version && retry_at.is_none_or(|at| Instant::now() < at) {
             sleep(SYNC_INTERVAL).await;

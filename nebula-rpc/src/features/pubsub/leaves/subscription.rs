@@ -41,10 +41,11 @@ use crate::node::Node;
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Push = (Page, Trailer<Continuity>);
+type Pages = mpsc::Sender<Push>;
 
 /// The queue of pages and the current id of each subscription, by slot.
 #[derive(Default)]
-struct Slots(Mutex<BTreeMap<u8, (mpsc::Sender<Push>, u64)>>);
+struct Slots(Mutex<BTreeMap<u8, (Pages, u64)>>);
 
 impl Handler for Slots {
     fn handle(&self, call: Incoming) -> HandlerFuture {
@@ -71,25 +72,23 @@ pub(crate) async fn subscribe(
     topic: &Arc<Topic>,
     subscriber: &Arc<LocalSubscription>,
 ) -> Result<AbortOnDropHandle<()>, SubscribeError> {
+    let denied = |reason: String| SubscribeError::Denied(reason.into());
+    let name = topic.info.name;
     if !topic.info.to_leaves {
-        return Err(SubscribeError::Denied(
-            format!("a leaf cannot subscribe to `{}`; add `#[event(to_leaves)]`", topic.info.name)
-                .into(),
-        ));
+        return Err(denied(format!(
+            "a leaf cannot subscribe to `{name}`; add `#[event(to_leaves)]`"
+        )));
     }
     if subscriber.is_lossless {
-        return Err(SubscribeError::Service(
-            "a leaf cannot slow publishers down; remove `.lossless()`".into(),
-        ));
+        let reason = "a leaf cannot slow publishers down; remove `.lossless()`";
+        return Err(SubscribeError::Service(reason.into()));
     }
     for interest in subscriber.key_selection.interests().into_iter().flatten() {
         if let Interest::Key(key) = interest {
-            topic
-                .info
-                .check_owner(node.name(), &key)
-                .map_err(|it| SubscribeError::Denied(it.into()))?;
+            topic.info.check_owner(node.name(), &key).map_err(denied)?;
         }
     }
+
     let slots = node.extensions().get_or_insert_with(Slots::default);
     let (sender, pages) = mpsc::channel(1);
     let slot = slots.take(node.mesh(), sender)?;
@@ -106,17 +105,13 @@ pub(crate) async fn subscribe(
     };
     let task = AbortOnDropHandle::new(spawn(node, task.run()));
     match timeout(START_TIMEOUT, start).await {
-        Ok(Ok(Err(reason))) => Err(SubscribeError::Denied(reason.into())),
+        Ok(Ok(Err(reason))) => Err(denied(reason)),
         _ => Ok(task),
     }
 }
 
 impl Slots {
-    fn take(
-        self: &Arc<Self>,
-        mesh: &Mesh,
-        pages: mpsc::Sender<Push>,
-    ) -> Result<u8, SubscribeError> {
+    fn take(self: &Arc<Self>, mesh: &Mesh, pages: Pages) -> Result<u8, SubscribeError> {
         let mut slots = self.0.lock();
         let limit = MAX_SUBSCRIPTIONS_PER_LEAF;
         if slots.is_empty() {
@@ -126,12 +121,9 @@ impl Slots {
             mesh.serve(service).map_err(|it| SubscribeError::Service(it.to_string().into()))?;
         }
         let free = (0..limit).find(|slot| slots.get(slot).is_none_or(|it| it.0.is_closed()));
-        let slot = free.ok_or_else(|| {
-            SubscribeError::Service(
-                format!("a leaf has at most {limit} subscriptions; combine them with `.keys(..)`")
-                    .into(),
-            )
-        })?;
+        let reason =
+            format!("a leaf has at most {limit} subscriptions; combine them with `.keys(..)`");
+        let slot = free.ok_or_else(|| SubscribeError::Service(reason.into()))?;
         slots.insert(slot, (pages, rand::random()));
         Ok(slot)
     }
@@ -279,10 +271,8 @@ impl SubscriptionTask {
                         continue;
                     }
                     topic.metrics.received(1);
-                    subscriber.push(
-                        [&DeliveredEvent::new(publisher, &frame, &key, &event)],
-                        &mut deferred,
-                    );
+                    let event = DeliveredEvent::new(publisher, &frame, &key, &event);
+                    subscriber.push([&event], &mut deferred);
                 }
                 Some(_) => {}
                 None => report(1, MissedReason::Unreadable, &mut deferred),

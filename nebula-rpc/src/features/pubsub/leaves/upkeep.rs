@@ -27,10 +27,6 @@ use crate::wire_keys::FROM_LEAVES_METADATA;
 const TICK: Duration = Duration::from_secs(1);
 const MAX_RECEIVERS: usize = 4096;
 
-fn is_serving_hub(node: &Node) -> bool {
-    node.mesh().record(&node.id()).is_some_and(|it| is_hub(&it))
-}
-
 pub(crate) fn start(node: &Node) {
     session::start_keeper(node);
     let closed = Topics::for_node(node).closed.clone();
@@ -48,7 +44,7 @@ async fn run(node: Node) {
     while !node.has_stopped() {
         logs.expire(&node);
         if has_view_changed {
-            if !is_serving_hub(&node) {
+            if !node.mesh().record(&node.id()).is_some_and(|it| is_hub(&it)) {
                 was_drained |= inquiry.take().is_some();
             } else if inquiry.is_none() {
                 // Publishers send nothing to a drained hub.
@@ -74,10 +70,6 @@ async fn run(node: Node) {
     }
 }
 
-fn was_hub(departure: &Departure) -> bool {
-    departure.tags.iter().any(|tag| tag == HUB)
-}
-
 /// Extends the history of a new hub back to the last time that a member other than a hub stopped.
 /// All publishers since then are still running, and send their own logs.
 async fn inquire(node: Node) {
@@ -92,6 +84,7 @@ async fn inquire(node: Node) {
         if node.mesh().is_synced(&node.mesh().view()) && least_uptime().is_some() {
             let history = node.cluster().history().await;
             if let Some(uptime) = least_uptime().filter(|_| history.witnesses > 0) {
+                let was_hub = |it: &Departure| it.tags.iter().any(|tag| tag == HUB);
                 let departures = history.departures.iter().filter(|it| !was_hub(it));
                 let stable_for = departures.map(|it| it.ago).fold(uptime.min(RETENTION), Ord::min);
                 return HubLogs::for_node(&node).extend_history(before(clock(&node), stable_for));
@@ -179,10 +172,8 @@ impl KnownGroups {
             for service in receiving_services(record).filter(|it| split_group_service(it).is_some())
             {
                 if known.len() < MAX_RECEIVERS || known.contains_key(service) {
-                    known.insert(
-                        service.to_owned(),
-                        LastWorker { name: record.name.clone(), left_at: None },
-                    );
+                    let worker = LastWorker { name: record.name.clone(), left_at: None };
+                    known.insert(service.to_owned(), worker);
                 }
             }
         }
@@ -193,9 +184,8 @@ impl KnownGroups {
         let mut known = self.0.lock();
         let has_capacity = known.len() < MAX_RECEIVERS;
         if has_capacity {
-            known
-                .entry(service)
-                .or_insert(LastWorker { name: String::new(), left_at: Some(Instant::now()) });
+            let worker = LastWorker { name: String::new(), left_at: Some(Instant::now()) };
+            known.entry(service).or_insert(worker);
         }
         has_capacity
     }

@@ -131,13 +131,13 @@ async fn upload_queue(node: Node, topic: Arc<Topic>, wake: Arc<Notify>) {
                 let absent = held::on_upload(&node, &topic, &upload, outcome);
                 lost = 0;
                 let awaited = upload.acknowledged.iter().zip(receipts.into_values());
-                for (number, (&seq, receipt)) in (1..).zip(awaited) {
+                for (number, (&seq, receipt)) in (1_u32..).zip(awaited) {
                     if confirmations.len() >= MAX_CONFIRMATIONS {
                         confirmations.join_next().await;
                     }
                     let event = (upload.run, seq);
                     confirmations.spawn(confirm(mesh.clone(), hub, event, receipt, absent.clone()));
-                    if number % CONFIRMATIONS_PER_TURN == 0 {
+                    if number.is_multiple_of(CONFIRMATIONS_PER_TURN) {
                         pace(&node, TIME_PER_CALL * CONFIRMATIONS_PER_TURN).await;
                     }
                 }

@@ -105,11 +105,8 @@ impl EventSource for PublisherService {
         let has_different_key_type =
             peer.as_ref().is_some_and(|peer| peer.shared_type_key(topic.type_keys).is_none());
         let supports_origins = peer.as_ref().is_some_and(|peer| peer.supports_origins);
-        Some(topic.retained_events(
-            wanted.filter(|_| !has_different_key_type),
-            peer.is_some(),
-            supports_origins,
-        ))
+        let wanted = wanted.filter(|_| !has_different_key_type);
+        Some(topic.retained_events(wanted, peer.is_some(), supports_origins))
     }
 
     async fn count_filtered(&self, cx: &Context, event: String, millis: u64) -> u64 {
@@ -192,11 +189,7 @@ impl Topic {
         if !supports_origins {
             events.iter_mut().for_each(|(_, event)| *event = event.without_cluster());
         }
-        KeptEvents {
-            run,
-            next,
-            events: frames::write_all(&events, supports_timestamps).into(),
-            forgotten,
-        }
+        let events = frames::write_all(&events, supports_timestamps).into();
+        KeptEvents { run, next, events, forgotten }
     }
 }

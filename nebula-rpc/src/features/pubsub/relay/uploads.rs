@@ -1,6 +1,5 @@
 //! Publishes the events that leaves upload to this hub.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use macula::identity::NodeId;
 use macula::rpc::HandlerError;
 use macula::sync::Mutex;
 use macula::trust::access::Permission;
+use nebula_util::event_store::CompactedLog;
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, timeout};
 
@@ -53,10 +53,7 @@ type Receipts = Vec<(EventDestination, Receipt)>;
 
 /// The receipts that leaves are about to ask for.
 #[derive(Default)]
-struct Unconfirmed {
-    receipts: BTreeMap<(NodeId, Confirm), Receipts>,
-    deadlines: VecDeque<(Instant, (NodeId, Confirm))>,
-}
+struct Unconfirmed(CompactedLog<(NodeId, Confirm), (Instant, Receipts)>);
 
 impl Unconfirmed {
     fn of(node: &Node) -> Arc<Mutex<Self>> {
@@ -65,12 +62,11 @@ impl Unconfirmed {
 
     fn insert(&mut self, key: (NodeId, Confirm), receipts: Receipts) {
         let now = Instant::now();
-        let expired = self.deadlines.partition_point(|(deadline, _)| *deadline <= now);
-        for (_, key) in self.deadlines.drain(..expired) {
-            self.receipts.remove(&key);
+        let expired = self.0.since(0).take_while(|(_, _, (deadline, _))| *deadline <= now);
+        for key in Vec::from_iter(expired.map(|(_, key, _)| *key)) {
+            self.0.remove(&key);
         }
-        self.deadlines.push_back((now + RECEIPT_TIMEOUT, key));
-        self.receipts.insert(key, receipts);
+        self.0.push(key, (now + RECEIPT_TIMEOUT, receipts), 0);
     }
 }
 
@@ -207,7 +203,7 @@ pub(crate) async fn confirm(
     leaf: NodeId,
     event: Confirm,
 ) -> (DeliveryOutcome, Trailer<Vec<String>>) {
-    let receipts = Unconfirmed::of(node).lock().receipts.remove(&(leaf, event));
+    let receipts = Unconfirmed::of(node).lock().0.remove(&(leaf, event)).map(|(.., it)| it.1);
     let groups =
         Vec::from_iter(receipts.iter().flatten().filter_map(|(receiver, _)| match receiver {
             EventDestination::Group(group) => Some(group.clone()),

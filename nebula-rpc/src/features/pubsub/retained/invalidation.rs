@@ -34,25 +34,18 @@ fn service_name(topic: &Topic) -> String {
 pub(crate) fn retaining_nodes(topic: &Topic, node: &Node, view: &View) -> BTreeSet<NodeId> {
     let providers = view.providers(method_id(&service_name(topic), "claim"));
     let needed = Permission::Publish(topic.info.name);
-    providers
-        .iter()
-        .map(|it| it.node)
-        .filter(|it| node.mesh().denial(*it, needed).is_none())
-        .collect()
+    let nodes = providers.iter().map(|provider| provider.node);
+    nodes.filter(|id| node.mesh().denial(*id, needed).is_none()).collect()
 }
 
 /// Starts the service that receives claims. Publishing works without it.
 pub(crate) async fn receive_claims(topic: &Arc<Topic>, node: &Node) {
     let service =
         Service::new(RetainerService(Arc::clone(topic), node.clone())).name(service_name(topic));
-    match node.serve(service).await {
-        Ok(_) | Err(ServiceError::NameTaken(_) | ServiceError::NodeStopped) => {}
-        Err(error) => tracing::warn!(
-            target: "nebula::pubsub::hub",
-            event = topic.info.name,
-            %error,
-            "other publishers cannot invalidate this node's retained events"
-        ),
+    if let Err(error) = node.serve(service).await
+        && !matches!(error, ServiceError::NameTaken(_) | ServiceError::NodeStopped)
+    {
+        tracing::warn!(target: "nebula::pubsub::hub", event = topic.info.name, %error, "other publishers cannot invalidate this node's retained events");
     }
 }
 

@@ -360,23 +360,13 @@ impl SubscriptionGuard {
             let key_selection =
                 self.subscriber.key_selection.interests().filter(|_| has_same_key_type);
             let call = client.last_events(self.topic.service.clone(), key_selection);
-            match call.to(publisher.id).no_wait().await {
-                Ok(retained) => {
-                    let needed = Permission::Publish(self.topic.info.name);
-                    let is_allowed =
-                        |_: &_| self.node.mesh().authorize(publisher.id, needed).is_ok();
-                    let retained = retained.filter(is_allowed);
-                    Some((publisher, retained))
-                }
-                Err(error) => {
-                    tracing::debug!(
-                        target: "nebula::pubsub::subscribe",
-                        %error,
-                        "cannot fetch retained events from publisher"
-                    );
-                    None
-                }
-            }
+            let retained = call.to(publisher.id).no_wait().await.inspect_err(|error| {
+                tracing::debug!(target: "nebula::pubsub::subscribe", %error, "cannot fetch retained events from publisher");
+            });
+            let needed = Permission::Publish(self.topic.info.name);
+            let is_allowed = |_: &_| self.node.mesh().authorize(publisher.id, needed).is_ok();
+            let retained = retained.ok()?.filter(is_allowed);
+            Some((publisher, retained))
         };
         let mut unanswered = others_serving(&self.node, PUBLISHER);
         let mut fetches = FuturesUnordered::from_iter(unanswered.clone().into_iter().map(fetch));
@@ -405,7 +395,7 @@ impl SubscriptionGuard {
     ) {
         let mut start_positions = BTreeMap::new();
         let mut evictions = Vec::new();
-        let mut retained_events = Vec::new();
+        let mut events = Vec::new();
         let mut newest = BTreeMap::new();
         for (publisher, retained) in retained_by_publisher {
             let publisher = Arc::new(publisher);
@@ -434,22 +424,21 @@ impl SubscriptionGuard {
                 let trace = frame.trace.map(Box::new);
                 let cluster = frame.cluster.map(Arc::from);
                 let event = BufferedEvent { publisher, seq, event, trace, cluster, bytes };
-                retained_events.push((time, latest, key, event));
+                events.push((time, latest, key, event));
             }
         }
         for (key, (time, _)) in newest.iter().filter(|(_, (time, _))| *time > 0) {
             self.topic.newest_event_times.lock().add(key, *time);
         }
         // Nodes of 0.1.0-beta do not send publish times.
-        retained_events.retain(|(time, _, key, _)| time.0 == 0 || newest.get(key) == Some(time));
-        retained_events.sort_by_key(|((_, publisher), order, ..)| (*order, *publisher));
-        let retained_events =
-            retained_events.into_iter().map(|((time, _), _, _, event)| (time, event)).collect();
+        events.retain(|(time, _, key, _)| time.0 == 0 || newest.get(key) == Some(time));
+        events.sort_by_key(|((_, publisher), order, ..)| (*order, *publisher));
+        let events = events.into_iter().map(|((time, _), _, _, event)| (time, event)).collect();
         let forgotten = evictions.iter().map(|missed| missed.count).sum();
         self.topic.metrics.missed(MissedReason::NotKept, forgotten);
         self.topic.metrics.missed(MissedReason::NotFetched, unanswered.len() as u64);
         evictions.extend(unanswered.iter().map(|it| Missed::new(it, 1, MissedReason::NotFetched)));
-        self.subscriber.seed_retained(start_positions, retained_events, evictions);
+        self.subscriber.seed_retained(start_positions, events, evictions);
     }
 }
 

@@ -6,6 +6,7 @@ use futures_util::FutureExt as _;
 use nebula::event;
 use nebula::testing::ms;
 use serde::{Deserialize, Serialize};
+use tokio::task::coop::unconstrained;
 use tokio::time::{sleep, timeout};
 
 use super::Operation;
@@ -19,6 +20,9 @@ use crate::workload::{Caller, Ticket};
 const INTERVAL: Duration = ms(600);
 /// A subscription gets the retained events within this time.
 const READ_TIME: Duration = ms(3000);
+
+/// Members get the newest settings up to this number, and leaves get more.
+const MEMBER_KEYS: usize = 1024;
 
 /// The last value is that of `p0`, which most conditions hit.
 pub(super) const RETAINED: Operation = Operation {
@@ -50,7 +54,6 @@ pub(super) const SHARED_RETAINED: Operation = Operation {
 struct Setting {
     name: String,
     ticket: Ticket,
-    padding: String,
 }
 
 async fn replace(caller: Caller, ticket: Ticket) -> Outcome {
@@ -58,28 +61,28 @@ async fn replace(caller: Caller, ticket: Ticket) -> Outcome {
     let turn = request % PROVIDERS;
     sleep(INTERVAL * turn as u32).await;
 
-    publish(&caller, PROVIDERS - 1 - turn, ticket, &[]).await
+    publish(&caller, PROVIDERS - 1 - turn, ticket, 0).await
 }
 
 async fn share(caller: Caller, ticket: Ticket) -> Outcome {
-    let others = ["terms", "logo"];
-    let first = publish(&caller, 0, ticket, &others).await;
+    let first = publish(&caller, 0, ticket, MEMBER_KEYS).await;
     if first.error.is_some() {
         return first;
     }
 
     sleep(INTERVAL).await;
-    publish(&caller, PROVIDERS - 1, ticket, &others).await
+    publish(&caller, PROVIDERS - 1, ticket, MEMBER_KEYS).await
 }
 
-/// Publishes the price, and then a large setting with each of the other names.
-async fn publish(caller: &Caller, id: ProviderId, ticket: Ticket, others: &[&str]) -> Outcome {
+/// Publishes the price, and then this many other settings.
+async fn publish(caller: &Caller, id: ProviderId, ticket: Ticket, others: usize) -> Outcome {
     let request = ticket.request().expect("no neighbour changes the setting");
     let at = caller.workload.now();
     let node = caller.world.provider(id);
-    for (name, bytes) in [("price", 0)].into_iter().chain(others.iter().map(|it| (*it, 600_000))) {
-        let setting = Setting { name: name.into(), ticket, padding: "x".repeat(bytes) };
-        if let Err(error) = node.publish(setting).await {
+    for name in std::iter::once("price".to_owned()).chain((0..others).map(|it| it.to_string())) {
+        // Without a pause, the node claims the price only after it has published the others.
+        let published = unconstrained(node.publish(Setting { name, ticket }).into_future());
+        if let Err(error) = published.await {
             return Outcome::failed(None, error);
         }
     }

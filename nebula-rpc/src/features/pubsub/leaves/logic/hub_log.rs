@@ -91,7 +91,8 @@ impl EventLog {
         self.replicas.values().filter(is_open).map(|it| it.run.id).take(MAX_OPEN_RUNS).collect()
     }
 
-    /// Changes a replica alongside the others, unless the run belongs to another publisher.
+    /// Changes a replica alongside the others, unless its run is one too many, or belongs to
+    /// another publisher.
     fn update<R>(
         &mut self,
         run: Run,
@@ -99,7 +100,8 @@ impl EventLog {
         change: impl FnOnce(&mut Self, &mut Replica, &mut Triggers) -> Option<R>,
     ) -> Option<R> {
         let id = run.id;
-        if self.replicas.get(&id).is_some_and(|it| it.run.publisher != run.publisher) {
+        let is_foreign = self.replicas.get(&id).is_some_and(|it| it.run.publisher != run.publisher);
+        if is_foreign || !self.has_capacity_for(id) {
             return None;
         }
         let mut replica = self.replicas.remove(&id).unwrap_or_else(|| Replica {

@@ -18,22 +18,17 @@ const SEGMENT_BYTES: usize = 256 << 10;
 
 impl EventStore {
     /// Continues at `seq`, and returns whether that skips events. Those that are not in the tables
-    /// must be covered by `unkeyed_loss`.
-    pub(crate) fn skip_to(
-        &mut self,
-        seq: u64,
-        at: Millis,
-        unkeyed_loss: Option<(u64, Millis)>,
-    ) -> bool {
-        let skips = seq > self.next();
-        if skips {
-            self.unkeyed_loss =
-                unkeyed_loss.filter(|it| it.0 >= self.next()).max(self.unkeyed_loss);
-            self.last_event_at = self.last_event_at.max(at);
-            self.expire(Millis::MAX);
-            self.recent = RingLog::new(seq);
+    /// must be covered by `loss`, whose key is unknown.
+    pub(crate) fn skip_to(&mut self, seq: u64, at: Millis, loss: Option<(u64, Millis)>) -> bool {
+        if seq <= self.next() {
+            return false;
         }
-        skips
+
+        self.unkeyed_loss = loss.filter(|it| it.0 >= self.next()).max(self.unkeyed_loss);
+        self.last_event_at = self.last_event_at.max(at);
+        self.expire(Millis::MAX);
+        self.recent = RingLog::new(seq);
+        true
     }
 
     /// What a replica lacks whose next event is `from`. Only the last segment advances it, so an

@@ -481,6 +481,11 @@ impl Outbox {
         self.update_needed_encodings();
     }
 
+    /// Whether all subscribing nodes have acknowledged the events before the number `end`.
+    pub(crate) fn has_delivered(&self, end: u64) -> bool {
+        !self.is_closed && self.send_queues().all(|queue| queue.has_delivered(end))
+    }
+
     /// Whether everything was sent.
     pub(crate) fn is_idle(&self) -> bool {
         self.send_queues().all(PeerQueue::is_idle)

@@ -136,9 +136,4 @@ impl Outbox {
         self.next_seq += 1;
         self.reports += 1;
     }
-
-    /// Whether all subscribing nodes have acknowledged the events before the number `end`.
-    pub(crate) fn has_delivered(&self, end: u64) -> bool {
-        !self.is_closed && self.send_queues().all(|queue| queue.has_delivered(end))
-    }
 }
