@@ -32,13 +32,13 @@ async fn subscriber_that_is_behind_loses_nothing_when_the_hub_stops_or_drains() 
         let (web, hub) = start(&mut fleet).await;
         let mut sales = web.subscribe::<Sold>().buffer(5).lossless().await.unwrap();
         let publish = async {
-            for number in 0..100 {
+            for number in 0..150 {
                 fleet.leaves[0].publish(sold(number)).await.unwrap();
                 sleep(ms(100)).await;
             }
         };
         let deploy = async {
-            sleep(7 * SECOND).await;
+            sleep(5 * SECOND).await;
             if stops {
                 fleet.cluster.shutdown(&hub).await.unwrap();
             } else {
@@ -46,9 +46,11 @@ async fn subscriber_that_is_behind_loses_nothing_when_the_hub_stops_or_drains() 
             }
         };
         let read = async {
-            for number in 0..100 {
+            // By then, the leaf has published through both hubs.
+            sleep(15 * SECOND).await;
+            for number in 0..150 {
                 assert_eq!(sales.next().await.unwrap().unwrap().1, number, "stops: {stops}");
-                sleep(ms(400)).await;
+                sleep(ms(60)).await;
             }
         };
         tokio::join!(publish, deploy, read);
@@ -63,11 +65,10 @@ async fn acknowledged_event_is_not_overtaken_through_the_next_hub() {
     let publish = |number| fleet.leaves[0].publish(sold(number)).acknowledged().into_future();
     publish(0).await.unwrap();
 
-    fleet.cluster.link(&hub, &web).delay(ms(1500));
+    fleet.cluster.link(&hub, &web).delay(ms(900));
     let later = async {
         sleep(ms(100)).await;
         move_leaf(&fleet, &hub).await;
-        fleet.cluster.link(&hub, &web).clear();
         publish(2).await
     };
     tokio::try_join!(publish(1), later).unwrap();

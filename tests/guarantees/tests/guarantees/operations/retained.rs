@@ -41,7 +41,8 @@ pub(super) const RETAINED: Operation = Operation {
     ..Operation::new("retained", |it, ticket| replace(it, ticket).boxed())
 };
 
-/// A provider of each zone publishes the same setting, and then more than a member gets of them.
+/// A provider of each zone publishes the same price. The later one then publishes so many other
+/// settings that only leaves get its price.
 pub(super) const SHARED_RETAINED: Operation = Operation {
     name: "shared_retained",
     volley: 1,
@@ -65,7 +66,7 @@ async fn replace(caller: Caller, ticket: Ticket) -> Outcome {
 }
 
 async fn share(caller: Caller, ticket: Ticket) -> Outcome {
-    let first = publish(&caller, 0, ticket, MEMBER_KEYS).await;
+    let first = publish(&caller, 0, ticket, 0).await;
     if first.error.is_some() {
         return first;
     }
