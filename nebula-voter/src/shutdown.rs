@@ -1,8 +1,9 @@
-//! Delays the shutdown of a voter while periodic jobs need it to record their runs.
+//! Keeps a stopping voter running while the work of stopping nodes may need locks.
 //!
-//! A node that shuts down during a run asks the voters to wait. A voter does so only if the voters
-//! that keep running are no majority, so a rolling restart never waits. Each voter sets its own
-//! flag before it reads the others', so voters that stop concurrently cannot count on each other.
+//! That is the work on the voter's own node, and on nodes that ask the voters to wait. A voter waits
+//! only if the voters that keep running are no majority, so a rolling restart never waits. Each voter
+//! sets its own flag before it reads the others', so voters that stop concurrently cannot count on
+//! each other.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,29 +23,42 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) fn install_hook(engine: &Arc<VoterEngine>) {
     // Weak, because the engine holds the node.
     let weak = Arc::downgrade(engine);
-    engine.node.extensions().insert(BeforeDrain(Box::new(move || {
+    engine.node.extensions().insert(BeforeDrain(Box::new(move |own_work| {
         let engine = weak.upgrade();
         Box::pin(async move {
             if let Some(engine) = engine {
-                engine.wait_for_runs().await;
+                engine.wait_for_work(own_work).await;
             }
         })
     })));
 }
 
 impl VoterEngine {
-    async fn wait_for_runs(&self) {
+    async fn wait_for_work(&self, own_work: impl Future<Output = ()>) {
         self.is_stopping.store(true, Ordering::SeqCst);
         *self.delay_requested_at.lock() = Instant::now();
-        while self.may_have_runs() && !self.others_have_quorum().await {
-            sleep(POLL_INTERVAL).await;
+
+        let finished = async {
+            own_work.await;
+            while self.may_have_stopping_holders() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let dispensable = async {
+            while self.may_vote() && !self.others_have_quorum().await {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = finished => {}
+            () = dispensable => {}
         }
     }
 
-    fn may_have_runs(&self) -> bool {
+    fn may_have_stopping_holders(&self) -> bool {
         let (held_locks, _) = self.state.borrow().table.counts();
-        let is_requested = self.delay_requested_at.lock().elapsed() < REQUEST_TIMEOUT;
-        self.may_vote() && held_locks > 0 && is_requested
+        held_locks > 0 && self.delay_requested_at.lock().elapsed() < REQUEST_TIMEOUT
     }
 
     async fn others_have_quorum(&self) -> bool {

@@ -56,6 +56,14 @@ impl Mesh {
         self.0.core.local.server.waits_for_lost_peers()
     }
 
+    /// Aborts the running handlers of other nodes' calls. None is polled again, and each caller
+    /// learns that its call was aborted.
+    #[doc(hidden)]
+    pub fn abort_calls(&self) {
+        self.0.core.connections.all_channels().iter().for_each(|channel| channel.abort_handlers());
+        self.0.core.local.server.stopped.cancel();
+    }
+
     /// Shuts the node down gracefully: drains it, waits up to `grace` for running calls from other
     /// nodes, sends a goodbye message to the peers and closes all connections. A second call to
     /// `shutdown` waits for the first to finish.

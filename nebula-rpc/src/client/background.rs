@@ -73,11 +73,20 @@ impl BackgroundCalls {
         self.stopped.cancel();
     }
 
+    pub(crate) fn is_idle(&self) -> bool {
+        self.tasks.is_empty()
+    }
+
+    /// Waits until no call is running.
+    pub(crate) async fn idle(&self) {
+        self.tasks.close();
+        self.tasks.wait().await;
+    }
+
     /// Waits for all calls to finish. Cancels calls that are still running at `deadline`, and any
     /// added later. Returns the number of calls that were still running.
     pub(crate) async fn finish(&self, deadline: Instant) -> usize {
-        self.tasks.close();
-        let finished = timeout_at(deadline, self.tasks.wait()).await;
+        let finished = timeout_at(deadline, self.idle()).await;
         let calls = finished.map_or(self.tasks.len(), |()| 0);
         if calls > 0 {
             tracing::warn!(

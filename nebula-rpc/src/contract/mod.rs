@@ -400,6 +400,14 @@ pub(crate) fn is_application_service(name: &str) -> bool {
     name.contains('@') || !is_internal_service(name)
 }
 
+/// Whether this is a service of nebula's own that admits no work for the application, as those of
+/// subscriptions and job runners do.
+pub(crate) fn is_infrastructure_service(name: &str) -> bool {
+    !is_application_service(name)
+        && name.starts_with("nebula.")
+        && !name.starts_with("nebula.jobs.")
+}
+
 /// The name of the diagnostics service. Nodes of 0.1.0-alpha, the first release, do not serve it.
 pub(crate) const DIAGNOSTICS_SERVICE: &str = "nebula.node";
 

@@ -37,10 +37,15 @@ pub(crate) enum Stage {
     HandOver { grace: Duration },
     /// Copy what only this node has to other nodes.
     Replicate,
-    /// Keep serving other nodes until the deadline at most, if they cannot stop without this one.
+    /// Keep the mesh from draining until the deadline at most, if work on this or another stopping
+    /// node needs it. Runs beside the next three stages.
     DelayDrain { deadline: Instant },
+    /// Stay available to admitted work. Runs beside `FinishWork`, and is dropped with it.
+    SupportWork,
     /// Finish what the application's services have left to do. Repeated until they are idle.
     FinishWork,
+    /// Admitted work has ended, and the application's services are still open.
+    Deactivate { timeout: Duration },
     /// The services have stopped, and the connections are still open.
     Close,
 }
@@ -60,9 +65,9 @@ pub(crate) type BeginElection = Box<dyn FnOnce(&Node, &ServiceHandle) + Send>;
 ///
 /// - **Start.** It vouches for nothing until all its sources have answered. Until then, a read waits,
 ///   fails or says what is missing. A timeout ends such a wait, but does not replace the answer.
-/// - **Stop.** It first rejects new work, and only then hands over the rest. What remains goes to
-///   [`UnfinishedWork::report`], a [`FinalCheck`] or the error of a stop hook, and so to the caller
-///   of `shutdown`.
+/// - **Stop.** It never waits for the application, but stays usable until [`Stage::Close`]. There it
+///   first rejects new work, and only then hands over the rest. What remains goes to
+///   [`UnfinishedWork::report`] or a [`FinalCheck`], and so to the caller of `shutdown`.
 /// - **Afterwards** none of the application's code runs, because a feature starts such code only in a
 ///   call, a plugin's child task or [`UnfinishedWork::supervise`].
 ///

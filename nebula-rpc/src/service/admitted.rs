@@ -1,5 +1,6 @@
 //! Admitted work that runs outside any call, such as the handler of a queue group.
 
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 tokio::task_local! {
@@ -9,11 +10,15 @@ tokio::task_local! {
 /// A graceful shutdown treats this work like a call in flight: it waits for the work, and keeps the
 /// node's services open for the calls that the work makes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct AdmittedWork(TaskTracker);
+pub(crate) struct AdmittedWork {
+    tasks: TaskTracker,
+    /// Cancelled when the shutdown begins, so that no new work should start.
+    pub(crate) closed: CancellationToken,
+}
 
 impl AdmittedWork {
     pub(crate) fn track<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
-        self.0.track_future(IS_ADMITTED.scope((), work))
+        self.tasks.track_future(IS_ADMITTED.scope((), work))
     }
 
     /// Whether tracked work is being polled on this thread.
@@ -21,13 +26,17 @@ impl AdmittedWork {
         IS_ADMITTED.try_with(|()| ()).is_ok()
     }
 
-    /// Whether the node is shutting down, so that no new work should start.
-    pub(crate) fn is_closed(&self) -> bool {
-        self.0.is_closed()
+    pub(crate) fn close(&self) {
+        self.closed.cancel();
+        self.tasks.close();
     }
 
-    pub(crate) async fn close_and_wait(&self) {
-        self.0.close();
-        self.0.wait().await;
+    pub(crate) fn count(&self) -> usize {
+        self.tasks.len()
+    }
+
+    /// Waits until this is closed, and no work runs.
+    pub(crate) async fn finished(&self) {
+        self.tasks.wait().await;
     }
 }

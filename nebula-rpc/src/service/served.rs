@@ -38,6 +38,8 @@ const SUSPENDED: u8 = 2;
 const NESTED_ONLY: u8 = 4;
 /// The restart of a plugin waits for the calls in flight, which may still call their own service.
 const QUIESCING: u8 = 8;
+/// Relaxes [`NESTED_ONLY`] to all local calls.
+const ANY_LOCAL: u8 = 16;
 
 /// A service with its admission gates and its plugins. When the plugins change, a new value is
 /// created with the same gates. Local and remote calls use the same gates.
@@ -58,7 +60,7 @@ pub(crate) struct ServiceCore {
     /// Orders the calls of a keyed service.
     sequencer: Option<Arc<Sequencer>>,
     activity: ServiceActivity,
-    /// The flags [`CLOSED`], [`SUSPENDED`], [`NESTED_ONLY`] and [`QUIESCING`].
+    /// The flags [`CLOSED`], [`SUSPENDED`], [`NESTED_ONLY`], [`QUIESCING`] and [`ANY_LOCAL`].
     closed: AtomicU8,
     /// Set from the start of a withdrawal, which may close the service only later.
     is_withdrawn: AtomicBool,
@@ -223,18 +225,25 @@ impl ServedService {
             0 => true,
             NESTED_ONLY => is_nested || is_internal_service(self.info.service_name()),
             QUIESCING => current_service() == Some(self.info.service_name()),
-            _ => false,
+            flags => flags == NESTED_ONLY | ANY_LOCAL,
         }
     }
 
     /// Rejects all but [nested calls](Self::accepts_local).
     pub(crate) fn restrict_to_admitted_work(&self) {
         self.core.closed.fetch_or(NESTED_ONLY, SeqCst);
+        self.core.closed.fetch_and(!ANY_LOCAL, SeqCst);
         self.core.closing.notify_waiters();
     }
 
+    /// Accepts all local calls again. Only a keyed service is also free to close before its node
+    /// closes it, so that it can drain.
     pub(crate) fn lift_restriction(&self) {
-        self.core.closed.fetch_and(!NESTED_ONLY, SeqCst);
+        if self.info.is_keyed() {
+            self.core.closed.fetch_and(!NESTED_ONLY, SeqCst);
+        } else if self.is_restricted_to_nested() {
+            self.core.closed.fetch_or(ANY_LOCAL, SeqCst);
+        }
     }
 
     pub(crate) fn is_restricted_to_nested(&self) -> bool {

@@ -43,7 +43,7 @@ pub(crate) struct ServingNode {
     pub(crate) admitted: AdmittedWork,
     pub(crate) unfinished: UnfinishedWork,
     pub(crate) grace: Duration,
-    /// The end of the grace period, once the shutdown has closed the services.
+    /// The end of the grace period, once the shutdown has stopped admitting work.
     pub(crate) grace_deadline: OnceLock<Instant>,
     pub(crate) has_overload_protection: bool,
     pub(crate) behavior: Behavior,

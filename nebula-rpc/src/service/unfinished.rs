@@ -13,19 +13,28 @@ use crate::error::Error;
 pub(crate) type ShutdownResult = Result<(), Arc<Mutex<Error>>>;
 type RunningShutdown = WeakShared<BoxFuture<'static, ShutdownResult>>;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct UnfinishedWork {
-    /// Cancelled when the shutdown has stopped waiting for the application.
+    /// Cancelled when the shutdown has stopped waiting for admitted work.
     pub(crate) aborted: CancellationToken,
+    /// Cancelled when the application's services have stopped or timed out. Implies `aborted`.
+    pub(crate) application_stopped: CancellationToken,
     /// Runs the application's code outside any call, so that the shutdown can wait for its abort.
     pub(crate) tasks: TaskTracker,
-    /// Stop hooks that save data and have a timeout of their own, for which the shutdown waits.
-    pub(crate) handovers: TaskTracker,
     /// The shutdown, once it has begun. Any task that waits for it drives it. Weak, because it
     /// owns the node, which would leak if the runtime were dropped first.
     pub(crate) shutdown: Arc<Mutex<Option<RunningShutdown>>>,
     pub(crate) shutdown_result: Arc<OnceLock<ShutdownResult>>,
     failures: Arc<Mutex<BTreeSet<String>>>,
+}
+
+impl Default for UnfinishedWork {
+    fn default() -> Self {
+        let application_stopped = CancellationToken::new();
+        let aborted = application_stopped.child_token();
+        let (tasks, shutdown, shutdown_result, failures) = Default::default();
+        Self { aborted, application_stopped, tasks, shutdown, shutdown_result, failures }
+    }
 }
 
 impl UnfinishedWork {
@@ -34,7 +43,15 @@ impl UnfinishedWork {
         &self,
         work: F,
     ) -> impl Future<Output = Option<F::Output>> + use<F> {
-        self.tasks.track_future(self.aborted.clone().run_until_cancelled_owned(work))
+        let aborted = self.aborted.clone();
+        self.tasks.track_future(async move {
+            tokio::select! {
+                // One more poll could see a closed service, and take that for its own failure.
+                biased;
+                () = aborted.cancelled() => None,
+                output = work => Some(output),
+            }
+        })
     }
 
     /// Records what a part of the stopping node could not finish or hand over.

@@ -1,5 +1,6 @@
 //! Locks and singletons of a cluster, in virtual time except for `restart_from_disk`.
 
+mod barrier;
 mod changes;
 mod copies;
 mod failover;

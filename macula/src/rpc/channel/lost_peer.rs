@@ -17,6 +17,11 @@ use crate::wire::Message;
 const LOST_AFTER: Duration = Duration::from_secs(5);
 
 impl Channel {
+    /// Aborts the peer's calls whose handlers have not returned.
+    pub(crate) fn abort_handlers(&self) {
+        self.running.abort_if(|control| !control.has_ended());
+    }
+
     /// Aborts the calls that wait for the peer, if it is lost and this node's shutdown is due.
     pub(super) fn abort_waits_for_lost_peer(&self) {
         if !self.is_unresponsive()
@@ -26,7 +31,8 @@ impl Channel {
         {
             return;
         }
-        self.running.waiting_for_peer().iter().for_each(|control| control.abort());
+        // A call with a stream, or whose reply is being sent, cannot finish without the peer.
+        self.running.abort_if(|control| control.has_streams() || control.has_ended());
         let is_streaming = |call: &PendingCall| is_lifted(call.budget.deadline());
         let failed =
             self.calls().complete_if(is_streaming, |call| call.end(Err(RpcError::Disconnected)));

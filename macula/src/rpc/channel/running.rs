@@ -133,12 +133,13 @@ impl IncomingCalls {
         streams.map(|((method, _), control)| (*method, control.clone())).collect()
     }
 
-    /// The controls of the requests that cannot finish without the peer: those with a stream, and
-    /// those whose reply is being sent.
-    pub(super) fn waiting_for_peer(&self) -> Vec<CallControl> {
+    /// Aborts the matching requests.
+    pub(super) fn abort_if(&self, matches: impl Fn(&CallControl) -> bool) {
         let cancellations = self.cancellations.lock();
         let controls = cancellations.running.values().map(|(_, control)| control);
-        controls.filter(|it| it.has_streams() || it.has_ended()).cloned().collect()
+        let aborted = Vec::from_iter(controls.filter(|control| matches(control)).cloned());
+        drop(cancellations);
+        aborted.iter().for_each(CallControl::abort);
     }
 
     /// Whether the method has fewer requests than there are free slots, of `max`.

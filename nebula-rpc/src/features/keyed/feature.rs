@@ -1,11 +1,15 @@
 //! How keyed services take part in the shutdown and the diagnostics of a node.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::join_all;
-use tokio::time::Instant;
+use futures_util::future::{join, join_all};
+use nebula_supervisor::lifecycle::DesiredState;
+use nebula_util::discard::Discard as _;
+use nebula_util::wait::deadline_after;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::report::{ActorList, ErasedActors};
 use crate::error::Error;
@@ -15,16 +19,29 @@ use crate::node::feature::{Feature, FinalCheck, Stage, Stopping};
 use crate::node::report::ObjectsReport;
 use crate::service::instance::ServiceHandle;
 
+/// How often a shutdown checks on actors and their other providers.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 pub(in crate::features) struct KeyedServices;
 
 impl Feature for KeyedServices {
     fn stop<'a>(&'a self, node: &'a Node, stage: Stage) -> Option<Stopping<'a>> {
-        let Stage::HandOver { grace } = stage else { return None };
-        Some(Box::pin(async move {
-            let actors = drain_keyed_services(node, grace).await;
-            let name = node.name().to_owned();
-            Some(Box::new(move || check_deactivated(&actors, &name, grace)) as FinalCheck)
-        }))
+        let part = match stage {
+            Stage::HandOver { grace } => return Some(hand_over(node, grace).boxed()),
+            Stage::SupportWork => {
+                reopen_for_admitted_work(node).map(|never| match never {}).boxed()
+            }
+            Stage::Deactivate { timeout } => {
+                let mut services = keyed_services(node);
+                services.retain(|keyed| keyed.actors.is_local_only() || !keyed.is_closed(node));
+                if !services.is_empty() {
+                    admit_all_local_calls(node);
+                }
+                async move { drain(&services, timeout).await }.boxed()
+            }
+            _ => return None,
+        };
+        Some(part.map(|()| None).boxed())
     }
 
     fn actors(
@@ -37,36 +54,100 @@ impl Feature for KeyedServices {
     }
 }
 
+struct KeyedService {
+    service: ServiceHandle,
+    actors: Arc<dyn ErasedActors>,
+}
+
+impl KeyedService {
+    fn is_closed(&self, node: &Node) -> bool {
+        node.served(self.service.name()).is_none_or(|served| served.is_fully_closed())
+    }
+
+    fn has_other_provider(&self, node: &Node) -> bool {
+        !others_serving(node, self.service.name()).is_empty()
+    }
+}
+
+fn keyed_services(node: &Node) -> Vec<KeyedService> {
+    let with_actors = |service: ServiceHandle| {
+        let actors = service.extensions().get::<ActorList>()?.0.upgrade()?;
+        Some(KeyedService { service, actors })
+    };
+    node.local_services().into_iter().filter_map(with_actors).collect()
+}
+
 /// Deactivates all actors while the rest of the node still runs, because `on_leave` may use it.
-/// Returns the actors of each keyed service.
-async fn drain_keyed_services(node: &Node, grace: Duration) -> Vec<Arc<dyn ErasedActors>> {
-    let (services, actors): (Vec<_>, Vec<_>) = (node.local_services().into_iter())
-        .filter_map(|service| {
-            let actors = service.extensions().get::<ActorList>()?.0.upgrade()?;
-            Some((service, actors))
-        })
-        .unzip();
-    let started_at = Instant::now();
-    // The actors that a drain leaves behind are reported at the end of the shutdown.
-    let drain = async |services: Vec<ServiceHandle>| {
-        let grace_left = grace.saturating_sub(started_at.elapsed());
-        join_all(services.iter().map(|service| service.drain(grace_left).boxed())).await;
-    };
-    let (without_other_provider, movable): (Vec<_>, Vec<_>) =
-        services.into_iter().partition(|it| others_serving(node, it.name()).is_empty());
-    let drain_after_calls = async {
-        if without_other_provider.is_empty() {
-            return;
+async fn hand_over(node: &Node, grace: Duration) -> Option<FinalCheck> {
+    let services = keyed_services(node);
+    let actors = Vec::from_iter(services.iter().map(|keyed| Arc::clone(&keyed.actors)));
+    let (movable, only_here): (Vec<_>, Vec<_>) =
+        services.into_iter().partition(|keyed| keyed.has_other_provider(node));
+
+    tokio::select! {
+        biased;
+        _ = join(drain(&movable, grace), deactivate_after_work(node, &only_here, grace)) => {}
+        never = reopen_for_admitted_work(node) => match never {},
+    }
+
+    let name = node.name().to_owned();
+    Some(Box::new(move || check_deactivated(&actors, &name, grace)))
+}
+
+/// The actors that a drain leaves behind are reported at the end of the shutdown.
+async fn drain(services: &[KeyedService], timeout: Duration) {
+    join_all(services.iter().map(|keyed| keyed.service.drain(timeout).boxed())).await;
+}
+
+/// Deactivates actors that cannot move. Admitted work has them for half of the grace period, so that
+/// `on_leave` has the other half. Work that is slower activates them again.
+async fn deactivate_after_work(node: &Node, services: &[KeyedService], grace: Duration) {
+    if services.is_empty() {
+        return;
+    }
+    let deadline = deadline_after(grace);
+    node.restrict_to_nested_calls();
+    let has_finished = timeout(grace / 2, node.admitted_work_finished()).await.is_ok();
+
+    admit_all_local_calls(node);
+    if has_finished {
+        return drain(services, deadline.saturating_duration_since(Instant::now())).await;
+    }
+    services.iter().for_each(|keyed| keyed.actors.serve_only_local_calls());
+    while services.iter().any(|keyed| keyed.actors.is_deactivating()) && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// `on_leave` may save through another task, whose calls are not nested.
+fn admit_all_local_calls(node: &Node) {
+    node.calling_node().slots.all().iter().for_each(|served| served.lift_restriction());
+}
+
+/// Lets admitted work activate the actors of a drained service on this node again, once it cannot
+/// call them elsewhere: the last other provider may be stopping at the same time.
+async fn reopen_for_admitted_work(node: &Node) -> Infallible {
+    let services = keyed_services(node);
+    if services.is_empty() {
+        return std::future::pending().await;
+    }
+    loop {
+        sleep(POLL_INTERVAL).await;
+        for keyed in &services {
+            let status = keyed.service.status();
+            let is_drained = status.admin == DesiredState::Active
+                && status.draining
+                && keyed.is_closed(node)
+                && keyed.actors.count() == 0;
+            let has_work = || node.admitted_work_finished().now_or_never().is_none();
+
+            if is_drained && !keyed.has_other_provider(node) && has_work() {
+                keyed.actors.serve_only_local_calls();
+                keyed.service.restrict_to_admitted_work();
+                keyed.service.activate("shutdown").await.discard("calls then find no provider");
+            }
         }
-        // Without another provider, the calls in flight would find no actor.
-        node.restrict_to_nested_calls();
-        node.admitted_work_finished(grace / 2).await;
-        // `on_leave` may save through another task, whose calls are not nested.
-        node.calling_node().slots.all().iter().for_each(|served| served.lift_restriction());
-        drain(without_other_provider).await;
-    };
-    tokio::join!(drain(movable), drain_after_calls);
-    actors
+    }
 }
 
 fn check_deactivated(

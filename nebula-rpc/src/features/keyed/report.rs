@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 
 use super::LeaveReason;
 use super::actors::Actors;
+use super::logic::table::Availability;
 use crate::node::report::{ObjectReport, ObjectsReport};
 
 /// Maximum number of actors in one report.
@@ -29,6 +30,14 @@ pub(crate) trait ErasedActors: Send + Sync {
 
     /// Whether a shutdown succeeds although some of these actors remain.
     fn is_best_effort_at_shutdown(&self) -> bool;
+
+    /// Deactivates the present actors. Later ones go to any node that claims their key, because
+    /// other nodes cannot call this one.
+    fn serve_only_local_calls(&self);
+
+    fn is_local_only(&self) -> bool;
+
+    fn is_deactivating(&self) -> bool;
 
     /// Starts to deactivate an actor as if its idle timeout had expired. Returns whether the actor
     /// exists.
@@ -67,6 +76,22 @@ impl<T: Send + 'static> ErasedActors for Actors<T> {
 
     fn is_best_effort_at_shutdown(&self) -> bool {
         self.table.lock().settings().is_best_effort_at_shutdown
+    }
+
+    fn serve_only_local_calls(&self) {
+        self.with_table(|table| {
+            table.is_local_only = true;
+            table.set_availability(Availability::Stopped);
+        });
+        self.refresh_availability();
+    }
+
+    fn is_local_only(&self) -> bool {
+        self.table.lock().is_local_only
+    }
+
+    fn is_deactivating(&self) -> bool {
+        self.table.lock().deactivating_count > 0
     }
 
     fn deactivate(&self, key: &str) -> bool {

@@ -133,8 +133,11 @@ impl<T: Send + 'static> Plugin for KeyedPlugin<T> {
             let maintenance = maintenance.lock().take();
             async move {
                 if let Some(maintenance) = maintenance {
-                    let run = maintenance.host_context.unfinished.supervise(maintenance.run());
-                    stop.run_until_cancelled(run).await;
+                    // Not `supervise`, because `on_leave` still runs after the abort of admitted work.
+                    let UnfinishedWork { tasks, application_stopped, .. } =
+                        &maintenance.host_context.unfinished;
+                    let run = application_stopped.run_until_cancelled(maintenance.run());
+                    stop.run_until_cancelled(tasks.track_future(run)).await;
                 }
             }
         }))

@@ -31,8 +31,10 @@ pub const LEASE_DURATION: Duration = Duration::from_millis(4500);
 /// The Raft leader expires a session after this long without contact.
 pub const EXPIRES_AFTER: Duration = Duration::from_millis(5500);
 
-/// An extension of a voter's node, which its shutdown awaits before the node drains.
-pub struct BeforeDrain(pub Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>);
+/// An extension of a voter's node, which its shutdown awaits before the node drains. The argument
+/// resolves when the node's own admitted work has finished.
+#[allow(clippy::type_complexity, reason = "an alias would be another public item")]
+pub struct BeforeDrain(pub Box<dyn Fn(BoxFuture<'_, ()>) -> BoxFuture<'_, ()> + Send + Sync>);
 
 impl fmt::Debug for BeforeDrain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -184,8 +186,8 @@ pub trait LockVoters {
     #[api(idempotent, timeout = "2s")]
     async fn last_run(&self, name: String) -> Result<Option<JobRun>, NotLeading>;
 
-    /// Asks this voter to delay its shutdown, because the caller is shutting down too and has yet
-    /// to record a run. Not supported up to 0.1.3.
+    /// Asks this voter to delay its shutdown, because the caller is shutting down too and still
+    /// uses locks. Not supported up to 0.1.3.
     #[api(idempotent, timeout = "500ms")]
     async fn delay_shutdown(&self);
 

@@ -18,6 +18,7 @@ use super::session::{LockManager, LockPurpose};
 use super::{Acquire, FencingToken, LockError};
 use crate::features::support::spawn;
 use crate::node::Node;
+use crate::service::serving_node::ServingNode;
 use crate::work::guard::WorkStart;
 use crate::work::meter::WorkMeter;
 use crate::work::report::WorkKind;
@@ -64,11 +65,9 @@ where
     let mut logged_error = None;
     let meter = node.work().meter(WorkKind::Periodic, &name);
     meter.set_period(period);
-    let admitted = &node.server().admitted;
+    let ServingNode { admitted, unfinished, .. } = &**node.server();
     let manager = LockManager::for_node(&node);
-    let is_stopping = || {
-        manager.stopping_jobs.is_cancelled() || node.mesh().is_draining() || admitted.is_closed()
-    };
+    let is_stopping = || admitted.closed.is_cancelled() || node.mesh().is_draining();
     while !is_stopping() {
         if node.is_excluded() {
             sleep(RETRY_DELAY).await;
@@ -102,10 +101,9 @@ where
         node.mesh().note_incident(macula::IncidentKind::Moved, &name, "");
         let is_running = AtomicBool::new(false);
         let runs = async {
-            let _job = manager.running_jobs.token();
             // After one period under this lock, a run is due regardless of the last one.
             let find = timeout(period, last_runs.find(&node, &manager, &name));
-            let Some(found) = manager.stopping_jobs.run_until_cancelled(find).await else {
+            let Some(found) = admitted.closed.run_until_cancelled(find).await else {
                 return;
             };
             let mut last = found.unwrap_or(None);
@@ -114,7 +112,7 @@ where
                     last.map_or(Duration::ZERO, |last| period.saturating_sub(last.elapsed()));
                 tokio::select! {
                     biased;
-                    () = manager.stopping_jobs.cancelled() => break,
+                    () = admitted.closed.cancelled() => break,
                     () = sleep(wait) => {}
                 }
                 // A draining or excluded node finishes its run, and leaves the next to other nodes.
@@ -125,8 +123,21 @@ where
                 is_running.store(true, Ordering::Relaxed);
                 let work = meter.begin(WorkStart::default());
                 let started = report_overdue_run(&meter, period);
-                let result = admitted.track(work.scope(run(&job, lock.token()))).await;
+                let result = work.scope(run(&job, lock.token())).await;
                 drop(started);
+                is_running.store(false, Ordering::Relaxed);
+                // What the run uses on other nodes may be stopping too.
+                if let Err(error) = &result
+                    && is_stopping()
+                {
+                    tracing::warn!(
+                        target: "nebula::lock::jobs",
+                        job = name,
+                        error,
+                        "periodic job failed during a shutdown; the next holder retries the run"
+                    );
+                    break;
+                }
                 work.finish_with(&result);
                 if let Err(error) = result {
                     tracing::error!(
@@ -136,7 +147,6 @@ where
                         "periodic job failed; it runs again after its period"
                     );
                 }
-                is_running.store(false, Ordering::Relaxed);
                 last = Some(current_run);
                 if period >= MIN_RECORDED_PERIOD {
                     last_runs.record(&manager, &lock, &current_run).await;
@@ -148,14 +158,29 @@ where
                 last_runs.record(&manager, &lock, &last).await;
             }
         };
-        let is_lost = lock.hold(runs).await.is_err();
-        if is_lost && is_running.into_inner() {
-            tracing::warn!(
-                target: "nebula::lock::jobs",
-                job = name,
-                "periodic job aborted because this node lost the lock; the next holder retries the run"
-            );
-        }
+        // The shutdown also waits for the record, so that the next holder does not repeat the run.
+        admitted
+            .track(async {
+                let held = unfinished.supervise(lock.hold(runs)).await;
+                if is_running.load(Ordering::Relaxed) {
+                    report_aborted_run(&node, &name, held.is_some());
+                }
+            })
+            .await;
+    }
+}
+
+fn report_aborted_run(node: &Node, job: &str, has_lost_lock: bool) {
+    let cause = if has_lost_lock { "this node lost the lock" } else { "the grace period is over" };
+    tracing::warn!(
+        target: "nebula::lock::jobs",
+        job,
+        "periodic job aborted because {cause}; the next holder retries the run"
+    );
+
+    let ServingNode { admitted, unfinished, .. } = &**node.server();
+    if admitted.closed.is_cancelled() {
+        unfinished.report(format!("aborted a run of the periodic job `{job}` because {cause}"));
     }
 }
 

@@ -40,8 +40,9 @@ impl Node {
     /// when that node stops or is partitioned.
     ///
     /// The first run starts immediately. A run that exceeds the period delays the next. A node that
-    /// shuts down finishes its run within the grace period; if that is too short or the node
-    /// crashes, another node restarts the run. Errors and panics are logged, and the job continues.
+    /// [shuts down](Self::shutdown) finishes its run first. If the run is aborted or fails
+    /// meanwhile, or the node crashes, another node restarts it. Other errors and panics are logged,
+    /// and the job continues.
     /// The job holds the [lock](Self::lock) of the same name, so it needs a Raft voter.
     ///
     /// The period is at least 1 ms. The voters store the time of the last run, so the schedule

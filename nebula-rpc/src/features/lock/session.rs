@@ -12,11 +12,9 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use macula::discard::Discard as _;
 use macula::sync::Mutex;
-use macula_macros::{api, service};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use super::LockError;
 use super::clock::LeaseClock;
@@ -25,9 +23,8 @@ use super::lease::Lease;
 use super::limits::{LockLimit, RejectionLog};
 use super::standby::Standby;
 use super::voters::VoterClient;
-use crate::features::support::{StopHook, application_services_stopped, spawn};
+use crate::features::support::spawn;
 use crate::node::Node;
-use crate::service::instance::{Service, ServiceError};
 use crate::wire_keys::NAME_HEADER;
 
 /// Session renewal interval.
@@ -119,10 +116,6 @@ pub(super) struct LockManager {
     /// The locks that this node has requested or holds, by ticket.
     claims: watch::Sender<BTreeMap<u64, LocalClaim>>,
     state: watch::Sender<SessionState>,
-    /// Tracks the periodic jobs whose lock this node holds. Node shutdown waits for them.
-    pub(super) running_jobs: TaskTracker,
-    /// Cancelled when the periodic jobs must stop.
-    pub(super) stopping_jobs: CancellationToken,
     /// Cancelled when the node stops.
     closing: CancellationToken,
 }
@@ -141,8 +134,6 @@ impl LockManager {
                 next_ticket: AtomicU64::new(0),
                 claims: watch::Sender::default(),
                 state: watch::Sender::new(SessionState::None),
-                running_jobs: TaskTracker::new(),
-                stopping_jobs: CancellationToken::new(),
                 closing: CancellationToken::new(),
             }
         });
@@ -428,11 +419,9 @@ impl LockManager {
         }
     }
 
-    /// Prevents periodic jobs from starting new runs, and waits for the runs in progress.
-    pub(super) async fn stop_jobs(&self) {
-        self.stopping_jobs.cancel();
-        self.running_jobs.close();
-        self.running_jobs.wait().await;
+    /// Whether this node holds or has requested a lock.
+    pub(super) fn has_claims(&self) -> bool {
+        !self.claims.borrow().is_empty()
     }
 
     /// Closes the session at shutdown, so that its locks become available immediately.
@@ -456,67 +445,23 @@ impl LockManager {
     }
 }
 
-/// A local-only service whose stop hook closes the session, because services are stopped before the
-/// node leaves its cluster.
-#[service(name = "nebula.lock-session")]
-trait LockSession {
-    /// Whether this node can acquire locks.
-    #[api(idempotent)]
-    async fn is_open(&self) -> bool;
-}
-
-struct LockSessionService;
-
-impl LockSession for LockSessionService {
-    async fn is_open(&self) -> bool {
-        true
-    }
-}
-
 /// Maintains the sessions of a node until it stops.
 async fn run_until_node_stops(manager: Arc<LockManager>, node: Node) {
-    manager.set_closed(serve_sessions(&manager, &node).await);
+    // The shutdown would not close a session that began after the application had stopped.
+    if !node.server().unfinished.application_stopped.is_cancelled() {
+        tokio::select! {
+            biased;
+            () = manager.closed() => {}
+            () = Arc::clone(&manager).maintain_sessions() => {}
+            () = manager.standby.poll_free_locks(&manager.voters) => {}
+        }
+    }
+    manager.set_closed(LockError::NodeStopped);
+
     // The manager refers to its node. A shutdown that is still in progress breaks that cycle itself.
     if node.has_stopped() {
         node.extensions().remove::<LockManager>();
     }
-}
-
-/// Returns why the node no longer acquires locks.
-async fn serve_sessions(manager: &Arc<LockManager>, node: &Node) -> LockError {
-    let stop = StopHook::new("CloseSessionOnStop", manager, close_session);
-    let service = node.serve(Service::new(LockSessionService).plugin(stop)).await;
-    let service = match service {
-        Ok(service) => service,
-        Err(error) => {
-            if !matches!(error, ServiceError::NodeStopped) {
-                tracing::error!(
-                    target: "nebula::lock::session",
-                    %error,
-                    "cannot acquire locks on this node"
-                );
-            }
-            return error.into();
-        }
-    };
-    let mut status = service.watch();
-    tokio::select! {
-        () = Arc::clone(manager).maintain_sessions() => {}
-        () = manager.standby.poll_free_locks(&manager.voters) => {}
-        // If the service exits without running its stop hook, the node has crashed.
-        _ = status.wait_for(|status| status.has_ended()) => {}
-    }
-    LockError::NodeStopped
-}
-
-async fn close_session(manager: Arc<LockManager>, node: Option<Node>) -> crate::error::Result<()> {
-    if let Some(node) = node {
-        // Other services may still need their locks.
-        application_services_stopped(&node).await;
-        manager.stop_jobs().await;
-    }
-    manager.close().await;
-    Ok(())
 }
 
 #[cfg(test)]

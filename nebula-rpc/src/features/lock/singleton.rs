@@ -41,10 +41,14 @@ impl Feature for Singletons {
     }
 
     fn stop<'a>(&'a self, node: &'a Node, stage: Stage) -> Option<Stopping<'a>> {
-        Some(Box::pin(async move {
-            shutdown::stop(node, stage).await;
-            None
-        }))
+        shutdown::stop(node, stage)
+    }
+
+    #[cfg(feature = "testing")]
+    fn abort(&self, node: &Node) {
+        if let Some(manager) = node.extensions().get::<super::session::LockManager>() {
+            manager.set_closed(LockError::NodeStopped);
+        }
     }
 }
 

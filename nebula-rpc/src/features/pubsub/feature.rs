@@ -24,7 +24,7 @@ impl Feature for Events {
             Stage::Close => Some(
                 shutdown::close(node).map(|error| Some(Box::new(|| error) as FinalCheck)).boxed(),
             ),
-            Stage::HandOver { .. } | Stage::Replicate | Stage::DelayDrain { .. } => None,
+            _ => None,
         }
     }
 

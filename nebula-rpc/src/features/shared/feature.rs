@@ -3,6 +3,7 @@
 use futures_util::FutureExt as _;
 use macula::IncidentKind;
 
+use super::presence;
 use super::replicated::{hand_over, storage_error, sync_delay};
 use crate::node::Node;
 use crate::node::feature::{Feature, Stage, Stopping};
@@ -12,7 +13,11 @@ pub(in crate::features) struct SharedState;
 
 impl Feature for SharedState {
     fn stop<'a>(&'a self, node: &'a Node, stage: Stage) -> Option<Stopping<'a>> {
-        matches!(stage, Stage::Replicate).then(|| hand_over(node).map(|()| None).boxed())
+        if let Stage::Close = stage {
+            presence::close(node);
+        }
+        let is_due = matches!(stage, Stage::Replicate | Stage::Close);
+        is_due.then(|| hand_over(node, stage).map(|()| None).boxed())
     }
 
     fn note_incidents(&self, node: &Node) {

@@ -61,7 +61,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
         let progress = watch::Sender::default();
         let closed = OnceLock::new();
         let stopping = CancellationToken::new();
-        if node.mesh().is_draining() {
+        if node.server().unfinished.application_stopped.is_cancelled() {
             closed.set(SharedError::NodeStopped).discard("set only here");
         }
         let state = Mutex::new(state);
@@ -242,35 +242,41 @@ pub(super) trait PeerClient<S: ExchangeProtocol>: Send + Sync + 'static {
 }
 
 impl<S: ExchangeProtocol> ObjectHub<S> {
-    /// Replicates with all nodes that serve the same service, until this node stops. `run` is a
-    /// random id that distinguishes this node's runs. The service must [close](Self::close) the hub
-    /// when it stops.
+    /// Replicates with all nodes that serve the same service, until the hub is [closed](Self::close).
+    /// `run` is a random id that distinguishes this node's runs.
+    ///
+    /// A node that shuts down takes no calls, so it sends its changes without the service.
     pub(super) async fn replicate(
         self: Arc<Self>,
         node: Node,
-        service: Service,
+        (name, service): (&str, Service),
         run: u64,
         client: impl PeerClient<S>,
     ) {
-        let service = node.serve(service.metadata(RUN_METADATA, format!("{run:x}"))).await;
-        let service = match service {
-            Ok(service) => service,
+        let service = match node.serve(service.metadata(RUN_METADATA, format!("{run:x}"))).await {
+            Ok(service) => Some(service),
+            Err(_) if node.has_stopped_admitting() => None,
             Err(error) => {
-                if !node.mesh().is_draining() {
-                    tracing::error!(
-                        target: "nebula::shared::hub",
-                        %error,
-                        "cannot start shared state replication"
-                    );
-                }
+                tracing::error!(
+                    target: "nebula::shared::hub",
+                    %error,
+                    "cannot start shared state replication"
+                );
                 return self.close(error.into());
             }
         };
-        let follow = Arc::clone(&self).follow_peers(node, service.name().into(), Arc::new(client));
-        let mut status = service.watch();
+
+        let ended = async {
+            if let Some(service) = service {
+                service.watch().wait_for(|status| status.has_ended()).await.discard("it is gone");
+            }
+            if node.has_stopped_admitting() && !node.has_stopped() {
+                self.closed().await;
+            }
+        };
         tokio::select! {
-            () = follow => {}
-            _ = status.wait_for(|status| status.has_ended()) => {}
+            () = Arc::clone(&self).follow_peers(node.clone(), name.into(), Arc::new(client)) => {}
+            () = ended => {}
         }
         self.close(SharedError::NodeStopped);
     }

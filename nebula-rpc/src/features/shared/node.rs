@@ -8,7 +8,7 @@ use crate::node::Node;
 impl Node {
     /// Opens an object that all nodes share, such as a [`Presence`](crate::shared::Presence). The
     /// first call starts replication with the other nodes that use shared objects. If the node
-    /// is already shutting down by then, writes fail, so open an object at startup.
+    /// is already shutting down by then, it cannot use a `Presence`.
     ///
     /// ```no_run
     /// use nebula::shared::{Key, Presence};

@@ -10,13 +10,11 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
 use macula_macros::plugin;
-use nebula_util::discard::Discard as _;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use crate::client::reply::NodeRef;
 use crate::cluster::instances::{DiscoveryWatch, ServiceInstance};
-use crate::contract::is_application_service;
 use crate::node::Node;
 use crate::service::instance::ServiceError;
 use crate::service::plugin::{Host, Plugin};
@@ -76,17 +74,6 @@ pub(crate) fn others_serving(node: &Node, service: &str) -> Vec<NodeRef> {
 /// The time since the Unix epoch, or zero if `time` is earlier.
 pub(crate) fn since_epoch(time: SystemTime) -> Duration {
     time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
-}
-
-/// Waits until all services of the application have stopped, or the shutdown gives up on them.
-pub(crate) async fn application_services_stopped(node: &Node) {
-    let mut changes = node.watch_local_services();
-    let stopped = async {
-        while node.local_services().iter().any(|service| is_application_service(service.name())) {
-            changes.changed().await.discard("`node` holds the sender");
-        }
-    };
-    node.server().unfinished.aborted.run_until_cancelled(stopped).await;
 }
 
 /// A plugin that calls a function when its service stops.

@@ -266,6 +266,7 @@ impl ManagedService for Instance {
 
     fn stop(&self, timeout: Duration) -> BoxFuture<'_, ()> {
         async move {
+            self.wait_for_barrier().await;
             if self.is_closed_by_shutdown() || *self.is_withdrawal_pending.lock() {
                 // The service has failed, or its grace period has expired.
                 self.core().close();
@@ -273,7 +274,7 @@ impl ManagedService for Instance {
             }
             let _guard = self.change_lock.lock().await;
             self.plugin_set.lock().reporter = None;
-            // During a shutdown, nebula's own hooks first wait for the application.
+            // During a shutdown, the hook of a queue group's worker waits for its handlers.
             let node =
                 self.node.upgrade().filter(|it| it.services.is_closed() && self.is_internal());
             let timeout = timeout.saturating_add(node.map_or(Duration::ZERO, |it| it.grace));

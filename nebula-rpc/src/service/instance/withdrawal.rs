@@ -17,12 +17,14 @@ impl Instance {
         *is_withdrawal_pending = false;
         core.set_withdrawn(false);
         core.open();
-        if self.is_removed() || self.node.upgrade().is_some_and(|node| node.services.is_closed()) {
+        let is_restricted = core.is_restricted_to_nested();
+        let is_node_stopping = self.node.upgrade().is_some_and(|node| node.services.is_closed());
+        if self.is_removed() || is_node_stopping && !is_restricted {
             // The service or its node is being removed: the gate stays closed.
             core.close();
             return;
         }
-        self.set_advertised(true);
+        self.set_advertised(!is_restricted);
         drop(is_withdrawal_pending);
         self.notify_node();
     }
@@ -33,6 +35,19 @@ impl Instance {
         *self.is_withdrawal_pending.lock() = true;
         if !self.continue_withdrawal() {
             self.notify_node();
+        }
+    }
+
+    /// Waits until the node's shutdown closes the service, because admitted work may still call it.
+    /// A service does not wait if it has failed, or if its calls have outlasted a shorter grace period
+    /// of its own: its stop hooks may be what ends them.
+    pub(super) async fn wait_for_barrier(&self) {
+        let core = self.core();
+        let has_own_grace = self.node.upgrade().is_some_and(|node| core.grace() < node.grace);
+        let is_overdue = has_own_grace && core.load() > 0;
+        if self.is_closed_by_shutdown() && !is_overdue && self.status_cell.status().error.is_none()
+        {
+            core.fully_closed().await;
         }
     }
 

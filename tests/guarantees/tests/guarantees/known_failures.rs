@@ -28,17 +28,7 @@ pub(crate) enum Witness {
     Sweep(&'static str),
 }
 
-pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
-    // Totals, readiness and plugins.
-    // Shared state, locks and actors.
-    KnownFailure {
-        fault: "a shutdown closes shared state under a periodic run, and records the failed run \
-                as done",
-        rules: &[Rule::StoredWorkRuns, Rule::GracefulChange, Rule::GracefulIsInvisible],
-        witness: Script("periodic/remote/stop_one@500"),
-        cells: &["periodic/*/stop_one"],
-    },
-];
+pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[];
 
 impl KnownFailure {
     pub(crate) fn excuses(

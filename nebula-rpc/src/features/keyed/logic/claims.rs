@@ -102,7 +102,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         }
         let claim_acks = entry.claim_acks.as_deref().unwrap_or_default();
         let pending = self.peers.0.iter().filter(|peer| {
-            !(peer.has_ceded && local_node.outranks(peer.id, entry.key_hash)
+            !(peer.has_ceded && !self.is_local_only && local_node.outranks(peer.id, entry.key_hash)
                 || claim_acks.contains(&peer.id))
         });
         let pending: Vec<_> = pending.map(|peer| peer.id).collect();
@@ -152,7 +152,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         let is_moving = (id.and_then(|id| self.entry(id)))
             .is_some_and(|entry| entry.deactivation_reason == Some(LeaveReason::Moved));
         let verdict = match id {
-            _ if self.serves() && self.local_node.0.outranks(from, key_hash) => Verdict::Mine,
+            _ if self.defends_keys() && self.local_node.0.outranks(from, key_hash) => Verdict::Mine,
             _ if !is_moving && self.pinned_shards().contains(&key_hash) => Verdict::Mine,
             None => Verdict::Free,
             Some(id) => {

@@ -171,7 +171,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     pub(crate) fn successor(&self, key_hash: N::KeyHash, excluded: &[N]) -> Option<N> {
         let peers = self.peers.0.iter().filter(|peer| peer.serves).map(|peer| peer.id);
         let peers = peers.filter(|id| !excluded.contains(id));
-        let nodes = peers.chain(self.serves().then_some(self.local_node.0));
+        let nodes = peers.chain(self.defends_keys().then_some(self.local_node.0));
         nodes.reduce(|best, node| if node.outranks(best, key_hash) { node } else { best })
     }
 }

@@ -115,6 +115,8 @@ pub(crate) struct Table<N: Member, O, W> {
     pub(super) settings: Settings,
     pub(super) now: Duration,
     pub(super) availability: Availability,
+    /// Set while a stopping node serves only its own calls. It then outranks no other node.
+    pub(crate) is_local_only: bool,
     /// Whether the peers that existed at startup have been discovered.
     pub(super) peers_discovered: bool,
     /// See [`take_wakeup`](Self::take_wakeup).
@@ -129,7 +131,7 @@ pub(crate) struct Table<N: Member, O, W> {
     /// The actors without a running or queued call, least recently used first.
     idle: LinkedHashSet<u32>,
     /// The number of entries with `deactivation_reason`.
-    deactivating_count: usize,
+    pub(crate) deactivating_count: usize,
     /// Entries whose actors await deactivation. May contain duplicates.
     deactivations: VecDeque<u32>,
     /// The entries of an exclusive service that run a call or a loader, with its start.
@@ -149,6 +151,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             settings: Settings::DEFAULT,
             now: Duration::ZERO,
             availability: Availability::Stopped,
+            is_local_only: false,
             peers_discovered: false,
             needs_wakeup: false,
             epoch: 0,
@@ -194,6 +197,11 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
 
     pub(crate) fn serves(&self) -> bool {
         self.availability == Availability::Serving
+    }
+
+    /// Whether this node keeps the keys for which it ranks higher than a peer.
+    pub(super) fn defends_keys(&self) -> bool {
+        self.serves() && !self.is_local_only
     }
 
     /// Sets the time, and deactivates actors that have been idle for too long.

@@ -370,7 +370,7 @@ async fn close_subscriptions(
     topic: Arc<Weak<Topic>>,
     node: Option<Node>,
 ) -> crate::error::Result<()> {
-    if node.is_none_or(|node| node.mesh().is_draining())
+    if node.is_none_or(|node| node.has_stopped_admitting())
         && let Some(topic) = topic.upgrade()
     {
         // The events that this node has published are still sent.

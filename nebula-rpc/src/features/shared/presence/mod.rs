@@ -22,6 +22,7 @@ use std::sync::Arc;
 use nebula_codec::wire::Wire;
 
 use self::entries::PresenceEntries;
+pub(super) use self::service::close;
 use self::service::{SERVICE, presence_hub};
 use self::state::PresenceState;
 use super::encoded::Encoded;

@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::features::shared::handle::{KeyChange, ObjectHandle, WatchedObject};
 use crate::features::shared::hub::{ObjectHub, PeerClient};
 use crate::features::shared::{MAX_RECEIVED_BYTES, SharedError};
-use crate::features::support::{StopHook, application_services_stopped, spawn};
+use crate::features::support::spawn;
 use crate::node::Node;
 use crate::service::instance::Service;
 
@@ -27,26 +27,22 @@ pub(super) fn presence_hub(node: &Node) -> Arc<ObjectHub<PresenceState>> {
         let this_node = NodeRef { id: node.id(), name: node.name().into() };
         ObjectHub::new(PresenceState::new(this_node, run_id), node, "presence")
     });
-    if is_new {
-        let stop = StopHook::new("CloseOnStop", &hub, close_on_shutdown);
-        let service = Service::new(PresenceService(Arc::clone(&hub))).plugin(stop);
+    if is_new && node.has_stopped_admitting() {
+        // No peer would send its entries to this node, or take this node's.
+        hub.close(SharedError::NodeStopped);
+    } else if is_new {
+        let service = (SERVICE, Service::new(PresenceService(Arc::clone(&hub))));
         let client = PresenceExchangeClient::new(node);
         spawn(node, Arc::clone(&hub).replicate(node.clone(), service, run_id, client));
     }
     hub
 }
 
-/// Stops replication on node shutdown. Application services may use the objects until they have
-/// stopped too.
-async fn close_on_shutdown(
-    hub: Arc<ObjectHub<PresenceState>>,
-    node: Option<Node>,
-) -> crate::error::Result<()> {
-    if let Some(node) = node {
-        application_services_stopped(&node).await;
+/// Stops replication, if it has started.
+pub(in crate::features::shared) fn close(node: &Node) {
+    if let Some(hub) = node.extensions().get::<ObjectHub<PresenceState>>() {
+        hub.close(SharedError::NodeStopped);
     }
-    hub.close(SharedError::NodeStopped);
-    Ok(())
 }
 
 impl PeerClient<PresenceState> for PresenceExchangeClient {

@@ -80,7 +80,11 @@ pub(super) async fn borrow_id(
     let borrow = async {
         let lender = *peers_by_age(node, unresponsive).first()?;
         // A node that owns an id must be in the directory, or the id could be reclaimed.
-        hub.wait_until(|| node.service(SERVICE).is_some()).await.ok()?;
+        let is_listed = || node.service(SERVICE).is_some();
+        hub.wait_until(|| is_listed() || node.has_stopped_admitting()).await.ok()?;
+        if node.has_stopped_admitting() {
+            return None;
+        }
         let reply = ReplicaContractClient::new(node).borrow_id().to(lender).no_wait().await;
         let last = reply.inspect_err(log_failure).ok()??;
         hub.with(|state| state.add_unfetched_id(last));

@@ -12,17 +12,16 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::database::{DatabaseFile, KeyVersions, UnsavedChanges, storage_error};
-use super::handover::finish;
 use super::initial_sync::DiskSource;
 use super::logic::exchange::ReplicatedState;
 use super::logic::merge::MergeError;
 use super::logic::versions::Seen;
-use super::service::{ReplicatedHub, SERVICE};
+use super::service::ReplicatedHub;
 use super::steps::{VALUES_PER_STEP, run_steps};
 use crate::error::Error;
 use crate::features::shared::SharedError;
 use crate::features::shared::protocol::ExchangeProtocol as _;
-use crate::features::support::{StopHook, run_in_task, spawn};
+use crate::features::support::{run_in_task, spawn};
 use crate::node::Node;
 
 /// The interval between the starts of two transactions. If all nodes crash, writes since the start
@@ -58,17 +57,13 @@ async fn start_persistence(node: Node, dir: PathBuf) -> Result<(), SharedError> 
     hub.with(|state| state.initial_sync.disk = disk);
     hub.notify_progress();
     let file = loaded?;
-    // The service is started together with the hub.
-    hub.wait_until(|| node.service(SERVICE).is_some()).await?;
-    let copy = Arc::new(DiskCopy {
+    hub.check_open()?;
+    let copy = node.extensions().get_or_insert_with(|| DiskCopy {
         hub: Arc::clone(&hub),
         dir,
         saved: Mutex::new(Some(SavedFile { file: Some(file), ..SavedFile::default() })),
     });
     copy.save().await.discard("the periodic save retries, and reports the error");
-    if let Some(service) = node.service(SERVICE) {
-        service.add_plugin(StopHook::new("SaveOnStop", &copy, flush_on_shutdown)).await?;
-    }
     spawn(&node, copy.save_periodically());
     *is_persisted = true;
     Ok(())
@@ -256,11 +251,9 @@ impl DiskCopy {
     }
 }
 
-/// Flushes the remaining changes before the node stops.
-async fn flush_on_shutdown(copy: Arc<DiskCopy>, node: Option<Node>) -> crate::error::Result<()> {
-    let _handover = node.as_ref().map(|node| node.server().unfinished.handovers.token());
-    // The CRDTs reject writes after this, so the final flush is complete.
-    finish(Arc::clone(&copy.hub), node).await?;
+/// Saves the remaining changes of a closed replica, if the node has an on-disk copy.
+pub(super) async fn flush(node: &Node) -> crate::error::Result<()> {
+    let Some(copy) = node.extensions().get::<DiskCopy>() else { return Ok(()) };
     copy.finish().await?;
     // The periodic task may have made the final save.
     copy.hub.with(|state| state.storage_error.clone()).map_or(Ok(()), |it| Err(Error::msg(it)))

@@ -5,7 +5,6 @@
 //! replica rejects writes before the second run, so each write that has succeeded is handed over, or
 //! the shutdown reports it.
 
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
@@ -20,10 +19,9 @@ use crate::client::reply::NodeRef;
 use crate::error::Error;
 use crate::features::shared::SharedError;
 use crate::features::shared::protocol::ExchangeProtocol as _;
-use crate::features::support::{
-    DIRECTORY_TIMEOUT, application_services_stopped, others_serving, since_epoch,
-};
+use crate::features::support::{DIRECTORY_TIMEOUT, others_serving, since_epoch};
 use crate::node::Node;
+use crate::node::feature::Stage;
 
 /// A node that started this recently may be about to join replication.
 const RECENT_START_WINDOW: Duration = Duration::from_secs(1);
@@ -33,45 +31,56 @@ const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for each of the two handover phases.
 const PHASE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for the second phase and the last save together, because a disk may hang.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(70);
 
-/// Hands over the state that peers lack, before the stopping node starts to reject calls.
-pub(crate) async fn hand_over(node: &Node) {
+/// Takes the node's replica, if it has one, through a stage of the shutdown.
+pub(crate) async fn hand_over(node: &Node, stage: Stage) {
     if let Some(hand_over) = node.extensions().get::<HandOverHook>() {
-        hand_over.0(node).await;
+        hand_over.0(node, stage).await;
     }
 }
 
 /// Points to [`hand_over_replica`] once a node has a replica. A direct call would link the
 /// replication code into every program.
-pub(super) struct HandOverHook(pub(super) fn(&Node) -> BoxFuture<'_, ()>);
+pub(super) struct HandOverHook(pub(super) fn(&Node, Stage) -> BoxFuture<'_, ()>);
 
-pub(super) async fn hand_over_replica(node: &Node) {
-    if let Some(hub) = node.extensions().get::<ReplicatedHub>() {
+pub(super) async fn hand_over_replica(node: &Node, stage: Stage) {
+    let Some(hub) = node.extensions().get::<ReplicatedHub>() else { return };
+    if let Stage::Replicate = stage {
         wait_for_peers(&hub, node, false).await;
+        return;
+    }
+
+    let closed = timeout(CLOSE_TIMEOUT, async {
+        let handed_over = finish(&hub, node).await;
+        #[cfg(feature = "persist")]
+        super::disk::flush(node).await?;
+        handed_over
+    });
+    let timed_out = |_| Err(Error::msg("timed out handing over or saving shared state"));
+    if let Err(error) = closed.await.unwrap_or_else(timed_out) {
+        tracing::warn!(
+            target: "nebula::shared::replicated::service",
+            %error,
+            "shared state did not close cleanly"
+        );
+        hub.close(SharedError::NodeStopped);
+        node.server().unfinished.report(error.to_string());
     }
 }
 
-/// Stops replication on node shutdown. Application services may use the objects until they have
-/// stopped too.
-pub(super) async fn finish(
-    hub: Arc<ReplicatedHub>,
-    node: Option<Node>,
-) -> crate::error::Result<()> {
-    let Some(node) = node else {
-        hub.close(SharedError::NodeStopped);
-        return Ok(());
-    };
-    let _handover = node.server().unfinished.handovers.token();
-    application_services_stopped(&node).await;
+/// Rejects further writes, hands the earlier ones over, and stops replication.
+async fn finish(hub: &ReplicatedHub, node: &Node) -> crate::error::Result<()> {
     if hub.check_open().is_err() {
         return Ok(());
     }
     hub.reject_writes();
     hub.with(|state| state.counters.close());
-    let unresponsive = wait_for_peers(&hub, &node, true).await;
-    let result = check_handed_over(&hub, &node, &unresponsive);
+    let unresponsive = wait_for_peers(hub, node, true).await;
+    let result = check_handed_over(hub, node, &unresponsive);
     hub.close(SharedError::NodeStopped);
-    retire_ids(&hub, &node, &unresponsive).await;
+    retire_ids(hub, node, &unresponsive).await;
     result
 }
 

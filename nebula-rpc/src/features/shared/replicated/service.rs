@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::custody::run_maintenance;
 use super::fetch::{OutgoingTransfers, first_chunk, run_anti_entropy};
-use super::handover::{HandOverHook, finish, hand_over_replica};
+use super::handover::{HandOverHook, hand_over_replica};
 use super::logic::exchange::{Answer, Message, ReplicatedState};
 use super::logic::replica::Replica;
 use super::logic::versions::{ChangeId, Seen};
@@ -23,7 +23,7 @@ use crate::client::error::CallError;
 use crate::context::Context;
 use crate::features::shared::hub::{ObjectHub, PeerClient};
 use crate::features::shared::protocol::ExchangeProtocol as _;
-use crate::features::support::{StopHook, spawn};
+use crate::features::support::spawn;
 use crate::node::Node;
 use crate::service::instance::Service;
 
@@ -58,8 +58,9 @@ impl ReplicatedHub {
 
     /// Like [`for_node`](Self::for_node). `prepare` runs before a new hub answers any peer.
     pub(super) fn prepare(node: &Node, prepare: impl FnOnce(&mut ReplicatedState)) -> Arc<Self> {
-        node.extensions()
-            .get_or_insert_with(|| HandOverHook(|node| hand_over_replica(node).boxed()));
+        node.extensions().get_or_insert_with(|| {
+            HandOverHook(|node, stage| hand_over_replica(node, stage).boxed())
+        });
         node.extensions().get_or_insert_with(|| SyncDelayHook(describe_overdue_sync));
         let mut is_new = false;
         let hub = node.extensions().get_or_insert_with(|| {
@@ -79,9 +80,8 @@ impl ReplicatedHub {
         });
         hub.with(prepare);
         if is_new {
-            let stop = StopHook::new("CloseOnStop", &hub, finish);
             let service =
-                Service::new(ReplicaService(Arc::clone(&hub), node.downgrade())).plugin(stop);
+                (SERVICE, Service::new(ReplicaService(Arc::clone(&hub), node.downgrade())));
             let client = ReplicaContractClient::new(node);
             let writer_id = hub.with(|state| state.replica.writer());
             spawn(node, Arc::clone(&hub.hub).replicate(node.clone(), service, writer_id, client));

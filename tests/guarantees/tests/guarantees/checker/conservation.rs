@@ -112,3 +112,11 @@ pub(crate) fn is_unfinished(request: &Request) -> bool {
     request.success().is_some()
         && !request.executions.iter().any(|handler| handler.is_complete || handler.has_failed)
 }
+
+/// What a handler relies on stays usable while the handler runs, even if all providers shut down.
+pub(super) fn node_outlives_work(history: &History) -> Verdict {
+    let is_graceful = history.exits.iter().all(|exit| exit.is_graceful);
+    forbid(history, "lost something that their handler relied on", |request| {
+        is_graceful && request.executions.iter().any(|execution| execution.missed.is_some())
+    })
+}

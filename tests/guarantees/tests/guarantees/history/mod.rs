@@ -279,6 +279,8 @@ pub(crate) struct Execution {
     pub(crate) is_complete: bool,
     /// Whether the handler returned its own error, or panicked.
     pub(crate) has_failed: bool,
+    /// The error of a service, an actor, a lock or shared state that the handler relied on.
+    pub(crate) missed: Option<String>,
 }
 
 /// The crash or the shutdown of a provider.

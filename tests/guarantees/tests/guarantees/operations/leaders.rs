@@ -19,7 +19,7 @@ use crate::workload::{Caller, Provider, Ticket};
 const PROGRESS: Key<Counter> = Key::new("progress");
 const PROGRESS_INTERVAL: Duration = ms(500);
 /// So long that the next run cannot make up for a lost one.
-const PERIOD: Duration = Duration::from_secs(24 * 3600);
+pub(super) const PERIOD: Duration = Duration::from_secs(24 * 3600);
 const RUN_TIME: Duration = ms(2000);
 
 pub(super) const SINGLETON: Operation = Operation {
@@ -56,7 +56,7 @@ async fn serve_singleton(node: Node, provider: Provider) {
     node.serve(service::build(&node, provider).singleton()).await.unwrap();
 }
 
-async fn elect(caller: Caller) {
+pub(super) async fn elect(caller: Caller) {
     start_voter(caller.clone()).await;
     for _ in 0..100 {
         if let Ok(Some(_)) = caller.node.cluster().leader(caller.service()).await {

@@ -14,6 +14,7 @@ pub(crate) mod locks;
 mod multicast;
 mod private;
 mod queue_groups;
+mod reliant;
 mod retained;
 pub(crate) mod service;
 mod shared_state;
@@ -99,6 +100,10 @@ pub(crate) const SCRIPTED_OPERATIONS: &[Operation] = &[
     hot_actor::HOT_EXCLUSIVE,
     leaders::SINGLETON,
     leaders::PERIODIC,
+    reliant::RELIANT_PERIODIC,
+    reliant::RELIANT_SINGLETON,
+    reliant::RELIANT_GROUP,
+    reliant::LATE_RELIANT_GROUP,
 ];
 
 pub(crate) struct Operation {

@@ -211,7 +211,7 @@ async fn publish_acknowledged(caller: Caller, ticket: Ticket) -> Outcome {
     outcome(caller.node.publish(Order(ticket)).at_least(receivers).acknowledged().await)
 }
 
-fn outcome(result: Result<Published, PublishError>) -> Outcome {
+pub(super) fn outcome(result: Result<Published, PublishError>) -> Outcome {
     match &result {
         Ok(_) => Outcome::ok(),
         Err(error @ PublishError::NotReceived(groups)) => {

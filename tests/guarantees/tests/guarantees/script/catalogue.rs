@@ -87,6 +87,7 @@ pub(crate) const TWINS: &[&str] = &[
     // Work outlasts a shutdown or a plugin.
     "idempotent_group/remote,from_leaf,bridged/provider_hangs@-500+stop_one@2000",
     "periodic/remote/stop_one@500",
+    "late_reliant_group/remote/stop_one@100,stop_all@100",
     "periodic+unary/remote/provider_hangs@-500+stop_one@500",
     "hot_exclusive/remote/stop_server,drain_server,restart_each",
     "lagging_event/from_leaf/hop_restart_each@1500,hop_drain@1500",
@@ -121,6 +122,7 @@ pub(crate) const SWEEPS: &[&str] = &[
     "unary+stream+quorum+all/coordinated/stop_one,stop_all,drain_one,drain_all",
     "cast+group+job+busy_shared/remote/stop_one,stop_all",
     "exclusive_transfer/remote/stop_far,drain_one",
+    "reliant_periodic+reliant_singleton+reliant_group/remote/stop_one,stop_all",
     "transfer+lock+persisted/remote/stop_one,stop_all",
     "unary+quorum+all+keyed+shared/coordinated/stop_one@before,stop_all@before+start_all",
 ];

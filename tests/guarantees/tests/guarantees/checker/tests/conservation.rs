@@ -48,6 +48,13 @@ fn count_above_the_possible_losses_is_rejected() {
 }
 
 #[test]
+fn handler_that_loses_what_it_relies_on_is_rejected() {
+    assert_rejects(Rule::NodeOutlivesWork, &calls(), |it| {
+        it.requests[0].executions[0].missed = Some("the node has stopped".into());
+    });
+}
+
+#[test]
 fn call_that_ends_after_its_plugin_is_rejected_unless_its_node_has_crashed() {
     let mut valid = calls();
     valid.exits.push(Exit { provider: 0, ..Exit::default() });
