@@ -18,6 +18,8 @@ from ledger import Ledger
 
 CACHES = "deployment/shop-cache"
 FLAGS = ("a", "b")
+# Written only while a pod is frozen, so that no later invalidation hides a missed one.
+QUIET_FLAG = "quiet"
 READ_INTERVAL_SECONDS = 0.3
 # Longer than a freeze, so that reads wait in the socket of a frozen pod.
 READ_TIMEOUT_SECONDS = 90
@@ -32,7 +34,7 @@ class Traffic:
         self._shop = shop
         self._lock = threading.Lock()
         # The value and the start of the latest complete write of each flag. Values increase.
-        self._complete = dict.fromkeys(FLAGS, (0, 0.0))
+        self._complete = dict.fromkeys([*FLAGS, QUIET_FLAG], (0, 0.0))
         self.writing = threading.Lock()
         self.avoided: PodWorker | None = None
         self.stop = threading.Event()
@@ -42,8 +44,13 @@ class Traffic:
     def wait_for_complete_writes(self) -> None:
         since = time.monotonic()
         self._shop.wait_until(
-            "writes are complete", lambda: all(it[1] > since for it in self._complete.values())
+            "writes are complete", lambda: all(self._complete[it][1] > since for it in FLAGS)
         )
+
+    def write_quiet_flag(self) -> None:
+        pod = next(it for it in self._shop.pods(CACHES) if it is not self.avoided)
+        self._write(pod, QUIET_FLAG, 1)
+        self._shop.require(self._complete[QUIET_FLAG][0] == 1, "a write needs no frozen pod")
 
     def keep_writing(self) -> None:
         for value in itertools.count(1):
@@ -58,7 +65,7 @@ class Traffic:
         """Also reads from pods that are not ready, to which a Service would send nothing."""
         reads = []
         with ThreadPoolExecutor(400) as pool:
-            for flag in itertools.cycle(FLAGS):
+            for flag in itertools.cycle([*FLAGS, QUIET_FLAG]):
                 if self.stop.wait(READ_INTERVAL_SECONDS):
                     break
                 pods = [it for it in self._shop.pods(CACHES) if it.container and not it.is_deleted]
@@ -127,6 +134,7 @@ def _operate(shop: Installation, traffic: Traffic) -> None:
     frozen = _freeze_one(shop, traffic)
     try:
         traffic.wait_for_complete_writes()
+        traffic.write_quiet_flag()
         shop.hold(2, "reads wait for the frozen pod", lambda: frozen.starts == 1)
     finally:
         _signal(frozen, signal.SIGCONT)

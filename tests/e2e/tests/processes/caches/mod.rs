@@ -24,6 +24,9 @@ use crate::link_faults::{IN_NAMESPACE, nft, rerun_in_namespace};
 /// How long a server may still answer its own clients from old state after it has reconnected.
 const RECONNECTION_TIME: Duration = Duration::from_secs(3);
 
+/// After this time, a write is complete without a server that has failed.
+const EXCLUSION_TIME: Duration = Duration::from_secs(25);
+
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Scale(usize),
@@ -123,6 +126,7 @@ impl Deployment {
         let victims =
             Vec::from_iter(faults.iter().copied().zip(self.servers.drain(..faults.len())));
         for (_, server) in &victims {
+            self.traffic.fill_quiet_flag(server.http).await;
             self.traffic.set(server.process.name(), server.http, Health::Frozen);
         }
         self.traffic.flush_writes().await;
@@ -152,6 +156,11 @@ impl Deployment {
         match time {
             Some(time) => sleep(time).await,
             None => drop(self.wait_for_complete_writes().await),
+        }
+
+        // A shorter fault leaves the write incomplete, and would last longer than it should.
+        if time.is_none_or(|time| time > EXCLUSION_TIME) {
+            self.traffic.write_quiet_flag().await;
         }
 
         nft("flush chain ip cut input").await;

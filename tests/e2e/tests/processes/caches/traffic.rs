@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use cache::flags::FlagsClient;
@@ -17,6 +19,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 const FLAGS: usize = 3;
+/// This flag is written only at the end of a fault, so no later invalidation hides a missed one.
+const QUIET_FLAG: usize = 0;
 const READ_INTERVAL: Duration = Duration::from_millis(150);
 /// Long enough for most caches to hold most flags when a fault begins.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
@@ -66,6 +70,7 @@ pub(super) struct Traffic {
     completed_by: Mutex<BTreeMap<String, Instant>>,
     /// Each write holds this for reading.
     writes: RwLock<()>,
+    last_value: AtomicU64,
     pub(super) counts: Mutex<Counts>,
 }
 
@@ -73,7 +78,7 @@ impl Traffic {
     /// Runs until the tasks are dropped. `caller` is a member that is never partitioned.
     pub(super) fn start(caller: FlagsClient) -> (Arc<Self>, JoinSet<()>) {
         let (traffic, mut tasks) = (Arc::new(Self::default()), JoinSet::new());
-        for flag in 0..FLAGS {
+        for flag in (0..FLAGS).filter(|flag| *flag != QUIET_FLAG) {
             tasks.spawn(Arc::clone(&traffic).keep_writing(flag));
         }
         tasks.spawn(Arc::clone(&traffic).keep_reading(caller));
@@ -94,12 +99,12 @@ impl Traffic {
         self.targets.lock().remove(name);
     }
 
-    /// Whether each flag, and each healthy server, has had a complete write that began after `time`.
+    /// Whether each busy flag, and each healthy server, has had a complete write that began after `time`.
     pub(super) fn has_completed_since(&self, time: Instant) -> bool {
         let healthy = self.healthy();
         let completed_by = self.completed_by.lock();
         healthy.iter().all(|(name, _)| completed_by.get(name).is_some_and(|began| *began > time))
-            && self.complete.lock().iter().all(|write| write.began > Some(time))
+            && self.complete.lock()[QUIET_FLAG + 1..].iter().all(|write| write.began > Some(time))
     }
 
     fn healthy(&self) -> Vec<(String, SocketAddr)> {
@@ -108,23 +113,39 @@ impl Traffic {
         healthy.map(|(name, target)| (name.clone(), target.http)).collect()
     }
 
-    async fn keep_writing(self: Arc<Self>, flag: usize) {
-        for value in 1_u64.. {
-            sleep(WRITE_INTERVAL).await;
-            let _writing = self.writes.read().await;
-            let healthy = self.healthy();
-            let turn = (value as usize * FLAGS + flag).checked_rem(healthy.len());
-            let Some((name, http)) = turn.map(|turn| healthy[turn].clone()) else { continue };
-            let began = Instant::now();
+    pub(super) async fn fill_quiet_flag(&self, server: SocketAddr) {
+        request(server, &format!("GET /flags/{QUIET_FLAG}"), "").await.unwrap();
+    }
 
-            let response = request(http, &format!("PUT /flags/{flag}"), &value.to_string()).await;
-            if response.is_ok_and(|(status, _)| status == 204) {
-                self.complete.lock()[flag] = Write { value, began: Some(began) };
-                self.completed_by.lock().insert(name, began);
-                self.counts.lock().complete_writes += 1;
-            } else {
-                self.counts.lock().incomplete_writes += 1;
-            }
+    /// Writes the quiet flag, and lets each server get a read of it.
+    pub(super) async fn write_quiet_flag(&self) {
+        self.write(QUIET_FLAG).await;
+        sleep(READ_INTERVAL * 2 * FLAGS as u32).await;
+    }
+
+    async fn keep_writing(self: Arc<Self>, flag: usize) {
+        loop {
+            sleep(WRITE_INTERVAL).await;
+            self.write(flag).await;
+        }
+    }
+
+    /// The healthy servers take turns.
+    async fn write(&self, flag: usize) {
+        let _writing = self.writes.read().await;
+        let value = self.last_value.fetch_add(1, Relaxed) + 1;
+        let healthy = self.healthy();
+        let turn = (value as usize).checked_rem(healthy.len());
+        let Some((name, http)) = turn.map(|turn| healthy[turn].clone()) else { return };
+        let began = Instant::now();
+
+        let response = request(http, &format!("PUT /flags/{flag}"), &value.to_string()).await;
+        if response.is_ok_and(|(status, _)| status == 204) {
+            self.complete.lock()[flag] = Write { value, began: Some(began) };
+            self.completed_by.lock().insert(name, began);
+            self.counts.lock().complete_writes += 1;
+        } else {
+            self.counts.lock().incomplete_writes += 1;
         }
     }
 
