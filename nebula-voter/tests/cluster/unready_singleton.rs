@@ -111,18 +111,22 @@ fn unready_candidates_back_off_until_one_recovers() {
     for recovered in 0..3 {
         run(3, async |mut cluster| {
             let (client, databases) = start(&mut cluster, &[NEVER; 3]).await;
-            sleep(120 * SECOND).await;
-            assert_eq!(databases.iter().map(Database::starts).sum::<usize>(), 6);
+            // Three turns of 60 s, and the first two of 120 s.
+            sleep(330 * SECOND).await;
+            assert_eq!(databases.iter().map(Database::starts).sum::<usize>(), 5);
             databases[recovered].set_warm_up(Duration::ZERO);
-            assert_eq!(runner_within(&client, 90).await, format!("pod-{recovered}"));
+            assert_eq!(runner_within(&client, 300).await, format!("pod-{recovered}"));
         });
     }
 }
 
 #[test]
-fn long_warm_up_completes() {
-    run(4, async |mut cluster| {
-        let (client, _) = start(&mut cluster, &[50 * SECOND; 2]).await;
-        assert_eq!(runner_within(&client, 150).await, "pod-0");
-    });
+fn warm_up_is_restarted_only_if_it_exceeds_the_start_timeout() {
+    for (warm_up, limit, starts) in [(50, 55, 1), (100, 240, 3)] {
+        run(4, async |mut cluster| {
+            let (client, databases) = start(&mut cluster, &[warm_up * SECOND; 2]).await;
+            assert_eq!(runner_within(&client, limit).await, "pod-0");
+            assert_eq!(databases.iter().map(Database::starts).sum::<usize>(), starts);
+        });
+    }
 }

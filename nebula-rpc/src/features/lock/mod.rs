@@ -25,9 +25,9 @@
 //!   candidate, whereas `pause` and `drain` keep the lock and reject calls. `activate` makes the
 //!   node a candidate again, and returns an error if another node runs the service.
 //! - A singleton that has not been [ready](crate::plugin::Plugin::ready) for 15 s hands over if
-//!   another node waits, and stands by again. While no candidate becomes ready, that time doubles
-//!   with each round, up to 10 minutes. So with standbys, a warm-up of more than 15 s is restarted a
-//!   few times, and one of more than 10 minutes never completes.
+//!   another node waits, and stands by again. After its election, it has its
+//!   [start timeout](crate::Service::start_limit) to become ready, and twice as long each time that it
+//!   has not. So raise that timeout for a longer warm-up, or each candidate restarts it a few times.
 //! - A node that [stands by](crate::ServiceHandle::stands_by) counts as ready.
 //! - If the contract does not declare `singleton`, clients wait for a failover only if they set
 //!   `wait_for_provider`.

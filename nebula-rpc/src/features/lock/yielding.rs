@@ -18,10 +18,8 @@ use super::session::LockManager;
 use crate::node::Node;
 use crate::service::instance::ServiceHandle;
 
-/// How long a singleton may be suspended. The growth also lets a long warm-up complete.
-const YIELD_DELAY: Backoff = Backoff::new(Duration::from_secs(15), Duration::from_secs(600));
-/// A node that has stood by for this many of its delays assumes that a ready node had the lock.
-const RESET_AFTER_DELAYS: u32 = 10;
+/// How long a singleton that has served may be suspended.
+const YIELD_DELAY: Duration = Duration::from_secs(15);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether a service that rejects calls is merely not ready.
@@ -33,33 +31,33 @@ pub(crate) fn is_suspended(status: &ServiceStatus) -> bool {
 /// The backoff of one candidate for a singleton.
 #[derive(Debug, Default)]
 pub(super) struct YieldBackoff {
-    /// How often the service has yielded since it was last ready, and when it last did.
-    yields: Option<(u32, Instant)>,
+    /// How often the service has yielded since it was last ready.
+    yields: u32,
 }
 
 impl YieldBackoff {
     /// Waits until the service, which has just got its lock, must yield it.
     pub(super) async fn must_yield(&mut self, node: &Node, service: &ServiceHandle) {
-        self.yields
-            .take_if(|(count, at)| at.elapsed() > RESET_AFTER_DELAYS * YIELD_DELAY.delay(*count));
+        // A warm-up has as long as a start. The backoff has no cap, so that any warm-up completes.
+        let warm_up = Backoff::new(service.start_timeout().max(YIELD_DELAY), Duration::MAX);
+        let mut delay = warm_up.delay(self.yields);
 
         let is_unready = || !service.accepts_calls() && is_suspended(&service.status());
         let mut suspended_since = Instant::now();
         loop {
             sleep(CHECK_INTERVAL).await;
             if service.accepts_calls() {
-                self.yields = None;
+                (self.yields, delay) = (0, YIELD_DELAY);
             }
-            let count = self.yields.map_or(0, |(count, _)| count);
 
             if !is_unready() {
                 suspended_since = Instant::now();
-            } else if suspended_since.elapsed() >= YIELD_DELAY.delay(count)
+            } else if suspended_since.elapsed() >= delay
                 && has_waiter(node, service.name()).await
                 // The query takes time.
                 && is_unready()
             {
-                self.yields = Some((count.saturating_add(1), Instant::now()));
+                self.yields = self.yields.saturating_add(1);
                 return;
             }
         }

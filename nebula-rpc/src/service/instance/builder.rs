@@ -392,7 +392,7 @@ impl Service {
     }
 
     /// Sets the start timeout of each plugin, whether it starts with the service or later. The
-    /// default is 60 s.
+    /// default is 60 s. A singleton then has as long to become ready, before it yields to a standby.
     pub fn start_limit(mut self, limit: Duration) -> Self {
         self.start_timeout = limit;
         self

@@ -25,6 +25,11 @@ impl ServiceHandle {
         self.extensions().get::<Elected>().is_some()
     }
 
+    /// Also the time in which an elected singleton must become ready.
+    pub(crate) fn start_timeout(&self) -> std::time::Duration {
+        self.instance.start_timeout
+    }
+
     pub(crate) fn mark_singleton(&self) {
         self.extensions().insert(Singleton);
     }
