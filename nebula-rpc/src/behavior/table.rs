@@ -89,6 +89,8 @@ macro_rules! with_behavior_table {
                 /// A replica group whose members have all stopped gracefully stays in the total of a
                 /// call whose selector does not name it.
                 expects_stopped_groups: V0_1_5..,
+                /// A `Watched` configuration changes only after the `updated` hooks have accepted it.
+                watchers_wait_for_hooks: V0_1_5..,
             }
 
             options {

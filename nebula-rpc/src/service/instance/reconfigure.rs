@@ -65,6 +65,11 @@ impl Instance {
             return Ok(());
         };
 
+        // A hook of an older program may delegate to a task that reads a watcher.
+        let commits_first = self.config.has_watchers()
+            && self.node.upgrade().is_some_and(|node| !node.behavior.watchers_wait_for_hooks);
+        let plan = if commits_first { self.config.commit(plan)? } else { plan };
+
         let mut updates = Vec::new();
         for entry in self.affected_plugins(plan.changed()) {
             match plan.preview(self.propose(&entry)).await {
@@ -72,15 +77,19 @@ impl Instance {
                 Err(message) => {
                     entry.hosted.host.unpin_config();
                     end_proposals(&updates);
+                    if commits_first {
+                        self.config.roll_back(plan)?;
+                    }
                     self.revert(&updates, &reporter).await?;
-                    return Err(rejection(&entry, message, &updates));
+                    let has_applied = !with_progress(&updates, Progress::Applied).is_empty();
+                    return Err(rejection(&entry, message, commits_first || has_applied));
                 }
             }
         }
 
         let restarts = with_progress(&updates, Progress::AwaitsRestart);
         let restart_guard = self.begin_restart(&restarts, &reporter).await;
-        let committed = self.config.commit(plan)?;
+        let committed = if commits_first { plan } else { self.config.commit(plan)? };
         end_proposals(&updates);
 
         if let Err((entry, message)) = self.restart_updated(&mut updates, &reporter).await {
@@ -90,7 +99,7 @@ impl Instance {
             }
             self.revert(&updates, &reporter).await?;
             restart_guard.resume();
-            return Err(rejection(&entry, message, &updates));
+            return Err(rejection(&entry, message, true));
         }
 
         for entry in with_progress(&updates, Progress::Deferred) {
@@ -190,11 +199,8 @@ fn end_proposals(updates: &[Update]) {
 }
 
 /// The error of a change that `entry` has rejected. It says whether the change had any effect.
-fn rejection(entry: &InstalledPlugin, mut message: String, updates: &[Update]) -> ServiceError {
-    if updates
-        .iter()
-        .any(|update| matches!(update.progress, Progress::Applied | Progress::Restarted))
-    {
+fn rejection(entry: &InstalledPlugin, mut message: String, had_effect: bool) -> ServiceError {
+    if had_effect {
         message.push_str(ROLLED_BACK);
     }
     ServiceError::Plugin { name: entry.name().to_string(), message }

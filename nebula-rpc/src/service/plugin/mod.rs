@@ -276,6 +276,7 @@ pub trait Plugin: Send + Sync + 'static {
     ///
     /// The hook sees the new configuration, and so does [`Host::config`] in the plugin's own tasks.
     /// Calls and [watchers](crate::config::Watched) see it only when all plugins have accepted it.
+    /// Before [`V0_1_5`](crate::BehaviorVersion::V0_1_5), a service with a watcher changes first.
     /// Reject an unusable value here or in [`Schema::checked`], because a restart that fails has
     /// already closed the service. After a timeout of 60 s the future is dropped, and the update fails.
     ///
