@@ -43,6 +43,7 @@ enum Step {
     Backlog(Backlog),
     Session(UploadSession, Option<LastUpload>),
     Inherit(Vec<SealedSession>),
+    ReplyOf014(Trailer<Groups>, Trailer<std::time::Duration>),
     UploadReply(UploadReply),
 }
 
@@ -88,6 +89,7 @@ pub(crate) fn run(mut bytes: &[u8]) {
                 assert!(table.seal(now).iter().flatten().count() <= count);
             }
             Step::Confirm(..)
+            | Step::ReplyOf014(..)
             | Step::UploadReply(_)
             | Step::Session(..)
             | Step::Groups(_)
@@ -190,8 +192,10 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
         Step::Replicate(70, Replicate::Segment { event: "Price".into(), hub_run: 6, run, segment })
     };
     let loss = Loss { at: -20, was_retained: true };
-    let events = vec![(60, event("till-7", 4)), (61, EncodedEvent::default())];
-    let tail = Tail { from: 1, first: 4, at: 60, unkeyed_loss: Some((1, -30)), events };
+    let tail = |event| {
+        let events = vec![(60, event)];
+        Segment::Tail(Tail { from: 1, first: 4, at: 60, unkeyed_loss: Some((1, -30)), events })
+    };
     let replication = vec![
         Step::Replicate(
             70,
@@ -200,7 +204,7 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
         Step::ReplicaState(ReplicaState { hub_run: 6, next: vec![1] }),
         segment(Segment::Losses(vec![(2, encode(&"till-7").into(), loss)])),
         segment(Segment::Retained(vec![(3, 50, event("till-7/tea", 3))])),
-        segment(Segment::Tail(tail)),
+        segment(tail(event("till-7", 4))),
         Step::Replicate(70, Replicate::Complete { hub_run: 6, since: -100 }),
         Step::Trailers(
             Absence { duration: MAX_AGE, open_runs: vec![9], waited: MAX_AGE },
@@ -221,20 +225,29 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
     let last = Some((4, vec!["billing".into()]));
     let age = std::time::Duration::from_secs(3);
     let position = QueuePosition { hub: session.hub, run: 6, end: 40 };
+    let no_groups = || Trailer(Some(Groups::default()));
     let handover = vec![
         Step::Inherit(vec![SealedSession { leaf: LEAF, run: 9, id: 7, last, age }]),
-        Step::UploadReply((
-            Trailer(Some(Groups::default())),
-            Trailer(Some(age)),
-            Trailer(Some(position)),
-        )),
+        Step::ReplyOf014(no_groups(), Trailer(Some(age))),
+    ];
+    let since_0_1_5 = vec![
+        segment(tail(EncodedEvent::default())),
+        Step::UploadReply((no_groups(), Trailer(Some(age)), Trailer(Some(position)))),
     ];
     let round_trip = |step: &Step| {
         let bytes = encode(step);
         assert!(postcard::from_bytes::<Step>(&bytes).is_ok_and(|it| encode(&it) == bytes));
         bytes
     };
-    let sequences =
-        [to_leaves, vec![Step::Page(page)], from_leaves, replication, groups, sessions, handover];
+    let sequences = [
+        to_leaves,
+        vec![Step::Page(page)],
+        from_leaves,
+        replication,
+        groups,
+        sessions,
+        handover,
+        since_0_1_5,
+    ];
     sequences.map(|steps| steps.iter().flat_map(round_trip).collect()).into()
 }
