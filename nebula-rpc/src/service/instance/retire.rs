@@ -24,8 +24,8 @@ use crate::service::plugin::erased::HostedPlugin;
 
 /// A retirement polls the counters, so that a call does not pay for a notification.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// How long a restart rejects calls while it waits for a stream that may never end.
-const STREAM_QUIESCE_TIME: Duration = Duration::from_secs(1);
+/// How long a restart rejects calls at a time. Their callers wait that long for a provider.
+const QUIESCE_TIME: Duration = Duration::from_secs(1);
 
 /// A handler that awaits a change of the service.
 pub(super) struct WaitingHandler {
@@ -112,11 +112,19 @@ impl<'a> Retirement<'a> {
     pub(super) async fn suspend_service(&self) {
         // Unlike other calls, a stream has no deadline, so the service stays open meanwhile.
         let has_streams = || self.entries.iter().any(|entry| entry.in_flight.streams() > 0);
-        self.wait_while(|| has_streams() && self.calls() > 0, STREAM_QUIESCE_TIME).await;
+        self.wait_while(|| has_streams() && self.calls() > 0, QUIESCE_TIME).await;
 
-        self.instance.core().quiesce();
-        self.wait_while(|| self.calls() > 0, Duration::ZERO).await;
-        self.instance.core().suspend();
+        // Nor may a slow call close the service until it ends.
+        loop {
+            self.instance.core().quiesce();
+            self.wait_for_calls(QUIESCE_TIME, Duration::ZERO).await;
+            if self.calls() == 0 || !self.has_time(QUIESCE_TIME) {
+                return self.instance.core().suspend();
+            }
+
+            self.instance.resume();
+            self.wait_for_calls(3 * QUIESCE_TIME, QUIESCE_TIME).await;
+        }
     }
 
     /// Lets no further call begin in the plugins, and waits for their calls and their hooks.
@@ -147,9 +155,18 @@ impl<'a> Retirement<'a> {
 
     /// Waits at most until `margin` before the end of the time for calls.
     async fn wait_while(&self, is_busy: impl Fn() -> bool, margin: Duration) {
-        while is_busy() && self.started_at.elapsed() + margin < self.time_limit() / 10 * 9 {
+        while is_busy() && self.has_time(margin) {
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    async fn wait_for_calls(&self, timeout: Duration, margin: Duration) {
+        let deadline = Instant::now() + timeout;
+        self.wait_while(|| self.calls() > 0 && Instant::now() < deadline, margin).await;
+    }
+
+    fn has_time(&self, margin: Duration) -> bool {
+        self.started_at.elapsed() + margin < self.time_limit() / 10 * 9
     }
 
     /// The calls in flight that do not wait for this retirement themselves.

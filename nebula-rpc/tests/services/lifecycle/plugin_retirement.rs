@@ -222,6 +222,26 @@ async fn endless_stream_survives_and_costs_the_grace_period_but_no_call() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn restart_waits_for_a_slow_call_and_fails_no_other() {
+    let branch = Branch::open().await;
+    let slow = branch.begin_work(4 * SECOND).await;
+    let calls = async {
+        while !slow.is_finished() {
+            branch.remote.work(MOMENT).timeout(2 * SECOND).await.unwrap();
+        }
+    };
+    let restart = async {
+        Change::Reconfigure.apply(&branch.service).await;
+        branch.notes.take()
+    };
+
+    let began = Instant::now();
+    let (notes, ()) = tokio::join!(restart, calls);
+    assert!(began.elapsed() >= 4 * SECOND - MOMENT);
+    assert!(notes.ends_with(&["drained".into(), "stop".into()]), "{notes:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn handler_that_changes_its_own_service_does_not_wait_for_itself() {
     for change in CHANGES {
         for is_local in [true, false] {
