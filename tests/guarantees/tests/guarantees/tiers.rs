@@ -49,7 +49,7 @@ fn rotating_scripts() {
     let witnesses = Vec::from_iter(KNOWN_FAILURES.iter().map(|it| it.witness().to_string()));
     let mut scripts = parse(TWINS, 1);
     scripts.retain(|script| !witnesses.contains(&script.to_string()));
-    run_scripts(rotate(scripts, 7));
+    run_scripts(rotate(scripts, 4));
 }
 
 #[test]
