@@ -91,6 +91,9 @@ macro_rules! with_behavior_table {
                 expects_stopped_groups: V0_1_5..,
                 /// A `Watched` configuration changes only after the `updated` hooks have accepted it.
                 watchers_wait_for_hooks: V0_1_5..,
+                /// In a shutdown, plugins stop after all admitted work, instead of at 90 % of the grace
+                /// period at the latest.
+                plugins_outlast_work: V0_1_5..,
             }
 
             options {

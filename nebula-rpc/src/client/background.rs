@@ -73,10 +73,6 @@ impl BackgroundCalls {
         self.stopped.cancel();
     }
 
-    pub(crate) fn is_idle(&self) -> bool {
-        self.tasks.is_empty()
-    }
-
     /// Waits until no call is running.
     pub(crate) async fn idle(&self) {
         self.tasks.close();

@@ -1,19 +1,21 @@
 //! Admitted work ends before what it uses closes, in virtual time.
 
 use std::error::Error;
+use std::future::ready;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use nebula::Service;
 use nebula::keyed::LeaveReason;
 use nebula::plugin::{Host, Plugin};
 use nebula::prelude::*;
 use nebula::pubsub::Received;
 use nebula::shared::{Counter, Key};
 use nebula::testing::{Cluster, TestNode, ms};
+use nebula::{BehaviorVersion, Service};
 use nebula_voter::Voter;
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use crate::fixture::{SECOND, run, start_group};
 
@@ -312,5 +314,116 @@ fn overdue_call_is_aborted_before_the_services_stop() {
         let error = cluster.shutdown(&shop).await.unwrap_err().to_string();
         assert!(error.contains("still in flight"), "{error}");
         assert_eq!(log.lines(), ["begun", "stopped"]);
+    });
+}
+
+/// Its `stop` hook ends some work of the application, and then flushes for three seconds.
+struct Flush(CancellationToken, Log);
+
+#[nebula::plugin]
+impl Plugin for Flush {
+    async fn stop(&self, _: &Host) -> nebula::Result<()> {
+        self.0.cancel();
+        sleep(3 * SECOND).await;
+        self.1.push("flushed");
+        Ok(())
+    }
+}
+
+#[test]
+fn casts_that_a_stop_hook_ends_do_not_delay_that_hook() {
+    struct SlowShop(Log);
+
+    impl Shop for SlowShop {
+        async fn sell(&self) {
+            self.0.push("begun");
+            sleep(ms(250)).await;
+        }
+    }
+
+    run(6, async |mut cluster| {
+        let (log, stop) = (Log::default(), CancellationToken::new());
+        let shop = cluster.node("shop").start().await;
+        shop.serve(SlowShop(log.clone())).await.unwrap();
+        let web = cluster.node("web").start().await;
+        web.serve(Service::new(log.clone()).plugin(Flush(stop.clone(), log.clone())))
+            .await
+            .unwrap();
+        cluster.settle().await;
+
+        let client = ShopClient::new(&web);
+        tokio::spawn(stop.run_until_cancelled_owned(async move {
+            while client.sell().cast().await.is_ok() {
+                sleep(ms(100)).await;
+            }
+        }));
+        log.until("begun", 5).await;
+
+        let began = Instant::now();
+        cluster.shutdown(&web).await.unwrap();
+        assert!(began.elapsed() < 4 * SECOND, "{:?}", began.elapsed());
+    });
+}
+
+#[test]
+fn stop_hook_has_its_time_despite_an_overdue_run_and_ends_that_run_up_to_0_1_4() {
+    for version in [BehaviorVersion::V0_1_4, BehaviorVersion::V0_1_5] {
+        run(7, async |mut cluster| {
+            cluster.behavior_version(version);
+            let _db = start_group(&mut cluster, &["db"], None).await;
+            let (log, stop) = (Log::default(), CancellationToken::new());
+            let shop = cluster.node("shop").start().await;
+            let journal = Service::new(log.clone()).plugin(Flush(stop.clone(), log.clone()));
+            shop.serve(journal).await.unwrap();
+
+            let progress = log.clone();
+            shop.every("sale", DAY, move |_| {
+                progress.push("begun");
+                stop.clone().cancelled_owned()
+            });
+            log.until("begun", 1).await;
+
+            let stopped = cluster.shutdown(&shop).await;
+            assert_eq!(stopped.is_ok(), version == BehaviorVersion::V0_1_4, "{stopped:?}");
+            assert_eq!(log.count("flushed"), 1, "{version:?}");
+        });
+    }
+}
+
+#[test]
+fn actor_that_an_overdue_run_has_used_can_save_its_state() {
+    struct SlowCart(Log);
+
+    impl Cart for SlowCart {
+        async fn add(&mut self) {
+            self.0.push("added");
+        }
+
+        async fn on_leave(&mut self, _: LeaveReason) {
+            sleep(3 * SECOND).await;
+            self.0.push("saved");
+        }
+    }
+
+    run(8, async |mut cluster| {
+        let _db = start_group(&mut cluster, &["db"], None).await;
+        let (shop, log) = (cluster.node("shop").start().await, Log::default());
+        let carts = log.clone();
+        let load = move |_: String| ready(nebula::Result::<_>::Ok(SlowCart(carts.clone())));
+        shop.serve(Service::keyed(load)).await.unwrap();
+
+        let cart = CartClient::new(&shop).key("ada");
+        shop.every("sale", DAY, move |_| {
+            let cart = cart.clone();
+            async move {
+                sleep(12 * SECOND).await;
+                cart.add().await.unwrap();
+                sleep(DAY).await;
+            }
+        });
+        sleep(SECOND).await;
+
+        cluster.shutdown(&shop).await.unwrap_err();
+        assert_eq!(log.lines(), ["added", "saved"]);
     });
 }

@@ -4,8 +4,8 @@
 //! is calls, casts, the methods of actors, periodic runs, event handlers and jobs. One barrier waits
 //! for all of it, so no feature waits for the application itself.
 //!
-//! A call has the grace period. Work that would be lost with its node has [`OVERTIME`] more, which is
-//! also the time for stop hooks. Both end together, so overdue work cannot prolong a shutdown.
+//! A call has the grace period. Work that would be lost with its node has [`OVERTIME`] more. The
+//! `on_leave` of actors and the stop hooks each have at least that long, even after overdue work.
 
 use std::mem::take;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{JoinAll, join, join_all};
+use nebula_util::discard::Discard as _;
 use nebula_util::wait::deadline_after;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -31,8 +32,11 @@ const MIN_GRACE_LEFT: Duration = Duration::from_secs(2);
 /// The time that event handlers, periodic runs, actors and plugins have after the grace period.
 const OVERTIME: Duration = Duration::from_secs(5);
 
-/// After that, the time for the actors and services that have waited for the aborted work.
+/// After that, the time for the services that wait for the application's, or have not stopped yet.
 const LAST_STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long the barrier waits for casts that have not reached a provider.
+const CAST_SETTLE_TIME: Duration = Duration::from_millis(250);
 
 /// How long to wait for aborted code, which may block its thread and never exit.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -55,9 +59,8 @@ pub(super) async fn run(node: &Node) -> Result<()> {
 
     // A voter may have to stay for other nodes, which must not delay this node's application.
     let stop_application = async {
-        let mut errors = shutdown.finish_or_abort_work(&mut checks).await;
+        let mut errors = shutdown.finish_or_abort_work(&application, &mut checks).await;
         shutdown.deactivate_actors().await;
-        shutdown.abort_calls().await;
         let stopping = shutdown.stop_services(application).await;
         errors.extend(run_checks(&mut checks));
         node.server().unfinished.application_stopped.cancel();
@@ -67,10 +70,10 @@ pub(super) async fn run(node: &Node) -> Result<()> {
         join_all(delays).await;
         (drain_mesh(node), shutdown.stop_infrastructure(infrastructure))
     };
-    let ((_announcement_hold, infrastructure), (mut errors, mut stopping)) =
+    let ((_announcement_hold, infrastructure), (mut errors, (mut stopping, hooks_end))) =
         join(stop_infrastructure, stop_application).await;
     stopping.extend(infrastructure);
-    shutdown.abandon_services(stopping).await;
+    shutdown.abandon_services(stopping, hooks_end + LAST_STOP_TIMEOUT).await;
 
     // Nothing of the application runs any more, so events, shared state and locks can close.
     let mut checks = final_checks(node.stage(Stage::Close).await);
@@ -143,10 +146,14 @@ impl<'n> Shutdown<'n> {
     }
 
     /// The barrier. Returns the errors for the work that has outlasted its time.
-    async fn finish_or_abort_work(&self, checks: &mut Vec<FinalCheck>) -> Vec<Error> {
+    async fn finish_or_abort_work(
+        &self,
+        application: &ApplicationServices,
+        checks: &mut Vec<FinalCheck>,
+    ) -> Vec<Error> {
         let finish = async {
             let mut errors = Vec::new();
-            if !self.finish_in_grace_period().await {
+            if !self.finish_in_grace_period(application).await {
                 errors.extend(self.check_calls());
                 self.finish_in_overtime().await;
             }
@@ -170,15 +177,15 @@ impl<'n> Shutdown<'n> {
         errors
     }
 
-    /// Returns whether all work, and the casts that it has sent, finished in time.
-    async fn finish_in_grace_period(&self) -> bool {
-        let background = &self.node.calling_node().background;
+    /// Returns whether all work finished in time.
+    async fn finish_in_grace_period(&self, application: &ApplicationServices) -> bool {
         let finished = async || {
             self.node.idle_together(&self.services).await;
-            while !background.is_idle() {
-                background.idle().await;
-                self.node.idle_together(&self.services).await;
-            }
+
+            // A cast may yet fail over to this node. But a plugin may send casts until it stops.
+            let casts = self.node.calling_node().background.idle();
+            timeout(CAST_SETTLE_TIME, casts).await.discard("casts finish after the stop hooks");
+            self.node.idle_together(&self.services).await;
         };
         if timeout_at(self.backlog_end, finished()).await.is_ok() {
             return true;
@@ -187,6 +194,15 @@ impl<'n> Shutdown<'n> {
         let is_worker =
             |served: &&Arc<ServedService>| is_internal_service(served.info().service_name());
         self.services.iter().filter(is_worker).for_each(|worker| worker.close());
+
+        // An older program may rely on a stop hook to end its long work.
+        if !self.node.behavior().plugins_outlast_work {
+            let services = application.stopping.iter().map(|(service, _)| service);
+            let with_hooks = services.filter(|service| service.has_stop_hooks());
+            with_hooks
+                .filter_map(|service| self.node.served(service.name()))
+                .for_each(|served| served.close());
+        }
         timeout_at(self.grace_end, finished()).await.is_ok()
     }
 
@@ -230,31 +246,45 @@ impl<'n> Shutdown<'n> {
     /// Deactivates the actors that admitted work has used, while `on_leave` can still call services.
     async fn deactivate_actors(&self) {
         let overtime_left = self.overtime_end.saturating_duration_since(Instant::now());
-        let timeout = overtime_left.max(LAST_STOP_TIMEOUT / 2);
-        self.node.stage(Stage::Deactivate { timeout }).await;
+        self.node.stage(Stage::Deactivate { timeout: overtime_left.max(OVERTIME) }).await;
     }
 
-    /// Aborts the calls and casts that remain at the end of the grace period.
-    async fn abort_calls(&self) {
-        // Remote calls come first, or their handlers would fail with their aborted local calls.
-        if Instant::now() >= self.grace_end && self.has_calls() {
-            self.node.mesh().abort_calls();
+    /// Closes the application's services, which stops their plugins. Returns those that still run
+    /// when their time has ended, and that end.
+    async fn stop_services(
+        &self,
+        services: ApplicationServices,
+    ) -> (Vec<StoppingService>, Instant) {
+        // Overdue calls end first, and remote ones before local ones, with which they would fail.
+        let is_overdue = Instant::now() >= self.grace_end;
+        if is_overdue {
+            if self.has_calls() {
+                self.node.mesh().abort_calls();
+            }
+            self.finish_casts().await;
         }
+
+        let ApplicationServices { keyed, mut stopping } = services;
+        self.services.iter().for_each(|served| served.close());
+        stopping.extend(begin_stop(keyed));
+        let has_waited = self.node.behavior().plugins_outlast_work;
+        let hook_time = if has_waited { OVERTIME } else { Duration::ZERO };
+        let hooks_end = self.overtime_end.max(deadline_after(hook_time));
+        wait_until_stopped(&mut stopping, hooks_end).await;
+
+        if !is_overdue {
+            self.finish_casts().await;
+        }
+        (stopping, hooks_end)
+    }
+
+    /// Waits for casts until the end of the grace period, and aborts the rest.
+    async fn finish_casts(&self) {
         let background = &self.node.calling_node().background;
         if let calls @ 1.. = background.finish(self.grace_end).await {
             let failure = format!("cancelled {calls} casts or other background calls");
             self.node.server().unfinished.report(failure);
         }
-    }
-
-    /// Closes the application's services, which stops their plugins. Returns those that still run at
-    /// the end of the overtime.
-    async fn stop_services(&self, services: ApplicationServices) -> Vec<StoppingService> {
-        let ApplicationServices { keyed, mut stopping } = services;
-        self.services.iter().for_each(|served| served.close());
-        stopping.extend(begin_stop(keyed));
-        wait_until_stopped(&mut stopping, self.overtime_end).await;
-        stopping
     }
 
     fn stop_infrastructure(&self, services: Vec<ServiceHandle>) -> Vec<StoppingService> {
@@ -263,9 +293,9 @@ impl<'n> Shutdown<'n> {
     }
 
     /// Reports the services that do not stop in time, and aborts their hooks and child tasks.
-    async fn abandon_services(&self, mut stopping: Vec<StoppingService>) {
+    async fn abandon_services(&self, mut stopping: Vec<StoppingService>, deadline: Instant) {
         let server = self.node.server();
-        wait_until_stopped(&mut stopping, self.overtime_end + LAST_STOP_TIMEOUT).await;
+        wait_until_stopped(&mut stopping, deadline).await;
         for (service, _) in &stopping {
             tracing::warn!(
                 target: "nebula::node::shutdown",

@@ -15,10 +15,10 @@ use tokio::sync::watch;
 use toml::Table;
 
 use super::retire::Requester;
-use super::{Instance, ServiceError};
+use super::{Instance, ServiceError, any_has_hook};
 use crate::cluster::instances::ServiceInstance;
-use crate::service::plugin::Plugin;
 use crate::service::plugin::host::Extensions;
+use crate::service::plugin::{Hooks, Plugin};
 
 /// A handle to a service on a node of this process, to inspect and change it at run time. Clones
 /// refer to the same service. Dropping all handles does not stop the service.
@@ -38,6 +38,9 @@ use crate::service::plugin::host::Extensions;
 /// as an endless stream, are not aborted, and reach the plugin after its stop. No call is waited for
 /// if the plugin has neither children nor a `stop` or `drained` hook. Later changes wait their turn.
 ///
+/// A restart also needs a moment without calls. It rejects them for a second at a time, so under a
+/// steady load of slower calls, some outlast the grace period.
+///
 /// A method may change its own service. If a handler removes or replaces a plugin that has calls in
 /// flight, the operation returns once new calls bypass the plugin, which stops after those calls.
 /// Otherwise the operation does not wait for the handler's own call, and waits for others for at most
@@ -51,6 +54,11 @@ pub struct ServiceHandle {
 impl ServiceHandle {
     pub(crate) fn is_global(&self) -> bool {
         self.instance.global
+    }
+
+    /// Whether a plugin would notice that the service stops.
+    pub(crate) fn has_stop_hooks(&self) -> bool {
+        any_has_hook(&self.instance.entries(), &[Hooks::START, Hooks::STOP, Hooks::DRAINED])
     }
 
     /// Aborts the service immediately, in any state and without calling hooks, because its node is

@@ -142,7 +142,8 @@ pub trait Plugin: Send + Sync + 'static {
     /// a failed service stops its plugins immediately. The children are stopped afterwards.
     ///
     /// After a timeout of 60 s the future is dropped, and the plugin counts as stopped. A
-    /// [shutdown](crate::Node::shutdown) of the node waits only until 7 s after its grace period.
+    /// [shutdown](crate::Node::shutdown) of the node waits only until 7 s after its grace period, or
+    /// after the work that has outlasted it.
     ///
     /// # Errors
     ///
@@ -205,7 +206,8 @@ pub trait Plugin: Send + Sync + 'static {
     ///
     /// A complete result needs no reply from a provider that is paused, drained or not ready. Nor
     /// does it need one from 10 s after a provider was declared lost, or from 60 s if most members
-    /// were lost. A topology or a replica count still sets the minimum, also for quorums.
+    /// were lost. It does need one from a provider that is about to serve. A topology or a replica
+    /// count still sets the minimum. Declare one for quorums, or a lost provider leaves their total too.
     ///
     /// # Limits
     ///
