@@ -227,9 +227,12 @@ impl Reader {
     /// Queues an event that an earlier reader has published for each group that lacks it.
     async fn replay_to_groups(&self, event: &OpaqueEvent) -> Result<(), String> {
         let number = event.number..event.number.saturating_add(1);
-        let groups = Vec::from_iter(self.replays.lock().iter().filter_map(|(group, lacking)| {
-            lacking.contains(event.run, event.number).then(|| group.clone())
-        }));
+        let groups = {
+            let replays = self.replays.lock();
+            let lacking =
+                replays.iter().filter(|(_, events)| events.contains(event.run, event.number));
+            Vec::from_iter(lacking.map(|(group, _)| group.clone()))
+        };
 
         for group in groups {
             match self.events.replay(&group, event, self.backpressure_timeout()).await {

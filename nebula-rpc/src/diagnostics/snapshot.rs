@@ -24,7 +24,7 @@ impl ClusterHandle<'_> {
     ///
     /// - a lost node, until its name rejoins, it is [forgotten](Self::forget), or no
     ///   [roster](crate::guide::multicast#the-roster) counts it any more. One that had no service is
-    ///   listed for at most a day;
+    ///   listed for at most a day, and one that [resynchronizes](crate::plugin::Plugin::resync) for a minute;
     /// - a node of this node's [topology](crate::NodeBuilder::topology) that is not running.
     ///
     /// Such an entry has no metrics, and its [`last_seen`](crate::NodeInfo::last_seen) is the time

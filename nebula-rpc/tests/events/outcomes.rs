@@ -101,7 +101,7 @@ async fn event_that_crashes_three_workers_is_counted_and_named() {
     let (sender, mut victims) = mpsc::unbounded_channel();
     let mut workers = Vec::new();
     for index in 0..4 {
-        let node = cluster.node(&format!("app-{index}")).start().await;
+        let node = cluster.node(format!("app-{index}")).start().await;
         let sender = sender.clone();
         let handle = move |_| {
             sender.send(index).unwrap();

@@ -65,7 +65,7 @@ impl Witnessed {
             census.by_name.get(name).is_some_and(|node| node.resync.is_some())
                 && !active.contains(name)
                 && !census.declared.contains(name)
-                && !census.counts.get(&census.group_of(name)).is_some_and(|count| *count > 0)
+                && census.counts.get(&census.group_of(name)).is_none_or(|count| *count == 0)
         };
         let (excused, missing): (Vec<_>, Vec<_>) = missing.iter().copied().partition(is_excused);
         Some(Self {

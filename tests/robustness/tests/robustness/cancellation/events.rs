@@ -73,7 +73,8 @@ pub(super) fn rows() -> Vec<Case> {
         ),
         row(
             "OpaqueEvents::start_publishing OpaqueEvents::publish OpaqueEvents::republish \
-             OpaqueEvents::delivered OpaqueEvents::evicted_keys OpaqueEvents::ask_workers",
+             OpaqueEvents::delivered OpaqueEvents::evicted_keys OpaqueEvents::ask_workers \
+             OpaqueEvents::replay",
             async |w, cut| {
                 let events = OpaqueEvents::new(&w.web, "Sold").unwrap();
                 let mut opaque = events.subscribe(8).await.unwrap();
@@ -91,6 +92,7 @@ pub(super) fn rows() -> Vec<Case> {
                 w.db.subscribe::<Sold>().group("books").each(|_| async {}).await.unwrap();
                 let replies = cut.next(async || events.ask_workers("books", &[1]).await).await;
                 assert_eq!(Vec::from_iter(replies.is_idempotent.into_values()), [Some(false)]);
+                cut.next(async || events.replay("books", &event, SECOND).await).await.unwrap();
                 for _ in 0..2 {
                     assert_eq!(sold.next().await.unwrap().unwrap().0, 1);
                 }

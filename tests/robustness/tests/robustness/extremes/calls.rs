@@ -172,7 +172,8 @@ pub(super) fn rows() -> Vec<Case> {
             Ok(w.db.publish(Sold(1)).at_least(x.size()).await.map(drop)?)
         }),
         row(
-            "OpaqueEvents::subscribe OpaqueEvents::republish OpaqueEvents::report_missed",
+            "OpaqueEvents::subscribe OpaqueEvents::republish OpaqueEvents::replay \
+             OpaqueEvents::report_missed",
             [WORKS; 2],
             async |w, x| {
                 let events = OpaqueEvents::new(&w.web, "Sold")?;
@@ -183,6 +184,7 @@ pub(super) fn rows() -> Vec<Case> {
                 let mut sold = w.db.subscribe::<Sold>().await?;
                 events.republish(&event, Delivery::New, x.time()).await?;
                 assert_eq!(sold.next().await.unwrap()?.0, 1);
+                events.replay("books", &event, x.time()).await?;
                 events.report_missed(x.u64());
                 events.report_missed(x.u64());
                 event.number += 1;
