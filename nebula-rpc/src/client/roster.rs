@@ -201,7 +201,9 @@ impl CallingNode {
     ) -> Roster {
         let expects_group =
             |tag: &str| self.behavior.expects_stopped_groups || names_tag(selector, tag);
-        let known = &self.live.known_nodes(&self.mesh, service, expects_group);
+        // A majority of an observed total must not follow the peers that release a lost provider.
+        let counts_spares = !self.behavior.require_defined_total;
+        let known = &self.live.known_nodes(&self.mesh, service, counts_spares, expects_group);
         let infer_within = self.behavior.infers_roster_from_tags.then_some(scope);
         Roster::new(RosterInput { providers, selector, topology, known, infer_within })
     }

@@ -46,6 +46,8 @@ pub(crate) struct HistoryRecorder {
     digest: watch::Sender<u64>,
     sync: DepartureSync,
     seats: Seats,
+    /// Unset if this node's majorities may count the providers that it has seen.
+    releases_resyncing: bool,
     exclusion: Exclusion,
 }
 
@@ -74,6 +76,7 @@ impl HistoryRecorder {
         Self {
             sync: DepartureSync::new(Arc::clone(&history), Arc::clone(&live)),
             seats: Seats::new(behavior.infers_roster_from_tags),
+            releases_resyncing: behavior.require_defined_total,
             history,
             live,
             node,
@@ -146,7 +149,8 @@ impl HistoryRecorder {
             Vec::from_iter(view.nodes().iter().filter_map(|it| it.record.as_deref()));
         returned.retain(|live| table.get(&live.name).is_some_and(|it| !it.is_restarting_as(live)));
         table.prune(returned.iter().map(|record| &*record.name), now);
-        let has_released = table.release_resyncing(|service| serves_freely(&view, service), now);
+        let has_released = self.releases_resyncing
+            && table.release_resyncing(|service| serves_freely(&view, service), now);
         if self.seats.update(&mut table, &occupants, now) || has_released {
             self.live.note_change();
         }

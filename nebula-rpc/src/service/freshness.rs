@@ -16,8 +16,11 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::plugin::{Hooks, Inbound, Plugin, Refusal};
+use super::serving_node::ServingNode;
+use crate::cluster::live::LiveCluster;
 use crate::cluster::logic::contact::{Contact, Doubt, STALL_LIMIT};
 use crate::cluster::logic::roster::ProviderList;
+use crate::node::history::NodeHistory;
 use crate::wire_keys::PROVIDERS_HEADER;
 
 /// How far a service is from serving.
@@ -57,6 +60,8 @@ struct Pass {
 
 pub(super) struct Freshness {
     mesh: Mesh,
+    live: Arc<LiveCluster>,
+    history: Arc<NodeHistory>,
     service: Arc<str>,
     /// Also held while `progress` and `pass` change, so that they agree.
     contact: Mutex<Contact>,
@@ -65,10 +70,13 @@ pub(super) struct Freshness {
 }
 
 impl Freshness {
-    pub(super) fn new(mesh: Mesh, service: Arc<str>) -> Self {
+    pub(super) fn new(node: &ServingNode, service: Arc<str>) -> Self {
+        let mesh = node.mesh.clone();
+        let (live, history) = (Arc::clone(&node.live), Arc::clone(&node.history));
         let hash = Some(service_hash(&service));
         let contact = Mutex::new(Contact::new(mesh.id(), hash, STALL_LIMIT, Instant::now()));
-        Self { mesh, service, contact, progress: Default::default(), pass: Default::default() }
+        let (progress, pass) = Default::default();
+        Self { mesh, live, history, service, contact, progress, pass }
     }
 
     pub(super) fn watch(&self) -> watch::Receiver<Progress> {
@@ -90,7 +98,9 @@ impl Freshness {
         let before = self.progress();
         let mut progress = before.clone();
 
+        let uptime = |id| Some(self.live.nodes().get(id)?.runtime()?.uptime);
         let doubt = observe(&mut contact, &self.mesh, &view, now)
+            .or(contact.observe_uptimes(uptime, now))
             .or_else(|| contact.observe_caller(&caller?, now));
         if let Some(cause) = doubt {
             progress.invalidate();
@@ -116,14 +126,31 @@ impl Freshness {
             progress.failure = None;
         }
 
-        let pass = (progress.phase() == ResyncPhase::Serving).then(|| {
-            let names = contact.lease_holders(now).chain(once(self.mesh.name()));
-            Pass { view, expires_at: now + STALL_LIMIT, providers: ProviderList::new(names) }
+        let pass = (progress.phase() == ResyncPhase::Serving).then(|| Pass {
+            view,
+            expires_at: now + STALL_LIMIT,
+            providers: self.providers(&contact, now),
         });
         self.pass.store(pass.map(Arc::new));
         if progress != before {
             self.progress.send_replace(progress);
         }
+    }
+
+    /// The providers that a complete call must have reached.
+    fn providers(&self, contact: &Contact, now: Instant) -> ProviderList {
+        let survivors = |age| {
+            let nodes = self.live.nodes();
+            nodes.iter().filter(|node| node.runtime().is_some_and(|it| it.uptime >= age)).count()
+        };
+        let table = self.history.departure_table.lock();
+        let inherited = contact.inherited_holders((&table, self.history.now()), survivors);
+        ProviderList::new(contact.lease_holders(now).chain(inherited).chain(once(self.mesh.name())))
+    }
+
+    /// Asks the peers for their departures. Returns whether they have answered or failed to.
+    pub(super) fn request_departures(&self) -> bool {
+        self.live.request_departures(&self.mesh).is_none()
     }
 
     /// Sends this node's record to all members. Returns whether enough witnesses have it.

@@ -17,7 +17,9 @@ use super::slot::ServiceSlots;
 use super::unfinished::UnfinishedWork;
 use crate::behavior::Behavior;
 use crate::cluster::callers::CallerDirectory;
+use crate::cluster::live::LiveCluster;
 use crate::contract::by_name::ContractRegistry;
+use crate::node::history::NodeHistory;
 use crate::payload::dropped_fields::DroppedFieldLog;
 use crate::service::events::ServiceEventBus;
 use crate::work::WorkLog;
@@ -26,6 +28,8 @@ use crate::work::WorkLog;
 /// that would keep the node alive.
 pub(crate) struct ServingNode {
     pub(crate) mesh: Mesh,
+    pub(crate) live: Arc<LiveCluster>,
+    pub(crate) history: Arc<NodeHistory>,
     /// The slots in which calls look up the services.
     pub(crate) slots: Arc<ServiceSlots>,
     /// The contracts of services and clients.

@@ -10,7 +10,8 @@ use macula::directory::{NodeRecord, NodeStatus};
 use macula::trust::access::Permission;
 
 use super::LiveCluster;
-use super::seen::{SeenNode, started_services};
+use super::seen::SeenNode;
+use crate::cluster::logic::departures::members::started_services;
 use crate::cluster::logic::departures::seats::{Occupant, Presence};
 use crate::cluster::logic::roster::{Groups, KnownNode, MemberState, Relation};
 use crate::cluster::{NodeInfo, Nodes, Runtime};
@@ -20,11 +21,13 @@ const FIRST_WITH_STANDINGS: semver::Version = semver::Version::new(0, 1, 3);
 
 impl LiveCluster {
     /// The live and the departed nodes, as far as this service is concerned. A replica group that has
-    /// neither a running nor a lost member is included if `expects_group` accepts its tag.
+    /// neither a running nor a lost member is included if `expects_group` accepts its tag. With
+    /// `counts_spares`, a lost provider that resynchronizes stays a member unless there is a count.
     pub(crate) fn known_nodes(
         &self,
         mesh: &Mesh,
         service: &str,
+        counts_spares: bool,
         expects_group: impl Fn(&str) -> bool,
     ) -> Vec<KnownNode> {
         // Read before the table, so that a node which departs meanwhile is in one of the two.
@@ -46,6 +49,11 @@ impl LiveCluster {
         let departures = self.departures.lock();
         let departed = departures.iter().filter(|it| !live_names.contains(&*it.name));
         known.extend(departed.filter_map(|departure| KnownNode::departed(departure, hash)));
+        if counts_spares && !known.iter().any(KnownNode::declares_count) {
+            let spares = departures.iter().filter(|it| it.is_spare(hash));
+            let spares = spares.filter(|it| !live_names.contains(&*it.name));
+            known.extend(spares.map(|departure| KnownNode::lost(departure, hash)));
+        }
         for (name, node) in seen.iter().filter(|(_, node)| node.lost_at.is_some()) {
             if !live_names.contains(&**name) && !departures.contains(name) {
                 let lost = Relation::Member(MemberState::Lost);

@@ -16,8 +16,7 @@ use macula::identity::NodeId;
 use tokio::time::Instant;
 
 use super::LiveCluster;
-use crate::cluster::logic::departures::members::Membership;
-use crate::contract::is_internal_service;
+use crate::cluster::logic::departures::members::{Membership, started_services};
 
 /// For this time after its join, a node may still be starting its services.
 const STARTUP_TIME: Duration = Duration::from_secs(10);
@@ -37,6 +36,8 @@ pub(super) struct SeenNode {
     pub(super) former_services: BTreeSet<u64>,
     /// The services of the crashed predecessor that this run has not listed yet.
     inherited: BTreeSet<u64>,
+    /// Those of them that resynchronize.
+    inherited_resyncing: BTreeSet<u64>,
     /// When the node joined, unless it was a member before this node.
     pub(super) joined_at: Option<Instant>,
     pub(super) lost_at: Option<Instant>,
@@ -53,8 +54,7 @@ impl SeenNode {
         let former_methods = earlier.filter(|id| !methods.contains(id)).take(MAX_METHODS).copied();
         let former_methods = former_methods.collect();
 
-        let mut listed = started_services(record);
-        listed.extend(standing::extract(record).iter().map(|standing| standing.service));
+        let listed = listed_services(record);
         let unlisted = |services: BTreeSet<u64>| {
             BTreeSet::from_iter(services.difference(&listed).take(MAX_SERVICES).copied())
         };
@@ -63,9 +63,14 @@ impl SeenNode {
             Some(seen) => seen.inherited.clone(),
             None => same_role.map(Self::services).unwrap_or_default(),
         };
+        let inherited = unlisted(inherited);
+        let resyncing = same_run.or(same_role).into_iter().flat_map(|seen| {
+            resyncing_services(&seen.record).chain(seen.inherited_resyncing.iter().copied())
+        });
         Self {
             former_services: unlisted(former.unwrap_or_default()),
-            inherited: unlisted(inherited),
+            inherited_resyncing: resyncing.filter(|service| inherited.contains(service)).collect(),
+            inherited,
             record: Arc::clone(record),
             methods,
             former_methods,
@@ -93,12 +98,15 @@ impl SeenNode {
     }
 }
 
-/// The application's services that the node advertises or has withdrawn.
-pub(super) fn started_services(record: &NodeRecord) -> BTreeSet<u64> {
-    let advertised = record.services.iter().filter(|service| !is_internal_service(&service.name));
-    let standings = standing::extract(record).into_iter();
-    let withdrawn = standings.filter(|it| it.state == Advertising::Withdrawn).map(|it| it.service);
-    advertised.map(|service| service_hash(&service.name)).chain(withdrawn).collect()
+/// The services that the record mentions, including those that are starting.
+fn listed_services(record: &NodeRecord) -> BTreeSet<u64> {
+    let standings = standing::extract(record).into_iter().map(|standing| standing.service);
+    standings.chain(started_services(record)).collect()
+}
+
+fn resyncing_services(record: &NodeRecord) -> impl Iterator<Item = u64> {
+    let listed = listed_services(record).into_iter();
+    listed.filter(|service| standing::resync_phase(record, *service).is_some())
 }
 
 impl LiveCluster {
@@ -146,10 +154,9 @@ impl LiveCluster {
         let counts = standing::extract(record).into_iter();
         let counts = counts.filter(|it| it.replicas > 0 && !is_denied(it));
         let counts = counts.map(|it| (it.service, it.replicas)).collect();
-        let mut resyncing = started_services(record);
-        resyncing.retain(|service| standing::resync_phase(record, *service).is_some());
+        let inherited = seen.into_iter().flat_map(|seen| &seen.inherited_resyncing).copied();
         Membership::new(record.incarnation, withdrawn)
-            .with_resyncing(resyncing)
+            .with_resyncing(resyncing_services(record).chain(inherited).collect())
             .with_declarations(counts, standing::extract_group(record))
     }
 

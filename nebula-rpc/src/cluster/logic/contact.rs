@@ -10,7 +10,9 @@
 //! | is smaller | [`MINORITY_LEASE`] | that time less [`DETECTION_SKEW`], if its own side is twice as large; else any time |
 //!
 //! So a node that flaps or stalls does not make the others resynchronize. The factor of two is a
-//! margin for sides that have not counted the same members.
+//! margin for sides that have not counted the same members. A witness that has started since a loss
+//! [inherits](Contact::inherited_holders) the lease from the table of departures. A node without the
+//! service that returns as a new process has crashed, and raises no doubt among a clear majority.
 //!
 //! Limits: one entry per member, and [`MAX_LOST`] lost ones for an hour. A provider that returns
 //! later counts as a stranger, which also raises a doubt.
@@ -23,6 +25,9 @@ use macula::directory::standing::{ResyncPhase, resync_phase};
 use macula::directory::{NodeRecord, View};
 use macula::identity::NodeId;
 use tokio::time::Instant;
+
+use super::departures::DepartureTable;
+use super::departures::members::started_services;
 
 /// A longer time between two observations is a stall. Peers need over 4 s to declare a node dead.
 pub(crate) const STALL_LIMIT: Duration = Duration::from_secs(3);
@@ -45,7 +50,7 @@ pub(crate) enum Doubt {
     Reconnected,
     /// After one of the above, the node has learned that it was declared dead.
     Readmitted,
-    /// A provider has appeared that was serving without this node.
+    /// A provider has appeared that has served without this node.
     Merged,
 }
 
@@ -59,6 +64,8 @@ struct Peer {
     lost_at: Option<Instant>,
     /// Whether it has called since its loss.
     has_called: bool,
+    /// The times of its loss and its return, until it is known whether it has restarted between them.
+    absence: Option<(Instant, Instant)>,
 }
 
 /// What one node has seen of its peers.
@@ -113,8 +120,15 @@ impl Contact {
         self.observed_at = now;
 
         // Before the table changes, because the peers of one side return one by one.
-        let has_reconnected = (self.lost())
-            .any(|(id, lost_at)| view.node(id).is_some() && self.may_have_expired(lost_at, now));
+        let returned = self.lost().filter(|(id, _)| view.node(id).is_some());
+        let (bystanders, others): (Vec<_>, Vec<_>) = returned
+            .filter(|(_, lost_at)| self.may_have_expired(*lost_at, now))
+            .map(|(id, lost_at)| (*id, lost_at))
+            .partition(|(_, lost_at)| self.was_bystander(*lost_at));
+        for (id, lost_at) in bystanders {
+            self.peers.entry(id).and_modify(|peer| peer.absence = Some((lost_at, now)));
+        }
+        let has_reconnected = !others.is_empty();
         let has_merged = self.update_present(view, now);
         self.update_lost(view, has_left, now);
 
@@ -131,10 +145,35 @@ impl Contact {
         is_readmitted.then_some(Doubt::Readmitted).or(has_merged.then_some(Doubt::Merged))
     }
 
+    /// Call after [`observe`](Self::observe). The return of a [bystander](Self::was_bystander) is a
+    /// doubt, unless it proves to be a new process that has not served. An incarnation cannot show
+    /// that, because it also rises after a partition.
+    pub(crate) fn observe_uptimes(
+        &mut self,
+        uptime: impl Fn(NodeId) -> Option<Duration>,
+        now: Instant,
+    ) -> Option<Doubt> {
+        let mut has_reconnected = false;
+        for (id, peer) in &mut self.peers {
+            let Some((lost_at, returned_at)) = peer.absence else { continue };
+            let has_restarted = uptime(*id).map(|uptime| uptime < now - lost_at);
+            let served = peer.record.as_ref().zip(self.service);
+            let served = served.is_some_and(|(record, service)| has_served(record, service));
+            if served || has_restarted.is_some() || now >= returned_at + DETECTION_SKEW {
+                has_reconnected |= served || has_restarted != Some(true);
+                peer.absence = None;
+            }
+        }
+        has_reconnected.then(|| {
+            self.returned_at = Some(now);
+            Doubt::Reconnected
+        })
+    }
+
     /// Handles a call from a node that is not in the view, which may precede that node's return.
     pub(crate) fn observe_caller(&mut self, caller: &NodeId, now: Instant) -> Option<Doubt> {
         let lost_at = self.peers.get(caller).filter(|peer| !peer.has_called)?.lost_at?;
-        self.may_have_expired(lost_at, now).then(|| {
+        (self.may_have_expired(lost_at, now) && !self.was_bystander(lost_at)).then(|| {
             self.peers.entry(*caller).and_modify(|peer| peer.has_called = true);
             self.returned_at = Some(now);
             Doubt::Reconnected
@@ -148,11 +187,29 @@ impl Contact {
             let age = now.saturating_duration_since(lost_at);
             // Newcomers do not count, because the other side cannot count them.
             let survivors = || self.present().filter(|it| it.present_since <= lost_at).count() + 1;
-            age < LEASE || (age < MINORITY_LEASE && survivors() < lost_together)
+            is_leased(age, survivors, lost_together)
         };
         let holders = self.peers.values().filter(|peer| peer.phase.is_active());
         let holders = holders.filter(move |peer| peer.lost_at.is_none_or(holds_lease));
         holders.filter_map(|peer| Some(&*peer.record.as_ref()?.name))
+    }
+
+    /// Like [`lease_holders`](Self::lease_holders), for the providers whose loss only the table
+    /// knows. `now` is its time, and `survivors` counts the members that have run for a duration.
+    pub(crate) fn inherited_holders<'a>(
+        &self,
+        (table, now): (&'a DepartureTable, Duration),
+        survivors: impl Fn(Duration) -> usize,
+    ) -> Vec<&'a str> {
+        let lost = table.with_times().map(|(departure, at)| (departure, now.saturating_sub(at)));
+        let lost = lost.filter(|(departure, age)| !departure.has_left && *age < MINORITY_LEASE);
+        let lost = Vec::from_iter(lost);
+        let holders = lost.iter().filter(|(departure, age)| {
+            self.service.is_some_and(|service| departure.resyncs(service))
+                && self.peers.get(&departure.id).is_none_or(|peer| peer.record.is_none())
+                && is_leased(*age, || survivors(*age), lost.len())
+        });
+        holders.map(|&(departure, _)| &*departure.name).collect()
     }
 
     /// Whether each complete call has a witness that is not among these members.
@@ -182,8 +239,18 @@ impl Contact {
         !(is_clear_majority && was_known && now + DETECTION_SKEW < lost_at + MINORITY_LEASE)
     }
 
-    /// Returns whether a provider has appeared that is already serving. A provider that starts in
-    /// contact with this node is seen loading first.
+    /// Whether the peers that were lost at about this time are a small side without a provider. Only
+    /// a provider that has started there since can have been a witness.
+    fn was_bystander(&self, lost_at: Instant) -> bool {
+        let is_near = |at: Instant| at.max(lost_at) - at.min(lost_at) <= DETECTION_SKEW;
+        let mut side = self.peers.values().filter(|peer| peer.lost_at.is_some_and(is_near));
+        self.service.is_some()
+            && 2 * side.clone().count() <= self.present().count() + 1
+            && !side.any(|peer| peer.phase.is_active())
+    }
+
+    /// Returns whether a provider has appeared that has already served. A provider that starts in
+    /// contact with this node is seen in its first load.
     fn update_present(&mut self, view: &View, now: Instant) -> bool {
         let mut has_merged = false;
         for node in view.nodes().iter().filter(|node| node.id != self.me) {
@@ -193,6 +260,7 @@ impl Contact {
                 present_since: now,
                 lost_at: None,
                 has_called: false,
+                absence: None,
             });
             if peer.lost_at.take().is_some() {
                 peer.present_since = now;
@@ -204,6 +272,8 @@ impl Contact {
                 let phase = resync_phase(record, service).filter(|_| !record.announces_shutdown());
                 let before = std::mem::replace(&mut peer.phase, phase.unwrap_or(ResyncPhase::Idle));
                 has_merged |= (before, peer.phase) == (ResyncPhase::Idle, ResyncPhase::Serving);
+                // It may have noticed the merge first, and be loading again.
+                has_merged |= peer.record.is_none() && has_served(record, service);
                 peer.record = Some(Arc::clone(record));
             }
         }
@@ -241,4 +311,14 @@ impl Contact {
     fn recently_lost(&self, now: Instant) -> usize {
         self.lost().filter(|(_, lost_at)| now < *lost_at + MINORITY_LEASE).count()
     }
+}
+
+/// Whether a witness still lists a provider that was lost this long ago.
+fn is_leased(age: Duration, survivors: impl FnOnce() -> usize, lost_together: usize) -> bool {
+    age < LEASE || (age < MINORITY_LEASE && survivors() < lost_together)
+}
+
+/// Whether the node has the hook, and has accepted calls of the service since its start.
+fn has_served(record: &NodeRecord, service: u64) -> bool {
+    resync_phase(record, service).is_some() && started_services(record).contains(&service)
 }

@@ -105,7 +105,8 @@ impl Departure {
     /// Whether the departure needs attention: the node was lost, and not replaced, revoked or
     /// forgotten. Returns `false` for a node that exposed no services and ran for less than a
     /// minute. A node whose services all [resynchronize](crate::plugin::Plugin::resync) is missed for
-    /// only a minute, if they have other providers, and neither a replica count nor a topology.
+    /// only a minute, if they have other providers, and neither a replica count nor a topology, and
+    /// majorities [need a defined total](crate::NodeBuilder::require_defined_total).
     pub fn is_missed(&self) -> bool {
         let is_infrastructure = self.was_relay
             || self.was_voter

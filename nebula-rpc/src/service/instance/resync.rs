@@ -23,8 +23,12 @@
 //!    after W, or a provider that W lists, has its announcement, and so after the write.
 //! 2. **Lost, with an expired lease.** Either P has stalled, which its gate sees on the clock before
 //!    it admits a call, or P has lost W's side too. P doubts its state when the first node of that
-//!    side returns or calls, by the same bounds that W keeps. Then case 1 applies.
-//! 3. **Unknown, behind a partition.** When P first sees W, W is already serving, which is a doubt.
+//!    side returns or calls, by the same bounds that W keeps. Then case 1 applies. A W that has started
+//!    since the loss takes the lease from the departures, which it fetches before it serves. If P
+//!    knew no provider on that side, it waits for the uptime of the node that returns, and ignores a
+//!    new process that has not served. W is not that process, and is itself case 3 if it appears.
+//! 3. **Unknown, behind a partition.** W's first record shows P that W has served, also if W is
+//!    loading again by then, which is a doubt.
 //!
 //! No method runs during a load, so a load cannot overwrite one: the call fails, and its result is
 //! incomplete.
@@ -77,7 +81,8 @@ impl Instance {
         self: &Arc<Self>,
         entries: &[Arc<InstalledPlugin>],
     ) -> Option<HostedPlugin> {
-        let mesh = self.node.upgrade()?.mesh.clone();
+        let node = self.node.upgrade()?;
+        let mesh = node.mesh.clone();
         if !any_has_hook(entries, &[Hooks::RESYNC]) || self.is_removed() {
             if self.resync.lock().take().is_some() {
                 self.publish_phase(&mesh);
@@ -87,7 +92,7 @@ impl Instance {
 
         let mut resync = self.resync.lock();
         let resync = resync.get_or_insert_with(|| {
-            let freshness = Arc::new(Freshness::new(mesh.clone(), Arc::clone(&self.name)));
+            let freshness = Arc::new(Freshness::new(&node, Arc::clone(&self.name)));
             // Separate tasks, so that a busy hook does not look like a stall of the node.
             let mut tasks = JoinSet::new();
             tasks.spawn(Arc::clone(self).watch_contact(mesh.clone(), freshness.clone()).boxed());
@@ -206,7 +211,14 @@ impl Instance {
                 report(Err("cannot resynchronize: the node has not joined its cluster".into()));
             }
         }
-        announce(mesh, freshness).await;
+
+        // The departures have the leases from before this node's start.
+        let inherit_leases = async {
+            while !freshness.request_departures() {
+                sleep(ANNOUNCE_INTERVAL).await;
+            }
+        };
+        tokio::join!(announce(mesh, freshness), inherit_leases);
 
         let mut backoff = RETRY_BACKOFF;
         while let Err(reason) = self.run_resync_hooks().await {

@@ -207,18 +207,24 @@ pub trait Plugin: Send + Sync + 'static {
     /// A complete result needs no reply from a provider that is paused, drained or not ready. Nor
     /// does it need one from 10 s after a provider was declared lost, or from 60 s if most members
     /// were lost. It does need one from a provider that is about to serve. A topology or a replica
-    /// count still sets the minimum. Declare one for quorums, or a lost provider leaves their total too.
+    /// count still sets the minimum. Declare one for quorums, or a lost provider leaves their total too,
+    /// except on a node that [allows a majority](crate::NodeBuilder::require_defined_total) without one.
     ///
     /// # Limits
     ///
     /// - **A partitioned provider serves its old state** to callers on its side, including its own
     ///   node, while the other side completes calls. It never resynchronizes if no node of that side
-    ///   returns. To refuse instead, declare a [topology](crate::Topology), so that no call is
-    ///   complete without it, or fail `ready` while [`Node::nodes`](crate::Node::nodes) lacks a
-    ///   majority of the expected nodes.
+    ///   returns, other than restarted ones without the service. To refuse instead, declare a
+    ///   [topology](crate::Topology), so that no call is complete without it, or fail `ready` while
+    ///   [`Node::nodes`](crate::Node::nodes) lacks a majority of the expected nodes.
     /// - Both sides of a partition complete their calls, the smaller one after 60 s.
     /// - After a partition, the smaller side resynchronizes. Both sides do, at the same time, if
-    ///   neither is twice as large, or if it has lasted for 50 s.
+    ///   neither is twice as large, if it has lasted for 50 s, or if a new provider has served on the
+    ///   smaller side.
+    /// - **All providers resynchronize at the same time** if one of them, or a node that was lost
+    ///   with it, crashes and returns with the same key after 50 s to an hour: it may have completed
+    ///   calls behind a partition before its crash. A provider that gets a new key at each start
+    ///   avoids that.
     /// - Only calls of the service are covered, so read the state through a client. A stream that
     ///   is open continues for the grace period, and [`Cache`](crate::plugins::Cache) keeps its
     ///   replies. For other state, see [`NodeEvent::Rejoined`](crate::NodeEvent::Rejoined).
@@ -236,7 +242,9 @@ pub trait Plugin: Send + Sync + 'static {
     ///   communicate only through other members.
     /// - A provider is in contact once it and the other providers list each other, which takes
     ///   seconds after a repair. It closes earlier, when the first node that it has lost returns or
-    ///   calls, but a hidden or a new node may precede that.
+    ///   calls, but a hidden or a new node may precede that. If it has lost a minority without a
+    ///   provider, it first waits up to 10 s to learn whether that node has restarted.
+    /// - A provider that starts during a partition learns of the lost providers from its peers.
     ///
     /// # Errors
     ///

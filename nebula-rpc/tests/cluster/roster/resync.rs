@@ -408,3 +408,105 @@ async fn calls_outlast_a_reload_of_all_providers() {
     FlagsClient::new(&plane.web).get().await.unwrap();
     assert!(plane.loads().contains(&2));
 }
+
+#[tokio::test(start_paused = true)]
+async fn provider_that_starts_in_a_minority_inherits_the_leases() {
+    for way in ["first start", "same key", "new key"] {
+        let mut plane = Plane::start(6).await;
+        let mut node = plane.cluster.node("late").start().await;
+        if way != "first start" {
+            plane.serve_on(node.clone()).await;
+        }
+        plane.cluster.settle().await;
+        let majority = Vec::from_iter(plane.pods[..6].iter().map(|pod| &pod.node));
+        plane.cluster.partition(&[&plane.web, &node], &majority);
+        sleep(15 * SECOND).await;
+        match way {
+            "same key" => node = plane.cluster.restart(&node).await,
+            "new key" => node = plane.cluster.restart_as_new(&node).await,
+            _ => {}
+        }
+        plane.serve_on(node).await;
+
+        assert_eq!(plane.write_from(&plane.web, 35 * SECOND).await, None, "{way}");
+        let version = plane.write(30 * SECOND).await;
+        plane.cluster.heal();
+        plane.cluster.settle().await;
+        for pod in &plane.pods[..6] {
+            assert_eq!(read(&plane.web, pod).await, version, "{way}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_provider_in_a_majority_inherits_only_the_short_leases() {
+    let mut plane = Plane::start(5).await;
+    plane.cluster.kill(&plane.pods[0].node);
+    plane.cluster.kill(&plane.pods[1].node);
+    sleep(12 * SECOND).await;
+    plane.add_pod().await;
+    plane.write(10 * SECOND).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn majority_reloads_if_the_only_witness_behind_a_partition_was_a_stranger() {
+    for survivor in ["caller", "witness"] {
+        let mut plane = Plane::start(4).await;
+        let node = plane.cluster.node("late").start().await;
+        plane.cluster.settle().await;
+        let majority = Vec::from_iter(plane.pods.iter().map(|pod| &pod.node));
+        plane.cluster.partition(&[&plane.web, &node], &majority);
+        sleep(15 * SECOND).await;
+        let node = plane.cluster.restart_as_new(&node).await;
+        plane.serve_on(node).await;
+        let version = plane.write(70 * SECOND).await;
+
+        plane.cluster.kill(if survivor == "caller" { &plane.pods[4].node } else { &plane.web });
+        plane.cluster.heal();
+        sleep(60 * SECOND).await;
+        for pod in &plane.pods[..4] {
+            assert_eq!(read(&pod.node, pod).await, version, "{survivor}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reboot_of_a_node_without_the_service_reloads_no_cache() {
+    let mut plane = Plane::start(3).await;
+    plane.cluster.kill(&plane.web);
+    sleep(90 * SECOND).await;
+    plane.web = plane.cluster.restart(&plane.web).await;
+    plane.write(5 * SECOND).await;
+    sleep(30 * SECOND).await;
+    assert_eq!(plane.loads(), [1; 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn provider_that_crashes_again_before_it_serves_needs_no_operator() {
+    let plane = Plane::start(3).await;
+    let mut node = plane.pods[0].node.clone();
+    for _ in 0..2 {
+        plane.cluster.kill(&node);
+        sleep(10 * SECOND).await;
+        node = plane.cluster.restart_as_new(&node).await;
+        sleep(3 * SECOND).await;
+    }
+    plane.cluster.kill(&node);
+    plane.write(30 * SECOND).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_provider_stays_in_the_total_of_an_undefined_majority() {
+    let mut plane = Plane::start(3).await;
+    let caller = plane.cluster.node("caller").with(|node| node.require_defined_total(false));
+    let caller = caller.start().await;
+    plane.cluster.settle().await;
+    let flags = FlagsClient::new(&caller);
+    assert!(flags.set(1).quorum(majority()).await.is_ok());
+
+    // The provider on its side releases the other two, and shares that.
+    plane.isolate(&[&caller, &plane.pods[0].node]);
+    sleep(120 * SECOND).await;
+    assert!(plane.write_from(&caller, SECOND).await.is_some());
+    assert!(flags.set(2).timeout(SECOND).quorum(majority()).await.is_err());
+}

@@ -9,12 +9,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use macula::directory::standing::{self, service_hash};
+use macula::directory::standing::{self, Advertising, service_hash};
 use macula::directory::{MAX_SERVICES, NodeRecord};
 use serde::{Deserialize, Serialize};
 
 use super::{Departure, DepartureTable};
 use crate::cluster::logic::contact::MINORITY_LEASE;
+use crate::contract::is_internal_service;
+
+/// The application's services that the node advertises or has withdrawn.
+pub(crate) fn started_services(record: &NodeRecord) -> BTreeSet<u64> {
+    let advertised = record.services.iter().filter(|service| !is_internal_service(&service.name));
+    let standings = standing::extract(record).into_iter();
+    let withdrawn = standings.filter(|it| it.state == Advertising::Withdrawn).map(|it| it.service);
+    advertised.map(|service| service_hash(&service.name)).chain(withdrawn).collect()
+}
 
 /// What rosters need to know of a departed node. Services are given by their hashes.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -108,6 +117,13 @@ impl Departure {
 
     pub(crate) fn resyncs(&self, service: u64) -> bool {
         self.membership.resyncing.contains(&service)
+    }
+
+    /// Whether the node was lost, and [released](DepartureTable::release_resyncing) from this service
+    /// without a successor.
+    pub(crate) fn is_spare(&self, service: u64) -> bool {
+        let is_released = self.resyncs(service) && self.membership.replaced.contains(&service);
+        is_released && self.declaration(service).0 == 0 && !self.has_left && !self.is_forgotten
     }
 
     /// The replica count that the node declared for this service or 0, and its group.

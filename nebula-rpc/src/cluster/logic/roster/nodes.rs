@@ -68,16 +68,19 @@ impl KnownNode {
     pub(crate) fn departed(departure: &Departure, service: u64) -> Option<Self> {
         let node = |it| Self::new(&departure.name, departure.tags.iter().cloned().collect(), it);
         if departure.rosters().any(|it| it == service) {
-            let (replicas, group) = departure.declaration(service);
-            let group = group.map(str::to_owned);
-            let resync = departure.resyncs(service).then_some(ResyncPhase::Idle);
-            let lost = node(Relation::Member(MemberState::Lost));
-            return Some(Self { replicas, group, resync, ..lost });
+            return Some(Self::lost(departure, service));
         }
         // The last record of a node that has left may list no services.
         let had_another_role =
             !departure.has_left && departure.all_services().all(|it| it != service);
         had_another_role.then(|| node(Relation::Unrelated))
+    }
+
+    /// A departed node as a lost member of the service.
+    pub(crate) fn lost(departure: &Departure, service: u64) -> Self {
+        let resync = departure.resyncs(service).then_some(ResyncPhase::Idle);
+        let relation = Relation::Member(MemberState::Lost);
+        Self { relation, resync, ..Self::last_of_group(departure, service) }
     }
 
     /// A departed node whose declaration still applies, because its group has no other member.
