@@ -7,7 +7,7 @@ use std::time::Duration;
 use exporters::spans::Spans;
 use nebula::plugins::Cache;
 use nebula::prelude::*;
-use nebula::{NodeBuilder, Status, TraceContext};
+use nebula::{NodeBuilder, Service, Status, TraceContext};
 use nebula_gateway::Gateway;
 use nebula_jobs::testing::MemoryStore;
 use opentelemetry::baggage::BaggageExt as _;
