@@ -43,7 +43,7 @@ const MAX_TTL_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 ///
 /// | in the key | if the call |
 /// |---|---|
-/// | a [header](crate::Context::header) | reads it, or passes it on to a nested call or a job |
+/// | a [header](crate::Context::header) | reads it, or forwards it to a nested call or a job |
 /// | all headers, including the trace | reads [all](crate::Context::headers) |
 /// | the [calling node](crate::Context::caller) | reads it |
 /// | what a `before` hook has read of these | looks up an [extension](crate::Context::extension) |
