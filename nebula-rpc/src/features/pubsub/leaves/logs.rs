@@ -25,6 +25,9 @@ use crate::node::Node;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// The next sequence number of each run.
+type Positions = Arc<[(u64, u64)]>;
+
 pub(crate) struct HubLogs {
     /// Random, regenerated at each process start.
     pub(crate) run: u64,
@@ -39,7 +42,7 @@ pub(crate) struct SharedLog(Mutex<LogState>);
 struct LogState {
     log: EventLog,
     /// A woken reader gets the position up to which nothing has concerned it.
-    waiting: BTreeMap<u64, oneshot::Sender<Arc<[(u64, u64)]>>>,
+    waiting: BTreeMap<u64, oneshot::Sender<Positions>>,
     triggers: BTreeSet<(Trigger, u64)>,
     next_id: u64,
 }
