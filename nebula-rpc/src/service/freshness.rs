@@ -19,8 +19,8 @@ use super::plugin::{Hooks, Inbound, Plugin, Refusal};
 use super::serving_node::ServingNode;
 use crate::cluster::live::LiveCluster;
 use crate::cluster::logic::contact::{Contact, Doubt, STALL_LIMIT};
+use crate::cluster::logic::departures::table_time;
 use crate::cluster::logic::roster::ProviderList;
-use crate::node::history::NodeHistory;
 use crate::wire_keys::PROVIDERS_HEADER;
 
 /// How far a service is from serving.
@@ -61,7 +61,7 @@ struct Pass {
 pub(super) struct Freshness {
     mesh: Mesh,
     live: Arc<LiveCluster>,
-    history: Arc<NodeHistory>,
+    node_started_at: Instant,
     service: Arc<str>,
     /// Also held while `progress` and `pass` change, so that they agree.
     contact: Mutex<Contact>,
@@ -72,11 +72,11 @@ pub(super) struct Freshness {
 impl Freshness {
     pub(super) fn new(node: &ServingNode, service: Arc<str>) -> Self {
         let mesh = node.mesh.clone();
-        let (live, history) = (Arc::clone(&node.live), Arc::clone(&node.history));
+        let (live, node_started_at) = (Arc::clone(&node.live), node.started_at);
         let hash = Some(service_hash(&service));
         let contact = Mutex::new(Contact::new(mesh.id(), hash, STALL_LIMIT, Instant::now()));
         let (progress, pass) = Default::default();
-        Self { mesh, live, history, service, contact, progress, pass }
+        Self { mesh, live, node_started_at, service, contact, progress, pass }
     }
 
     pub(super) fn watch(&self) -> watch::Receiver<Progress> {
@@ -143,8 +143,9 @@ impl Freshness {
             let nodes = self.live.nodes();
             nodes.iter().filter(|node| node.runtime().is_some_and(|it| it.uptime >= age)).count()
         };
-        let table = self.history.departure_table.lock();
-        let inherited = contact.inherited_holders((&table, self.history.now()), survivors);
+        let table = self.live.departures.lock();
+        let time = table_time(self.node_started_at.elapsed());
+        let inherited = contact.inherited_holders((&table, time), survivors);
         ProviderList::new(contact.lease_holders(now).chain(inherited).chain(once(self.mesh.name())))
     }
 

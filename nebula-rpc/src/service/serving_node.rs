@@ -19,7 +19,6 @@ use crate::behavior::Behavior;
 use crate::cluster::callers::CallerDirectory;
 use crate::cluster::live::LiveCluster;
 use crate::contract::by_name::ContractRegistry;
-use crate::node::history::NodeHistory;
 use crate::payload::dropped_fields::DroppedFieldLog;
 use crate::service::events::ServiceEventBus;
 use crate::work::WorkLog;
@@ -29,7 +28,7 @@ use crate::work::WorkLog;
 pub(crate) struct ServingNode {
     pub(crate) mesh: Mesh,
     pub(crate) live: Arc<LiveCluster>,
-    pub(crate) history: Arc<NodeHistory>,
+    pub(crate) started_at: Instant,
     /// The slots in which calls look up the services.
     pub(crate) slots: Arc<ServiceSlots>,
     /// The contracts of services and clients.

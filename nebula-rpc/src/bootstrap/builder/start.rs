@@ -283,7 +283,7 @@ impl NodeBuilder {
             let server = Arc::new(ServingNode {
                 mesh: calling_node.mesh.clone(),
                 live: Arc::clone(&calling_node.live),
-                history: Arc::clone(&history),
+                started_at: history.started_at,
                 slots: Arc::clone(&calling_node.slots),
                 contracts: Arc::clone(&calling_node.contracts),
                 dropped_fields: Arc::clone(&calling_node.dropped_fields),

@@ -19,6 +19,12 @@ use crate::contract::{LOCK_SERVICE, REPLICA_SERVICE, is_internal_service};
 
 /// How long a departure is kept.
 pub(crate) const RETENTION: Duration = Duration::from_secs(24 * 3600);
+
+/// The time on the clock of a [`DepartureTable`]. It starts at the retention period, so that
+/// departures from before the node's start can be represented.
+pub(crate) fn table_time(uptime: Duration) -> Duration {
+    RETENTION + uptime
+}
 /// Maximum number of retained departures, and maximum total size of their strings in bytes.
 const MAX_COUNT: usize = 1024;
 const MAX_BYTES: usize = 1 << 20;

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::history::figures::MetricsLog;
 use crate::cluster::Nodes;
-use crate::cluster::logic::departures::{Departure, DepartureTable, RETENTION};
+use crate::cluster::logic::departures::{Departure, DepartureTable, RETENTION, table_time};
 
 /// Maximum number of incidents taken from one node.
 const MAX_INCIDENTS: usize = 512;
@@ -78,10 +78,9 @@ impl NodeHistory {
         self.is_excluded.load(Ordering::Relaxed)
     }
 
-    /// The current time on the clock of the [`departure_table`](Self::departure_table): the uptime plus the retention
-    /// period, so that departures from before the start can be represented.
+    /// The current time on the clock of the [`departure_table`](Self::departure_table).
     pub(crate) fn now(&self) -> Duration {
-        RETENTION + self.started_at.elapsed()
+        table_time(self.started_at.elapsed())
     }
 
     /// All departures, for a peer or for the file.
