@@ -1,6 +1,6 @@
 //! Keeps a stopping voter running while the work of stopping nodes may need locks.
 //!
-//! That is the work on the voter's own node, and on nodes that ask the voters to wait. A voter waits
+//! That is the work on the local node, and on nodes that ask the voters to wait. A voter waits
 //! only if the voters that keep running are no majority, so a rolling restart never waits. Each voter
 //! sets its own flag before it reads the others', so voters that stop concurrently cannot count on
 //! each other.

@@ -50,7 +50,7 @@ impl Writer {
 
     async fn sweep(&self) -> Result<(), Error> {
         for change in self.database.pending(WRITE_TIMEOUT.as_secs_f64()).await? {
-            // An incomplete call has still reached the healthy caches, so go on with the others.
+            // An incomplete call has still reached the healthy caches, so continue with the others.
             if self.invalidate(&change).await {
                 self.database.mark_invalidated(&change).await?;
             }

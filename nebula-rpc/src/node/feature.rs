@@ -38,9 +38,9 @@ pub(crate) enum Stage {
     /// Copy what only this node has to other nodes.
     Replicate,
     /// Keep the mesh from draining until the deadline at most, if work on this or another stopping
-    /// node needs it. Runs beside the next three stages.
+    /// node needs it. Runs alongside the next three stages.
     DelayDrain { deadline: Instant },
-    /// Stay available to admitted work. Runs beside `FinishWork`, and is dropped with it.
+    /// Stay available to admitted work. Runs alongside `FinishWork`, and is dropped with it.
     SupportWork,
     /// Finish what the application's services have left to do. Repeated until they are idle.
     FinishWork,

@@ -109,7 +109,7 @@ struct Shutdown<'n> {
     /// The application's services, whose calls may outlast their stop.
     services: Vec<Arc<ServedService>>,
     grace: Duration,
-    /// Until then, a queue group's worker takes the events that only its own node has.
+    /// Until then, a queue group's worker takes the events that only the local node has.
     backlog_end: Instant,
     grace_end: Instant,
     overtime_end: Instant,

@@ -120,7 +120,7 @@ async fn read_everywhere(Caller { world, workload, node }: &Caller) {
     let caches = Vec::from_iter(world.running_providers().into_iter().map(|id| world.provider(id)));
     let remote = caches.iter().map(|cache| read(node, cache));
 
-    // A partitioned provider may serve old state to its own node.
+    // A partitioned provider may serve old state to local callers.
     let is_in_contact = |cache: &&Node| {
         let view = cache.mesh().view();
         let is_listed = |other: &Node| view.node(&other.id()).is_some();
