@@ -138,10 +138,10 @@ impl Slot {
 pub(super) struct SlotWait {
     began: Instant,
     timeout: Duration,
-    limit: Limit,
+    limit: WaitLimit,
 }
 
-enum Limit {
+enum WaitLimit {
     NoWait,
     Timeout,
     /// The cast waits while its providers make progress.
@@ -156,9 +156,9 @@ impl SlotWait {
         // An attribute describes the method, and not how long its senders can wait.
         let (call, client) = (&spec.options, &spec.client_state.options);
         let limit = match spec.rare_options().find_map(|rare| rare.provider_wait) {
-            Some(ProviderWaitLimit::NoWait) if obeys_options => Limit::NoWait,
-            _ if obeys_options && call.timeout.or(client.timeout).is_some() => Limit::Timeout,
-            _ => Limit::Stall,
+            Some(ProviderWaitLimit::NoWait) if obeys_options => WaitLimit::NoWait,
+            _ if obeys_options && call.timeout.or(client.timeout).is_some() => WaitLimit::Timeout,
+            _ => WaitLimit::Stall,
         };
         let timeout = call.timeout.unwrap_or(spec.defaults().limits.timeout()).min(TIMEOUT_MAX);
         Self { began: Instant::now(), timeout, limit }
@@ -200,9 +200,9 @@ impl SlotWait {
         let log = AttemptLog::default().take(&spec.method);
         let expired = async {
             match self.limit {
-                Limit::NoWait => {}
-                Limit::Timeout => sleep_until(self.began + self.timeout).await,
-                Limit::Stall => stalled.await,
+                WaitLimit::NoWait => {}
+                WaitLimit::Timeout => sleep_until(self.began + self.timeout).await,
+                WaitLimit::Stall => stalled.await,
             }
         };
         let token =
@@ -214,7 +214,7 @@ impl SlotWait {
             done = wait => return Ok(done),
             () = token.cancelled() => CallError::Cancelled(log),
             () = expired => match self.limit {
-                Limit::Timeout => CallError::Deadline(log),
+                WaitLimit::Timeout => CallError::Deadline(log),
                 _ => CallError::Overloaded { retry_after: RECHECK_INTERVAL, log },
             },
         };
