@@ -125,7 +125,7 @@ async fn small_upload_does_not_wait_for_the_backlog_of_another_type() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn small_uploads_beside_a_backlog_leave_quota_for_calls() {
+async fn small_uploads_alongside_a_backlog_leave_quota_for_calls() {
     let mut fleet = Fleet::new(1);
     let (web, _) = fleet.start(1, 1).await;
     web.serve(Service::new(Ledger).open_to_leaves()).await.unwrap();
@@ -186,6 +186,27 @@ async fn backlogs_of_all_types_leave_half_of_the_quota_for_calls() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn backlog_leaves_most_of_the_burst_for_calls() {
+    let mut fleet = Fleet::new(1);
+    let (web, _) = fleet.start(1, 1).await;
+    web.serve(Service::new(Ledger).open_to_leaves()).await.unwrap();
+    let _readings = web.subscribe::<Reading>().await.unwrap();
+    let leaf = &fleet.leaves[0];
+    let client = SalesClient::new(leaf);
+    client.caller().await.unwrap();
+    for number in 0..30_000 {
+        leaf.publish(Reading(String::new(), number)).await.unwrap();
+    }
+    sleep(2 * SECOND).await;
+
+    // 280 of the 400 calls that the hub accepts at once.
+    for _ in 0..14 {
+        let calls = (0..20).map(|_| client.caller().into_future());
+        futures_util::future::try_join_all(calls).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn backlog_uses_the_quota_that_calls_leave() {
     // The events cost 1,250 of the 200 calls per second. Calls beyond half of those may fail.
     for (calls_per_second, limit) in [(0, 6), (10, 7), (80, 11), (250, 13)] {
@@ -219,7 +240,7 @@ async fn backlog_uses_the_quota_that_calls_leave() {
         };
         tokio::select! {
             () = receive => {}
-            () = call => panic!("the backlog is too slow beside {calls_per_second} calls/s"),
+            () = call => panic!("the backlog is too slow alongside {calls_per_second} calls/s"),
         }
     }
 }

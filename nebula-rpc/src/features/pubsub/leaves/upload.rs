@@ -37,9 +37,9 @@ use crate::node::Node;
 /// How long an idle leaf waits before it asks whether its hub still has its events queued.
 const BACKLOG_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_CONFIRMATIONS: usize = 64;
-/// A turn at the pacer may wait for the backlogs of all types, so confirmations take it together.
+/// A reservation at the pacer may wait for the backlogs of all types, so confirmations share one.
 /// Their upload pays for the remainder.
-const CONFIRMATIONS_PER_TURN: u32 = 32;
+const CONFIRMATION_BATCH: u32 = 32;
 
 /// Opens the topic's only queue, which outlives attachments.
 pub(crate) fn start(node: &Node, topic: &Arc<Topic>, closed: &CancellationToken) {
@@ -61,17 +61,17 @@ fn pacer(node: &Node) -> Arc<Mutex<Pacer>> {
 pub(super) async fn pace(node: &Node, calls: f64) {
     let (_hub, _) = node.mesh().attachment().await;
     let pacer = pacer(node);
-    let mut turn = None;
+    let mut reservation = None;
 
-    // The calls that the leaf makes meanwhile postpone the turn.
+    // The calls that the leaf makes meanwhile postpone the reservation.
     loop {
         let own_calls = node.mesh().take_unpaced_calls();
         let delay = {
             let mut pacer = pacer.lock();
             let now = Instant::now();
             pacer.charge_calls(own_calls, now);
-            let turn = turn.get_or_insert_with(|| pacer.reserve(calls, now));
-            pacer.delay(turn, now)
+            let reservation = reservation.get_or_insert_with(|| pacer.reserve(calls, now));
+            pacer.delay(reservation, now)
         };
         let Some(delay) = delay else { return };
         sleep(delay).await;
@@ -139,8 +139,8 @@ async fn upload_queue(node: Node, topic: Arc<Topic>, wake: Arc<Notify>) {
                     }
                     let event = (upload.run, seq);
                     confirmations.spawn(confirm(mesh.clone(), hub, event, receipt, absent.clone()));
-                    if number.is_multiple_of(CONFIRMATIONS_PER_TURN) {
-                        pace(&node, CONFIRMATIONS_PER_TURN.into()).await;
+                    if number.is_multiple_of(CONFIRMATION_BATCH) {
+                        pace(&node, CONFIRMATION_BATCH.into()).await;
                     }
                 }
             }
@@ -229,7 +229,7 @@ async fn send(
     upload: &mut Upload,
 ) -> Result<(NodeId, GroupOutcome), Rejection> {
     let count = frames::read(&upload.events).map_or(0, |all| all.len() as u64);
-    let confirmations = upload.acknowledged.len() as u32 % CONFIRMATIONS_PER_TURN;
+    let confirmations = upload.acknowledged.len() as u32 % CONFIRMATION_BATCH;
     let cost = quota_cost(count as usize, upload.events.len()) + f64::from(confirmations);
 
     let mesh = node.mesh();

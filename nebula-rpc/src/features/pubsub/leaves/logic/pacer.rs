@@ -2,7 +2,7 @@
 //!
 //! The hub charges events and calls to one token bucket, and rejects both while that is empty. An
 //! event is retried, but a call fails. The leaf therefore mirrors the bucket, and the requests of
-//! all its event types wait in one FIFO queue until they fit into half of the hub's burst.
+//! all its event types wait in one FIFO queue until they fit into a quarter of the hub's burst.
 //!
 //! Two kinds of traffic go ahead of that queue, and postpone it by their cost:
 //!
@@ -15,9 +15,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Half of the hub's burst. The other half is the reserve for the traffic that goes ahead.
-const BURST: Duration = Duration::from_secs(1);
-/// The highest cost of a small request, in calls. It covers a turn of confirmations.
+/// The queue's part of the hub's burst.
+const QUEUE_BURST: Duration = Duration::from_millis(500);
+/// The rest of the hub's burst, for the traffic that goes ahead.
+const RESERVE: Duration = Duration::from_millis(1500);
+/// The highest cost of a small request, in calls. It covers a batch of confirmations.
 const MAX_SMALL_COST: f64 = 40.0;
 /// Short, because small requests take it from the reserve that calls need.
 const SMALL_BURST: Duration = Duration::from_millis(500);
@@ -50,7 +52,7 @@ pub(crate) struct Pacer {
 
 /// When a request may be sent.
 #[derive(Debug)]
-pub(crate) struct Turn {
+pub(crate) struct Reservation {
     due: Instant,
     /// [`Pacer::postponed`] when the request joined the queue. `None` if it goes ahead.
     postponed: Option<Duration>,
@@ -58,11 +60,11 @@ pub(crate) struct Turn {
 
 impl Pacer {
     /// Charges a request of events that costs this many calls.
-    pub(crate) fn reserve(&mut self, calls: f64, now: Instant) -> Turn {
+    pub(crate) fn reserve(&mut self, calls: f64, now: Instant) -> Reservation {
         let cost = self.cost(calls);
         let debt = self.charge(cost, now);
         // A request that is larger than the burst waits until there is no debt.
-        let delay = (debt + cost.min(BURST)).saturating_sub(BURST);
+        let delay = (debt + cost.min(QUEUE_BURST)).saturating_sub(QUEUE_BURST);
 
         let small_start = self.small_used_until.unwrap_or(now).max(now);
         let small_delay = (small_start - now).saturating_sub(SMALL_BURST);
@@ -70,16 +72,16 @@ impl Pacer {
             let floor = if calls < MIN_BATCHED_COST { MIN_SMALL_INTERVAL } else { Duration::ZERO };
             self.small_used_until = Some(small_start + (2 * cost).max(floor));
             self.postponed += cost;
-            return Turn { due: now + small_delay, postponed: None };
+            return Reservation { due: now + small_delay, postponed: None };
         }
 
-        Turn { due: now + delay, postponed: Some(self.postponed) }
+        Reservation { due: now + delay, postponed: Some(self.postponed) }
     }
 
     /// Charges the calls that the leaf has made since the last time.
     pub(crate) fn charge_calls(&mut self, calls: u64, now: Instant) {
         // The hub has refilled what older calls took, or has rejected them.
-        let owed = (self.uncharged_calls + self.cost(calls as f64)).min(BURST);
+        let owed = (self.uncharged_calls + self.cost(calls as f64)).min(RESERVE);
         let share = self.calls_charged_at.replace(now).map_or(owed, |last| (now - last) / 2);
         let cost = owed.min(share);
 
@@ -91,15 +93,15 @@ impl Pacer {
     /// The hub's bucket is empty, for example after one large call, of which `charge_calls` has
     /// forgotten a part. The queue yields until the reserve has refilled.
     pub(crate) fn on_over_quota(&mut self) {
-        self.uncharged_calls = BURST;
+        self.uncharged_calls = RESERVE;
     }
 
     /// How long to sleep before asking again, or `None` if the request may be sent.
-    pub(crate) fn delay(&self, turn: &Turn, now: Instant) -> Option<Duration> {
-        let postponed = turn.postponed.map(|before| self.postponed.saturating_sub(before));
-        let due = turn.due + postponed.unwrap_or_default();
+    pub(crate) fn delay(&self, reservation: &Reservation, now: Instant) -> Option<Duration> {
+        let postponed = reservation.postponed.map(|before| self.postponed.saturating_sub(before));
+        let due = reservation.due + postponed.unwrap_or_default();
         // `charge_calls` would forget calls after a longer sleep.
-        (due > now).then(|| (due - now).min(BURST))
+        (due > now).then(|| (due - now).min(RESERVE))
     }
 
     fn cost(&self, calls: f64) -> Duration {
@@ -119,11 +121,11 @@ impl Pacer {
 mod tests {
     use super::*;
 
-    /// Waits for a turn as the uploader does, and returns when that ends.
-    fn wait(pacer: &mut Pacer, turn: &Turn, mut now: Instant) -> Instant {
+    /// Waits as the uploader does, and returns when that ends.
+    fn wait(pacer: &mut Pacer, reservation: &Reservation, mut now: Instant) -> Instant {
         loop {
             pacer.charge_calls(0, now);
-            let Some(delay) = pacer.delay(turn, now) else { return now };
+            let Some(delay) = pacer.delay(reservation, now) else { return now };
             now += delay.max(Duration::from_millis(1));
         }
     }
@@ -136,8 +138,8 @@ mod tests {
 
         // They cost 825 calls, which is half of the rate for a little over eight seconds.
         for _ in 0..400 {
-            let turn = pacer.reserve(quota_cost(1, 20_000), now);
-            now = wait(&mut pacer, &turn, now);
+            let reservation = pacer.reserve(quota_cost(1, 20_000), now);
+            now = wait(&mut pacer, &reservation, now);
         }
         assert_eq!((now - start).as_secs(), 7);
     }
@@ -151,9 +153,9 @@ mod tests {
                 pacer.on_over_quota();
             }
             pacer.reserve(1000.0, start);
-            let turn = pacer.reserve(100.0, start);
-            wait(&mut pacer, &turn, start) - start
+            let reservation = pacer.reserve(100.0, start);
+            wait(&mut pacer, &reservation, start) - start
         };
-        assert_eq!(duration(true), duration(false) + BURST);
+        assert_eq!(duration(true), duration(false) + RESERVE);
     }
 }
