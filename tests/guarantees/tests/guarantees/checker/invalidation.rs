@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::timeline::{end, faults, healthy_providers};
 use super::{Verdict, Violation, forbid};
 use crate::history::FaultKind::{Crash, Maintenance, Partition, Shutdown, Withdrawal};
-use crate::history::{Fault, History, PROPAGATION_TIME, PROVIDERS, Request, RequestId};
+use crate::history::{Fault, History, PROPAGATION_TIME, PROVIDERS, ProviderId, Request, RequestId};
 
 /// For how long a lost provider counts, and the same if most are lost.
 const LEASE: Duration = Duration::from_secs(10);
@@ -64,5 +64,24 @@ pub(super) fn complete_again(history: &History) -> Verdict {
             && faults(history, request).all(is_tolerated)
             && !history.faults.iter().any(holds_lease)
             && !healthy_providers(history, request).is_empty()
+    })
+}
+
+/// A partitioned provider that has missed a complete call learns of it, unless it has exited.
+pub(super) fn rejoin_is_reported(history: &History) -> Verdict {
+    let partitions = || history.faults.iter().filter(|fault| fault.kind == Partition);
+
+    forbid(history, "left out a provider that never reported its rejoin", |request| {
+        let Some(completed) = request.completed() else { return false };
+        let covers_request = |fault: &&Fault| {
+            fault.at <= request.started && fault.ended.or(history.repaired) > Some(completed)
+        };
+        let is_unaware = |id: &ProviderId| {
+            request.executions.iter().all(|it| it.provider != *id)
+                && history.exits.iter().all(|exit| exit.provider != *id)
+                && !history.rejoins.iter().any(|(at, it)| it == id && *at >= request.started)
+        };
+        history.contract.resynchronizes
+            && partitions().filter(covers_request).flat_map(|it| &it.providers).any(is_unaware)
     })
 }

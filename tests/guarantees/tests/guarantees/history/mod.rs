@@ -55,6 +55,8 @@ pub(crate) struct History {
     pub(crate) reads: Vec<Read>,
     /// When a cache had loaded its state.
     pub(crate) loads: Vec<(Time, ProviderId)>,
+    /// When a provider's node has reported that it may have missed a call to all.
+    pub(crate) rejoins: Vec<(Time, ProviderId)>,
     pub(crate) writes: Vec<Write>,
     pub(crate) replicas: Vec<Replica>,
     /// What the successful requests to a replicated store wrote or read.

@@ -7,9 +7,11 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use macula::sync::Mutex;
+use nebula::nodes::{Events, NodeEvent};
 use nebula::plugin::{Host, Inbound, Plugin, Refusal};
 use nebula::prelude::*;
 use nebula::testing::ms;
+
 use tokio::time::sleep;
 
 use super::Operation;
@@ -89,7 +91,17 @@ impl Plugin for Reload {
     }
 }
 
+/// Records the node's rejoins until it stops.
+async fn record_rejoins(mut events: Events, Provider { id, workload, .. }: Provider) {
+    while let Some(event) = events.next().await {
+        if matches!(event, NodeEvent::Rejoined) {
+            workload.history.lock().rejoins.push((workload.now(), id));
+        }
+    }
+}
+
 async fn serve(node: Node, provider: Provider) {
+    tokio::spawn(record_rejoins(node.events(), provider.clone()));
     let cache = Cache::new(provider.clone());
     let service = service::build(&node, provider).replicas(0);
     node.serve(service.plugin(cache.clone()).plugin(Reload(cache))).await.unwrap();
@@ -159,5 +171,16 @@ mod tests {
             let findings = report.run(&Scenario::from_cells(&[Cell { operation, ..cell }], 1));
             assert!(findings.iter().any(|finding| finding.rule == rule), "{rule:?}");
         }
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn checker_rejects_a_version_that_reports_no_rejoin() {
+        test_support::isolate!();
+        let mut scenario =
+            Scenario::from_cells(&select("invalidation/undeclared/long_partition"), 1);
+        scenario.version = nebula::BehaviorVersion::V0_1_4;
+        let findings = Report::new(&[]).run(&scenario);
+        assert_eq!(Vec::from_iter(findings.iter().map(|it| it.rule)), [Rule::RejoinIsReported]);
     }
 }

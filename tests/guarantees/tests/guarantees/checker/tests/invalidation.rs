@@ -25,3 +25,14 @@ fn result_may_be_incomplete_only_during_the_lease_of_a_lost_provider() {
     history.outcome(160).is_complete = false;
     assert_rejects(Rule::CompleteAgain, &history, |it| it.outcome(180).is_complete = false);
 }
+
+#[test]
+fn provider_that_has_missed_a_complete_call_must_report_its_rejoin() {
+    let mut history = invalidations().under(FaultKind::Partition);
+    history.setting.omits_offline_providers = true;
+    history.repaired = Some(Duration::from_secs(25));
+    history.requests[180].executions.remove(0);
+    history.outcome(180).receipts.remove(0);
+    history.rejoins.push((Duration::from_secs(26), 0));
+    assert_rejects(Rule::RejoinIsReported, &history, |it| it.rejoins[0].0 = WORK);
+}
