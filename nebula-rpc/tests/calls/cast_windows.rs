@@ -136,6 +136,41 @@ fn cast_that_may_go_elsewhere_skips_a_full_provider() {
 }
 
 #[test]
+fn bulk_sender_stays_with_a_preferred_provider_while_that_answers() {
+    let variants: [fn(Options) -> Options; 3] = [
+        |options| options.policy(Policy::LocalFirst),
+        |options| options.policy(Policy::Closest),
+        |options| options.policy(Policy::RoundRobin).prefer(sel!(&first)),
+    ];
+    for (work_ms, at_first) in [(200, 300), (HUNG_MS, WINDOW)] {
+        for variant in variants {
+            run(1, async |mut cluster| {
+                let site = Site::start(&mut cluster, &[work_ms, 1]).await;
+                cluster.everywhere().delay(ms(1));
+                let visits = VisitsClient::new(&site.servers[0].0).with(variant);
+                for _ in 0..300 {
+                    let (result, waited) = timed(visits.record().cast()).await;
+                    assert!(result.is_ok() && waited < ms(400), "{result:?} after {waited:?}");
+                }
+                assert_eq!(site.started().await, [at_first, 300 - at_first]);
+            });
+        }
+    }
+}
+
+#[test]
+fn cast_that_must_not_wait_skips_a_busy_local_provider() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, &[200, 200]).await;
+        let visits = VisitsClient::new(&site.servers[0].0);
+        for _ in 0..2 * WINDOW {
+            visits.record().no_wait().cast().await.unwrap();
+        }
+        assert_eq!(site.started().await, [WINDOW, WINDOW]);
+    });
+}
+
+#[test]
 fn full_window_is_no_reason_to_exceed_a_share_or_to_skip_the_first_replica() {
     run(1, async |mut cluster| {
         let site = Site::start(&mut cluster, &[100, 1]).await;

@@ -6,6 +6,9 @@
 //! If all the providers that the cast may go to are full, it queues at the best of them. Only the
 //! head of each queue watches the windows and the cluster, so a long queue costs no CPU time.
 //!
+//! A cast waits for a preferred provider, such as the local one, while that answers. Otherwise each
+//! bulk sender would fill all windows, and their casts would time out in the providers' queues.
+//!
 //! A cast that fails over keeps its slot. Otherwise a node that rejects casts would always have
 //! a free one, and would pass an unlimited number on to the others.
 //!
@@ -49,11 +52,16 @@ impl CallDriver {
         let mut proxy_slot = None;
         // The window whose queue this cast heads, and the lock of that queue.
         let mut turn = None::<(Arc<Window>, _)>;
+        // A method without a queue asks for its overflow to go elsewhere.
+        let contract = spec.method.contract();
+        let queue =
+            contract.and_then(|(service, method)| method.queue_len().or(service.queue_len()));
+        let waits_for_preferred = !wait.has_deadline() && queue != Some(0);
 
         loop {
             let is_proxied = self.candidates.route.is_some() && self.candidates.nodes.len() > 1;
             let share = if is_proxied { size.div_ceil(2) } else { size };
-            match self.choose(local_node, share, slot.take()) {
+            match self.choose(local_node, share, slot.take(), waits_for_preferred) {
                 Ok(chosen) => {
                     // The casts behind this one may not know of the chosen provider, and would take
                     // their queue for stalled.
@@ -130,9 +138,17 @@ impl CallDriver {
         local_node: &CallingNode,
         size: usize,
         mut held: Option<Slot>,
+        waits_for_preferred: bool,
     ) -> Result<Slot, Vec<Arc<Window>>> {
-        let mut full = Vec::new();
-        for node in self.choices(local_node) {
+        let (choices, preferred) = self.choices(local_node);
+        let mut full = Vec::<Arc<Window>>::new();
+        for node in choices {
+            // `count` asks every window, so that their silences are timed concurrently.
+            let busy = || full.iter().filter(|window| window.is_busy()).count();
+            if waits_for_preferred && full.len() == preferred && busy() > 0 {
+                break;
+            }
+
             let window = self.plan.window(local_node, node, size);
             let slot = held.take_if(|slot| slot.window.key == window.key);
             if let Some(slot) = slot.or_else(|| window.try_acquire()) {
@@ -145,21 +161,25 @@ impl CallDriver {
         Err(full)
     }
 
-    /// The nodes that may get the first attempt, best first. If there is no such node, the list is
-    /// `[None]`, which stands for the window that belongs to no single provider.
-    fn choices(&mut self, local_node: &CallingNode) -> Vec<Option<NodeId>> {
+    /// The nodes that may get the first attempt, best first, and how many of them are preferred to
+    /// the rest. If there is no such node, the list is `[None]`, which stands for the window that
+    /// belongs to no single provider.
+    fn choices(&mut self, local_node: &CallingNode) -> (Vec<Option<NodeId>>, usize) {
         let Self { plan, candidates, route, .. } = self;
         let providers = candidates.providers(Some(local_node), plan);
         let choices = providers.map_or(&[][..], |providers| route.next_choices(&providers));
+        let Some(first) = choices.first() else { return (vec![None], 1) };
+
+        let preferred = match plan.policy {
+            Policy::LocalFirst if first.is_local => 1,
+            Policy::Closest | Policy::StickyBounded(_) => 1,
+            _ => choices.iter().take_while(|choice| choice.preference == first.preference).count(),
+        };
 
         // A cast with a sticky key or a replica set leaves its first choice only if that node
         // fails, and not because its window is full.
         let is_bound = matches!(plan.policy, Policy::Sticky(_)) || plan.uses_replica_order;
         let nodes = choices.iter().take(if is_bound { 1 } else { MAX_CHOICES });
-        if choices.is_empty() {
-            vec![None]
-        } else {
-            nodes.map(|choice| Some(choice.node)).collect()
-        }
+        (nodes.map(|choice| Some(choice.node)).collect(), preferred)
     }
 }
