@@ -95,6 +95,26 @@ async fn node_that_joins_through_a_new_peer_does_not_take_it_for_the_whole_clust
 }
 
 #[tokio::test(start_paused = true)]
+async fn steady_arrivals_do_not_delay_a_cold_start_without_one_seed() {
+    let mut cluster = Cluster::new(1);
+    let seeds = |node: NodeBuilder| {
+        [1, 2, 99].iter().fold(node, |it, n| it.seed(format!("10.0.0.{n}:7000")))
+    };
+    let builders =
+        Vec::from_iter((0..14).map(|n| (n, cluster.node(format!("web-{n}")).with(seeds))));
+
+    let starts = builders.into_iter().map(async |(number, builder)| {
+        sleep(ms(450 * number)).await;
+        let node = builder.start().await;
+        sleep(2 * SECOND).await;
+        let began = Instant::now();
+        node.shared(PAGES).synced().await.unwrap();
+        assert!(began.elapsed() < 3 * SECOND, "web-{number}: {:?}", began.elapsed());
+    });
+    join_all(starts).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn node_that_runs_without_its_cluster_is_no_source_while_it_catches_up() {
     for seed in 0..6 {
         let mut cluster = Cluster::new(seed);

@@ -17,7 +17,7 @@ use macula::identity::NodeId;
 use nebula_util::backoff::Backoff;
 use nebula_util::discard::Discard as _;
 use rand::seq::SliceRandom as _;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::custody::borrow_id;
 use super::fetch::{ANTI_ENTROPY_INTERVAL, FetchError, fetch_hedged};
@@ -231,7 +231,8 @@ async fn fetch_from_sources(hub: &ReplicatedHub, node: &Node) -> Result<Phase, S
     let is_fetching = hub.with(|state| state.initial_sync.is_fetching());
     let lender = if is_fetching { borrow_id(hub, node, &unresponsive).await } else { None };
     let mut backoff = ROUND_BACKOFF;
-    while !fetch_round(hub, node, lender, &unresponsive).await {
+    let mut gossip_end = None;
+    while !fetch_round(hub, node, lender, &unresponsive, &mut gossip_end).await {
         hub.check_open()?;
         sleep(backoff.next_delay()).await;
     }
@@ -248,6 +249,7 @@ async fn fetch_round(
     node: &Node,
     lender: Option<NodeId>,
     unresponsive: &[NodeRef],
+    gossip_end: &mut Option<Instant>,
 ) -> bool {
     let client = ReplicaContractClient::new(node);
     // A member whose record has not arrived may be a replica.
@@ -274,7 +276,7 @@ async fn fetch_round(
         }
     }
 
-    is_complete && knows_all_peers(hub, node, &peers).await
+    is_complete && knows_all_peers(hub, node, &peers, gossip_end).await
 }
 
 /// Whether the other members know no replica besides `peers`.
@@ -282,7 +284,13 @@ async fn fetch_round(
 /// If several nodes start together, this node may join through one of them, and hear of the rest of
 /// the cluster only later, by gossip. So if it has waited for its cluster or has not found all its
 /// seeds, it gives the other members time to receive records, and then compares directories.
-async fn knows_all_peers(hub: &ReplicatedHub, node: &Node, peers: &[NodeRef]) -> bool {
+/// The rounds of an attempt share that time, `gossip_end`, or steady arrivals would fail them all.
+async fn knows_all_peers(
+    hub: &ReplicatedHub,
+    node: &Node,
+    peers: &[NodeRef],
+    gossip_end: &mut Option<Instant>,
+) -> bool {
     let mesh = node.mesh();
     let has_waited = hub.with(|state| state.initial_sync.has_waited);
     let may_lack_members = has_waited || !mesh.joining().borrow().tried.is_empty();
@@ -290,7 +298,7 @@ async fn knows_all_peers(hub: &ReplicatedHub, node: &Node, peers: &[NodeRef]) ->
         return true;
     }
 
-    sleep(DIRECTORY_TIMEOUT).await;
+    sleep_until(*gossip_end.get_or_insert(Instant::now() + DIRECTORY_TIMEOUT)).await;
     mesh.sync_directory(Instant::now() + DIRECTORY_TIMEOUT, |name| name == SERVICE).await;
     let has_all = || others_serving(node, SERVICE).iter().all(|peer| peers.contains(peer));
     mesh.view().is_complete() && has_all()
