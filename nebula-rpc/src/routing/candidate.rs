@@ -31,8 +31,8 @@ pub(crate) trait Providers {
         false
     }
 
-    /// Since when the caller and the node have been in one cluster, if that is known.
-    fn joined_at(&self, _index: usize) -> Option<Instant> {
+    /// Since when the node has offered its services to the caller, if that is known.
+    fn serving_since(&self, _index: usize) -> Option<Instant> {
         None
     }
 

@@ -264,3 +264,21 @@ fn slow_start_does_not_depend_on_when_a_node_was_first_called() {
         assert!(orders.iter().all(|count| *count < 35), "{orders:?}");
     });
 }
+
+#[test]
+fn service_that_starts_long_after_its_node_has_a_slow_start() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, &["eu"; 2]).await;
+        let node = cluster.node("late").start().await;
+        sleep(ms(20_000)).await;
+        let late = Arc::new(App::default());
+        node.serve(Arc::clone(&late)).await.unwrap();
+
+        // Its full share would be 67 calls.
+        for _ in 0..200 {
+            assert!(order(&site.shop, 10).await);
+        }
+        let orders = late.orders.load(SeqCst);
+        assert!((1..35).contains(&orders), "{orders}");
+    });
+}

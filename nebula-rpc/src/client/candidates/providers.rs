@@ -157,8 +157,8 @@ impl Providers for CallProviders<'_> {
         self.plan.via.is_exclusive()
     }
 
-    fn joined_at(&self, index: usize) -> Option<Instant> {
-        self.local_node.live.member_since(self.id(index))
+    fn serving_since(&self, index: usize) -> Option<Instant> {
+        self.local_node.live.serving_since(self.id(index))
     }
 
     fn local(&self) -> Option<usize> {

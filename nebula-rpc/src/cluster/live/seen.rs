@@ -52,6 +52,8 @@ pub(super) struct SeenNode {
     inherited_resyncing: BTreeSet<u64>,
     /// When the node joined, unless it was a member before this node.
     pub(super) joined_at: Option<Instant>,
+    /// The same, or when it has last begun to serve a method.
+    serving_since: Option<Instant>,
     /// When the node was first missing from the view.
     pub(super) lost_at: Option<Instant>,
 }
@@ -66,6 +68,7 @@ impl SeenNode {
         let methods = record.services.iter().flat_map(|service| &service.methods);
         let methods = BTreeSet::from_iter(methods.map(|method| method.id));
         let former_methods = same_role.map(|seen| seen.methods_missing_from(&methods));
+        let unchanged = same_run.filter(|seen| seen.methods.is_superset(&methods));
 
         // A service is former or inherited only while the new record does not list it.
         let listed = listed_services(record);
@@ -91,6 +94,7 @@ impl SeenNode {
             inherited,
             inherited_resyncing,
             joined_at: same_run.map_or(joined_at, |seen| seen.joined_at),
+            serving_since: unchanged.map_or(joined_at, |seen| seen.serving_since),
             lost_at: None,
         }
     }
@@ -150,12 +154,12 @@ impl LiveCluster {
         seen.get(name).is_some_and(has_method)
     }
 
-    /// When the node joined, or when this node did if that was later.
-    pub(crate) fn member_since(&self, node: NodeId) -> Option<Instant> {
+    /// When the node started its latest service, or when this node joined if that was later.
+    pub(crate) fn serving_since(&self, node: NodeId) -> Option<Instant> {
         let info = self.nodes().get(node)?;
         let seen = self.seen.lock();
         let seen = seen.get(info.name()).filter(|seen| seen.record.node == node)?;
-        seen.joined_at.or(self.joined_at())
+        seen.serving_since.or(self.joined_at())
     }
 
     /// Maps each node name that `filter` accepts to the wire ids of the methods that the node has

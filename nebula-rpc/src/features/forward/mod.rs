@@ -253,7 +253,7 @@ impl Providers for ForwardedCall<'_> {
         self.hop.targets().iter().any(|target| target.preference > 0)
     }
 
-    fn joined_at(&self, index: usize) -> Option<Instant> {
-        self.forwarder.local_node.live.member_since(self.id(index))
+    fn serving_since(&self, index: usize) -> Option<Instant> {
+        self.forwarder.local_node.live.serving_since(self.id(index))
     }
 }

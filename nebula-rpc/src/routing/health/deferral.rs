@@ -7,7 +7,7 @@
 //!   remaining rules.
 //! - **Exploration:** most of its calls fail, so a few calls test whether its peers do better.
 //! - **Spillover:** it is congested, and a peer has clearly less load.
-//! - **Slow start:** it has joined recently. This is suspended while any candidate is congested.
+//! - **Slow start:** it has started recently. This is suspended while any candidate is congested.
 
 use std::time::Duration;
 
@@ -40,14 +40,16 @@ impl HealthTable {
     ) {
         let mut has_errors = false;
         let mut has_new = false;
-        // The instances that are ranked for the first time, with the times at which they joined.
+        // The instances that are ranked for the first time, with the times at which they started.
         let mut unranked = Vec::new();
         for candidate in &mut *candidates {
             let instance = self.instance(&candidate.node);
-            has_new |= instance.joined_at.is_none_or(|joined_at| now < joined_at + SLOW_START);
-            if instance.joined_at.is_none() {
-                unranked
-                    .push((candidate.node, providers.joined_at(candidate.index).unwrap_or(now)));
+            has_new |= instance.started_at.is_none_or(|started_at| now < started_at + SLOW_START);
+            if instance.started_at.is_none() {
+                unranked.push((
+                    candidate.node,
+                    providers.serving_since(candidate.index).unwrap_or(now),
+                ));
             }
 
             let state = instance.find(method);
@@ -73,13 +75,15 @@ impl HealthTable {
         }
     }
 
-    /// Records when the instances joined that are ranked for the first time. Those that started
+    /// Records when the instances started that are ranked for the first time. Those that started
     /// together count as equally old, because none of them is warm enough to take the others' calls.
-    fn begin_slow_starts(&mut self, joined: &[(NodeId, Instant)]) {
-        let Some(earliest) = joined.iter().map(|(_, joined_at)| *joined_at).min() else { return };
-        for &(node, joined_at) in joined {
-            let is_later = joined_at >= earliest + SLOW_START;
-            self.instance(&node).joined_at = Some(if is_later { joined_at } else { earliest });
+    fn begin_slow_starts(&mut self, unranked: &[(NodeId, Instant)]) {
+        let Some(earliest) = unranked.iter().map(|(_, started_at)| *started_at).min() else {
+            return;
+        };
+        for &(node, started_at) in unranked {
+            let is_later = started_at >= earliest + SLOW_START;
+            self.instance(&node).started_at = Some(if is_later { started_at } else { earliest });
         }
     }
 
@@ -115,7 +119,8 @@ impl HealthTable {
     /// the oldest. Only the best level competes, so that no call is diverted to a fallback.
     fn slow_start(&self, candidates: &mut [Candidate], now: Instant, rng: &mut impl Rng) {
         let age = |candidate: &Candidate| {
-            let since = self.instances.get(&candidate.node).and_then(|instance| instance.joined_at);
+            let since =
+                self.instances.get(&candidate.node).and_then(|instance| instance.started_at);
             now.saturating_duration_since(since.unwrap_or(now)).min(SLOW_START)
         };
 

@@ -61,7 +61,7 @@ impl Ticket {
 #[derive(Debug, Default)]
 pub(in crate::routing) struct Instance {
     /// The beginning of its slow start. Set when the instance is first ranked.
-    pub(super) joined_at: Option<Instant>,
+    pub(super) started_at: Option<Instant>,
     pub(super) errors: ErrorRate,
     /// Ejects the instance for all methods, after lost connections, panics or a high error rate.
     pub(super) breaker: Breaker,

@@ -14,7 +14,7 @@
 //! | mostly errors, and no verdict yet | the instance | deferred for a few calls, which sample its peers |
 //! | a rejection | the method | deferred until its `retry_after` |
 //! | congestion | the method | deferred while a peer has clearly less load |
-//! | having joined recently | the instance | deferred with a probability that falls to zero (slow start) |
+//! | having started recently | the instance | deferred with a probability that falls to zero (slow start) |
 
 mod breaker;
 mod deferral;
