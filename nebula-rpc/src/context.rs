@@ -192,7 +192,7 @@ impl Context {
     ///
     /// A nested call that has its handler's deadline instead of the default timeout has received all
     /// extensions in advance. Its deadline does not move, and this method succeeds while `more`, or
-    /// at least 5 s, remain.
+    /// at least 5 s, remain. So do not call it in a loop until it fails.
     ///
     /// The extension applies on this node immediately, without a round trip: the caller allowed it
     /// in advance and is notified. If the caller's timer expires before the notification arrives,
