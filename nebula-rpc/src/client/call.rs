@@ -427,9 +427,9 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// that wait. [Actors](crate::NodeBuilder::cast_backpressure) have their own windows, and
     /// [`Cast::max_in_flight`] replaces the default.
     ///
-    /// - A cast waits for a preferred provider, such as the local or the closest one, until that has
-    ///   answered nothing for 250 ms. It does not if an option bounds its wait, or with `queue = 0`.
-    /// - Providers that share a bottleneck, such as a database, need a lower `max_in_flight`.
+    /// - If a node prefers its own service, the providers also share a window that is a quarter
+    ///   larger. Before `V0_1_5`, that applies to all casts that are not balanced evenly.
+    /// - Providers that share a bottleneck, such as a database, may need a lower `max_in_flight`.
     /// - The providers behind a hub share one window, of which each may fill half, unless the cast
     ///   names its node. Those behind a bridge count as one provider.
     /// - A window is first in, first out, so slow casts delay the node's other casts to that method.

@@ -14,7 +14,7 @@ use nebula_util::discard::Discard as _;
 use tokio::sync::oneshot;
 
 use super::background::CastCountGuard;
-use super::cast_window::{CastOutcome, Slot, SlotWait, Window};
+use super::cast_window::{CastOutcome, Slot, SlotWait};
 use crate::client::attempt::local::LocalStart;
 use crate::client::call_spec::{CallSpec, CallTarget, UnsentCall};
 use crate::client::calling_node::{CallingNode, in_runtime, spawn};
@@ -28,8 +28,10 @@ use crate::client::method::CalledMethod;
 use crate::client::not_a_future::not_a_future;
 use crate::client::observe::{in_span, observe_call, outcome_of_error};
 use crate::client::plan::CallPlan;
+use crate::client::routing::CallRouting;
 use crate::client::start::CallStart;
 use crate::client::via;
+use crate::cluster::Selector;
 use crate::context::cast_terms::CastTerms;
 use crate::context::current_service;
 use crate::contract::limits::CallTimeLimits;
@@ -173,18 +175,21 @@ async fn begin(
     plan.metadata = None;
 
     let size = method_window(spec).filter(|_| has_backpressure && max_in_flight.is_none());
+    let sizes = size.map(|size| (size, shares_window(spec).then(|| shared_size(size))));
     plan.local = match CallDispatch::choose(spec) {
         CallDispatch::Cluster { local, .. } => local,
         CallDispatch::Local { local_node, served, .. } => {
-            let window = local_node.zip(size);
-            let window = window.map(|(node, size)| plan.window(node, Some(node.id()), size));
-            let slot = window.as_ref().and_then(Window::try_acquire);
-            // If the local window is full, the cast is routed like any other.
-            if slot.is_some() || window.is_none() {
+            let windows = local_node.zip(sizes).into_iter().flat_map(|(node, (size, shared))| {
+                let own = plan.window(node, Some(node.id()), size);
+                [own].into_iter().chain(shared.map(|size| plan.window(node, None, size)))
+            });
+            let free: Option<Vec<_>> = windows.map(|window| window.try_acquire()).collect();
+            // If a window is full, the cast is routed like any other.
+            if let Some(free) = free {
                 let start = LocalStart::New(None);
                 let driver =
                     CallDriver::local(plan, served.into_arc(), spec.node(), start, payload);
-                slots.extend(slot);
+                slots.extend(free);
                 return Ok((UnicastState::Driven(driver), slots));
             }
             Some(served.into_arc())
@@ -200,8 +205,8 @@ async fn begin(
     if !driver.use_known_candidates(&mut pick).inspect_err(|error| spec.record_failure(error))? {
         driver = driver.search(None, pick).await?;
     }
-    if let Some((node, size)) = spec.node().zip(size) {
-        driver = driver.take_slot((&node, spec), size, &wait, &mut slots).await?;
+    if let Some((node, sizes)) = spec.node().zip(sizes) {
+        driver = driver.take_slot((&node, spec), sizes, &wait, &mut slots).await?;
     }
     Ok((UnicastState::Driven(driver), slots))
 }
@@ -230,6 +235,12 @@ async fn take_unrouted_slots(
         let window =
             node.cast_windows.get((spec.method.names().0, spec.first_choice()), HOST_WINDOW);
         slots.push(wait.acquire(spec, window).await?);
+
+        // Older versions have one window for all hosts, and their bulk senders may rely on it.
+        if !node.behavior.options_bound_cast_wait {
+            let window = node.cast_windows.get(spec.method.names().0, shared_size(HOST_WINDOW));
+            slots.push(wait.acquire(spec, window).await?);
+        }
     }
 
     // The picked node may stop while the cast waits for it, and the closure may be unable to pick
@@ -254,6 +265,40 @@ fn method_window(spec: &CallSpec<'_>) -> Option<usize> {
         contract.and_then(|(service, method)| method.concurrency().or(service.concurrency()));
     let size = declared.map_or(METHOD_WINDOW, |limit| MAX_METHOD_WINDOW.min(limit as usize));
     (!is_in_handler && !spec.policy().is_keyed()).then_some(size)
+}
+
+/// Whether the cast also needs a slot in a window that all its providers share.
+///
+/// A node that prefers its own service would otherwise fill the windows of all others. If each node
+/// does so, or the providers share a database, the casts time out in queues. Older versions share a
+/// window unless the casts are balanced evenly, and their bulk senders may rely on that.
+fn shares_window(spec: &CallSpec<'_>) -> bool {
+    let Some(node) = spec.client_state.backend.node() else { return false };
+    let contract = spec.method.contract();
+    let queue = contract.and_then(|(service, method)| method.queue_len().or(service.queue_len()));
+    let is_local_first =
+        || spec.policy() == Policy::LocalFirst && node.local_service_for(&spec.method).is_some();
+    let has_rules =
+        || CallRouting::may_apply(spec, node) && CallRouting::rules(spec, node).is_some();
+    let is_older = !node.behavior.options_bound_cast_wait;
+
+    match (&spec.target, spec.policy()) {
+        (CallTarget::Node(_) | CallTarget::Pick(_), _) => false,
+        (CallTarget::Among(_), _) | (_, Policy::Sticky(_)) => is_older,
+        // A method without a queue rejects what it cannot run, and the cast fails over.
+        _ if queue == Some(0) => false,
+        (_, Policy::Closest | Policy::StickyBounded(_)) => is_older,
+        _ if is_older => is_local_first() || has_rules(),
+        _ => {
+            let selects_local = |selector: &Selector| selector.matches(&node.name, &node.tags);
+            is_local_first() && spec.selector().is_none_or(selects_local)
+        }
+    }
+}
+
+/// A quarter more than one provider's window, so that one that hangs leaves slots for the others.
+fn shared_size(size: usize) -> usize {
+    size + size.div_ceil(4)
 }
 
 /// Spawns a task that makes the call, and waits until the call has begun or failed to begin.

@@ -29,9 +29,6 @@ use crate::contract::sticky_key::StickyKey;
 
 /// How often a waiting cast checks whether its providers have changed or stalled.
 pub(super) const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// For how long a full window counts as busy after an answer. A provider that runs the default
-/// window's casts one at a time answers more often, or it would exceed the default timeout.
-const MAX_BUSY_SILENCE: Duration = Duration::from_millis(250);
 
 /// The windows that have casts in flight or waiting, by a hash of their target.
 #[derive(Debug, Default)]
@@ -51,8 +48,6 @@ pub(super) struct Window {
 #[derive(Default)]
 struct Outcomes {
     last_answer: Option<Instant>,
-    /// When a cast has first found the window full since then.
-    full_since: Option<Instant>,
     /// The first failure since then whose node was unresponsive or gone.
     first_loss: Option<Instant>,
     last_failure: Option<Instant>,
@@ -99,12 +94,6 @@ impl Window {
         Some(Slot { _permit: permit, window: Arc::clone(self) })
     }
 
-    /// Whether the provider of this full window still answers, unlike one that hangs.
-    pub(super) fn is_busy(&self) -> bool {
-        let now = Instant::now();
-        now < *self.outcomes.lock().full_since.get_or_insert(now) + MAX_BUSY_SILENCE
-    }
-
     /// Counts the last answer of `other` as one of this window, whose waiting casts drain into it.
     pub(super) fn share_progress_of(&self, other: &Self) {
         let answered_at = other.outcomes.lock().last_answer;
@@ -134,8 +123,7 @@ impl Slot {
     pub(super) fn finish(self, outcome: CastOutcome) {
         let (mut outcomes, now) = (self.window.outcomes.lock(), Instant::now());
         if outcome == CastOutcome::Answered {
-            outcomes.last_answer = Some(now);
-            (outcomes.full_since, outcomes.first_loss) = (None, None);
+            (outcomes.last_answer, outcomes.first_loss) = (Some(now), None);
             return;
         }
 
@@ -174,11 +162,6 @@ impl SlotWait {
         };
         let timeout = call.timeout.unwrap_or(spec.defaults().limits.timeout()).min(TIMEOUT_MAX);
         Self { began: Instant::now(), timeout, limit }
-    }
-
-    /// Whether the cast's options end the wait, however well its providers work.
-    pub(super) fn has_deadline(&self) -> bool {
-        !matches!(self.limit, WaitLimit::Stall)
     }
 
     /// Takes a slot in a window that belongs to no single provider.

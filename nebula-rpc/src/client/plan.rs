@@ -358,7 +358,7 @@ impl CallPlan {
         self.streams.is_none() && !self.via.is_forwarded()
     }
 
-    /// The window of the method's casts to `provider`, or to all nodes of the selector behind a proxy.
+    /// The window of the method's casts to `provider`, or the one that all nodes of the selector share.
     pub(super) fn window(
         &self,
         local_node: &CallingNode,

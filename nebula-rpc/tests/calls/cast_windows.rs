@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 const WINDOW: usize = 32;
+const SHARED_WINDOW: usize = 40;
 const HUNG_MS: u64 = 3_600_000;
 
 #[service(global)]
@@ -121,8 +122,9 @@ fn cast_that_may_go_elsewhere_skips_a_full_provider() {
         |options| options.prefer(sel!(&first)),
         |options| options.share(Share::new(sel!(&first), 0.5).unwrap()),
     ];
-    for variant in variants {
+    for (variant, version) in variants.into_iter().flat_map(|it| [(it, V0_1_4), (it, V0_1_5)]) {
         run(1, async |mut cluster| {
+            cluster.behavior_version(version);
             let site = Site::start(&mut cluster, &[HUNG_MS, 1]).await;
             let visits = VisitsClient::new(&site.web).with(variant);
             let began = Instant::now();
@@ -136,37 +138,36 @@ fn cast_that_may_go_elsewhere_skips_a_full_provider() {
 }
 
 #[test]
-fn bulk_sender_stays_with_a_preferred_provider_while_that_answers() {
-    let variants: [fn(Options) -> Options; 3] = [
-        |options| options.policy(Policy::LocalFirst),
-        |options| options.policy(Policy::Closest),
-        |options| options.policy(Policy::RoundRobin).prefer(sel!(&first)),
+fn bulk_sender_does_not_multiply_its_window_by_the_providers() {
+    let local_first: fn(Options) -> Options = |options| options;
+    let variants = [
+        (V0_1_5, local_first),
+        (V0_1_4, local_first),
+        (V0_1_4, |options| options.policy(Policy::Closest)),
+        (V0_1_4, |options| options.policy(Policy::RoundRobin).prefer(sel!(&other))),
     ];
-    for (work_ms, at_first) in [(200, 300), (HUNG_MS, WINDOW)] {
-        for variant in variants {
-            run(1, async |mut cluster| {
-                let site = Site::start(&mut cluster, &[work_ms, 1]).await;
-                cluster.everywhere().delay(ms(1));
-                let visits = VisitsClient::new(&site.servers[0].0).with(variant);
-                for _ in 0..300 {
-                    let (result, waited) = timed(visits.record().cast()).await;
-                    assert!(result.is_ok() && waited < ms(400), "{result:?} after {waited:?}");
-                }
-                assert_eq!(site.started().await, [at_first, 300 - at_first]);
-            });
-        }
+    for (version, variant) in variants {
+        run(1, async |mut cluster| {
+            cluster.behavior_version(version);
+            let site = Site::start(&mut cluster, &[HUNG_MS; 4]).await;
+            let visits = VisitsClient::new(&site.servers[0].0).with(variant);
+            while timeout(SECOND, visits.record().cast()).await.is_ok() {}
+            assert_eq!(site.started().await.iter().sum::<usize>(), SHARED_WINDOW, "{version}");
+        });
     }
 }
 
 #[test]
-fn cast_that_must_not_wait_skips_a_busy_local_provider() {
+fn casts_to_actors_share_a_window_up_to_version_0_1_4() {
     run(1, async |mut cluster| {
-        let site = Site::start(&mut cluster, &[200, 200]).await;
-        let visits = VisitsClient::new(&site.servers[0].0);
-        for _ in 0..2 * WINDOW {
-            visits.record().no_wait().cast().await.unwrap();
+        cluster.behavior_version(V0_1_4);
+        let site = Site::start(&mut cluster, &[HUNG_MS; 3]).await;
+        let visitors = VisitorClient::new(&site.web);
+        let mut sent = 0;
+        while timeout(SECOND, visitors.key(sent % 200).greet().cast()).await.is_ok() {
+            sent += 1;
         }
-        assert_eq!(site.started().await, [WINDOW, WINDOW]);
+        assert_eq!(sent, 64 * SHARED_WINDOW);
     });
 }
 

@@ -6,14 +6,12 @@
 //! If all the providers that the cast may go to are full, it queues at the best of them. Only the
 //! head of each queue watches the windows and the cluster, so a long queue costs no CPU time.
 //!
-//! A cast waits for a preferred provider, such as the local one, while that answers. Otherwise each
-//! bulk sender would fill all windows, and their casts would time out in the providers' queues.
-//!
 //! A cast that fails over keeps its slot. Otherwise a node that rejects casts would always have
 //! a free one, and would pass an unlimited number on to the others.
 //!
 //! The providers behind a proxy share one window, because the proxy has a quota. Each may fill only
-//! half of it, so that one that hangs does not stop the casts to the others.
+//! half of it, so that one that hangs does not stop the casts to the others. Other casts may
+//! have a shared window too, which is a little larger than that of one provider.
 
 use std::sync::Arc;
 
@@ -37,31 +35,28 @@ const MAX_CHOICES: usize = 16;
 impl CallDriver {
     /// Takes a slot in a window of this `size`, and directs the first attempt to its provider.
     ///
-    /// A cast to one of several providers behind a proxy needs a second slot, in the proxy's
-    /// window. The slots are appended to `slots`. After each wait, the cast is routed again.
+    /// A cast to one of several providers behind a proxy, or with a `shared_size`, needs a second
+    /// slot, in a shared window. The slots are appended to `slots`. After each wait, the cast is
+    /// routed again.
     pub(in crate::client) async fn take_slot(
         mut self: Box<Self>,
         (local_node, spec): (&CallingNode, &mut CallSpec<'_>),
-        size: usize,
+        (size, shared_size): (usize, Option<usize>),
         wait: &SlotWait,
         slots: &mut Vec<Slot>,
     ) -> Result<Box<Self>, CallError> {
         // A provider's slot from the previous iteration. `choose` releases it unless it picks that
         // provider.
         let mut slot = None::<Slot>;
-        let mut proxy_slot = None;
+        let mut shared_slot = None;
         // The window whose queue this cast heads, and the lock of that queue.
         let mut turn = None::<(Arc<Window>, _)>;
-        // A method without a queue asks for its overflow to go elsewhere.
-        let contract = spec.method.contract();
-        let queue =
-            contract.and_then(|(service, method)| method.queue_len().or(service.queue_len()));
-        let waits_for_preferred = !wait.has_deadline() && queue != Some(0);
 
         loop {
             let is_proxied = self.candidates.route.is_some() && self.candidates.nodes.len() > 1;
-            let share = if is_proxied { size.div_ceil(2) } else { size };
-            match self.choose(local_node, share, slot.take(), waits_for_preferred) {
+            let (share, shared_size) =
+                if is_proxied { (size.div_ceil(2), Some(size)) } else { (size, shared_size) };
+            match self.choose(local_node, share, slot.take()) {
                 Ok(chosen) => {
                     // The casts behind this one may not know of the chosen provider, and would take
                     // their queue for stalled.
@@ -69,20 +64,20 @@ impl CallDriver {
                         queued_at.share_progress_of(&chosen.window);
                     }
 
-                    // The cast can proceed unless it needs a slot of the proxy and gets none.
-                    let proxy = is_proxied.then(|| self.plan.window(local_node, None, size));
-                    proxy_slot = proxy_slot.or_else(|| proxy.as_ref()?.try_acquire());
-                    let Some(proxy) = proxy.filter(|_| proxy_slot.is_none()) else {
-                        slots.extend([chosen].into_iter().chain(proxy_slot));
+                    // The cast can proceed unless it needs a shared slot and gets none.
+                    let shared = shared_size.map(|size| self.plan.window(local_node, None, size));
+                    shared_slot = shared_slot.or_else(|| shared.as_ref()?.try_acquire());
+                    let Some(shared) = shared.filter(|_| shared_slot.is_none()) else {
+                        slots.extend([chosen].into_iter().chain(shared_slot));
                         return Ok(self);
                     };
 
-                    // The cast keeps its provider's slot while it waits for the proxy's window.
+                    // The cast keeps its provider's slot while it waits for the shared window.
                     (slot, turn) = (Some(chosen), None);
-                    proxy_slot = Some(wait.acquire(spec, proxy).await?);
+                    shared_slot = Some(wait.acquire(spec, shared).await?);
                 }
                 Err(full) => {
-                    proxy_slot = None;
+                    shared_slot = None;
                     // Leave the queue of a provider that is no longer among the choices.
                     turn.take_if(|(queued_at, _)| full.iter().all(|it| it.key != queued_at.key));
 
@@ -138,17 +133,9 @@ impl CallDriver {
         local_node: &CallingNode,
         size: usize,
         mut held: Option<Slot>,
-        waits_for_preferred: bool,
     ) -> Result<Slot, Vec<Arc<Window>>> {
-        let (choices, preferred) = self.choices(local_node);
-        let mut full = Vec::<Arc<Window>>::new();
-        for node in choices {
-            // `count` asks every window, so that their silences are timed concurrently.
-            let busy = || full.iter().filter(|window| window.is_busy()).count();
-            if waits_for_preferred && full.len() == preferred && busy() > 0 {
-                break;
-            }
-
+        let mut full = Vec::new();
+        for node in self.choices(local_node) {
             let window = self.plan.window(local_node, node, size);
             let slot = held.take_if(|slot| slot.window.key == window.key);
             if let Some(slot) = slot.or_else(|| window.try_acquire()) {
@@ -161,25 +148,21 @@ impl CallDriver {
         Err(full)
     }
 
-    /// The nodes that may get the first attempt, best first, and how many of them are preferred to
-    /// the rest. If there is no such node, the list is `[None]`, which stands for the window that
-    /// belongs to no single provider.
-    fn choices(&mut self, local_node: &CallingNode) -> (Vec<Option<NodeId>>, usize) {
+    /// The nodes that may get the first attempt, best first. If there is no such node, the list is
+    /// `[None]`, which stands for the window that belongs to no single provider.
+    fn choices(&mut self, local_node: &CallingNode) -> Vec<Option<NodeId>> {
         let Self { plan, candidates, route, .. } = self;
         let providers = candidates.providers(Some(local_node), plan);
         let choices = providers.map_or(&[][..], |providers| route.next_choices(&providers));
-        let Some(first) = choices.first() else { return (vec![None], 1) };
-
-        let preferred = match plan.policy {
-            Policy::LocalFirst if first.is_local => 1,
-            Policy::Closest | Policy::StickyBounded(_) => 1,
-            _ => choices.iter().take_while(|choice| choice.preference == first.preference).count(),
-        };
 
         // A cast with a sticky key or a replica set leaves its first choice only if that node
         // fails, and not because its window is full.
         let is_bound = matches!(plan.policy, Policy::Sticky(_)) || plan.uses_replica_order;
         let nodes = choices.iter().take(if is_bound { 1 } else { MAX_CHOICES });
-        (nodes.map(|choice| Some(choice.node)).collect(), preferred)
+        if choices.is_empty() {
+            vec![None]
+        } else {
+            nodes.map(|choice| Some(choice.node)).collect()
+        }
     }
 }
