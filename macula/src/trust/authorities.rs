@@ -118,7 +118,7 @@ impl Authority {
     /// Returns `None` once the CA has expired, because that is a [violation](Self::violation).
     pub(super) fn expiry_warning(&self, chain_expires: u64, now: u64) -> Option<String> {
         let limits_chain = self.expires < chain_expires;
-        let is_relevant = limits_chain || is_ca_expiry_near(self.expires, now);
+        let is_relevant = limits_chain || is_ca_expiry_near(self.issued, self.expires, now);
         if !self.is_due_for_renewal(now) || !is_relevant || now > self.expires {
             return None;
         }

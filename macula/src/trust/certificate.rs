@@ -69,24 +69,19 @@ impl Certificate {
             let time_left = expires.duration_since(now).unwrap_or_default();
             *expires <= self.expires && time_left <= URGENT_CA_EXPIRY
         };
-        let min_validity = 0;
-        let intermediates = self.expiring_intermediates(unix_seconds(now), min_validity);
+        let intermediates = self.expiring_intermediates(unix_seconds(now));
         own.into_iter().chain(intermediates.filter(is_urgent)).collect()
     }
 
-    /// The display names and expiry times of the intermediate CAs that are due for renewal. Skips
-    /// those whose whole validity is shorter than `min_validity` seconds.
+    /// The display names and expiry times of the intermediate CAs that are due for renewal.
     ///
     /// Each CA is measured by its own validity, which a renewal of the holder does not change.
     pub(super) fn expiring_intermediates(
         &self,
         now: u64,
-        min_validity: u64,
     ) -> impl Iterator<Item = (String, SystemTime)> {
         let all = self.intermediates.iter();
-        let all = all.filter(move |ca| ca.expires.saturating_sub(ca.issued) >= min_validity);
-        let due = all.filter(move |ca| is_due_for_renewal(ca.issued, ca.expires, now));
-        due.filter(move |ca| is_ca_expiry_near(ca.expires, now)).map(|ca| {
+        all.filter(move |ca| is_ca_expiry_near(ca.issued, ca.expires, now)).map(|ca| {
             let name = format!("intermediate CA {}", Safe(&ca.name));
             (name.trim_end().to_owned(), system_time(ca.expires))
         })

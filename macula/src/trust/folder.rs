@@ -184,17 +184,12 @@ fn rejected(dir: &Path, bundle: &CaBundle, source: CertificateError) -> TrustErr
     TrustError::Certificate { dir: dir.to_owned(), source }
 }
 
-/// The shortest validity, in seconds, of an intermediate CA whose expiry causes a warning. A CA
-/// with a shorter one is rotated automatically, as by SPIRE, which routinely signs in its last
-/// quarter.
-const MIN_MANUAL_VALIDITY: u64 = 14 * 24 * 3600;
-
 /// What an operator should correct in files that work.
 fn warnings(verifier: &Verifier, certificate: &Certificate, now: u64) -> Vec<String> {
     let mut warnings =
         Vec::from_iter(verifier.violation(certificate, now).map(|violation| violation.to_string()));
 
-    for (issuer, expires) in certificate.expiring_intermediates(now, MIN_MANUAL_VALIDITY) {
+    for (issuer, expires) in certificate.expiring_intermediates(now) {
         warnings.push(format!(
             "`{issuer}` in `tls.crt` expires at {}; renew that CA, and then the certificates that \
              it has issued",

@@ -19,11 +19,17 @@ pub(super) fn is_due_for_renewal(issued: u64, expires: u64, now: u64) -> bool {
     now > expires - expires.saturating_sub(issued) / 4
 }
 
-/// Whether a CA that expires at this time is worth a warning, provided that it is due for renewal.
-/// The last quarter of its validity can be years, during which an alert would only be silenced.
-pub(super) fn is_ca_expiry_near(expires: u64, now: u64) -> bool {
+/// Whether the expiry of a CA with this validity is worth a warning.
+///
+/// Its last quarter can be years, during which an alert would only be silenced. And a short-lived
+/// CA is rotated automatically, as by SPIRE, which routinely signs in its last quarter.
+pub(super) fn is_ca_expiry_near(issued: u64, expires: u64, now: u64) -> bool {
     const NOTICE_SECONDS: u64 = 180 * 24 * 3600;
-    expires.saturating_sub(now) <= NOTICE_SECONDS
+    const MIN_MANUAL_VALIDITY_SECONDS: u64 = 14 * 24 * 3600;
+
+    is_due_for_renewal(issued, expires, now)
+        && expires.saturating_sub(now) <= NOTICE_SECONDS
+        && expires.saturating_sub(issued) >= MIN_MANUAL_VALIDITY_SECONDS
 }
 
 /// Displays a time in the format of RFC 3339, such as `2027-01-31T09:30:00Z`.

@@ -120,16 +120,22 @@ async fn member_warns_of_an_expiring_root_that_only_its_leaves_use() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn intermediate_that_rotates_daily_is_no_flaw_in_its_last_quarter() {
-    let (hosts, now) = (Hosts::new(), SystemTime::now());
-    let issuer = hosts.ca.intermediate_with(|params| {
+async fn ca_that_rotates_daily_is_no_flaw_in_its_last_quarter() {
+    let now = SystemTime::now();
+    let daily = |params: &mut CertificateParams| {
         params.not_before = (now - DAY * 5 / 6).into();
         params.not_after = (now + DAY / 6).into();
-    });
-    issuer.issue_between(&hosts.dir(1), "shop/member/n1", now, now + DAY / 24);
-    let node = hosts.server(1).start().await.unwrap();
-    sleep(RELOAD_TIME).await;
+    };
+    // The node's certificate ends before its CA, or with it.
+    for validity in [DAY / 24, DAY / 6] {
+        for issuer in [TestCa::with(daily), TestCa::new().intermediate_with(daily)] {
+            let hosts = Hosts::new();
+            issuer.issue_between(&hosts.dir(1), "shop/member/n1", now, now + validity);
+            let node = hosts.server(1).start().await.unwrap();
+            sleep(RELOAD_TIME).await;
 
-    assert_eq!(ongoing(&node, IncidentKind::CertificateFlawed), [""; 0]);
-    assert_eq!(ongoing(&node, IncidentKind::CertificateExpiring), [""; 0]);
+            assert_eq!(ongoing(&node, IncidentKind::CertificateFlawed), [""; 0]);
+            assert_eq!(ongoing(&node, IncidentKind::CertificateExpiring), [""; 0]);
+        }
+    }
 }
