@@ -279,7 +279,7 @@ impl Reader {
 
         for group in groups {
             match self.events.replay(&group, event, self.backpressure_timeout()).await {
-                Ok(()) => {}
+                Ok(evicted) => self.on_queued(evicted),
                 Err(PublishError::TooLarge { .. } | PublishError::KeyTooLarge { .. }) => {
                     self.events.report_group_loss(Some(&group), 1);
                 }
@@ -297,15 +297,18 @@ impl Reader {
         if is_dropping { Duration::ZERO } else { BACKPRESSURE_TIMEOUT }
     }
 
+    /// Without overload protection, the import stops waiting for a while once full queues have
+    /// evicted events. Subscribers learn of those from their next batch.
+    fn on_queued(&self, evicted: u64) {
+        if evicted > 0 && !has_overload_protection(&self.bridge.inner) {
+            *self.drop_events_until.lock() = Instant::now() + DROP_PERIOD;
+        }
+    }
+
     /// Publishes an event in the local cluster. An event that is too large counts as lost.
     async fn republish(&self, event: &OpaqueEvent, delivery: Delivery) -> Result<(), String> {
         match self.events.republish(event, delivery, self.backpressure_timeout()).await {
-            // The result is the number of events that full queues have evicted.
-            Ok(1..) if !has_overload_protection(&self.bridge.inner) => {
-                *self.drop_events_until.lock() = Instant::now() + DROP_PERIOD;
-            }
-            // Subscribers learn of dropped events from their next batch.
-            Ok(_) => {}
+            Ok(evicted) => self.on_queued(evicted),
             // Reading it again would not help.
             Err(PublishError::TooLarge { .. } | PublishError::KeyTooLarge { .. }) => {
                 self.events.skip_to((event.run, event.number.saturating_add(1)), 1);

@@ -376,3 +376,46 @@ async fn without_overload_protection_slow_group_slows_down_the_import() {
     sleep(20 * SECOND).await;
     assert_eq!(*handled.lock().await, 100);
 }
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn without_overload_protection_a_replay_to_a_hung_group_does_not_stall_the_import() {
+    let mut world = World::new();
+    let office = world.start("hq", "office").await;
+    let worker = world.start("hq", "worker").await;
+    let importer = |world: &mut World, name| {
+        let inner = world.node("hq", name).overload_protection(false);
+        Bridge::builder("hq", inner, world.node(OUTER, name)).import_events(["Frame@*"]).start()
+    };
+    let first = importer(&mut world, "hq-1").await.unwrap();
+    let mut tills = Vec::new();
+    for shop in ["north", "south"] {
+        tills.push(world.start(shop, "till").await);
+        world.bridge(shop, shop).export_events(["Frame"]).start().await.unwrap();
+    }
+    let hang = |_| std::future::pending::<()>();
+    worker.subscribe::<Frame>().group("archive").each(hang).await.unwrap();
+    let mut frames = office.subscribe::<Frame>().key(0_u32).await.unwrap();
+    sleep(8 * SECOND).await;
+
+    // The second shop keeps the group's queue full.
+    let publish = async |camera: u32, count| {
+        for _ in 0..count {
+            let frame = Frame { camera, pixels: vec![0; 30_000].into() };
+            tills[camera as usize].publish(frame).await.unwrap();
+            sleep(SECOND * 3 / 10 * (camera + 1)).await;
+        }
+    };
+    let restart = async {
+        sleep(40 * SECOND).await;
+        first.shutdown().await.unwrap();
+        sleep(10 * SECOND).await;
+        importer(&mut world, "hq-2").await.unwrap()
+    };
+    let receive = timeout(75 * SECOND, async {
+        for _ in 0..180 {
+            frames.next().await.unwrap().unwrap();
+        }
+    });
+    tokio::join!(receive, publish(0, 180), publish(1, 90), restart).0.expect("the events are late");
+}

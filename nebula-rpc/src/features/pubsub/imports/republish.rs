@@ -263,7 +263,7 @@ impl OpaqueEvents {
         group: &str,
         event: &OpaqueEvent,
         wait: Duration,
-    ) -> Result<(), PublishError> {
+    ) -> Result<u64, PublishError> {
         // Only retained events have a publish time.
         let time = 0;
         let encoded = event.without_annotation().encode(time)?;
@@ -277,7 +277,7 @@ impl OpaqueEvents {
         };
         let evicted = in_runtime(&self.node, self.admit(wait, enqueue)).await?;
         self.topic.metrics.dropped(evicted);
-        Ok(())
+        Ok(evicted)
     }
 
     /// Removes the events of these runs that wait for a worker of the group, and returns them.
