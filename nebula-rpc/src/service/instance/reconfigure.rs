@@ -84,7 +84,8 @@ impl Instance {
                     if commits_first {
                         self.config.roll_back(plan)?;
                     }
-                    self.revert(&updates, &reporter).await?;
+                    let restarts = self.notify_of_rollback(&updates).await;
+                    self.restart_for_rollback(&restarts, &reporter).await?;
                     let has_applied = !with_progress(&updates, Progress::Applied).is_empty();
                     return Err(rejection(&entry, message, commits_first || has_applied));
                 }
@@ -100,13 +101,14 @@ impl Instance {
         end_proposals(&updates);
 
         // Restart. After a failure, the plugins that were stopped restart with the previous
-        // configuration.
+        // configuration. They may start through other plugins, so those return to it first.
         if let Err((entry, message)) = self.restart_updated(&mut updates, &reporter).await {
             self.config.roll_back(committed)?;
+            let others = self.notify_of_rollback(&updates).await;
             for restarted in with_progress(&updates, Progress::Restarted) {
                 restart_guard.restart(&restarted).await?;
             }
-            self.revert(&updates, &reporter).await?;
+            self.restart_for_rollback(&others, &reporter).await?;
             restart_guard.resume();
             return Err(rejection(&entry, message, true));
         }
@@ -155,13 +157,9 @@ impl Instance {
         Ok(())
     }
 
-    /// Notifies the plugins that were not restarted that the previous configuration applies, and
-    /// restarts those that need it in order to return to that configuration.
-    async fn revert(
-        &self,
-        updates: &[Update],
-        reporter: &FailureReporter,
-    ) -> Result<(), ServiceError> {
+    /// Notifies the plugins that were not restarted that the previous configuration applies.
+    /// Returns those that need a restart in order to return to it.
+    async fn notify_of_rollback(&self, updates: &[Update]) -> Vec<Arc<InstalledPlugin>> {
         let mut restarts = Vec::new();
         for Update { entry, progress } in updates {
             if *progress == Progress::Restarted {
@@ -173,10 +171,17 @@ impl Instance {
                 restarts.push(Arc::clone(entry));
             }
         }
+        restarts
+    }
 
+    async fn restart_for_rollback(
+        &self,
+        restarts: &[Arc<InstalledPlugin>],
+        reporter: &FailureReporter,
+    ) -> Result<(), ServiceError> {
         let restart_guard =
-            self.begin_restart(&restarts, reporter, RestartConfig::AheadOfPlugins).await;
-        for entry in &restarts {
+            self.begin_restart(restarts, reporter, RestartConfig::AheadOfPlugins).await;
+        for entry in restarts {
             restart_guard.restart(entry).await?;
         }
         restart_guard.resume();

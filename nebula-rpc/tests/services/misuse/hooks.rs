@@ -479,3 +479,32 @@ async fn configuration_is_rolled_back_by_a_restart_when_the_plugin_requires_it()
     sleep(SECOND / 10).await;
     assert_eq!(service.running(), ServiceState::Failed);
 }
+
+/// Applies every size in place.
+struct Elastic(Notes);
+
+impl Plugin for Elastic {
+    const HOOKS: Hooks = Hooks::UPDATED;
+
+    fn config(&self) -> Option<Schema> {
+        Some(Schema::new(Size { size: 1 }))
+    }
+
+    async fn updated(&self, host: &Host) -> nebula::Result<Updated> {
+        self.0.note(format!("resizes to {}", host.config::<Size>().unwrap().size));
+        Ok(Updated::Kept)
+    }
+}
+
+/// The plugin that restarts may use the other one in its `start` hook.
+#[tokio::test(start_paused = true)]
+async fn rollback_notifies_the_other_plugins_before_it_restarts_one() {
+    let node = Site::new().node("server").await;
+    let notes = Notes::default();
+    let service = Service::new(Plain::new()).plugin(Pool::new(&notes));
+    let service = node.serve(service.plugin(Elastic(notes.clone()))).await.unwrap();
+    assert_eq!(notes.take(), ["starts with 1"]);
+
+    service.reconfigure("plugins.Pool.size = 10\nplugins.Elastic.size = 2").await.unwrap_err();
+    assert_eq!(notes.take(), ["resizes to 2", "stops", "resizes to 1", "starts with 1"]);
+}
