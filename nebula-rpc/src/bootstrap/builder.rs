@@ -454,7 +454,7 @@ impl NodeBuilder {
     /// From [`V0_1_5`](crate::BehaviorVersion::V0_1_5) on, a group whose members have all shut down
     /// stays expected for a day. That includes members that return in the group but without the
     /// service, because they may be loading it. To retire the group sooner,
-    /// [forget](crate::ClusterHandle::forget) its members.
+    /// [forget](crate::ClusterHandle::forget) its members. `nebula forget` accepts only stopped ones.
     ///
     /// ```
     /// let builder = nebula::Node::builder("index-x7k2p").replica_group("shard-2").replicas(3);

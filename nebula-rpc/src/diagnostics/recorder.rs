@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
 use macula::directory::standing::{ResyncPhase, resync_phase};
-use macula::directory::{NodeStatus, View};
+use macula::directory::{NodeRecord, NodeStatus, View};
 use macula::identity::NodeId;
 use macula::{IncidentKind, Mesh};
 use tokio::sync::watch;
@@ -26,6 +26,7 @@ use super::exclusion::Exclusion;
 use crate::behavior::Behavior;
 use crate::cluster::live::LiveCluster;
 use crate::cluster::logic::departures::Departure;
+use crate::cluster::logic::departures::members::started_services;
 use crate::cluster::logic::departures::seats::Seats;
 use crate::cluster::{NodeInfo, Nodes, Runtime};
 use crate::node::Node;
@@ -59,6 +60,7 @@ pub(crate) struct HistoryRecorder {
     /// Whether lost members are removed from the rosters of services that resynchronize. Unset if
     /// this node's majorities may count the providers that it has seen.
     releases_resyncing: bool,
+    expects_stopped_groups: bool,
     /// Stops local services while this node's certificate or the access policy forbids them.
     exclusion: Exclusion,
 }
@@ -91,6 +93,7 @@ impl HistoryRecorder {
             sync: DepartureSync::new(Arc::clone(&history), Arc::clone(&live)),
             seats: Seats::new(behavior.infers_roster_from_tags),
             releases_resyncing: behavior.require_defined_total,
+            expects_stopped_groups: behavior.expects_stopped_groups,
             history,
             live,
             node,
@@ -201,7 +204,9 @@ impl HistoryRecorder {
             let has_left = has_left(mesh, &node);
             let record = view.node(&node.id()).and_then(|node| node.record.as_deref());
             let membership = record.map(|record| self.live.membership(record)).unwrap_or_default();
-            departed.push(Departure { membership, ..Departure::new(&node, has_left) });
+            if !record.is_some_and(|record| self.is_failed_restart(record)) {
+                departed.push(Departure { membership, ..Departure::new(&node, has_left) });
+            }
             if has_left {
                 record_incident(mesh, IncidentKind::Left, &node);
             } else {
@@ -212,6 +217,15 @@ impl HistoryRecorder {
         if !departed.is_empty() {
             self.history.departure_table.lock().merge(departed, now);
         }
+    }
+
+    /// Whether a member of a replica group has shut down, and has gone again before it started any
+    /// service. Its earlier departure must stay, because only that declares the group's count.
+    fn is_failed_restart(&self, record: &NodeRecord) -> bool {
+        let table = self.history.departure_table.lock();
+        self.expects_stopped_groups
+            && started_services(record).is_empty()
+            && table.get(&record.name).is_some_and(|earlier| earlier.is_restarting_as(record))
     }
 
     fn record_arrivals(&mut self, mesh: &Mesh, previous: &Nodes, nodes: &Nodes) {

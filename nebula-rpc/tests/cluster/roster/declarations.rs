@@ -187,6 +187,31 @@ fn stopped_group_stays_in_the_total_until_it_serves_again() {
 }
 
 #[test]
+fn stopped_group_stays_in_the_total_while_its_restarts_fail() {
+    run(1, async |mut cluster| {
+        let x = start_shard(&mut cluster, "x0", 1).await;
+        let mut y = start_shard(&mut cluster, "y0", 1).await;
+        let is_complete = async || {
+            sleep(30 * SECOND).await;
+            StoreClient::new(&x).put().all().await.unwrap().is_complete()
+        };
+
+        for is_graceful in [true, false, false, true] {
+            if is_graceful {
+                cluster.shutdown(&y).await.unwrap();
+            } else {
+                cluster.kill(&y);
+            }
+            assert!(!is_complete().await);
+            y = cluster.restart(&y).await;
+            assert!(!is_complete().await);
+        }
+        y.serve(Empty).await.unwrap();
+        assert!(is_complete().await);
+    });
+}
+
+#[test]
 fn stopped_members_do_not_keep_a_group_that_has_shrunk_or_is_forgotten() {
     run(1, async |mut cluster| {
         let x = start_shard(&mut cluster, "x0", 1).await;
