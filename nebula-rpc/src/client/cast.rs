@@ -14,9 +14,10 @@ use nebula_util::discard::Discard as _;
 use tokio::sync::oneshot;
 
 use super::background::CastCountGuard;
-use super::cast_window::{CastOutcome, Slot, SlotWait};
+use super::cast_window::{CastOutcome, MAX_METHOD_WINDOW, Slot, SlotWait, Window};
+use super::shared_window::{SharedWindow, with_reserve};
 use crate::client::attempt::local::LocalStart;
-use crate::client::call_spec::{CallSpec, CallTarget, UnsentCall};
+use crate::client::call_spec::{CallSpec, UnsentCall};
 use crate::client::calling_node::{CallingNode, in_runtime, spawn};
 use crate::client::driver::CallDriver;
 use crate::client::error::CallError;
@@ -28,10 +29,8 @@ use crate::client::method::CalledMethod;
 use crate::client::not_a_future::not_a_future;
 use crate::client::observe::{in_span, observe_call, outcome_of_error};
 use crate::client::plan::CallPlan;
-use crate::client::routing::CallRouting;
 use crate::client::start::CallStart;
 use crate::client::via;
-use crate::cluster::Selector;
 use crate::context::cast_terms::CastTerms;
 use crate::context::current_service;
 use crate::contract::limits::CallTimeLimits;
@@ -46,8 +45,6 @@ const HOST_WINDOW: usize = 2048;
 /// The casts in flight to a plain method, per provider, unless its contract has `max_concurrent`.
 /// Few, so that they finish within their timeout even if they run one at a time.
 const METHOD_WINDOW: usize = 32;
-/// The largest such window: well below the default `max_calls_per_peer`.
-const MAX_METHOD_WINDOW: usize = 1024;
 /// An actor that waits for a window may be the one that must drain it, so it waits only where the
 /// default mailbox would overflow.
 const WINDOW_BETWEEN_ACTORS: usize = 1024;
@@ -153,6 +150,14 @@ async fn begin(
     let wait = SlotWait::new(spec);
     let mut slots = take_unrouted_slots(spec, &wait, max_in_flight, has_backpressure).await?;
 
+    let size = method_window(spec).filter(|_| has_backpressure && max_in_flight.is_none());
+    let mut shared_size = None;
+    match size.and_then(|size| SharedWindow::of(spec, size)) {
+        Some(SharedWindow::BeforeRouting(window)) => slots.push(wait.acquire(spec, window).await?),
+        Some(SharedWindow::AfterRouting { size }) => shared_size = Some(size),
+        None => {}
+    }
+
     let (mut start, precheck) = CallStart::now(spec);
     precheck.inspect_err(|error| spec.record_failure(error))?;
     via::restart_for_cast(&mut start.headers, spec.method.names());
@@ -174,22 +179,18 @@ async fn begin(
     plan.cancellation = None;
     plan.metadata = None;
 
-    let size = method_window(spec).filter(|_| has_backpressure && max_in_flight.is_none());
-    let sizes = size.map(|size| (size, shares_window(spec).then(|| shared_size(size))));
     plan.local = match CallDispatch::choose(spec) {
         CallDispatch::Cluster { local, .. } => local,
         CallDispatch::Local { local_node, served, .. } => {
-            let windows = local_node.zip(sizes).into_iter().flat_map(|(node, (size, shared))| {
-                let own = plan.window(node, Some(node.id()), size);
-                [own].into_iter().chain(shared.map(|size| plan.window(node, None, size)))
-            });
-            let free: Option<Vec<_>> = windows.map(|window| window.try_acquire()).collect();
-            // If a window is full, the cast is routed like any other.
-            if let Some(free) = free {
+            let window = local_node.zip(size);
+            let window = window.map(|(node, size)| plan.window(node, Some(node.id()), size));
+            let slot = window.as_ref().and_then(Window::try_acquire);
+            // If the local window is full, the cast is routed like any other.
+            if slot.is_some() || window.is_none() {
                 let start = LocalStart::New(None);
                 let driver =
                     CallDriver::local(plan, served.into_arc(), spec.node(), start, payload);
-                slots.extend(free);
+                slots.extend(slot);
                 return Ok((UnicastState::Driven(driver), slots));
             }
             Some(served.into_arc())
@@ -205,8 +206,8 @@ async fn begin(
     if !driver.use_known_candidates(&mut pick).inspect_err(|error| spec.record_failure(error))? {
         driver = driver.search(None, pick).await?;
     }
-    if let Some((node, sizes)) = spec.node().zip(sizes) {
-        driver = driver.take_slot((&node, spec), sizes, &wait, &mut slots).await?;
+    if let Some((node, size)) = spec.node().zip(size) {
+        driver = driver.take_slot((&node, spec), (size, shared_size), &wait, &mut slots).await?;
     }
     Ok((UnicastState::Driven(driver), slots))
 }
@@ -238,20 +239,9 @@ async fn take_unrouted_slots(
 
         // Older versions have one window for all hosts, and their bulk senders may rely on it.
         if !node.behavior.options_bound_cast_wait {
-            let window = node.cast_windows.get(spec.method.names().0, shared_size(HOST_WINDOW));
+            let window = node.cast_windows.get(spec.method.names().0, with_reserve(HOST_WINDOW));
             slots.push(wait.acquire(spec, window).await?);
         }
-    }
-
-    // The picked node may stop while the cast waits for it, and the closure may be unable to pick
-    // another. Older versions therefore wait before they pick, in one window per selector.
-    let waits_before_picking = matches!(spec.target, CallTarget::Pick(_))
-        && has_backpressure
-        && max_in_flight.is_none()
-        && !node.behavior.options_bound_cast_wait;
-    if waits_before_picking && let Some(size) = method_window(spec) {
-        let window = node.cast_windows.get((spec.method.wire_id(), "pick", spec.selector()), size);
-        slots.push(wait.acquire(spec, window).await?);
     }
     Ok(slots)
 }
@@ -265,40 +255,6 @@ fn method_window(spec: &CallSpec<'_>) -> Option<usize> {
         contract.and_then(|(service, method)| method.concurrency().or(service.concurrency()));
     let size = declared.map_or(METHOD_WINDOW, |limit| MAX_METHOD_WINDOW.min(limit as usize));
     (!is_in_handler && !spec.policy().is_keyed()).then_some(size)
-}
-
-/// Whether the cast also needs a slot in a window that all its providers share.
-///
-/// A node that prefers its own service would otherwise fill the windows of all others. If each node
-/// does so, or the providers share a database, the casts time out in queues. Older versions share a
-/// window unless the casts are balanced evenly, and their bulk senders may rely on that.
-fn shares_window(spec: &CallSpec<'_>) -> bool {
-    let Some(node) = spec.client_state.backend.node() else { return false };
-    let contract = spec.method.contract();
-    let queue = contract.and_then(|(service, method)| method.queue_len().or(service.queue_len()));
-    let is_local_first =
-        || spec.policy() == Policy::LocalFirst && node.local_service_for(&spec.method).is_some();
-    let has_rules =
-        || CallRouting::may_apply(spec, node) && CallRouting::rules(spec, node).is_some();
-    let is_older = !node.behavior.options_bound_cast_wait;
-
-    match (&spec.target, spec.policy()) {
-        (CallTarget::Node(_) | CallTarget::Pick(_), _) => false,
-        (CallTarget::Among(_), _) | (_, Policy::Sticky(_)) => is_older,
-        // A method without a queue rejects what it cannot run, and the cast fails over.
-        _ if queue == Some(0) => false,
-        (_, Policy::Closest | Policy::StickyBounded(_)) => is_older,
-        _ if is_older => is_local_first() || has_rules(),
-        _ => {
-            let selects_local = |selector: &Selector| selector.matches(&node.name, &node.tags);
-            is_local_first() && spec.selector().is_none_or(selects_local)
-        }
-    }
-}
-
-/// A quarter more than one provider's window, so that one that hangs leaves slots for the others.
-fn shared_size(size: usize) -> usize {
-    size + size.div_ceil(4)
 }
 
 /// Spawns a task that makes the call, and waits until the call has begun or failed to begin.
@@ -328,7 +284,8 @@ async fn send(
         });
         let result = result.await;
         let outcome = outcome_of(&result, sender.as_deref());
-        slots.into_iter().for_each(|slot| slot.finish(outcome));
+        // In reverse, so that a cast that gets a shared slot does not find its provider full.
+        slots.into_iter().rev().for_each(|slot| slot.finish(outcome));
         let Some(started) = started else { return count_guard.finish(result) };
 
         // The first poll has finished the call. The caller sees the error only if nothing has run.

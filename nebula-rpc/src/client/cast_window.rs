@@ -27,6 +27,8 @@ use crate::contract::ProviderWaitLimit;
 use crate::contract::limits::TIMEOUT_MAX;
 use crate::contract::sticky_key::StickyKey;
 
+/// The largest window of a plain method: well below the default `max_calls_per_peer`.
+pub(super) const MAX_METHOD_WINDOW: usize = 1024;
 /// How often a waiting cast checks whether its providers have changed or stalled.
 pub(super) const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -52,6 +52,7 @@ pub(crate) mod roster;
 pub(crate) mod route_view;
 pub(crate) mod routing;
 pub(crate) mod scatter;
+mod shared_window;
 pub(crate) mod signature_change;
 pub(crate) mod start;
 pub(crate) mod state;

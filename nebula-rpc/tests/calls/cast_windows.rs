@@ -13,7 +13,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 const WINDOW: usize = 32;
-const SHARED_WINDOW: usize = 40;
 const HUNG_MS: u64 = 3_600_000;
 
 #[service(global)]
@@ -119,10 +118,11 @@ fn sticky_casts_wait_only_for_their_own_provider() {
 fn cast_that_may_go_elsewhere_skips_a_full_provider() {
     let variants: [fn(Options) -> Options; 3] = [
         |options| options.policy(Policy::RoundRobin),
-        |options| options.prefer(sel!(&first)),
         |options| options.share(Share::new(sel!(&first), 0.5).unwrap()),
+        |options| options.prefer(sel!(&first)),
     ];
-    for (variant, version) in variants.into_iter().flat_map(|it| [(it, V0_1_4), (it, V0_1_5)]) {
+    let older = variants[..2].iter().map(|variant| (*variant, V0_1_4));
+    for (variant, version) in older.chain(variants.map(|variant| (variant, V0_1_5))) {
         run(1, async |mut cluster| {
             cluster.behavior_version(version);
             let site = Site::start(&mut cluster, &[HUNG_MS, 1]).await;
@@ -138,23 +138,45 @@ fn cast_that_may_go_elsewhere_skips_a_full_provider() {
 }
 
 #[test]
-fn bulk_sender_does_not_multiply_its_window_by_the_providers() {
-    let local_first: fn(Options) -> Options = |options| options;
-    let variants = [
-        (V0_1_5, local_first),
-        (V0_1_4, local_first),
-        (V0_1_4, |options| options.policy(Policy::Closest)),
-        (V0_1_4, |options| options.policy(Policy::RoundRobin).prefer(sel!(&other))),
+fn casts_with_a_preference_share_a_window_up_to_version_0_1_4() {
+    let variants: [fn(Options) -> Options; 3] = [
+        |options| options.policy(Policy::LocalFirst),
+        |options| options.policy(Policy::Closest),
+        |options| options.policy(Policy::RoundRobin).prefer(sel!(&other)),
     ];
-    for (version, variant) in variants {
-        run(1, async |mut cluster| {
-            cluster.behavior_version(version);
-            let site = Site::start(&mut cluster, &[HUNG_MS; 4]).await;
-            let visits = VisitsClient::new(&site.servers[0].0).with(variant);
-            while timeout(SECOND, visits.record().cast()).await.is_ok() {}
-            assert_eq!(site.started().await.iter().sum::<usize>(), SHARED_WINDOW, "{version}");
-        });
+    for (version, in_flight) in [(V0_1_4, WINDOW), (V0_1_5, 4 * WINDOW)] {
+        for variant in variants {
+            run(1, async |mut cluster| {
+                cluster.behavior_version(version);
+                let site = Site::start(&mut cluster, &[HUNG_MS; 4]).await;
+                let visits = VisitsClient::new(&site.servers[0].0).with(variant);
+                while timeout(SECOND, visits.record().cast()).await.is_ok() {}
+                assert_eq!(site.started().await.iter().sum::<usize>(), in_flight, "{version}");
+            });
+        }
     }
+}
+
+#[test]
+fn sticky_casts_and_each_replica_set_share_a_window_up_to_version_0_1_4() {
+    run(1, async |mut cluster| {
+        cluster.behavior_version(V0_1_4);
+        let site = Site::start(&mut cluster, &[HUNG_MS; 4]).await;
+        let visits = VisitsClient::new(&site.web);
+        let casts = (0..300).map(|user| visits.record().policy(Policy::sticky(user)).cast());
+        timeout(SECOND, join_all(casts.map(IntoFuture::into_future))).await.unwrap_err();
+        assert_eq!(site.started().await.iter().sum::<usize>(), WINDOW + WINDOW / 4);
+    });
+
+    run(1, async |mut cluster| {
+        cluster.behavior_version(V0_1_4);
+        let site = Site::start(&mut cluster, &[HUNG_MS; 4]).await;
+        let visits = VisitsClient::new(&site.web);
+        for set in [["db-0", "db-1"], ["db-2", "db-3"]] {
+            while timeout(SECOND, visits.record().among(set).cast()).await.is_ok() {}
+        }
+        assert_eq!(site.started().await, [WINDOW, 0, WINDOW, 0]);
+    });
 }
 
 #[test]
@@ -167,7 +189,7 @@ fn casts_to_actors_share_a_window_up_to_version_0_1_4() {
         while timeout(SECOND, visitors.key(sent % 200).greet().cast()).await.is_ok() {
             sent += 1;
         }
-        assert_eq!(sent, 64 * SHARED_WINDOW);
+        assert_eq!(sent, 2048 + 512);
     });
 }
 
