@@ -84,8 +84,7 @@ impl Instance {
                     if commits_first {
                         self.config.roll_back(plan)?;
                     }
-                    let restarts = self.notify_of_rollback(&updates).await;
-                    self.restart_for_rollback(&restarts, &reporter).await?;
+                    self.revert(&updates, &reporter).await?;
                     let has_applied = !with_progress(&updates, Progress::Applied).is_empty();
                     return Err(rejection(&entry, message, commits_first || has_applied));
                 }
@@ -101,14 +100,10 @@ impl Instance {
         end_proposals(&updates);
 
         // Restart. After a failure, the plugins that were stopped restart with the previous
-        // configuration. They may start through other plugins, so those return to it first.
+        // configuration.
         if let Err((entry, message)) = self.restart_updated(&mut updates, &reporter).await {
             self.config.roll_back(committed)?;
-            let others = self.notify_of_rollback(&updates).await;
-            for restarted in with_progress(&updates, Progress::Restarted) {
-                restart_guard.restart(&restarted).await?;
-            }
-            self.restart_for_rollback(&others, &reporter).await?;
+            self.revert(&updates, &reporter).await?;
             restart_guard.resume();
             return Err(rejection(&entry, message, true));
         }
@@ -157,9 +152,14 @@ impl Instance {
         Ok(())
     }
 
-    /// Notifies the plugins that were not restarted that the previous configuration applies.
-    /// Returns those that need a restart in order to return to it.
-    async fn notify_of_rollback(&self, updates: &[Update]) -> Vec<Arc<InstalledPlugin>> {
+    /// Notifies the plugins that were not restarted that the previous configuration applies. Then
+    /// restarts the others, and those that need it in order to return to that configuration. The
+    /// innermost goes first, because a plugin may start through it.
+    async fn revert(
+        &self,
+        updates: &[Update],
+        reporter: &FailureReporter,
+    ) -> Result<(), ServiceError> {
         let mut restarts = Vec::new();
         for Update { entry, progress } in updates {
             if *progress == Progress::Restarted {
@@ -171,18 +171,14 @@ impl Instance {
                 restarts.push(Arc::clone(entry));
             }
         }
-        restarts
-    }
 
-    async fn restart_for_rollback(
-        &self,
-        restarts: &[Arc<InstalledPlugin>],
-        reporter: &FailureReporter,
-    ) -> Result<(), ServiceError> {
         let restart_guard =
-            self.begin_restart(restarts, reporter, RestartConfig::AheadOfPlugins).await;
-        for entry in restarts {
-            restart_guard.restart(entry).await?;
+            self.begin_restart(&restarts, reporter, RestartConfig::AheadOfPlugins).await;
+        for Update { entry, progress } in updates {
+            let needs_restart = restarts.iter().any(|other| Arc::ptr_eq(other, entry));
+            if needs_restart || *progress == Progress::Restarted {
+                restart_guard.restart(entry).await?;
+            }
         }
         restart_guard.resume();
         Ok(())

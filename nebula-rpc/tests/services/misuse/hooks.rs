@@ -480,6 +480,20 @@ async fn configuration_is_rolled_back_by_a_restart_when_the_plugin_requires_it()
     assert_eq!(service.running(), ServiceState::Failed);
 }
 
+#[tokio::test(start_paused = true)]
+async fn rollback_restarts_the_innermost_plugin_first() {
+    let node = Site::new().node("server").await;
+    let notes = Notes::default();
+    let service = Service::new(Plain::new()).plugin(Pool::new(&notes));
+    let service = node.serve(service.plugin(Tank(Pool::new(&notes)))).await.unwrap();
+    service.reconfigure("plugins.Pool.size = 3").await.unwrap();
+    notes.take();
+
+    service.reconfigure("plugins.Pool.size = 10\nplugins.Tank.size = 2").await.unwrap_err();
+    assert_eq!(notes.take(), ["grows to 2", "stops", "starts with 1", "starts with 3"]);
+    assert_eq!(SumsClient::new(&node).add(1.0, 1.0).await.unwrap(), 2.0);
+}
+
 /// Applies every size in place.
 struct Elastic(Notes);
 
