@@ -43,8 +43,9 @@
 //! # Expiry
 //! Each certificate of a chain causes a warning in the last quarter of its own validity. For a CA,
 //! that is a [`CertificateFlawed`](crate::IncidentKind::CertificateFlawed), because issuers such as
-//! SPIRE routinely sign that late. It starts at most 180 days ahead, unless a root expires before
-//! `tls.crt`. Shortly before the CA ends the validity of the node's certificate, it is also a
+//! SPIRE routinely sign that late. It starts at most 180 days ahead, and not for a CA that is valid
+//! for under 14 days, unless a root expires before `tls.crt`. Shortly before the CA ends the
+//! validity of the node's certificate, it is also a
 //! [`CertificateExpiring`](crate::IncidentKind::CertificateExpiring).
 //!
 //! # Reloading

@@ -456,6 +456,10 @@ impl NodeBuilder {
     /// service, because they may be loading it. To retire the group sooner,
     /// [forget](crate::ClusterHandle::forget) its members. `nebula forget` accepts only stopped ones.
     ///
+    /// A member that then crashes before it serves again still counts as shut down, and not as lost.
+    /// The group does leave the total if a failed restart follows a crash or has started another
+    /// service, or if any node has an older behaviour version.
+    ///
     /// ```
     /// let builder = nebula::Node::builder("index-x7k2p").replica_group("shard-2").replicas(3);
     /// ```
