@@ -86,7 +86,7 @@ macro_rules! with_behavior_table {
                 debounces_repeated_signals: V0_1_4..,
                 /// `timeout` and `no_wait` of a call or a client bound a cast's wait for a slot. A cast
                 /// with `pick` waits for the window of the picked node, instead of before it picks.
-                /// Providers have no shared window besides their own.
+                /// Providers share a window only if the sender prefers its own service.
                 options_bound_cast_wait: V0_1_5..,
                 /// `Node::events` yields `NodeEvent::Rejoined`. The backlog of a leaf that attaches
                 /// again also waits for a subscription with a small buffer.

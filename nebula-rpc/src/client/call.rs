@@ -427,10 +427,12 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// that wait. [Actors](crate::NodeBuilder::cast_backpressure) have their own windows, and
     /// [`Cast::max_in_flight`] replaces the default.
     ///
-    /// - Each sender can fill the windows of all providers. If many do, or if the providers share a
-    ///   database, set a lower `max_in_flight`. Before `V0_1_5`, the providers also share a window:
-    ///   of 1,024 for evenly balanced casts, and else of one provider's size, plus a quarter with
-    ///   `sticky` or a share.
+    /// - A node that prefers its own service sends at most 8 casts more than fit into its own window,
+    ///   and none with `max_concurrent`. Other senders can fill the windows of all providers. If many
+    ///   do, or if the providers share a database, set a lower `max_in_flight`.
+    /// - Before `V0_1_5`, the providers always share a window: of 1,024 for evenly balanced casts, and
+    ///   else of one provider's size. Casts with `sticky` or a share have a separate one, which is a
+    ///   quarter larger.
     /// - The providers behind a hub share one window, of which each may fill half, unless the cast
     ///   names its node. Those behind a bridge count as one provider.
     /// - A window is first in, first out, so slow casts delay the node's other casts to that method.

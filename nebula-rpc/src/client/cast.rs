@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use super::background::CastCountGuard;
 use super::cast_window::{CastOutcome, MAX_METHOD_WINDOW, Slot, SlotWait, Window};
-use super::shared_window::{SharedWindow, with_reserve};
+use super::shared_window::{SharedWindow, declared_concurrency, with_reserve};
 use crate::client::attempt::local::LocalStart;
 use crate::client::call_spec::{CallSpec, UnsentCall};
 use crate::client::calling_node::{CallingNode, in_runtime, spawn};
@@ -250,10 +250,8 @@ async fn take_unrouted_slots(
 fn method_window(spec: &CallSpec<'_>) -> Option<usize> {
     // A handler may hold the slot or the window for which it would wait.
     let is_in_handler = current_service().is_some() || spec.client_state.handler_context.is_some();
-    let contract = spec.method.contract();
-    let declared =
-        contract.and_then(|(service, method)| method.concurrency().or(service.concurrency()));
-    let size = declared.map_or(METHOD_WINDOW, |limit| MAX_METHOD_WINDOW.min(limit as usize));
+    let size =
+        declared_concurrency(spec).map_or(METHOD_WINDOW, |limit| limit.min(MAX_METHOD_WINDOW));
     (!is_in_handler && !spec.policy().is_keyed()).then_some(size)
 }
 

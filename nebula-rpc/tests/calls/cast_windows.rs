@@ -138,14 +138,16 @@ fn cast_that_may_go_elsewhere_skips_a_full_provider() {
 }
 
 #[test]
-fn casts_with_a_preference_share_a_window_up_to_version_0_1_4() {
-    let variants: [fn(Options) -> Options; 3] = [
-        |options| options.policy(Policy::LocalFirst),
-        |options| options.policy(Policy::Closest),
-        |options| options.policy(Policy::RoundRobin).prefer(sel!(&other)),
+fn casts_with_a_preference_share_a_window() {
+    let local_first: fn(Options) -> Options = |options| options.policy(Policy::LocalFirst);
+    let variants = [
+        (local_first, WINDOW + WINDOW / 4),
+        (|options| options.on(sel!(&other)), 3 * WINDOW),
+        (|options| options.policy(Policy::Closest), 4 * WINDOW),
+        (|options| options.prefer(sel!(&other)), 4 * WINDOW),
     ];
-    for (version, in_flight) in [(V0_1_4, WINDOW), (V0_1_5, 4 * WINDOW)] {
-        for variant in variants {
+    for (variant, newest) in variants {
+        for (version, in_flight) in [(V0_1_4, WINDOW), (V0_1_5, newest)] {
             run(1, async |mut cluster| {
                 cluster.behavior_version(version);
                 let site = Site::start(&mut cluster, &[HUNG_MS; 4]).await;
@@ -155,6 +157,18 @@ fn casts_with_a_preference_share_a_window_up_to_version_0_1_4() {
             });
         }
     }
+}
+
+#[test]
+fn casts_skip_a_hung_local_provider() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, &[HUNG_MS, 1]).await;
+        let visits = VisitsClient::new(&site.servers[0].0);
+        for _ in 0..300 {
+            timeout(ms(100), visits.record().cast()).await.unwrap().unwrap();
+        }
+        assert_eq!(site.started().await, [WINDOW, 300 - WINDOW]);
+    });
 }
 
 #[test]

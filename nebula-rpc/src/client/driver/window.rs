@@ -10,8 +10,8 @@
 //! a free one, and would pass an unlimited number on to the others.
 //!
 //! The providers behind a proxy share one window, because the proxy has a quota. Each may fill only
-//! half of it, so that one that hangs does not stop the casts to the others. Older behaviour
-//! versions have [another shared window](crate::client::shared_window).
+//! half of it, so that one that hangs does not stop the casts to the others. Other casts may
+//! have a [shared window](crate::client::shared_window) too.
 
 use std::sync::Arc;
 
