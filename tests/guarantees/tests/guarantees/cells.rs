@@ -66,7 +66,7 @@ const INAPPLICABLE: &[(&str, &str)] = &[
     ("event/*/*errors,*panics,hot_row", "a subscription has no handler"),
     ("*group/*/burst,hot_row", "a queue group is one first-in, first-out queue by design"),
     (
-        "cast/canary,bridged,*_leaf/hot_row",
+        "cast/local,canary,bridged,*_leaf/hot_row",
         "the neighbour fills the windows of these paths, which are first in, first out by design",
     ),
     (
