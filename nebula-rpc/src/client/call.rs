@@ -427,9 +427,11 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// that wait. [Actors](crate::NodeBuilder::cast_backpressure) have their own windows, and
     /// [`Cast::max_in_flight`] replaces the default.
     ///
-    /// - A node that prefers its own service sends at most 8 casts more than fit into its own window,
-    ///   and none with `max_concurrent`. Other senders can fill the windows of all providers. If many
-    ///   do, or if the providers share a database, set a lower `max_in_flight`.
+    /// - A node that prefers its own service has at most 8 casts beyond that service's window, until
+    ///   the service has answered none for 250 ms. With `max_concurrent`, it has none beyond it, even
+    ///   if the service hangs. Routing rules and `queue = 0` lift this limit.
+    /// - Other senders can fill the windows of all providers. If many do, or if the providers share a
+    ///   database, set a lower `max_in_flight`.
     /// - Before `V0_1_5`, the providers always share a window: of 1,024 for evenly balanced casts, and
     ///   else of one provider's size. Casts with `sticky` or a share have a separate one, which is a
     ///   quarter larger.

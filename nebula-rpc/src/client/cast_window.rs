@@ -15,6 +15,7 @@ use std::slice;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use macula::identity::NodeId;
 use macula::sync::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -31,6 +32,9 @@ use crate::contract::sticky_key::StickyKey;
 pub(super) const MAX_METHOD_WINDOW: usize = 1024;
 /// How often a waiting cast checks whether its providers have changed or stalled.
 pub(super) const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The silence after which a full window counts as hung. A provider that runs the default window's
+/// casts one at a time answers more often, or it would exceed the default timeout.
+const HUNG_AFTER: Duration = Duration::from_millis(250);
 
 /// The windows that have casts in flight or waiting, by a hash of their target.
 #[derive(Debug, Default)]
@@ -50,7 +54,9 @@ pub(super) struct Window {
 #[derive(Default)]
 struct Outcomes {
     last_answer: Option<Instant>,
-    /// The first failure since then whose node was unresponsive or gone.
+    /// When a cast has first found the window full since then.
+    full_since: Option<Instant>,
+    /// The first failure since `last_answer` whose node was unresponsive or gone.
     first_loss: Option<Instant>,
     last_failure: Option<Instant>,
     second_last_failure: Option<Instant>,
@@ -88,12 +94,29 @@ impl CastWindows {
         windows.insert(key, Arc::downgrade(&window));
         window
     }
+
+    /// The window of a method's casts to one provider.
+    pub(super) fn of_provider(
+        self: &Arc<Self>,
+        method: u64,
+        provider: NodeId,
+        size: usize,
+    ) -> Arc<Window> {
+        self.get((method, provider), size)
+    }
 }
 
 impl Window {
     pub(super) fn try_acquire(self: &Arc<Self>) -> Option<Slot> {
         let permit = Arc::clone(&self.slots).try_acquire_owned().ok()?;
         Some(Slot { _permit: permit, window: Arc::clone(self) })
+    }
+
+    /// Whether the window is full, and its provider does not answer.
+    pub(super) fn is_hung(&self) -> bool {
+        self.slots.available_permits() == 0
+            && self.outcomes.lock().full_since.get_or_insert_with(Instant::now).elapsed()
+                >= HUNG_AFTER
     }
 
     /// Counts the last answer of `other` as one of this window, whose waiting casts drain into it.
@@ -125,7 +148,8 @@ impl Slot {
     pub(super) fn finish(self, outcome: CastOutcome) {
         let (mut outcomes, now) = (self.window.outcomes.lock(), Instant::now());
         if outcome == CastOutcome::Answered {
-            (outcomes.last_answer, outcomes.first_loss) = (Some(now), None);
+            outcomes.last_answer = Some(now);
+            (outcomes.full_since, outcomes.first_loss) = (None, None);
             return;
         }
 

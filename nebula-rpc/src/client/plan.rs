@@ -365,8 +365,11 @@ impl CallPlan {
         provider: Option<NodeId>,
         size: usize,
     ) -> Arc<Window> {
-        let selector = self.targets.selector().filter(|_| provider.is_none());
-        local_node.cast_windows.get((self.method.wire_id(), provider, selector), size)
+        let (windows, method) = (&local_node.cast_windows, self.method.wire_id());
+        match provider {
+            Some(provider) => windows.of_provider(method, provider, size),
+            None => windows.get((method, "routed", self.targets.selector()), size),
+        }
     }
 
     /// The local service, if it accepts calls.

@@ -40,16 +40,23 @@ impl SharedWindow {
         let contract = spec.method.contract();
         let queue =
             contract.and_then(|(service, method)| method.queue_len().or(service.queue_len()));
-        let is_local_first =
-            spec.policy() == Policy::LocalFirst && node.local_service_for(&spec.method).is_some();
+        let local =
+            node.local_service_for(&spec.method).filter(|_| spec.policy() == Policy::LocalFirst);
 
         if !is_older {
-            let is_selected = spec.selector().is_none_or(|on| on.matches(&node.name, &node.tags));
-            let prefers_local =
-                is_local_first && is_selected && rules.is_none() && queue != Some(0);
-            // A declared limit leaves the peers no capacity for the reserve.
-            let size = if declared_concurrency(spec).is_some() { size } else { with_reserve(size) };
-            return if prefers_local { before_routing(None, size) } else { None };
+            let prefers_local = local.is_some_and(|served| !served.is_closed())
+                && spec.selector().is_none_or(|on| on.matches(&node.name, &node.tags))
+                && rules.is_none()
+                && queue != Some(0);
+            if !prefers_local {
+                return None;
+            }
+            // Under a declared limit, a cast beyond it would wait for a whole call on another node.
+            if declared_concurrency(spec).is_some() {
+                return before_routing(None, size);
+            }
+            let window = node.cast_windows.of_provider(spec.method.wire_id(), node.id(), size);
+            return if window.is_hung() { None } else { before_routing(None, with_reserve(size)) };
         }
 
         let has_canary = rules.as_ref().is_some_and(|rules| rules.share.is_some());
@@ -59,7 +66,7 @@ impl SharedWindow {
             _ if queue == Some(0) => true,
             _ if has_canary => return Some(Self::AfterRouting { size: with_reserve(size) }),
             Policy::Closest | Policy::StickyBounded(_) => false,
-            _ => !is_local_first && rules.is_none(),
+            _ => local.is_none() && rules.is_none(),
         };
         before_routing(None, if is_balanced { MAX_METHOD_WINDOW } else { size })
     }

@@ -138,11 +138,10 @@ fn cast_that_may_go_elsewhere_skips_a_full_provider() {
 }
 
 #[test]
-fn casts_with_a_preference_share_a_window() {
-    let local_first: fn(Options) -> Options = |options| options.policy(Policy::LocalFirst);
+fn casts_with_a_preference_share_a_window_up_to_version_0_1_4() {
+    let elsewhere: fn(Options) -> Options = |options| options.on(sel!(&other));
     let variants = [
-        (local_first, WINDOW + WINDOW / 4),
-        (|options| options.on(sel!(&other)), 3 * WINDOW),
+        (elsewhere, 3 * WINDOW),
         (|options| options.policy(Policy::Closest), 4 * WINDOW),
         (|options| options.prefer(sel!(&other)), 4 * WINDOW),
     ];
@@ -160,14 +159,30 @@ fn casts_with_a_preference_share_a_window() {
 }
 
 #[test]
-fn casts_skip_a_hung_local_provider() {
+fn casts_leave_a_local_provider_that_hangs_but_hardly_one_that_is_busy() {
+    let cases = [(V0_1_4, 200, 0), (V0_1_5, 200, WINDOW / 4), (V0_1_5, HUNG_MS, 2 * WINDOW)];
+    for (version, work_ms, elsewhere) in cases {
+        run(1, async |mut cluster| {
+            cluster.behavior_version(version);
+            let site = Site::start(&mut cluster, &[work_ms, HUNG_MS, HUNG_MS]).await;
+            let visits = VisitsClient::new(&site.servers[0].0);
+            for _ in 0..300 {
+                drop(timeout(ms(5), visits.record().cast()).await);
+            }
+            let started = site.started().await;
+            assert_eq!(started[1] + started[2], elsewhere, "{version}, {work_ms} ms: {started:?}");
+        });
+    }
+}
+
+#[test]
+fn paused_local_service_does_not_limit_the_casts_to_others() {
     run(1, async |mut cluster| {
-        let site = Site::start(&mut cluster, &[HUNG_MS, 1]).await;
-        let visits = VisitsClient::new(&site.servers[0].0);
-        for _ in 0..300 {
-            timeout(ms(100), visits.record().cast()).await.unwrap().unwrap();
-        }
-        assert_eq!(site.started().await, [WINDOW, 300 - WINDOW]);
+        let site = Site::start(&mut cluster, &[HUNG_MS; 3]).await;
+        let node = &site.servers[0].0;
+        node.service("Visits").unwrap().pause("test").await.unwrap();
+        while timeout(SECOND, VisitsClient::new(node).record().cast()).await.is_ok() {}
+        assert_eq!(site.started().await, [0, WINDOW, WINDOW]);
     });
 }
 

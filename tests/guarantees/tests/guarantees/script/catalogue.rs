@@ -73,6 +73,7 @@ pub(crate) const TWINS: &[&str] = &[
     // One provider fails under a heavy load.
     "busy_casts/remote/all_hangs/closest+short_timeout",
     "busy_casts/remote/provider_hangs@1000/sticky",
+    "busy_casts/local/provider_hangs@1000",
     "busy_idempotent/remote/provider_crash@3700/round_robin+hedge_after",
     // An outage ends just inside a bound.
     "long_unary/remote/link_down_*,provider_pause_28s/long_timeout+acceptable_pause",
