@@ -429,7 +429,8 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     ///
     /// - A node that prefers its own service has at most 8 casts beyond that service's window, until
     ///   the service has answered none for 250 ms. With `max_concurrent`, it has none beyond it, even
-    ///   if the service hangs. Routing rules and `queue = 0` lift this limit.
+    ///   if the service hangs. Routing rules, `queue = 0` and a paused or drained service lift this
+    ///   limit, except for the casts that already wait.
     /// - Other senders can fill the windows of all providers. If many do, or if the providers share a
     ///   database, set a lower `max_in_flight`.
     /// - Before `V0_1_5`, the providers always share a window: of 1,024 for evenly balanced casts, and
