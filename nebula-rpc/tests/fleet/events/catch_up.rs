@@ -199,7 +199,7 @@ async fn backlog_leaves_most_of_the_burst_for_calls() {
     }
     sleep(2 * SECOND).await;
 
-    // 280 of the 400 calls that the hub accepts at once.
+    // 280 of the 400 calls of the hub's burst.
     for _ in 0..14 {
         let calls = (0..20).map(|_| client.caller().into_future());
         futures_util::future::try_join_all(calls).await.unwrap();
