@@ -439,6 +439,8 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// - The providers behind a hub share one window, of which each may fill half, unless the cast
     ///   names its node. Those behind a bridge count as one provider.
     /// - A window is first in, first out, so slow casts delay the node's other casts to that method.
+    ///   A new cast can still overtake one that waits for a local service. If several providers hang
+    ///   at once, waiting casts with `pick` can fail although their own provider is healthy.
     /// - These windows do not apply in a handler, or to a client `within` a handler's context, because
     ///   handlers that cast to each other could deadlock. A task that a handler awaits therefore needs
     ///   `within`.

@@ -28,6 +28,9 @@
 //! `synced()` has returned. To replace the only node of a cluster, stop it after `synced()` has
 //! returned on the new node, which otherwise gets [`SharedError::SourceLeft`].
 //!
+//! If a node joins through peers that are starting too, it waits up to two seconds for the records
+//! of further replicas. The state of a replica that it finds later can arrive after `synced()`.
+//!
 //! A removal before the initial sync also removes the values that this sync brings, if they are
 //! older by the writers' clocks. An isolated node remembers up to 64 MiB of keys for that.
 //!

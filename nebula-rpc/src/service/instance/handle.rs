@@ -297,7 +297,8 @@ impl ServiceHandle {
     /// # Errors
     ///
     /// The values are invalid or for an unknown plugin, or a plugin rejects them. Calls and watchers
-    /// have then not seen them, unless [`ServiceError::Plugin`] reports a rollback.
+    /// have then not seen them, unless [`ServiceError::Plugin`] reports a rollback. If that restarts
+    /// further plugins, it waits for their calls again, for up to another grace period.
     ///
     /// # Cancel safety
     ///
