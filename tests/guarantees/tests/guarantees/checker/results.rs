@@ -91,10 +91,24 @@ pub(super) fn deadlines(history: &History) -> Verdict {
         }
         let opened = request.executions.last().map(|it| it.started);
         let opened = opened.filter(|at| is_stream && !is_late(sent, Some(*at)));
+
+        // The loss of a node restarts the wait for a window that several providers share, once.
+        // Behind an intermediary, a hung handler looks the same.
+        let loses_node = |it: &Fault| {
+            it.kind.disconnects()
+                || it.kind == FaultKind::Crash
+                || (it.kind == FaultKind::BadHandlers && history.setting.has_intermediaries)
+        };
+        let is_cast = history.contract.completion == Completion::Queued
+            && matches!(history.contract.targets, Targets::Any | Targets::Owner);
+        let is_restarted = is_cast && faults(history, request).any(loses_node);
+        let restart = if is_restarted { history.contract.timeout } else { Duration::ZERO };
+
         let is_caller_late = is_late(
-            opened.map_or(sent, |at| at.max(sent)),
+            opened.map_or(sent, |at| at.max(sent)) + restart,
             request.returned.as_ref().map(|it| it.0),
-        ) || request.longest_cast > history.contract.timeout + DEADLINE_MARGIN;
+        ) || request.longest_cast
+            > history.contract.timeout + restart + DEADLINE_MARGIN;
         let misses_cancellation = |handler: &Execution| {
             let mut partitions = history.faults.iter().filter(|it| it.kind.disconnects());
             is_stream

@@ -134,6 +134,8 @@ pub(crate) struct Setting {
     pub(crate) omits_offline_providers: bool,
     /// Whether the caller catches up on events at a third node, and not at their publisher.
     pub(crate) has_event_log: bool,
+    /// Whether a node between the caller and the providers forwards the requests.
+    pub(crate) has_intermediaries: bool,
     /// Whether the caller is a leaf, whose hub queues its events.
     pub(crate) is_caller_leaf: bool,
     /// Whether a request waits for the leaves of a lost hub, which may include its caller.

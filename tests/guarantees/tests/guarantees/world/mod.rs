@@ -104,7 +104,10 @@ impl World {
             authority,
             state: Mutex::new(State { inventory: (0..PROVIDERS).collect(), ..State::default() }),
         });
-        world.record(|history, _| history.setting.is_real_time = world.platform.is_real());
+        world.record(|history, _| {
+            history.setting.is_real_time = world.platform.is_real();
+            history.setting.has_intermediaries = world.path.has_intermediaries;
+        });
         if path.has_leaf_providers {
             hubs::start(&world).await;
         }

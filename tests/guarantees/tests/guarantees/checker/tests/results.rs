@@ -167,3 +167,20 @@ fn cast_that_waits_beyond_its_timeout_is_rejected() {
     valid.requests[5].longest_cast = TIMEOUT;
     assert_rejects(Rule::Deadlines, &valid, |it| it.requests[5].longest_cast += 5 * WORK);
 }
+
+#[test]
+fn loss_of_a_node_lets_only_a_cast_wait_for_a_second_timeout() {
+    let rule = Rule::Deadlines;
+    let mut valid = balanced().under(FaultKind::Crash);
+    valid.contract.completion = Completion::Queued;
+    valid.fail([5]);
+    valid.delay(5, 2 * TIMEOUT - 2 * WORK);
+    assert_rejects(rule, &valid, |it| it.delay(5, TIMEOUT));
+    assert_rejects(rule, &valid, |it| it.faults[0].kind = FaultKind::BadHandlers);
+    assert_rejects(rule, &valid, |it| it.contract.completion = Completion::Replied);
+    assert_rejects(rule, &valid, |it| it.contract.targets = Targets::Listed);
+
+    valid.faults[0].kind = FaultKind::BadHandlers;
+    valid.setting.has_intermediaries = true;
+    assert_rejects(rule, &valid, |it| it.delay(5, TIMEOUT));
+}
