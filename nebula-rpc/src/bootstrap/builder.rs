@@ -298,6 +298,8 @@ impl NodeBuilder {
     ///
     /// - A hub disconnects a leaf that sends over 100 control messages per second, such as changes
     ///   of its services.
+    /// - A leaf caches the providers of a method for 30 s. Unless the method is `idempotent`, it
+    ///   keeps calling an unresponsive one until that is declared dead, or the cache expires.
     /// - Hubs limit concurrent handshakes, and leaves back off with jitter, up to 30 s.
     /// - Timeouts grow after failed dials, so a leaf can attach even with a 3 s round trip and 2
     ///   kB/s. Large events stall below 256 B/s per subscription or published type.

@@ -83,6 +83,30 @@ pub(super) const PERMITTED: &[Row] = &[
     },
     Row {
         rule: Some(PathIsTransparent),
+        differences: &[Failure, Loss],
+        condition: "it is a leaf's call or cast that is not `idempotent`, starts in the first ten \
+                    seconds, plus `acceptable_pause`, of a partition of some providers, and runs on \
+                    no other",
+        applies: |case| {
+            let History { setting, contract, .. } = case.history;
+            let is_undetected = |it: &Fault| {
+                it.kind == FaultKind::Partition
+                    && (1..PROVIDERS).contains(&it.providers.len())
+                    && case
+                        .request
+                        .executions
+                        .iter()
+                        .all(|run| it.providers.contains(&run.provider))
+                    && case.request.started < it.at + DETECTION_TIME + setting.acceptable_pause
+            };
+            setting.is_caller_leaf
+                && matches!(contract.targets, Targets::Any | Targets::Owner)
+                && !contract.is_idempotent
+                && touching(case).any(is_undetected)
+        },
+    },
+    Row {
+        rule: Some(PathIsTransparent),
         differences: &[Loss],
         condition: "it is a leaf's event for a queue group, and its hub is lost for more than two \
                     seconds",

@@ -61,6 +61,17 @@ fn fault_excuses_only_requests_that_it_touched_while_it_harmed_the_twin() {
 }
 
 #[test]
+fn leaf_may_call_a_provider_that_is_cut_off_only_until_that_is_detected() {
+    let mut simpler = scripted(balanced()).under(FaultKind::Partition);
+    let lose = |it: &mut History| it.fail([5, 6, 150]);
+    assert_eq!(worse(RULE, &simpler, lose), [5, 6, 150]);
+    simpler.setting.is_caller_leaf = true;
+    assert_eq!(worse(RULE, &simpler, lose), [6, 150]);
+    simpler.contract.is_idempotent = true;
+    assert_eq!(worse(RULE, &simpler, lose), [5, 6, 150]);
+}
+
+#[test]
 fn stopped_node_excuses_only_its_own_absence() {
     let simpler = scripted(multicasts(Targets::All, &[0, 1]));
     let omit = |index| {
