@@ -458,7 +458,8 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// | neither | once two casts ahead of it have failed, and none was answered for one timeout | `Overloaded` |
     ///
     /// Before [`V0_1_5`](crate::BehaviorVersion::V0_1_5), the last row applies to all casts. In a
-    /// window that several providers share, the loss of a node restarts that timeout once.
+    /// window that several providers share, the loss of a node restarts that timeout once. Behind
+    /// a hub or a bridge, any cast that times out counts as such a loss.
     pub fn cast(self) -> Cast<'a, M>
     where
         M::Input: SentToMany,

@@ -270,7 +270,9 @@ async fn send(
     let task = async move {
         // A call that is pending after its first poll has started.
         let mut started = Some(started);
+        let mut is_proxied = false;
         let result = poll_fn(|cx| {
+            is_proxied |= call.is_proxied();
             let polled = call.poll(&mut *payload, cx);
             if polled.is_pending()
                 && let Some(started) = started.take()
@@ -281,7 +283,7 @@ async fn send(
             polled
         });
         let result = result.await;
-        let outcome = outcome_of(&result, sender.as_deref());
+        let outcome = outcome_of(&result, is_proxied, sender.as_deref());
         // In reverse, so that a cast that gets a shared slot does not find its provider full.
         slots.into_iter().rev().for_each(|slot| slot.finish(outcome));
         let Some(started) = started else { return count_guard.finish(result) };
@@ -306,10 +308,16 @@ async fn send(
     started_rx.await.unwrap_or(Err(CallError::Cancelled(AttemptLog::default())))
 }
 
-fn outcome_of(result: &Result<(), CallError>, sender: Option<&CallingNode>) -> CastOutcome {
+fn outcome_of(
+    result: &Result<(), CallError>,
+    is_proxied: bool,
+    sender: Option<&CallingNode>,
+) -> CastOutcome {
     let Err(error) = result else { return CastOutcome::Answered };
     let node = error.attempts().last().and_then(|attempt| attempt.node);
+    // Behind a proxy, the sender cannot tell a hung handler from a lost node.
     let is_lost = matches!(error, CallError::Disconnected(_))
+        || (is_proxied && matches!(error, CallError::Deadline(_)))
         || node.zip(sender).is_some_and(|(node, sender)| sender.mesh.peer(&node).suspect);
     if is_lost { CastOutcome::Lost } else { CastOutcome::Failed }
 }

@@ -56,7 +56,7 @@ struct Outcomes {
     last_answer: Option<Instant>,
     /// When a cast has first found the window full since then.
     full_since: Option<Instant>,
-    /// The first failure since `last_answer` whose node was unresponsive or gone.
+    /// The first failure since `last_answer` that counts as `Lost`.
     first_loss: Option<Instant>,
     last_failure: Option<Instant>,
     second_last_failure: Option<Instant>,
@@ -67,7 +67,7 @@ struct Outcomes {
 pub(super) enum CastOutcome {
     Answered,
     Failed,
-    /// It has failed, and its node is unresponsive or gone.
+    /// It has failed, and its node may be unresponsive or gone.
     Lost,
 }
 

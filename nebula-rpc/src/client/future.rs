@@ -133,6 +133,15 @@ impl<'a> UnicastState<'a> {
         self.poll_unobserved(payload, cx)
     }
 
+    /// See [`CallDriver::is_proxied`].
+    pub(crate) fn is_proxied(&self) -> bool {
+        match self {
+            Self::Driven(driver) => driver.is_proxied(),
+            Self::Observed(observed) => observed.0.is_proxied(),
+            _ => false,
+        }
+    }
+
     /// Polls the call. Before the first poll it runs the interceptors and creates the span, if
     /// there are any.
     #[cold]

@@ -127,7 +127,7 @@ impl CallDriver {
         self.candidates.route.as_ref()?.hubs(&self.local_node.as_ref()?.mesh, node)
     }
 
-    fn is_proxied(&self) -> bool {
+    pub(crate) fn is_proxied(&self) -> bool {
         self.candidates.route.is_some() || self.plan.via.is_exclusive()
     }
 

@@ -66,6 +66,7 @@ pub(crate) const TWINS: &[&str] = &[
     // Providers fail together.
     "idempotent/remote/zone_crash/prefer+hedge_after",
     "hedged/remote/zone_stall_8s/prefer",
+    "unary+idempotent+cast+keyed/from_leaf/zone_stall_8s",
     // With an option, there is no twin of 0.1.2, whose workers outlive a simulated crash.
     "group/remote/zone_crash/short_handshakes",
     "shared/remote/zone_restart_isolated",
@@ -74,6 +75,8 @@ pub(crate) const TWINS: &[&str] = &[
     "busy_casts/remote/all_hangs/closest+short_timeout",
     "busy_casts/remote/provider_hangs@1000/sticky",
     "busy_casts/local/provider_hangs@1000",
+    "busy_casts/bridged,from_leaf/link_stall_8s,all_hangs/max_in_flight",
+    "ordered_casts/bridged,from_leaf/link_stall_8s",
     "busy_idempotent/remote/provider_crash@3700/round_robin+hedge_after",
     // An outage ends just inside a bound.
     "long_unary/remote/link_down_*,provider_pause_28s/long_timeout+acceptable_pause",
