@@ -17,7 +17,7 @@
 #
 # For your own program, replace `server` by its name. For a project outside this checkout, see
 # `examples/first-service/Dockerfile`.
-FROM rust:1.95-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --release --locked -p examples --bin server --bin store -p cache --bin cache -p nebula-cli --bin nebula

@@ -19,7 +19,7 @@ jobs:
     timeout-minutes: ${{ inputs.minutes }}
     # The tests need Debian's packages, and root with the right to create network namespaces.
     container:
-      image: rust:1.95-trixie
+      image: rust:1.100-trixie
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
@@ -33,7 +33,7 @@ jobs:
       # The conformance suite of MCP needs it.
       - uses: actions/setup-node@v4
         with:
-          node-version: 22
+          node-version: 26
       - if: contains(inputs.steps, 'kubernetes')
         uses: mamba-org/setup-micromamba@v2
         with:

@@ -1,5 +1,5 @@
 # One image with `shop-server`, `shop-web` and the command line `nebula`. README.md says how to build and run it.
-FROM rust:1.95-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 # The context `nebula` is a checkout of nebula.
 COPY --from=nebula . /nebula
 RUN cargo install --locked --path /nebula/nebula-cli --root /out

@@ -244,7 +244,7 @@ impl VoterEngine {
     pub(crate) fn not_leader_error(&self) -> NotLeading {
         let leader = match self.role.borrow().clone() {
             // Without a majority there is no election, so the role can be stale.
-            VoterRole::Follower(leader) => Some(leader).filter(|_| self.has_leader_contact()),
+            VoterRole::Follower(leader) => self.has_leader_contact().then_some(leader),
             VoterRole::Leader(_) | VoterRole::NoLeader => None,
         };
         let unavailable_reason = self.unavailable_reason.borrow().clone();

@@ -318,6 +318,7 @@ pub(crate) struct VoterPeer {
 type RaftRpcError<E = RaftError<u64>> = RPCError<u64, String, E>;
 
 impl VoterPeer {
+    #[expect(clippy::result_large_err, reason = "`openraft` needs this error by value")]
     async fn send<E: std::error::Error>(
         &self,
         request: &RaftRequest,

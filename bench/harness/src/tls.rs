@@ -50,6 +50,7 @@ pub fn client() -> Result<rustls::ClientConfig, Failure> {
 
 /// The TLS provider of all candidates. It prefers the cipher that the mesh uses.
 pub fn provider() -> Arc<CryptoProvider> {
+    #[allow(deprecated, reason = "`ring` lacks post-quantum key exchange")]
     let mut provider = ring::default_provider();
     let preferred = CipherSuite::TLS13_AES_128_GCM_SHA256;
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != preferred);

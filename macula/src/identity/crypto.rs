@@ -51,7 +51,7 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     #[cfg(feature = "ring")]
     use rustls::crypto::ring as backend;
 
-    // Later versions deprecate this function because it lacks post-quantum key exchange, which wire
+    // `ring`'s provider is deprecated because it lacks post-quantum key exchange, which wire
     // protocol 1 does not have.
     #[allow(deprecated)]
     let mut provider = backend::default_provider();

@@ -88,7 +88,7 @@ pub(super) fn parse_hex(digits: &[u8], bytes: &mut [u8; 32]) -> Option<()> {
     if digits.len() != 64 {
         return None;
     }
-    for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
+    for (byte, pair) in bytes.iter_mut().zip(digits.as_chunks::<2>().0) {
         for digit in pair {
             *byte = *byte << 4 | char::from(*digit).to_digit(16)? as u8;
         }

@@ -58,7 +58,7 @@ impl IncidentMonitor {
             self.local.endpoint.local_addr().is_ok_and(|it| it.ip().is_unspecified());
         let mut is_loopback_logged = false;
         let mut stalls = StallTracker::default();
-        for period in 0_u64.. {
+        for period in 0..u64::MAX {
             let due = self.local.tasks.next_tick(RECORD_INTERVAL);
             sleep_until(due).await;
             stalls.record(due.elapsed(), self.record_method_incidents(), Instant::now());

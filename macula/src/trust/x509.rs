@@ -18,11 +18,11 @@ const EC_PUBLIC_KEY: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 2, 1];
 
 /// The context-specific tags of a certificate's extensions, and of a URI among its alternative
 /// names.
-const EXTENSIONS_TAG: u8 = 3;
-const URI_TAG: u8 = 6;
+const EXTENSIONS_TAG: u32 = 3;
+const URI_TAG: u32 = 6;
 /// The context-specific tags of the optional fields of an `ECPrivateKey` (RFC 5915, section 3).
-const EC_CURVE_TAG: u8 = 0;
-const EC_PUBLIC_KEY_TAG: u8 = 1;
+const EC_CURVE_TAG: u32 = 0;
+const EC_PUBLIC_KEY_TAG: u32 = 1;
 
 /// The upper bound of RFC 5280, which issuers do not always keep.
 const MAX_COMMON_NAME_BYTES: usize = 64;
@@ -153,7 +153,7 @@ fn elements<'a>(sequence: &AnyRef<'a>) -> Option<Vec<AnyRef<'a>>> {
 }
 
 /// The contents of the elements with the tag `[number]`.
-fn tagged<'a>(elements: &[AnyRef<'a>], number: u8) -> impl Iterator<Item = &'a [u8]> {
+fn tagged<'a>(elements: &[AnyRef<'a>], number: u32) -> impl Iterator<Item = &'a [u8]> {
     let has_number = move |tag: Tag| tag.is_context_specific() && tag.number().value() == number;
     elements.iter().filter(move |element| has_number(element.tag())).map(|element| element.value())
 }

@@ -8,7 +8,6 @@ use macula::identity::{NodeId, SecretKey};
 use quinn::crypto::rustls::QuicServerConfig;
 use quinn::{Connection, Endpoint, EndpointConfig, ServerConfig};
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, UnixTime};
 use rustls::server::AlwaysResolvesServerRawPublicKeys;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -22,7 +21,8 @@ use crate::raw_client::{FrameStream, PKCS8, RawPeer, SPKI};
 
 /// Listens at this address with this key.
 fn listen(victim: &Victim, host: u8, key: &SecretKey) -> Endpoint {
-    let provider = Arc::new(default_provider());
+    #[allow(deprecated, reason = "`ring` lacks post-quantum key exchange")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
     let pkcs8 = PrivatePkcs8KeyDer::from([&PKCS8[..], &key.to_bytes()].concat());
     let signer = provider.key_provider.load_private_key(pkcs8.into()).unwrap();
     let spki = CertificateDer::from([&SPKI[..], key.id().as_bytes()].concat());

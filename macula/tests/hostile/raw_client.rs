@@ -9,7 +9,6 @@ use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{Connection, ConnectionError, Endpoint, EndpointConfig, RecvStream, SendStream};
 use rustls::client::AlwaysResolvesClientRawPublicKeys;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, SignatureScheme};
@@ -181,7 +180,8 @@ fn blake3_proof(rude: &RawPeer, role: u8, cookie: &[u8]) -> [u8; 32] {
 }
 
 pub(crate) fn tls(key: &SecretKey, shows_key: bool) -> rustls::ClientConfig {
-    let provider = Arc::new(default_provider());
+    #[allow(deprecated, reason = "`ring` lacks post-quantum key exchange")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
     let pkcs8 = PrivatePkcs8KeyDer::from([&PKCS8[..], &key.to_bytes()].concat());
     let signer = provider.key_provider.load_private_key(pkcs8.into()).unwrap();
     let spki = CertificateDer::from([&SPKI[..], key.id().as_bytes()].concat());

@@ -28,7 +28,7 @@ pub(crate) fn read_issuers(dir: &Path, authorities: &[String]) -> Option<BTreeMa
 }
 
 fn issuer_and_subject(certificate: &[u8]) -> Option<[Vec<u8>; 2]> {
-    let [signed, ..] = <[AnyRef<'_>; 3]>::from_der(certificate).ok()?;
+    let [signed, _, _] = Vec::<AnyRef<'_>>::from_der(certificate).ok()?[..] else { return None };
     let mut fields: Vec<AnyRef<'_>> = signed.decode_as().ok()?;
     fields.retain(|field| field.tag() == Tag::Sequence);
     let [_algorithm, issuer, _validity, subject, ..] = fields[..] else { return None };

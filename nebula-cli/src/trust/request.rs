@@ -72,12 +72,17 @@ struct Request<'a> {
     signature: &'a [u8],
 }
 
+/// The elements of a `SEQUENCE`, if it has exactly `N`.
+fn elements<const N: usize>(sequence: AnyRef<'_>) -> Option<[AnyRef<'_>; N]> {
+    sequence.decode_as::<Vec<_>>().ok()?.try_into().ok()
+}
+
 impl<'a> Request<'a> {
     fn parse(der: &'a [u8]) -> Option<Self> {
         let bits = |value: AnyRef<'a>| value.decode_as::<BitStringRef<'a>>().ok()?.as_bytes();
-        let [info, signature_type, signature] = <[AnyRef<'a>; 3]>::from_der(der).ok()?;
-        let [_version, _subject, key, _attributes]: [AnyRef<'a>; 4] = info.decode_as().ok()?;
-        let [key_type, key]: [AnyRef<'a>; 2] = key.decode_as().ok()?;
+        let [info, signature_type, signature] = elements(AnyRef::from_der(der).ok()?)?;
+        let [_version, _subject, key, _attributes] = elements(info)?;
+        let [key_type, key] = elements(key)?;
         Some(Self {
             signed: info.to_der().ok()?,
             key_type: key_type.value(),
@@ -90,8 +95,8 @@ impl<'a> Request<'a> {
     /// rcgen names the type of a key by a signature algorithm for it.
     fn supported_key_type(&self) -> Option<&'static SignatureAlgorithm> {
         if *self.key_type == *alg_id::RSA_ENCRYPTION {
-            let [modulus, _exponent] = <[UintRef<'_>; 2]>::from_der(self.key).ok()?;
-            let bits = 8 * modulus.as_bytes().len();
+            let [modulus, _exponent] = elements(AnyRef::from_der(self.key).ok()?)?;
+            let bits = 8 * modulus.decode_as::<UintRef<'_>>().ok()?.as_bytes().len();
             return (2048..=4096).contains(&bits).then_some(&rcgen::PKCS_RSA_SHA256);
         }
         let curves = [
@@ -103,7 +108,7 @@ impl<'a> Request<'a> {
     }
 
     fn verify(&self) -> Result<(), &'static str> {
-        // Later versions deprecate this provider because it lacks post-quantum key exchange.
+        // It is deprecated because it lacks post-quantum key exchange, which is not used here.
         #[allow(deprecated)]
         let supported = rustls::crypto::ring::default_provider().signature_verification_algorithms;
         let algorithm = supported.all.iter().find(|it| {

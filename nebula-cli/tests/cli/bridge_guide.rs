@@ -93,7 +93,7 @@ fn start(name: &str, realm: &str) -> nebula::NodeBuilder {
 #[tokio::main(flavor = "current_thread")]
 async fn office() {
     let node = start("office", "hq").serve_as::<StockClient>(App).start().await.unwrap();
-    for cents in 0.. {
+    for cents in 0..u32::MAX {
         node.publish(PriceChanged(cents)).await.unwrap();
         sleep(Duration::from_millis(20)).await;
     }

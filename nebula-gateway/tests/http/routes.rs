@@ -427,7 +427,7 @@ async fn events_reach_a_client_over_http() {
     let request = "GET /events/Said?key=lobby HTTP/1.1\r\nhost: x\r\n\r\n";
     client.write_all(request.as_bytes()).await.unwrap();
     let publish = async {
-        for number in 0.. {
+        for number in 0..u64::MAX {
             for room in ["kitchen", "lobby"] {
                 node.publish(Said { room: room.into(), text: format!("{number}") }).await.unwrap();
             }

@@ -193,6 +193,7 @@ async fn connections_are_encrypted_when_a_connector_is_given() {
     let connector = |certificate: Option<Vec<u8>>| {
         let mut roots = rustls::RootCertStore::empty();
         roots.add_parsable_certificates(certificate.map(CertificateDer::from));
+        #[allow(deprecated, reason = "`ring` lacks post-quantum key exchange")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = rustls::ClientConfig::builder_with_provider(provider);
         let config = config.with_safe_default_protocol_versions().unwrap();

@@ -303,7 +303,8 @@ mod tests {
         }
 
         fn cpu_permille(&mut self, now: Instant) -> Option<u16> {
-            Some(self.sample(0, now).cpu_permille).filter(|_| !self.cpu_limits.is_empty())
+            let permille = self.sample(0, now).cpu_permille;
+            (!self.cpu_limits.is_empty()).then_some(permille)
         }
     }
 

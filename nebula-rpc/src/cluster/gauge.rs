@@ -58,7 +58,7 @@ impl Gauge {
     #[inline]
     pub fn add(&self, delta: f64) {
         let add = |bits| Some((finite(bits).unwrap_or(0.0) + delta).to_bits());
-        self.0.fetch_update(Relaxed, Relaxed, add).discard("`add` returns `Some`");
+        self.0.try_update(Relaxed, Relaxed, add).discard("`add` returns `Some`");
     }
 
     /// Removes the value, so that the gauge is missing in snapshots.

@@ -417,7 +417,7 @@ impl RetryBudget {
         let add =
             |tokens: u32| (tokens < self.cap).then(|| tokens.saturating_add(amount).min(self.cap));
         self.tokens
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, add)
             .discard("the bucket is full");
     }
 
@@ -429,7 +429,7 @@ impl RetryBudget {
     /// Takes one retry. Returns false if the budget is exhausted.
     pub(crate) fn withdraw(&self) -> bool {
         let take = |tokens: u32| tokens.checked_sub(TOKEN);
-        self.tokens.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+        self.tokens.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 }
 

@@ -56,7 +56,7 @@ async fn offered(records: &RecordsClient) -> Vec<String> {
     let mut seen = Vec::new();
     let call = records.host().pick(|nodes| {
         seen = names(&nodes);
-        nodes.iter().last()
+        nodes.iter().next_back()
     });
     let host = call.await.unwrap();
     assert!(seen.contains(&host));

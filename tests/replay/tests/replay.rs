@@ -19,6 +19,7 @@ use tokio::time::sleep;
 /// One value from each source of entropy: std, `rand`, `ring` and tokio.
 fn entropy() -> [Vec<u8>; 4] {
     let mut key = vec![0; 16];
+    #[allow(deprecated, reason = "`ring` lacks post-quantum key exchange")]
     rustls::crypto::ring::default_provider().secure_random.fill(&mut key).unwrap();
     let branches = testing::run(1, async |_| {
         let mut branches = Vec::new();

@@ -269,7 +269,7 @@ impl World {
 /// Writes fresh keys, so that no write hides the loss of another, and scans after every tenth.
 async fn call(node: Node, outcome: Arc<Mutex<Outcome>>) {
     let store = Store::new(&node);
-    for number in 1_u32.. {
+    for number in 1..u32::MAX {
         sleep(CALL_INTERVAL).await;
         let key = format!("{}/{number}", node.name());
         match store.put(&key, "value").await {

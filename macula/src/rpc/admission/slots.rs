@@ -63,7 +63,7 @@ impl<T> CallSlots<T> {
             let raised = (counts & (ONE_ACQUISITION - 1)) | (u64::from(to) * ONE_ACQUISITION);
             (counts < raised).then_some(raised)
         };
-        self.counts.fetch_update(SeqCst, SeqCst, raised).discard("already high enough");
+        self.counts.try_update(SeqCst, SeqCst, raised).discard("already high enough");
     }
 
     /// Takes a slot if one is free. This never jumps the queue: while calls wait, all slots are
@@ -77,7 +77,7 @@ impl<T> CallSlots<T> {
     #[inline]
     pub(super) fn take_counted(&self) -> Option<u8> {
         let take = |counts| (running(counts) < self.capacity).then(|| after_taking(counts));
-        let before = self.counts.fetch_update(SeqCst, SeqCst, take).ok()?;
+        let before = self.counts.try_update(SeqCst, SeqCst, take).ok()?;
         Some(acquisitions(after_taking(before)))
     }
 
@@ -148,7 +148,7 @@ impl<T> CallSlots<T> {
     #[inline]
     fn free_if_no_waiter(&self) -> bool {
         let free = |counts| (waiting(counts) == 0).then_some(counts.wrapping_sub(1));
-        let Ok(before) = self.counts.fetch_update(SeqCst, SeqCst, free) else { return false };
+        let Ok(before) = self.counts.try_update(SeqCst, SeqCst, free) else { return false };
         if running(before) == 1 && self.idle_waiters.load(SeqCst) > 0 {
             self.idle.notify_waiters();
         }

@@ -151,7 +151,7 @@ impl TaskPool {
     /// not, for `UNBATCHED_WRITES` calls of this method.
     pub(in crate::rpc) fn may_delay_write(&self) -> bool {
         self.unbatched_writes
-            .fetch_update(Relaxed, Relaxed, |remaining| remaining.checked_sub(1))
+            .try_update(Relaxed, Relaxed, |remaining| remaining.checked_sub(1))
             .is_err()
     }
 

@@ -32,7 +32,7 @@ impl SendCredit {
     pub(super) fn add(&self, bytes: u64) {
         // The peer controls the total, so the addition must not overflow.
         let add = |granted: u64| Some(granted.saturating_add(bytes));
-        self.granted.fetch_update(SeqCst, SeqCst, add).discard("`add` returns `Some`");
+        self.granted.try_update(SeqCst, SeqCst, add).discard("`add` returns `Some`");
         self.sender_waker.wake();
     }
 
@@ -94,7 +94,7 @@ impl WindowBudget {
     fn take(&self, bytes: u64) -> u64 {
         let share = |remaining: u64| bytes.min(remaining / 4);
         let taken =
-            self.0.fetch_update(SeqCst, SeqCst, |remaining| Some(remaining - share(remaining)));
+            self.0.try_update(SeqCst, SeqCst, |remaining| Some(remaining - share(remaining)));
         taken.map_or(0, share)
     }
 

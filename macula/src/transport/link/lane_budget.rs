@@ -38,7 +38,7 @@ impl LaneBudget {
             let is_within_budget = queued_bytes as f64 <= budget;
             is_within_budget.then_some(sent + queued_bytes)
         };
-        self.end_offset.fetch_update(Relaxed, Relaxed, take).is_ok()
+        self.end_offset.try_update(Relaxed, Relaxed, take).is_ok()
     }
 }
 

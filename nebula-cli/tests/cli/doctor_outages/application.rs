@@ -173,7 +173,7 @@ async fn make_calls(node: &Node) {
         }};
     }
     let burst = Path::new(&env::var("FAULTS").unwrap()).join("burst");
-    for tick in 0_u64.. {
+    for tick in 0..u64::MAX {
         sleep(Duration::from_millis(50)).await;
         call!(UsersClient.find());
         call!(SearchClient.query());

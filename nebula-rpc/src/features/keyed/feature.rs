@@ -155,7 +155,7 @@ fn admit_all_local_calls(node: &Node) {
 async fn reopen_for_admitted_work(node: &Node) -> Infallible {
     let services = keyed_services(node);
     if services.is_empty() || !may_reactivate(node) {
-        return std::future::pending().await;
+        std::future::pending::<()>().await;
     }
 
     loop {

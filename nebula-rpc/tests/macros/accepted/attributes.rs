@@ -30,7 +30,7 @@ trait Attributes {
     async fn there(&self) -> u8;
 
     #[deprecated]
-    #[must_use]
+    #[must_use = "it has no other effect"]
     #[api(stragglers = "finish", max_extensions = 0, name = "modern", version = 2)]
     async fn old(&self) -> u8;
 

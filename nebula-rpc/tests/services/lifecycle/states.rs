@@ -52,7 +52,7 @@ impl Plugin for RecordingPlugin {
     }
 
     async fn start(&self, _: &Host) -> nebula::Result<Children> {
-        if self.fails.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok() {
+        if self.fails.try_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok() {
             self.note("fails");
             return Err(nebula::Error::msg("the disk is full"));
         }

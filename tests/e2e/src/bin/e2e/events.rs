@@ -85,7 +85,7 @@ async fn publish_ticks(node: Node, started: u64) {
 
 /// Publishes orders sequentially.
 async fn publish_orders(node: Node, started: u64, log: EventLog) {
-    for number in 0.. {
+    for number in 0..u64::MAX {
         log.publish_order(&node, Order { started, number }, Duration::from_secs(5)).await;
         sleep(Duration::from_millis(5)).await;
     }

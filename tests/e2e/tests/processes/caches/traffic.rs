@@ -152,7 +152,7 @@ impl Traffic {
     /// Reads from each server in turn over HTTP and by a call, without waiting for earlier reads.
     async fn keep_reading(self: Arc<Self>, caller: FlagsClient) {
         let mut reads = JoinSet::new();
-        for round in 0_usize.. {
+        for round in 0..usize::MAX {
             sleep(READ_INTERVAL).await;
             while let Some(read) = reads.try_join_next() {
                 read.unwrap();
