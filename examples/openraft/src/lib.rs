@@ -6,7 +6,9 @@ mod network;
 mod replica;
 mod store;
 
-use std::io::Cursor;
+use std::fmt;
+
+use openraft::type_config::alias;
 
 pub use replica::{Replica, node_name};
 pub use store::{Store, StoreClient, StoreError};
@@ -18,11 +20,19 @@ pub struct Put {
     value: String,
 }
 
+impl fmt::Display for Put {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "put {:?}", self.key)
+    }
+}
+
 openraft::declare_raft_types!(
     /// Raft stores no addresses, because nebula finds a node by its name.
-    pub Types: D = Put, R = (), Node = openraft::EmptyNode, SnapshotData = Cursor<Vec<u8>>
+    pub Types: D = Put, R = (), Node = openraft::EmptyNode
 );
 
-type Raft = openraft::Raft<Types>;
-type SnapshotMeta = openraft::SnapshotMeta<u64, openraft::EmptyNode>;
-type StorageResult<T> = Result<T, openraft::StorageError<u64>>;
+type Raft = openraft::Raft<Types, machine::Machine>;
+type LogId = alias::LogIdOf<Types>;
+type Snapshot = alias::SnapshotOf<Types, Vec<u8>>;
+type SnapshotMeta = alias::SnapshotMetaOf<Types>;
+type Vote = alias::VoteOf<Types>;

@@ -1,35 +1,41 @@
 //! In-memory Raft log and vote.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::ops::RangeBounds;
 use std::sync::{Arc, Mutex};
 
-use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{Entry, LogId, LogState, RaftLogReader, Vote};
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::type_config::alias::EntryOf;
+use openraft::{LogState, RaftLogReader};
 
-use crate::{StorageResult, Types};
+use crate::{LogId, Types, Vote};
 
 #[derive(Clone, Default)]
 pub struct Log {
-    /// Shared with the readers, which need nothing else.
-    entries: Arc<Mutex<BTreeMap<u64, Entry<Types>>>>,
-    purged: Option<LogId<u64>>,
-    vote: Option<Vote<u64>>,
+    /// The entries and the vote are shared with the readers.
+    entries: Arc<Mutex<BTreeMap<u64, EntryOf<Types>>>>,
+    vote: Arc<Mutex<Option<Vote>>>,
+    purged: Option<LogId>,
 }
 
 impl RaftLogReader<Types> for Log {
     async fn try_get_log_entries<R: RangeBounds<u64> + Send>(
         &mut self,
         range: R,
-    ) -> StorageResult<Vec<Entry<Types>>> {
+    ) -> io::Result<Vec<EntryOf<Types>>> {
         Ok(self.entries.lock().unwrap().range(range).map(|(_, entry)| entry.clone()).collect())
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(*self.vote.lock().unwrap())
     }
 }
 
 impl RaftLogStorage<Types> for Log {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> StorageResult<LogState<Types>> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let last = self.entries.lock().unwrap().values().next_back().map(|entry| entry.log_id);
         Ok(LogState { last_purged_log_id: self.purged, last_log_id: last.or(self.purged) })
     }
@@ -38,31 +44,27 @@ impl RaftLogStorage<Types> for Log {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote<u64>) -> StorageResult<()> {
-        self.vote = Some(*vote);
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        *self.vote.lock().unwrap() = Some(*vote);
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> StorageResult<Option<Vote<u64>>> {
-        Ok(self.vote)
-    }
-
-    async fn append<I>(&mut self, entries: I, flushed: LogFlushed<Types>) -> StorageResult<()>
+    async fn append<I>(&mut self, entries: I, flushed: IOFlushed<Types>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<Types>> + Send,
+        I: IntoIterator<Item = EntryOf<Types>> + Send,
     {
         let indexed = entries.into_iter().map(|entry| (entry.log_id.index, entry));
         self.entries.lock().unwrap().extend(indexed);
-        flushed.log_io_completed(Ok(()));
+        flushed.io_completed(Ok(()));
         Ok(())
     }
 
-    async fn truncate(&mut self, first: LogId<u64>) -> StorageResult<()> {
-        self.entries.lock().unwrap().retain(|&index, _| index < first.index);
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        self.entries.lock().unwrap().retain(|&index, _| last.is_some_and(|it| index <= it.index));
         Ok(())
     }
 
-    async fn purge(&mut self, last: LogId<u64>) -> StorageResult<()> {
+    async fn purge(&mut self, last: LogId) -> io::Result<()> {
         self.entries.lock().unwrap().retain(|&index, _| index > last.index);
         self.purged = Some(last);
         Ok(())

@@ -1,18 +1,17 @@
 //! In-memory state machine and its latest snapshot.
 
 use std::collections::BTreeMap;
-use std::io::Cursor;
+use std::io;
 use std::sync::{Arc, Mutex};
 
-use openraft::storage::RaftStateMachine;
-use openraft::{
-    EmptyNode, Entry, EntryPayload, LogId, RaftSnapshotBuilder, Snapshot, StorageIOError,
-    StoredMembership,
-};
+use futures_util::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::type_config::alias::StoredMembershipOf;
+use openraft::{EntryPayload, RaftSnapshotBuilder};
 
-use crate::{SnapshotMeta, StorageResult, Types};
+use crate::{LogId, Snapshot, SnapshotMeta, Types};
 
-type Membership = StoredMembership<u64, EmptyNode>;
+type Membership = StoredMembershipOf<Types>;
 
 #[derive(Clone, Default)]
 pub struct Machine(Arc<Mutex<State>>);
@@ -20,9 +19,9 @@ pub struct Machine(Arc<Mutex<State>>);
 #[derive(Default)]
 struct State {
     values: BTreeMap<String, String>,
-    applied: Option<LogId<u64>>,
+    applied: Option<LogId>,
     membership: Membership,
-    snapshot: Option<Snapshot<Types>>,
+    snapshot: Option<Snapshot>,
 }
 
 impl Machine {
@@ -33,35 +32,32 @@ impl Machine {
 }
 
 impl RaftSnapshotBuilder<Types> for Machine {
-    async fn build_snapshot(&mut self) -> StorageResult<Snapshot<Types>> {
+    type SnapshotData = Vec<u8>;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let mut state = self.0.lock().unwrap();
-        let bytes = postcard::to_stdvec(&state.values)
-            .map_err(|error| StorageIOError::write_snapshot(None, &error))?;
-        let meta = SnapshotMeta {
-            last_log_id: state.applied,
-            last_membership: state.membership.clone(),
-            // The encoding is deterministic, so the log position identifies the bytes.
-            snapshot_id: state.applied.unwrap_or_default().to_string(),
-        };
-        let snapshot = Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) };
-        Ok(state.snapshot.insert(snapshot).clone())
+        let snapshot = postcard::to_vec(&state.values).map_err(io::Error::other)?;
+        let meta =
+            SnapshotMeta { last_log_id: state.applied, last_membership: state.membership.clone() };
+        Ok(state.snapshot.insert(Snapshot { meta, snapshot }).clone())
     }
 }
 
 impl RaftStateMachine<Types> for Machine {
+    type SnapshotData = Vec<u8>;
     type SnapshotBuilder = Self;
 
-    async fn applied_state(&mut self) -> StorageResult<(Option<LogId<u64>>, Membership)> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Membership)> {
         let state = self.0.lock().unwrap();
         Ok((state.applied, state.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> StorageResult<Vec<()>>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<Types>> + Send,
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
-        let mut state = self.0.lock().unwrap();
-        let replies = entries.into_iter().map(|entry| {
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let mut state = self.0.lock().unwrap();
             state.applied = Some(entry.log_id);
             match entry.payload {
                 EntryPayload::Blank => {}
@@ -70,26 +66,21 @@ impl RaftStateMachine<Types> for Machine {
                     state.membership = Membership::new(state.applied, members);
                 }
             }
-        });
-        Ok(replies.collect())
+
+            if let Some(responder) = responder {
+                responder.send(());
+            }
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {
         self.clone()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> StorageResult<Box<Cursor<Vec<u8>>>> {
-        Ok(Box::default())
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta,
-        data: Box<Cursor<Vec<u8>>>,
-    ) -> StorageResult<()> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: Vec<u8>) -> io::Result<()> {
         *self.0.lock().unwrap() = State {
-            values: postcard::from_bytes(data.get_ref())
-                .map_err(|error| StorageIOError::read_snapshot(None, &error))?,
+            values: postcard::from_bytes(&data).map_err(io::Error::other)?,
             applied: meta.last_log_id,
             membership: meta.last_membership.clone(),
             snapshot: Some(Snapshot { meta: meta.clone(), snapshot: data }),
@@ -97,7 +88,7 @@ impl RaftStateMachine<Types> for Machine {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> StorageResult<Option<Snapshot<Types>>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         Ok(self.0.lock().unwrap().snapshot.clone())
     }
 }

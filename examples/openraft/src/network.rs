@@ -5,66 +5,69 @@ use std::io::Cursor;
 
 use bytes::Bytes;
 use nebula::prelude::*;
-use openraft::error::{
-    Fatal, NetworkError, RPCError, RaftError, RemoteError, ReplicationClosed, StreamingError,
-    Unreachable,
+use openraft::errors::{
+    Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
 };
-use openraft::network::RPCOption;
+use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::{EmptyNode, RaftNetwork, RaftNetworkFactory, Snapshot, StorageIOError, Vote};
+use openraft::{EmptyNode, RaftNetworkFactory, StorageError};
 use tokio::io::AsyncReadExt;
 
-use crate::{Raft, SnapshotMeta, Types, node_name};
+use crate::{Raft, Snapshot, SnapshotMeta, Types, Vote, node_name};
 
 type Append = AppendEntriesRequest<Types>;
-type Appended = AppendEntriesResponse<u64>;
-type RpcResult<T> = Result<T, RPCError<u64, EmptyNode, RaftError<u64>>>;
+type Appended = AppendResult<Types>;
+type RpcResult<T> = Result<T, RPCError<Types>>;
 
 /// openraft has its own retries and backoff, so calls neither wait for a peer nor are `idempotent`.
 #[service(global, no_wait)]
 pub trait RaftRpc {
     #[api]
-    async fn append(&self, request: Append) -> Result<Appended, RaftError<u64>>;
+    async fn append(&self, request: Append) -> Result<Appended, RaftError<Types>>;
 
     #[api]
-    async fn vote(&self, request: VoteRequest<u64>) -> Result<VoteResponse<u64>, RaftError<u64>>;
+    async fn vote(
+        &self,
+        request: VoteRequest<Types>,
+    ) -> Result<VoteResponse<Types>, RaftError<Types>>;
 
     /// The data is a stream, because a snapshot can exceed the size limit of a message.
     #[api(idle = "10s")]
     async fn snapshot(
         &self,
-        vote: Vote<u64>,
+        vote: Vote,
         meta: SnapshotMeta,
         data: Incoming<Bytes>,
-    ) -> Result<SnapshotResponse<u64>, Fatal<u64>>;
+    ) -> Result<SnapshotResponse<Types>, Fatal<Types>>;
 }
 
 pub struct RaftServer(pub Raft);
 
 impl RaftRpc for RaftServer {
-    async fn append(&self, request: Append) -> Result<Appended, RaftError<u64>> {
+    async fn append(&self, request: Append) -> Result<Appended, RaftError<Types>> {
         self.0.append_entries(request).await
     }
 
-    async fn vote(&self, request: VoteRequest<u64>) -> Result<VoteResponse<u64>, RaftError<u64>> {
+    async fn vote(
+        &self,
+        request: VoteRequest<Types>,
+    ) -> Result<VoteResponse<Types>, RaftError<Types>> {
         self.0.vote(request).await
     }
 
     async fn snapshot(
         &self,
-        vote: Vote<u64>,
+        vote: Vote,
         meta: SnapshotMeta,
         data: Incoming<Bytes>,
-    ) -> Result<SnapshotResponse<u64>, Fatal<u64>> {
+    ) -> Result<SnapshotResponse<Types>, Fatal<Types>> {
         // An aborted upload is an I/O error, so a truncated snapshot is never installed.
-        let mut bytes = Vec::new();
-        if let Err(error) = data.into_reader().read_to_end(&mut bytes).await {
-            return Err(Fatal::StorageError(StorageIOError::read_snapshot(None, &error).into()));
-        }
-        let snapshot = Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) };
-        self.0.install_full_snapshot(vote, snapshot).await
+        let mut snapshot = Vec::new();
+        let read = data.into_reader().read_to_end(&mut snapshot).await;
+        read.map_err(StorageError::from)?;
+        self.0.install_full_snapshot(vote, Snapshot { meta, snapshot }).await
     }
 }
 
@@ -74,57 +77,55 @@ impl RaftNetworkFactory<Types> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, id: u64, _: &EmptyNode) -> Peer {
-        Peer { id, client: self.0.with(|options| options.to(node_name(id))) }
+        Peer(self.0.with(|options| options.to(node_name(id))))
     }
 }
 
-pub struct Peer {
-    id: u64,
-    client: RaftRpcClient,
-}
+pub struct Peer(RaftRpcClient);
 
-impl Peer {
-    /// openraft backs off after `Unreachable`, and retries immediately after `NetworkError`.
-    fn convert<E, T>(&self, error: CallError<E>) -> T
-    where
-        E: Error + 'static,
-        T: From<RemoteError<u64, EmptyNode, E>> + From<Unreachable> + From<NetworkError>,
-    {
-        match error {
-            CallError::App(error) => RemoteError::new(self.id, error).into(),
-            error if error.executed() == Executed::No => Unreachable::new(&error).into(),
-            error => NetworkError::new(&error).into(),
-        }
+/// openraft backs off after `Unreachable`, and retries immediately after `NetworkError`.
+fn convert<E, T>(error: CallError<E>) -> T
+where
+    E: Error + 'static,
+    T: From<Unreachable<Types>> + From<NetworkError<Types>>,
+{
+    // An error of the handler means that the peer's Raft has stopped.
+    if matches!(error, CallError::App(_)) || error.executed() == Executed::No {
+        Unreachable::new(&error).into()
+    } else {
+        NetworkError::new(&error).into()
     }
 }
 
 // `soft_ttl` lets nebula report why a call failed before openraft drops the call.
-impl RaftNetwork<Types> for Peer {
+impl RaftNetworkV2<Types> for Peer {
+    type SnapshotData = Vec<u8>;
+
     async fn append_entries(&mut self, request: Append, option: RPCOption) -> RpcResult<Appended> {
-        let call = self.client.append(request).timeout(option.soft_ttl());
-        call.await.map_err(|error| self.convert(error))
+        let call = self.0.append(request).timeout(option.soft_ttl());
+        call.await.map_err(convert)
     }
 
     async fn vote(
         &mut self,
-        request: VoteRequest<u64>,
+        request: VoteRequest<Types>,
         option: RPCOption,
-    ) -> RpcResult<VoteResponse<u64>> {
-        let call = self.client.vote(request).timeout(option.soft_ttl());
-        call.await.map_err(|error| self.convert(error))
+    ) -> RpcResult<VoteResponse<Types>> {
+        let call = self.0.vote(request).timeout(option.soft_ttl());
+        call.await.map_err(convert)
     }
 
     async fn full_snapshot(
         &mut self,
-        vote: Vote<u64>,
-        snapshot: Snapshot<Types>,
+        vote: Vote,
+        snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
-    ) -> Result<SnapshotResponse<u64>, StreamingError<Types, Fatal<u64>>> {
-        let data = nebula::stream::from_reader(snapshot.snapshot);
-        let call = self.client.snapshot(vote, snapshot.meta, data).timeout(option.soft_ttl());
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let data = nebula::stream::from_reader(Cursor::new(snapshot.snapshot));
+        let call = self.0.snapshot(vote, snapshot.meta, data).timeout(option.soft_ttl());
         tokio::select! {
-            reply = call => reply.map_err(|error| self.convert(error)),
+            reply = call => reply.map_err(convert),
             // Dropping the call also cancels the handler on the peer.
             closed = cancel => Err(closed.into()),
         }

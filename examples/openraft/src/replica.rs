@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use nebula::{Error, Node, Service, ServiceHandle};
+use openraft::rt::WatchReceiver;
 use openraft::{Config, SnapshotPolicy};
 
 use crate::Raft;

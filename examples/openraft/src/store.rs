@@ -1,6 +1,7 @@
 //! The public service. Only the leader serves it, so callers need no target and no redirects.
 
 use nebula::prelude::*;
+use openraft::ReadPolicy;
 
 use crate::{Put, Replica};
 
@@ -38,7 +39,7 @@ impl Store for Replica {
 
     async fn get(&self, key: String) -> Result<Option<String>, StoreError> {
         // Routing does not fence: a deposed leader gets calls until it learns of its successor.
-        self.raft.ensure_linearizable().await.map_err(unavailable)?;
+        self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await.map_err(unavailable)?;
         Ok(self.machine.get(&key))
     }
 }

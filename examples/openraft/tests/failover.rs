@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use nebula::testing::Cluster;
+use openraft::rt::WatchReceiver;
 use openraft_kv::{Replica, StoreClient, node_name};
 use tokio::time::sleep;
 
@@ -40,8 +41,8 @@ async fn acknowledged_writes_survive_leader_crash() {
     assert_eq!(before.len(), 150);
 
     // The log has been compacted, so the third replica can catch up only from a snapshot.
-    assert!(first.raft.metrics().borrow().purged.is_some());
-    assert!(second.raft.metrics().borrow().purged.is_some());
+    assert!(first.raft.metrics().borrow_watched().purged.is_some());
+    assert!(second.raft.metrics().borrow_watched().purged.is_some());
     let third = Replica::start(&nodes[2], 3).await.unwrap();
     let wait = third.raft.wait(Some(Duration::from_secs(10)));
     wait.applied_index_at_least(Some(150), "catch up").await.unwrap();
@@ -49,7 +50,8 @@ async fn acknowledged_writes_survive_leader_crash() {
     let mut replicas = vec![first, second, third];
     let crash = async {
         sleep(Duration::from_millis(100)).await;
-        let leader = replicas.iter().position(|r| r.raft.metrics().borrow().state.is_leader());
+        let leader =
+            replicas.iter().position(|r| r.raft.metrics().borrow_watched().state.is_leader());
         let leader = leader.expect("no leader");
         cluster.kill(&nodes[leader]);
         // `kill` stops the node, but not the tasks of openraft.
