@@ -24,9 +24,10 @@ pub fn require(program: &str) -> PathBuf {
 /// If the program has not been built.
 #[track_caller]
 pub fn workspace_program(program: &str) -> PathBuf {
-    // Test programs are in the folder `deps`, which is next to the other programs.
-    let deps = env::current_exe().unwrap().with_file_name("");
-    let path = deps.with_file_name(format!("{program}{}", env::consts::EXE_SUFFIX));
+    // Test programs are in `build/PACKAGE/HASH/out`, and `build` is next to the other programs.
+    let test = env::current_exe().unwrap();
+    let build = test.ancestors().nth(4).expect("the test must run from the target folder");
+    let path = build.with_file_name(format!("{program}{}", env::consts::EXE_SUFFIX));
     assert!(path.is_file(), "this test needs `{program}`: `cargo test-all --no-run` builds it");
     path
 }
