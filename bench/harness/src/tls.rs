@@ -48,12 +48,13 @@ pub fn client() -> Result<rustls::ClientConfig, Failure> {
     Ok(config)
 }
 
-/// The TLS provider of all candidates. It prefers the cipher that the mesh uses.
+/// The TLS provider of all candidates. It prefers the cipher and the key exchange that the mesh uses.
 pub fn provider() -> Arc<CryptoProvider> {
     #[allow(deprecated, reason = "`ring` lacks post-quantum key exchange")]
     let mut provider = ring::default_provider();
     let preferred = CipherSuite::TLS13_AES_128_GCM_SHA256;
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != preferred);
+    provider.kx_groups.retain(|group| group.name() != rustls::NamedGroup::secp384r1);
     Arc::new(provider)
 }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{PrivatePkcs8KeyDer, SignatureVerificationAlgorithm};
 use rustls::sign::SigningKey;
-use rustls::{CipherSuite, SignatureScheme};
+use rustls::{CipherSuite, NamedGroup, SignatureScheme};
 
 use super::NodeId;
 
@@ -51,8 +51,7 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     #[cfg(feature = "ring")]
     use rustls::crypto::ring as backend;
 
-    // `ring`'s provider is deprecated because it lacks post-quantum key exchange, which wire
-    // protocol 1 does not have.
+    // `ring`'s provider is deprecated because it lacks post-quantum key exchange.
     #[allow(deprecated)]
     let mut provider = backend::default_provider();
     let preferred = CipherSuite::TLS13_AES_128_GCM_SHA256;
@@ -67,9 +66,19 @@ compile_error!("macula needs a TLS provider: enable the feature `ring` or `aws-l
 /// the application.
 ///
 /// Prefers AES-128-GCM with SHA-256. The rustls default, AES-256 with SHA-384, costs more per
-/// packet and per handshake, while the key exchange offers only 128 bits of security.
+/// packet and per handshake, while node keys offer only 128 bits of security.
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::clone(&PROVIDER)
+}
+
+/// Returns the provider for connections between nodes, which omits the key exchange with P-384.
+///
+/// rustls chooses P-384 over X25519 in any order of the list. That makes a handshake four times as
+/// costly, and adds a round trip for older nodes, which send a key share for X25519.
+pub(super) fn node_provider() -> Arc<CryptoProvider> {
+    let mut provider = CryptoProvider::clone(&PROVIDER);
+    provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
+    Arc::new(provider)
 }
 
 /// Returns the key with this seed.

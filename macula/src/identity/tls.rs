@@ -27,7 +27,7 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, PeerMisbehaved, SignatureScheme,
 };
 
-use super::crypto::{is_weak, provider, public_key, spki};
+use super::crypto::{is_weak, node_provider, public_key, spki};
 use super::{NodeId, SecretKey};
 
 /// The ALPN protocol and version that both sides must support.
@@ -95,7 +95,7 @@ impl TlsIdentity {
     }
 
     fn server_for(&self, protocols: &[&[u8]]) -> Result<rustls::ServerConfig, rustls::Error> {
-        let mut config = rustls::ServerConfig::builder_with_provider(provider())
+        let mut config = rustls::ServerConfig::builder_with_provider(node_provider())
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::new(RawKeyVerifier))
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(
@@ -126,7 +126,7 @@ impl TlsIdentity {
     }
 
     fn client_for(&self, protocols: &[&[u8]]) -> Result<rustls::ClientConfig, rustls::Error> {
-        let mut config = rustls::ClientConfig::builder_with_provider(provider())
+        let mut config = rustls::ClientConfig::builder_with_provider(node_provider())
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(RawKeyVerifier))
@@ -468,7 +468,7 @@ mod tests {
     }
 
     fn custom_dialler(alpn: &[u8], resolver: Arc<dyn ResolvesClientCert>) -> Endpoint {
-        let mut config = rustls::ClientConfig::builder_with_provider(provider())
+        let mut config = rustls::ClientConfig::builder_with_provider(node_provider())
             .with_protocol_versions(&[&TLS13])
             .unwrap()
             .dangerous()
@@ -479,6 +479,36 @@ mod tests {
         let mut dialler = Endpoint::client(LOOPBACK).unwrap();
         dialler.set_default_client_config(quinn::ClientConfig::new(Arc::new(config)));
         dialler
+    }
+
+    #[cfg(feature = "ring")]
+    #[test]
+    fn nodes_of_all_releases_agree_on_x25519_without_a_retry() {
+        use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
+        use rustls::{ClientConnection, HandshakeKind, ServerConnection};
+
+        let identity = TlsIdentity::new(&SecretKey::generate());
+        let mut released = rustls::crypto::CryptoProvider::clone(&node_provider());
+        released.kx_groups = vec![X25519, SECP256R1, SECP384R1];
+        let released = rustls::ClientConfig::builder_with_provider(Arc::new(released))
+            .with_protocol_versions(&[&TLS13])
+            .unwrap()
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(RawKeyVerifier))
+            .with_client_cert_resolver(raw_key(identity.certified_key.clone()));
+
+        for config in [identity.link_client().unwrap(), released] {
+            let name = ServerName::try_from(server_name(None)).unwrap();
+            let mut hello = Vec::new();
+            ClientConnection::new(Arc::new(config), name).unwrap().write_tls(&mut hello).unwrap();
+
+            let mut server = ServerConnection::new(identity.link_server().unwrap().into()).unwrap();
+            server.read_tls(&mut &hello[..]).unwrap();
+            server.process_new_packets().unwrap();
+
+            assert_eq!(server.handshake_kind(), Some(HandshakeKind::Full));
+            assert_eq!(server.negotiated_key_exchange_group().unwrap().name(), X25519.name());
+        }
     }
 
     #[test]
