@@ -10,15 +10,18 @@ use openraft::errors::{
 };
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendError, VoteRequest,
+    VoteResponse,
 };
+use openraft::type_config::TypeConfigExt;
 use openraft::{EmptyNode, RaftNetworkFactory, StorageError};
 use tokio::io::AsyncReadExt;
 
-use crate::{Raft, Snapshot, SnapshotMeta, Types, Vote, node_name};
+use crate::{LogId, Raft, Snapshot, SnapshotMeta, Types, Vote, node_name};
 
 type Append = AppendEntriesRequest<Types>;
-type Appended = AppendResult<Types>;
+/// `AppendResult` cannot be serialized. This omits only its optional hint on conflicts.
+type Appended = Result<Option<LogId>, StreamAppendError<Types>>;
 type RpcResult<T> = Result<T, RPCError<Types>>;
 
 /// openraft has its own retries and backoff, so calls neither wait for a peer nor are `idempotent`.
@@ -47,7 +50,7 @@ pub struct RaftServer(pub Raft);
 
 impl RaftRpc for RaftServer {
     async fn append(&self, request: Append) -> Result<Appended, RaftError<Types>> {
-        self.0.append_entries(request).await
+        Ok(self.0.append_entries(request).await?.map_err(Into::into))
     }
 
     async fn vote(
@@ -66,7 +69,7 @@ impl RaftRpc for RaftServer {
         // An aborted upload is an I/O error, so a truncated snapshot is never installed.
         let mut snapshot = Vec::new();
         let read = data.into_reader().read_to_end(&mut snapshot).await;
-        read.map_err(StorageError::from)?;
+        read.map_err(|error| StorageError::read_snapshot(None, Types::err_from_error(&error)))?;
         self.0.install_full_snapshot(vote, Snapshot { meta, snapshot }).await
     }
 }
@@ -101,9 +104,13 @@ where
 impl RaftNetworkV2<Types> for Peer {
     type SnapshotData = Vec<u8>;
 
-    async fn append_entries(&mut self, request: Append, option: RPCOption) -> RpcResult<Appended> {
+    async fn append_entries(
+        &mut self,
+        request: Append,
+        option: RPCOption,
+    ) -> RpcResult<AppendResult<Types>> {
         let call = self.0.append(request).timeout(option.soft_ttl());
-        call.await.map_err(convert)
+        call.await.map(|appended| appended.map_err(Into::into)).map_err(convert)
     }
 
     async fn vote(
