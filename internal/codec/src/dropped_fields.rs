@@ -19,6 +19,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt;
 
+use nebula_util::collect::CollectMap as _;
 use nebula_util::probing;
 use nebula_util::text::Safe;
 use serde::Serialize;
@@ -203,7 +204,7 @@ impl<'b> Comparison<'b> {
                 return Some(found);
             }
         }
-        let mut missing = BTreeMap::from_iter(reencoded_entries);
+        let mut missing = reencoded_entries.collect_map();
         let mut unmatched = Vec::new();
         for (key, value) in sent_entries {
             if let Some(reencoded) = missing.remove(key) {
@@ -263,7 +264,7 @@ impl<'b> Comparison<'b> {
         paired: &'b [u8],
         missing: &'b [u8],
     ) -> Option<bool> {
-        let to_map = |map| Some(BTreeMap::from_iter(entries(map_content(map)?)));
+        let to_map = |map| Some(entries(map_content(map)?).collect_map());
         let fields = to_map(sent)?;
         let paired = to_map(paired)?;
         let mut tags = fields.clone();

@@ -4,6 +4,7 @@
 
 pub mod backoff;
 pub mod cancel;
+pub mod collect;
 pub mod discard;
 pub mod event_store;
 pub mod fnv;

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::marker::PhantomData;
 
+use nebula_util::collect::CollectMap as _;
 use serde::de::{Error as _, MapAccess, SeqAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -78,7 +79,7 @@ impl<K: AsRef<str>, V: AsRef<str>> FromIterator<(K, V)> for Metadata {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(pairs: I) -> Self {
         let pairs: Vec<(K, V)> = pairs.into_iter().collect();
         let by_key: BTreeMap<&str, &str> =
-            pairs.iter().map(|(key, value)| (key.as_ref(), value.as_ref())).collect();
+            pairs.iter().map(|(key, value)| (key.as_ref(), value.as_ref())).collect_map();
         let mut builder = MetadataBuilder::default();
         for (key, value) in by_key {
             builder.push(key);

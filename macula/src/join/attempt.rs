@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use nebula_util::backoff::{Backoff, jitter};
+use nebula_util::collect::CollectMap as _;
 use tokio::time::Instant;
 
 use super::seed_census::SeedState;
@@ -220,7 +221,7 @@ impl JoinRetries {
         if let Some(addrs) = result.addrs {
             let known = std::mem::take(&mut self.known_addrs);
             let known_node = |addr| (addr, known.get(&addr).copied().flatten());
-            self.known_addrs = addrs.into_iter().map(known_node).collect();
+            self.known_addrs = addrs.into_iter().map(known_node).collect_map();
         }
         for addr in result.unresponsive {
             if let Some(node) = self.known_addrs.get_mut(&addr) {

@@ -25,6 +25,7 @@ use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use nebula_util::collect::CollectMap as _;
 use nebula_util::discard::Discard as _;
 
 use super::program_file;
@@ -151,7 +152,7 @@ impl RealmDir {
             });
             Some((name, found?))
         });
-        *cache = found.collect();
+        *cache = found.collect_map();
         let found: BTreeSet<_> = cache.values().filter(|(id, _)| !published.contains(id)).collect();
         Ok(found.into_iter().copied().collect())
     }

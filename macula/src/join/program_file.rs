@@ -9,6 +9,7 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::Path;
 
+use nebula_util::collect::CollectMap as _;
 use nebula_util::discard::Discard as _;
 
 use crate::identity::NodeId;
@@ -45,7 +46,7 @@ pub(super) fn current_program() -> Option<String> {
 pub(super) fn list(directory: &Path) -> BTreeMap<NodeId, String> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let files = entries.map(|entry| entry.path());
-    files.filter_map(|path| read_or_remove(&path)).collect()
+    files.filter_map(|path| read_or_remove(&path)).collect_map()
 }
 
 fn read_or_remove(path: &Path) -> Option<(NodeId, String)> {

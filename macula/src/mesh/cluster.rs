@@ -17,6 +17,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
+use nebula_util::collect::CollectMap as _;
 use nebula_util::discard::Discard as _;
 use tokio::sync::{Notify, broadcast, watch};
 use tokio::time::Instant;
@@ -134,7 +135,7 @@ impl Cluster {
         let me = self.local.me().id;
         let nodes = view.nodes().iter().filter(|node| node.id != me);
         let relays = nodes.filter(|node| node.record.as_deref().is_some_and(NodeRecord::is_relay));
-        relays.map(|node| (node.id, node.addr)).collect()
+        relays.map(|node| (node.id, node.addr)).collect_map()
     }
 
     /// Adds or updates a member. Returns true if the member is new and its record is known. The
@@ -265,7 +266,7 @@ impl Cluster {
                 });
                 (id, node)
             };
-            let changes: Changes = unpublished.into_iter().map(node_view).collect();
+            let changes: Changes = unpublished.into_iter().map(node_view).collect_map();
             (changes, std::mem::take(&mut state.events))
         };
 

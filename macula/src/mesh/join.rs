@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use nebula_util::collect::CollectMap as _;
 use nebula_util::discard::Discard as _;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -268,7 +269,7 @@ impl JoinTask {
         let seeds = self.seeds.iter().chain(&lan);
         let seeds = seeds.map(|seed| (JoinTarget::Seed(seed.clone()), seed.literal()));
         // The address is `None` for a seed that is a host name.
-        let mut targets: BTreeMap<JoinTarget, Option<SocketAddr>> = seeds.collect();
+        let mut targets: BTreeMap<JoinTarget, Option<SocketAddr>> = seeds.collect_map();
 
         // A node that was restarted has another address, and a new file.
         let is_member = |node: &NodeId, addr| {

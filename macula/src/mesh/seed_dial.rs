@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use nebula_util::collect::CollectMap as _;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -159,7 +160,7 @@ impl SeedDialler {
         let mut reasons = Vec::new();
         let last_responder = |addr: &SocketAddr| known.get(addr).copied().flatten();
         let known_addrs: KnownAddrs =
-            addrs.iter().map(|addr| (*addr, last_responder(addr))).collect();
+            addrs.iter().map(|addr| (*addr, last_responder(addr))).collect_map();
         let known_members = self.known_members(&known_addrs);
         let mut waiting =
             addrs.into_iter().filter(|addr| !known_members.is_at(*addr, last_responder(addr)));

@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use nebula_util::collect::CollectMap as _;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -391,7 +392,7 @@ impl RejectionCounters {
     }
 
     pub(crate) fn read(&self) -> BTreeMap<&'static str, u64> {
-        self.0.iter().map(|(reason, count)| (*reason, count.load(Relaxed))).collect()
+        self.0.iter().map(|(reason, count)| (*reason, count.load(Relaxed))).collect_map()
     }
 }
 

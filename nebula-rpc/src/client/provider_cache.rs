@@ -13,6 +13,7 @@ use arc_swap::ArcSwap;
 use macula::directory::{Provider, View};
 use macula::identity::NodeId;
 use macula::sync::Mutex;
+use nebula_util::collect::CollectMap as _;
 
 use crate::client::reply::NodeRef;
 use crate::cluster::Selector;
@@ -91,7 +92,7 @@ impl ProviderCache {
 impl ProviderList {
     /// The provider with this id, or an empty list.
     pub(crate) fn with_id(&self, id: &NodeId) -> Arc<[NodeRef]> {
-        let index = || self.nodes.iter().map(|node| (node.id, [node.clone()].into())).collect();
+        let index = || self.nodes.iter().map(|node| (node.id, [node.clone()].into())).collect_map();
         self.by_id.get_or_init(index).get(id).cloned().unwrap_or_default()
     }
 

@@ -31,6 +31,7 @@ use macula::identity::NodeId;
 use macula::sync::Mutex;
 use macula::text::Safe;
 use macula::trust::Role;
+use nebula_util::collect::CollectMap as _;
 use nebula_util::discard::Discard as _;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -269,10 +270,10 @@ impl LiveCluster {
             let caller = cached.map_or_else(|| caller(&record), |(_, caller)| caller.clone());
             (record.node, (record, caller))
         };
-        last_refresh.callers = records.map(cache_entry).collect();
+        last_refresh.callers = records.map(cache_entry).collect_map();
         let current_callers =
             last_refresh.callers.iter().map(|(node, (_, caller))| (*node, caller.clone()));
-        callers.store(current_callers.collect());
+        callers.store(current_callers.collect_map());
 
         last_refresh.view = Arc::clone(&view);
         (view, nodes)

@@ -19,6 +19,7 @@ use macula::identity::NodeId;
 use macula::rpc::admission::Gate;
 use macula::rpc::{self, DeadlineBudget, Handler, HandlerFuture, Headers, Request, RpcError};
 use macula::sync::Mutex;
+use nebula_util::collect::CollectMap as _;
 use nebula_util::fnv::method_id;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -85,7 +86,7 @@ impl PeerTopologies {
             let view = mesh.view();
             let used = view.nodes().iter().filter_map(|node| node.record.as_ref()?.topology);
             let used = used.filter_map(|id| fetches.remove_entry(&TopologyHash::from_bytes(id)));
-            *fetches = used.collect();
+            *fetches = used.collect_map();
         }
 
         let new = Fetch { state: PeerTopology::Pending(now), retry_at: Some(now) };

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use macula::directory::MAX_NAME_BYTES;
 use macula::sync::Mutex;
 use macula::text::{Safe, is_hidden};
+use nebula_util::collect::CollectMap as _;
 use nebula_util::fnv::method_id;
 
 use super::{MethodInfo, ServiceInfo};
@@ -28,7 +29,7 @@ struct KnownContracts {
 impl ContractRegistry {
     /// Creates the registry with the contracts of the services of a node.
     pub(crate) fn new(served: impl Iterator<Item = &'static ServiceInfo>) -> Self {
-        let served = served.map(|info| (info.service_name(), info)).collect();
+        let served = served.map(|info| (info.service_name(), info)).collect_map();
         Self(Mutex::new(KnownContracts { served, called: BTreeMap::new() }))
     }
 

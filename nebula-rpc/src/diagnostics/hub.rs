@@ -7,6 +7,7 @@ use macula::Mesh;
 use macula::fleet::HUB;
 use macula::identity::NodeId;
 use macula::trust::Certificate;
+use nebula_util::collect::CollectMap as _;
 
 use crate::cluster::short_name;
 use crate::contract::is_internal_service;
@@ -45,7 +46,7 @@ pub(super) fn report(mesh: &Mesh) -> Option<HubReport> {
         leaves,
         capacity,
         is_accepting: mesh.accepts_leaves(),
-        services: services.collect(),
+        services: services.collect_map(),
     })
 }
 

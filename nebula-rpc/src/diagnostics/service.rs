@@ -13,6 +13,7 @@ use macula::identity::NodeId;
 use macula::trust::Certificate;
 use macula::trust::access::Permission;
 use nebula_supervisor::lifecycle::ServiceState;
+use nebula_util::collect::CollectMap as _;
 
 use super::calls::{outgoing_calls, route_view, served_calls, unreachable_peers};
 use super::contract::{NodeDiagnostics, NodeDiagnosticsClient};
@@ -200,7 +201,9 @@ pub(super) fn report(node: &Node) -> NodeReport {
         work: Some(work),
         omitted_work,
         quorums: super::quorums::quorums(node),
-        refused_calls: refused_calls.map(|(reason, count)| (reason.to_owned(), count)).collect(),
+        refused_calls: refused_calls
+            .map(|(reason, count)| (reason.to_owned(), count))
+            .collect_map(),
         failed_calls: node.work().calls.failed_calls(),
         refused_peers: refused_peers
             .map(|(refused, cause)| RefusedPeer {
@@ -241,7 +244,7 @@ fn report_service(node: &Node, service: &ServiceHandle) -> ServiceReport {
             Some((method.method_name().to_owned(), info.default_selector(method)?.to_string()))
         })
     });
-    let selectors = selectors.collect();
+    let selectors = selectors.collect_map();
     let (max_concurrent, queue) = served.map_or((0, 0), |served| served.limits());
 
     ServiceReport {

@@ -10,6 +10,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use nebula_util::collect::CollectMap as _;
 use serde::de::{Deserialize, Deserializer, Error as _};
 use serde::ser::{Serialize, Serializer};
 
@@ -91,7 +92,7 @@ impl Status {
                 remaining.is_some()
             },
         );
-        let data = pairs.map(|(key, value)| (key.clone(), value)).collect();
+        let data = pairs.map(|(key, value)| (key.clone(), value)).collect_map();
         let message = truncated(message, MAX_MESSAGE_BYTES).into();
         let code = code.clone();
         let http = *http;

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::sync::Arc;
 
+use nebula_util::collect::CollectMap as _;
 use toml::Value;
 use toml::de::{DeTable, DeValue};
 
@@ -130,7 +131,7 @@ pub(crate) fn parse_environment(
     let name_prefix = format!("{prefix}{SEPARATOR}");
     // Sorted, so that the error about conflicting variables is deterministic.
     let has_prefix = |(name, _): &(OsString, _)| name.to_string_lossy().starts_with(&name_prefix);
-    let matching: BTreeMap<_, _> = variables.into_iter().filter(has_prefix).collect();
+    let matching = variables.into_iter().filter(has_prefix).collect_map();
     let mut merged = ConfigValue::empty(Origin::in_layer(Layer::Environment));
     for (name, value) in matching {
         let addition = parse_variable(&name, &value, &name_prefix)?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use foca::{Message, Runtime, Timer};
+use nebula_util::collect::CollectMap as _;
 use nebula_util::discard::Discard as _;
 use tokio::time::Instant;
 
@@ -28,7 +29,7 @@ pub(crate) fn read_members(
 ) -> Result<BTreeMap<NodeId, Member>, ListCodecError> {
     let table: Vec<MemberClaim> = decode_list(table, MIN_CLAIM_BYTES, usize::MAX)?;
     let alive = table.iter().filter(|claim| claim.state() != foca::State::Down);
-    Ok(alive.take(limit).map(|claim| (claim.id().id, *claim.id())).collect())
+    Ok(alive.take(limit).map(|claim| (claim.id().id, *claim.id())).collect_map())
 }
 
 /// The source of a claim.

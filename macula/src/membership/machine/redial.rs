@@ -3,6 +3,7 @@
 //! redialled.
 
 use foca::Timer;
+use nebula_util::collect::CollectMap as _;
 use tokio::time::Instant;
 
 use super::MembershipMachine;
@@ -46,7 +47,7 @@ impl MembershipMachine {
         let down = known.filter(|known| known.state() == foca::State::Down);
         let (departed, mut lost): (Vec<Member>, Vec<Member>) =
             down.map(|known| *known.id()).partition(|member| self.has_left(member));
-        self.departed = departed.iter().map(|member| (member.id, member.generation)).collect();
+        self.departed = departed.iter().map(|member| (member.id, member.generation)).collect_map();
         lost.sort_unstable_by_key(|member| (member.id <= self.last_redialled, member.id));
         lost.truncate(limit);
         for member in &lost {

@@ -19,6 +19,7 @@ use macula::Mesh;
 use macula::directory::standing::{self, Advertising, service_hash};
 use macula::directory::{NodeRecord, NodeStatus};
 use macula::trust::access::Permission;
+use nebula_util::collect::CollectMap as _;
 
 use super::LiveCluster;
 use super::seen::SeenNode;
@@ -175,7 +176,7 @@ impl LiveCluster {
             live.chain(lost).collect()
         };
 
-        services.into_iter().map(|(hash, service)| (hash, occupants(hash, service))).collect()
+        services.into_iter().map(|(hash, service)| (hash, occupants(hash, service))).collect_map()
     }
 }
 

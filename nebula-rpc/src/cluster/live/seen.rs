@@ -24,6 +24,7 @@ use macula::Mesh;
 use macula::directory::standing::{self, Advertising, Standing, service_hash};
 use macula::directory::{MAX_METHODS, MAX_SERVICES, NodeRecord, NodeStatus, View};
 use macula::identity::NodeId;
+use nebula_util::collect::CollectMap as _;
 use tokio::time::Instant;
 
 use super::LiveCluster;
@@ -192,7 +193,7 @@ impl LiveCluster {
         };
         let counts = standing::extract(record).into_iter();
         let counts = counts.filter(|standing| standing.replicas > 0 && !is_denied(standing));
-        let counts = counts.map(|standing| (standing.service, standing.replicas)).collect();
+        let counts = counts.map(|standing| (standing.service, standing.replicas)).collect_map();
 
         let inherited = seen.into_iter().flat_map(|seen| &seen.inherited_resyncing).copied();
         Membership::new(record.incarnation, withdrawn)

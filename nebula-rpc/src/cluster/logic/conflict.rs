@@ -7,6 +7,7 @@ use std::fmt;
 
 use macula::directory::{NodeStatus, View};
 use macula::identity::NodeId;
+use nebula_util::collect::CollectMap as _;
 
 use super::topology::TopologyHash;
 use crate::cluster::logic::snapshot::NodeRef;
@@ -69,7 +70,7 @@ impl ConflictLog {
         has_record: impl Fn(&NodeId) -> bool,
     ) -> Vec<&'a TopologyConflict> {
         let current: BTreeMap<_, _> =
-            conflicts.iter().map(|found| (found.node.id, (found.theirs, found.ours))).collect();
+            conflicts.iter().map(|found| (found.node.id, (found.theirs, found.ours))).collect_map();
         let is_full = self.0.len() + current.len() > MAX_REMEMBERED_NODES;
         self.0.retain(|node, _| current.contains_key(node) || !is_full && !has_record(node));
         let unlogged = conflicts

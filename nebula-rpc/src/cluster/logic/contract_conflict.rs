@@ -14,6 +14,7 @@ use std::sync::Arc;
 use macula::directory::{MAX_METADATA, MAX_METADATA_VALUE_BYTES, NodeStatus, ServiceRecord, View};
 use macula::identity::NodeId;
 use macula::text::{Safe, is_hidden};
+use nebula_util::collect::CollectMap as _;
 use serde::{Deserialize, Serialize};
 
 use crate::contract::{ServiceInfo, is_internal_service};
@@ -97,7 +98,7 @@ fn find_conflicts(
     // For each local service name: the modules that other nodes serve, each with one of those
     // nodes.
     let mut served: BTreeMap<&str, BTreeMap<&str, (&str, &ServiceRecord)>> =
-        contracts.iter().map(|(info, _)| (info.service_name(), BTreeMap::new())).collect();
+        contracts.iter().map(|(info, _)| (info.service_name(), BTreeMap::new())).collect_map();
 
     let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
     let peers = records.filter(|record| record.node != *local_id);

@@ -60,10 +60,10 @@ impl Nodes {
         nodes.sort_by_key(NodeInfo::id);
         nodes.dedup_by_key(|node| node.id());
 
-        nodes.sort_by(|a, b| a.name().cmp(b.name()).then_with(|| a.id().cmp(&b.id())));
+        nodes.sort_unstable_by(|a, b| a.name().cmp(b.name()).then_with(|| a.id().cmp(&b.id())));
         let by_name = nodes.into_boxed_slice();
         let mut by_id: Box<[usize]> = (0..by_name.len()).collect();
-        by_id.sort_by_key(|i| by_name[*i].id());
+        by_id.sort_unstable_by_key(|i| by_name[*i].id());
         Self(Arc::new(NodeIndex { by_name, by_id, fallback }))
     }
 

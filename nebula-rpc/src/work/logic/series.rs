@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use macula::rpc::CallCounts;
+use nebula_util::collect::CollectMap as _;
 use tokio::time::Instant;
 
 use super::outcome::WorkOutcome;
@@ -61,7 +62,9 @@ impl Window {
             client_errors: count(WorkOutcome::ClientError),
             errors: count(WorkOutcome::Error),
             rejected: count(WorkOutcome::Rejected),
-            failures: failures.map(|(cause, units)| (cause.as_str().to_owned(), *units)).collect(),
+            failures: failures
+                .map(|(cause, units)| (cause.as_str().to_owned(), *units))
+                .collect_map(),
             p50,
             p75,
             p90,
