@@ -17,6 +17,8 @@ use super::value::{ConfigValue, ValueKind, describe_value};
 
 /// The maximum length of a custom error message, in bytes.
 const MAX_REASON_BYTES: usize = 256;
+/// How serde's message for an `untagged` enum begins.
+const NO_VARIANT: &str = "data did not match any variant";
 
 /// The error type for serde. The location is added as the error propagates to enclosing values.
 #[derive(Debug, thiserror::Error)]
@@ -43,6 +45,17 @@ enum DeserializeErrorKind {
     /// A custom message of the type's `Deserialize` impl.
     #[error("{0}")]
     Other(String),
+}
+
+/// Why a type has rejected a section.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Rejection {
+    /// A key is unknown, missing or set twice, or its value has the wrong type.
+    Structure,
+    /// The type's own check has failed, such as its `TryFrom`.
+    Validation,
+    /// No variant of an `untagged` enum matches. That hides either of the other causes.
+    NoVariant,
 }
 
 /// The value at which deserialization failed.
@@ -81,6 +94,14 @@ impl DeserializeError {
 
     pub(crate) fn is_duplicate(&self) -> bool {
         matches!(self.kind, DeserializeErrorKind::Duplicate(_))
+    }
+
+    pub(crate) fn rejection(&self) -> Rejection {
+        match &self.kind {
+            DeserializeErrorKind::Other(it) if it.starts_with(NO_VARIANT) => Rejection::NoVariant,
+            DeserializeErrorKind::Other(_) => Rejection::Validation,
+            _ => Rejection::Structure,
+        }
     }
 
     pub(crate) fn missing_field_name(&self) -> Option<&'static str> {

@@ -28,6 +28,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use toml::Value;
 
+use super::deserialize_error::Rejection;
 use super::location::{KeyPath, KeySegment, Layer};
 use super::reader::{DeserializeTrace, TracedStruct, read_traced};
 use super::serialize::{SerializedValue, serialize};
@@ -51,6 +52,7 @@ pub(crate) struct RoundTrip {
     pub(crate) serialized: Option<SerializedValue>,
     /// Whether a field was set under two of its names.
     has_duplicate: bool,
+    pub(crate) rejection: Option<Rejection>,
     /// The required field whose absence made the deserialization fail.
     pub(crate) missing_field: Option<&'static str>,
 }
@@ -64,9 +66,10 @@ pub(crate) fn round_trip<C: DeserializeOwned + Serialize>(config_value: &ConfigV
     let run = move || {
         let (value, trace) = read_traced::<C>(&config_value, &KeyPath::Root);
         let has_duplicate = value.as_ref().is_err_and(|error| error.is_duplicate());
+        let rejection = value.as_ref().err().map(|error| error.rejection());
         let missing_field = value.as_ref().err().and_then(|error| error.missing_field_name());
         let serialized = value.ok().and_then(|value| serialize(&value).ok());
-        RoundTrip { trace, serialized, has_duplicate, missing_field }
+        RoundTrip { trace, serialized, has_duplicate, rejection, missing_field }
     };
     probing::isolate(&format!("configuration {}", type_name::<C>()), run).unwrap_or_default()
 }

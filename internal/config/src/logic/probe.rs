@@ -54,29 +54,28 @@ impl Prober {
     ) -> Option<Vec<OwnedKeyPath>> {
         let read = self.read(section)?;
 
-        let mut ignored = Vec::new();
-        let mut tables = vec![(path.to_vec(), layer)];
-        while let Some((path, entries)) = tables.pop() {
-            for (name, value) in entries {
-                let key = child_path(&path, name);
-                let is_serialized = read.at(&path).is_some_and(|table| table.get(name).is_some());
-                if !is_serialized && self.accepts_anything_at(section, &key, &read) {
-                    ignored.push(key);
-                } else if let Some(entries) = value.entries() {
-                    tables.push((key, entries));
-                }
-            }
+        let is_missing = |table: &[KeySegment], name: &str| {
+            read.at(table).is_none_or(|table| table.get(name).is_none())
+        };
+
+        // Usually the type ignores all keys that it does not serialize, which takes only one probe.
+        let missing = find_keys(path, layer, &is_missing);
+        if missing.is_empty() || self.accepts_anything_at(section, &missing, &read) {
+            return Some(missing);
         }
 
-        Some(ignored)
+        Some(find_keys(path, layer, &|table, name| {
+            is_missing(table, name)
+                && self.accepts_anything_at(section, &[child_path(table, name)], &read)
+        }))
     }
 
-    /// Whether the type still produces `read` if `key` has a value that fits no ordinary field.
+    /// Whether the type still produces `read` if `keys` have a value that fits no ordinary field.
     /// Aliases and `skip_serializing` fields are missing from `read` too, but reject such a value.
     fn accepts_anything_at(
         &self,
         section: &ConfigValue,
-        key: &[KeySegment],
+        keys: &[OwnedKeyPath],
         read: &SerializedValue,
     ) -> bool {
         if !self.has_budget() {
@@ -87,9 +86,31 @@ impl Prober {
         let kinds = [ValueKind::Scalar(Value::Boolean(true)), ValueKind::Array(Vec::new())];
         let misfit = kinds.map(|kind| ConfigValue::new(kind, section.origin.clone()));
         let mut probe = section.clone();
-        probe.set_at(key, ValueKind::Array(misfit.into()));
+        for key in keys {
+            probe.set_at(key, ValueKind::Array(misfit.to_vec()));
+        }
         self.read(&probe).is_some_and(|probed| canonical(&probed) == canonical(read))
     }
+}
+
+/// Returns the outermost keys of `layer`, the table at `path`, that match by their table and name.
+fn find_keys(
+    path: &[KeySegment],
+    layer: &BTreeMap<String, ConfigValue>,
+    is_match: &dyn Fn(&[KeySegment], &str) -> bool,
+) -> Vec<OwnedKeyPath> {
+    let mut found = Vec::new();
+    let mut tables = vec![(path.to_vec(), layer)];
+    while let Some((path, entries)) = tables.pop() {
+        for (name, value) in entries {
+            if is_match(&path, name) {
+                found.push(child_path(&path, name));
+            } else if let Some(entries) = value.entries() {
+                tables.push((child_path(&path, name), entries));
+            }
+        }
+    }
+    found
 }
 
 /// Formats a value for comparison. Arrays are sorted, because a hash set has no stable order.
@@ -120,4 +141,16 @@ pub(crate) fn has_changed_shape(before: &SerializedValue, after: &SerializedValu
         }
         _ => before.to_value().zip(after.to_value()).is_some_and(|(old, new)| !old.same_type(&new)),
     }
+}
+
+/// Whether both are structs, with different fields. The keys of a map differ within one variant too.
+pub(crate) fn is_other_struct(
+    before: Option<&SerializedValue>,
+    after: Option<&SerializedValue>,
+) -> bool {
+    let fields = [before, after].map(|value| match value {
+        Some(SerializedValue::Table { entries, struct_type: Some(_) }) => Some(entries),
+        _ => None,
+    });
+    matches!(fields, [Some(old), Some(new)] if !old.keys().eq(new.keys()))
 }

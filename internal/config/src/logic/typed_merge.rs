@@ -12,14 +12,16 @@
 //! | is rejected or ignored until some lower keys are dropped | those keys belong to another variant, and are dropped |
 //!
 //! Guarantees: if the type accepts the plain merge and uses all keys of the layers, that merge is
-//! the result. Only values that the type has accepted are dropped, so no error is hidden. A layer
-//! that is incomplete on its own is merged together with the next.
+//! the result. Only values that the type has accepted are dropped, and none in order to pass the
+//! type's own validation. A layer that is incomplete on its own is merged together with the next.
 
 use std::collections::BTreeMap;
 
+use super::deserialize_error::Rejection;
 use super::location::KeySegment;
 use super::losses::{RoundTripFn, child_path};
-use super::probe::{Prober, canonical, has_changed_shape};
+use super::probe::{Prober, canonical, has_changed_shape, is_other_struct};
+use super::serialize::SerializedValue;
 use super::value::{ConfigValue, ValueKind, merge_entries};
 
 type Entries = BTreeMap<String, ConfigValue>;
@@ -82,13 +84,13 @@ struct TypedMerge {
 impl TypedMerge {
     /// Merges the table of a layer at `path`. Returns `false` if the type rejects some of it.
     fn merge_table(&mut self, path: &[KeySegment], layer: &mut Entries) -> bool {
-        if self.merge_if_used(path, layer) {
+        let mut pending = self.merge_by_bisection(path, layer.clone());
+        if pending.is_empty() {
             return true;
         }
 
-        // Merge the entries one by one, and keep the names of those that fail. One entry may depend
+        // Merge the others one by one, and keep the names of those that fail. One entry may depend
         // on another, as a field does on its tag, so repeat until a pass merges nothing.
-        let mut pending = Vec::from_iter(layer.keys().cloned());
         loop {
             let count = pending.len();
             pending.retain_mut(|name| !self.merge_entry(path, name, layer));
@@ -121,6 +123,20 @@ impl TypedMerge {
         true
     }
 
+    /// Merges the entries that need no repair, and returns the names of the others. Each probe
+    /// reads the whole section, so one per entry would make a large map quadratic.
+    fn merge_by_bisection(&mut self, path: &[KeySegment], mut entries: Entries) -> Vec<String> {
+        if self.merge_if_used(path, &entries) {
+            return Vec::new();
+        }
+
+        let middle = entries.keys().nth(entries.len() / 2).filter(|_| entries.len() > 1).cloned();
+        let Some(middle) = middle else { return entries.into_keys().collect() };
+        let second_half = entries.split_off(&middle);
+        [self.merge_by_bisection(path, entries), self.merge_by_bisection(path, second_half)]
+            .concat()
+    }
+
     /// Merges one entry of a layer's table on its own, and returns whether that succeeded. If the
     /// entry is an alias, it gets the name that the lower layers use, in `name` and in `layer`.
     fn merge_entry(&mut self, path: &[KeySegment], name: &mut String, layer: &mut Entries) -> bool {
@@ -148,8 +164,14 @@ impl TypedMerge {
             return false;
         }
 
-        if self.merge_if_used(path, &Entries::from([(name.clone(), value.clone())])) {
+        let entry = Entries::from([(name.clone(), value.clone())]);
+        if self.merge_if_used(path, &entry) {
             return true;
+        }
+
+        let plain = edited(&self.merged, path, |table| merge_entries(table, entry.clone()));
+        if self.uses_each_entry(&plain, path, &entry) {
+            return false;
         }
 
         // The type rejects or ignores the entry. If it is an alias, rename it and try again.
@@ -211,9 +233,19 @@ impl TypedMerge {
         let lower = self.merged.entries_at(path)?.clone();
         let before = self.prober.read(&self.merged)?;
 
+        // Dropping a map's entry may pass a type's validation, but that would only hide the error.
+        let rejection = self.prober.round_trip(plain).rejection;
+        let is_new_variant = |after: &SerializedValue| match rejection {
+            Some(Rejection::Validation) => false,
+            Some(Rejection::NoVariant) => is_other_struct(before.at(path), after.at(path)),
+            Some(Rejection::Structure) | None => has_changed_shape(&before, after),
+        };
+
         // The first candidates each drop one lower value. That suits a flattened enum, which shares
         // its table with other fields, and whose variant is selected by one key.
-        let without_one = lower.keys().take_while(|_| self.prober.has_budget()).map(|name| {
+        let selectors = (!self.uses_each_entry(plain, path, layer)).then(|| lower.keys());
+        let selectors = selectors.into_iter().flatten().take_while(|_| self.prober.has_budget());
+        let without_one = selectors.map(|name| {
             edited(plain, path, |table| {
                 table.remove(name);
                 table.extend(layer.get(name).map(|value| (name.clone(), value.clone())));
@@ -238,9 +270,7 @@ impl TypedMerge {
             };
             inherit(&mut section, path, &lower, &is_acceptable);
 
-            // Without a new variant, this would only reset a field that fails a type's validation.
-            let after =
-                self.prober.read(&section).filter(|after| has_changed_shape(&before, after))?;
+            let after = self.prober.read(&section).filter(is_new_variant)?;
             let kept = section.entries_at(path)?;
             let is_field = |name: &str| after.at(path).and_then(|table| table.get(name)).is_some();
             let reset_fields =
@@ -251,6 +281,13 @@ impl TypedMerge {
 
         // The fewest ignored keys win, and then the fewest fields that lose their lower value.
         switches.min_by_key(|(cost, _)| *cost).map(|(_, section)| section)
+    }
+
+    /// Whether the type accepts `section`, and ignores at most keys inside the entries of `layer`.
+    /// None of these entries then conflicts with a lower one.
+    fn uses_each_entry(&self, section: &ConfigValue, path: &[KeySegment], layer: &Entries) -> bool {
+        let ignored = self.prober.ignored_keys(section, path, layer);
+        ignored.is_some_and(|keys| keys.iter().all(|key| key.len() > path.len() + 1))
     }
 
     /// The number of keys of `layer` that the type ignores, or `None` if it rejects `section`.

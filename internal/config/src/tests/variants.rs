@@ -365,3 +365,128 @@ fn later_layer_hides_no_error_of_an_earlier_one() {
         layered(defaults, vec![file("max = 11")]).unwrap_err().to_string().contains("too weak")
     );
 }
+
+/// A `T` whose serialized numbers add up to at most 100.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+struct Shares<T>(T);
+
+impl<'de, T: Deserialize<'de> + Serialize> Deserialize<'de> for Shares<T> {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let shares = T::deserialize(deserializer)?;
+        let table = toml::Table::try_from(&shares).unwrap();
+        let sum: i64 = table.values().filter_map(toml::Value::as_integer).sum();
+        if sum <= 100 { Ok(Self(shares)) } else { Err(serde::de::Error::custom("over 100")) }
+    }
+}
+
+#[test]
+fn no_lower_value_is_dropped_to_pass_validation() {
+    #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+    struct Optional {
+        eu: Option<u8>,
+        us: Option<u8>,
+        asia: Option<u8>,
+    }
+
+    #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+    struct Flat {
+        #[serde(flatten)]
+        regions: BTreeMap<String, u8>,
+    }
+
+    #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+    #[serde(tag = "kind")]
+    enum Tagged<T> {
+        Only(T),
+    }
+
+    #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+    #[serde(untagged)]
+    enum Either<T> {
+        Name(String),
+        Table(T),
+    }
+
+    #[track_caller]
+    fn assert_rejected<T: Config>(store: T) {
+        let defaults = Field { store };
+        let cell = layered(defaults.clone(), Vec::new()).unwrap();
+        for text in ["store.us = 50", "store.asia = 30"] {
+            for layer in [file, runtime] {
+                assert!(change(&cell, vec![layer(text)]).is_err(), "{text}");
+                assert_eq!(current::<Field<T>>(&cell), defaults, "{text}");
+            }
+        }
+    }
+
+    let regions = || BTreeMap::from([("eu".to_owned(), 60_u8), ("us".to_owned(), 40)]);
+    let optional = || Optional { eu: Some(60), us: Some(40), asia: None };
+    assert_rejected(Shares(regions()));
+    assert_rejected(Shares(optional()));
+    assert_rejected(Shares(Flat { regions: regions() }));
+    assert_rejected(Tagged::Only(Shares(regions())));
+    assert_rejected(Either::Table(Shares(regions())));
+    assert_rejected(Either::Table(Shares(optional())));
+}
+
+#[test]
+fn layer_changes_an_untagged_variant_that_denies_unknown_fields() {
+    storage!(Strict, untagged, deny_unknown_fields);
+
+    let steps = Strict::steps([
+        "{ bucket = 'b', region = 1 }",
+        "{ region = 2 }",
+        "{ path = 'p', size = 3 }",
+        "{ size = 4 }",
+    ]);
+    let texts = Vec::from_iter(steps.iter().map(|(text, _)| format!("store = {text}")));
+    let values = steps.into_iter().map(|(_, store)| Field { store });
+    let steps = Vec::from_iter(texts.iter().map(String::as_str).zip(values));
+    assert_steps(&Field { store: Strict::disk("tmp", 9) }, &steps);
+}
+
+#[test]
+fn unknown_keys_in_a_large_map_take_few_probes() {
+    use std::cell::Cell;
+
+    thread_local!(static READS: Cell<usize> = const { Cell::new(0) });
+
+    #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+    struct Route {
+        #[serde(deserialize_with = "counted")]
+        weight: u8,
+    }
+
+    fn counted<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u8, D::Error> {
+        READS.update(|reads| reads + 1);
+        u8::deserialize(deserializer)
+    }
+
+    // How often each entry is read, if a file has the map and a patch follows.
+    let reads_per_entry = |entries: usize, typos: usize, patch: &str| {
+        let line = |index| {
+            let typo = if index < typos { ", typo = 1" } else { "" };
+            format!("store.r{index} = {{ weight = 1{typo} }}\n")
+        };
+        let layers = vec![file(&String::from_iter((0..entries).map(line))), runtime(patch)];
+
+        READS.set(0);
+        let cell = layered(Field { store: BTreeMap::<String, Route>::new() }, layers).unwrap();
+        assert_eq!(current::<Field<BTreeMap<String, Route>>>(&cell).store["r0"].weight, 2);
+        READS.get() / entries
+    };
+
+    for (typos, patch) in [
+        (1, "store.r0.weight = 2"),
+        (200, "store.r0.weight = 2"),
+        (0, "store.r0 = { weight = 2, typo = 1 }"),
+        (0, "store.r0.weight = 2\nstore.new = { weight = 1, typo = 1 }"),
+    ] {
+        let (small, large) =
+            (reads_per_entry(20, typos, patch), reads_per_entry(200, typos, patch));
+        assert!(
+            small > 0 && large < 2 * small,
+            "{typos} typos, {patch}: {small} and {large} reads"
+        );
+    }
+}
