@@ -150,7 +150,12 @@ async fn begin(
     let wait = SlotWait::new(spec);
     let mut slots = take_unrouted_slots(spec, &wait, max_in_flight, has_backpressure).await?;
 
-    let size = method_window(spec).filter(|_| has_backpressure && max_in_flight.is_none());
+    let mut size = method_window(spec).filter(|_| has_backpressure && max_in_flight.is_none());
+    if let Some(window) = size.and_then(|size| own_window_of_leaf(spec, size)) {
+        slots.push(wait.acquire(spec, window).await?);
+        size = None;
+    }
+
     let mut shared_size = None;
     match size.and_then(|size| SharedWindow::of(spec, size)) {
         Some(SharedWindow::BeforeRouting(window)) => slots.push(wait.acquire(spec, window).await?),
@@ -253,6 +258,14 @@ fn method_window(spec: &CallSpec<'_>) -> Option<usize> {
     let size =
         declared_concurrency(spec).map_or(METHOD_WINDOW, |limit| limit.min(MAX_METHOD_WINDOW));
     (!is_in_handler && !spec.policy().is_keyed()).then_some(size)
+}
+
+/// The window of a leaf's own service, if the cast goes there. Such a cast must wait for that
+/// window, because routing would look for providers only behind the hub.
+fn own_window_of_leaf(spec: &CallSpec<'_>, size: usize) -> Option<Arc<Window>> {
+    let node = spec.client_state.backend.node().filter(|node| node.mesh.is_via_hub())?;
+    let is_local = matches!(CallDispatch::choose(spec), CallDispatch::Local { .. });
+    is_local.then(|| node.cast_windows.of_provider(spec.method.wire_id(), node.id(), size))
 }
 
 /// Spawns a task that makes the call, and waits until the call has begun or failed to begin.
