@@ -353,6 +353,8 @@ impl CallDriver {
         let in_flight = match self.in_flight() {
             // The rival may be the attempt that reads the caller's stream, so it is no duplicate.
             InFlight::Duplicated if is_input_taken(payload) => InFlight::Running,
+            // A `pick_with_failover` closure is never offered the rival's node again.
+            InFlight::Duplicated if self.repick.is_some() => InFlight::Running,
             in_flight => in_flight,
         };
         let may_hedge = in_flight.is_healthy() && self.hedged.is_none();

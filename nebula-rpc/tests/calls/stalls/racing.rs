@@ -303,6 +303,27 @@ fn rival_is_cancelled_when_the_first_node_recovers() {
 }
 
 #[test]
+fn picked_rival_answers_if_the_first_node_recovers_and_declines() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, Caller::Member).await;
+        let call = site.reports.read(3000, Vec::new()).timeout(60 * SECOND);
+        let call = call
+            .failover_if(|name| name != "db-1")
+            .pick_with_failover(|nodes| nodes.into_iter().min_by_key(|it| it.name().to_owned()));
+        let ((), reply) = join!(biased;
+            async {
+                let server = site.next_server().await;
+                cluster.pause(server);
+                sleep(ms(1200)).await;
+                cluster.resume(server);
+            },
+            call
+        );
+        assert_eq!(reply.unwrap(), "db-1");
+    });
+}
+
+#[test]
 fn rival_of_a_short_call_continues_when_the_first_node_recovers() {
     for caller in CALLERS {
         run(1, async |mut cluster| {
