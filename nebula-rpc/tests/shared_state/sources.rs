@@ -235,3 +235,43 @@ async fn slow_replicas_do_not_delay_the_sync_from_a_fast_one() {
         cluster.repair();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn slow_shutdown_of_a_peer_does_not_fail_a_node_that_runs_without_most_seeds() {
+    #[service(global)]
+    trait Export {
+        #[api(timeout = "60s")]
+        async fn export(&self);
+    }
+
+    struct Slow;
+    impl Export for Slow {
+        async fn export(&self) {
+            sleep(8 * SECOND).await;
+        }
+    }
+
+    let mut cluster = Cluster::new(1);
+    let seeds = |node: NodeBuilder| {
+        let node = (1..=3).chain(50..54).fold(node, |it, n| it.seed(format!("10.0.0.{n}:7000")));
+        node.bootstrap_timeout(5 * SECOND)
+    };
+    let builders = Vec::from_iter((1..=4).map(|n| cluster.node(format!("web-{n}")).with(seeds)));
+    let nodes = join_all(builders.into_iter().map(|node| node.start())).await;
+    nodes[3].serve(Slow).await.unwrap();
+    sleep(20 * SECOND).await;
+    join_all(nodes.iter().map(async |node| node.shared(PAGES).synced().await.unwrap())).await;
+    write_pages(&nodes[0], 0..1);
+    sleep(20 * SECOND).await;
+
+    let client = ExportClient::new(&nodes[0]);
+    let shutdown = async {
+        sleep(ms(100)).await;
+        cluster.shutdown(&nodes[3]).await.unwrap();
+    };
+    tokio::join!(client.export(), shutdown).0.unwrap();
+    sleep(120 * SECOND).await;
+    for node in &nodes[..3] {
+        node.shared(PAGES).synced().await.unwrap();
+    }
+}

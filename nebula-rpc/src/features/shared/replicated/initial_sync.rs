@@ -217,7 +217,7 @@ async fn fetch_from_sources(hub: &ReplicatedHub, node: &Node) -> Result<Phase, S
     for peer in leaving {
         let is_reachable = !unresponsive.contains(&peer);
         let source = if is_reachable { SourceState::Silent } else { SourceState::Unfetched };
-        hub.with(|state| state.sources.add(peer, source));
+        add_source(hub, peer, source);
     }
 
     // The refresh lists this node itself as unresponsive if it has not found its cluster. Peers may
@@ -241,6 +241,16 @@ async fn fetch_from_sources(hub: &ReplicatedHub, node: &Node) -> Result<Phase, S
     let reached = attainable.min(attainable_phase(node, is_isolated(node)));
     hub.wait_until(|| hub.with(|state| state.initial_sync.disk != DiskSource::Loading)).await?;
     Ok(reached)
+}
+
+/// Records a peer whose state has not arrived. Once `synced()` can succeed, the loss of a peer
+/// must not make it fail again, although a standalone node keeps making attempts.
+fn add_source(hub: &ReplicatedHub, peer: NodeRef, source: SourceState) {
+    hub.with(|state| {
+        if !state.initial_sync.is_usable() {
+            state.sources.add(peer, source);
+        }
+    });
 }
 
 /// Returns whether a synced peer, or else every peer, has sent its state.
@@ -271,7 +281,7 @@ async fn fetch_round(
                 let was_reached = error.is_timeout() || !matches!(error, FetchError::Call(_));
                 let source =
                     if was_reached { SourceState::Unfetched } else { SourceState::Unreachable };
-                hub.with(|state| state.sources.add(peer.clone(), source));
+                add_source(hub, peer.clone(), source);
             }
         }
     }
