@@ -280,3 +280,29 @@ async fn uploads_use_a_raised_quota() {
     }
     assert!(began.elapsed() < SECOND, "{:?}", began.elapsed());
 }
+
+#[tokio::test(start_paused = true)]
+async fn calls_that_the_hub_has_refilled_do_not_delay_an_upload() {
+    #[event(from_leaves)]
+    #[derive(Deserialize, Serialize)]
+    struct Photo(String);
+
+    let mut fleet = Fleet::new(1);
+    let (web, _) = fleet.start(1, 1).await;
+    web.serve(Service::new(Ledger).open_to_leaves()).await.unwrap();
+    let _photos = web.subscribe::<Photo>().await.unwrap();
+    let leaf = &fleet.leaves[0];
+    let client = SalesClient::new(leaf);
+
+    // The first upload of the leaf, one after a pause, and one that directly follows the calls.
+    for idle in [20 * SECOND, 20 * SECOND, Duration::ZERO] {
+        for _ in 0..300 {
+            client.caller().await.unwrap();
+            sleep(ms(100)).await;
+        }
+        sleep(idle).await;
+
+        let upload = leaf.publish(Photo("x".repeat(800_000))).acknowledged();
+        upload.timeout(SECOND).await.unwrap();
+    }
+}

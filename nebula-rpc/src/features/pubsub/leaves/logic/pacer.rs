@@ -35,7 +35,7 @@ pub(crate) fn quota_cost(events: usize, bytes: usize) -> f64 {
     (1 + bytes / (16 << 10)) as f64 + events as f64 / 16.0
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Pacer {
     /// The calls per second in the reply to the last upload. Hubs up to 0.1.4 state none.
     pub(crate) quota: Option<u32>,
@@ -47,7 +47,7 @@ pub(crate) struct Pacer {
     postponed: Duration,
     /// The cost of the calls that have exceeded their share, and are charged later.
     uncharged_calls: Duration,
-    calls_charged_at: Option<Instant>,
+    calls_charged_at: Instant,
 }
 
 /// When a request may be sent.
@@ -59,6 +59,18 @@ pub(crate) struct Reservation {
 }
 
 impl Pacer {
+    /// `started` is when the leaf could make its first call.
+    pub(crate) fn new(started: Instant) -> Self {
+        Self {
+            quota: None,
+            used_until: None,
+            small_used_until: None,
+            postponed: Duration::ZERO,
+            uncharged_calls: Duration::ZERO,
+            calls_charged_at: started,
+        }
+    }
+
     /// Charges a request of events that costs this many calls.
     pub(crate) fn reserve(&mut self, calls: f64, now: Instant) -> Reservation {
         let cost = self.cost(calls);
@@ -80,10 +92,15 @@ impl Pacer {
 
     /// Charges the calls that the leaf has made since the last time.
     pub(crate) fn charge_calls(&mut self, calls: u64, now: Instant) {
-        // The hub has refilled what older calls took, or has rejected them.
-        let owed = (self.uncharged_calls + self.cost(calls as f64)).min(RESERVE);
-        let share = self.calls_charged_at.replace(now).map_or(owed, |last| (now - last) / 2);
-        let cost = owed.min(share);
+        let elapsed = now - std::mem::replace(&mut self.calls_charged_at, now);
+
+        // A waiting request asks more often than once per `RESERVE`. So the queue was idle for the
+        // rest of the time, in which the hub has refilled its bucket.
+        let refilled = elapsed.saturating_sub(RESERVE);
+        let owed = (self.uncharged_calls + self.cost(calls as f64)).saturating_sub(refilled);
+        // The hub has rejected the calls beyond its burst.
+        let owed = owed.min(RESERVE);
+        let cost = owed.min(elapsed / 2);
 
         self.uncharged_calls = owed.saturating_sub(cost);
         self.postponed += cost;
@@ -132,8 +149,8 @@ mod tests {
 
     #[test]
     fn full_batches_pass_a_backlog_at_half_of_the_rate() {
-        let (mut pacer, start) = (Pacer::default(), Instant::now());
-        let mut now = start;
+        let start = Instant::now();
+        let (mut pacer, mut now) = (Pacer::new(start), start);
         pacer.reserve(10_000.0, now);
 
         // They cost 825 calls, which is half of the rate for a little over eight seconds.
@@ -147,8 +164,8 @@ mod tests {
     #[test]
     fn rejection_refills_the_reserve_before_the_backlog_continues() {
         let duration = |is_rejected: bool| {
-            let (mut pacer, start) = (Pacer::default(), Instant::now());
-            pacer.charge_calls(0, start);
+            let start = Instant::now();
+            let mut pacer = Pacer::new(start);
             if is_rejected {
                 pacer.on_over_quota();
             }
