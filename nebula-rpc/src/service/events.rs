@@ -57,6 +57,8 @@ pub enum NodeEvent {
     /// The node does not wait for the receiver, so the old state stays visible until then. The state
     /// of a service has no such gap with [`Plugin::resync`](crate::plugin::Plugin::resync).
     ///
+    /// A partition yields no event if all nodes of its other side have since restarted with new keys.
+    ///
     /// Needs [`V0_1_5`](crate::BehaviorVersion::V0_1_5).
     Rejoined,
 }

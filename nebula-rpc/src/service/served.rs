@@ -399,7 +399,7 @@ impl ServedService {
 }
 
 impl ServiceCore {
-    pub(super) fn resync_phase(&self) -> Option<ResyncPhase> {
+    pub(crate) fn resync_phase(&self) -> Option<ResyncPhase> {
         *self.resync_phase.lock()
     }
 

@@ -234,6 +234,9 @@ pub(super) struct LocalStreams {
     upload: Option<UploadTimeouts>,
     /// Whether the handler moves to a task once it has opened its stream.
     spawns: bool,
+    /// Whether it does so because its service has a `resync` hook. That hook waits for all earlier
+    /// calls, so the grace period must end a stream even while its reader does not poll it.
+    is_resynced: bool,
 }
 
 /// Timeouts for a client-streaming call, until the method replies or opens its reply stream.
@@ -283,7 +286,8 @@ impl LocalStreams {
             reply_timeout,
             reply_timer: None,
         };
-        Self { opened, sent, stop, upload: input.map(upload_timeouts), spawns }
+        let is_resynced = served.core().resync_phase().is_some();
+        Self { opened, sent, stop, upload: input.map(upload_timeouts), spawns, is_resynced }
     }
 
     /// Runs the handler until it returns or starts streaming.
@@ -292,7 +296,7 @@ impl LocalStreams {
         mut handler: BoxFuture<'static, LocalOutcome>,
         control: CallControl,
     ) -> LocalOutcome {
-        let Self { opened, sent, mut stop, mut upload, spawns } = self;
+        let Self { opened, sent, mut stop, mut upload, spawns, is_resynced } = self;
 
         // The handler may send its items and return with the last of the task's coop budget, and
         // the opened stream must still be noticed in that poll.
@@ -335,9 +339,9 @@ impl LocalStreams {
 
         let input = upload.map(|upload| upload.input);
         let is_unfinished = |input: &Arc<dyn InputSlot>| input.progress().finished_at().is_none();
-        if spawns && input.as_ref().is_some_and(is_unfinished) {
-            // The caller may write its input before it reads any item. Nothing would poll the
-            // handler meanwhile, so the handler needs a task.
+        // The caller may write its input before it reads any item. Nothing would poll the handler
+        // meanwhile, so the handler needs a task.
+        if is_resynced || (spawns && input.as_ref().is_some_and(is_unfinished)) {
             let task = AbortOnDropHandle::new(tokio::spawn(call.in_current_span()));
             call =
                 task.map(|joined| joined.unwrap_or_else(|_| Err(RpcError::Aborted.into()))).boxed();

@@ -14,8 +14,8 @@
 //! [inherits](Contact::inherited_holders) the lease from the table of departures. A node without the
 //! service that returns as a new process has crashed, and raises no doubt among a clear majority.
 //!
-//! Limits: one entry per member, and [`MAX_LOST`] lost ones for an hour. A provider that returns
-//! later counts as a stranger, which also raises a doubt.
+//! Limits: one entry per member, and [`MAX_LOST`] lost ones. A service keeps these for an hour: a
+//! provider that returns later counts as a stranger, which also raises a doubt.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -299,7 +299,8 @@ impl Contact {
             let age = now.saturating_duration_since(*peer.lost_at.get_or_insert(now));
             if age >= MINORITY_LEASE {
                 peer.record = None;
-                return age < LOST_RETENTION;
+                // Only a service can tell from a stranger's record that it was partitioned.
+                return age < LOST_RETENTION || self.service.is_none();
             }
             // A node's final record may arrive after the notice of its departure.
             !has_left(id)

@@ -25,6 +25,8 @@ trait Flags {
     /// Queries the database, and stores the result much later.
     #[api(timeout = "30s")]
     async fn fill(&self);
+    #[api]
+    async fn watch(&self) -> impl Stream<Item = u64>;
 }
 
 #[derive(Default)]
@@ -49,6 +51,10 @@ impl Flags for Cache {
         let version = self.database.load(SeqCst);
         sleep(8 * SECOND).await;
         self.version.store(version, SeqCst);
+    }
+
+    async fn watch(&self) -> impl Stream<Item = u64> {
+        nebula::stream::iter(0..)
     }
 }
 
@@ -277,6 +283,34 @@ async fn only_a_node_that_may_have_missed_calls_gets_the_event() {
             rejoined.push(timeout(SECOND, next_rejoin).await.is_ok());
         }
         assert_eq!(rejoined, [expected, false, false]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_gets_the_event_after_a_partition_of_over_an_hour() {
+    let mut cluster = Cluster::new(1);
+    let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);
+    cluster.settle().await;
+    cluster.partition(&[&a], &[&b]);
+    sleep(3700 * SECOND).await;
+
+    let mut events = a.events();
+    cluster.heal();
+    let next_rejoin = async { while !matches!(events.next().await, Some(NodeEvent::Rejoined)) {} };
+    timeout(300 * SECOND, next_rejoin).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn unread_stream_delays_a_load_only_for_the_grace_period() {
+    for is_local in [false, true] {
+        let plane = Plane::start(2).await;
+        let pod = &plane.pods[0];
+        let reader = if is_local { &pod.node } else { &plane.web };
+        let _unread = FlagsClient::new(reader).watch().to(pod.node.id()).await.unwrap();
+
+        plane.database.store(7, SeqCst);
+        advance(4 * SECOND).await;
+        assert_eq!(read(&plane.web, pod).await, 7, "local: {is_local}");
     }
 }
 
