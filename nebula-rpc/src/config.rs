@@ -59,7 +59,9 @@
 //! A key with `#[serde(alias)]` overrides and merges like the field's own name.
 //!
 //! Both are found by deserializing trial values, so they are off with `NEBULA_PROBING=0`, and may fail
-//! in a section with over a thousand values.
+//! in a section with over a thousand values, or if a layer changes over a hundred enums. No value is
+//! dropped to pass the type's own validation. An `untagged` enum with `deny_unknown_fields` cannot
+//! change its variant if it is flattened or has `expecting`, because its error may be such a check.
 //!
 //! # Environment variables
 //!

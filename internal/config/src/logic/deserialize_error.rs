@@ -17,14 +17,13 @@ use super::value::{ConfigValue, ValueKind, describe_value};
 
 /// The maximum length of a custom error message, in bytes.
 const MAX_REASON_BYTES: usize = 256;
-/// How serde's message for an `untagged` enum begins.
-const NO_VARIANT: &str = "data did not match any variant";
 
 /// The error type for serde. The location is added as the error propagates to enclosing values.
 #[derive(Debug, thiserror::Error)]
 #[error("{kind}")]
 pub(crate) struct DeserializeError {
     kind: DeserializeErrorKind,
+    rejection: Rejection,
     location: Option<Box<ErrorLocation>>,
 }
 
@@ -48,7 +47,7 @@ enum DeserializeErrorKind {
 }
 
 /// Why a type has rejected a section.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Rejection {
     /// A key is unknown, missing or set twice, or its value has the wrong type.
     Structure,
@@ -85,7 +84,7 @@ impl ErrorLocation {
 
 impl DeserializeError {
     fn new(kind: DeserializeErrorKind) -> Self {
-        Self { kind, location: None }
+        Self { kind, rejection: Rejection::Structure, location: None }
     }
 
     fn expected(expected: String, found: &'static str) -> Self {
@@ -97,11 +96,7 @@ impl DeserializeError {
     }
 
     pub(crate) fn rejection(&self) -> Rejection {
-        match &self.kind {
-            DeserializeErrorKind::Other(it) if it.starts_with(NO_VARIANT) => Rejection::NoVariant,
-            DeserializeErrorKind::Other(_) => Rejection::Validation,
-            _ => Rejection::Structure,
-        }
+        self.rejection
     }
 
     pub(crate) fn missing_field_name(&self) -> Option<&'static str> {
@@ -175,7 +170,16 @@ impl de::Error for DeserializeError {
     fn custom<T: fmt::Display>(message: T) -> Self {
         let mut text = message.to_string();
         text.truncate(text.floor_char_boundary(MAX_REASON_BYTES));
-        Self::new(DeserializeErrorKind::Other(text))
+
+        // Serde's derive has no other way to report these two.
+        let rejection = if text.starts_with("data did not match any variant") {
+            Rejection::NoVariant
+        } else if text.starts_with("unknown field `") {
+            Rejection::Structure
+        } else {
+            Rejection::Validation
+        };
+        Self { rejection, ..Self::new(DeserializeErrorKind::Other(text)) }
     }
 
     fn invalid_type(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
@@ -183,11 +187,16 @@ impl de::Error for DeserializeError {
     }
 
     fn invalid_value(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        Self::invalid_type(found, expected)
+        // That is how serde reports two variants in a table that it has buffered.
+        let has_two_variants = expected.to_string() == "map with a single key";
+        let rejection = if has_two_variants { Rejection::Structure } else { Rejection::Validation };
+        Self { rejection, ..Self::invalid_type(found, expected) }
     }
 
     fn invalid_length(_: usize, expected: &dyn Expected) -> Self {
-        Self::expected(describe_expected(&expected.to_string()), "an array of another length")
+        let expected = describe_expected(&expected.to_string());
+        let error = Self::expected(expected, "an array of another length");
+        Self { rejection: Rejection::Validation, ..error }
     }
 
     fn unknown_variant(_: &str, known: &'static [&'static str]) -> Self {

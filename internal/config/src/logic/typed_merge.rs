@@ -15,6 +15,7 @@
 //! the result. Only values that the type has accepted are dropped, and none in order to pass the
 //! type's own validation. A layer that is incomplete on its own is merged together with the next.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use super::deserialize_error::Rejection;
@@ -265,10 +266,19 @@ impl TypedMerge {
         let switches = without_one.chain([only_required]).filter_map(|mut section| {
             let count = self.count_ignored(&section, path, layer);
             let count = count.filter(|&count| ignored.is_none_or(|ignored| count < ignored))?;
+            let hides_error = Cell::new(false);
             let is_acceptable = |section: &ConfigValue| {
-                self.count_ignored(section, path, layer).is_some_and(|now| now <= count)
+                let now = self.count_ignored(section, path, layer);
+                let rejection = || self.prober.round_trip(section).rejection;
+                if now.is_none() && rejection() == Some(Rejection::Validation) {
+                    hides_error.set(true);
+                }
+                now.is_some_and(|now| now <= count)
             };
             inherit(&mut section, path, &lower, &is_acceptable);
+            if hides_error.get() {
+                return None;
+            }
 
             let after = self.prober.read(&section).filter(is_new_variant)?;
             let kept = section.entries_at(path)?;

@@ -3,6 +3,8 @@
 use std::collections::HashSet;
 use std::fmt::Debug;
 
+use serde::de;
+
 use super::*;
 
 trait Config: Clone + Debug + DeserializeOwned + PartialEq + Serialize + Send + Sync + 'static {}
@@ -375,7 +377,14 @@ impl<'de, T: Deserialize<'de> + Serialize> Deserialize<'de> for Shares<T> {
         let shares = T::deserialize(deserializer)?;
         let table = toml::Table::try_from(&shares).unwrap();
         let sum: i64 = table.values().filter_map(toml::Value::as_integer).sum();
-        if sum <= 100 { Ok(Self(shares)) } else { Err(serde::de::Error::custom("over 100")) }
+
+        // A check may use any of these errors.
+        match sum {
+            ..=100 => Ok(Self(shares)),
+            101..=110 => Err(de::Error::custom("over 100")),
+            111..=120 => Err(de::Error::invalid_value(de::Unexpected::Map, &"at most 100")),
+            _ => Err(de::Error::invalid_length(table.len(), &"fewer shares")),
+        }
     }
 }
 
@@ -411,7 +420,7 @@ fn no_lower_value_is_dropped_to_pass_validation() {
     fn assert_rejected<T: Config>(store: T) {
         let defaults = Field { store };
         let cell = layered(defaults.clone(), Vec::new()).unwrap();
-        for text in ["store.us = 50", "store.asia = 30"] {
+        for text in ["store.us = 50", "store.asia = 10", "store.asia = 20", "store.asia = 30"] {
             for layer in [file, runtime] {
                 assert!(change(&cell, vec![layer(text)]).is_err(), "{text}");
                 assert_eq!(current::<Field<T>>(&cell), defaults, "{text}");
@@ -427,6 +436,61 @@ fn no_lower_value_is_dropped_to_pass_validation() {
     assert_rejected(Tagged::Only(Shares(regions())));
     assert_rejected(Either::Table(Shares(regions())));
     assert_rejected(Either::Table(Shares(optional())));
+}
+
+#[test]
+fn new_variant_resets_no_other_field_to_pass_validation() {
+    #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+    struct Unchecked<T> {
+        store: T,
+        #[serde(default)]
+        fsync: bool,
+    }
+
+    #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+    #[serde(try_from = "Unchecked<T>", bound(deserialize = "T: Debug + Deserialize<'de>"))]
+    struct Checked<T> {
+        store: T,
+        fsync: bool,
+    }
+
+    impl<T: Debug> TryFrom<Unchecked<T>> for Checked<T> {
+        type Error = &'static str;
+
+        fn try_from(Unchecked { store, fsync }: Unchecked<T>) -> Result<Self, Self::Error> {
+            let is_cloud = format!("{store:?}").starts_with("Cloud");
+            if fsync && is_cloud { Err("fsync needs a disk") } else { Ok(Self { store, fsync }) }
+        }
+    }
+
+    #[track_caller]
+    fn is_accepted<T: Config>(store: T, text: &str) -> bool {
+        let defaults = Checked { store, fsync: true };
+        let cell = layered(defaults.clone(), Vec::new()).unwrap();
+        let result = change(&cell, vec![runtime(text)]);
+        assert_eq!(current::<Checked<T>>(&cell), defaults, "{text}");
+        result.is_ok()
+    }
+
+    let text = "store = { type = 'Cloud', bucket = 'b', region = 1 }";
+    assert!(!is_accepted(StrictInternal::disk("tmp", 9), text));
+    assert!(!is_accepted(External::disk("tmp", 9), "store.Cloud = { bucket = 'b', region = 1 }"));
+    // The keys stay unused.
+    assert!(is_accepted(Untagged::disk("tmp", 9), "store = { bucket = 'b', region = 1 }"));
+}
+
+#[test]
+fn layer_changes_a_flattened_variant_in_a_struct_that_denies_unknown_fields() {
+    #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+    #[serde(deny_unknown_fields)]
+    struct Strict {
+        #[serde(flatten)]
+        store: External,
+    }
+
+    let steps =
+        [("Cloud = { bucket = 'b', region = 1 }", Strict { store: External::cloud("b", 1) })];
+    assert_steps(&Strict { store: External::disk("tmp", 9) }, &steps);
 }
 
 #[test]

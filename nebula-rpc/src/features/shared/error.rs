@@ -63,7 +63,8 @@ pub enum SharedError {
     /// on an isolated node, and has only this node while it loads its on-disk copy.
     #[error("timed out waiting for shared state from these nodes: {}", names(.0))]
     NotSynced(Vec<NodeRef>),
-    /// The initial state transfer is missing or incomplete, because the source node left.
+    /// The initial state transfer is missing or incomplete, because the source node left. A node
+    /// that runs without most of its seeds may keep reporting this although other peers had that state.
     #[error(
         "{0} left before this node received its shared state; if no other node or \
          on-disk copy has that state, write it again"
