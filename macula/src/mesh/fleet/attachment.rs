@@ -74,11 +74,11 @@ impl Mesh {
     }
 
     /// Returns how many calls of its hub's quota this leaf has spent on other requests than events,
-    /// and resets that count.
+    /// unless the hub has refilled them, and resets that count.
     #[doc(hidden)]
     pub fn take_unpaced_calls(&self) -> u64 {
         let channel = self.0.attachment.state.borrow().channel.clone();
-        channel.map_or(0, |channel| std::mem::take(&mut channel.calls().unpaced_calls))
+        channel.map_or(0, |channel| channel.take_unpaced_calls())
     }
 
     /// Whether this node attaches to a hub.
@@ -170,6 +170,7 @@ impl Attachment {
         link: (Arc<PeerLink>, LaneStream),
     ) -> Arc<Channel> {
         let channel = Channel::start(link, self.local.server.clone(), Arc::clone(self));
+        channel.count_unpaced_calls();
         self.connections.pool().retire(channel.clone());
         channel
     }

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Channel;
 use super::call_table::{CallTable, Recipient};
+use super::quota::UnpacedCalls;
 use crate::rpc::{
     DeadlineBudget, DeadlineExtension, Headers, NotExtended, Phase, Response, RpcError,
 };
@@ -67,13 +68,13 @@ pub(crate) struct OutgoingCalls {
     next_check: Option<Instant>,
     /// The peer's last reported load, the part that this node did not cause, and their time.
     load: Option<((u16, u16), Instant)>,
-    /// The sum of the requests' [`unpaced_cost`](super::unpaced_cost). Only a leaf takes it.
-    pub(crate) unpaced_calls: u64,
+    /// The sum of the requests' [`unpaced_cost`](super::unpaced_cost). Only a leaf has it.
+    pub(super) unpaced_calls: Option<Box<UnpacedCalls>>,
 }
 
 impl OutgoingCalls {
     pub(super) fn new() -> Self {
-        Self { table: CallTable::new(), next_check: None, load: None, unpaced_calls: 0 }
+        Self { table: CallTable::new(), next_check: None, load: None, unpaced_calls: None }
     }
 
     /// Returns whether this moves the next check forward.
@@ -119,7 +120,9 @@ impl Channel {
     ) -> Option<u64> {
         let mut calls = self.calls();
         let id = calls.insert(call, has_dedicated_stream, recipient)?;
-        calls.unpaced_calls += unpaced_cost;
+        if let Some(unpaced) = &mut calls.unpaced_calls {
+            unpaced.add(unpaced_cost, Instant::now());
+        }
         let is_earlier = calls.check_by(check_at);
         drop(calls);
         if is_earlier {

@@ -44,6 +44,29 @@ pub(in crate::rpc) fn unpaced_cost(method: u64, bytes: usize) -> u64 {
     if PACED_METHODS.contains(&method) { 0 } else { request_cost(bytes) }
 }
 
+/// On a leaf, the calls that its pacer has not charged yet, and that its hub has not refilled.
+#[derive(Debug)]
+pub(super) struct UnpacedCalls {
+    calls: f64,
+    calls_per_second: f64,
+    /// While the pacer keeps taking the count, events use the rate, and so nothing refills.
+    refills_from: Instant,
+}
+
+impl UnpacedCalls {
+    pub(super) fn add(&mut self, calls: u64, now: Instant) {
+        let refilled = now.saturating_duration_since(self.refills_from).as_secs_f64();
+        self.calls = (self.calls - refilled * self.calls_per_second).max(0.0) + calls as f64;
+        self.refills_from = self.refills_from.max(now);
+    }
+
+    fn take(&mut self, now: Instant) -> u64 {
+        self.add(0, now);
+        self.refills_from = now + BURST;
+        std::mem::take(&mut self.calls) as u64
+    }
+}
+
 /// The times until which the leaf has used up its rates.
 #[derive(Debug)]
 pub(super) struct LeafQuota {
@@ -54,6 +77,18 @@ pub(super) struct LeafQuota {
 }
 
 impl Channel {
+    /// Starts to count this leaf's calls, on a channel to a hub. Its own limit stands in for the hub's.
+    pub(crate) fn count_unpaced_calls(&self) {
+        let calls_per_second = self.quota_rate().into();
+        let unpaced = UnpacedCalls { calls: 0.0, calls_per_second, refills_from: Instant::now() };
+        self.calls().unpaced_calls = Some(Box::new(unpaced));
+    }
+
+    /// Returns that count, and resets it.
+    pub(crate) fn take_unpaced_calls(&self) -> u64 {
+        self.calls().unpaced_calls.as_mut().map_or(0, |unpaced| unpaced.take(Instant::now()))
+    }
+
     /// Subjects the peer to the quota, until the connection closes.
     pub(super) fn enable_quota(&self) -> &LeafQuota {
         self.quota.get_or_init(|| LeafQuota {

@@ -306,3 +306,27 @@ async fn calls_that_the_hub_has_refilled_do_not_delay_an_upload() {
         upload.timeout(SECOND).await.unwrap();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn burst_of_calls_right_before_a_backlog_is_refilled_during_it() {
+    let mut fleet = Fleet::new(1);
+    let (web, _) = fleet.start(1, 1).await;
+    web.serve(Service::new(Ledger).open_to_leaves()).await.unwrap();
+    let _readings = web.subscribe::<Reading>().await.unwrap();
+    let leaf = &fleet.leaves[0];
+    let client = SalesClient::new(leaf);
+    let burst = async || {
+        for _ in 0..10 {
+            let calls = (0..20).map(|_| client.caller().into_future());
+            futures_util::future::try_join_all(calls).await.unwrap();
+        }
+    };
+
+    sleep(20 * SECOND).await;
+    burst().await;
+    for number in 0..20_000 {
+        leaf.publish(Reading(String::new(), number)).await.unwrap();
+    }
+    sleep(3 * SECOND).await;
+    burst().await;
+}

@@ -54,7 +54,7 @@ pub(crate) fn start(node: &Node, topic: &Arc<Topic>, closed: &CancellationToken)
 }
 
 fn pacer(node: &Node) -> Arc<Mutex<Pacer>> {
-    node.extensions().get_or_insert_with(|| Mutex::new(Pacer::new(node.calling_node().started)))
+    node.extensions().get_or_insert_with(Mutex::default)
 }
 
 /// Waits until the leaf is attached, and may spend this many calls of its quota on events.

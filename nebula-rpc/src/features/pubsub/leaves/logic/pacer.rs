@@ -35,7 +35,7 @@ pub(crate) fn quota_cost(events: usize, bytes: usize) -> f64 {
     (1 + bytes / (16 << 10)) as f64 + events as f64 / 16.0
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Pacer {
     /// The calls per second in the reply to the last upload. Hubs up to 0.1.4 state none.
     pub(crate) quota: Option<u32>,
@@ -47,7 +47,7 @@ pub(crate) struct Pacer {
     postponed: Duration,
     /// The cost of the calls that have exceeded their share, and are charged later.
     uncharged_calls: Duration,
-    calls_charged_at: Instant,
+    calls_charged_at: Option<Instant>,
 }
 
 /// When a request may be sent.
@@ -59,18 +59,6 @@ pub(crate) struct Reservation {
 }
 
 impl Pacer {
-    /// `started` is when the leaf could make its first call.
-    pub(crate) fn new(started: Instant) -> Self {
-        Self {
-            quota: None,
-            used_until: None,
-            small_used_until: None,
-            postponed: Duration::ZERO,
-            uncharged_calls: Duration::ZERO,
-            calls_charged_at: started,
-        }
-    }
-
     /// Charges a request of events that costs this many calls.
     pub(crate) fn reserve(&mut self, calls: f64, now: Instant) -> Reservation {
         let cost = self.cost(calls);
@@ -92,15 +80,15 @@ impl Pacer {
 
     /// Charges the calls that the leaf has made since the last time.
     pub(crate) fn charge_calls(&mut self, calls: u64, now: Instant) {
-        let elapsed = now - std::mem::replace(&mut self.calls_charged_at, now);
+        // A waiting request asks at least once per `RESERVE`. For the rest of the time the queue
+        // was idle, and the hub has refilled what earlier calls took.
+        let elapsed = self.calls_charged_at.replace(now).map(|last| now - last);
+        let idle = elapsed.unwrap_or_default().saturating_sub(RESERVE);
+        let earlier = self.uncharged_calls.saturating_sub(idle);
 
-        // A waiting request asks more often than once per `RESERVE`. So the queue was idle for the
-        // rest of the time, in which the hub has refilled its bucket.
-        let refilled = elapsed.saturating_sub(RESERVE);
-        let owed = (self.uncharged_calls + self.cost(calls as f64)).saturating_sub(refilled);
         // The hub has rejected the calls beyond its burst.
-        let owed = owed.min(RESERVE);
-        let cost = owed.min(elapsed / 2);
+        let owed = (earlier + self.cost(calls as f64)).min(RESERVE);
+        let cost = elapsed.map_or(owed, |elapsed| owed.min(elapsed / 2));
 
         self.uncharged_calls = owed.saturating_sub(cost);
         self.postponed += cost;
@@ -149,8 +137,8 @@ mod tests {
 
     #[test]
     fn full_batches_pass_a_backlog_at_half_of_the_rate() {
-        let start = Instant::now();
-        let (mut pacer, mut now) = (Pacer::new(start), start);
+        let (mut pacer, start) = (Pacer::default(), Instant::now());
+        let mut now = start;
         pacer.reserve(10_000.0, now);
 
         // They cost 825 calls, which is half of the rate for a little over eight seconds.
@@ -164,8 +152,8 @@ mod tests {
     #[test]
     fn rejection_refills_the_reserve_before_the_backlog_continues() {
         let duration = |is_rejected: bool| {
-            let start = Instant::now();
-            let mut pacer = Pacer::new(start);
+            let (mut pacer, start) = (Pacer::default(), Instant::now());
+            pacer.charge_calls(0, start);
             if is_rejected {
                 pacer.on_over_quota();
             }
