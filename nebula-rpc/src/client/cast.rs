@@ -151,7 +151,7 @@ async fn begin(
     let mut slots = take_unrouted_slots(spec, &wait, max_in_flight, has_backpressure).await?;
 
     let mut size = method_window(spec).filter(|_| has_backpressure && max_in_flight.is_none());
-    if let Some(window) = size.and_then(|size| own_window_of_leaf(spec, size)) {
+    if let Some(window) = size.and_then(|size| own_window_if_hidden(spec, size)) {
         slots.push(wait.acquire(spec, window).await?);
         size = None;
     }
@@ -260,10 +260,10 @@ fn method_window(spec: &CallSpec<'_>) -> Option<usize> {
     (!is_in_handler && !spec.policy().is_keyed()).then_some(size)
 }
 
-/// The window of a leaf's own service, if the cast goes there. Such a cast must wait for that
-/// window, because routing would look for providers only behind the hub.
-fn own_window_of_leaf(spec: &CallSpec<'_>, size: usize) -> Option<Arc<Window>> {
-    let node = spec.client_state.backend.node().filter(|node| node.mesh.is_via_hub())?;
+/// The window of the own service of a hidden node or a leaf, if the cast goes there. Such a cast
+/// must wait for that window, because routing finds only members, or the providers behind a hub.
+fn own_window_if_hidden(spec: &CallSpec<'_>, size: usize) -> Option<Arc<Window>> {
+    let node = spec.client_state.backend.node().filter(|node| node.mesh.is_hidden())?;
     let is_local = matches!(CallDispatch::choose(spec), CallDispatch::Local { .. });
     is_local.then(|| node.cast_windows.of_provider(spec.method.wire_id(), node.id(), size))
 }

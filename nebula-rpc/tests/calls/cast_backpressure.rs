@@ -174,3 +174,33 @@ async fn full_window_delays_no_cast_to_another_node_or_method() {
     audit.record(ms(1)).to(slow.id()).cast().await.unwrap();
     assert!(began.elapsed() > ms(3000));
 }
+
+#[tokio::test(start_paused = true)]
+async fn casts_of_a_hidden_node_to_its_own_service_wait_for_their_window() {
+    #[service]
+    trait Journal {
+        #[api]
+        async fn append(&self);
+    }
+
+    struct Entries(Arc<AtomicU32>);
+    impl Journal for Entries {
+        async fn append(&self) {
+            sleep(ms(10)).await;
+            self.0.fetch_add(1, SeqCst);
+        }
+    }
+
+    let (mut cluster, appended) = (Cluster::new(1), Arc::new(AtomicU32::new(0)));
+    cluster.node("member").start().await;
+    let node = cluster.node("tool").with(|it| it.hidden(true));
+    let node = node.serve(Entries(Arc::clone(&appended))).start().await;
+    let journal = JournalClient::new(&node);
+
+    for _ in 0..100 {
+        journal.append().cast().await.unwrap();
+        journal.append().to(node.id()).cast().await.unwrap();
+    }
+    sleep(ms(100)).await;
+    assert_eq!(appended.load(SeqCst), 200);
+}
