@@ -234,6 +234,10 @@ pub trait Plugin: Send + Sync + 'static {
     /// - Only calls of the service are covered, so read the state through a client. A stream that
     ///   is open continues for the grace period, and [`Cache`](crate::plugins::Cache) keeps its
     ///   replies. For other state, see [`NodeEvent::Rejoined`](crate::NodeEvent::Rejoined).
+    /// - The hook waits for earlier calls, which could store old state. A local call runs only while
+    ///   its caller polls it, so one that is parked keeps the provider closed, as `nebula doctor`
+    ///   reports. An open local stream runs in a task instead, like a remote one: it has no
+    ///   task-locals of its reader, and releases its slot shortly after it is dropped.
     /// - Not covered are actors, providers that are leaves, rolling calls, and calls to all through
     ///   a hub or a bridge. Providers need distinct names.
     /// - A provider without the hook is missing while it is lost or withdrawn. For a caller up to
