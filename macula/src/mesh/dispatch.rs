@@ -78,7 +78,7 @@ impl Dispatcher {
         }
         // This node requested the member table of the peer.
         let messages = PeerMessageHandler::new(self.clone(), requested_members);
-        let channel = Channel::start(link, self.local.server.clone(), messages);
+        let channel = Channel::start(link, self.local.server.clone(), Box::new(messages));
         if channel.link.is_relayed {
             self.dialler.seek_direct_path(&channel);
         }

@@ -92,7 +92,7 @@ impl ClusterFollower {
         link: (Arc<PeerLink>, LaneStream),
     ) -> Arc<Channel> {
         let messages = MemberMessageHandler { follower: Arc::clone(self) };
-        let channel = Channel::start(link, self.local.server.clone(), messages);
+        let channel = Channel::start(link, self.local.server.clone(), Box::new(messages));
         self.supervisor.pool_channel(&channel);
 
         // The pool may have kept another connection to the same member.

@@ -96,7 +96,7 @@ impl HiddenPeers {
             has_asked_to_attach: false.into(),
             permit: Mutex::new(Some(permit)),
         };
-        let channel = Channel::start(link, self.local.server.clone(), handler);
+        let channel = Channel::start(link, self.local.server.clone(), Box::new(handler));
         tracing::debug!(
             target: "macula::mesh::hidden",
             peer = %channel.link.peer.id,

@@ -110,7 +110,7 @@ impl Channel {
     pub(crate) fn start(
         (link, stream): (Arc<PeerLink>, LaneStream),
         server: Arc<RpcServer>,
-        control: impl ControlMessageHandler,
+        control: Box<dyn ControlMessageHandler>,
     ) -> Arc<Self> {
         link.items.set_max_item_bytes(server.limits.max_frame());
         let channel = Arc::new(Self {
@@ -153,7 +153,7 @@ impl Channel {
     async fn run(
         self: Arc<Self>,
         stream: LaneStream,
-        control: impl ControlMessageHandler,
+        control: Box<dyn ControlMessageHandler>,
         pending_calls: FailOnDrop,
     ) {
         let inbound = Arc::new(MessageDispatcher { channel: self.clone(), control });
@@ -215,12 +215,13 @@ pub(crate) trait ControlMessageHandler: Send + Sync + 'static {
 }
 
 /// Dispatches each message to the calls or to the control plane.
-struct MessageDispatcher<C> {
+struct MessageDispatcher {
     channel: Arc<Channel>,
-    control: C,
+    /// Not generic, because each type would get its own copy of the link's reader and writer.
+    control: Box<dyn ControlMessageHandler>,
 }
 
-impl<C: ControlMessageHandler> LinkHandler for MessageDispatcher<C> {
+impl LinkHandler for MessageDispatcher {
     #[inline(always)]
     fn message(&self, message: Message, now: &mut Instant) -> Result<(), ProtocolViolation> {
         let channel = &self.channel;

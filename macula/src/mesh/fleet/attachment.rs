@@ -169,7 +169,7 @@ impl Attachment {
         self: &Arc<Self>,
         link: (Arc<PeerLink>, LaneStream),
     ) -> Arc<Channel> {
-        let channel = Channel::start(link, self.local.server.clone(), Arc::clone(self));
+        let channel = Channel::start(link, self.local.server.clone(), Box::new(Arc::clone(self)));
         channel.count_unpaced_calls();
         self.connections.pool().retire(channel.clone());
         channel

@@ -110,7 +110,7 @@ impl Peer {
         let connection = self.endpoint.admit(incoming).unwrap().await.unwrap();
         let admitted = admission::listen(&connection, &self.trust, &self.introduction()).await;
         let link = PeerLink::new(connection, admitted.unwrap(), false, false);
-        Channel::start(link, self.server.clone(), CallsOnly)
+        Channel::start(link, self.server.clone(), Box::new(CallsOnly))
     }
 
     async fn dial(&self, peer: &Self) -> Arc<Channel> {
@@ -118,7 +118,7 @@ impl Peer {
         let connection = connecting.await.unwrap();
         let admitted = admission::dial(&connection, &self.trust, &self.introduction()).await;
         let link = PeerLink::new(connection, admitted.unwrap(), true, false);
-        Channel::start(link, self.server.clone(), CallsOnly)
+        Channel::start(link, self.server.clone(), Box::new(CallsOnly))
     }
 }
 
