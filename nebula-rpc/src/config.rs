@@ -54,14 +54,16 @@
 //! # Enums and aliases
 //!
 //! A layer that selects another variant of an enum replaces the variant, whatever the enum's tagging.
-//! Unless the enum is externally tagged, fields that both variants have keep their values. For an
-//! `untagged` enum, set all required fields of the new variant, or the keys are logged as unused.
+//! Unless the enum is externally tagged, fields that both variants have keep their values, if these
+//! fit the new variant. For an `untagged` enum, set all required fields of the new variant, or the
+//! keys are logged as unused.
 //! A key with `#[serde(alias)]` overrides and merges like the field's own name.
 //!
 //! Both are found by deserializing trial values, so they are off with `NEBULA_PROBING=0`, and may fail
 //! in a section with over a thousand values, or if a layer changes over a hundred enums. No value is
-//! dropped to pass the type's own validation. An `untagged` enum with `deny_unknown_fields` cannot
-//! change its variant if it is flattened or has `expecting`, because its error may be such a check.
+//! dropped to pass a validation, unless serde hides that inside an `untagged` variant, or it reports
+//! a missing field. An `untagged` enum with `deny_unknown_fields` cannot change its variant if it is
+//! flattened or has `expecting`, because its error may be a failed validation.
 //!
 //! # Environment variables
 //!
