@@ -74,11 +74,11 @@ impl Mesh {
     }
 
     /// Returns how many calls of its hub's quota this leaf has spent on other requests than events,
-    /// unless the hub has refilled them, and resets that count.
+    /// unless the hub has refilled them, and resets that count. `hub_quota` is in calls per second.
     #[doc(hidden)]
-    pub fn take_unpaced_calls(&self) -> u64 {
+    pub fn take_unpaced_calls(&self, hub_quota: Option<u32>) -> u64 {
         let channel = self.0.attachment.state.borrow().channel.clone();
-        channel.map_or(0, |channel| channel.take_unpaced_calls())
+        channel.map_or(0, |channel| channel.take_unpaced_calls(hub_quota))
     }
 
     /// Whether this node attaches to a hub.

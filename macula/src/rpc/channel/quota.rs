@@ -58,6 +58,9 @@ impl UnpacedCalls {
         let refilled = now.saturating_duration_since(self.refills_from).as_secs_f64();
         self.calls = (self.calls - refilled * self.calls_per_second).max(0.0) + calls as f64;
         self.refills_from = self.refills_from.max(now);
+
+        // The hub rejects the calls beyond its burst, and does not charge them.
+        self.calls = self.calls.min(BURST.as_secs_f64() * self.calls_per_second);
     }
 
     fn take(&mut self, now: Instant) -> u64 {
@@ -77,7 +80,8 @@ pub(super) struct LeafQuota {
 }
 
 impl Channel {
-    /// Starts to count this leaf's calls, on a channel to a hub. Its own limit stands in for the hub's.
+    /// Starts to count this leaf's calls, on a channel to a hub. Its own limit stands in for the
+    /// hub's, until that is known.
     pub(crate) fn count_unpaced_calls(&self) {
         let calls_per_second = self.quota_rate().into();
         let unpaced = UnpacedCalls { calls: 0.0, calls_per_second, refills_from: Instant::now() };
@@ -85,8 +89,11 @@ impl Channel {
     }
 
     /// Returns that count, and resets it.
-    pub(crate) fn take_unpaced_calls(&self) -> u64 {
-        self.calls().unpaced_calls.as_mut().map_or(0, |unpaced| unpaced.take(Instant::now()))
+    pub(crate) fn take_unpaced_calls(&self, hub_quota: Option<u32>) -> u64 {
+        let mut calls = self.calls();
+        let Some(unpaced) = &mut calls.unpaced_calls else { return 0 };
+        unpaced.calls_per_second = hub_quota.map_or(unpaced.calls_per_second, f64::from);
+        unpaced.take(Instant::now())
     }
 
     /// Subjects the peer to the quota, until the connection closes.

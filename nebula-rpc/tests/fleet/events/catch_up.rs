@@ -305,6 +305,15 @@ async fn calls_that_the_hub_has_refilled_do_not_delay_an_upload() {
         let upload = leaf.publish(Photo("x".repeat(800_000))).acknowledged();
         upload.timeout(SECOND).await.unwrap();
     }
+
+    // Nor do the calls that it has rejected.
+    for _ in 0..50 {
+        futures_util::future::join_all((0..100).map(|_| client.caller().into_future())).await;
+        sleep(ms(100)).await;
+    }
+    sleep(5 * SECOND).await;
+    let upload = leaf.publish(Photo("x".repeat(800_000))).acknowledged();
+    upload.timeout(SECOND).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -65,7 +65,8 @@ pub(super) async fn pace(node: &Node, calls: f64) {
 
     // The calls that the leaf makes meanwhile postpone the reservation.
     loop {
-        let own_calls = node.mesh().take_unpaced_calls();
+        let quota = pacer.lock().quota;
+        let own_calls = node.mesh().take_unpaced_calls(quota);
         let delay = {
             let mut pacer = pacer.lock();
             let now = Instant::now();
