@@ -12,8 +12,9 @@
 //! | is rejected or ignored until some lower keys are dropped | those keys belong to another variant, and are dropped |
 //!
 //! Guarantees: if the type accepts the plain merge and uses all keys of the layers, that merge is
-//! the result. Only values that the type has accepted are dropped, and none in order to pass the
-//! type's own validation. A layer that is incomplete on its own is merged together with the next.
+//! the result. Only values that the type has accepted are dropped, and none in order to pass a
+//! validation that [`Rejection`] can recognize. A layer that is incomplete on its own is merged
+//! together with the next.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
