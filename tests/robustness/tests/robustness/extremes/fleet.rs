@@ -40,6 +40,14 @@ pub(super) fn rows() -> Vec<Case> {
             hub.mesh().leaf(&leaf.id()).unwrap().charge(x.size());
             Ok(PingClient::new(&leaf).ping().await?)
         }),
+        row("Mesh::take_unpaced_calls", [WORKS; 2], async |w, x| {
+            let (_, leaf) = w.fleet(w.builder(1)).await?;
+            let quota = x.u32();
+            leaf.mesh().take_unpaced_calls(Some(quota));
+            PingClient::new(&leaf).ping().await?;
+            assert_eq!(leaf.mesh().take_unpaced_calls(Some(quota)) > 0, quota > 0);
+            Ok(())
+        }),
         row("Mesh::redirect_leaves", [WORKS; 2], async |w, x| {
             let (hub, leaf) = w.fleet(w.builder(1)).await?;
             let next = w.keep(w.builder(3).tag("nebula.hub").start().await?);
