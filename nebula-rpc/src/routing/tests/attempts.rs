@@ -152,6 +152,16 @@ fn gap_of_over_three_seconds_between_ticks_is_a_pause() {
 }
 
 #[test]
+fn announced_gap_is_a_pause_only_once_its_tick_is_three_seconds_late() {
+    let Caller { routers, router, now, .. } = Caller::new(1);
+    routers.tick(now, |_| true);
+    routers.expect_tick(now + 30 * SECOND);
+    let is_paused =
+        [4000, 33_000, 33_001].map(|millis| router.may_have_stale_connections(now + millis * MS));
+    assert_eq!(is_paused, [false, false, true]);
+}
+
+#[test]
 fn attempt_that_began_before_a_pause_is_not_blamed_after_it() {
     let mut caller = Caller::new(3);
     let ticket = caller.begin(0);
