@@ -492,7 +492,8 @@ mod tests {
     fn voter_opens_the_file_of_the_first_version() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("votes");
-        std::fs::write(&path, include_bytes!("../tests/stored/votes-1")).unwrap();
+        std::fs::write(&path, include_bytes!("../../tests/stored/samples/formats/votes-1"))
+            .unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let (id, mut log, mut table) = open(&path, 8).unwrap();
         assert_eq!(id, 11);

@@ -12,7 +12,7 @@ use super::{SpiffeId, Token, revocation_file, samples};
 use crate::identity::NodeId;
 
 /// The content of a token. Its key and its CA were made for this sample, and protect nothing.
-const TOKEN: &[u8] = include_bytes!("samples/token");
+const TOKEN: &[u8] = include_bytes!("../../../tests/stored/samples/formats/trust/token");
 /// The rules of the sample token that has some. They use every key.
 const TOKEN_POLICY: &str = "mode = 'audit'
 [[identities]]

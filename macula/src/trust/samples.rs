@@ -4,13 +4,16 @@
 use super::authorities::CaBundle;
 use super::signed::{CertificateRules, Verifier};
 
-pub(crate) const CREDENTIAL: &[u8] = include_bytes!("samples/credential");
-pub(crate) const REVOCATIONS: &str = include_str!("samples/revoked.pem");
+pub(crate) const CREDENTIAL: &[u8] =
+    include_bytes!("../../../tests/stored/samples/formats/trust/credential");
+pub(crate) const REVOCATIONS: &str =
+    include_str!("../../../tests/stored/samples/formats/trust/revoked.pem");
 
 pub(crate) fn verifier() -> Verifier {
-    let ca = include_bytes!("samples/ca.der")[..].into();
+    let ca = include_bytes!("../../../tests/stored/samples/formats/trust/ca.der")[..].into();
     let bundle = CaBundle::new(&[ca]).unwrap_or_default();
     Verifier::new(bundle, CertificateRules::default(), "shop", "test.example")
 }
 
-pub(super) const POLICY: &str = include_str!("samples/policy.toml");
+pub(super) const POLICY: &str =
+    include_str!("../../../tests/stored/samples/formats/trust/policy.toml");

@@ -310,7 +310,10 @@ fn certificates_and_a_cookie_need_the_switch() {
 
 #[test]
 fn required_policy_applies_to_a_node_with_a_token() {
-    let token = super::token::to_text(include_bytes!("samples/token")).parse().unwrap();
+    let token =
+        super::token::to_text(include_bytes!("../../../tests/stored/samples/formats/trust/token"))
+            .parse()
+            .unwrap();
     let settings = TrustSettings { token: Some(token), ..TrustSettings::default() };
     let env = |name: &str| (name == "MACULA_REQUIRE_POLICY").then(|| "1".into());
     let sources = TrustSources::resolve(settings, ("sample", true), None, env).unwrap();

@@ -32,7 +32,7 @@ pub(crate) struct OldTable<'a> {
 impl<'a> OldTable<'a> {
     pub(crate) fn new(server: &'a Postgres, name: &'a str, scheduled_jobs: u32) -> Self {
         let table = Self { server, name, url: server.database(name) };
-        table.sql(include_str!("../stored/jobs-1.sql"));
+        table.sql(include_str!("../../../tests/stored/samples/formats/jobs-1.sql"));
         table.sql(&format!(
             "truncate nebula_jobs;
             insert into nebula_jobs (method, call, due, timeout_ms, max_attempts, priority, has_turn)
@@ -65,7 +65,7 @@ impl<'a> OldTable<'a> {
     fn migrate_as_0_1_1(&self) {
         self.sql(&format!(
             "set search_path = public, pg_temp; {} insert into nebula_jobs_format values (2, 1)",
-            include_str!("../stored/migration-2.sql")
+            include_str!("../../../tests/stored/samples/formats/migration-2.sql")
         ));
     }
 
@@ -438,7 +438,7 @@ async fn old_runner_keeps_the_schedules_of_new_nodes_and_does_not_poll_for_cron_
 async fn table_of_format_3_works_while_it_waits_for_the_columns_of_format_4() {
     let server = shared_server();
     let table = OldTable { server, name: "format_3", url: server.database("format_3") };
-    table.sql(include_str!("../stored/jobs-3.sql"));
+    table.sql(include_str!("../../../tests/stored/samples/formats/jobs-3.sql"));
     table.sql("truncate nebula_jobs");
     let reader = table.open(READER).await;
     let site = table.connect().await;
@@ -461,7 +461,7 @@ async fn running_node_migrates_again_after_a_restore() {
     let table = OldTable::new(shared_server(), "remigrated", 0);
     let site = table.connect().await;
     table.until_migrated().await;
-    let backup = include_str!("../stored/jobs-2.sql");
+    let backup = include_str!("../../../tests/stored/samples/formats/jobs-2.sql");
     table.sql(&format!("drop schema public cascade; create schema public; {backup}"));
     eventually("an add", async || site.add("a").fair_by("acme").await.ok()).await;
     table.until_migrated().await;

@@ -151,15 +151,19 @@ async fn stored_jobs_of_format_1_run_with_a_later_contract() {
     if let Ok(path) = std::env::var("JOBS_SAMPLE") {
         return write_sample(&path).await;
     }
-    run_sample("sample_1", include_str!("../stored/jobs-1.sql"), &[]).await;
+    run_sample("sample_1", include_str!("../../../tests/stored/samples/formats/jobs-1.sql"), &[])
+        .await;
 }
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
 async fn stored_jobs_of_formats_2_to_4_run_with_a_later_contract() {
-    run_later_sample("sample_2", include_str!("../stored/jobs-2.sql")).await;
-    run_later_sample("sample_3", include_str!("../stored/jobs-3.sql")).await;
-    run_later_sample("sample_4", include_str!("../stored/jobs-4.sql")).await;
+    run_later_sample("sample_2", include_str!("../../../tests/stored/samples/formats/jobs-2.sql"))
+        .await;
+    run_later_sample("sample_3", include_str!("../../../tests/stored/samples/formats/jobs-3.sql"))
+        .await;
+    run_later_sample("sample_4", include_str!("../../../tests/stored/samples/formats/jobs-4.sql"))
+        .await;
 }
 
 async fn run_later_sample(database: &str, dump: &str) {
@@ -211,7 +215,7 @@ async fn run_sample(database: &str, dump: &str, more: &[JobState]) -> TestQueue 
 async fn runner_of_format_1_keeps_its_job_and_its_grants_through_the_migration() {
     let server = shared_server();
     let url = server.database("upgrade");
-    server.sql("upgrade", include_str!("../stored/jobs-1.sql"));
+    server.sql("upgrade", include_str!("../../../tests/stored/samples/formats/jobs-1.sql"));
     server.sql(
         "upgrade",
         "delete from nebula_jobs where id <> 4; update nebula_jobs set due = now(); create schema own;

@@ -112,7 +112,8 @@ mod tests {
 
     use super::*;
 
-    const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/departures-1");
+    const SAMPLE: &str =
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/samples/formats/departures-1");
 
     fn written() -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_secs(1_798_000_000)

@@ -48,10 +48,10 @@ fn every_event_names_a_pinned_target_and_every_pinned_target_is_used() {
             used.insert(target.to_owned());
         }
     }
-    let list = read("tests/released/log-targets.txt");
+    let list = read("nebula-rpc/tests/docs/log-targets.txt");
     let pinned = list.lines().filter(|line| !line.starts_with('#')).map(str::to_owned).collect();
     let new = Vec::from_iter(used.difference(&pinned));
-    assert!(new.is_empty(), "add {new:?} to tests/released/log-targets.txt");
+    assert!(new.is_empty(), "add {new:?} to nebula-rpc/tests/docs/log-targets.txt");
     let lost = Vec::from_iter(pinned.difference(&used));
     assert!(lost.is_empty(), "no event has the released targets {lost:?} any more");
 }

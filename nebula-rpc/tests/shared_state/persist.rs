@@ -87,7 +87,7 @@ async fn unusable_directory_is_rejected_with_the_reason() {
     let error = c.persist_shared(dir.path().join("c")).await.unwrap_err();
     assert!(error.to_string().contains("shared.redb"), "{error}");
     assert_eq!(std::fs::read(&file).unwrap(), b"no database");
-    let mut damaged = std::fs::read("tests/stored/shared-1.redb").unwrap();
+    let mut damaged = std::fs::read("../tests/stored/samples/formats/shared-1.redb").unwrap();
     damaged[8 << 10..40 << 10].fill(0xa5);
     std::fs::write(&file, damaged).unwrap();
     let error = c.persist_shared(dir.path().join("c")).await.unwrap_err();
@@ -97,11 +97,12 @@ async fn unusable_directory_is_rejected_with_the_reason() {
     assert!(error.to_string().contains("shared.redb"), "{error}");
 }
 
-/// Checks the contents of `tests/stored/shared-1.redb`, which was written in format 1.
+/// Checks the contents of `../tests/stored/samples/formats/shared-1.redb`, which was written in format 1.
 #[tokio::test(start_paused = true)]
 async fn file_of_format_1_opens_whole() {
     let (dir, mut cluster) = (tempfile::tempdir().unwrap(), Cluster::new(4));
-    std::fs::copy("tests/stored/shared-1.redb", dir.path().join("shared.redb")).unwrap();
+    std::fs::copy("../tests/stored/samples/formats/shared-1.redb", dir.path().join("shared.redb"))
+        .unwrap();
     let node = start(&mut cluster, "a", dir.path()).await;
     assert_eq!(node.shared(HITS).get(), 42);
     assert_eq!(node.shared(BANNER).get().as_deref(), Some("run 1"));

@@ -72,7 +72,10 @@ fn every_flipped_byte_is_detected() {
 
 #[test]
 fn every_flipped_byte_is_detected_in_format_1() {
-    assert_each_flip_is_detected("sample", include_bytes!("../../tests/stored/votes-1"));
+    assert_each_flip_is_detected(
+        "sample",
+        include_bytes!("../../../tests/stored/samples/formats/votes-1"),
+    );
     for (name, file) in logs() {
         assert_each_flip_is_detected(name, &without_header(&file));
     }
@@ -219,8 +222,8 @@ fn file_survives_a_rollback_to_format_1() {
 
 #[test]
 fn format_1_is_migrated_to_the_sample_of_format_2() {
-    let old = include_bytes!("../../tests/stored/votes-1");
-    let new = include_bytes!("../../tests/stored/votes-2");
+    let old = include_bytes!("../../../tests/stored/samples/formats/votes-1");
+    let new = include_bytes!("../../../tests/stored/samples/formats/votes-2");
     let disk = SimulatedDisk::with(old);
     assert_eq!(Ok(open(&disk).content), recover(new));
     assert_eq!(disk.after_crash(0), new);

@@ -82,8 +82,11 @@ fn one_group_remains_when_two_voters_have_expelled_each_other() {
 #[test]
 fn stored_disqualifications_are_read() {
     let samples: [(&[u8], _); 2] = [
-        (include_bytes!("../stored/votes-expelled"), "was expelled"),
-        (include_bytes!("../stored/votes-duplicate"), "copy of the data directory of db"),
+        (include_bytes!("../../../tests/stored/samples/formats/votes-expelled"), "was expelled"),
+        (
+            include_bytes!("../../../tests/stored/samples/formats/votes-duplicate"),
+            "copy of the data directory of db",
+        ),
     ];
     for (file, expected) in samples {
         let data = tempfile::tempdir().unwrap();

@@ -91,7 +91,7 @@ fn error_names_the_intermediate_that_lacks_a_usage() {
 
 #[test]
 fn released_certificates_and_common_roots_conform() {
-    let released = "../tests/released/0.1.1/stored-c0a4ff2c/certs";
+    let released = "../tests/stored/samples/0.1.1/certs";
     for name in ["app", "hq", "ops", "till"] {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(released).join(name);
         assert_eq!(Certificate::inspect(dir).unwrap().1, [""; 0]);
