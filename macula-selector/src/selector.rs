@@ -506,7 +506,7 @@ pub(crate) mod tests {
     #[test]
     fn selector_that_cannot_be_read_back_is_not_serialized() {
         for selector in [tag(""), tag("x".repeat(5000))] {
-            let error = postcard::to_stdvec(&selector).is_err();
+            let error = postcard::to_vec(&selector).is_err();
             assert!(error, "{selector}");
         }
     }
@@ -515,7 +515,7 @@ pub(crate) mod tests {
         #[test]
         fn selector_reads_back_as_serialized(naive in selectors()) {
             let selector = naive.build();
-            let bytes = postcard::to_stdvec(&selector).unwrap();
+            let bytes = postcard::to_vec(&selector).unwrap();
             let again: Selector = postcard::from_bytes(&bytes).unwrap();
             prop_assert_eq!(again.to_string(), selector.to_string());
         }

@@ -402,13 +402,13 @@ fn packets() -> Vec<Vec<u8>> {
         let src = sample_member(1);
         let dst = sample_member(2);
         let header = foca::Header { src, src_incarnation: 0, dst, message };
-        postcard::to_allocvec(&header).unwrap_or_default()
+        postcard::to_vec(&header).unwrap_or_default()
     };
     let with_claims = |message| {
         let mut packet = encode_header(message);
         packet.extend([0, 3]);
         claims.iter().for_each(|claim| {
-            packet.extend(postcard::to_allocvec(claim).unwrap_or_default());
+            packet.extend(postcard::to_vec(claim).unwrap_or_default());
         });
         packet
     };
@@ -433,7 +433,7 @@ fn members(bytes: &[u8]) {
 
 fn tables() -> Vec<Vec<u8>> {
     let table: Vec<_> = (1..6).map(|n| MemberClaim::alive(sample_member(n))).collect();
-    vec![postcard::to_allocvec(&table).unwrap_or_default()]
+    vec![postcard::to_vec(&table).unwrap_or_default()]
 }
 
 fn cookie(bytes: &[u8]) {

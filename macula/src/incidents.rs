@@ -331,7 +331,7 @@ mod tests {
         for kind in IncidentKind::ALL {
             assert_eq!(IncidentKind::from(kind.to_string()), *kind);
         }
-        let later = postcard::to_stdvec("on_fire").unwrap();
+        let later = postcard::to_vec("on_fire").unwrap();
         assert_eq!(postcard::from_bytes(&later), Ok(IncidentKind::Other));
     }
 }

@@ -5,7 +5,7 @@ use nebula::{BehaviorVersion, Node, NodeBuilder};
 
 use crate::connect::env_var;
 
-const FALLBACK: BehaviorVersion = BehaviorVersion::V0_1_2;
+const FALLBACK: BehaviorVersion = BehaviorVersion::V0_1_5;
 
 /// An invalid value keeps the CLI's node from starting.
 fn from_variable() -> Option<BehaviorVersion> {

@@ -46,7 +46,7 @@ pub const TARGETS: &[Target] = &[
 
 fn keys(bytes: &[u8]) {
     if let Some(round_tripped) =
-        exchange::decode_request(bytes).and_then(|request| postcard::to_stdvec(&request).ok())
+        exchange::decode_request(bytes).and_then(|request| postcard::to_vec(&request).ok())
     {
         assert!(exchange::decode_request(&round_tripped).is_some(), "round trip failed");
     }

@@ -67,7 +67,7 @@ impl VoterEngine {
             }
         };
 
-        match postcard::to_stdvec(&cause) {
+        match postcard::to_vec(&cause) {
             Ok(bytes) => writer.write(vec![Change::Value(KEY.into(), bytes)], Box::new(log_error)),
             Err(error) => log_error(Err(io::Error::other(error))),
         }

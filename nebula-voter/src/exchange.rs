@@ -201,7 +201,7 @@ enum RaftAnswer {
 /// [`leadership_transfer`](crate::leadership_transfer).
 pub(crate) fn step_down_message(successor: Vote<u64>) -> Option<Bytes> {
     let message = RaftRequest::Snapshot(successor, SnapshotMeta::default(), LockTable::default());
-    Some(postcard::to_stdvec(&message).ok()?.into())
+    Some(postcard::to_vec(&message).ok()?.into())
 }
 
 /// Whether this voter is the successor in a [`step_down_message`].
@@ -268,7 +268,7 @@ pub(crate) async fn receive(engine: &VoterEngine, message: &[u8]) -> Option<Byte
             RaftAnswer::Snapshot(response.vote)
         }
     };
-    Some(postcard::to_stdvec(&response).ok()?.into())
+    Some(postcard::to_vec(&response).ok()?.into())
 }
 
 /// An RPC to another voter got no valid response.
@@ -330,7 +330,7 @@ impl VoterPeer {
         let discovered = || discovered_voters(&network.node).get(&self.id).map(|voter| voter.node);
         let target = cached.or_else(discovered).ok_or_else(not_found)?;
 
-        let message = postcard::to_stdvec(request).map_err(|error| NetworkError::new(&error))?;
+        let message = postcard::to_vec(request).map_err(|error| NetworkError::new(&error))?;
         let call = network.client.send(self.id, message.into()).to(target).no_wait();
         let response = match call.timeout(timeout).await {
             Ok(Some(response)) => response,

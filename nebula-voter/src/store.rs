@@ -92,7 +92,7 @@ fn storage_error(reason: impl Display) -> StoreError {
 }
 
 fn encode(value: &impl Serialize) -> Result<Vec<u8>, StoreError> {
-    postcard::to_stdvec(value).map_err(storage_error)
+    postcard::to_vec(value).map_err(storage_error)
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StoreError> {

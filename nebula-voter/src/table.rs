@@ -484,13 +484,13 @@ mod tests {
         for session in [1, 2] {
             apply(&mut new, LEADER, &acquire(session, 0, true));
         }
-        let bytes = postcard::to_stdvec(&new).unwrap();
+        let bytes = postcard::to_vec(&new).unwrap();
         let first: FirstTable = postcard::from_bytes(&bytes).unwrap();
         assert_eq!((first.token, &first.locks), (101, &new.locks));
-        let old_bytes = postcard::to_stdvec(&first).unwrap();
+        let old_bytes = postcard::to_vec(&first).unwrap();
         assert_eq!(postcard::from_bytes::<LockTable>(&old_bytes).unwrap(), new);
         apply(&mut new, LEADER, &Command::RaiseToken { above: 0 });
-        let bytes = postcard::to_stdvec(&new).unwrap();
+        let bytes = postcard::to_vec(&new).unwrap();
         assert_eq!(postcard::from_bytes::<LockTable>(&bytes).unwrap(), new);
         assert_eq!(postcard::from_bytes::<FirstTable>(&bytes).unwrap(), first);
     }
@@ -546,7 +546,7 @@ mod tests {
             assert_eq!(apply(&mut table, LEADER, &command), outcome, "{command:?}");
             assert_eq!(table.last_run("x").map(|run| run.written), last, "{command:?}");
         }
-        let bytes = postcard::to_stdvec(&table).unwrap();
+        let bytes = postcard::to_vec(&table).unwrap();
         assert_eq!(postcard::from_bytes::<LockTable>(&bytes).unwrap(), table);
     }
 

@@ -76,7 +76,7 @@ proptest! {
         bytes: Vec<Vec<u8>>,
     ) {
         let all: Everything = (kind, wrapped.map(Wrapped), list, (), UnitStruct, bytes);
-        let mut expected = postcard::to_stdvec(&all).unwrap();
+        let mut expected = postcard::to_vec(&all).unwrap();
         prop_assert_eq!(&written(&all, Format::Postcard), &expected);
         expected.push(9);
         prop_assert_eq!(read::<Everything>(&expected), Ok((all.clone(), &[9][..])));
@@ -95,7 +95,7 @@ proptest! {
 
 /// Encodes the length of a list without its elements.
 fn length_prefix(elements: u64) -> Vec<u8> {
-    postcard::to_stdvec(&elements).unwrap()
+    postcard::to_vec(&elements).unwrap()
 }
 
 #[test]

@@ -163,7 +163,7 @@ pub(crate) fn encode_list<T: Serialize>(
     if list.len() > max_entries {
         return Err(ListCodecError::TooMany { count: list.len(), max_entries });
     }
-    postcard::to_stdvec(list).map_err(|_| ListCodecError::Malformed)
+    postcard::to_vec(list).map_err(|_| ListCodecError::Malformed)
 }
 
 /// Decodes at most `max_entries` entries that take at least `min_bytes` each.
@@ -259,8 +259,8 @@ mod tests {
             for key in pairs.keys().chain([&other]) {
                 prop_assert_eq!(metadata.get(key), pairs.get(key).map(String::as_str));
             }
-            let bytes = postcard::to_stdvec(&metadata).unwrap();
-            prop_assert_eq!(&bytes, &postcard::to_stdvec(&pairs).unwrap());
+            let bytes = postcard::to_vec(&metadata).unwrap();
+            prop_assert_eq!(&bytes, &postcard::to_vec(&pairs).unwrap());
             prop_assert_eq!(postcard::from_bytes(&bytes), Ok(metadata));
         }
 
@@ -278,7 +278,7 @@ mod tests {
         let metadata: Metadata = [("b", "1"), ("a", "2"), ("b", "3")].into_iter().collect();
         assert_eq!(metadata.iter().collect::<Vec<_>>(), [("a", "2"), ("b", "3")]);
         let decode = |pairs: &[(&str, &str)]| {
-            postcard::from_bytes::<Metadata>(&postcard::to_stdvec(pairs).unwrap())
+            postcard::from_bytes::<Metadata>(&postcard::to_vec(pairs).unwrap())
         };
         assert_eq!(decode(&[("a", "2"), ("b", "3")]), Ok(metadata));
         assert!(decode(&[("b", "1"), ("b", "3")]).is_err());

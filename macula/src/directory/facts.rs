@@ -659,11 +659,7 @@ mod tests {
     fn varint_len_matches_the_encoding() {
         for shift in 0..64 {
             for value in [1_u64 << shift, (1 << shift) - 1, u64::MAX >> shift] {
-                assert_eq!(
-                    varint_len(value),
-                    postcard::to_stdvec(&value).unwrap().len(),
-                    "{value}"
-                );
+                assert_eq!(varint_len(value), postcard::to_vec(&value).unwrap().len(), "{value}");
             }
         }
     }

@@ -146,7 +146,7 @@ impl NodeRecord {
     /// Checks the limits of this module and encodes the signed payload.
     pub(crate) fn encode(&self) -> Result<Vec<u8>, RecordError> {
         self.check()?;
-        let bytes = postcard::to_stdvec(self).map_err(|_| RecordError::Malformed)?;
+        let bytes = postcard::to_vec(self).map_err(|_| RecordError::Malformed)?;
         check_total_size(bytes.len() + SIGNATURE_BYTES)?;
         Ok(bytes)
     }
@@ -170,7 +170,7 @@ impl ServiceRecord {
     /// The service exceeds a limit of this module.
     pub(crate) fn size(&self) -> Result<usize, RecordError> {
         self.check()?;
-        postcard::to_stdvec(self).map(|bytes| bytes.len()).map_err(|_| RecordError::Malformed)
+        postcard::to_vec(self).map(|bytes| bytes.len()).map_err(|_| RecordError::Malformed)
     }
 
     /// Checks the limits of this module.

@@ -86,7 +86,7 @@ mod tests {
             connection_failed timeout not_listening unreachable unresolved_name \
             dns_timeout loader_failed loader_panicked no_provider not_offered";
         let read = |name: &str| -> IncidentCause {
-            postcard::from_bytes(&postcard::to_stdvec(name).unwrap()).unwrap()
+            postcard::from_bytes(&postcard::to_vec(name).unwrap()).unwrap()
         };
         assert_eq!(Vec::from_iter(released.split(' ').map(read)), IncidentCause::ALL);
         assert_eq!(read("solar_flare"), IncidentCause::Other);

@@ -13,11 +13,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use foca::{BroadcastHandler, Codec, Header, Invalidates, Message, PostcardCodec, State};
+use foca::{BroadcastHandler, Codec, Header, Invalidates, Message, State};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Member;
+use super::codec::{CodecError, PostcardCodec};
 use crate::identity::NodeId;
 use crate::limits;
 use crate::sync::Mutex;
@@ -183,7 +184,7 @@ impl<'p> Packet<'p> {
     ) -> Vec<u8> {
         let header = Header { src, src_incarnation: 0, dst, message: message.clone() };
         // Encoding into memory does not fail for any value of this type.
-        let header = &postcard::to_allocvec(&header).unwrap_or_default();
+        let header = &postcard::to_vec(&header).unwrap_or_default();
         Packet {
             header,
             from: src,
@@ -204,7 +205,7 @@ impl<'p> Packet<'p> {
         if !matches!(header.message, Message::Gossip | Message::Announce) {
             return None;
         }
-        let mut packet = postcard::to_allocvec(&Header { dst: to, ..header }).ok()?;
+        let mut packet = postcard::to_vec(&Header { dst: to, ..header }).ok()?;
         packet.extend(rest);
         (packet.len() < limits::MAX_DATAGRAM_BYTES).then_some(packet)
     }
@@ -218,7 +219,7 @@ impl<'p> Packet<'p> {
         if !is_outdated || header.message == Message::TurnUndead {
             return None;
         }
-        let mut packet = postcard::to_allocvec(&Header { dst: me, ..header }).ok()?;
+        let mut packet = postcard::to_vec(&Header { dst: me, ..header }).ok()?;
         packet.extend(rest);
         Some(packet)
     }
@@ -231,8 +232,7 @@ impl<'p> Packet<'p> {
         if is_empty || !matches!(header.message, Message::Ping(_)) {
             return None;
         }
-        let mut packet =
-            postcard::to_allocvec(&Header { message: Message::Gossip, ..header }).ok()?;
+        let mut packet = postcard::to_vec(&Header { message: Message::Gossip, ..header }).ok()?;
         packet.extend(rest);
         Some(packet)
     }
@@ -289,7 +289,7 @@ impl<'p> Packet<'p> {
         }
         for claim in &self.claims {
             // Encoding into memory does not fail for any value of this type.
-            packet.extend(postcard::to_allocvec(claim).unwrap_or_default());
+            packet.extend(postcard::to_vec(claim).unwrap_or_default());
         }
         if with_broadcasts {
             packet.extend(self.custom_broadcasts);
@@ -310,7 +310,7 @@ pub(crate) struct RecordVersionHint {
 impl RecordVersionHint {
     /// Encodes the hint in at most 52 bytes.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).unwrap_or_default()
+        postcard::to_vec(self).unwrap_or_default()
     }
 }
 
@@ -347,15 +347,16 @@ impl HintForwarder {
 }
 
 impl BroadcastHandler<Member> for HintForwarder {
-    type Error = postcard::Error;
+    type Error = CodecError;
     type Key = RecordVersionHint;
 
     fn receive_item(
         &mut self,
         data: &[u8],
         sender: Option<&Member>,
-    ) -> Result<Option<RecordVersionHint>, postcard::Error> {
-        let hint: RecordVersionHint = postcard::from_bytes(data)?;
+    ) -> Result<Option<RecordVersionHint>, CodecError> {
+        let hint: RecordVersionHint =
+            postcard::from_bytes(data).map_err(|_| CodecError::Malformed)?;
         let version = (hint.incarnation, hint.version);
         let Hints { queued, newest } = &mut *self.inbox.lock();
         let known = newest.get(&hint.node);
@@ -486,7 +487,7 @@ mod tests {
         let state = prop::sample::select(vec![State::Alive, State::Suspect, State::Down]);
         let claim = (any::<u8>(), any::<u64>(), any::<u16>(), state);
         let claim = claim.prop_map(|(n, generation, incarnation, state)| {
-            postcard::to_stdvec(&MemberClaim::new(
+            postcard::to_vec(&MemberClaim::new(
                 member_with_generation(n, generation),
                 incarnation,
                 state,
@@ -499,7 +500,7 @@ mod tests {
         (message, claims, custom_broadcasts).prop_map(|(message, claims, custom_broadcasts)| {
             let (src, dst) = (member_with_generation(1, 1), member_with_generation(9, 5));
             let header = Header { src, src_incarnation: 3, dst, message };
-            let mut packet = postcard::to_stdvec(&header).unwrap();
+            let mut packet = postcard::to_vec(&header).unwrap();
             packet.extend((claims.len() as u16).to_be_bytes());
             packet.extend(claims.concat());
             packet.extend(custom_broadcasts);

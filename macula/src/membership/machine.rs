@@ -13,13 +13,14 @@ mod sweep;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use foca::{AccumulatingRuntime, Foca, OwnedNotification, PostcardCodec, Timer};
+use foca::{AccumulatingRuntime, Foca, OwnedNotification, Timer};
 use nebula_util::discard::Discard as _;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 
 use super::claims::{ClaimFilter, HintForwarder, HintInbox, MemberClaim};
+use super::codec::PostcardCodec;
 use super::{Member, MembershipInput, MembershipOutput, config_for};
 use crate::identity::NodeId;
 use crate::util::log_throttle::{LogSubject, LogTopic, PeerLogThrottle};
@@ -303,7 +304,7 @@ impl MembershipMachine {
                 let mut table: Vec<_> = self.foca.iter_members().cloned().collect();
                 table.push(foca::Member::alive(*self.foca.identity()));
                 answer
-                    .send(postcard::to_allocvec(&table).unwrap_or_default().into())
+                    .send(postcard::to_vec(&table).unwrap_or_default().into())
                     .discard("the receiver may be gone");
                 return;
             }

@@ -17,6 +17,7 @@
 //! a death, and the survivors of a mass failure must speed up.
 
 mod claims;
+mod codec;
 mod driver;
 mod machine;
 

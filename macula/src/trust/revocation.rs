@@ -109,7 +109,7 @@ impl Entry {
         }
         let statement = Statement::Revocation { name, issued_until };
         let signed = &certs.signer.sign(&certs.certificate.id.realm, statement)?;
-        let bytes = postcard::to_stdvec(&EncodedEntry { name, issued_until, signed });
+        let bytes = postcard::to_vec(&EncodedEntry { name, issued_until, signed });
         let entry = Self::verify(&bytes.map_err(|_| RevokeError::Name)?, &certs.verifier)?;
         Ok(Self { is_own: true, ..entry })
     }

@@ -94,7 +94,7 @@ impl Signer {
         let signature = signature.map_err(|error| CertificateError::Invalid(error.to_string()))?;
         let chain = self.chain.iter().map(|certificate| &certificate[..]).collect();
         let signed = Signed { chain, scheme: signer.scheme().into(), signature: &signature };
-        postcard::to_stdvec(&signed).map_err(|_| malformed())
+        postcard::to_vec(&signed).map_err(|_| malformed())
     }
 }
 

@@ -77,7 +77,7 @@ impl Token {
             chain: chain.iter().map(|it| &**it).collect(),
             key: key.secret_der(),
         };
-        let content = Zeroizing::new(postcard::to_stdvec(&content).map_err(invalid)?);
+        let content = Zeroizing::new(postcard::to_vec(&content).map_err(invalid)?);
         let policy = load::read_unless_foreign(&load::path_in(dir))?;
         to_text(&with_identities(&content, policy.as_ref())?).parse()
     }
@@ -109,7 +109,7 @@ pub(super) fn with_identities(
     policy: Option<&AccessPolicy>,
 ) -> Result<Zeroizing<Vec<u8>>, TrustError> {
     let rules = CertificateRules::from_policy(policy).identities;
-    let suffix = if rules.is_empty() { Ok(Vec::new()) } else { postcard::to_stdvec(&rules) };
+    let suffix = if rules.is_empty() { Ok(Vec::new()) } else { postcard::to_vec(&rules) };
     Ok(Zeroizing::new([content, &suffix.map_err(invalid)?].concat()))
 }
 

@@ -102,7 +102,7 @@ impl Introduction {
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         // Serializing this type to memory cannot fail.
-        if let Ok(bytes) = postcard::to_allocvec(self) {
+        if let Ok(bytes) = postcard::to_vec(self) {
             out.extend_from_slice(&bytes);
         }
     }

@@ -55,5 +55,5 @@ pub(crate) enum WireError {
 
 /// Appends a value whose `Serialize` is derived, which cannot fail.
 fn put_postcard(out: &mut Vec<u8>, value: &impl serde::Serialize) {
-    *out = postcard::to_extend(value, std::mem::take(out)).unwrap_or_default();
+    postcard::to_extend(value, out).unwrap_or_default();
 }

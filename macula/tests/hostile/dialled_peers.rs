@@ -107,7 +107,7 @@ async fn listener_with_another_key_is_not_taken_for_the_dialled_node() {
         let mut lane = rude.hello(&rude.proof(1, crate::fixture::COOKIE)).await;
         let MemberIdentity(id, _, generation) = rude.member_identity();
         let introduction = ((id, elsewhere, generation), false);
-        lane.send_frame(&postcard::to_stdvec(&introduction).unwrap()).await;
+        lane.send_frame(&postcard::to_vec(&introduction).unwrap()).await;
         let told = async {
             while victim.mesh.view().node(&id).is_none() {
                 sleep(Duration::from_millis(10)).await;

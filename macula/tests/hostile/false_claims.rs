@@ -210,10 +210,7 @@ async fn invented_members_do_not_displace_real_ones() {
             let kind = Kind::Broadcast;
             let mut packet = packet((liar.rude.member_identity(), victim), kind, &[], hints);
             let header = packet.len()
-                - hints
-                    .iter()
-                    .map(|hint| postcard::to_stdvec(hint).unwrap().len() + 2)
-                    .sum::<usize>();
+                - hints.iter().map(|hint| postcard::to_vec(hint).unwrap().len() + 2).sum::<usize>();
             // A broadcast has no claims, so remove the claim count.
             packet.drain(header - 2..header);
             liar.rude.gossip(packet);

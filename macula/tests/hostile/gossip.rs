@@ -46,13 +46,13 @@ pub(crate) fn packet(
     hints: &[(NodeId, u64, u64)],
 ) -> Vec<u8> {
     let mut packet = vec![0];
-    packet.extend(postcard::to_stdvec(&(from, 0_u16, to, kind)).unwrap());
+    packet.extend(postcard::to_vec(&(from, 0_u16, to, kind)).unwrap());
     packet.extend(u16::try_from(claims.len()).unwrap().to_be_bytes());
     for claim in claims {
-        packet.extend(postcard::to_stdvec(claim).unwrap());
+        packet.extend(postcard::to_vec(claim).unwrap());
     }
     for hint in hints {
-        let hint = postcard::to_stdvec(hint).unwrap();
+        let hint = postcard::to_vec(hint).unwrap();
         packet.extend(u16::try_from(hint.len()).unwrap().to_be_bytes());
         packet.extend(hint);
     }
@@ -62,7 +62,7 @@ pub(crate) fn packet(
 /// A member table.
 pub(crate) fn table(claims: &[Claim]) -> Vec<u8> {
     const MEMBERS: u8 = 10;
-    [&[MEMBERS][..], &postcard::to_stdvec(claims).unwrap()].concat()
+    [&[MEMBERS][..], &postcard::to_vec(claims).unwrap()].concat()
 }
 
 impl RawPeer {

@@ -263,7 +263,7 @@ async fn record_without_the_signature_of_its_node_is_rejected() {
 }
 
 pub(crate) fn sealed(record: &NodeRecord, key: &SecretKey, realm: &str) -> Vec<u8> {
-    let bytes = postcard::to_allocvec(record).unwrap();
+    let bytes = postcard::to_vec(record).unwrap();
     let message = [&b"macula directory record v2"[..], &tag(realm), &bytes].concat();
     [&[RECORD][..], &bytes, &key.sign(&message)].concat()
 }

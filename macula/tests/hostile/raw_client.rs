@@ -102,7 +102,7 @@ impl RawPeer {
 
     pub(crate) fn introduction(&self, id: NodeId) -> Vec<u8> {
         let generation = 1_u64;
-        postcard::to_allocvec(&((id, self.addr, generation), false)).unwrap()
+        postcard::to_vec(&((id, self.addr, generation), false)).unwrap()
     }
 
     /// Waits until the victim closes the connection and returns the code. The victim never sends a

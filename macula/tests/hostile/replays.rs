@@ -36,7 +36,7 @@ async fn replayed_record_neither_replaces_a_newer_one_nor_revives_a_node_that_le
     lane.send_frame(&sealed(&with(99, "elsewhere"), &key, "another realm")).await;
     lane.send_frame(&sealed(&with(99, "forged"), &rude.key, REALM)).await;
     // A record signed with the right key, but for another purpose.
-    let bytes = postcard::to_stdvec(&with(99, "another purpose")).unwrap();
+    let bytes = postcard::to_vec(&with(99, "another purpose")).unwrap();
     lane.send_frame(&[&[6][..], &bytes, &key.sign(&bytes)].concat()).await;
     expect_open(&mut lane).await;
     assert_eq!(named().as_deref(), Some("newer"));

@@ -53,9 +53,9 @@ pub enum BehaviorVersion {
 /// in the order of the variants, oldest first, because `release` indexes by discriminant.
 const RELEASES: [(BehaviorVersion, [u32; 3], bool); 4] = [
     (BehaviorVersion::V0_1_2, [0, 1, 2], false),
-    (BehaviorVersion::V0_1_3, [0, 1, 3], cfg!(feature = "behavior-version-0-1-3")),
-    (BehaviorVersion::V0_1_4, [0, 1, 4], cfg!(feature = "behavior-version-0-1-4")),
-    (BehaviorVersion::V0_1_5, [0, 1, 5], cfg!(feature = "behavior-version-0-1-5")),
+    (BehaviorVersion::V0_1_3, [0, 1, 3], true),
+    (BehaviorVersion::V0_1_4, [0, 1, 4], true),
+    (BehaviorVersion::V0_1_5, [0, 1, 5], true),
 ];
 
 impl BehaviorVersion {

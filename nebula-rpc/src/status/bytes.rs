@@ -104,7 +104,7 @@ impl Status {
 
 /// This cannot fail: postcard rejects only sequences of unknown length, and there are none.
 fn encode(status: &Status) -> Vec<u8> {
-    postcard::to_allocvec(status).unwrap_or_default()
+    postcard::to_vec(status).unwrap_or_default()
 }
 
 /// Truncates the text to at most `max_bytes`.

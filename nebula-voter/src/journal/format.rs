@@ -53,7 +53,7 @@ pub(super) fn encode_header(synced: usize) -> io::Result<Vec<u8>> {
 }
 
 pub(super) fn encode_record(changes: &[Change]) -> io::Result<Vec<u8>> {
-    frame(&postcard::to_stdvec(changes).map_err(io::Error::other)?)
+    frame(&postcard::to_vec(changes).map_err(io::Error::other)?)
 }
 
 /// Encodes a compacted file: the header, and all of `content` in one record.

@@ -73,7 +73,7 @@ pub fn tick_wall_clock() {
 /// If `simulation` panics, or if the test shares its process with other tests.
 pub fn run<T: Serialize + DeserializeOwned>(seed: u64, simulation: impl FnOnce() -> T + Send) -> T {
     assert!(test_support::is_isolated(), "start the test with `isolate!()`");
-    let encode = || postcard::to_stdvec(&simulation()).expect("cannot encode the result");
+    let encode = || postcard::to_vec(&simulation()).expect("cannot encode the result");
     postcard::from_bytes(&run_encoded(seed, encode)).expect("cannot decode the result")
 }
 

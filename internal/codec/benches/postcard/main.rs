@@ -35,7 +35,7 @@ fn compare<T: Wire + PartialEq>(name: &str, value: &T) {
         decode(black_box(&bytes), format).unwrap()
     };
     let postcard = || {
-        let bytes = postcard::to_stdvec(black_box(value)).unwrap();
+        let bytes = postcard::to_vec(black_box(value)).unwrap();
         postcard::from_bytes(black_box(&bytes)).unwrap()
     };
     let candidates: [&dyn Fn() -> T; 3] =

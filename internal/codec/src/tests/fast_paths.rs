@@ -55,7 +55,7 @@ fn sample(random: u64) -> Sample {
 
 /// Compares values by their encoding, because a NaN does not equal itself.
 fn assert_read_like_postcard<T: Wire>(bytes: &[u8]) {
-    let encode = |(value, rest): (T, &[u8])| (postcard::to_stdvec(&value).unwrap(), rest.len());
+    let encode = |(value, rest): (T, &[u8])| (postcard::to_vec(&value).unwrap(), rest.len());
     let expected = postcard::take_from_bytes(bytes).ok().map(encode);
     assert_eq!(read(bytes).ok().map(encode), expected, "{bytes:x?}");
 }
@@ -64,11 +64,11 @@ proptest! {
     #[test]
     fn bytes_are_identical_to_those_of_the_postcard_crate(random in vec(any::<u64>(), 0..30)) {
         let samples = Vec::from_iter(random.into_iter().map(sample));
-        let expected = postcard::to_stdvec(&samples).unwrap();
+        let expected = postcard::to_vec(&samples).unwrap();
         prop_assert_eq!(&written(&samples, Format::Postcard), &expected);
         for format in FORMATS {
             let (again, _) = take::<Vec<Sample>>(&written(&samples, format), format).unwrap();
-            prop_assert_eq!(&postcard::to_stdvec(&again).unwrap(), &expected);
+            prop_assert_eq!(&postcard::to_vec(&again).unwrap(), &expected);
         }
     }
 
@@ -93,7 +93,7 @@ fn bytes_are_identical_to_those_of_release_0_1_1() {
 #[test]
 fn varints_match_the_postcard_crate_at_every_boundary() {
     for number in (0..64).flat_map(|bit| [1 << bit, u64::MAX >> bit]) {
-        assert_eq!(written(&number, Format::Postcard), postcard::to_stdvec(&number).unwrap());
+        assert_eq!(written(&number, Format::Postcard), postcard::to_vec(&number).unwrap());
     }
     for prefix in (0..11).flat_map(|length| [vec![0x80; length], vec![0xff; length]]) {
         for (last, padding) in (0..=255).flat_map(|last| [(last, 0), (last, 10)]) {
@@ -111,7 +111,7 @@ fn values_are_written_at_every_offset_of_the_write_buffer() {
     for offset in 0..1100 {
         let scalars = (u64::MAX, -300_i32, 7_u8, -7_i8, 1.5_f32, 2.5_f64, Some(true), None::<u8>);
         let value = (vec![true; offset], scalars, "some text".to_owned(), Kind::Unit, vec![1_u8]);
-        assert_eq!(written(&value, Format::Postcard), postcard::to_stdvec(&value).unwrap());
+        assert_eq!(written(&value, Format::Postcard), postcard::to_vec(&value).unwrap());
     }
 }
 
@@ -159,7 +159,7 @@ fn write_limit<T: Serialize>(value: T, format: Format) -> Option<usize> {
 fn depth_limits_are_the_same_for_every_kind_of_list() {
     fn check<T: Wire + Debug>(value: T, limit: usize) {
         assert_eq!(FORMATS.map(|format| write_limit(&value, format)), [Some(limit); 2]);
-        let bytes = |depth| postcard::to_stdvec(&at_depth(depth, &value)).unwrap();
+        let bytes = |depth| postcard::to_vec(&at_depth(depth, &value)).unwrap();
         assert!(read::<Deep<T>>(&bytes(MAX_DEPTH)).is_ok(), "{value:?}");
         assert!(read::<Deep<T>>(&bytes(MAX_DEPTH + 1)).is_err(), "{value:?}");
     }

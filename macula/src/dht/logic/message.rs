@@ -100,7 +100,7 @@ pub(crate) fn is_valid_key(key: &str) -> bool {
 
 pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {
     // These types cannot fail to serialize.
-    postcard::to_extend(message, Vec::with_capacity(128)).unwrap_or_default()
+    postcard::to_vec(message).unwrap_or_default()
 }
 
 /// Ignores trailing bytes, so that a later release can append fields.

@@ -86,7 +86,7 @@ fn record_that_is_too_short_or_too_long_or_has_trailing_bytes_is_rejected() {
     let bytes = MAX_RECORD_BYTES + 1;
     assert_eq!(open(vec![0; bytes]), Err(RecordError::TooLarge { bytes }));
 
-    let mut body = postcard::to_stdvec(&record()).unwrap();
+    let mut body = postcard::to_vec(&record()).unwrap();
     assert!(open(signed(body.clone())).is_ok());
     body.push(0);
     assert_eq!(open(signed(body)), Err(RecordError::Malformed));
@@ -132,7 +132,7 @@ fn record_limits_apply_when_sealing_and_when_opening() {
         }
         for n in [least.checked_sub(1), Some(most + 1)].into_iter().flatten() {
             assert!(seal(with(n)).is_err(), "limit {index} sealed at {n}");
-            let foreign = signed(postcard::to_stdvec(&with(n)).unwrap());
+            let foreign = signed(postcard::to_vec(&with(n)).unwrap());
             assert!(open(foreign).is_err(), "limit {index} opened at {n}");
         }
     }
@@ -164,7 +164,7 @@ fn record_with_invisible_characters_is_rejected() {
             let refused = RecordError::Hidden { field, character };
             assert_eq!(seal(record.clone()), Err(refused.clone()));
             // The record is also rejected when a peer has signed it.
-            assert_eq!(open(signed(postcard::to_stdvec(&record).unwrap())), Err(refused));
+            assert_eq!(open(signed(postcard::to_vec(&record).unwrap())), Err(refused));
         }
     }
 }

@@ -247,7 +247,7 @@ fn lost_members_are_contacted_again_but_those_that_left_are_not() {
         run(&mut one, Some(MembershipInput::Alive(member(peer))), now, now);
     }
     let deaths = [3, 4].map(|peer| foca::Member::down(member(peer)));
-    let table = postcard::to_allocvec(deaths.as_slice()).unwrap();
+    let table = postcard::to_vec(deaths.as_slice()).unwrap();
     run(&mut one, Some(MembershipInput::Table(member(3).id, table.into())), now, now);
     for peer in [3, 4] {
         run(&mut one, Some(MembershipInput::Verified(member(peer), true)), now, now);
@@ -280,7 +280,7 @@ fn verification_of_one_claim_does_not_settle_another() {
         asked = run(&mut one, None, now, now).iter().any(|outputs| asks_for(outputs, &two));
     }
     let invented = Member { generation: 1_000_000, ..two };
-    let table = postcard::to_allocvec([foca::Member::alive(invented)].as_slice()).unwrap();
+    let table = postcard::to_vec([foca::Member::alive(invented)].as_slice()).unwrap();
     let told = run(&mut one, Some(MembershipInput::Table(member(3).id, table.into())), now, now);
     let pending = |output: &MembershipOutput| match output {
         MembershipOutput::Verify { claimed, ping: None, .. } => *claimed == invented,
@@ -306,7 +306,7 @@ fn claims_in_a_member_table_are_attributed_to_its_sender_and_verified() {
     for peer in [2, 3] {
         run(&mut one, Some(MembershipInput::Alive(member(peer))), now, now);
     }
-    let table = postcard::to_allocvec([foca::Member::down(member(2))].as_slice()).unwrap();
+    let table = postcard::to_vec([foca::Member::down(member(2))].as_slice()).unwrap();
     let input = MembershipInput::Table(member(3).id, table.into());
     let mut doubts = run(&mut one, Some(input), now, now);
     doubts.retain(|output| matches!(output, MembershipOutput::Verify { .. }));
@@ -316,7 +316,7 @@ fn claims_in_a_member_table_are_attributed_to_its_sender_and_verified() {
     assert_eq!((*claimed, *from), (member(2), Some(member(3).id)));
     // A table entry is treated as a third-party claim.
     let later = Member { generation: 7, ..member(3) };
-    let table = postcard::to_allocvec([foca::Member::alive(later)].as_slice()).unwrap();
+    let table = postcard::to_vec([foca::Member::alive(later)].as_slice()).unwrap();
     let input = MembershipInput::Table(member(3).id, table.into());
     let outputs = run(&mut one, Some(input), now, now);
     assert!(!outputs.iter().any(|output| matches!(output, MembershipOutput::Up(_))), "{outputs:?}");

@@ -94,7 +94,7 @@ impl Dialler {
     fn send_candidates(&self, channel: &Channel, wants_reply: bool) {
         let candidates = self.reach.candidates(&self.local.me());
         let candidates: Vec<_> = candidates.into_iter().take(MAX_CANDIDATES).collect();
-        let Ok(encoded) = postcard::to_stdvec(&(wants_reply, candidates)) else { return };
+        let Ok(encoded) = postcard::to_vec(&(wants_reply, candidates)) else { return };
         channel.link.send_datagram([&[CANDIDATES], &encoded[..]].concat().into());
     }
 

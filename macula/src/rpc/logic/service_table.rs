@@ -129,7 +129,7 @@ impl ServiceTable {
         let advertised = || self.services.iter().filter(|service| service.advertised);
         let with_all_hashes: Vec<_> =
             advertised().map(|service| service.record_with_all_hashes()).collect();
-        let mut records = match postcard::to_stdvec(&with_all_hashes) {
+        let mut records = match postcard::to_vec(&with_all_hashes) {
             Ok(bytes) if bytes.len() <= MAX_RECORD_BYTES / 2 => with_all_hashes,
             _ => advertised().map(|service| service.record()).collect(),
         };

@@ -135,7 +135,7 @@ impl Cluster {
             cluster.nodes.push(node);
         }
         let all: Vec<_> = (0..count).map(|index| foca::Member::alive(member(index, 0))).collect();
-        let table = Bytes::from(postcard::to_allocvec(&all).unwrap());
+        let table = Bytes::from(postcard::to_vec(&all).unwrap());
         for index in 0..count {
             let others = table.clone();
             cluster.nodes[index].introduced = true;

@@ -184,7 +184,7 @@ mod tests {
         cluster.run(10 * SECOND).unwrap();
         let later = Member { generation: 7, ..member(2, 0) };
         let tell = |cluster: &mut Cluster| {
-            let table = postcard::to_allocvec([foca::Member::alive(later)].as_slice()).unwrap();
+            let table = postcard::to_vec([foca::Member::alive(later)].as_slice()).unwrap();
             cluster.take(0, MembershipInput::Table(id_of(1), table.into()));
         };
         let believed = |cluster: &Cluster| cluster.nodes[0].alive[&later.id] == later;

@@ -85,7 +85,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<AccessPolicy, String> {
     }
     let identities = source.identities(file.identities)?;
     let canonical =
-        postcard::to_stdvec(&(mode, &rules, &identities)).map_err(|error| error.to_string())?;
+        postcard::to_vec(&(mode, &rules, &identities)).map_err(|error| error.to_string())?;
     let fingerprint = format!("{:.16}", blake3::hash(&canonical).to_hex().as_str());
     Ok(AccessPolicy { status: PolicyStatus { mode, fingerprint }, rules, identities })
 }

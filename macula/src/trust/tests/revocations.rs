@@ -55,7 +55,7 @@ fn digest_is_read_up_to_the_size_of_a_full_set_with_its_rejections() {
 #[test]
 fn entry_needs_a_printable_name_and_a_bounded_size() {
     let is_valid = |name: &str, signed_bytes| {
-        let bytes = postcard::to_stdvec(&(name, u64::MAX, vec![0_u8; signed_bytes])).unwrap();
+        let bytes = postcard::to_vec(&(name, u64::MAX, vec![0_u8; signed_bytes])).unwrap();
         EncodedEntry::decode(&bytes).is_some()
     };
     assert!(is_valid(&"x".repeat(255), 6144));

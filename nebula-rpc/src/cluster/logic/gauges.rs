@@ -51,7 +51,7 @@ impl GaugeValues {
 
     /// Encodes the values as a postcard sequence of names and `f64`s.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(&Vec::from_iter(self.iter()), Vec::new()).unwrap_or_default()
+        postcard::to_vec(&Vec::from_iter(self.iter())).unwrap_or_default()
     }
 
     /// Decodes a peer's gauges. Later releases may append fields.
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn stale_and_invalid_gauges_are_missing() {
         let sent = [("a", 1.0), ("nan", f64::NAN), ("\x1b[2J", 1.0)];
-        let bytes = postcard::to_extend(&sent[..], Vec::new()).unwrap();
+        let bytes = postcard::to_vec(&sent[..]).unwrap();
         assert_eq!(Vec::from_iter(GaugeValues::decode(&bytes, MAX_AGE).iter()), [("a", 1.0)]);
         let stale = GaugeValues::decode(&bytes, MAX_AGE * 2);
         assert_eq!((stale.get("a"), stale.age()), (None, Some(MAX_AGE * 2)));

@@ -165,22 +165,21 @@ impl Runtime {
         let drain_and_departures = (self.is_drained, self.departures_digest);
         let fields = (wire, parallelism_and_version, calls, drain_and_departures);
         // Writing integers and strings into a vector cannot fail.
-        let bytes = postcard::to_extend(&fields, Vec::with_capacity(MAX_BYTES)).unwrap_or_default();
+        let mut bytes = postcard::to_vec(&fields).unwrap_or_default();
 
         // The machine's name gets the space that is left after reserving 4 bytes: 1 for its length
         // prefix, and 3 for the errors, which 0.1.0 omits.
         let errors = self.errors_per_second.min(MAX_ERROR_RATE);
         let available_bytes = (MAX_BYTES - 4).saturating_sub(bytes.len()).min(MAX_MACHINE_BYTES);
         let machine = self.machine.get(..self.machine.floor_char_boundary(available_bytes));
-        let mut bytes =
-            postcard::to_extend(&(machine.unwrap_or_default(), errors), bytes).unwrap_or_default();
+        postcard::to_extend(&(machine.unwrap_or_default(), errors), &mut bytes).unwrap_or_default();
 
         // These fields are omitted from the end if they are 0, or if they do not fit.
         let links = [self.tcp_links, self.unix_links];
         let has_behavior = self.behavior_number != 0;
         if (links != [0, 0] || has_behavior) && bytes.len() + links.len() <= MAX_BYTES {
             bytes.extend(links);
-            let behavior = postcard::to_allocvec(&self.behavior_number).unwrap_or_default();
+            let behavior = postcard::to_vec(&self.behavior_number).unwrap_or_default();
             if has_behavior && bytes.len() + behavior.len() <= MAX_BYTES {
                 bytes.extend(behavior);
             }
@@ -311,25 +310,25 @@ pub(crate) mod tests {
             prop_assume!(newer.len() <= MAX_BYTES);
             prop_assert_eq!(Runtime::decode(&newer), Some(runtime.clone()));
             // The samples of older versions end with the machine, the latencies, the version, or the uptime.
-            let errors = postcard::to_allocvec(&runtime.errors_per_second).unwrap();
+            let errors = postcard::to_vec(&runtime.errors_per_second).unwrap();
             let bytes = &bytes[..bytes.len() - errors.len()];
             let runtime = Runtime { errors_per_second: 0, ..runtime };
             prop_assert_eq!(Runtime::decode(bytes), Some(runtime.clone()));
             let last = (runtime.is_drained, runtime.departures_digest, &runtime.machine);
-            let bytes = &bytes[..bytes.len() - postcard::to_allocvec(&last).unwrap().len()];
+            let bytes = &bytes[..bytes.len() - postcard::to_vec(&last).unwrap().len()];
             let runtime = Runtime { machine: "".into(), is_drained: false, departures_digest: 0, ..runtime };
             prop_assert_eq!(Runtime::decode(bytes), Some(runtime.clone()));
             let micros = |time: Duration| time.as_micros() as u32;
             let times = (micros(runtime.latency_p50), micros(runtime.latency_p99));
             let calls = (runtime.calls_per_second, runtime.failed_per_second, times);
-            let old = &bytes[..bytes.len() - postcard::to_allocvec(&calls).unwrap().len()];
+            let old = &bytes[..bytes.len() - postcard::to_vec(&calls).unwrap().len()];
             let none = Duration::ZERO;
             let (calls_per_second, failed_per_second) = (0, 0);
             let runtime = Runtime {
                 calls_per_second, failed_per_second, latency_p50: none, latency_p99: none, ..runtime
             };
             prop_assert_eq!(Runtime::decode(old), Some(runtime.clone()));
-            let tail = postcard::to_allocvec(&(runtime.parallelism, &runtime.version)).unwrap();
+            let tail = postcard::to_vec(&(runtime.parallelism, &runtime.version)).unwrap();
             let older = &old[..old.len() - tail.len()];
             let parts = (runtime.parallelism, runtime.version.clone());
             let read = Runtime { parallelism: 0, version: "".into(), ..runtime };

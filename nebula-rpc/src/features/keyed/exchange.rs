@@ -67,12 +67,11 @@ impl HostContext {
         to: NodeId,
         message: Message<'_>,
     ) -> Result<R, RpcError> {
-        let malformed = |error: postcard::Error| RpcError::Malformed(error.to_string());
         let request = rpc::Request {
             method: method_id(&self.claim_service_name),
             key: PROTOCOL_VERSION,
-            body: postcard::to_stdvec(&(self.settings.is_exclusive, message))
-                .map_err(malformed)?
+            body: postcard::to_vec(&(self.settings.is_exclusive, message))
+                .map_err(|error| RpcError::Malformed(error.to_string()))?
                 .into(),
             headers: Headers::new(),
             term: DeadlineBudget::fixed(Instant::now() + REQUEST_TIMEOUT),
@@ -80,7 +79,8 @@ impl HostContext {
             sent: None,
             leave_if_silent: true,
         };
-        postcard::from_bytes(&self.mesh.call_to(to, request).await.result?).map_err(malformed)
+        postcard::from_bytes(&self.mesh.call_to(to, request).await.result?)
+            .map_err(|error| RpcError::Malformed(error.to_string()))
     }
 }
 
@@ -110,11 +110,11 @@ impl<T: Send + 'static> ClaimHandler<T> {
         let encoded = match message {
             Message::Claim(key, question) => {
                 let key = (key, placement_hash(key, settings));
-                postcard::to_stdvec(&actors.with_table(|table| table.answer(from, key, question)))
+                postcard::to_vec(&actors.with_table(|table| table.answer(from, key, question)))
             }
-            Message::Strays(keys) => postcard::to_stdvec(
-                &actors.with_table(|table| table.on_misplaced_report(from, &keys)),
-            ),
+            Message::Strays(keys) => {
+                postcard::to_vec(&actors.with_table(|table| table.on_misplaced_report(from, &keys)))
+            }
             Message::Activate(key) => {
                 if !actors.reactivate(check_key(Some(key)).map_err(|_| malformed("invalid key"))?) {
                     return Err(HandlerError::Draining);

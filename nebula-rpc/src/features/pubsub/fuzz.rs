@@ -125,7 +125,7 @@ fn relay(upload: &Upload, positions: &mut LeafPositions) {
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("the sample can be encoded")
+    postcard::to_vec(value).expect("the sample can be encoded")
 }
 
 fn event(key: &str, time: u64) -> EncodedEvent {

@@ -81,7 +81,7 @@ proptest! {
         let mut out = Vec::new();
         Args::encode(&args, Format::Postcard, &[], &mut out).unwrap();
         let expected = (bytes.clone(), 7_u32, bytes.clone(), bytes.clone());
-        prop_assert_eq!(&out, &postcard::to_allocvec(&expected).unwrap());
+        prop_assert_eq!(&out, &postcard::to_vec(&expected).unwrap());
         prop_assert_eq!(<(Vec<u8>, u32, Bytes, Box<[u8]>)>::decode(&out, Format::Postcard, &[]), Ok(args));
         for cut in 0..out.len().min(20) {
             prop_assert!(<(Vec<u8>, u32, Bytes, Box<[u8]>)>::decode(&out[..out.len() - 1 - cut], Format::Postcard, &[]).is_err());
@@ -89,7 +89,7 @@ proptest! {
         for reply in [Ok(bytes.clone()), Err(5_u16)] {
             let mut out = Vec::new();
             encode_result(&reply, Format::Postcard, &mut out).unwrap();
-            prop_assert_eq!(&out, &postcard::to_allocvec(&reply).unwrap());
+            prop_assert_eq!(&out, &postcard::to_vec(&reply).unwrap());
             prop_assert_eq!(decode_result::<Vec<u8>, u16>(&out, Format::Postcard), Ok(reply));
         }
     }

@@ -19,7 +19,7 @@ fn from_bytes_rejects_malformed_input() {
     assert_eq!(Status::from_bytes(&lengths), Err(MalformedStatus::Unreadable));
     let written = |code: &str, http: u16| {
         let data = std::collections::BTreeMap::<&str, &str>::new();
-        postcard::to_stdvec(&(code, http, "m", data, None::<[u8; 16]>, false)).unwrap()
+        postcard::to_vec(&(code, http, "m", data, None::<[u8; 16]>, false)).unwrap()
     };
     assert!(Status::from_bytes(&written("a", 404)).is_ok());
     for (code, http) in [("A", 404), ("", 404), ("a", 0), ("a", 600), (&"a".repeat(65), 404)] {
@@ -86,7 +86,7 @@ proptest! {
         for (key, value) in again.data() {
             prop_assert!(part_of(value, status.get(key).unwrap()));
         }
-        if postcard::to_stdvec(&status).unwrap().len() <= MAX_BYTES {
+        if postcard::to_vec(&status).unwrap().len() <= MAX_BYTES {
             prop_assert_eq!(again, status);
         }
     }

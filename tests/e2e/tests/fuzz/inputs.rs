@@ -79,7 +79,7 @@ pub fn mutate(one: &[u8], other: &[u8], mutations: &[Mutation]) -> Vec<u8> {
             Mutation::Number(at, number) => {
                 // The varint encoding used by postcard and by the messages.
                 let at = place(at, bytes.len());
-                let varint = postcard::to_stdvec(number).unwrap();
+                let varint = postcard::to_vec(number).unwrap();
                 let end = (at + varint.len()).min(bytes.len());
                 bytes.splice(at..end, varint);
             }

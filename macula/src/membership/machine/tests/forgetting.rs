@@ -69,7 +69,7 @@ fn new_node_is_accepted_after_many_others_left_or_died() {
 fn forgotten_node_leaves_no_hint_or_claim_behind() {
     let mut node = Node::new();
     let visitor = member(1);
-    let table = postcard::to_allocvec(&vec![MemberClaim::alive(visitor)]).unwrap();
+    let table = postcard::to_vec(&vec![MemberClaim::alive(visitor)]).unwrap();
     node.take(MembershipInput::Table(member(2).id, table.into()));
     let hint = RecordVersionHint { node: visitor.id, incarnation: 1, version: 1 };
     node.take(MembershipInput::Announce(hint));
@@ -93,7 +93,7 @@ fn nodes_that_left_are_forgotten_in_minutes_and_lost_ones_in_a_day() {
         MemberClaim::new(member(3), LEFT_INCARNATION, foca::State::Down),
         MemberClaim::new(member(4), 0, foca::State::Down),
     ];
-    let table = postcard::to_allocvec(&said).unwrap();
+    let table = postcard::to_vec(&said).unwrap();
     node.take(MembershipInput::Table(member(2).id, table.into()));
     node.take(MembershipInput::Verified(member(3), true));
     node.take(MembershipInput::Verified(member(4), true));

@@ -51,7 +51,7 @@ pub(crate) fn run(bytes: &[u8]) {
 }
 
 fn round_trip<T: DeserializeOwned + PartialEq + Serialize>(value: &T) -> Vec<u8> {
-    let bytes = postcard::to_stdvec(value).unwrap_or_default();
+    let bytes = postcard::to_vec(value).unwrap_or_default();
     assert!(postcard::from_bytes::<T>(&bytes).is_ok_and(|it| it == *value), "round trip failed");
     bytes
 }

@@ -13,6 +13,9 @@
 
 use std::collections::BTreeSet;
 
+use std::convert::Infallible;
+
+use postcard::{DeserializerError, SerializerError, UnexpectedEnd};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -99,30 +102,39 @@ impl Unlisted {
     }
 }
 
-pub(crate) fn encode_request(request: &impl Serialize) -> postcard::Result<Vec<u8>> {
-    postcard::to_stdvec(&(request, Trailer(Some(Format::Typed))))
+pub(crate) fn encode_request(
+    request: &impl Serialize,
+) -> Result<Vec<u8>, SerializerError<Infallible, Infallible>> {
+    postcard::to_vec(&(request, Trailer(Some(Format::Typed))))
 }
 
 /// Callers of 0.1.2 and 0.1.3 send no trailer, and read only [`Format::Text`].
-pub(crate) fn decode_request<T: DeserializeOwned>(body: &[u8]) -> postcard::Result<(T, Format)> {
+pub(crate) fn decode_request<T: DeserializeOwned>(
+    body: &[u8],
+) -> Result<(T, Format), DeserializerError<UnexpectedEnd, Infallible>> {
     let (request, Trailer(format)) = postcard::from_bytes(body)?;
     Ok((request, format.unwrap_or(Format::Text)))
 }
 
-pub(crate) fn encode_reply(mut reply: impl Reply, format: Format) -> postcard::Result<Vec<u8>> {
+pub(crate) fn encode_reply(
+    mut reply: impl Reply,
+    format: Format,
+) -> Result<Vec<u8>, SerializerError<Infallible, Infallible>> {
     let listing = reply.listing();
     let unlisted = std::mem::take(&mut listing.unlisted);
     match format {
-        Format::Typed => postcard::to_stdvec(&(reply, Trailer(Some(unlisted)))),
+        Format::Typed => postcard::to_vec(&(reply, Trailer(Some(unlisted)))),
         Format::Text => {
             listing.missing.extend(unlisted.labels());
             listing.reasons.extend(unlisted.reasons());
-            postcard::to_stdvec(&reply)
+            postcard::to_vec(&reply)
         }
     }
 }
 
-pub(crate) fn decode_reply<T: Reply>(body: &[u8]) -> postcard::Result<T> {
+pub(crate) fn decode_reply<T: Reply>(
+    body: &[u8],
+) -> Result<T, DeserializerError<UnexpectedEnd, Infallible>> {
     let (mut reply, trailer) = postcard::take_from_bytes::<T>(body)?;
     // A trailer that cannot be read must not make the listing look complete.
     let typed = if trailer.is_empty() { None } else { postcard::from_bytes(trailer)? };

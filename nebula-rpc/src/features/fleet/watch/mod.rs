@@ -121,7 +121,7 @@ impl Watcher {
         if self.node.mesh.is_via_hub() {
             return Err(Error::msg("a leaf cannot watch the fleet; call this on a member"));
         }
-        if postcard::to_stdvec(&self.selector).is_err() {
+        if postcard::to_vec(&self.selector).is_err() {
             return Err(Error::msg("the selector is too long to be sent to the hubs; use tags"));
         }
         let rounds = stream::unfold(self, |it| in_runtime(Some(Arc::clone(&it.node)), it.poll()));

@@ -200,7 +200,8 @@ impl KeyParts<'_> {
         let reads_all_headers = read.keys().is_none();
         let fields =
             (call.service(), call.method(), actor, caller, reads_all_headers, vary, &self.baggage);
-        let mut key = postcard::to_extend(&fields, Vec::with_capacity(128 + args.len())).ok()?;
+        let mut key = Vec::with_capacity(128 + args.len());
+        postcard::to_extend(&fields, &mut key).ok()?;
         key.extend_from_slice(args);
         Some(key.into())
     }

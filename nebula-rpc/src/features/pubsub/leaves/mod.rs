@@ -142,7 +142,7 @@ pub(super) fn decode<T: DeserializeOwned>(body: &[u8], limit: usize) -> Result<T
 }
 
 pub(super) fn reply(value: &impl Serialize) -> Result<Answer, HandlerError> {
-    let body = postcard::to_stdvec(value).map_err(|e| HandlerError::Unwritable(e.to_string()))?;
+    let body = postcard::to_vec(value).map_err(|e| HandlerError::Unwritable(e.to_string()))?;
     Ok(Bytes::from(body).into())
 }
 
@@ -153,7 +153,7 @@ pub(super) async fn call<R: DeserializeOwned>(
     method: u64,
     request: &impl Serialize,
 ) -> Result<R, RpcError> {
-    let body = postcard::to_stdvec(request).map_err(|e| RpcError::Malformed(e.to_string()))?;
+    let body = postcard::to_vec(request).map_err(|e| RpcError::Malformed(e.to_string()))?;
     let is_leaf_link = mesh.is_via_hub() || mesh.leaf(&to).is_some();
     let min_rate = if is_leaf_link { MIN_LEAF_BYTES_PER_SECOND } else { MIN_BYTES_PER_SECOND };
     let timeout = CALL_TIMEOUT + Duration::from_secs((body.len() / min_rate) as u64);

@@ -254,7 +254,7 @@ impl SubscriptionTask {
         self.slots.0.lock().entry(self.slot).and_modify(|slot| slot.id = id);
         // A filter that is too large is omitted. `deliver` checks the keys in any case.
         let fits = |only: &Vec<_>| {
-            postcard::to_stdvec(only).is_ok_and(|bytes| bytes.len() <= MAX_SUBSCRIBE_BYTES / 4)
+            postcard::to_vec(only).is_ok_and(|bytes| bytes.len() <= MAX_SUBSCRIBE_BYTES / 4)
         };
 
         let (resume, absence) = self.follower.request(hub, id, read_clocks());

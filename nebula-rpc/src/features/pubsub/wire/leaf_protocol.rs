@@ -369,7 +369,7 @@ fn with_origin(
     origin: &LeafOrigin<'_>,
     times: Option<UploadTimes>,
 ) -> Option<EncodedEvent> {
-    let key = postcard::to_stdvec(&(origin, Trailer(times))).ok()?;
+    let key = postcard::to_vec(&(origin, Trailer(times))).ok()?;
     let relayed = EventFrame::new(nebula_codec::Format::Cbor, &key, frame.body);
     Some(EventFrame { trace: frame.trace, ..relayed }.encode())
 }

@@ -45,7 +45,7 @@ struct KeyRange {
 impl KeyRange {
     /// The key `parent`, and the keys below it.
     fn subtree(parent: &str, separator: char) -> Vec<Self> {
-        let key = postcard::to_stdvec(parent).unwrap_or_default();
+        let key = postcard::to_vec(parent).unwrap_or_default();
         // `SortedKey` sorts a string by what follows its length, so `\0` stands in for the length.
         let prefix = format!("\0{parent}{separator}");
         vec![

@@ -155,7 +155,7 @@ mod tests {
             assert!(chunks.len() > 1);
             table = UploadSessions::default();
             for chunk in chunks {
-                assert!(postcard::to_stdvec(&chunk).unwrap().len() <= MAX_CHUNK_BYTES);
+                assert!(postcard::to_vec(&chunk).unwrap().len() <= MAX_CHUNK_BYTES);
                 assert!(table.inherit(chunk, 0));
             }
             assert!(!table.record(session(0), upload(9)));
