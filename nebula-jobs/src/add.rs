@@ -104,7 +104,7 @@ impl JobDraft {
         let from_header =
             || Some(call.header(settings.fairness_header.as_ref()?).unwrap_or_default());
         let fairness_key = self.fairness_key.as_deref().or_else(from_header);
-        let flow = Flow::new(call.service(), settings.actor_of(&call), fairness_key);
+        let flow = Flow::new(call.service(), call.header(KEY_HEADER), fairness_key);
         let tenant = settings.uniqueness_header.as_ref().and_then(|key| call.header(key));
         let unique_key = self.unique_key.map(|key| scope_to_tenant(key, tenant)).transpose()?;
         let encoded = codec::encode_checked(&call, Format::Cbor);
@@ -292,7 +292,7 @@ impl<'a> AddJob<'a> {
     ///
     /// This overrides [`after`](Self::after) and a unique key, and `add` fails if the job also has an
     /// ordering key or `unique_for`. An open transaction delays other jobs with the key, as for
-    /// [`unique`](Self::unique). Until the table of an earlier release is migrated, no job is replaced.
+    /// [`unique`](Self::unique). Until the table is migrated to format 4, no job is replaced.
     ///
     /// ```no_run
     /// # use nebula::prelude::*;

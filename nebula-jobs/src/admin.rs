@@ -47,21 +47,19 @@ pub trait JobAdmin {
     async fn change(&self, change: Change, ids: Vec<JobId>) -> Result<Vec<JobId>, String>;
 
     /// Pauses or resumes a method, such as `Mail.send`, and returns whether that was a change.
-    /// Runners of release 0.1.0 do not serve this method.
     #[api]
     async fn set_paused(&self, method: String, is_paused: bool) -> Result<bool, String> {
         let _ = (method, is_paused);
         Err("this runner cannot pause methods".to_owned())
     }
 
-    /// Returns the paused methods, sorted. Runners of release 0.1.0 do not serve this method.
+    /// Returns the paused methods, sorted.
     #[api(idempotent)]
     async fn paused(&self) -> Result<Vec<String>, String> {
         Ok(Vec::new())
     }
 
     /// Returns the errors that this runner is currently retrying, such as a rejected connection.
-    /// Runners of release 0.1.0 do not serve this method.
     #[api(idempotent)]
     async fn problems(&self) -> Vec<String> {
         Vec::new()
@@ -321,12 +319,12 @@ pub struct LogEntry {
 }
 
 /// The prefix of the stored error if the access policy has denied the call. A denial has no outcome
-/// of its own, because the table's functions and older runners depend on `refused`.
+/// of its own, because the table's functions depend on `refused`.
 pub(crate) const DENIED_PREFIX: &str = "policy: ";
 
 impl LogEntry {
     /// Whether the attempt was `refused` because the access policy does not let the runner make the
-    /// call. Always `false` for the attempts of runners up to release 0.1.2.
+    /// call.
     ///
     /// ```
     /// # fn example(log: &[nebula_jobs::admin::LogEntry]) {

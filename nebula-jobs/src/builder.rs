@@ -205,21 +205,8 @@ impl JobsBuilder {
         self
     }
 
-    /// With `false`, treats the jobs of actors as 0.1.1 did: an actor can have many in flight, and a
-    /// denied call uses no attempt. Set it on the nodes that enqueue jobs and on the runners.
-    ///
-    /// By default, a `Status` of an actor's loader or plugins uses an attempt, unless its HTTP code
-    /// is 408, 429, 502, 503 or 504.
-    pub fn actor_scheduling(mut self, is_enabled: bool) -> Self {
-        self.settings.schedules_actors = is_enabled;
-        self
-    }
-
     /// Sets the timeout of the jobs that this node enqueues, if neither their call, their client nor
     /// their contract sets one: by default 30 minutes, and capped at 24 hours.
-    ///
-    /// A runner of release 0.1.0 keeps a lease for the whole timeout. So it gets 15 s instead of the
-    /// 30 minutes, until an attempt has timed out or is the last. Any other value is not shortened.
     ///
     /// The node's default timeout does not apply. If the runner serves or calls the service, its
     /// own version of the contract counts, so a new release can lengthen the timeout of stored jobs.

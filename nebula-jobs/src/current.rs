@@ -39,7 +39,7 @@ pub struct CurrentJob<'a> {
 }
 
 impl<'a> CurrentJob<'a> {
-    /// Returns the job, or `None` for an ordinary call and for a runner of release 0.1.0.
+    /// Returns the job, or `None` for an ordinary call.
     ///
     /// The values come from a header, which any caller can set: do not base authorization on them.
     pub fn from_context(cx: &'a Context) -> Option<Self> {

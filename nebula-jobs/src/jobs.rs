@@ -77,8 +77,8 @@ impl Jobs {
     ///
     /// Connecting adopts a schema-only copy of the tables, and repairs a schema that was renamed.
     /// It waits while the tables are being restored, or lack their primary keys, and logs why.
-    /// A restore of other tables delays it only if the jobs tables do not exist yet or are those of
-    /// release 0.1.0, because no node creates or migrates them while `pg_restore` is connected.
+    /// A restore of other tables delays it only if the jobs tables do not exist yet or have
+    /// format 1, because no node creates or migrates them while `pg_restore` is connected.
     ///
     /// During a restore under a running node, operations fail with [`JobsError::Refused`], and runners
     /// wait. After a restore to an older format, running nodes migrate again.
@@ -189,7 +189,7 @@ impl Jobs {
     /// an alias such as `@daily`. A fixed time that a daylight-saving change skips runs when the
     /// gap ends, and one that it repeats runs once.
     ///
-    /// While a long transaction blocks the migration of a table of release 0.1.0, this waits.
+    /// While a long transaction blocks the migration of a table of format 1, this waits.
     ///
     /// ```no_run
     /// # use nebula::prelude::*;
@@ -258,7 +258,9 @@ impl Jobs {
     ///   number of providers, and do not see ordinary calls. The timeout of a job that queues there
     ///   restarts when it is admitted.
     /// - An actor has one job in flight in the whole cluster, and actors with due jobs are served in
-    ///   random order. This does not cover jobs that a release before 0.1.2 has enqueued.
+    ///   random order. This does not cover jobs that were enqueued before the table had format 4.
+    /// - A `Status` of an actor's loader or plugins uses an attempt, unless its HTTP code is 408,
+    ///   429, 502, 503 or 504.
     /// - While many attempts of a method fail, its retries get a quarter of the runner's slots, so
     ///   that new jobs still start. Jobs with an actor or a fairness key are isolated by those instead.
     /// - An overloaded service gets no jobs for the delay that it asks for, or for a second.
@@ -281,8 +283,8 @@ impl Jobs {
     ///
     /// # Errors
     ///
-    /// Fails if the node has stopped or already has a runner for this queue, or if the table is of
-    /// release 0.1.0 and this role may not migrate it.
+    /// Fails if the node has stopped or already has a runner for this queue, or if the table has
+    /// format 1 and this role may not migrate it.
     ///
     /// # Cancel safety
     ///

@@ -9,7 +9,7 @@ use crate::wire_keys::TABLE_ID_METADATA;
 /// Begins [`TableReport::migration`] while a node waits for a restore, or for the repair of a table.
 pub const INCOMPLETE_PREFIX: &str = "the jobs table may be incomplete: ";
 
-/// Served by each node that has connected to Postgres, since release 0.1.2.
+/// Served by each node that has connected to Postgres.
 #[service(global, name = "nebula.job-tables", max_concurrent = 2, queue = 16)]
 pub trait JobTables {
     /// Returns the node's tables, and those that it can read in other schemas of their databases.

@@ -17,9 +17,9 @@ pub(crate) const CLAIM_SOURCE: &str = "(select prosrc from pg_proc, unnest(proco
         and (select count(*) = 4 from pg_class where relnamespace = pronamespace
             and relname in ('nebula_jobs', 'nebula_jobs_format', 'nebula_jobs_paused', 'nebula_jobs_unique')))";
 
-/// An aggregate over `nebula_jobs_format`: whether release 0.1.0 created the table. Format 3
+/// An aggregate over `nebula_jobs_format`: whether the table was created in format 1. Format 3
 /// records this by repeating the identity. In format 2, the rows then come from two transactions.
-pub(crate) const IS_LEGACY_TABLE: &str = "case max(version) when 1 then true
+pub(crate) const BEGAN_IN_FORMAT_1: &str = "case max(version) when 1 then true
     when 2 then count(distinct xmin::text) > 1 else count(distinct identity) < count(*) end";
 
 /// The next statement that the indexes need, or null. An index gets its name only once it is valid,

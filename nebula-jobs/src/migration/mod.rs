@@ -17,7 +17,7 @@
 pub(crate) mod catalog;
 
 use self::catalog::{
-    HAS_CRON_COLUMNS, HAS_FAIR_COLUMNS, IS_LEGACY_TABLE, MAX_INDEX_STEPS, NEXT_INDEX_STATEMENT,
+    BEGAN_IN_FORMAT_1, HAS_CRON_COLUMNS, HAS_FAIR_COLUMNS, MAX_INDEX_STEPS, NEXT_INDEX_STATEMENT,
     TABLE_LOCKS,
 };
 
@@ -29,13 +29,13 @@ pub(crate) const TIMEOUT_SETTINGS: &str =
     "pg_settings where name in ('statement_timeout', 'lock_timeout', 'transaction_timeout')";
 
 /// Returns the SQL that creates the queue's tables and functions in the first schema of the
-/// `search_path`, or upgrades them from any earlier release. `nebula jobs migration` prints it.
+/// `search_path`, or upgrades them from any earlier format. `nebula jobs migration` prints it.
 ///
 /// Use it if the program's role has no DDL privileges. The script is one statement, so it is
 /// atomic, and running it again changes nothing. Its leading comment lists the grants that the
 /// program's role needs.
 ///
-/// On a table of an earlier release, it blocks the queue while it builds indexes, and fails if
+/// On a table of an earlier format, it blocks the queue while it builds indexes, and fails if
 /// another transaction uses the table for 5 s. [`online_migration_sql`] does neither.
 ///
 /// ```
@@ -43,7 +43,7 @@ pub(crate) const TIMEOUT_SETTINGS: &str =
 /// ```
 pub fn migration_sql() -> String {
     format!(
-        "{}-- For a large or busy table of an earlier release, use `nebula jobs migration --online`.\n{}",
+        "{}-- For a large or busy table of an earlier format, use `nebula jobs migration --online`.\n{}",
         header(),
         step_sql(Mode::Atomic)
     )
@@ -136,7 +136,7 @@ pub(crate) fn step_sql(mode: Mode) -> String {
         has_cron_columns = HAS_CRON_COLUMNS,
         has_fair_columns = HAS_FAIR_COLUMNS,
         index_step = NEXT_INDEX_STATEMENT,
-        is_legacy = IS_LEGACY_TABLE,
+        began_in_format_1 = BEGAN_IN_FORMAT_1,
         table_locks = TABLE_LOCKS,
         is_current = catalog::has_current_functions(),
         blocker = catalog::blocking_transaction(),

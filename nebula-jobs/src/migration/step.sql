@@ -77,7 +77,7 @@ begin
 
     if not exists (select from nebula_jobs_format where version > {format}) then
         old_functions := array(select oid from pg_proc where pronamespace = to_regnamespace(target));
-        is_inherited := (select {is_legacy} from nebula_jobs_format);
+        is_inherited := (select {began_in_format_1} from nebula_jobs_format);
         is_current := not is_locked and {is_current};
         if to_regclass(target || '.nebula_jobs') is null then
             -- Its keys would refer to the jobs of a dropped table.
@@ -140,7 +140,7 @@ begin
 {fairness}
 {runner}$sql$;
             else
-                -- With the usual path on `nebula_jobs_claim`, release 0.1.1 would take the columns for granted.
+                -- With the usual path on `nebula_jobs_claim`, a runner of format 2 would take the columns for granted.
                 perform set_config('search_path', target || ', ' || path, true);
                 execute $sql$
 {interim}$sql$;

@@ -159,7 +159,7 @@ impl PostgresStore {
                     attempts = case when failed then 0 else attempts end, due = greatest(now(), lease)
                 from locked where (held or failed or (lease > now()) is not true) and"
             }
-            // Without its token, a runner of any release cannot renew the lease, and drops the call.
+            // Without its token, a runner cannot renew the lease, and drops the call.
             Change::Cancel => &format!(
                 "update @.nebula_jobs set {revoke} token = null, failed = name is null,
                     attempts = case when name is null then attempts else 0 end,

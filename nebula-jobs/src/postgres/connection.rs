@@ -392,10 +392,6 @@ impl Connection {
         self.database.object_missing.notify_one();
     }
 
-    pub(super) fn node(&self) -> &Node {
-        &self.database.node
-    }
-
     fn count_error(&self) {
         metrics::database_error(self.database.node.name());
     }

@@ -19,7 +19,7 @@ const SERVICE: &str = "nebula.job-tables";
 /// Shorter than the timeout of `nebula doctor`, so that a slow table does not hide the rest.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Producers of earlier releases report nothing, so their tables are found from the database.
+/// A leaf or a stopped producer reports nothing, so its table is found from the database.
 const OTHER_SCHEMAS_SQL: &str = "
     select relnamespace::regnamespace::text from pg_class
     where relname in ('nebula_jobs', 'nebula_jobs_format') and relnamespace <> to_regnamespace($1)

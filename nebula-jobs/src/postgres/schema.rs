@@ -7,7 +7,7 @@ use super::connection::Connection;
 use super::single_row;
 use crate::error::JobsError;
 use crate::migration::CURRENT_FORMAT;
-use crate::migration::catalog::IS_LEGACY_TABLE;
+use crate::migration::catalog::BEGAN_IN_FORMAT_1;
 
 /// The jobs table that a connection resolves to.
 pub(crate) struct Table {
@@ -53,22 +53,22 @@ pub(super) async fn choose(
     Ok(schema.to_owned())
 }
 
-/// Release 0.1.0 used a table anywhere on the path. If it created the one in `other`, a new table in
-/// `schema` may strand this program's jobs, whether or not another node has migrated that table.
+/// Format 1 allowed a table anywhere on the path. If the one in `other` began in that format, a new
+/// table in `schema` may strand this program's jobs, whether or not it has been migrated since.
 async fn check_other_schema(
     connection: &Connection,
     schema: &str,
     other: &str,
 ) -> Result<(), JobsError> {
-    let sql = format!("select {IS_LEGACY_TABLE} from {other}.nebula_jobs_format");
-    let is_legacy: bool = match connection.query(&sql, &[]).await {
+    let sql = format!("select {BEGAN_IN_FORMAT_1} from {other}.nebula_jobs_format");
+    let began_in_format_1: bool = match connection.query(&sql, &[]).await {
         Err(error) if error.has_code(SqlState::INSUFFICIENT_PRIVILEGE.code()) => return Ok(()),
         rows => single_row(&rows?)?.get(0),
     };
-    if is_legacy {
+    if began_in_format_1 {
         return Err(JobsError::Invalid(format!(
-            "cannot choose a schema: `{schema}` is first in the `search_path`, but an earlier \
-             release has a jobs table in `{other}`; name the one to use with \
+            "cannot choose a schema: `{schema}` is first in the `search_path`, but a jobs table \
+             already exists in `{other}`; name the one to use with \
              `Jobs::connect(..).schema(..)`"
         )));
     }

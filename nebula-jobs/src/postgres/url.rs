@@ -115,7 +115,7 @@ fn parse_url(url: &str) -> Result<Parameters, String> {
 }
 
 /// Splits at the first `@`, unless that is in the query or the database name. Unlike in libpq, a
-/// password may contain an unescaped `/` or `?`, which earlier releases accepted.
+/// password may contain an unescaped `/` or `?`, as generated passwords often do.
 fn split_credentials(url: &str) -> (&str, &str) {
     let Some((before, after)) = url.split_once('@') else { return ("", url) };
     let query = before.split_once('?').map(|(_, query)| query).unwrap_or_default();

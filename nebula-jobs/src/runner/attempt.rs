@@ -181,7 +181,7 @@ impl Attempt {
         };
 
         let job_reply = reply_headers.get(JOB_HEADER);
-        let outcome = Outcome::from_call(&result, job_reply, call, &runner.queue.settings);
+        let outcome = Outcome::from_call(&result, job_reply, call);
         match (outcome, result) {
             (Outcome::Done, _) => (Outcome::Done, String::new()),
             (Outcome::Discarded, Ok(())) => (Outcome::Discarded, "discarded by its handler".into()),

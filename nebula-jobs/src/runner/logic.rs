@@ -37,7 +37,6 @@ pub(crate) struct Settings {
     pub(crate) initial_backoff: Duration,
     pub(crate) give_up_after: Duration,
     pub(crate) poll_interval: Duration,
-    pub(crate) schedules_actors: bool,
     pub(crate) inherited_headers: Vec<String>,
     pub(crate) fairness_header: Option<String>,
     pub(crate) uniqueness_header: Option<String>,
@@ -54,18 +53,10 @@ impl Default for Settings {
             initial_backoff: Duration::from_secs(1),
             give_up_after: Duration::from_secs(86_400),
             poll_interval: Duration::from_secs(1),
-            schedules_actors: true,
             inherited_headers: Vec::new(),
             fairness_header: None,
             uniqueness_header: None,
         }
-    }
-}
-
-impl Settings {
-    /// The actor key of a job, unless actors are to be ignored.
-    pub(crate) fn actor_of<'c>(&self, call: &'c StoredCall) -> Option<&'c str> {
-        call.header(KEY_HEADER).filter(|_| self.schedules_actors)
     }
 }
 
@@ -107,7 +98,6 @@ impl Outcome {
         result: &Result<(), CallError<String>>,
         decision: Option<&str>,
         call: &StoredCall,
-        settings: &Settings,
     ) -> Self {
         if decision == Some(DISCARD) {
             return Self::Discarded;
@@ -125,13 +115,13 @@ impl Outcome {
             (_, Executed::No, _) if error.is_denied_by_policy() => Self::Denied,
             // This is how a loader reports, for example, that its actor was deleted.
             (.., Some(CallOutcome::Denied(Some(status))))
-                if settings.actor_of(call).is_some()
+                if call.header(KEY_HEADER).is_some()
                     && !TRANSIENT_STATUSES.contains(&status.http()) =>
             {
                 Self::Failed
             }
             (_, Executed::No, _) => Self::Rejected,
-            // Providers omit the value since 0.1.1, so the reply of a `Result` was its error.
+            // Providers omit the value, so the reply of a `Result` was its error.
             (.., Some(CallOutcome::ReplyTooLarge | CallOutcome::ReplyUnwritable(_))) => {
                 if call.is_fallible() { Self::Failed } else { Self::Done }
             }

@@ -8,6 +8,7 @@ use macula::MemoryNetwork;
 use nebula::NodeBuilder;
 use nebula::prelude::*;
 use nebula_jobs::admin::{JobDetails, JobFilter, JobState};
+use nebula_jobs::tables::JobTablesClient;
 use nebula_jobs::testing::MemoryStore;
 use nebula_jobs::{JobId, Jobs, JobsBuilder};
 use test_support::postgres::Postgres;
@@ -216,6 +217,15 @@ impl TestQueue {
         let is_empty = async || self.jobs.counts().await.ok()?.is_empty().then_some(());
         eventually("an empty table", is_empty).await;
     }
+}
+
+/// Why the queue's migration is unfinished.
+pub(crate) async fn status(site: &TestQueue) -> Option<String> {
+    JobTablesClient::new(&site.node).tables().await.unwrap().pop().unwrap().migration
+}
+
+pub(crate) async fn until_status(site: &TestQueue, text: &str) {
+    eventually(text, async || status(site).await.filter(|it| it.contains(text))).await;
 }
 
 /// Returns the outcomes in a job's log, newest first.

@@ -3,20 +3,19 @@
 use std::sync::Arc;
 
 use macula::MemoryNetwork;
-use nebula::BehaviorVersion;
 use nebula_jobs::{Jobs, JobsError};
 use test_support::postgres::Postgres;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::fixture::{
-    TEST_TIMEOUT, TestQueue, WorkClient, client, eventually, node_in, shared_server,
+    TEST_TIMEOUT, TestQueue, WorkClient, client, eventually, node_in, shared_server, status,
+    until_status,
 };
-use crate::migrations::{OldTable, status, until_status};
 use crate::schemas::assert_works;
 
-/// What releases 0.1.3 and 0.1.4 documented.
-const EARLIER_GRANTS: &str = "grant usage on schema public to app;
+/// The documented grants without the one on the sequence of ids.
+const TABLE_GRANTS: &str = "grant usage on schema public to app;
     grant select on nebula_jobs_format to app;
     grant select, insert, update, delete on nebula_jobs, nebula_jobs_paused, nebula_jobs_unique to app;";
 /// For a role that must migrate the table.
@@ -145,7 +144,7 @@ fn current_table(name: &'static str) -> &'static str {
 async fn plain_restore_loses_no_job() {
     restore_under_nodes(current_table("restore_plain"), documented_grants(), &["--exit-on-error"])
         .await;
-    restore_under_nodes(current_table("earlier_plain"), EARLIER_GRANTS, &["--exit-on-error"]).await;
+    restore_under_nodes(current_table("tables_plain"), TABLE_GRANTS, &["--exit-on-error"]).await;
 }
 
 #[tokio::test]
@@ -153,14 +152,14 @@ async fn plain_restore_loses_no_job() {
 async fn parallel_restore_loses_no_job() {
     restore_under_nodes(current_table("restore_parallel"), documented_grants(), &["--jobs=3"])
         .await;
-    restore_under_nodes(current_table("earlier_parallel"), EARLIER_GRANTS, &["--jobs=3"]).await;
+    restore_under_nodes(current_table("tables_parallel"), TABLE_GRANTS, &["--jobs=3"]).await;
 }
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
 async fn clean_restore_loses_no_job() {
     restore_under_nodes(current_table("restore_clean"), documented_grants(), &["--clean"]).await;
-    restore_under_nodes(current_table("earlier_clean"), EARLIER_GRANTS, &["--clean"]).await;
+    restore_under_nodes(current_table("tables_clean"), TABLE_GRANTS, &["--clean"]).await;
 }
 
 #[tokio::test]
@@ -198,7 +197,7 @@ async fn node_that_starts_before_the_jobs_are_loaded_waits_for_the_whole_restore
     db.batch_execute("select pg_advisory_lock(7), pg_advisory_lock(8)").await.unwrap();
     let restore = tokio::spawn(pg_restore(name, "--data-only"));
     until(&url, &IS_AT_GATE.replace("= 7", "= 8")).await;
-    let app_url = create_role(server, name, name, EARLIER_GRANTS);
+    let app_url = create_role(server, name, name, TABLE_GRANTS);
     let open_gates = async {
         for gate in [8, 7] {
             let now = server.sql(name, "select now()");
@@ -221,8 +220,11 @@ async fn node_that_starts_before_the_jobs_are_loaded_waits_for_the_whole_restore
 #[tokio::test]
 #[ignore = "needs Postgres"]
 async fn older_format_is_migrated_only_after_its_restore() {
-    OldTable::new(shared_server(), "restore_older", 0);
-    restore_under_nodes("restore_older", SUPERUSER, &["--jobs=3"]).await;
+    let (server, name) = (shared_server(), "restore_older");
+    server.database(name);
+    server.sql(name, include_str!("../../../tests/stored/samples/formats/jobs-1.sql"));
+    server.sql(name, "truncate nebula_jobs");
+    restore_under_nodes(name, SUPERUSER, &["--jobs=3"]).await;
 }
 
 #[tokio::test]
@@ -254,24 +256,22 @@ async fn node_starts_during_the_restore_of_another_schema_with_jobs_tables() {
     let restore = tokio::spawn(pg_restore(name, "--single-transaction"));
     until(&server.url(name), IS_AT_GATE).await;
 
-    let start_and_add = async |url: &str, version| {
-        let node = node_in(&MemoryNetwork::new(1), 1).behavior_version(version).start().await;
-        let node = node.unwrap();
+    let start_and_add = async |url: &str| {
+        let node = node_in(&MemoryNetwork::new(1), 1).start().await.unwrap();
         let jobs = timeout(TEST_TIMEOUT, Jobs::connect(&node, url).into_future()).await;
         let jobs = jobs.expect("the start waits for the restore").unwrap();
         jobs.add(WorkClient::new(&node).step("a".into())).await.unwrap();
     };
     let documented = create_role(server, name, "unrelated_documented", documented_grants());
-    let earlier = create_role(server, name, "unrelated_earlier", EARLIER_GRANTS);
-    for url in [&documented, &earlier, &server.url(name)] {
+    let tables_only = create_role(server, name, "unrelated_tables", TABLE_GRANTS);
+    for url in [&documented, &tables_only, &server.url(name)] {
         // Each role first finds a sequence that has never been used.
         server.sql(name, "truncate nebula_jobs restart identity");
-        start_and_add(url, BehaviorVersion::V0_1_3).await;
-        start_and_add(url, BehaviorVersion::V0_1_4).await;
+        start_and_add(url).await;
     }
     for view in ["pg_locks", "pg_stat_activity"] {
         server.sql(name, &format!("revoke select on {view} from public"));
-        start_and_add(&earlier, BehaviorVersion::V0_1_3).await;
+        start_and_add(&tables_only).await;
     }
 
     db.batch_execute("select pg_advisory_unlock(7)").await.unwrap();
@@ -283,7 +283,7 @@ async fn node_starts_during_the_restore_of_another_schema_with_jobs_tables() {
 async fn running_node_resumes_after_a_backup_without_jobs_is_restored() {
     let (server, name) = (shared_server(), current_table("without_rows"));
     let url = server.url(name);
-    let site = TestQueue::at(create_role(server, name, name, EARLIER_GRANTS), |jobs| jobs).await;
+    let site = TestQueue::at(create_role(server, name, name, TABLE_GRANTS), |jobs| jobs).await;
     server.sql(name, "create table accounts as select 1 as id");
     server.run("pg_dump", &["-Fc", "--exclude-table-data=nebula_jobs*", "-f", name, "-d", &url]);
 

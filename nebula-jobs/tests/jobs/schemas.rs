@@ -1,5 +1,6 @@
 //! Which table a connection means, copies of its schema, and roles with few privileges.
 
+use nebula_jobs::tables::JobTablesClient;
 use nebula_jobs::{Jobs, JobsError, migration_sql};
 
 use crate::fixture::{HOUR, TestQueue, client, eventually, shared_server};
@@ -100,4 +101,19 @@ async fn rejected_result_delays_no_other_job_and_is_reported() {
     sql("drop table pin");
     site.until_gone(pinned).await;
     assert!(!site.runs.has_next().await);
+}
+
+#[tokio::test]
+#[ignore = "needs Postgres"]
+async fn node_reports_its_table_and_those_of_other_schemas() {
+    let site = TestQueue::new("reported").await;
+    shared_server().sql("reported", "create schema web");
+    let stray = Jobs::connect(&site.node, &site.url).schema("web").await.unwrap();
+    stray.add(site.work.step("stranded".into())).await.unwrap();
+    drop(stray);
+    let tables = JobTablesClient::new(&site.node).tables().await.unwrap();
+    assert_eq!(
+        Vec::from_iter(tables.iter().map(|it| (it.queue.as_deref(), &*it.location, &it.has_jobs))),
+        [(None, "reported.web", &Ok(true)), (Some("reported"), "reported.public", &Ok(false))]
+    );
 }

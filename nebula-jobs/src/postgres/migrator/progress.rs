@@ -151,11 +151,7 @@ impl Migrator {
         // A running node that finds no row in `nebula_jobs_format` sees a schema-only copy. It
         // waits for a restore of the data, unless that has already ended without rows for these
         // tables.
-        if verified.is_some()
-            && *version == Ok(0)
-            && self.connection.node().behavior().waits_for_restored_jobs
-            && !integrity.has_restored_other_rows().await?
-        {
+        if verified.is_some() && *version == Ok(0) && !integrity.has_restored_other_rows().await? {
             return Err(incomplete(NO_ROWS));
         }
         Ok(())
