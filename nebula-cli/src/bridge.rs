@@ -9,16 +9,14 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueHint};
-use macula::identity::{Cookie, CookieError, FileError};
-use nebula::{BehaviorVersion, NodeBuilder};
+use macula::identity::{Cookie, CookieError};
+use nebula::{Node, NodeBuilder};
 use nebula_federation::{Bridge, BridgeError, Quota};
 
-use crate::behavior::{behavior_version, node_builder};
 use crate::cli::{self, ClusterOptions, NodeOptions};
 use crate::connect::{default_listen_address, env_var, member_builder};
 use crate::error::{CommandError, CommandResult, usage};
 use crate::locate::{CliCertificate, TargetCluster};
-use crate::output::note;
 use crate::serve::log_to_stderr;
 
 const COOKIE_VARIABLE: &str = "NEBULA_OUTER_COOKIE";
@@ -83,7 +81,7 @@ pub(crate) struct BridgeCommand {
     #[arg(long, value_name = "N", default_value_t = Quota::default().calls)]
     max_calls: u32,
     /// Rate limit for the traffic forwarded for each remote cluster
-    #[arg(long, alias = "limit", value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES")]
     #[arg(default_value_t = Quota::default().bytes_per_second)]
     max_bytes_per_second: u64,
     /// Turn off overload protection in this cluster: one method may use a whole quota, and a slow
@@ -170,12 +168,12 @@ fn outer_node(
     let mut outer = match &command.outer_certs {
         Some(dir) => {
             let certs = CliCertificate::read(dir)?;
-            let outer = certs.apply(node_builder(certs.node_name(&name)));
+            let outer = certs.apply(Node::builder(certs.node_name(&name)));
             outer
                 .allow_cookie(command.outer_allow_cookie)
                 .require_policy(command.outer_require_policy)
         }
-        None => node_builder(format!("{name}@{}", command.cluster)),
+        None => Node::builder(format!("{name}@{}", command.cluster)),
     };
 
     if let Some(cookie) = cookie {
@@ -217,20 +215,6 @@ fn outer_cookie(command: &BridgeCommand) -> Result<Option<String>, CommandError>
 fn read_cookie_file(file: &Path) -> Result<String, CommandError> {
     let unreadable =
         |cause: &dyn Display| usage(format!("cannot read {}: {cause}", file.display()));
-
-    // Scripts for earlier releases may pass a world-readable file, so the defaults of those
-    // releases only warn of it.
-    if behavior_version() < BehaviorVersion::V0_1_5 {
-        let text = std::fs::read_to_string(file).map_err(|error| unreadable(&error))?;
-        // This second read only checks the permissions. It skips a pipe, which can be read only
-        // once.
-        if file.is_file()
-            && let Err(CookieError::File(error @ FileError::Exposed { .. })) = Cookie::read(file)
-        {
-            note(&format!("warning: {error}"));
-        }
-        return Ok(text);
-    }
 
     match Cookie::read(file) {
         Ok(Some(cookie)) => {

@@ -60,7 +60,7 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
         (None, _) => {}
     }
 
-    request = with_options(request, call)?;
+    request = with_options(request, call);
     if call.trace {
         let trace = nebula::TraceContext::recorded();
         output::note(&format!("see this call with `nebula trace {}`", trace.trace_hex()));
@@ -123,14 +123,8 @@ pub(crate) fn with_headers<'a, V: Wire>(
 }
 
 /// Applies the timeout and the choice of nodes.
-fn with_options<'a, V: Wire>(
-    mut request: RawCall<'a, V>,
-    call: &CallCommand,
-) -> Result<RawCall<'a, V>, CommandError> {
-    if let Some(seconds) = call.timeout {
-        let timeout = Duration::try_from_secs_f64(seconds);
-        let timeout = timeout
-            .map_err(|error| CommandError::NotRun(format!("invalid `--timeout`: {error}")))?;
+fn with_options<'a, V: Wire>(mut request: RawCall<'a, V>, call: &CallCommand) -> RawCall<'a, V> {
+    if let Some(timeout) = call.timeout {
         request = request.timeout(timeout);
     }
     if let Some(selector) = &call.on {
@@ -139,7 +133,7 @@ fn with_options<'a, V: Wire>(
     if !call.among().is_empty() {
         request = request.among(call.among());
     }
-    Ok(request)
+    request
 }
 
 /// Fetches the description of the service from a member, or returns `None` if that fails. It is an
@@ -152,7 +146,7 @@ async fn describe_on_members(
         Err(error @ CallError::NoProvider(_)) => {
             return Err(no_provider_error(node, &name.service, &error).await);
         }
-        // Nodes of the first release cannot describe their services.
+        // The call can succeed without a description, and otherwise reports its own error.
         described => described.ok(),
     };
 
@@ -176,7 +170,7 @@ async fn describe_on_leaves(
     call: &CallCommand,
 ) -> Result<Option<ServiceDescription>, CommandError> {
     let request = node.call_raw(&call.method.service, &call.method.method, Value::Null).leaves();
-    match with_options(request, call)?.timeout(DESCRIBE_TIMEOUT).describe().await {
+    match with_options(request, call).timeout(DESCRIBE_TIMEOUT).describe().await {
         Ok(service) => Ok(Some(service)),
         // The call itself reports why, and has an entry for each named leaf.
         Err(CallError::NoProvider(_)) => Ok(None),

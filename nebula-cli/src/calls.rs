@@ -109,8 +109,7 @@ fn print_summary(row: &NodeRow) -> CommandResult {
         row.location(),
         row.state_text()
     ))?;
-    let columns =
-        ["TAGS", "VERSION", "DEFAULTS", "UP", "CPU", "MEMORY", "RUNNING", "QUEUED", "GAUGES"];
+    let columns = ["TAGS", "VERSION", "UP", "CPU", "MEMORY", "RUNNING", "QUEUED", "GAUGES"];
     let cells = columns.map(|heading| (heading.to_lowercase(), row.cell(heading)));
     let present = cells.iter().filter(|(_, cell)| !matches!(&**cell, "" | "-"));
     output::text(&Vec::from_iter(present.map(|(name, cell)| format!("{name}: {cell}"))).join("; "))

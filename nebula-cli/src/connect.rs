@@ -7,60 +7,30 @@ use macula::discard::Discard as _;
 use macula::identity::CookieError;
 use nebula::diagnostics::IncidentKind;
 use nebula::trust::TrustError;
-use nebula::{BehaviorVersion, Node, NodeBuilder, StartError};
+use nebula::{Node, NodeBuilder, StartError};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::behavior::{behavior_version, node_builder};
 use crate::cli::NodeOptions;
 use crate::error::CommandError;
 use crate::locate::{SEEDS_VARIABLE, TargetCluster};
-use crate::output::{join_limited, note};
+use crate::output::join_limited;
 use crate::rows::remote_nodes;
 
 /// How long to wait for the service announcements of all nodes, after the first node has responded.
 const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long `gateway` and `bridge` probe whether their cluster spans other machines.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Bounds the head start of `--seed` over local nodes, which is a tenth of `--connect-timeout`.
-const MIN_HEAD_START: Duration = Duration::from_millis(500);
-const MAX_HEAD_START: Duration = Duration::from_secs(2);
 
 /// Connects as a hidden node, which is invisible to the cluster.
 ///
 /// Seeds are tried alone, because local nodes may belong to another cluster with the same realm.
-/// Before behaviour version 0.1.3, `--seed` only has a head start, and `MACULA_SEEDS` has none.
 pub(crate) async fn connect(target: &TargetCluster, name: &str) -> Result<Node, CommandError> {
-    let started = Instant::now();
-    let has_env_seeds = env_var(SEEDS_VARIABLE).is_some();
-    let has_other_nodes = || has_env_seeds || macula::local_realms(None).contains(&target.realm);
-    let without_local_nodes =
-        || builder(target, name).local_discovery(false).seeds_from_env(!target.has_seed_option);
+    let uses_env_seeds = env_var(SEEDS_VARIABLE).is_some() && target.context.is_none();
     let mut builder = builder(target, name);
-    if behavior_version() >= BehaviorVersion::V0_1_3 {
-        if target.has_seed_option || (has_env_seeds && target.context.is_none()) {
-            builder = without_local_nodes();
-        }
-    } else if target.has_seed_option && !target.only_seeds && has_other_nodes() {
-        let node = start_hidden(target, without_local_nodes().join_timeout(Duration::ZERO)).await?;
-        if has_responsive_seed(target, &node).await {
-            return wait_for_cluster(target, node, started).await;
-        }
-        note(
-            "cannot join via `--seed` yet; also trying MACULA_SEEDS and the nodes on this machine",
-        );
-        // Closing an unanswered dial must not delay the command.
-        tokio::spawn(async move { node.shutdown().await });
+    if target.has_seed_option || uses_env_seeds {
+        builder = builder.local_discovery(false).seeds_from_env(!target.has_seed_option);
     }
     connect_with(target, builder).await
-}
-
-/// Whether a seed admits or rejects the CLI during its head start.
-async fn has_responsive_seed(target: &TargetCluster, node: &Node) -> bool {
-    let head_start = (target.connect_timeout / 10).clamp(MIN_HEAD_START, MAX_HEAD_START);
-    let mut joining = node.mesh().joining();
-    let settled = joining.wait_for(|it| it.joined || it.tried.len() >= target.seeds.len());
-    timeout(head_start, settled).await.discard("the state is read below");
-    node.mesh().has_joined() || node.mesh().was_join_rejected()
 }
 
 async fn connect_with(target: &TargetCluster, builder: NodeBuilder) -> Result<Node, CommandError> {
@@ -219,7 +189,7 @@ pub(crate) async fn default_listen_address(target: &TargetCluster) -> Option<Soc
 }
 
 fn builder(target: &TargetCluster, name: &str) -> NodeBuilder {
-    let mut builder = node_builder(name).realm(&target.realm).join_timeout(target.connect_timeout);
+    let mut builder = Node::builder(name).realm(&target.realm).join_timeout(target.connect_timeout);
     if let Some(cookie) = &target.cookie {
         builder = builder.cookie(cookie);
         builder =

@@ -189,8 +189,12 @@ pub(crate) async fn forget(node: &Node, names: &[String], output: Output) -> Com
             result => result?,
         }
     }
-    // Not `Partial`, because the scripts of earlier releases expect this status.
-    if failures.is_empty() { Ok(()) } else { Err(CommandError::NotRun(failures.join("; "))) }
+
+    match failures.len() {
+        0 => Ok(()),
+        count if count < names.len() => Err(CommandError::Partial(failures.join("; "))),
+        _ => Err(CommandError::NotRun(failures.join("; "))),
+    }
 }
 
 async fn forget_one(node: &Node, name: &str, output: Output) -> CommandResult {
@@ -299,9 +303,9 @@ fn find(node: &Node, name: &str) -> Result<NodeInfo, CommandError> {
 
 fn admin_error(error: CallError) -> CommandError {
     match error {
-        CallError::NoProvider(_) => CommandError::NotRun(format!(
-            "the node is unreachable or runs an older release: {error}"
-        )),
+        CallError::NoProvider(_) => {
+            CommandError::NotRun(format!("the node is unreachable: {error}"))
+        }
         _ => request_error(&error),
     }
 }

@@ -1,10 +1,8 @@
 //! Command errors and their exit statuses.
 
 use nebula::trust::TrustError;
-use nebula::{BehaviorVersion, CallError, Executed};
+use nebula::{CallError, Executed};
 use serde_json::value::RawValue;
-
-use crate::behavior::behavior_version;
 
 /// The clause in the library's timeout errors that refers to the Rust API.
 const TIMEOUT_ADVICE: &str = "; allow more time with `.timeout(..)`";
@@ -51,11 +49,11 @@ impl CommandError {
             Self::Failed(_) => 1,
             Self::Usage(_) => 2,
             Self::NoNodeFound(_) => 3,
-            // `EX_NOPERM` of sysexits.h. The scripts of earlier releases expect 4.
-            Self::Denied(_) if behavior_version() >= BehaviorVersion::V0_1_3 => 77,
-            Self::NotRun(_) | Self::Denied(_) => 4,
+            Self::NotRun(_) => 4,
             Self::MayHaveRun(_) | Self::OutputLost(_) => 5,
             Self::Partial(_) => 6,
+            // `EX_NOPERM` of sysexits.h.
+            Self::Denied(_) => 77,
             Self::Status(status) => *status,
         }
     }

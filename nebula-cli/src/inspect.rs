@@ -49,11 +49,11 @@ pub(crate) async fn nodes(node: &Node, scope: ListScope, output: Output) -> Comm
     }
     let mut headings = vec![
         "NODE", "STATE", "ADDRESS", "MACHINE", "TAGS", "CPU", "MEMORY", "CALLS/S", "FAILED/S",
-        "QUEUED", "P99", "UP", "VERSION", "ERRORS/S", "RUNNING", "DEFAULTS",
+        "QUEUED", "P99", "UP", "VERSION", "ERRORS/S", "RUNNING",
     ];
     let optional = [
-        "LINKS", "VERSION", "MEMORY", "P99", "QUEUED", "DEFAULTS", "TAGS", "UP", "CPU", "RUNNING",
-        "GAUGES", "ERRORS/S", "CALLS/S", "FAILED/S",
+        "LINKS", "VERSION", "MEMORY", "P99", "QUEUED", "TAGS", "UP", "CPU", "RUNNING", "GAUGES",
+        "ERRORS/S", "CALLS/S", "FAILED/S",
     ];
     headings.extend(nodes.iter().any(|node| node.links_text().is_some()).then_some("LINKS"));
     headings.extend(nodes.iter().any(|node| !node.gauges.is_empty()).then_some("GAUGES"));

@@ -15,7 +15,6 @@ macro_rules! eprintln {
     }};
 }
 
-mod behavior;
 mod bridge;
 mod call;
 mod calls;
@@ -38,7 +37,6 @@ mod locate;
 mod lock;
 mod lookup;
 mod multicast;
-mod old_releases;
 mod output;
 mod policy;
 mod private_file;
@@ -185,14 +183,14 @@ async fn dispatch(
         CliCommand::Routes { watch: true } if output == Output::Table => routes::watch(node).await,
         CliCommand::Routes { .. } => routes::routes(node, output),
         CliCommand::Describe { service } => inspect::describe(node, service, output).await,
-        CliCommand::Why { method, on, from: Some(from), .. } => {
+        CliCommand::Why { method, on, from: Some(from) } => {
             why_from::why_from(node, method, on.as_ref(), from, output).await
         }
         CliCommand::Work { name } => work::work(node, name.as_deref(), output).await,
         CliCommand::Trace { id } => trace::trace(node, id, output).await,
         CliCommand::Calls { service } => calls::calls(node, service.as_deref(), output).await,
-        CliCommand::Why { method, on, from: None, exit_zero } => {
-            why::why(node, method, on.as_ref(), *exit_zero, output).await
+        CliCommand::Why { method, on, from: None } => {
+            why::why(node, method, on.as_ref(), output).await
         }
         CliCommand::Call(call) => call::call(node, call, output).await,
         CliCommand::Events { name: Some(name), key } => {

@@ -14,9 +14,9 @@ use serde_json::value::RawValue;
 use self::results::Results;
 use self::rollout::Rollout;
 use self::targets::Targets;
-use crate::cli::{CallCommand, MulticastOptions, QuorumSize};
+use crate::cli::{CallCommand, MethodName, MulticastOptions, QuorumSize};
 use crate::error::{CommandError, CommandResult};
-use crate::fleet::{check_complete, count_leaves};
+use crate::fleet::check_complete;
 use crate::output::{self, Output, join_limited, natural_order, pluralize};
 
 type Json = Box<RawValue>;
@@ -151,14 +151,6 @@ async fn call_concurrently(
     // `None` if every node has to succeed.
     let is_quorum_reached = match options.quorum {
         Some(size) => {
-            // The library warns if nothing defines the total of a majority.
-            let log =
-                tracing_subscriber::fmt().with_env_filter("nebula::client::fanout::quorum=warn");
-            log.without_time()
-                .with_target(false)
-                .with_ansi(false)
-                .with_writer(std::io::stderr)
-                .init();
             let votes = match size {
                 QuorumSize::Majority => call.quorum(majority()),
                 QuorumSize::AvailableMajority => call.quorum(available_majority()),
@@ -174,20 +166,11 @@ async fn call_concurrently(
                 Err(QuorumError::NotReached(entries) | QuorumError::Deadline(entries)) => {
                     results.add_all(entries).map(|()| Some(false))?
                 }
-                Err(QuorumError::Unreachable { workers, required }) if targets.are_leaves => {
+                Err(QuorumError::NoTarget(report)) if !targets.are_leaves => {
+                    let MethodName { service, method } = &command.method;
                     return not_run(&format!(
-                        "cannot reach a quorum of {required} with {}, so the method did not run",
-                        count_leaves(workers)
+                        "{report}; `nebula why {service}.{method}` shows why nodes are excluded"
                     ));
-                }
-                Err(QuorumError::Unreachable { workers, required }) => {
-                    let method = format!("{}.{}", command.method.service, command.method.method);
-                    let mut text = unreachable_quorum_text(&method, workers, required);
-                    if let (QuorumSize::Majority, Some(absences)) = (size, &targets.roster.absences)
-                    {
-                        text = format!("{text}. {absences}");
-                    }
-                    return not_run(&text);
                 }
                 Err(error) => return not_run(&error),
             }
@@ -206,27 +189,4 @@ async fn call_concurrently(
     }
     results.print_groups()?;
     results.result(is_quorum_reached)
-}
-
-/// Replaces the library's message, which refers to `.why()` of the Rust API.
-fn unreachable_quorum_text(method: &str, live: usize, required: usize) -> String {
-    format!(
-        "cannot reach a quorum of {required} with {}, so the method did not run; \
-         `nebula why {method}` shows why nodes are excluded",
-        pluralize(live, "live node")
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn unreachable_quorum_refers_to_the_why_command() {
-        assert_eq!(
-            unreachable_quorum_text("Admin.reload", 1, 3),
-            "cannot reach a quorum of 3 with 1 live node, so the method did not run; \
-             `nebula why Admin.reload` shows why nodes are excluded"
-        );
-    }
 }

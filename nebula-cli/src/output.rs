@@ -381,7 +381,7 @@ mod tests {
     }
 
     fn lines(name: &str, width: usize) -> Vec<String> {
-        let rows = [[name, "0.1.0", "one two three four"], ["db", "0.1.0", ""]];
+        let rows = [[name, "1.2.3", "one two three four"], ["db", "1.2.3", ""]];
         let rows = rows.map(|row| row.map(str::to_owned).to_vec());
         render_table(&["NODE", "VERSION", "NOTE"], &["VERSION"], rows, width)
     }
@@ -389,7 +389,7 @@ mod tests {
     #[test]
     fn wide_table_keeps_all_columns() {
         let expected =
-            ["NODE   VERSION  NOTE", "web-1  0.1.0    one two three four", "db     0.1.0"];
+            ["NODE   VERSION  NOTE", "web-1  1.2.3    one two three four", "db     1.2.3"];
         assert_eq!(lines("web-1", usize::MAX), expected);
     }
 

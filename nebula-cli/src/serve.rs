@@ -176,5 +176,4 @@ pub(crate) async fn bind(address: SocketAddr) -> Result<TcpListener, CommandErro
 pub(crate) fn log_to_stderr() {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).init();
-    crate::behavior::log_fallback();
 }

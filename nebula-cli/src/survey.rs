@@ -21,7 +21,7 @@ use nebula::diagnostics::{
     machine_with_majority,
 };
 use nebula::lock::HeldLock;
-use nebula::trust::{CertificateError, Revocation, TrustStatus};
+use nebula::trust::{Revocation, TrustStatus};
 use nebula::{Node, NodeId, NodeInfo, Selector};
 use nebula_voter::VoterState;
 use tokio::sync::watch;
@@ -92,15 +92,6 @@ pub(crate) struct ClusterSnapshot {
     pub(crate) leaves: LeafList,
     /// Only for overloaded services.
     pub(crate) in_flight: CallsInFlight,
-    /// Whether the behaviour version makes it a problem if all units of some work are rejected.
-    pub(crate) rejected_work_is_problem: bool,
-    /// Whether the behaviour version makes a problem of a surplus replica that outlasts a rollout.
-    pub(crate) lasting_surplus_is_problem: bool,
-    /// Whether the behaviour version gives a lost node that was replaced a finding id of its own.
-    pub(crate) reports_replaced_nodes: bool,
-    /// Whether the behaviour version makes only a notice of a voter that has just shut down, and a
-    /// problem of a revocation that the members have lost.
-    pub(crate) has_revised_verdicts: bool,
 }
 
 /// What the CLI's own node proves and accepts, and the revocations that members have sent it.
@@ -113,8 +104,6 @@ pub(crate) struct CliTrust {
     pub(crate) private_revocations: Vec<Revocation>,
     /// See [`omitted_members`].
     pub(crate) omitted: Vec<String>,
-    /// Whether the CLI omits one of them because it is revoked.
-    pub(crate) has_revoked_member: bool,
     /// The trusted CAs that another trusted CA has issued, each with that issuer.
     pub(crate) issuers: BTreeMap<String, String>,
 }
@@ -184,12 +173,6 @@ impl ClusterSnapshot {
             revocations: node.mesh().revocations(),
             private_revocations: node.mesh().private_revocations(),
             omitted: omitted_members(node),
-            has_revoked_member: node.mesh().omitted_members().iter().any(|(_, error)| {
-                matches!(
-                    error,
-                    CertificateError::Revoked { .. } | CertificateError::KeyRevoked { .. }
-                )
-            }),
             issuers: BTreeMap::new(),
         };
 
@@ -209,10 +192,6 @@ impl ClusterSnapshot {
             topology_count,
             cli: Some(cli),
             in_flight,
-            rejected_work_is_problem: node.behavior().rejected_work_is_problem,
-            lasting_surplus_is_problem: node.behavior().unsafe_majority_is_problem,
-            reports_replaced_nodes: node.behavior().reports_departure_cause,
-            has_revised_verdicts: node.behavior().has_revised_verdicts,
             ..snapshot
         }
     }
@@ -247,10 +226,6 @@ impl ClusterSnapshot {
             cli: None,
             leaves: LeafList::default(),
             in_flight: CallsInFlight::new(),
-            rejected_work_is_problem: false,
-            lasting_surplus_is_problem: false,
-            reports_replaced_nodes: false,
-            has_revised_verdicts: false,
             nodes,
             responses,
         }
@@ -374,7 +349,7 @@ pub(crate) async fn rosters(
         // The roster of all nodes is replaced by narrower ones, if there are selectors for them.
         let mut selectors = Vec::from_iter(roster.groups.iter().map(nebula::nodes::tag));
         // Without the contract's selector, the nodes of all roles in the topology would count.
-        if roster.has_topology && !node.behavior().infers_roster_from_tags {
+        if roster.has_topology {
             selectors.extend(contract_scope(reports, &roster.service));
         }
 
@@ -430,9 +405,12 @@ fn colocated_majorities(
     let (nodes, mut found) = (node.nodes(), BTreeSet::new());
     Vec::from_iter(reported.chain(declared).filter_map(|(service, members, sizes, is_in_use)| {
         let machine = machine_with_majority(&nodes, members, sizes)?;
-        let is_problem = is_in_use && node.behavior().unsafe_majority_is_problem;
         let is_new = found.insert((service, machine.clone()));
-        is_new.then(|| ColocatedMajority { service: service.clone(), machine, is_problem })
+        is_new.then(|| ColocatedMajority {
+            service: service.clone(),
+            machine,
+            is_problem: is_in_use,
+        })
     }))
 }
 

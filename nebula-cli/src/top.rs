@@ -325,7 +325,7 @@ mod tests {
             p50_us: 100,
             p99_us: 2000,
             uptime_seconds: 60,
-            version: "0.1.0".into(),
+            version: "0.2.0".into(),
             ..NodeMetrics::default()
         };
         let name = if number == 7 { "a\u{1b}[2Jb".into() } else { format!("node-{number}") };

@@ -124,7 +124,7 @@ async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
             if names.is_empty() {
                 return Err(CommandError::NotRun("cannot remove the last voter".to_owned()));
             }
-            // A leader up to 0.1.3 would begin such a change, and could not finish or undo it.
+            // The rest could neither finish nor undo such a change.
             let remaining = members.filter(|voter| names.contains(&voter.name));
             let remaining = remaining.map(|it| VoterRow { is_outside: [false; 2], ..it.clone() });
             if let Some(reason) = VoterRow::no_majority_reason(&Vec::from_iter(remaining)) {

@@ -60,12 +60,11 @@ pub(crate) async fn unknown_method_error(node: &Node, name: &MethodName) -> Opti
 }
 
 /// Prints each node with the reason why it is eligible or not. `on` replaces the selector in the
-/// contract. With `exit_zero`, an error is printed but does not fail the command.
+/// contract.
 pub(crate) async fn why(
     node: &Node,
     method: &MethodName,
     on: Option<&Selector>,
-    exit_zero: bool,
     output: Output,
 ) -> CommandResult {
     let name = format!("{}.{}", method.service, method.method);
@@ -75,7 +74,7 @@ pub(crate) async fn why(
         leaf_methods(node, &method.service),
     );
     if leaf_methods.is_some() {
-        return why_leaves(node, method, on, exit_zero, output).await;
+        return why_leaves(node, method, on, output).await;
     }
 
     let providers = node.cluster().instances(&method.service);
@@ -169,7 +168,7 @@ pub(crate) async fn why(
             output::text(&format!("a majority is {required} of {total}{absences}"))?;
         }
     }
-    exit(method_error, exit_zero)
+    method_error.map_or(Ok(()), Err)
 }
 
 /// The names of the nodes in the view, by what a call would do with them.
@@ -221,17 +220,6 @@ fn classify<'a>(
     found
 }
 
-fn exit(error: Option<CommandError>, exit_zero: bool) -> CommandResult {
-    match error {
-        Some(error) if exit_zero => {
-            error.print();
-            Ok(())
-        }
-        Some(error) => Err(error),
-        None => Ok(()),
-    }
-}
-
 /// The method's selector in the contract of most providers. `None` if they declare none.
 fn contract_selector(responses: &[ReportResponse], method: &MethodName) -> Option<Selector> {
     let reports = reports(responses);
@@ -249,7 +237,6 @@ async fn why_leaves(
     node: &Node,
     method: &MethodName,
     on: Option<&Selector>,
-    exit_zero: bool,
     output: Output,
 ) -> CommandResult {
     let name = format!("{}.{}", method.service, method.method);
@@ -278,7 +265,7 @@ async fn why_leaves(
         output::table(&["NODE", "REASON"], &[], rows)?;
     }
 
-    exit(targets.why.map(|why| CommandError::NotRun(why.to_string())), exit_zero)
+    targets.why.map_or(Ok(()), |why| Err(CommandError::NotRun(why.to_string())))
 }
 
 async fn is_keyed_and_imported(node: &Node, service: &str) -> bool {

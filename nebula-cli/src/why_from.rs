@@ -31,8 +31,7 @@ pub(crate) async fn why_from(
     );
     let view = view.map_err(|error| {
         let error = message_without_advice(&error);
-        let hint = "`--from` needs a reachable node of a release after 0.1.0";
-        CommandError::NotRun(format!("cannot get the view of {from}: {error}; {hint}"))
+        CommandError::NotRun(format!("cannot get the view of {from}: {error}"))
     })?;
     let mut reports = reports(&responses);
     // The caller's report may take longer than the others are awaited.

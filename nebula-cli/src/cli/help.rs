@@ -43,7 +43,7 @@ const EXIT_STATUS: &str = "  \
       or stdout cannot be written
   6   A command for many nodes succeeded on some of them only
   75  `lock`: the lock is already held
-  77  The access policy denied the command (4 without NEBULA_DEFAULTS=0.1.5)";
+  77  The access policy denied the command";
 
 const FOOTER: &str = "\
 Durations take a unit: ms, s, m, h or d. A bare number means seconds.

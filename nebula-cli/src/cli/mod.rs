@@ -1,5 +1,4 @@
-//! The commands and their options. Renamed commands and options keep their old names as hidden
-//! aliases, so that scripts continue to work.
+//! The commands and their options.
 //!
 //! clap turns the doc comments of commands and options into the `--help` text, so they address the
 //! user. `add = Names::new(..)` gives an argument its shell completions. A new command also needs a
@@ -29,7 +28,7 @@ pub(crate) use self::trust::{
     CaCommand, CaOption, CertCommand, CookieCommand, RevokeCommand, Validity,
 };
 pub(crate) use self::values::{MethodName, context_name, realm, seed};
-use self::values::{connect_timeout, duration, method, seconds};
+use self::values::{duration, method};
 use crate::complete;
 use crate::inventory::{self, Inventory};
 use crate::jobs::JobsCommand;
@@ -67,8 +66,8 @@ pub(crate) struct ClusterOptions {
     #[arg(long, global = true, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub(crate) certs: Option<PathBuf>,
     /// Maximum time to wait for a node, such as `10s` or `2m`
-    #[arg(long, alias = "wait", global = true, value_name = "DURATION", default_value = "5s")]
-    #[arg(value_parser = connect_timeout)]
+    #[arg(long, global = true, value_name = "DURATION", default_value = "5s")]
+    #[arg(value_parser = duration)]
     pub(crate) connect_timeout: Duration,
 }
 
@@ -135,9 +134,6 @@ pub(crate) enum CliCommand {
         /// Show the view of this calling node: its order, load, outliers and reachability
         #[arg(long, value_name = "NODE", add = Names::new(complete::nodes))]
         from: Option<String>,
-        /// Exit with 0 instead of 4 if no node serves the method
-        #[arg(long, env = "NEBULA_WHY_EXIT_ZERO", value_parser = FalseyValueParser::new())]
-        exit_zero: bool,
     },
     /// Call a method
     ///
@@ -181,7 +177,6 @@ pub(crate) enum CliCommand {
         key: String,
     },
     /// List locks and singletons with their holders
-    #[command(alias = "leaders")]
     Locks,
     /// Show live load, calls and errors for all nodes
     ///
@@ -280,7 +275,8 @@ pub(crate) enum CliCommand {
     /// Stop reporting lost nodes that will not return
     ///
     /// Fails if the node responds. If an unresponsive node is still a member of the cluster, waits
-    /// up to 30 seconds for the failure detector to remove it.
+    /// up to 30 seconds for the failure detector to remove it. Exits with 6 if only some of the
+    /// nodes were forgotten.
     Forget {
         /// Names of the lost nodes
         #[arg(required = true, add = Names::new(complete::lost_nodes))]
@@ -353,8 +349,7 @@ pub(crate) enum CliCommand {
     /// have the role `admin`. The fingerprint of a key revokes all certificates with that key.
     ///
     /// Exits with 6 if some members have not confirmed the revocation. They receive it when they
-    /// next connect to a member that has. Also exits with 6 if a member is too old to enforce the
-    /// revocation of a key.
+    /// next connect to a member that has.
     Revoke(RevokeCommand),
     /// Print a shell completion script
     ///
@@ -374,8 +369,8 @@ pub(crate) struct CallCommand {
     /// Arguments: by name (`id=42`), by position (`42`), or as one JSON object or array
     pub(crate) arguments: Vec<String>,
     /// Timeout of the call, such as `500ms` or `2s`
-    #[arg(long, value_name = "DURATION", value_parser = seconds)]
-    pub(crate) timeout: Option<f64>,
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub(crate) timeout: Option<Duration>,
     /// Call only nodes that match this selector, such as `&db`
     #[arg(long, value_name = "SELECTOR")]
     pub(crate) on: Option<nebula::Selector>,
@@ -430,7 +425,7 @@ pub(crate) struct KeysCommand {
     /// Show only the actor with this key
     pub(crate) key: Option<String>,
     /// Maximum number of actors to list, up to 1000
-    #[arg(long, alias = "most", value_name = "N", default_value_t = 20)]
+    #[arg(long, value_name = "N", default_value_t = 20)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) limit: u32,
 }

@@ -93,7 +93,7 @@ pub(crate) struct RelayCommand {
     #[arg(long, value_name = "IP:PORT", value_parser = macula::parse_listen)]
     pub(crate) tcp: Option<SocketAddr>,
     /// Rate limit for the traffic forwarded for each node
-    #[arg(long, alias = "limit", value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES")]
     pub(crate) max_bytes_per_second: Option<u64>,
     /// Also be a hub for leaves; a certificate must have the tag `nebula.hub`, which implies this
     #[arg(long)]

@@ -67,24 +67,6 @@ fn every_example_parses() {
 }
 
 #[test]
-fn old_names_are_hidden_aliases() {
-    let bridge = "hq --outer-realm world";
-    for (path, old, new, rest) in [
-        ("nebula", "leaders", "locks", String::new()),
-        ("nebula jobs", "repeat", "retry", " 7".to_owned()),
-        ("nebula nodes", "--wait", "--connect-timeout", " 9".to_owned()),
-        ("nebula keys", "--most", "--limit", " 9 Cart".to_owned()),
-        ("nebula relay", "--limit", "--max-bytes-per-second", " 9".to_owned()),
-        ("nebula bridge", "--limit", "--max-bytes-per-second", format!(" 9 {bridge}")),
-    ] {
-        assert_eq!(parsed(&format!("{path} {old}{rest}")), parsed(&format!("{path} {new}{rest}")));
-        let page = help(path, "--help");
-        let is_listed = |name| page.split_whitespace().any(|word| word == name);
-        assert!(is_listed(new) && !is_listed(old), "{page}");
-    }
-}
-
-#[test]
 fn every_duration_option_accepts_a_unit_and_bare_seconds() {
     for line in [
         "nebula nodes --connect-timeout {}",

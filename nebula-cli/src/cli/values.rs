@@ -53,16 +53,6 @@ pub(crate) fn context_name(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Like [`duration`], but accepts any whole number of seconds, as 0.1.0-beta did.
-pub(super) fn connect_timeout(text: &str) -> Result<Duration, &'static str> {
-    text.parse().map(Duration::from_secs).or_else(|_| duration(text))
-}
-
-/// Like [`duration`], but accepts any float as seconds, as earlier releases did.
-pub(super) fn seconds(text: &str) -> Result<f64, &'static str> {
-    text.parse().or_else(|_| duration(text).map(|time| time.as_secs_f64()))
-}
-
 /// Parses seconds, or a number with a unit.
 pub(super) fn duration(text: &str) -> Result<Duration, &'static str> {
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
@@ -86,12 +76,6 @@ mod tests {
 
     use super::*;
     use crate::cli::Cli;
-
-    #[test]
-    fn call_timeout_accepts_units_and_bare_seconds() {
-        assert_eq!(["2", "2.0", "2e0", "2s", "2000ms"].map(seconds), [Ok(2.0); 5]);
-        assert!(seconds("soon").is_err());
-    }
 
     #[test]
     fn address_without_ip_is_rejected_with_a_remedy() {

@@ -105,8 +105,7 @@ fn to_json(steps: &[PastFigures]) -> Value {
         "step_seconds": PastFigures::STEP.as_secs(),
         "end_ms": now.as_millis() as u64,
         "calls_per_second": column(|step| rounded(step.calls_per_second)),
-        // Nodes up to 0.1.2 count only the calls that they have served.
-        "failed_per_second": column(|it| rounded(it.failures_per_second.max(it.failed_per_second))),
+        "failed_per_second": column(|step| rounded(step.failures_per_second)),
         "errors_per_second": column(|step| rounded(step.errors_per_second)),
         "p99_us": column(|step| step.p99_us.into()),
         "cpu_permille": column(|step| step.cpu_permille.into()),

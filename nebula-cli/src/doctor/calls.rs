@@ -42,15 +42,15 @@ struct FailingMethod<'r> {
 impl FailingMethod<'_> {
     /// A denied call is the fault of its client, such as a user without permission, unless a
     /// service is denied all its calls.
-    fn is_problem(&self, snapshot: &ClusterSnapshot) -> bool {
+    fn is_problem(&self) -> bool {
         let is_locked_out = |edge: &Edge<'_>| {
             edge.calls.caller.is_some()
                 && edge.failure().is_some_and(|it| it.consecutive >= MIN_DENIALS)
         };
-        self.edges.iter().filter(|edge| edge.calls.failed > 0).any(|edge| {
-            self.cause != FailureCause::Denied
-                || snapshot.rejected_work_is_problem && is_locked_out(edge)
-        })
+        self.edges
+            .iter()
+            .filter(|edge| edge.calls.failed > 0)
+            .any(|edge| self.cause != FailureCause::Denied || is_locked_out(edge))
     }
 }
 
@@ -75,9 +75,8 @@ pub(super) fn check_calls(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         }
     }));
     // Only these are problems here, so the others may still have stopped succeeding.
-    let mut explained = BTreeSet::from_iter(
-        failing.iter().filter(|it| it.is_problem(snapshot)).map(|it| it.name.clone()),
-    );
+    let mut explained =
+        BTreeSet::from_iter(failing.iter().filter(|it| it.is_problem()).map(|it| it.name.clone()));
     findings.extend(error_outliers(snapshot, &all_edges, &work, &mut explained));
     // Other checks may report these failures, so the absence of a finding proves nothing.
     let calls_succeed = failing.is_empty()
@@ -243,7 +242,7 @@ fn describe(
         is_masked: failed == 0 && !fails_multicasts && *cause != FailureCause::Cancelled,
     });
     let finding = notice(FindingId::CallsFailing, text, remedy).about(subject);
-    Finding { is_problem: method.is_problem(snapshot), ..finding }
+    Finding { is_problem: method.is_problem(), ..finding }
 }
 
 fn unique_names<'r>(names: impl Iterator<Item = &'r str>) -> Vec<&'r str> {

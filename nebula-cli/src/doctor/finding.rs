@@ -12,9 +12,6 @@ pub(crate) struct Finding {
     pub(super) check: &'static str,
     /// The id of the finding, or of the check if it passed.
     pub(super) id: &'static str,
-    /// The id under other behaviour versions, which `--ignore` accepts too.
-    #[serde(skip)]
-    pub(super) alias: Option<&'static str>,
     pub(crate) is_problem: bool,
     /// Whether `--ignore` applies. An ignored finding is never a problem.
     pub(super) is_ignored: bool,
@@ -33,7 +30,7 @@ impl Finding {
 
     /// Marks the finding as ignored if its id, or the id of its check, is among `ids`.
     pub(super) fn apply_ignore_list(&mut self, ids: &[String]) {
-        let names = [self.id, self.alias.unwrap_or(self.id), check_id(self.check)];
+        let names = [self.id, check_id(self.check)];
         let is_listed = ids.iter().any(|id| names.contains(&&**id));
         if is_listed && self.remedy.is_some() {
             self.is_ignored = true;
@@ -46,7 +43,6 @@ pub(super) fn passed(check: &'static str, text: impl Into<String>) -> Finding {
     Finding {
         check,
         id: check_id(check),
-        alias: None,
         is_problem: false,
         is_ignored: false,
         text: text.into(),

@@ -136,7 +136,6 @@ finding_ids! {
     }
     "policy" {
         PolicyDiffers = "policy-differs": "Nodes have different access policies",
-        PolicyUnsupported = "policy-unsupported": "A node is too old to enforce the policy",
         PolicyAuditOnly = "policy-audit-only": "The policy is not enforced yet",
         PolicyNotInCli = "policy-not-in-cli": "The CLI lacks the policy of the nodes",
         PolicyMissing = "policy-missing": "A node lacks the policy that other members have",
@@ -308,7 +307,7 @@ mod tests {
             history-not-replicated \
             duplicate-leaf-name work-stopped work-failing work-stuck work-behind work-slower \
             events-lost work-quiet work-surge error-surge lock-contended \
-            jobs-without-runner jobs-migrating policy-differs policy-unsupported policy-audit-only \
+            jobs-without-runner jobs-migrating policy-differs policy-audit-only \
             policy-not-in-cli policy-denied policy-would-deny \
             too-many-replicas replica-counts-differ colocated-majority no-majority \
             provider-excluded no-quorum no-tolerance call-cycle policy-missing policy-flawed";

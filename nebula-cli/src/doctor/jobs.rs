@@ -51,7 +51,6 @@ pub(crate) async fn check_jobs(node: &Node) -> Vec<Finding> {
     tables.into_iter().chain(join_all(checks).await.into_iter().flatten()).collect()
 }
 
-/// Nodes before release 0.1.2 do not report their tables.
 async fn check_tables(node: &Node, queues: &[KnownQueue]) -> Vec<Finding> {
     let client = JobTablesClient::new(node);
     let Ok(replies) = client.tables().no_wait().timeout(RUNNER_TIMEOUT).all().await else {
@@ -148,7 +147,6 @@ fn check_table_without_runner(
     })
 }
 
-/// Runners of release 0.1.0 cannot report their errors.
 async fn check_runners(node: &Node, queue: &KnownQueue, timeout: Duration) -> Vec<Finding> {
     let Ok(runners) = queue.client(node) else { return Vec::new() };
     let Ok(replies) = runners.problems().no_wait().timeout(timeout).all().await else {

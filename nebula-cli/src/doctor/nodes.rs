@@ -15,7 +15,6 @@ use super::finding::{Finding, notice, passed, problem};
 use super::ids::FindingId;
 use super::warning_rules::RELAY_REMEDY;
 use super::warnings::is_displaced;
-use crate::old_releases::may_run_alpha;
 use crate::output::{age, join_limited};
 use crate::rows::{MemberState, NodeRow, ServiceCause, ServiceHealth};
 use crate::survey::{ClusterSnapshot, reports};
@@ -49,12 +48,8 @@ pub(super) fn check_responses(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     }
 
     let mut findings = Vec::from_iter(unresponsive.into_iter().map(|(host, (names, error))| {
-        let mut remedy = "check that machine: the process may be frozen, or the machine may be \
-            down or partitioned"
-            .to_owned();
-        if live_nodes().any(|row| names.contains(&&row.name) && may_run_alpha(row)) {
-            remedy += ". If the node runs 0.1.0-alpha, which never responds to the CLI, upgrade it";
-        }
+        let remedy = "check that machine: the process may be frozen, or the machine may be down or \
+            partitioned";
         problem(
             FindingId::NodeUnresponsive,
             format!("no response from {} on {host}: {error}", join_limited(&names, 8)),
@@ -123,7 +118,7 @@ pub(super) fn check_departures(snapshot: &ClusterSnapshot) -> Vec<Finding> {
 
     findings.extend(unmissed_nodes(snapshot));
     if !snapshot.has_departure_reports {
-        let remedy = "try again, or upgrade: nodes of 0.1.0-beta do not track lost nodes";
+        let remedy = "run `doctor` again once a node responds";
         findings.push(notice(
             FindingId::DeparturesUnknown,
             "no node has reported whether any nodes are lost",
@@ -171,29 +166,23 @@ fn unmissed_nodes(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     // If a node had services and is not missed, their other providers have taken over.
     let is_replaced = |node: &&Departure| node.replaced_by.is_some() || !node.services.is_empty();
     let (replaced, short_lived): (Vec<_>, _) = lost.partition(is_replaced);
-    // The id, which depends on the behaviour version, and the alias that `--ignore` also accepts.
-    let replaced_ids = if snapshot.reports_replaced_nodes {
-        (FindingId::NodeReplaced, Some(FindingId::NodeExited))
-    } else {
-        (FindingId::NodeExited, Some(FindingId::NodeReplaced))
-    };
 
     let kinds = [
         (
             replaced,
-            replaced_ids,
+            FindingId::NodeReplaced,
             "make sure that the process has ended: a partitioned node keeps serving its side",
         ),
         (
             short_lived,
-            (FindingId::NodeExited, None),
+            FindingId::NodeExited,
             "if it has crashed or was killed, restart it; a program that ends by itself must call \
              `node.shutdown().await` first",
         ),
     ];
 
-    let findings = kinds.into_iter().filter(|(lost, ..)| !lost.is_empty()).map(
-        |(lost, (id, alias), remedy)| {
+    let findings =
+        kinds.into_iter().filter(|(lost, ..)| !lost.is_empty()).map(|(lost, id, remedy)| {
             let names = Vec::from_iter(lost.iter().map(|node| describe_unmissed(node, snapshot)));
             let text = format!(
                 "{} stopped responding without a graceful shutdown, and may still run",
@@ -205,10 +194,8 @@ fn unmissed_nodes(snapshot: &ClusterSnapshot) -> Vec<Finding> {
             members.retain(|name| !memberships(name, snapshot).is_empty());
             let subject = if members.is_empty() { Subject::Other } else { absent(members) };
 
-            let alias = alias.map(FindingId::names).map(|(_check, alias_id)| alias_id);
-            Finding { alias, ..notice(id, text, remedy) }.about(subject)
-        },
-    );
+            notice(id, text, remedy).about(subject)
+        });
     findings.collect()
 }
 

@@ -6,7 +6,6 @@ use nebula::trust::{PolicyMode, PolicyStatus};
 
 use super::finding::{Finding, notice, passed, problem};
 use super::ids::FindingId;
-use crate::old_releases::runs_0_1_1;
 use crate::output::join_limited;
 use crate::survey::ClusterSnapshot;
 
@@ -14,16 +13,14 @@ pub(super) fn check_policy(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     // The names of the members, by the description of their policy, which may be "no policy".
     let mut holders = BTreeMap::<String, Vec<&str>>::new();
     let mut policies = Vec::new();
-    let mut too_old = Vec::new();
     let mut unknown = Vec::new();
     for response in &snapshot.responses {
         match response.report.as_ref().map(|report| &report.trust) {
-            Ok(Some(status)) if !runs_0_1_1(status) => {
+            Ok(Some(status)) => {
                 holders.entry(describe(status.policy.as_ref())).or_default().push(&response.name);
                 policies.extend(&status.policy);
             }
-            Ok(_) => too_old.push(&response.name),
-            Err(_) => unknown.push(&response.name),
+            Ok(None) | Err(_) => unknown.push(&response.name),
         }
     }
 
@@ -33,21 +30,15 @@ pub(super) fn check_policy(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         return Vec::new();
     }
 
-    let mut findings = Vec::new();
-    if !too_old.is_empty() {
-        let text = format!("too old to enforce a policy: {}", join_limited(&too_old, 8));
-        let remedy = "upgrade these nodes; until then, they serve any caller and call any provider";
-        findings.push(problem(FindingId::PolicyUnsupported, text, remedy));
-    }
     if holders.len() > 1 {
         let each =
             holders.iter().map(|(policy, names)| format!("{policy} on {}", join_limited(names, 8)));
         let text = format!("the nodes differ: {}", Vec::from_iter(each).join("; "));
         let remedy = "copy the same `policy.toml` into the certificate directory of each node";
-        findings.push(problem(FindingId::PolicyDiffers, text, remedy));
+        return vec![problem(FindingId::PolicyDiffers, text, remedy)];
     }
-    if !findings.is_empty() || holders.is_empty() {
-        return findings;
+    if holders.is_empty() {
+        return Vec::new();
     }
 
     // All members that have responded agree. `None` means that none of them has a policy.
@@ -56,12 +47,12 @@ pub(super) fn check_policy(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     if !unknown.is_empty() {
         text += &format!(", except perhaps {}", join_limited(&unknown, 8));
     }
-    findings.push(if common.is_some_and(|policy| policy.mode == PolicyMode::Audit) {
+    let mut findings = vec![if common.is_some_and(|policy| policy.mode == PolicyMode::Audit) {
         let remedy = "set `mode = \"deny\"` once the audit log shows no legitimate action";
         notice(FindingId::PolicyAuditOnly, text, remedy)
     } else {
         passed("policy", text)
-    });
+    }];
 
     if snapshot.cli.is_some() && cli_policy != common {
         let text = format!("this CLI has {}, unlike the nodes", describe(cli_policy));

@@ -38,7 +38,7 @@ pub(super) fn check_replicas(snapshot: &ClusterSnapshot) -> Vec<Finding> {
             findings.push(lost);
         }
 
-        let may_surge = !snapshot.lasting_surplus_is_problem || has_recent_start(roster, snapshot);
+        let may_surge = has_recent_start(roster, snapshot);
         findings.extend(check_counts(roster, may_surge));
     }
 

@@ -8,7 +8,6 @@ use nebula::diagnostics::ContractConflict;
 use super::finding::{Finding, notice, passed, problem};
 use super::ids::FindingId;
 use super::warnings::warns_of_loopback;
-use crate::old_releases::runs_beta;
 use crate::output::{age, join_limited};
 use crate::rows::NodeRow;
 use crate::survey::{ClusterSnapshot, ReportResponse, reports};
@@ -75,16 +74,10 @@ pub(super) fn check_duplicate_addresses(snapshot: &ClusterSnapshot) -> Vec<Findi
 /// Lists the versions of the live nodes. The check always passes, because different versions
 /// interoperate, for example during a rolling upgrade.
 pub(super) fn check_versions(snapshot: &ClusterSnapshot) -> Vec<Finding> {
-    // 0.1.0-beta reports its version as 0.1.0.
-    let betas =
-        snapshot.responses.iter().filter(|response| response.report.as_ref().is_ok_and(runs_beta));
-    let betas = BTreeSet::from_iter(betas.map(|response| response.id.to_string()));
-
     let mut versions = BTreeMap::<&str, Vec<&str>>::new();
     for node in snapshot.nodes.iter().filter(|node| node.is_live()) {
         let Some(metrics) = &node.metrics else { continue };
-        let version = if betas.contains(&node.id) { "0.1.0-beta" } else { &metrics.version };
-        versions.entry(version).or_default().push(&node.name);
+        versions.entry(&metrics.version).or_default().push(&node.name);
     }
 
     let text = match Vec::from_iter(versions).as_slice() {

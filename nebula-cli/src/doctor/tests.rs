@@ -136,44 +136,36 @@ fn duplicate_address_is_named_unless_it_belongs_to_relays() {
 
 #[test]
 fn versions_are_named_with_their_nodes() {
-    let versions = |report: Value, reported: [&str; 2]| {
-        let mut snapshot = snapshot(report, Vec::new());
+    let versions = |reported: [&str; 2]| {
+        let mut snapshot = snapshot(json!({}), Vec::new());
         for (node, version) in snapshot.nodes.iter_mut().zip(reported) {
             node.metrics.get_or_insert_default().version = version.into();
         }
         diagnose(&snapshot).into_iter().find(|it| it.check == "versions").unwrap().text
     };
-    assert_eq!(versions(json!({}), ["0.1.1", "0.1.1"]), "all nodes run nebula 0.1.1");
+    assert_eq!(versions(["0.2.1", "0.2.1"]), "all nodes run nebula 0.2.1");
     assert_eq!(
-        versions(json!({}), ["0.1.1", "0.1.0"]),
-        "the nodes run several versions: 0.1.0 on b; 0.1.1 on a"
-    );
-    assert_eq!(
-        versions(json!({ "incidents": null }), ["0.1.0", "0.1.0"]),
-        "the nodes run several versions: 0.1.0 on b; 0.1.0-beta on a"
+        versions(["0.2.1", "0.2.0"]),
+        "the nodes run several versions: 0.2.0 on b; 0.2.1 on a"
     );
 }
 
 #[test]
-fn nodes_with_another_policy_or_an_old_release_are_named() {
-    let trust = |hidden_peers: Value, mode: Option<&str>| {
+fn nodes_with_another_policy_are_named() {
+    let trust = |mode: Option<&str>| {
         let policy = mode.map(|mode| json!({ "mode": mode, "fingerprint": "f1" }));
         let status = json!({
             "authorities": [], "revocations": 0, "revocations_hash": 0,
-            "has_stored_revocations": true, "hidden_peers": hidden_peers, "policy": policy,
+            "has_stored_revocations": true, "hidden_peers": [], "policy": policy,
         });
         Some(serde_json::from_value(status).unwrap())
     };
-    let current = |mode| trust(json!([]), mode);
     let differs = "✗ policy…no policy on b; the policy f1 (deny) on a";
-    let too_old = "✗ policy: too old to enforce a policy: b";
     for (statuses, expected) in [
-        ([current(Some("deny")), current(Some("deny"))], None),
-        ([current(Some("audit")), current(Some("audit"))], Some("! policy…f1 (audit)")),
-        ([current(Some("deny")), current(None)], Some(differs)),
-        ([current(Some("deny")), trust(Value::Null, None)], Some(too_old)),
-        ([current(Some("deny")), None], Some(too_old)),
-        ([current(None), None], None),
+        ([trust(Some("deny")), trust(Some("deny"))], None),
+        ([trust(Some("audit")), trust(Some("audit"))], Some("! policy…f1 (audit)")),
+        ([trust(Some("deny")), trust(None)], Some(differs)),
+        ([trust(None), trust(None)], None),
     ] {
         let mut snapshot = snapshot(json!({}), Vec::new());
         snapshot.responses.push(response("b", json!({})));
@@ -188,14 +180,6 @@ fn nodes_with_another_policy_or_an_old_release_are_named() {
 fn cluster_is_unhealthy_when_no_node_responds() {
     let nothing = ClusterSnapshot::new(vec![], vec![], vec![], ClusterHistory::default(), vec![]);
     assert_found(&nothing, &["✗ reach: no node responds", "! lost: no node has reported"]);
-}
-
-#[test]
-fn undated_rejection_is_only_a_notice() {
-    let refused =
-        json!([{ "addr": "10.0.0.7:1", "reason": "peer has a different cluster secret" }]);
-    let old = snapshot(json!({ "incidents": null, "refused_peers": refused }), Vec::new());
-    assert_found(&old, &["! cookies…10.0.0.7 (peer has a different cluster secret"]);
 }
 
 #[test]
@@ -338,17 +322,6 @@ fn unavailable_voter_is_reported_with_a_remedy() {
         snapshot.voters[2].free_bytes = Some(free_bytes);
         snapshot.voters[2].problem = (states[2] == Stopped).then(|| "disk full".to_owned());
         assert_found(&snapshot, expected);
-    }
-}
-
-#[test]
-fn alpha_release_is_suggested_only_for_a_node_without_a_machine_name() {
-    for (machine, is_suggested) in [(None, true), (Some("h1"), false)] {
-        let mut snapshot = snapshot(json!({}), Vec::new());
-        snapshot.nodes[0].machine = machine.map(str::to_owned);
-        snapshot.responses[0].report = Err("no answer".into());
-        assert_found(&snapshot, &["✗ reach: no response from a…frozen"]);
-        assert_eq!(found(&snapshot)[0].contains("0.1.0-alpha"), is_suggested);
     }
 }
 

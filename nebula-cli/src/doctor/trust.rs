@@ -23,7 +23,7 @@ use super::ids::FindingId;
 use crate::output::{join_limited, pluralize};
 use crate::survey::{ClusterSnapshot, reports};
 
-/// The members by name. Older releases and unresponsive nodes have no status.
+/// The members by name. Unresponsive nodes have no status.
 #[derive(Clone)]
 struct Members<'s> {
     live: Vec<(&'s str, Option<&'s TrustStatus>)>,
@@ -97,15 +97,8 @@ pub(super) fn check_trust(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         findings.extend(check_cli_expiry(snapshot));
         findings.extend(check_authorities(&members, snapshot.cli.as_ref()));
         findings.extend(check_revocations(&members));
-
-        // Under behaviour versions before 0.1.5, a lost revocation is only a notice until its
-        // holder is back, because the CLI's files may be obsolete.
-        let is_readmitted = snapshot.cli.as_ref().is_some_and(|cli| cli.has_revoked_member);
-        let lost = snapshot.cli.as_ref().and_then(|cli| check_lost_revocations(&members, cli));
-        findings.extend(lost.map(|finding| Finding {
-            is_problem: finding.is_problem && (is_readmitted || snapshot.has_revised_verdicts),
-            ..finding
-        }));
+        findings
+            .extend(snapshot.cli.as_ref().and_then(|cli| check_lost_revocations(&members, cli)));
     }
     findings.extend(snapshot.cli.iter().filter_map(check_omitted));
     findings
@@ -139,8 +132,7 @@ fn check_rotation(members: &Members<'_>) -> Option<Finding> {
 
     if let Some(names) = members.names_including_unknown(|status| status.is_none()) {
         let text = format!("a rotation is in progress, but the secrets of {names} are unknown");
-        let remedy =
-            "do not start the next phase until these nodes respond and run a release after 0.1.0";
+        let remedy = "do not start the next phase until these nodes respond";
         return Some(notice(FindingId::SecretRotating, text, remedy));
     }
 
@@ -428,8 +420,6 @@ mod tests {
             &[with_leaf("x", 9000), certified("y", &["y"])],
             &["✗ CA x has certified hidden `till`…by b"],
         );
-        let old_release = with(member.clone(), &json!({ "hidden_peers": null }));
-        assert_found(&[member.clone(), old_release], &["! …the leaves of b are unknown"]);
         let revoked = with(member, &json!({ "revocations": 1, "revocations_hash": 7 }));
         assert_found(&[revoked], &["! …the revocations of a are unknown"]);
     }

@@ -34,8 +34,7 @@ pub(super) fn check_voters_in_rollout(snapshot: &ClusterSnapshot) -> Vec<Finding
         for finding in findings.iter_mut().filter(|finding| finding.subject == subject) {
             finding.text += ", after a graceful shutdown";
             finding.remedy = Some("stop no other voter until `nebula voters` succeeds".to_owned());
-            // Under behaviour versions before 0.1.5, a restart remains a problem.
-            finding.is_problem = !snapshot.has_revised_verdicts;
+            finding.is_problem = false;
         }
     }
     findings

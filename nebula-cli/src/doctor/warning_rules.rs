@@ -7,8 +7,7 @@ use super::ids::FindingId;
 
 pub(super) const RELAY_REMEDY: &str = "start a relay that all nodes can reach: nodes behind NATs \
     need one to connect to each other";
-pub(super) const SECRET_REMEDY: &str =
-    "give that node the realm and secret of this cluster, or stop it";
+const SECRET_REMEDY: &str = "give that node the realm and secret of this cluster, or stop it";
 
 /// Seconds without an occurrence after which an ongoing incident counts as over.
 pub(super) const ONGOING_SECONDS: u64 = 5;

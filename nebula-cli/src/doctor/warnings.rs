@@ -7,7 +7,6 @@
 //! The `first_ms` and `last_ms` of an incident are ages: the time since its first and its last
 //! occurrence.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use nebula::diagnostics::{IncidentCause, IncidentKind, WorkKind};
@@ -15,12 +14,10 @@ use nebula::diagnostics::{IncidentCause, IncidentKind, WorkKind};
 use super::calls::busy_actor_remedy;
 use super::causes::{Subject, Trouble};
 use super::finding::{Finding, notice, passed};
-use super::ids::FindingId;
 use super::seeds::seed_matches;
 use super::slots::slot_holders;
-use super::warning_rules::{DUPLICATE_KEY_SECONDS, ONGOING_SECONDS, SECRET_REMEDY, rule};
-use crate::old_releases::runs_beta;
-use crate::output::{age, join_limited};
+use super::warning_rules::{DUPLICATE_KEY_SECONDS, ONGOING_SECONDS, rule};
+use crate::output::age;
 use crate::rows::{Edge, IncidentRow, MemberState, edges};
 use crate::survey::{ClusterSnapshot, reports};
 
@@ -45,7 +42,6 @@ pub(super) fn check_warnings(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     incidents.sort_by_key(|incident| incident.is_prevented_loss());
     let mut findings: Vec<_> =
         incidents.into_iter().filter_map(|incident| classify(incident, snapshot)).collect();
-    findings.extend(undated_rejections(snapshot));
     if findings.iter().all(|finding| finding.check != "cookies") {
         findings.push(passed("cookies", "no node was rejected recently"));
     }
@@ -70,19 +66,11 @@ pub(super) fn warns_of_loopback(incidents: &[IncidentRow], name: &str) -> bool {
 }
 
 fn is_unresolved(seed: &IncidentRow) -> bool {
-    match seed.cause {
-        Some(cause) => cause == IncidentCause::UnresolvedName,
-        // Nodes up to 0.1.1 report only a message.
-        None => seed.detail.starts_with("cannot resolve"),
-    }
+    seed.cause == Some(IncidentCause::UnresolvedName)
 }
 
 fn is_revoked(rejection: &IncidentRow) -> bool {
-    match rejection.cause {
-        Some(cause) => cause == IncidentCause::CertificateRevoked,
-        // Nodes up to 0.1.1 report only a message.
-        None => rejection.detail.contains("is revoked"),
-    }
+    rejection.cause == Some(IncidentCause::CertificateRevoked)
 }
 
 /// The name of the service, if the incident is the overload of a method of actors.
@@ -258,28 +246,11 @@ fn is_burst(overload: &IncidentRow, snapshot: &ClusterSnapshot) -> bool {
     }
 
     // A server rejects the queued and retried calls of one burst until their timeout, so only the
-    // callers know that they started together. Hidden nodes and older releases report nothing, so
-    // the callers that do report must account for at least half of the rejections.
+    // callers know that they started together. Hidden nodes report nothing, so the callers that do
+    // report must account for at least half of the rejections.
     let mut edges = edges(&reports(&snapshot.responses));
     edges.retain(|edge| edge.calls.last_failure.is_some() && edge.method() == overload.subject);
     let counts = edges.iter().flat_map(|edge| [edge.calls.failed, edge.calls.unanswered]);
     edges.iter().all(Edge::has_failed_in_a_burst)
         && counts.fold(0, u64::saturating_add) >= overload.count.div_ceil(2)
-}
-
-/// Nodes of 0.1.0-beta do not report when they rejected a peer.
-fn undated_rejections(snapshot: &ClusterSnapshot) -> Option<Finding> {
-    let reports = reports(&snapshot.responses);
-    let old = reports.iter().filter(|(_, report)| runs_beta(report));
-    let rejections = old.flat_map(|(_, report)| &report.refused_peers).map(|peer| {
-        let host = peer.addr.rsplit_once(':').map_or(&*peer.addr, |(host, _)| host);
-        format!("{host} ({})", peer.reason)
-    });
-
-    let rejections = Vec::from_iter(BTreeSet::from_iter(rejections));
-    let text = format!(
-        "nodes of an older release rejected these peers at an unknown time: {}",
-        join_limited(&rejections, 3)
-    );
-    (!rejections.is_empty()).then(|| notice(FindingId::NodeRejected, text, SECRET_REMEDY))
 }

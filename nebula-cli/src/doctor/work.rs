@@ -44,7 +44,7 @@ pub(super) fn check_work(
     let mut is_healthy = are_callers_served;
     for work in &all {
         let mut conditions = work.conditions();
-        let mut has_stopped = is_outage(work, snapshot);
+        let mut has_stopped = is_outage(work);
         // The work can be failing as a whole although no single node has enough failures.
         if work.is_failing() && !conditions.contains(&WorkCondition::Stuck) {
             conditions.insert(WorkCondition::Failing);
@@ -87,16 +87,9 @@ pub(super) fn check_work(
 }
 
 /// Whether the work has stopped succeeding, so that its finding is a problem.
-fn is_outage(work: &ClusterWork<'_>, snapshot: &ClusterSnapshot) -> bool {
-    if snapshot.rejected_work_is_problem {
-        let used_to_succeed = work.total(|it| it.baseline.succeeded) > 0;
-        return work.has_stopped() || used_to_succeed && work.has_only_client_errors();
-    }
-
-    // Releases up to 0.1.3 count calls with undecodable arguments as client errors. So under their
-    // behaviour, a streak that consists mostly of such calls is not an outage.
-    let undecodable = work.total(|it| it.streak.failures.get("undecodable").copied().unwrap_or(0));
-    work.has_stopped() && undecodable <= work.total(|it| it.streak.failed()) / 2
+fn is_outage(work: &ClusterWork<'_>) -> bool {
+    let used_to_succeed = work.total(|it| it.baseline.succeeded) > 0;
+    work.has_stopped() || used_to_succeed && work.has_only_client_errors()
 }
 
 /// Builds the finding for one condition. `all` is the work on all nodes. Here and in the functions

@@ -69,7 +69,8 @@ impl Quorum {
 ///
 /// On a terminal, any loss needs a confirmation, after which nothing is rechecked. Without one, the
 /// loss of the majority of a declared replica count is an error. The loss of any other quorum is
-/// only a warning there, because older scripts drain regardless.
+/// only a warning there, because it is known only from the calls of the last day, which may
+/// have been made once by hand.
 pub(super) async fn check(
     node: &Node,
     selected: &[NodeInfo],

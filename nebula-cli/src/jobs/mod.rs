@@ -20,7 +20,7 @@ use crate::output::{self, Output, age, join_limited};
 
 /// What to do about a key for which [`is_stranded`] holds.
 pub(crate) const STRANDED_REMEDY: &str =
-    "start a runner of release 0.1.4 or later, which repairs that, or add a job with the same key";
+    "start a runner, which repairs that, or add a job with the same key";
 
 #[derive(Args, Debug)]
 pub(crate) struct JobsCommand {
@@ -53,7 +53,6 @@ enum Action {
     /// Make jobs due immediately, including failed and held jobs
     ///
     /// On a terminal, asks for confirmation if the jobs are selected by a filter.
-    #[command(alias = "repeat")]
     Retry(Selection),
     /// Pause jobs until they are retried
     Hold(Selection),
@@ -208,14 +207,10 @@ pub(crate) async fn fetch_counts(node: &Node, queue: &KnownQueue) -> Result<Vec<
     queue.client(node)?.counts().await.map_err(|error| error.to_string())
 }
 
-/// Empty if all runners are of release 0.1.0, which cannot pause methods.
 pub(crate) async fn paused_methods(node: &Node, queue: &KnownQueue) -> Result<Vec<String>, String> {
-    match queue.client(node)?.paused().no_wait().await {
-        Err(CallError::NoProvider(_)) => Ok(Vec::new()),
-        paused => paused.map_err(|error| {
-            format!("cannot read the paused methods of queue `{}`: {error}", queue.name)
-        }),
-    }
+    queue.client(node)?.paused().no_wait().await.map_err(|error| {
+        format!("cannot read the paused methods of queue `{}`: {error}", queue.name)
+    })
 }
 
 async fn counts(node: &Node, queues: &[KnownQueue], output: Output) -> CommandResult {

@@ -134,11 +134,8 @@ struct Failures<'r> {
 
 fn unicast_failures(report: &NodeReport) -> impl Iterator<Item = Failures<'_>> {
     report.failed_calls.iter().map(|FailedCall { age, service, method, error, cause, .. }| {
-        // Older releases do not report the cause.
-        let (cause, discriminator) = match &**cause {
-            "" => ("failed".to_owned(), error.replace(char::is_numeric, "")),
-            cause => (cause.replace('_', " "), String::new()),
-        };
+        let cause = cause.replace('_', " ");
+        let discriminator = String::new();
         Failures { service, method, cause, discriminator, count: 1, age: *age, error: error.into() }
     })
 }

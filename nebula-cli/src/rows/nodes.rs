@@ -93,8 +93,6 @@ pub(crate) struct NodeMetrics {
     pub(crate) p99_us: u64,
     pub(crate) uptime_seconds: u64,
     pub(crate) version: String,
-    /// `None` for a release that does not report it.
-    pub(crate) behavior_version: Option<String>,
     pub(crate) tcp_links: u8,
     pub(crate) unix_links: u8,
 }
@@ -145,7 +143,6 @@ impl NodeRow {
             p99_us: micros(runtime.latency_p99),
             uptime_seconds: runtime.uptime.as_secs(),
             version: runtime.version.to_string(),
-            behavior_version: runtime.behavior_version(),
             tcp_links: runtime.tcp_links,
             unix_links: runtime.unix_links,
         });
@@ -224,7 +221,6 @@ impl NodeRow {
             "GAUGES" => self.gauges_text(),
             "LINKS" => self.links_text(),
             "VERSION" => self.metrics.as_ref().map(|metrics| metrics.version.clone()),
-            "DEFAULTS" => self.metrics.as_ref().and_then(|it| it.behavior_version.clone()),
             "CPU" => metric.map(|permille| format!("{} %", permille / 10)),
             "MEMORY" => metric.map(|bytes| format!("{} MiB", bytes >> 20)),
             "P50" | "P99" => metric.map(latency),
@@ -338,7 +334,7 @@ impl NodeRow {
             gauges: BTreeMap::new(),
             gauges_age_ms: None,
             gone_seconds: None,
-            metrics: Some(NodeMetrics { version: "0.1.1".into(), ..NodeMetrics::default() }),
+            metrics: Some(NodeMetrics { version: "0.2.0".into(), ..NodeMetrics::default() }),
         }
     }
 }

@@ -9,14 +9,10 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use nebula::diagnostics::{
-    FailureCause, MethodReport, NodeReport, WorkCondition, WorkCounts, WorkKind, WorkReport,
-    is_internal_service,
-};
+use nebula::diagnostics::{FailureCause, WorkCondition, WorkCounts, WorkKind, WorkReport};
 use serde::Serialize;
 
 use super::{NamedReport, edges, micros, millis};
-use crate::old_releases::reports_only_calls;
 
 /// Client errors are routine, unless this many have been the only results for this long.
 const MIN_CLIENT_ERRORS: u64 = 10;
@@ -27,7 +23,7 @@ const MIN_CLIENT_ERROR_TIME: Duration = Duration::from_secs(10);
 pub(crate) struct ClusterWork<'r> {
     pub(crate) kind: WorkKind,
     pub(crate) name: String,
-    /// Each node's name and report. A report is owned if the CLI has converted or amended it.
+    /// Each node's name and report. A report is owned if the CLI has amended it.
     pub(crate) nodes: Vec<(&'r str, Cow<'r, WorkReport>)>,
 }
 
@@ -44,12 +40,7 @@ pub(crate) fn cluster_work<'r>(reports: &[NamedReport<'r>]) -> Vec<ClusterWork<'
 
     let mut by_name = BTreeMap::<_, Vec<_>>::new();
     for &(node, report) in reports {
-        let methods = report
-            .methods
-            .iter()
-            .filter(|method| reports_only_calls(report) && !is_internal_service(&method.service));
-        let converted = methods.map(|method| Cow::Owned(from_older_release(method, report)));
-        for mut work in report.work.iter().flatten().map(Cow::Borrowed).chain(converted) {
+        for mut work in report.work.iter().flatten().map(Cow::Borrowed) {
             // To its provider, a stream that times out looks like one whose reader has left. So
             // the callers' timeouts are added to the provider's report.
             if work.kind == WorkKind::Stream
@@ -65,28 +56,6 @@ pub(crate) fn cluster_work<'r>(reports: &[NamedReport<'r>]) -> Vec<ClusterWork<'
     }
 
     by_name.into_iter().map(|((name, kind), nodes)| ClusterWork { kind, name, nodes }).collect()
-}
-
-/// Nodes up to 0.1.1 report only their calls, without causes or a baseline.
-fn from_older_release(method: &MethodReport, report: &NodeReport) -> WorkReport {
-    let mut work = WorkReport::default();
-    work.name = format!("{}.{}", method.service, method.method);
-    work.running = method.running;
-    work.long_running = method.long_running;
-    work.oldest_running = method.oldest;
-    work.recent.window = report.window;
-    work.recent.succeeded =
-        method.calls.saturating_sub(method.failed).saturating_sub(method.errors);
-    work.recent.errors = method.errors;
-    work.recent.rejected = method.refused;
-    work.recent.p50 = method.p50;
-    work.recent.p99 = method.p99;
-    work.since_success = (work.recent.succeeded > 0).then_some(Duration::ZERO);
-    if let failed @ 1.. = method.failed.saturating_sub(method.refused) {
-        work.recent.failures.insert("unknown".to_owned(), failed);
-        work.since_failure = Some(Duration::ZERO);
-    }
-    work
 }
 
 impl ClusterWork<'_> {

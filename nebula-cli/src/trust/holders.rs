@@ -239,8 +239,7 @@ impl Certificates {
     }
 }
 
-/// The hidden nodes that are connected to a member. `None` if it does not respond in time, or runs
-/// a release that does not report them.
+/// The hidden nodes that are connected to a member. `None` if it does not respond in time.
 async fn hidden_peers(
     node: &Node,
     member: NodeId,

@@ -5,7 +5,6 @@ use serde_json::json;
 
 use super::holders::{Holders, Scope};
 use crate::error::{CommandError, CommandResult};
-use crate::old_releases::runs_0_1_1;
 use crate::output::{self, Output, escaped, join_limited, note, pluralize};
 use crate::survey::ReportResponse;
 
@@ -20,8 +19,6 @@ pub(super) struct Outcome {
     not_stored: Vec<String>,
     /// They have it, but admit the holder by the cluster secret.
     accept_cookie: Vec<String>,
-    /// They have it, but their release ignores the revocation of a key.
-    not_enforced: Vec<String>,
 }
 
 /// The status of a member, if it has the same revocations as the CLI.
@@ -36,7 +33,7 @@ pub(super) fn synced_status<'r>(
 }
 
 impl Outcome {
-    pub(super) fn new(scope: Scope<'_>, cli: &TrustStatus, responses: &[ReportResponse]) -> Self {
+    pub(super) fn new(cli: &TrustStatus, responses: &[ReportResponse]) -> Self {
         let mut outcome = Self::default();
         for response in responses {
             let member = &response.name;
@@ -51,10 +48,6 @@ impl Outcome {
             }
             if status.cookie.is_some() {
                 outcome.accept_cookie.push(member.clone());
-            }
-            // Release 0.1.1 confirms a key too, but takes it for a name that no certificate has.
-            if scope.is_key() && runs_0_1_1(status) {
-                outcome.not_enforced.push(member.clone());
             }
         }
         outcome
@@ -71,7 +64,7 @@ impl Outcome {
         holders: &Holders,
         output: Output,
     ) -> CommandResult {
-        let Self { confirmed, unconfirmed, not_stored, accept_cookie, not_enforced } = self;
+        let Self { confirmed, unconfirmed, not_stored, accept_cookie } = self;
         let Scope { name, cutoff } = scope;
 
         if output == Output::Json {
@@ -79,7 +72,7 @@ impl Outcome {
             let value = json!({
                 "name": name, "issued_until": Utc(cutoff).to_string(), "disconnected": holders.members,
                 "disconnected_hidden": hidden, "confirmed": confirmed, "not_stored": not_stored,
-                "unconfirmed": unconfirmed, "not_enforced": not_enforced,
+                "unconfirmed": unconfirmed,
             });
             output::json(&value, output)?;
         } else if self.is_confirmed() {
@@ -113,13 +106,6 @@ impl Outcome {
             let text = "no member has confirmed the revocation, and the CLI has not kept it; see \
                 `nebula doctor` and `nebula revoke --list`, and repeat the command";
             return Err(CommandError::MayHaveRun(text.to_owned()));
-        }
-        if !self.not_enforced.is_empty() {
-            return Err(CommandError::Partial(format!(
-                "not enforced by {}; releases up to 0.1.1 ignore a revoked key, so upgrade these \
-                 nodes, or revoke the name",
-                join_limited(&self.not_enforced, 20)
-            )));
         }
         if !self.unconfirmed.is_empty() {
             return Err(CommandError::Partial(format!(

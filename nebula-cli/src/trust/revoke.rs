@@ -10,13 +10,12 @@ use std::io::{self, IsTerminal as _};
 use std::time::{Duration, SystemTime};
 
 use nebula::trust::{Certificate, Role, Utc};
-use nebula::{BehaviorVersion, Node, NodeInfo};
+use nebula::{Node, NodeInfo};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::holders::{Certificates, Holders, Scope};
 use super::outcome::{Outcome, synced_status};
-use crate::behavior::behavior_version;
 use crate::cli::RevokeCommand;
 use crate::confirm::confirm;
 use crate::error::{CommandError, CommandResult, usage};
@@ -111,7 +110,7 @@ async fn distribute(
     let Scope { name, cutoff } = scope;
     node.mesh().revoke(name, cutoff).map_err(|error| CommandError::NotRun(error.to_string()))?;
     let responses = wait_for_members(node, holders.remaining.clone()).await;
-    let outcome = Outcome::new(scope, &node.mesh().trust_status(), &responses);
+    let outcome = Outcome::new(&node.mesh().trust_status(), &responses);
 
     if outcome.is_confirmed() {
         for holder in &holders.members {
@@ -200,8 +199,8 @@ async fn print_all(node: &Node, command: &RevokeCommand, output: Output) -> Comm
 
     if command.export {
         let exported = node.mesh().export_revocations();
-        // A strict node takes an empty file for a failed export, so the file gets a comment.
-        if exported.is_empty() && behavior_version() >= BehaviorVersion::V0_1_3 {
+        // A node takes an empty file for a failed export, so the file gets a comment.
+        if exported.is_empty() {
             return output::line("# Nothing is revoked.");
         }
         return exported.lines().try_for_each(output::line);

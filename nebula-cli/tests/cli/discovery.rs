@@ -57,12 +57,16 @@ async fn contexts_keep_two_clusters_apart_when_they_have_one_realm() {
     }
     nodes[1].shutdown().await.unwrap();
     assert_output(
-        &run(&["nodes", "--wait", "1s"]).await,
+        &run(&["nodes", "--connect-timeout", "1s"]).await,
         3,
         "context `production` has the seeds 127.0.0.1",
     );
     assert_output(&run(&["context", "remove", "production"]).await, 0, "");
-    assert_output(&run(&["nodes", "--wait", "1"]).await, 3, "no node runs on this machine");
+    assert_output(
+        &run(&["nodes", "--connect-timeout", "1"]).await,
+        3,
+        "no node runs on this machine",
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -73,28 +77,6 @@ async fn node_in_the_same_container_is_found_via_environment() {
     exec.env("NODE__REALM", "shop").env("MACULA_COOKIE", cookie);
     exec.env("NODE__LISTEN", format!("[::]:{}", node.local_addr().port()));
     assert_output(&output(exec, &["nodes"]).await, 0, "shop-1");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn nodes_shows_the_behavior_version() {
-    let (home, cookie) = (tempfile::tempdir().unwrap(), "the cookie of the shop");
-    let node = Node::builder("shop-1").realm("shop").cookie(cookie).local_discovery(false);
-    let node = node.behavior_version(nebula::BehaviorVersion::V0_1_3).start().await.unwrap();
-    let seed = node.local_addr().to_string();
-    for (format, expected) in [("--json", r#""behavior_version":"0.1.3""#), ("--table", "0.1.3")] {
-        let args = ["nodes", "--realm", "shop", "--seed", &seed, format];
-        // The version arrives with the node's metrics, for which `nodes` waits only briefly.
-        let deadline = Instant::now() + Duration::from_secs(60);
-        let shown = loop {
-            let mut command = nebula(home.path());
-            command.env("MACULA_COOKIE", cookie);
-            let shown = output(command, &args).await;
-            if text(&shown.stdout).contains(expected) || Instant::now() > deadline {
-                break shown;
-            }
-        };
-        assert_output(&shown, 0, expected);
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -116,32 +98,26 @@ async fn seed_option_overrides_a_local_cluster_of_the_same_realm() {
     let cookie = "the cookie of the laptop";
     let local = Node::builder("laptop").realm("shop").cookie(cookie).seeds_from_env(false);
     let _local = local.runtime_dir(home.path().join("run")).start().await.unwrap();
-    let nodes = async |seed: &Node, version, timeout| {
+    let nodes = async |seed: &Node, timeout| {
         let mut command = nebula(home.path());
-        command.env("MACULA_COOKIE", cookie).env("NEBULA_DEFAULTS", version);
+        command.env("MACULA_COOKIE", cookie);
         command.args(["--seed", &seed.local_addr().to_string()]);
         output(command, &["nodes", "--realm", "shop", "--connect-timeout", timeout]).await
     };
     let production = start("production", "the cookie of production").await;
-    assert_output(&nodes(&production, "0.1.2", "10s").await, 3, "cluster secret");
+    assert_output(&nodes(&production, "3s").await, 3, "cluster secret");
 
     let staging = start("staging", cookie).await;
-    let listed = nodes(&staging, "0.1.2", "30s").await;
+    let listed = nodes(&staging, "30s").await;
     assert_output(&listed, 0, r#""name":"staging""#);
     assert!(!text(&listed.stdout).contains(r#""name":"laptop""#), "{listed:?}");
 
     let mut command = nebula(home.path());
-    command.env("MACULA_COOKIE", cookie).env("NEBULA_DEFAULTS", "0.1.3");
+    command.env("MACULA_COOKIE", cookie);
     command.env("MACULA_SEEDS", production.local_addr().to_string());
     let args = ["nodes", "--realm", "shop", "--connect-timeout", "1s"];
     assert_output(&output(command, &args).await, 3, "cannot find a node");
 
     staging.shutdown().await.unwrap();
-    assert_output(&nodes(&staging, "0.1.3", "1s").await, 3, "cannot find a node");
-    let fallback = tokio::time::timeout(Duration::from_secs(50), nodes(&staging, "0.1.2", "60s"));
-    assert_output(
-        &fallback.await.expect("the CLI waited for its timeout"),
-        0,
-        "cannot join via `--seed`",
-    );
+    assert_output(&nodes(&staging, "1s").await, 3, "cannot find a node");
 }

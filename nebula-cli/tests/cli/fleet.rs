@@ -142,7 +142,11 @@ async fn operator_lists_calls_and_updates_leaves() {
         ("call Till.update till-1 --all", 6, "2 of 3 nodes succeeded"),
         ("call Till.name --first --on &us", 0, "#3"),
         ("call Till.update till-1 --quorum 2", 0, "reached a quorum of 2"),
-        ("call Till.name --quorum 4", 4, "quorum of 4 with 3 leaves"),
+        (
+            "call Till.name --quorum 4",
+            4,
+            "quorum of 4 rejected before any call was sent: 3 are live",
+        ),
         ("call Till.name --quorum majority", 4, "--among-file"),
         ("call Till.name --batch 70% --dry-run --table", 0, "3 nodes in this order, 2 at a time"),
         ("call Till.update 42 --batch 2 --health-check Till.name --table", 0, "3 nodes: null"),

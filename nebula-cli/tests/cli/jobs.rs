@@ -96,7 +96,7 @@ async fn cli_reports_why_jobs_do_not_run() {
     for (args, status, expected) in [
         ("jobs show 4 --table", 0, "blocked by job 3 (failed)"),
         ("jobs show 4", 0, r#""blocked_by":3"#),
-        ("jobs repeat 4", 1, "job 4 is still blocked by job 3 (failed)"),
+        ("jobs retry 4", 1, "job 4 is still blocked by job 3 (failed)"),
         ("jobs retry 3", 0, r#"{"repeated":[3]}"#),
         ("jobs list --method send", 2, "such as `Mail.send`"),
         ("jobs --queue shoq", 4, "`shoq` has no runner; available queues: shop"),

@@ -51,7 +51,7 @@ async fn command_receives_the_token_and_its_status_is_propagated() {
 async fn process_group_is_terminated_on_signal_or_lock_loss() {
     let cluster = TestCluster::start(&format!("cli-lock-ends-{}", std::process::id())).await;
     let nebula = hold(&cluster).await;
-    assert_output(&run(&cluster, &["leaders"]).await, 0, &format!("nebula-lock-{}", nebula.id()));
+    assert_output(&run(&cluster, &["locks"]).await, 0, &format!("nebula-lock-{}", nebula.id()));
     signal(nebula.id(), Signal::TERM);
     let ended = spawn_blocking(|| nebula.wait_with_output()).await.unwrap().unwrap();
     assert_eq!(ended.status.code(), Some(128 + 15), "{ended:?}");

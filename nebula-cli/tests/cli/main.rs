@@ -79,7 +79,7 @@ async fn commands_show_the_cluster_and_call_its_services() {
         (&["why", "Users.find", "--table"], "db-1", 0),
         (&["why", "Users.fnd", "--table"], "available methods: find, rename, names, hang", 4),
         (&["why", "Nope.x"], "Nope", 4),
-        (&["why", "Nope.x", "--exit-zero"], r#""can_be_asked":[]"#, 0),
+        (&["why", "Nope.x"], r#""can_be_asked":[]"#, 4),
         (&["nodes", "--realm", "no realm"], "realm", 2),
         (&["nodes", "--seed", "http://db-1"], "invalid seed", 2),
         (&["voters", "--table"], "db-1   leads", 0),
@@ -121,10 +121,10 @@ async fn commands_show_the_cluster_and_call_its_services() {
     web.shutdown().await.unwrap();
     cluster.node.shutdown().await.unwrap();
 
-    let alone = run(&cluster, &["nodes", "--wait", "1"]).await;
+    let alone = run(&cluster, &["nodes", "--connect-timeout", "1"]).await;
     assert_eq!(alone.status.code(), Some(3));
     assert!(text(&alone.stderr).contains("--seed"), "{alone:?}");
-    let doctor = run(&cluster, &["doctor", "--wait", "1"]).await;
+    let doctor = run(&cluster, &["doctor", "--connect-timeout", "1"]).await;
     assert_eq!(doctor.status.code(), Some(1));
     assert!(text(&doctor.stdout).contains("start a node on this machine"), "{doctor:?}");
 }

@@ -96,7 +96,7 @@ async fn call_groups_results_and_its_exit_status_tells_all_some_and_none_apart()
         ("Admin.reload --all --on &nothing", 4, "Admin", 0),
         ("Admin.hang --all --timeout 100ms --table", 5, "4 nodes: ", 0),
         ("Admin.reload 1 --all", 4, r#""executed":"no""#, 0),
-        ("Admin.reload --quorum majority", 0, r#""ok":true"#, 4),
+        ("Admin.reload --quorum majority --among app-1,app-2,app-3,app-4", 0, r#""ok":true"#, 4),
         ("Admin.reload --quorum 5", 4, "`nebula why Admin.reload` shows", 0),
         ("Admin.reload --batch 1 --table", 6, "2 nodes: not called\n  app-3, app-4", 2),
         ("Admin.reload --batch 2 --max-failures 1", 6, "3 of 4 nodes succeeded", 4),
@@ -109,7 +109,7 @@ async fn call_groups_results_and_its_exit_status_tells_all_some_and_none_apart()
         ("Admin.reload --all --on @app-1|@app-22", 0, "1 missing node: app-22", 1),
         ("Admin.reload --all --on @app-1|@app-22 --require-all", 4, "app-22", 0),
         ("Admin.reload --require-all", 2, "--all", 0),
-        ("Admin.version --quorum majority", 0, "majorities may not overlap", 0),
+        ("Admin.version --quorum majority", 4, "nothing defines its total", 0),
         ("Admin.reload --batch 1 --health-check Admin.helth", 4, "invalid `--health-check`", 0),
         (
             "Admin.version --batch 2 --pause 1ms --health-check Admin.is_healthy --health-timeout 1ms",
@@ -173,7 +173,7 @@ async fn majority_counts_the_topology_of_the_providers() {
     node.serve(App(1, Arc::default())).await.unwrap();
     until(|| cluster.node.nodes().serving("Admin").count() == 1).await;
     let output = run(&cluster, &["call", "Admin.reload", "--quorum", "majority"]).await;
-    assert_output(&output, 4, "cannot reach a quorum of 3 with 1 live node");
+    assert_output(&output, 4, "quorum of 3 rejected before any call was sent: 1 is live");
     assert_output(&output, 4, "4 missing nodes: app-2, app-3, app-4, app-5");
 }
 

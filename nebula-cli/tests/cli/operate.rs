@@ -54,7 +54,7 @@ async fn forget_rejects_a_running_node_and_waits_for_a_killed_one() {
 
     let with_typos = run(&cluster, &["forget", "typo-1", "relay-1", "typo-2", "--table"]).await;
     for part in ["cannot forget typo-1", "relay-1 is forgotten", "cannot forget typo-2"] {
-        assert_output(&with_typos, 4, part);
+        assert_output(&with_typos, 6, part);
     }
     expect_soon(&cluster, &["nodes", "--table"], 0, "ago, forgotten").await;
 }
@@ -138,7 +138,6 @@ async fn voters_are_added_and_removed() {
     cluster.node.lock("mail").await.unwrap().release().await;
 }
 
-/// A leader of release 0.1.3 would begin this change, and could neither finish nor undo it.
 #[tokio::test(flavor = "multi_thread")]
 async fn cli_itself_rejects_a_removal_that_leaves_no_majority() {
     let cluster = TestCluster::start(&format!("cli-removal-{}", std::process::id())).await;

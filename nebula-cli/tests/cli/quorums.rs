@@ -60,7 +60,7 @@ async fn drain_only_warns_a_script_of_an_undeclared_quorum() {
     let uncalled = run(&cluster, WHY).await;
     assert!(!text(&uncalled.stdout).contains("majority"), "{uncalled:?}");
 
-    LedgerClient::new(&cluster.node).write().quorum(majority()).await.unwrap();
+    LedgerClient::new(&cluster.node).write().quorum(at_least(2)).await.unwrap();
     expect_soon(&cluster, WHY, 0, "a majority is 2 of 3\n").await;
     assert_output(&run(&cluster, &["drain", "--on", "&east"]).await, 0, WARNING);
     assert!(replicas[0].is_drained() && replicas[1].is_drained());

@@ -1,4 +1,4 @@
-//! Compatibility options for scripts written for 0.1.0-beta, as flags and as environment variables.
+//! Options for scripts, as flags and as environment variables.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -10,7 +10,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::common::{TestCluster, visits};
-use crate::{assert_output, output};
+use crate::output;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -48,14 +48,6 @@ async fn live_omits_a_lost_node_and_its_service() {
         assert_eq!(listed(&cluster, &[command], "1", key).await, live);
         assert_eq!(listed(&cluster, &[command, "--all"], "1", key).await, all);
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn why_exits_with_0_and_still_explains_when_its_variable_is_set() {
-    let cluster = TestCluster::start(&format!("cli-why-{}", std::process::id())).await;
-    let mut nebula = cluster.nebula();
-    nebula.env("NEBULA_WHY_EXIT_ZERO", "1");
-    assert_output(&output(nebula, &["why", "Users.fnd"]).await, 0, "has no method `fnd`");
 }
 
 #[tokio::test(flavor = "multi_thread")]

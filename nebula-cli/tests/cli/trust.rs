@@ -106,7 +106,7 @@ async fn following_events_without_admin_rights_fails_although_the_cli_lacks_the_
     ops.expect("nebula policy check db-1/policy.toml --table", 0, "valid: mode deny").await;
     let db = ops.start("db-1", "db").await;
     db.publish(Message { room: "kitchen".into(), text: "hello".into() }).await.unwrap();
-    ops.expect("nebula --certs web-1 events Message", 4, "`web-1` may not administer").await;
+    ops.expect("nebula --certs web-1 events Message", 77, "`web-1` may not administer").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -121,7 +121,7 @@ async fn following_events_fails_when_the_certificate_is_revoked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn denial_has_its_own_exit_status_under_the_behavior_version() {
+async fn denial_has_its_own_exit_status() {
     let ops = Workstation::new();
     ops.run_guide("Issue certificates", str::to_owned).await;
     let policy = "mode = 'deny'\nvoters = ['allow &db']\nservices.'*'.serve = ['allow &db']";
@@ -130,7 +130,6 @@ async fn denial_has_its_own_exit_status_under_the_behavior_version() {
     let db = ops.start("db-1", "db").await;
     db.serve(visits()).await.unwrap();
     let _voter = nebula_voter::Voter::in_memory().among(["db-1"]).start_on(&db).await.unwrap();
-    ops.expect("nebula --certs web-1 call Users.find 1", 4, "may not call").await;
     for (command, status, expected) in [
         ("web-1 call Users.find 1", 77, "may not call"),
         ("web-1 call Users.find 1 --all", 77, "0 of 1 node"),
@@ -142,7 +141,7 @@ async fn denial_has_its_own_exit_status_under_the_behavior_version() {
         ("ops locks", 77, "may not be a voter"),
         ("ops voters", 1, "may not be a voter"),
     ] {
-        let script = format!("NEBULA_DEFAULTS=0.1.3 nebula --certs {command}");
+        let script = format!("nebula --certs {command}");
         ops.expect(&script, status, expected).await;
     }
 }
@@ -211,7 +210,7 @@ async fn revoking_a_short_name_or_a_selector_names_the_certificates_that_it_spar
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bridge_rejects_a_world_readable_outer_secret_under_the_behavior_version() {
+async fn bridge_rejects_a_world_readable_outer_secret() {
     let ops = Workstation::new();
     // The inner realm has the same secret, so a bridge that has read the file exits too.
     let bridge = "MACULA_COOKIE=the-same-secret-in-both-realms nebula bridge hq --realm hq \
@@ -219,19 +218,14 @@ async fn bridge_rejects_a_world_readable_outer_secret_under_the_behavior_version
     let (exposed, read) = ("readable by other users", "must differ from this cluster's");
     ops.expect("echo the-same-secret-in-both-realms > world.cookie", 0, "").await;
 
-    for (version, mode, expected) in [
-        ("0.1.5", "644", [true, false]),
-        ("0.1.5", "600", [false, true]),
-        ("0.1.4", "644", [true, true]),
-        ("0.1.4", "600", [false, true]),
-    ] {
-        let script = format!("chmod {mode} world.cookie; NEBULA_DEFAULTS={version} {bridge}");
+    for (mode, expected) in [("644", [true, false]), ("600", [false, true])] {
+        let script = format!("chmod {mode} world.cookie; {bridge}");
         let output = ops.shell(&script).await;
         assert_eq!(output.status.code(), Some(2), "{output:?}");
         let printed = [exposed, read].map(|message| text(&output.stderr).contains(message));
         assert_eq!(printed, expected, "{script}: {output:?}");
     }
-    ops.expect(&format!("rm world.cookie; NEBULA_DEFAULTS=0.1.5 {bridge}"), 2, "not exist").await;
+    ops.expect(&format!("rm world.cookie; {bridge}"), 2, "not exist").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -484,11 +478,10 @@ async fn failed_export_keeps_the_previous_revocations() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn export_without_revocations_is_empty_only_with_old_defaults() {
+async fn export_without_revocations_has_a_comment() {
     let ops = Workstation::new();
     ops.run_guide("Issue certificates", str::to_owned).await;
     let _db = ops.start("db-1", "db").await;
     let export = "nebula --certs ops revoke --export";
-    ops.expect(&format!("{export} > revoked.pem && test ! -s revoked.pem"), 0, "").await;
-    ops.expect(&format!("NEBULA_DEFAULTS=0.1.3 {export}"), 0, "# Nothing is revoked.").await;
+    ops.expect(export, 0, "# Nothing is revoked.").await;
 }

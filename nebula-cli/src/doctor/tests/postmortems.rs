@@ -179,10 +179,7 @@ async fn streams_hold_all_slots() {
 async fn typo_in_the_policy_denies_a_nested_call() {
     let shop = healthy_shop(true).await;
     shop.grant_pricing_to("shpo");
-    let mut snapshot = assert_explained(&shop, Unhealthy, "may not call `Pricing.quote`").await;
-    // Scripts of earlier behaviour versions get the exit status 0.
-    snapshot.rejected_work_is_problem = false;
-    assert_eq!(verdict(&snapshot).health(), Degraded);
+    assert_explained(&shop, Unhealthy, "may not call `Pricing.quote`").await;
 }
 
 /// dragonflydb/dragonfly-operator#426

@@ -103,10 +103,6 @@ async fn surplus_is_a_problem_once_it_outlasts_a_rollout_and_each_group_has_its_
 
     let snapshot = snapshot_after(300, &operator).await;
     assert_finds(&snapshot, "✗ replicas: Ledger in group x runs 2 replicas, but declares 1");
-
-    let old = cluster.node("old").with(|it| it.behavior_version(nebula::BehaviorVersion::V0_1_3));
-    let snapshot = snapshot_after(20, &*old.start().await).await;
-    assert_finds(&snapshot, "! replicas: Ledger in group x runs 2 replicas, but declares 1");
 }
 
 #[tokio::test(start_paused = true)]

@@ -219,20 +219,13 @@ fn passed_check_does_not_vouch_for_a_node_without_a_report() {
 }
 
 #[test]
-fn id_of_a_replaced_node_depends_on_the_version_and_both_ids_ignore_it() {
-    let mut snapshot = snapshot(json!({}), vec![departure("c", json!({ "replaced_by": "b" }))]);
-    let ids = [(false, "node-exited"), (true, "node-replaced")];
-    for (reports_replaced_nodes, id) in ids {
-        snapshot.reports_replaced_nodes = reports_replaced_nodes;
-        let finding = run_checks(&snapshot).into_iter().find(|it| it.check == "lost").unwrap();
-        assert!(finding.id == id && finding.text.ends_with("may still run"), "{finding:?}");
-
-        for (_, ignored) in ids {
-            let mut finding = finding.clone();
-            finding.apply_ignore_list(&[ignored.to_owned()]);
-            assert!(finding.is_ignored, "{id}, {ignored}");
-        }
-    }
+fn replaced_node_has_its_own_id() {
+    let snapshot = snapshot(json!({}), vec![departure("c", json!({ "replaced_by": "b" }))]);
+    let finding = run_checks(&snapshot).into_iter().find(|it| it.check == "lost").unwrap();
+    assert!(
+        finding.id == "node-replaced" && finding.text.ends_with("may still run"),
+        "{finding:?}"
+    );
 }
 
 #[test]

@@ -7,10 +7,10 @@ use std::future::pending;
 use std::time::Duration;
 
 use nebula::diagnostics::WorkKind;
+use nebula::event;
 use nebula::prelude::*;
 use nebula::pubsub::Received;
 use nebula::testing::{Cluster, TestNode};
-use nebula::{BehaviorVersion, event};
 use nebula_voter::Voter;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
@@ -215,7 +215,7 @@ async fn lock_of_a_leader_is_healthy() {
     let snapshot = office.assert_verdict(60, Healthy, "").await;
     let row = lock(&snapshot, "leader");
     assert_eq!((row.state, row.running, row.backlog), ("ok", 1, 1));
-    // The rules of older tools know no locks, and would judge these ages.
+    // A lock that is held for long on purpose reports no age, which would look like a stall.
     assert_eq!(row.oldest_ms, 0);
 }
 
@@ -280,11 +280,9 @@ async fn graceful_restart_of_a_voter_is_no_problem() {
 
 #[tokio::test(start_paused = true)]
 async fn voter_that_stays_away_is_a_problem() {
-    let mut office = Office::start().await;
-    let old = office.cluster.node("old").with(|it| it.behavior_version(BehaviorVersion::V0_1_4));
-    let old = old.start().await;
+    let office = Office::start().await;
     office.cluster.shutdown(&office.voters[2]).await.unwrap();
-    assert_finds(&snapshot_after(5, &old).await, "✗ voters: db-3 is missing");
+    assert_finds(&snapshot_after(5, &office.operator).await, "! voters: db-3 is missing");
     office.assert_verdict(60, Unhealthy, "✗ voters: db-3 is missing…voters replace").await;
 
     office.cluster.shutdown(&office.voters[1]).await.unwrap();

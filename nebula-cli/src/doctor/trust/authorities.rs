@@ -18,7 +18,6 @@ use nebula::trust::Certificate;
 use super::Members;
 use crate::doctor::finding::{Finding, notice, passed, problem};
 use crate::doctor::ids::FindingId;
-use crate::old_releases::runs_0_1_1;
 use crate::output::join_limited;
 use crate::survey::CliTrust;
 
@@ -129,11 +128,6 @@ fn check_unused(
         .names(|status| status.certificate.is_some() && status.revocations_hash != known_hash)
     {
         format!("the revocations of {names} are unknown; run `doctor` again before you remove it")
-    } else if let Some(names) = members.names(runs_0_1_1) {
-        // That release does not report the hidden nodes that are connected to it.
-        format!(
-            "the leaves of {names} are unknown; check that they trust it if it is new, or are renewed if it is old"
-        )
     } else if let Some(names) = hidden_names(members, hidden.iter().copied()) {
         format!(
             "if it is new, first check that it is in the `ca.crt` of {names}; if it is old, remove it unless an offline node depends on it"

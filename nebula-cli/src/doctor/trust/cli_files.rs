@@ -75,7 +75,6 @@ mod tests {
             revocations: Vec::new(),
             private_revocations: vec![serde_json::from_value(revocation).unwrap()],
             omitted: Vec::new(),
-            has_revoked_member: false,
             issuers: Default::default(),
         };
         let (empty, mut complete) = (TrustStatus::default(), TrustStatus::default());

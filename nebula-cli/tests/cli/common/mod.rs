@@ -94,9 +94,7 @@ impl TestCluster {
     /// Starts a node called `db-1` that serves `Users` and is the only voter.
     pub(crate) async fn start(realm: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        // Some tests make majority calls from this node to undeclared replicas.
-        let node = builder(&dir, "db-1", realm).require_defined_total(false);
-        let node = node.tag("db").serve(Store).start().await.unwrap();
+        let node = builder(&dir, "db-1", realm).tag("db").serve(Store).start().await.unwrap();
         let voter = Voter::new(dir.path().join("votes")).among(["db-1"]).start_on(&node).await;
         Self { node, _voter: voter.unwrap(), realm: realm.to_owned(), dir }
     }

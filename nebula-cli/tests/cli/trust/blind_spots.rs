@@ -54,14 +54,12 @@ async fn revocation_that_the_members_have_lost_fails_doctor_until_it_is_repeated
     ops.expect(&command(&db, "revoke web-1 --yes"), 0, "").await;
     assert_eq!(ops.findings(&db, "revocations-lost").await, [""; 0]);
 
-    // The cluster restarts without its volume. From the version 0.1.5 on, `doctor` fails even
-    // before the holder is back.
+    // The cluster restarts without its volume. `doctor` fails even before the holder is back.
     db.shutdown().await.unwrap();
     fs::remove_file(ops.path("db-1.key.revoked")).unwrap();
     let db = ops.start("db-1", "db").await;
-    assert_found(&ops.findings(&db, "revocations-lost").await, "!…`web-1`");
-    let doctor = format!("NEBULA_DEFAULTS=0.1.5 {}", command(&db, "doctor"));
-    ops.expect(&doctor, 1, "revocations-lost").await;
+    assert_found(&ops.findings(&db, "revocations-lost").await, "✗…`web-1`");
+    ops.expect(&command(&db, "doctor"), 1, "revocations-lost").await;
     ops.expect(&command(&db, "revoke --list"), 0, "lack the CLI's revocations of `web-1`").await;
 
     let web = ops.start("web-1", "web").await;
