@@ -97,7 +97,7 @@ impl Node {
     /// ```
     pub fn events(&self) -> Events {
         let members = self.mesh().watch_member_changes();
-        Events::new(&self.server().events, members, self.behavior().reports_departure_cause)
+        Events::new(&self.server().events, members)
     }
 
     /// Returns a receiver that is notified when a local service changes status, and when the node

@@ -19,7 +19,6 @@ pub use macula::{Io, Limits, Reach, RelayLimits, StartError};
 #[cfg(feature = "json")]
 pub use nebula_schema::SchemaDefinitions;
 
-pub use crate::behavior::ParseBehaviorVersionError;
 pub use crate::bootstrap::roles::Roles;
 pub use crate::cluster::gauge::{Gauge, GaugeError};
 pub use crate::cluster::instances::{
@@ -49,8 +48,3 @@ pub use crate::features::fleet::leaves::{LeafInfo, Leaves};
 pub use crate::features::fleet::watch::LeafEvent;
 pub use crate::node::cluster::ClusterHandle;
 pub use crate::service::events::{Events, NodeEvent};
-
-/// The former name of [`RouteOrder`].
-#[doc(hidden)]
-#[deprecated(note = "use `RouteOrder`")]
-pub type Sort = RouteOrder;

@@ -97,11 +97,6 @@ impl ConfigCell {
         self.swap(&committed.after, &Arc::new(restored))
     }
 
-    /// Whether a [`Watched`] exists.
-    pub fn has_watchers(&self) -> bool {
-        self.version.receiver_count() > 0
-    }
-
     /// Notifies the watchers that there will be no further changes.
     pub fn end(&self) {
         self.version.send_replace(CLOSED_VERSION);

@@ -1,8 +1,8 @@
 //! The builder of a node. Every setting has a default, and nothing happens before `start`.
 //!
 //! This file has the plain setters, which only record a value in `NodeSettings`. The child modules
-//! add the methods for configuration sources (`config.rs`), credentials (`trust.rs`) and behaviour
-//! versions (`behavior.rs`), and `start.rs` starts the node.
+//! add the methods for configuration sources (`config.rs`) and credentials (`trust.rs`), and
+//! `start.rs` starts the node.
 
 mod behavior;
 mod config;
@@ -66,7 +66,6 @@ use settings::NodeSettings;
 /// | tune | [`limits`](Self::limits), [`overload_protection`](Self::overload_protection), [`io`](Self::io), [`tcp_links`](Self::tcp_links), [`unix_links`](Self::unix_links), [`partial_mesh`](Self::partial_mesh) |
 /// | build one binary per role | [`roles`](Self::roles), [`generic_on_mismatch`](Self::generic_on_mismatch) |
 /// | test | [`memory`](Self::memory), [`random_seed`](Self::random_seed), [`encode_local_calls`](Self::encode_local_calls) |
-/// | keep older defaults | [`behavior_version`](Self::behavior_version), and the [behaviour options](Self#behaviour-options) |
 #[must_use = "a node does nothing until it is started: `.start().await`"]
 pub struct NodeBuilder {
     settings: NodeSettings,
@@ -259,7 +258,7 @@ impl NodeBuilder {
     /// A hidden node exposes no services, so it cannot publish or subscribe to events, or use
     /// shared state. Services see it as a caller with the name and tags of its
     /// [certificate](Self::certs), or else without any. It does not generate a cluster secret, so
-    /// the realm must already have one. Nodes running 0.1.0-alpha reject it.
+    /// the realm must already have one.
     ///
     /// A hidden node's view of the cluster lags by up to a second.
     ///
@@ -409,18 +408,16 @@ impl NodeBuilder {
     /// stable names, and callers need no setting. A lost member stops counting once the reachable
     /// members alone have filled the count for 10 s, or once a new replica has joined a majority of
     /// the others. A crashed replica counts at least until it is declared dead, so replicas that
-    /// crash under new names every few seconds can block a majority. Callers up to 0.1.2 ignore the
-    /// count.
+    /// crash under new names every few seconds can block a majority.
     ///
     /// A count cannot tell a replaced node from a partitioned one. For replicated data, use stable
     /// names and a [`topology`](Self::topology) instead. For a cache, use a
     /// [`resync`](crate::plugin::Plugin::resync) hook.
     ///
-    /// Since [`BehaviorVersion::V0_1_4`](crate::BehaviorVersion::V0_1_4):
+    /// A node with a count is not ready while it is [isolated](macula::Mesh::is_isolated).
     ///
-    /// - A node with a count is not ready while it is [isolated](macula::Mesh::is_isolated).
-    /// - The whole count applies even if a call's selector matches only some replicas. Declare such
-    ///   a subset as a [group](Self::replica_group).
+    /// The whole count applies even if a call's selector matches only some replicas. Declare such a
+    /// subset as a [group](Self::replica_group).
     ///
     /// ```
     /// let builder = nebula::Node::builder("store-x7k2p").replicas(3);
@@ -451,16 +448,16 @@ impl NodeBuilder {
     ///
     /// A call that matches several groups expects the sum of their counts, but cannot know of a
     /// group that has never run. A [`majority`](crate::call::majority) must therefore select one
-    /// group. Callers up to 0.1.3 ignore the declaration.
+    /// group.
     ///
-    /// From [`V0_1_5`](crate::BehaviorVersion::V0_1_5) on, a group whose members have all shut down
-    /// stays expected for a day. That includes members that return in the group but without the
-    /// service, because they may be loading it. To retire the group sooner,
-    /// [forget](crate::ClusterHandle::forget) its members. `nebula forget` accepts only stopped ones.
+    /// A group whose members have all shut down stays expected for a day. That includes members that
+    /// return in the group but without the service, because they may be loading it. To retire the
+    /// group sooner, [forget](crate::ClusterHandle::forget) its members. `nebula forget` accepts
+    /// only stopped ones.
     ///
     /// A member that then crashes before it serves again still counts as shut down, and not as lost.
     /// The group does leave the total if a failed restart follows a crash or has started another
-    /// service, or if any node has an older behaviour version.
+    /// service.
     ///
     /// ```
     /// let builder = nebula::Node::builder("index-x7k2p").replica_group("shard-2").replicas(3);
@@ -494,12 +491,12 @@ impl NodeBuilder {
     /// Sets whether the node protects its services and its calls from
     /// [overload](crate::guide::overload). Enabled by default.
     ///
-    /// `false` restores the behaviour of 0.1.0: services have only their fixed limits and FIFO
-    /// queues, calls never spill over from the local node, load balancing ignores panics, method
-    /// errors and rejections, and all services share one retry budget.
+    /// With `false`, services have only their fixed limits and FIFO queues, calls never spill over
+    /// from the local node, load balancing ignores panics, method errors and rejections, and all
+    /// services share one retry budget.
     ///
     /// On the inner node of a bridge, `false` also lets one method use a whole quota, and a slow
-    /// receiver of an imported event slow down the import, as in 0.1.1.
+    /// receiver of an imported event slow down the import.
     ///
     /// The mailbox of an actor sheds load either way.
     ///
@@ -574,9 +571,8 @@ impl NodeBuilder {
     /// dialling, and merges with the others when they respond. It keeps waiting while a seed rejects
     /// its credentials, so that a rollout with a wrong cluster secret stops at the first node.
     ///
-    /// Since [`BehaviorVersion::V0_1_4`](crate::BehaviorVersion::V0_1_4), the default applies only
-    /// if the other seeds are known to be down. Set a timeout to also start an
-    /// [isolated](macula::Mesh::is_isolated) node.
+    /// The default applies only if the other seeds are known to be down. Set a timeout to also start
+    /// an [isolated](macula::Mesh::is_isolated) node.
     ///
     /// A standalone node is ready, unless it is an isolated replica. Its cluster is
     /// [provisional](macula::Mesh::is_provisional) until it has found more than half of its seeds.

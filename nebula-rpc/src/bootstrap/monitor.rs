@@ -16,7 +16,6 @@ use macula::directory::View;
 use macula::rpc::CallCounts;
 use tokio::time::Instant;
 
-use crate::behavior::BehaviorVersion;
 #[cfg(feature = "metrics")]
 use crate::bootstrap::gauges::PeriodicNodeMetrics;
 #[cfg(feature = "metrics")]
@@ -46,7 +45,6 @@ const LEAF_STALL_LIMIT: Duration = Duration::from_secs(8);
 
 /// Watches one node as long as it runs.
 pub(super) struct NodeMonitor {
-    behavior_version: BehaviorVersion,
     slots: Arc<ServiceSlots>,
     routers: Arc<Routers>,
     /// The time of the last sample.
@@ -64,8 +62,9 @@ pub(super) struct NodeMonitor {
     /// The services and methods that had an adaptive limit at the last sample.
     limited_methods: BTreeSet<(&'static str, &'static str)>,
     recorder: HistoryRecorder,
-    /// Set if the node reports [`NodeEvent::Rejoined`].
-    rejoins: Option<(Contact, Arc<ServiceEventBus>)>,
+    /// Decides when [`NodeEvent::Rejoined`] is broadcast on `events`.
+    contact: Contact,
+    events: Arc<ServiceEventBus>,
     #[cfg(feature = "metrics")]
     gauges: PeriodicNodeMetrics,
     #[cfg(feature = "metrics")]
@@ -74,18 +73,16 @@ pub(super) struct NodeMonitor {
 
 impl NodeMonitor {
     pub(super) fn new(
-        node: &str,
-        behavior_version: BehaviorVersion,
+        mesh: &Mesh,
+        events: Arc<ServiceEventBus>,
         slots: Arc<ServiceSlots>,
         routers: Arc<Routers>,
         proxies: Proxies,
         work: Arc<WorkLog>,
         recorder: HistoryRecorder,
     ) -> Self {
-        // Only the `metrics` feature uses the name.
-        let _ = node;
+        let stall_limit = if mesh.is_via_hub() { LEAF_STALL_LIMIT } else { STALL_LIMIT };
         Self {
-            behavior_version,
             slots,
             routers,
             sampled_at: Instant::now(),
@@ -95,22 +92,16 @@ impl NodeMonitor {
             work,
             window_start: Instant::now(),
             #[cfg(feature = "metrics")]
-            work_metrics: WorkMetrics::new(node),
+            work_metrics: WorkMetrics::new(mesh.name()),
             limited_methods: BTreeSet::new(),
             recorder,
-            rejoins: None,
+            contact: Contact::new(mesh.id(), None, stall_limit, Instant::now()),
+            events,
             #[cfg(feature = "metrics")]
-            gauges: PeriodicNodeMetrics::new(node),
+            gauges: PeriodicNodeMetrics::new(mesh.name()),
             #[cfg(feature = "metrics")]
-            methods: MethodMetrics::new(node),
+            methods: MethodMetrics::new(mesh.name()),
         }
-    }
-
-    /// Makes the monitor broadcast `NodeEvent::Rejoined` on `events`.
-    pub(super) fn report_rejoins(&mut self, mesh: &Mesh, events: &Arc<ServiceEventBus>) {
-        let stall_limit = if mesh.is_via_hub() { LEAF_STALL_LIMIT } else { STALL_LIMIT };
-        let contact = Contact::new(mesh.id(), None, stall_limit, Instant::now());
-        self.rejoins = Some((contact, Arc::clone(events)));
     }
 
     fn application_services(&self) -> impl Iterator<Item = Arc<ServedService>> + use<> {
@@ -246,7 +237,6 @@ impl NodeMonitor {
 
 impl ClusterObserver for NodeMonitor {
     fn on_sample(&mut self, mesh: &Mesh, sample: &mut Runtime) {
-        sample.set_behavior_version(self.behavior_version);
         self.sample_calls(mesh, sample);
 
         // Only the mesh counts calls of internal services, and only the services count local calls.
@@ -292,10 +282,8 @@ impl ClusterObserver for NodeMonitor {
     }
 
     fn on_refresh(&mut self, mesh: &Mesh, snapshot: (Arc<View>, Nodes)) {
-        if let Some((contact, events)) = &mut self.rejoins
-            && observe(contact, mesh, &mesh.view(), Instant::now()).is_some()
-        {
-            events.broadcast(NodeEvent::Rejoined);
+        if observe(&mut self.contact, mesh, &mesh.view(), Instant::now()).is_some() {
+            self.events.broadcast(NodeEvent::Rejoined);
         }
         self.proxies.iter().for_each(|proxy| proxy.refresh(mesh));
         self.recorder.refresh(mesh, snapshot);

@@ -33,15 +33,12 @@ impl Node {
     ///
     /// [Keyed](crate::keyed) services are drained first, within the same grace period, so that
     /// `on_leave` can still make calls and publish events. Meanwhile, a hub hands its leaves over.
-    /// From [`V0_1_5`](crate::BehaviorVersion::V0_1_5) on, if no other node provides a keyed
-    /// service, work in flight activates its actors here again. Their `on_leave` then runs after
-    /// that work, when other nodes may have stopped, and a save that fails there does not fail the
-    /// shutdown.
+    /// If no other node provides a keyed service, work in flight activates its actors here again.
+    /// Their `on_leave` then runs after that work, when other nodes may have stopped, and a save
+    /// that fails there does not fail the shutdown.
     ///
     /// On a voter that the majority needs, `mesh().is_draining()` stays false until the work has
-    /// ended, so let the work watch [`remaining_grace`](Self::remaining_grace) instead. Before
-    /// `V0_1_5`, only locks cause that delay, for at most 90 % of the grace period. Services with
-    /// hooks close at that time, so work that has waited for the drain cannot save through them.
+    /// ended, so let the work watch [`remaining_grace`](Self::remaining_grace) instead.
     ///
     /// If this node has shared state that other nodes lack, it first waits for that state to
     /// replicate: at most a minute, or 5 seconds without progress. Once its services have stopped,
@@ -50,17 +47,15 @@ impl Node {
     /// Calls and casts are aborted after the grace period. Actors, periodic runs and event handlers
     /// that remain 5 s later are aborted at their next await, and hooks and child tasks after
     /// another 2 s. So none runs after this method has returned, unless it blocks its thread.
-    /// Before [`V0_1_4`](crate::BehaviorVersion::V0_1_4), event handlers, hooks and child tasks are
-    /// not aborted.
     ///
     /// # Errors
     ///
     /// Returns an error if calls are still running, or actors remain, at the end of the grace
     /// period. The node has stopped anyway.
     ///
-    /// From `V0_1_4` on, the error also lists aborted periodic runs and event handlers, stop hooks
-    /// that failed or timed out, cancelled background calls, unsent events, and shared state that
-    /// another replica or the disk should have taken. Earlier versions only log them.
+    /// The error also lists aborted periodic runs and event handlers, stop hooks that failed or timed
+    /// out, cancelled background calls, unsent events, and shared state that another replica or the
+    /// disk should have taken.
     ///
     /// A node shuts down once. Concurrent calls return the same result, and later ones `Ok`.
     ///

@@ -12,9 +12,8 @@ impl Node {
     ///
     /// `docker stop`, Kubernetes and systemd send SIGTERM. A second signal exits the process
     /// immediately, with status 130 (ctrl-c) or 143 (SIGTERM) and without running destructors.
-    /// Signals within a second of the first count as one, or within 50 ms before
-    /// [`V0_1_4`](crate::BehaviorVersion::V0_1_4). This method also returns if the node is shut down
-    /// by other means.
+    /// Signals within a second of the first count as one. This method also returns if the node is
+    /// shut down by other means.
     ///
     /// A signal that arrives before this call terminates the process as usual. PID 1 in a container
     /// is not terminated, so in that case the node buffers signals for this call from
@@ -40,8 +39,7 @@ impl Node {
     /// # Errors
     ///
     /// Returns an error if signals cannot be received, and the errors of
-    /// [`shutdown`](Self::shutdown). From [`V0_1_4`](crate::BehaviorVersion::V0_1_4) on, that
-    /// includes a shutdown that another task has begun.
+    /// [`shutdown`](Self::shutdown), even if another task has begun the shutdown.
     ///
     /// # Cancel safety
     ///
@@ -51,7 +49,7 @@ impl Node {
 
         // Another task has shut the node down. `shutdown` would now return `Ok`, whereas
         // `shutdown_once` returns the result of that shutdown.
-        if self.has_shut_down() && self.behavior().shutdown_reports_unfinished_work {
+        if self.has_shut_down() {
             return self.shutdown_once().await;
         }
         if self.has_stopped() { Ok(()) } else { self.shutdown().await }
@@ -83,9 +81,8 @@ impl Node {
         }
 
         let node = node.to_owned();
-        let behavior = self.behavior();
         tokio::spawn(async move {
-            let Some((name, status)) = second_signal(&mut signals, behavior).await else { return };
+            let Some((name, status)) = second_signal(&mut signals).await else { return };
             tracing::warn!(
                 target: "nebula::node::shutdown",
                 node,

@@ -1,7 +1,7 @@
 //! The gauges of the local node, and the loop that publishes them.
 
 // Gauges are not added to the gossiped load reports, which take several seconds to cross 50 nodes,
-// and which old nodes reject if they grow.
+// and which are too small for them.
 //
 // Sending gauges straight to each member takes one hop, needs less traffic than a gossip fan-out of
 // the same speed, and costs nothing on nodes without gauges. Its cost grows with the cluster, so

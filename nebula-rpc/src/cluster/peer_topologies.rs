@@ -17,7 +17,7 @@ use futures_util::{FutureExt as _, StreamExt as _, stream};
 use macula::Mesh;
 use macula::identity::NodeId;
 use macula::rpc::admission::Gate;
-use macula::rpc::{self, DeadlineBudget, Handler, HandlerFuture, Headers, Request, RpcError};
+use macula::rpc::{self, DeadlineBudget, Handler, HandlerFuture, Headers, Request};
 use macula::sync::Mutex;
 use nebula_util::collect::CollectMap as _;
 use nebula_util::fnv::method_id;
@@ -35,8 +35,6 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(4);
 /// Several nodes are asked concurrently, because some may be dead.
 const CONCURRENT_REQUESTS: usize = 8;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// The interval at which nodes of older releases are asked again, since they may be upgraded.
-const UNSUPPORTED_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Beyond this number of topologies, those that no live node has are forgotten.
 const EVICTION_THRESHOLD: usize = 16;
 /// The admission limits of the method that serves this node's topology.
@@ -49,7 +47,6 @@ pub(crate) enum PeerTopology {
     Known(Arc<Topology>),
     /// No node has sent it since this time, when it was first requested.
     Pending(Instant),
-    /// Its nodes run a release up to 0.1.1, which cannot send it.
     Unsupported,
 }
 
@@ -107,12 +104,12 @@ impl PeerTopologies {
 }
 
 /// Asks the `holders` until one sends a topology with this hash. If none does, the entry keeps its
-/// previous `state`, unless a holder lacks the method.
+/// previous `state`.
 async fn fetch(
     mesh: Mesh,
     hash: TopologyHash,
     mut holders: Vec<NodeId>,
-    mut state: PeerTopology,
+    state: PeerTopology,
 ) -> Fetch {
     // Responsive, connected nodes first.
     holders.sort_by_cached_key(|node| {
@@ -137,7 +134,6 @@ async fn fetch(
 
     let mut responses =
         stream::iter(holders).map(request_from).buffer_unordered(CONCURRENT_REQUESTS);
-    let mut retry_interval = RETRY_INTERVAL;
     while let Some(response) = responses.next().await {
         match response.result {
             Ok(body) => {
@@ -148,10 +144,6 @@ async fn fetch(
                     return Fetch { state: PeerTopology::Known(topology.into()), retry_at: None };
                 }
             }
-            Err(error) if lacks_topology_method(&error) => {
-                state = PeerTopology::Unsupported;
-                retry_interval = UNSUPPORTED_RETRY_INTERVAL;
-            }
             Err(error) => tracing::debug!(
                 target: "nebula::cluster::live",
                 %hash,
@@ -161,7 +153,7 @@ async fn fetch(
         }
     }
 
-    Fetch { state, retry_at: Some(Instant::now() + retry_interval) }
+    Fetch { state, retry_at: Some(Instant::now() + RETRY_INTERVAL) }
 }
 
 /// Creates the service that replies with `lines`, the node's current topology.
@@ -186,9 +178,4 @@ impl<F: Fn() -> Bytes + Send + Sync + 'static> Handler for TopologyHandler<F> {
     fn is_open_to_leaves(&self) -> bool {
         true
     }
-}
-
-/// Whether the peer runs a release up to 0.1.1, which cannot send its topology.
-fn lacks_topology_method(error: &RpcError) -> bool {
-    matches!(error, RpcError::UnknownMethod)
 }

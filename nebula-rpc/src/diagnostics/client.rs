@@ -90,17 +90,10 @@ fn peers_to_query(node: &Node) -> Vec<NodeInfo> {
     peers.sort_by_cached_key(|peer| {
         let has_connection = node.mesh().peer(&peer.id()).connected;
         let uptime = peer.runtime().map(|runtime| runtime.uptime);
-        // `false` sorts first: live peers, then those that keep a history, then those that need no
-        // dial, and then the oldest.
-        (!peer.connected(), may_lack_history(peer), !has_connection, Reverse(uptime))
+        // `false` sorts first: live peers, then those that need no dial, and then the oldest.
+        (!peer.connected(), !has_connection, Reverse(uptime))
     });
     peers
-}
-
-/// Whether a peer may run a release up to 0.1.0-beta, which reports neither its machine nor a
-/// history.
-fn may_lack_history(peer: &NodeInfo) -> bool {
-    peer.machine().is_none()
 }
 
 /// Merges the local membership history with those of a few peers. Peers that fail or are slow are

@@ -29,7 +29,7 @@ pub(crate) trait NodeDiagnostics {
     async fn events(&self, name: String, key: Option<String>) -> impl Stream<Item = TappedEvent>;
 
     /// Like `events` for all keys, but starts with the last event of each key if the type retains
-    /// them. Nodes running 0.1.0-beta support neither this method nor the following ones.
+    /// them.
     #[api(timeout = "5s", max_concurrent = 48)]
     async fn last_events(&self, name: String) -> impl Stream<Item = TimedEvent>;
 
@@ -73,26 +73,24 @@ pub(crate) trait NodeDiagnostics {
         most: u32,
     ) -> Option<ObjectsReport>;
 
-    /// Returns how the node would route a call of this method now. Not supported up to 0.1.0.
+    /// Returns how the node would route a call of this method now.
     #[api(idempotent, timeout = "5s", max_concurrent = 4)]
     async fn route_view(&self, service: String, method: String, on: Option<String>) -> RouteView;
 
-    /// Returns the departures of `cluster_history`, without its many incidents. Not supported up to
-    /// 0.1.0.
+    /// Returns the departures of `cluster_history`, without its many incidents.
     #[api(idempotent, timeout = "5s")]
     async fn departures(&self) -> Vec<Departure>;
 
     /// Returns the certificates of attached leaves that have this name or key, with their holders,
-    /// and one whose prefix covers the name. Not supported up to 0.1.1.
+    /// and one whose prefix covers the name.
     #[api(idempotent, timeout = "5s", max_concurrent = 4)]
     async fn leaf_certificates(&self, name: String) -> Vec<(Certificate, Vec<NodeId>)>;
 
-    /// Returns samples of work, filtered by name and trace. Not supported up to 0.1.1.
+    /// Returns samples of work, filtered by name and trace.
     #[api(idempotent, timeout = "5s", max_concurrent = 4)]
     async fn samples(&self, name: Option<String>, trace_id: Option<String>) -> WorkSamples;
 
-    /// Returns the node's latest sample and its current gauges, each encoded as in a datagram. Not
-    /// supported up to 0.1.4.
+    /// Returns the node's latest sample and its current gauges, each encoded as in a datagram.
     #[api(idempotent, timeout = "5s")]
     async fn facts(&self) -> Option<[Vec<u8>; 2]>;
 }

@@ -30,7 +30,7 @@ use crate::cluster::NodeInfo;
 use crate::cluster::live::LiveCluster;
 use crate::cluster::logic::departures::Departure;
 use crate::codec::{self, Wire};
-use crate::node::history::{ClusterHistory, NodeHistory};
+use crate::node::history::NodeHistory;
 use crate::payload::codec::CBOR;
 use crate::payload::method::Service;
 use crate::wire_keys::CODEC_HEADER;
@@ -95,9 +95,7 @@ impl DepartureSync {
             (mesh.peer(&node.id).suspect, incarnation)
         });
 
-        let is_0_1_0 = false;
-        let fetches =
-            peers.iter().take(INITIAL_PEERS).map(|peer| self.merge_from(mesh, peer.id, is_0_1_0));
+        let fetches = peers.iter().take(INITIAL_PEERS).map(|peer| self.merge_from(mesh, peer.id));
         let mut fetches = FuturesUnordered::from_iter(fetches);
         if fetches.is_empty() {
             return;
@@ -159,14 +157,13 @@ impl DepartureSync {
         }
 
         // Start with the oldest peer, which knows most. Each attempt takes the next one, because
-        // the digest of a peer of an older release may never agree.
+        // the fetch from one peer may keep failing.
         peers.sort_by_key(|peer| std::cmp::Reverse(peer.runtime().map(|runtime| runtime.uptime)));
         let peer = peers.swap_remove(self.attempts as usize % peers.len());
         self.mismatch_since = None;
         self.attempts = self.attempts.saturating_add(1);
 
-        let is_0_1_0 = runs_0_1_0(&peer);
-        let sync = self.merge_from(mesh, peer.id(), is_0_1_0).map(move |result| {
+        let sync = self.merge_from(mesh, peer.id()).map(move |result| {
             if let Err(error) = result {
                 tracing::warn!(
                     target: "nebula::diagnostics::recorder",
@@ -199,27 +196,15 @@ impl DepartureSync {
         &self,
         mesh: &Mesh,
         peer: NodeId,
-        is_0_1_0: bool,
     ) -> impl Future<Output = Result<(), String>> + use<> {
         let (mesh, history, live) =
             (mesh.clone(), Arc::clone(&self.history), Arc::clone(&self.live));
         async move {
-            let departures: Vec<Departure> = if is_0_1_0 {
-                // That release has only the method that also returns up to a day of incidents.
-                fetch::<ClusterHistory>(&mesh, peer, "cluster_history").await?.departures
-            } else {
-                fetch(&mesh, peer, "departures").await?
-            };
+            let departures: Vec<Departure> = fetch(&mesh, peer, "departures").await?;
             live.merge_departures(departures, history.now());
             Ok(())
         }
     }
-}
-
-/// Whether a peer lacks the method `departures`, which came with 0.1.1. 0.1.0-alpha and 0.1.0-beta
-/// also report the version 0.1.0.
-fn runs_0_1_0(peer: &NodeInfo) -> bool {
-    peer.runtime().is_some_and(|runtime| &*runtime.version == "0.1.0")
 }
 
 /// Returns whether an initial fetch has succeeded, and logs its error otherwise.

@@ -69,8 +69,7 @@ pub(super) fn read_departures(path: &Path, now: SystemTime) -> Vec<Departure> {
 }
 
 fn decode_departures(bytes: &[u8]) -> Result<StoredDepartures, String> {
-    let content =
-        bytes.strip_prefix(MAGIC).ok_or("unknown file format: not written by this release")?;
+    let content = bytes.strip_prefix(MAGIC).ok_or("unknown file format")?;
     codec::decode(content, Format::Cbor).map_err(|error| error.to_string())
 }
 

@@ -26,7 +26,7 @@ impl ClusterHandle<'_> {
     ///
     /// # Errors
     ///
-    /// Returns the usual call errors. Nodes running 0.1.0-alpha do not support this call.
+    /// Returns the usual call errors.
     pub async fn report(self, node: NodeId) -> Result<NodeReport, CallError> {
         client::report(self.0, node).await
     }
@@ -53,8 +53,7 @@ impl ClusterHandle<'_> {
     ///
     /// # Errors
     ///
-    /// Returns the usual call errors. Under a policy, the caller must be an administrator. Nodes up
-    /// to 0.1.1 do not support this call.
+    /// Returns the usual call errors. Under a policy, the caller must be an administrator.
     pub async fn samples(
         self,
         node: NodeId,
@@ -106,7 +105,7 @@ impl ClusterHandle<'_> {
     ///
     /// # Errors
     ///
-    /// Returns the usual call errors. Nodes up to 0.1.0 do not support this call.
+    /// Returns the usual call errors.
     pub async fn route_view(
         self,
         from: NodeId,
@@ -118,8 +117,7 @@ impl ClusterHandle<'_> {
     }
 
     /// Returns which nodes joined, left or were lost in the last day, as seen by this node and up
-    /// to three others. Nodes that do not reply within 5 s, or run 0.1.0-beta or older, contribute
-    /// nothing.
+    /// to three others. Nodes that do not reply within 5 s contribute nothing.
     ///
     /// This method is cancel safe.
     ///
@@ -171,7 +169,7 @@ impl ClusterHandle<'_> {
     ///
     /// # Errors
     ///
-    /// Returns the usual call errors. Nodes running 0.1.0-beta or older do not support this call.
+    /// Returns the usual call errors.
     pub async fn figures(
         self,
         node: NodeId,
@@ -201,7 +199,7 @@ impl ClusterHandle<'_> {
     ///
     /// # Errors
     ///
-    /// Returns the usual call errors. Releases without keyed services do not support this call.
+    /// Returns the usual call errors.
     pub async fn objects(
         self,
         node: NodeId,
@@ -233,7 +231,7 @@ impl ClusterHandle<'_> {
     ///
     /// # Errors
     ///
-    /// Returns the usual call errors. Nodes running 0.1.0-beta or older cannot be drained.
+    /// Returns the usual call errors.
     ///
     /// # Cancel safety
     ///

@@ -23,7 +23,6 @@ use super::NodeCell;
 use super::departure_sync::DepartureSync;
 use super::departures_file::{departures_path, persist_departures, read_departures};
 use super::exclusion::Exclusion;
-use crate::behavior::Behavior;
 use crate::cluster::live::LiveCluster;
 use crate::cluster::logic::departures::Departure;
 use crate::cluster::logic::departures::members::started_services;
@@ -57,10 +56,6 @@ pub(crate) struct HistoryRecorder {
     sync: DepartureSync,
     /// Decides when a lost member stops counting towards a replica count.
     seats: Seats,
-    /// Whether lost members are removed from the rosters of services that resynchronize. Unset if
-    /// this node's majorities may count the providers that it has seen.
-    releases_resyncing: bool,
-    expects_stopped_groups: bool,
     /// Stops local services while this node's certificate or the access policy forbids them.
     exclusion: Exclusion,
 }
@@ -72,7 +67,6 @@ impl HistoryRecorder {
         node: NodeCell,
         mesh: &Mesh,
         key_file: Option<&Path>,
-        behavior: Behavior,
     ) -> Self {
         let path = key_file.filter(|_| !mesh.is_hidden()).map(departures_path);
         if let Some(path) = &path {
@@ -91,9 +85,7 @@ impl HistoryRecorder {
 
         Self {
             sync: DepartureSync::new(Arc::clone(&history), Arc::clone(&live)),
-            seats: Seats::new(behavior.infers_roster_from_tags),
-            releases_resyncing: behavior.require_defined_total,
-            expects_stopped_groups: behavior.expects_stopped_groups,
+            seats: Seats::default(),
             history,
             live,
             node,
@@ -178,8 +170,7 @@ impl HistoryRecorder {
         returned.retain(|live| table.get(&live.name).is_some_and(|d| !d.is_restarting_as(live)));
         table.prune(returned.iter().map(|record| &*record.name), now);
 
-        let has_released = self.releases_resyncing
-            && table.release_resyncing(|service| serves_freely(&view, service), now);
+        let has_released = table.release_resyncing(|service| serves_freely(&view, service), now);
         let have_seats_changed = self.seats.update(&mut table, &occupants, now);
         if have_seats_changed || has_released {
             self.live.note_change();
@@ -223,8 +214,7 @@ impl HistoryRecorder {
     /// service. Its earlier departure must stay, because only that declares the group's count.
     fn is_failed_restart(&self, record: &NodeRecord) -> bool {
         let table = self.history.departure_table.lock();
-        self.expects_stopped_groups
-            && started_services(record).is_empty()
+        started_services(record).is_empty()
             && table.get(&record.name).is_some_and(|earlier| earlier.is_restarting_as(record))
     }
 

@@ -56,9 +56,8 @@ impl ClusterHandle<'_> {
     /// of this call, and its latest [sample](crate::NodeInfo::runtime), which it takes every second.
     ///
     /// Returns the known nodes whose entries are not refreshed, sorted by name: those that are not
-    /// live, have not answered within the timeout, or run 0.1.4 or older. The timeout is capped at
-    /// 24 hours. If this node has not found its cluster and its losses by then, the result
-    /// contains this node.
+    /// live, or have not answered within the timeout. The timeout is capped at 24 hours. If this
+    /// node has not found its cluster and its losses by then, the result contains this node.
     ///
     /// This costs a [`refresh`](Self::refresh) and a call to each node, so do not call it per
     /// request.

@@ -172,8 +172,7 @@ impl ClusterHandle<'_> {
     ///
     /// # Errors
     ///
-    /// Returns the usual call errors, or [`CallError::Protocol`](crate::CallError::Protocol) if the
-    /// provider runs a release without reflection.
+    /// Returns the usual call errors.
     #[cfg(feature = "json")]
     pub async fn describe(self, service: &str) -> Result<ServiceDescription, CallError> {
         if let Some(served) = self.0.calling_node().slots.served(service) {

@@ -27,32 +27,29 @@ pub struct NodeReport {
     pub refused_calls: BTreeMap<String, u64>,
     /// The node's most recent failed calls, newest first: at most 64.
     pub failed_calls: Vec<FailedCall>,
-    /// Peers that the node rejected in the last five minutes, newest first. Older releases never
-    /// expire them.
+    /// Peers that the node rejected in the last five minutes, newest first.
     pub refused_peers: Vec<RefusedPeer>,
     /// The event types that the node has published.
     pub events: Vec<PublishedEvents>,
-    /// Problems that need fixing, such as a full disk. Not reported by older releases.
+    /// Problems that need fixing, such as a full disk.
     #[serde(default)]
     pub problems: Vec<String>,
-    /// Service names for which another node's contract differs from this node's: at most 64. Not
-    /// reported by older releases.
+    /// Service names for which another node's contract differs from this node's: at most 64.
     #[serde(default)]
     pub contract_conflicts: Vec<ContractConflict>,
     /// Incidents on the node in the last day, newest first. Membership changes are in the [cluster
-    /// history](crate::ClusterHandle::history) instead. `None` from older releases.
+    /// history](crate::ClusterHandle::history) instead.
     #[serde(default)]
     pub incidents: Option<Vec<Incident>>,
     /// The services that the node exposes to other nodes, including those that currently accept no
-    /// calls. Not reported by older releases.
+    /// calls.
     #[serde(default)]
     pub services: Vec<ServiceReport>,
     /// The name of the node that forwarded the report, if the caller cannot reach the reporting
     /// node.
     #[serde(default)]
     pub through: Option<String>,
-    /// The node's own calls: up to 512 entries, failing ones first, then the busiest. This and the
-    /// following fields are not reported by nodes up to 0.1.0.
+    /// The node's own calls: up to 512 entries, failing ones first, then the busiest.
     #[serde(default)]
     pub outgoing: Vec<OutgoingCalls>,
     /// The window that the counts in `outgoing` cover: up to a minute.
@@ -68,13 +65,12 @@ pub struct NodeReport {
     #[serde(default)]
     pub hub: Option<HubReport>,
     /// The work of the last ten minutes: up to 512 entries, unhealthy ones first, then the busiest.
-    /// `None` from nodes up to 0.1.1.
     #[serde(default)]
     pub work: Option<Vec<WorkReport>>,
     /// The number of entries that did not fit into `work`.
     #[serde(default)]
     pub omitted_work: usize,
-    /// Up to 64 quorums, those with the least tolerance first. Not reported by nodes up to 0.1.2.
+    /// Up to 64 quorums, those with the least tolerance first.
     #[serde(default)]
     pub quorums: Vec<QuorumReport>,
 }
@@ -155,12 +151,12 @@ pub struct ServiceReport {
     /// For a keyed service, its actors, including the ten busiest.
     #[serde(default)]
     pub objects: Option<ObjectsReport>,
-    /// The selector in the contract of each method that has one. Not reported by nodes up to 0.1.2.
+    /// The selector in the contract of each method that has one.
     #[serde(default)]
     pub selectors: BTreeMap<String, String>,
 }
 
-/// Statistics of the calls that a method has served. Nodes up to 0.1.0 count only remote calls.
+/// Statistics of the calls that a method has served.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct MethodReport {
@@ -173,15 +169,14 @@ pub struct MethodReport {
     /// The subset of `calls` without a result: they panicked, timed out or were rejected.
     pub failed: u64,
     /// The subset of `failed` that was rejected before reaching any plugin, for example by load
-    /// shedding. Older releases do not count these calls at all.
+    /// shedding.
     #[serde(default)]
     pub refused: u64,
     /// Median latency.
     pub p50: Duration,
     /// 99th percentile latency.
     pub p99: Duration,
-    /// The subset of `calls` in which the method returned `Err`. This and the following fields are
-    /// not reported by nodes up to 0.1.0.
+    /// The subset of `calls` in which the method returned `Err`.
     #[serde(default)]
     pub errors: u64,
     /// The calls that are running now.
@@ -203,7 +198,7 @@ pub struct RefusedPeer {
     pub addr: String,
     /// Human-readable reason, whose wording may change.
     pub reason: String,
-    /// The typed cause. Not reported by nodes up to 0.1.1.
+    /// The typed cause.
     #[serde(default)]
     pub cause: Option<IncidentCause>,
 }

@@ -155,15 +155,14 @@ impl Node {
         self.calling_node().current_topology().map(|declared| Arc::clone(&declared.topology))
     }
 
-    /// Whether this node is [isolated](macula::Mesh::is_isolated), and its behaviour version acts on
-    /// that.
+    /// Whether this node is [isolated](macula::Mesh::is_isolated).
     #[doc(hidden)]
     pub fn waits_for_seeds(&self) -> bool {
-        self.calling_node().is_isolated()
+        self.mesh().is_isolated()
     }
 
-    /// Whether this node [waits for its seeds](Self::waits_for_seeds), and declares a replica count or is a member
-    /// of its topology.
+    /// Whether this node is [isolated](macula::Mesh::is_isolated), and declares a replica count or is
+    /// a member of its topology.
     #[doc(hidden)]
     pub fn is_isolated_replica(&self) -> bool {
         let is_named = || self.topology().is_some_and(|nodes| nodes.contains(self.name()));
@@ -171,7 +170,7 @@ impl Node {
             let Some(record) = self.mesh().record(&self.id()) else { return false };
             standing::extract(&record).iter().any(|standing| standing.replicas > 0)
         };
-        self.waits_for_seeds() && (has_count() || is_named())
+        self.mesh().is_isolated() && (has_count() || is_named())
     }
 
     /// Replaces the topology, or sets the first one. Calls in flight keep the previous topology.
@@ -180,8 +179,8 @@ impl Node {
     /// immediately, and its hash is announced to all other nodes. Reload the same topology on all
     /// nodes, in any order. Meanwhile, a [`majority`](crate::call::majority) counts the larger of
     /// two topologies that differ by one voter. It fails with
-    /// [`TopologyMismatch`](crate::QuorumError::TopologyMismatch) if they differ by more, and before
-    /// [`BehaviorVersion::V0_1_4`](crate::BehaviorVersion::V0_1_4) if they differ at all. To change the tags of a node, restart it.
+    /// [`TopologyMismatch`](crate::QuorumError::TopologyMismatch) if they differ by more. To change
+    /// the tags of a node, restart it.
     ///
     /// **Add or remove one voter at a time**, and finish each change on all nodes first. Otherwise
     /// the two sides of a partition can each have a majority of their own topology. A replica logs a

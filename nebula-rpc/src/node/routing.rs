@@ -9,7 +9,7 @@ impl Node {
     ///
     /// Its value reaches the [snapshot](Self::nodes) of every node within about two seconds, for
     /// [`balance_by`](crate::Call::balance_by), [`pick`](crate::Call::pick) and `nebula nodes`.
-    /// Keep the handle, because looking it up takes a lock. Nodes up to 0.1.0 ignore gauges.
+    /// Keep the handle, because looking it up takes a lock.
     ///
     /// In a cluster with more members than `Limits::kept_connections`, gauges go to connected
     /// nodes, and only nodes that have gauges themselves forward some. A snapshot can then lack the

@@ -12,14 +12,11 @@ use tokio::select;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::behavior::Behavior;
 use crate::error::{Error, Result};
 
 /// Signals within this time of the first are one request. `timeout` of coreutils, for example,
 /// signals its child and then its process group.
 const DUPLICATE_WINDOW: Duration = Duration::from_secs(1);
-/// Before the behaviour version 0.1.4, a script may force the exit with two signals in a second.
-const SHORT_DUPLICATE_WINDOW: Duration = Duration::from_millis(50);
 
 /// The name of a signal, and the exit status for it.
 type Signal = (&'static str, i32);
@@ -77,13 +74,8 @@ pub(crate) async fn first_signal(signals: &mut watch::Receiver<Latest>) -> Optio
 }
 
 /// Waits for a signal that is no duplicate of the first.
-pub(crate) async fn second_signal(
-    signals: &mut watch::Receiver<Latest>,
-    behavior: Behavior,
-) -> Option<Signal> {
-    let window =
-        if behavior.debounces_repeated_signals { DUPLICATE_WINDOW } else { SHORT_DUPLICATE_WINDOW };
-    signal_after(signals, window).await
+pub(crate) async fn second_signal(signals: &mut watch::Receiver<Latest>) -> Option<Signal> {
+    signal_after(signals, DUPLICATE_WINDOW).await
 }
 
 /// Waits for a signal at least `min_delay` after the first. `None` if the watch task has exited.

@@ -30,6 +30,7 @@ impl NameTaken {
 
 /// An error updating a value in a [`Domain`](super::Domain). A failed update has no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ValueError {
     /// There is no value.
     #[error(

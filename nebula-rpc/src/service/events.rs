@@ -25,8 +25,7 @@ pub enum NodeEvent {
     Service(ServiceEvent),
     /// Another node has joined the cluster.
     Up(NodeId),
-    /// Another node has left the cluster or has failed. From
-    /// [`V0_1_4`](crate::BehaviorVersion::V0_1_4) on, the next event is [`Left`](Self::Left) or
+    /// Another node has left the cluster or has failed. The next event is [`Left`](Self::Left) or
     /// [`Lost`](Self::Lost).
     Down(NodeId),
     /// The receiver was too slow and has lost this many events. Read the current state from
@@ -58,8 +57,6 @@ pub enum NodeEvent {
     /// of a service has no such gap with [`Plugin::resync`](crate::plugin::Plugin::resync).
     ///
     /// A partition yields no event if all nodes of its other side have since restarted with new keys.
-    ///
-    /// Needs [`V0_1_5`](crate::BehaviorVersion::V0_1_5).
     Rejoined,
 }
 
@@ -103,19 +100,13 @@ pub struct Events {
     services: broadcast::Receiver<NodeEvent>,
     /// `None` after the mesh has stopped.
     members: Option<broadcast::Receiver<MemberChange>>,
-    reports_departure_cause: bool,
     /// The event that follows the last `Down`.
     departure: Option<NodeEvent>,
 }
 
 impl Events {
-    pub(crate) fn new(
-        bus: &ServiceEventBus,
-        members: broadcast::Receiver<MemberChange>,
-        reports_departure_cause: bool,
-    ) -> Self {
-        let services = bus.subscribe();
-        Self { services, members: Some(members), reports_departure_cause, departure: None }
+    pub(crate) fn new(bus: &ServiceEventBus, members: broadcast::Receiver<MemberChange>) -> Self {
+        Self { services: bus.subscribe(), members: Some(members), departure: None }
     }
 
     /// The next event; `None` when the node has stopped and all events have been read.
@@ -137,9 +128,7 @@ impl Events {
                 member = member => match member {
                     Ok((MemberEvent::Up(node), _)) => return Some(NodeEvent::Up(node)),
                     Ok((MemberEvent::Down(node), record)) => {
-                        if self.reports_departure_cause {
-                            self.departure = Some(NodeEvent::departure(node, record.as_deref()));
-                        }
+                                                    self.departure = Some(NodeEvent::departure(node, record.as_deref()));
                         return Some(NodeEvent::Down(node));
                     }
                     Ok(_) => {}

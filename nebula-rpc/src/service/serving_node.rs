@@ -15,7 +15,6 @@ use super::instance::{ServiceError, ServiceHandle};
 use super::replica_count::ReplicaCount;
 use super::slot::ServiceSlots;
 use super::unfinished::UnfinishedWork;
-use crate::behavior::Behavior;
 use crate::cluster::callers::CallerDirectory;
 use crate::cluster::live::LiveCluster;
 use crate::contract::by_name::ContractRegistry;
@@ -49,7 +48,6 @@ pub(crate) struct ServingNode {
     /// The end of the grace period, once the shutdown has stopped admitting work.
     pub(crate) grace_deadline: OnceLock<Instant>,
     pub(crate) has_overload_protection: bool,
-    pub(crate) behavior: Behavior,
     /// The replica count of services that declare none.
     pub(crate) replicas: ReplicaCount,
     /// The node itself, for plugins that need it.

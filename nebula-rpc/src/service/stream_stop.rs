@@ -33,8 +33,6 @@ pub(crate) struct StopWatcher {
     closing_idle_timer: IdleTimer,
     /// The idle timeout of a finished stream.
     delivery_timer: IdleTimer,
-    /// Whether a closing service takes a finished stream for idle while its delivery stalls.
-    aborts_stalled_delivery: bool,
 }
 
 impl StopWatcher {
@@ -46,8 +44,6 @@ impl StopWatcher {
     ) -> Self {
         let idle_timeout = served.info().at(method_index).and_then(|method| method.idle_timeout());
         let grace = served.grace();
-        let behavior = served.behavior();
-        let delivery_timeout = idle_timeout.filter(|_| behavior.idle_covers_finished_streams);
         let served = Arc::clone(served);
         Self {
             input,
@@ -58,8 +54,7 @@ impl StopWatcher {
             grace,
             grace_timer: None,
             closing_idle_timer: IdleTimer::new(Some(CLOSING_IDLE_TIMEOUT)),
-            delivery_timer: IdleTimer::new(delivery_timeout),
-            aborts_stalled_delivery: behavior.shutdown_aborts_stalled_streams_early,
+            delivery_timer: IdleTimer::new(idle_timeout),
         }
     }
 
@@ -109,8 +104,9 @@ impl StopWatcher {
         if self.delivery_timer.poll(output_progress, cx).is_ready() {
             return Poll::Ready(StopReason::Idle);
         }
-        let progress = self.aborts_stalled_delivery.then_some(output_progress);
-        self.poll_closing(progress, cx).map(|()| StopReason::Closing)
+
+        // A stalled delivery is no idle stream: its peer may yet recover within the grace period.
+        self.poll_closing(None, cx).map(|()| StopReason::Closing)
     }
 
     /// Resolves when the stream must be stopped so that its service can close. An active stream has

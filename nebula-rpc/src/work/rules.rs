@@ -179,7 +179,7 @@ impl WorkReport {
     }
 
     /// Clears what would make the holder of a lock look stuck, unless its holds are usually short.
-    /// The node edits its report, because older tools would not apply an exception in these rules.
+    /// The node edits its report, because only it knows which of the waiters are handlers.
     pub(super) fn excuse_long_holds(&mut self, oldest_waiting_handler: Duration) {
         // Even after many short holds, this one may be that of a leader which has finally started.
         self.since_success = None;

@@ -270,7 +270,7 @@ fn restarted_node_loses_its_records_and_gets_its_replicas_back() {
     });
 }
 
-/// Like a member of an older release, such a member does not serve `nebula.dht`.
+/// Such a member does not serve `nebula.dht`.
 #[test]
 fn member_that_never_publishes_gets_no_service_task_or_request() {
     testing::run(1, async |mut cluster| {

@@ -28,8 +28,9 @@ async fn start(network: &MemoryNetwork, hosts: &[u8], seeds: &[u8]) -> Vec<Node>
     let mut nodes = Vec::new();
     for host in hosts {
         let node = Node::builder(format!("n{host}")).cookie("of this test");
-        // Only a majority without a defined total depends on the seeds.
-        let node = node.behavior_version(nebula::BehaviorVersion::V0_1_2);
+        // These replicas fill their count, so only their isolation can block a majority.
+        let node = node.replicas(hosts.len().try_into().unwrap());
+        let node = node.bootstrap_timeout(Duration::from_secs(10));
         let node = node.memory(network.clone(), addr(*host)).join_timeout(Duration::from_secs(60));
         let node = seeds.iter().fold(node, |node, seed| node.seed(addr(*seed).to_string()));
         nodes.push(node.serve(Store).start().await.unwrap());
@@ -47,12 +48,12 @@ async fn count_majorities(nodes: &[Node]) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn retired_seeds_block_majorities_for_at_most_two_minutes() {
-    for (seeds, at_first) in [(&[5, 9][..], 3), (&[1, 5], 0), (&[5, 8, 9], 0)] {
+async fn unresponsive_seeds_block_majorities_unless_half_respond_including_the_first() {
+    for (seeds, expected) in [(&[5, 9][..], 3), (&[1, 5], 0), (&[5, 8, 9], 0)] {
         let nodes = start(&MemoryNetwork::new(1), &[5, 6, 7], seeds).await;
-        assert_eq!(count_majorities(&nodes).await, at_first, "{seeds:?}");
+        assert_eq!(count_majorities(&nodes).await, expected, "{seeds:?}");
         sleep(Duration::from_secs(120)).await;
-        assert_eq!(count_majorities(&nodes).await, 3, "{seeds:?}");
+        assert_eq!(count_majorities(&nodes).await, expected, "time must not matter: {seeds:?}");
     }
 }
 

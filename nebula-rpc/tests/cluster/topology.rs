@@ -11,6 +11,8 @@ use nebula::prelude::*;
 use nebula::{NodeBuilder, Topology};
 use tokio::time::{sleep, timeout};
 
+use super::shortfall;
+
 #[service(global)]
 trait Ledger {
     #[api(idempotent)]
@@ -64,8 +66,6 @@ impl Cluster {
         self.1 += 1;
         let addr = |port| SocketAddr::from(([10, 0, 0, 1], port));
         let builder = Node::builder(name).cookie("of these tests");
-        // The tests compare majorities with and without a topology, by the numbers of a rejection.
-        let builder = builder.require_defined_total(false).detailed_quorum_errors(false);
         let builder = builder.memory(self.0.clone(), addr(self.1));
         if self.1 > 1 { builder.seed(addr(1).to_string()) } else { builder }
     }
@@ -186,10 +186,7 @@ async fn reload_changes_the_nodes_that_a_majority_counts() {
         until("the topologies agree", agree).await;
         match required().await {
             Ok(required) => assert_eq!(required, needed, "with {count} replicas"),
-            Err(QuorumError::Unreachable { workers: 2, required }) => {
-                assert_eq!((count, required), (5, needed));
-            }
-            Err(error) => panic!("{error}"),
+            Err(error) => assert_eq!((count, shortfall(&error)), (5, (2, needed))),
         }
     }
 }
@@ -200,12 +197,13 @@ async fn topology_can_be_added_to_a_running_node() {
     let r1 = cluster.replica("r1", None).await;
     assert_eq!((r1.topology(), r1.cluster().topology_conflicts()), (None, vec![]));
     let ledger = LedgerClient::new(&r1);
-    assert_eq!(ledger.write().quorum(majority()).await.unwrap().required(), 1);
+    let refused = ledger.write().quorum(majority()).await.unwrap_err();
+    assert!(refused.to_string().contains("nothing defines its total"), "{refused}");
     // The call comes from a thread without a runtime.
     let node = r1.clone();
     std::thread::spawn(move || node.reload_topology(replicas(3))).join().unwrap().unwrap();
     let refused = ledger.write().quorum(majority()).await.unwrap_err();
-    assert!(matches!(refused, QuorumError::Unreachable { workers: 1, required: 2 }), "{refused}");
+    assert_eq!(shortfall(&refused), (1, 2));
     let error = ledger.write().on(tag("replcia")).await.unwrap_err().to_string();
     assert!(error.contains("did you mean `replica`?"), "{error}");
 }
@@ -252,20 +250,18 @@ async fn majority_is_rejected_until_all_nodes_have_the_same_topology() {
     let mut cluster = Cluster::new();
     let r1 = cluster.replica("r1", Some(replicas(3))).await;
     let r2 = cluster.replica("r2", Some(replicas(3))).await;
-    // Later versions tolerate a difference of one voter.
-    let [r3, web] = ["r3", "web"]
-        .map(|it| cluster.builder(it).behavior_version(nebula::BehaviorVersion::V0_1_3));
-    let r3 = r3.tag("replica").serve_as::<LedgerClient>(Book::default()).start().await.unwrap();
-    let web = web.topology(replicas(3)).start().await.unwrap();
+    let r3 = cluster.replica("r3", None).await;
+    let web = cluster.builder("web").topology(replicas(3)).start().await.unwrap();
     let all = [&r1, &r2, &r3, &web];
     wait_for_membership(&all).await;
     let ledger = LedgerClient::new(&web);
     // A node without a topology has no conflicts, and counts toward the quorum.
     assert!(ledger.write().quorum(majority()).await.is_ok());
 
-    let (old, new) = (replicas(3).hash(), replicas(4).hash());
+    // A difference of one voter would be tolerated.
+    let (old, new) = (replicas(3).hash(), replicas(5).hash());
     for node in [&web, &r1] {
-        node.reload_topology(replicas(4)).unwrap();
+        node.reload_topology(replicas(5)).unwrap();
     }
     until("the conflicts are known", || names(&web.cluster().topology_conflicts()) == ["r2"]).await;
     let conflicts = web.cluster().topology_conflicts();
@@ -298,7 +294,7 @@ async fn majority_is_rejected_until_all_nodes_have_the_same_topology() {
     assert!(matches!(refused, QuorumError::TopologyMismatch { ours: None, .. }), "{refused}");
     assert!(refused.to_string().contains(&format!("r1 has {new}, r2 has {old}")), "{refused}");
 
-    r2.reload_topology(replicas(4)).unwrap();
+    r2.reload_topology(replicas(5)).unwrap();
     for node in all {
         until("no conflict is left", || node.cluster().topology_conflicts().is_empty()).await;
     }
@@ -319,7 +315,7 @@ async fn running_call_keeps_the_topology_that_it_began_with() {
     book.0.notify_one();
     assert_eq!(vote.await.unwrap().required(), 1);
     let refused = ledger.slow().quorum(majority()).await.unwrap_err();
-    assert!(matches!(refused, QuorumError::Unreachable { workers: 1, required: 2 }), "{refused}");
+    assert_eq!(shortfall(&refused), (1, 2));
 }
 
 #[tokio::test(start_paused = true)]
@@ -425,10 +421,7 @@ async fn quorum_is_unreachable_when_no_configured_replica_serves() {
     let builder = cluster.builder("r1").tag("replica").topology(replicas(3));
     let r1 = builder.start().await.unwrap();
     let ledger = LedgerClient::new(&r1);
-    let refusal = |result: Result<Votes<u8>, QuorumError<u8>>| match result.unwrap_err() {
-        QuorumError::Unreachable { workers, required } => (workers, required),
-        error => panic!("{error}"),
-    };
+    let refusal = |result: Result<Votes<u8>, QuorumError<u8>>| shortfall(&result.unwrap_err());
     assert_eq!(refusal(ledger.write().quorum(majority()).await), (0, 2));
     assert_eq!(refusal(ledger.write().on(tag("replica")).quorum(majority()).await), (0, 2));
     assert_eq!(refusal(ledger.write().quorum(at_least(1)).await), (0, 1));
@@ -444,7 +437,7 @@ async fn one_of_three_configured_replicas_is_not_a_majority() {
     let votes = ledger.write().quorum(at_least(1)).await.unwrap();
     assert_eq!((votes.successes().len(), votes.required()), (1, 1));
     let refused = ledger.write().quorum(majority()).await.unwrap_err();
-    assert!(matches!(refused, QuorumError::Unreachable { workers: 1, required: 2 }), "{refused}");
+    assert_eq!(shortfall(&refused), (1, 2));
 }
 
 /// QUO-13

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 
 use nebula::prelude::*;
 use nebula::testing::Cluster;
-use nebula::{BehaviorVersion, Events, NodeEvent};
+use nebula::{Events, NodeEvent};
 
 use crate::services::fixture::Site;
 
@@ -36,12 +36,12 @@ async fn after_down(events: &mut Events, node: &Node) -> NodeEvent {
 }
 
 #[tokio::test(start_paused = true)]
-async fn start_is_logged_with_name_realm_address_and_behavior_version() {
+async fn start_is_logged_with_name_realm_and_address() {
     test_support::isolate!();
     tracing_subscriber::fmt().with_ansi(false).with_writer(|| SharedLog).init();
     let node = Site::new().builder("db-1").realm("shop").start().await.unwrap();
     let addr = node.local_addr().to_string();
-    assert!(logged(&["node started", "db-1", r#"realm="shop""#, &addr, "behavior_version=0.1.5"]));
+    assert!(logged(&["node started", "db-1", r#"realm="shop""#, &addr]));
 }
 
 #[tokio::test(start_paused = true)]
@@ -70,19 +70,6 @@ async fn shutdown_differs_from_crash_and_stall_in_events_and_log() {
         assert_eq!((id, name.as_deref()), (node.id(), Some(node.name())));
         assert!(logged(&["node down without a shutdown", &format!("node={}", node.name())]));
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn older_behavior_version_gets_no_event_after_down() {
-    let mut cluster = Cluster::new(1);
-    cluster.behavior_version(BehaviorVersion::V0_1_3);
-    let web = cluster.node("web").start().await;
-    let db = cluster.node("db").start().await;
-    cluster.settle().await;
-    let mut events = web.events();
-    cluster.shutdown(&db).await.unwrap();
-    cluster.restart(&db).await;
-    assert!(matches!(after_down(&mut events, &db).await, NodeEvent::Up(_)));
 }
 
 /// Uses real sockets, since nodes on one machine discover each other through files.
@@ -176,7 +163,7 @@ async fn two_signals_within_a_second_are_one_request() {
 
 #[cfg(unix)]
 #[tokio::test]
-async fn second_signal_within_a_second_exits_the_process_before_version_0_1_4() {
+async fn second_signal_after_a_second_exits_the_process() {
     use std::time::Duration;
 
     use test_support::process::{Signal, signal};
@@ -187,14 +174,13 @@ async fn second_signal_within_a_second_exits_the_process_before_version_0_1_4() 
         return assert_eq!(output.status.code(), Some(143), "{output:?}");
     }
 
-    let node = Site::new().builder("oven").behavior_version(BehaviorVersion::V0_1_3);
-    let node = node.start().await.unwrap();
+    let node = Site::new().node("oven").await;
     let mut first = std::pin::pin!(node.until_signal());
     assert!(futures_util::poll!(&mut first).is_pending());
     signal(std::process::id(), Signal::TERM);
     first.await.unwrap();
 
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    tokio::time::sleep(Duration::from_millis(1100)).await;
     signal(std::process::id(), Signal::TERM);
     // Only a process that ignores the signal gets past this.
     tokio::time::sleep(Duration::from_secs(30)).await;
@@ -234,7 +220,6 @@ async fn mistaken_variable_is_understood_or_named() {
         ("NODE__REPLICAS_FILE", "", &["error ", "NODE__REPLICAS_FILE", "path is empty"]),
         ("NODE__IDENTITY", "key\n", &["error ", "NODE__IDENTITY", "line break"]),
         ("NODE__TOPOLOGY", "nodes.toml\n", &["error ", "NODE__TOPOLOGY", "line break"]),
-        ("NEBULA_COMPAT_REPLICAS", "3", &["WARN", "NEBULA_COMPAT__REPLICAS"]),
         ("NODE_TAGS", "db", &["WARN", "NODE__TAGS"]),
     ];
     for (name, value, parts) in cases {
@@ -244,8 +229,6 @@ async fn mistaken_variable_is_understood_or_named() {
     }
     let output = start_with(&[("NODE_OPTIONS", "--inspect"), ("NODE_NAME", "host")]);
     assert!(output.contains("tags {}") && !output.contains("underscore"), "{output}");
-    let output = start_with(&[("NODE__IDENTITY", "key\n"), ("NEBULA_DEFAULTS", "0.1.3")]);
-    assert!(output.contains("tags {}") && output.contains("line break"), "{output}");
 }
 
 #[tokio::test]

@@ -267,9 +267,6 @@ async fn span_of_a_multicast_has_its_missing_members_and_its_reason() {
     test_support::isolate!();
     let mut cluster = Cluster::new(1);
     let (replicas, client) = replicas(&mut cluster).await;
-    let older =
-        cluster.node("older").with(|node| node.behavior_version(nebula::BehaviorVersion::V0_1_4));
-    let older = older.start().await;
     cluster.settle().await;
     cluster.kill(&replicas[2]);
     tokio::time::sleep(Duration::from_secs(40)).await;
@@ -289,8 +286,6 @@ async fn span_of_a_multicast_has_its_missing_members_and_its_reason() {
     assert_call(partial, "2 of 3 nodes replied");
 
     client.seen().quorum(majority()).await.unwrap();
-    assert_call(["ok", "db-1 db-2", "db-3"], "");
-    assert!(!InnerClient::new(&older).seen().all().await.unwrap().is_complete());
     assert_call(["ok", "db-1 db-2", "db-3"], "");
     client.panics().first().await.unwrap_err();
     assert_call(["failed", "", "db-1 db-2 db-3"], "panicked: it does");

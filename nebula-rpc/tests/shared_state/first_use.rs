@@ -35,11 +35,11 @@ async fn removal_before_the_initial_sync_removes_only_earlier_values() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn isolated_node_is_not_synced_under_strict_readiness() {
-    for (is_strict, restarts) in [(true, false), (true, true), (false, true)] {
+async fn isolated_node_is_not_synced_until_it_has_reached_its_cluster() {
+    for restarts in [false, true] {
         let mut cluster = Cluster::new(2);
         let old = start_with_admins(&mut cluster).await;
-        let mut new = cluster.node("new").with(|it| it.strict_readiness(is_strict)).start().await;
+        let mut new = cluster.node("new").start().await;
         cluster.settle().await;
         cluster.partition(&[&old], &[&new]);
         cluster.settle().await;
@@ -47,13 +47,11 @@ async fn isolated_node_is_not_synced_under_strict_readiness() {
             new = cluster.restart(&new).await;
         }
         let admins = new.shared(ADMINS);
-        if is_strict {
-            assert!(matches!(admins.synced().await, Err(SharedError::NotSynced(_))));
-            cluster.heal();
-            cluster.settle().await;
-        }
+        assert!(matches!(admins.synced().await, Err(SharedError::NotSynced(_))));
+        cluster.heal();
+        cluster.settle().await;
         admins.synced().await.unwrap();
-        assert_eq!(admins.contains("ada"), is_strict);
+        assert!(admins.contains("ada"));
     }
 }
 

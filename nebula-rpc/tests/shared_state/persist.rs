@@ -5,14 +5,12 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use nebula::shared::{Counter, Key, Map, Register, Set, SharedError};
+use nebula::shared::{Counter, Key, Map, SharedError};
 use nebula::testing::{Cluster, TestNode};
 use tokio::time::sleep;
 
 const HITS: Key<Counter> = Key::new("hits");
 const FLAGS: Key<Map<String, u32>> = Key::new("flags");
-const BANNED: Key<Set<String>> = Key::new("banned");
-const BANNER: Key<Register<String>> = Key::new("banner");
 
 /// Starts a node that persists its replica in this directory.
 async fn start(cluster: &mut Cluster, name: &str, dir: &Path) -> TestNode {
@@ -95,20 +93,6 @@ async fn unusable_directory_is_rejected_with_the_reason() {
     assert!(error.to_string().contains("delete it"), "{error}");
     let error = c.persist_shared(&file).await.unwrap_err();
     assert!(error.to_string().contains("shared.redb"), "{error}");
-}
-
-/// Checks the contents of `../tests/stored/samples/formats/shared-1.redb`, which was written in format 1.
-#[tokio::test(start_paused = true)]
-async fn file_of_format_1_opens_whole() {
-    let (dir, mut cluster) = (tempfile::tempdir().unwrap(), Cluster::new(4));
-    std::fs::copy("../tests/stored/samples/formats/shared-1.redb", dir.path().join("shared.redb"))
-        .unwrap();
-    let node = start(&mut cluster, "a", dir.path()).await;
-    assert_eq!(node.shared(HITS).get(), 42);
-    assert_eq!(node.shared(BANNER).get().as_deref(), Some("run 1"));
-    assert_eq!(node.shared(BANNED).values(), ["user 0", "user 1"]);
-    let flags = [("both".to_owned(), 1), ("only 1".to_owned(), 1)];
-    assert_eq!(node.shared(FLAGS).entries(), flags);
 }
 
 /// Re-executes this test in a process with a file size limit of one megabyte.

@@ -169,8 +169,8 @@ async fn node_waits_at_its_shutdown_until_large_state_is_fetched() {
 #[tokio::test(start_paused = true)]
 async fn synced_fails_when_the_source_has_left_too_early() {
     let mut cluster = Cluster::new(21);
-    // Under later versions, the isolated node waits for the cluster instead.
-    cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
+    // A node that is left alone would wait for its cluster instead.
+    let _member = cluster.node("member").start().await;
     let (old, _new, flags) = begin_large(&mut cluster).await;
     sleep(1000 * MS).await;
     cluster.kill(&old);

@@ -120,11 +120,17 @@ async fn node_that_runs_without_its_cluster_is_no_source_while_it_catches_up() {
         let mut cluster = Cluster::new(seed);
         let old = cluster.node("old").start().await;
         write_pages(&old, 0..50);
-        let lax = cluster.node("lax").with(|it| it.strict_readiness(false)).start().await;
+        // A node that is one of its own seeds runs standalone after its timeout.
+        let standalone = |node: NodeBuilder| {
+            node.seed("10.0.0.1:7000").seed("10.0.0.2:7000").bootstrap_timeout(SECOND)
+        };
+        let lax = cluster.node("lax").with(standalone).start().await;
         cluster.settle().await;
         cluster.partition(&[&old], &[&lax]);
         cluster.settle().await;
         let lax = cluster.restart(&lax).await;
+        sleep(20 * SECOND).await;
+        assert!(lax.mesh().is_standalone());
         lax.shared(PAGES).synced().await.unwrap();
 
         cluster.link(&old, &lax).bandwidth(20_000);

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use macula::IncidentKind;
-use nebula::BehaviorVersion;
 use nebula::shared::{Counter, Key, Map, SharedError};
 use nebula::testing::{Cluster, TestNode, TestRealm, ms};
 use tokio::task::JoinHandle;
@@ -167,13 +166,8 @@ async fn additions_that_race_with_a_shutdown_are_counted_exactly() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_reports_writes_that_no_replica_has() {
-    for (version, has_written, is_reported) in [
-        (BehaviorVersion::V0_1_4, true, true),
-        (BehaviorVersion::V0_1_4, false, false),
-        (BehaviorVersion::V0_1_3, true, false),
-    ] {
+    for has_written in [true, false] {
         let mut cluster = Cluster::new(6);
-        cluster.behavior_version(version);
         let old = start_with_pages(&mut cluster, 1).await;
         let new = cluster.node("new").start().await;
         new.shared(HITS).synced().await.unwrap();
@@ -183,7 +177,7 @@ async fn shutdown_reports_writes_that_no_replica_has() {
             new.shared(HITS).add(1).unwrap();
         }
         let error = cluster.shutdown(&new).await.err().map(|error| error.to_string());
-        assert_eq!(error.is_some_and(|it| it.contains("cannot hand over shared")), is_reported);
+        assert_eq!(error.is_some_and(|it| it.contains("cannot hand over shared")), has_written);
     }
 }
 

@@ -6,13 +6,13 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use macula::MemoryNetwork;
+use nebula::Service;
 use nebula::plugin::{Host, Plugin};
 use nebula::prelude::*;
 use nebula::pubsub::Received;
 use nebula::server::{Children, Restart};
 use nebula::shared::{Counter, Key};
 use nebula::testing::{Cluster, TestRealm, ms};
-use nebula::{BehaviorVersion, Service};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
@@ -90,26 +90,14 @@ impl Plugin for Stubborn {
     }
 }
 
-fn clusters() -> [(Cluster, bool); 2] {
-    [(BehaviorVersion::V0_1_3, false), (BehaviorVersion::V0_1_4, true)].map(|(version, is_new)| {
-        let mut cluster = Cluster::new(1);
-        cluster.behavior_version(version);
-        (cluster, is_new)
-    })
-}
-
 #[tokio::test(start_paused = true)]
 async fn failed_stop_hook_is_reported() {
-    for (mut cluster, is_new) in clusters() {
-        let node = cluster.node("app").start().await;
-        let plugin = Stubborn { code: Endless::default(), fails: true };
-        node.serve(Service::new(Ping).plugin(plugin)).await.unwrap();
-        let error = cluster.shutdown(&node).await.err().map(|error| error.to_string());
-        assert_eq!(
-            error.is_some_and(|it| it.contains("Stubborn` of `Idle`: the disk is full")),
-            is_new
-        );
-    }
+    let mut cluster = Cluster::new(1);
+    let node = cluster.node("app").start().await;
+    let plugin = Stubborn { code: Endless::default(), fails: true };
+    node.serve(Service::new(Ping).plugin(plugin)).await.unwrap();
+    let error = cluster.shutdown(&node).await.unwrap_err().to_string();
+    assert!(error.contains("Stubborn` of `Idle`: the disk is full"), "{error}");
 }
 
 #[service(global, timeout = "300s")]
@@ -130,25 +118,24 @@ impl Busy for Spinner {
 async fn every_waiter_gets_the_error_of_the_shutdown() {
     // Signal handlers apply to the whole process.
     test_support::isolate!();
-    for (mut cluster, is_new) in clusters() {
-        let node = cluster.node("app").serve(Spinner).start().await;
-        let node = Node::clone(&node);
-        let caller = cluster.node("caller").start().await;
-        let client = BusyClient::new(&caller);
-        let shutdown_after = async |seconds| {
-            sleep(Duration::from_secs(seconds)).await;
-            node.shutdown().await.is_err()
-        };
-        let (call, main, first, concurrent, later) = tokio::join!(
-            client.spin(),
-            node.run_until_signal(),
-            shutdown_after(1),
-            shutdown_after(9),
-            shutdown_after(60),
-        );
-        call.unwrap_err();
-        assert_eq!((first, concurrent, later, main.is_err()), (true, true, false, is_new));
-    }
+    let mut cluster = Cluster::new(1);
+    let node = cluster.node("app").serve(Spinner).start().await;
+    let node = Node::clone(&node);
+    let caller = cluster.node("caller").start().await;
+    let client = BusyClient::new(&caller);
+    let shutdown_after = async |seconds| {
+        sleep(Duration::from_secs(seconds)).await;
+        node.shutdown().await.is_err()
+    };
+    let (call, main, first, concurrent, later) = tokio::join!(
+        client.spin(),
+        node.run_until_signal(),
+        shutdown_after(1),
+        shutdown_after(9),
+        shutdown_after(60),
+    );
+    call.unwrap_err();
+    assert_eq!((first, concurrent, later, main.is_err()), (true, true, false, true));
 }
 
 #[tokio::test(start_paused = true)]
@@ -184,22 +171,19 @@ fn runtime_that_is_dropped_during_a_shutdown_frees_the_node() {
 
 #[tokio::test(start_paused = true)]
 async fn hung_stop_hook_is_aborted_and_does_not_prevent_the_handover() {
-    for (mut cluster, is_new) in clusters() {
-        let peer = cluster.node("peer").start().await;
-        peer.shared(HITS).synced().await.unwrap();
-        let node = cluster.node("app").start().await;
-        let code = Endless::default();
-        let plugin = Stubborn { code: code.clone(), fails: false };
-        node.serve(Service::new(Ping).plugin(plugin)).await.unwrap();
-        let hits = node.shared(HITS);
-        hits.add(1).unwrap();
-        let error = cluster.shutdown(&node).await.err().map(|error| error.to_string());
-        let names_both =
-            |it: String| it.contains("timed out stopping `Idle`") && it.contains("Stubborn`");
-        assert_eq!(error.is_some_and(names_both), is_new);
-        assert!(hits.add(1).is_err());
-        assert_eq!((peer.shared(HITS).get(), code.is_running().await), (1, !is_new));
-    }
+    let mut cluster = Cluster::new(1);
+    let peer = cluster.node("peer").start().await;
+    peer.shared(HITS).synced().await.unwrap();
+    let node = cluster.node("app").start().await;
+    let code = Endless::default();
+    let plugin = Stubborn { code: code.clone(), fails: false };
+    node.serve(Service::new(Ping).plugin(plugin)).await.unwrap();
+    let hits = node.shared(HITS);
+    hits.add(1).unwrap();
+    let error = cluster.shutdown(&node).await.unwrap_err().to_string();
+    assert!(error.contains("timed out stopping `Idle`") && error.contains("Stubborn`"), "{error}");
+    assert!(hits.add(1).is_err());
+    assert_eq!((peer.shared(HITS).get(), code.is_running().await), (1, false));
 }
 
 #[tokio::test(start_paused = true)]
@@ -263,35 +247,33 @@ async fn event_that_is_handled_after_the_grace_period_is_acknowledged() {
 
 #[tokio::test(start_paused = true)]
 async fn event_handler_is_aborted() {
-    for (mut cluster, is_new) in clusters() {
-        let worker = cluster.node("worker").start().await;
-        let publisher = cluster.node("publisher").start().await;
-        let code = Endless::default();
-        let handler = code.clone();
-        let handle = move |_: Received<Tick>| handler.clone().run();
-        worker.subscribe::<Tick>().group("workers").each(handle).await.unwrap();
-        publisher.publish(Tick { number: 1 }).await.unwrap();
-        sleep(ms(500)).await;
-        cluster.shutdown(&worker).await.unwrap_err();
-        assert_eq!(code.is_running().await, !is_new);
-    }
+    let mut cluster = Cluster::new(1);
+    let worker = cluster.node("worker").start().await;
+    let publisher = cluster.node("publisher").start().await;
+    let code = Endless::default();
+    let handler = code.clone();
+    let handle = move |_: Received<Tick>| handler.clone().run();
+    worker.subscribe::<Tick>().group("workers").each(handle).await.unwrap();
+    publisher.publish(Tick { number: 1 }).await.unwrap();
+    sleep(ms(500)).await;
+    cluster.shutdown(&worker).await.unwrap_err();
+    assert!(!code.is_running().await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn actor_method_is_aborted_under_every_version() {
-    for (mut cluster, _) in clusters() {
-        let code = Endless::default();
-        let actor = code.clone();
-        let load = move |_: String| std::future::ready(nebula::Result::<_>::Ok(actor.clone()));
-        let host = cluster.node("host").start().await;
-        host.serve(Service::keyed(load)).await.unwrap();
-        let caller = cluster.node("caller").start().await;
-        let client = ActorClient::new(&caller).key("one");
-        let shutdown = async {
-            sleep(Duration::from_secs(1)).await;
-            cluster.shutdown(&host).await.unwrap_err();
-            assert!(!code.is_running().await);
-        };
-        tokio::join!(client.work(), shutdown).0.unwrap_err();
-    }
+async fn actor_method_is_aborted() {
+    let mut cluster = Cluster::new(1);
+    let code = Endless::default();
+    let actor = code.clone();
+    let load = move |_: String| std::future::ready(nebula::Result::<_>::Ok(actor.clone()));
+    let host = cluster.node("host").start().await;
+    host.serve(Service::keyed(load)).await.unwrap();
+    let caller = cluster.node("caller").start().await;
+    let client = ActorClient::new(&caller).key("one");
+    let shutdown = async {
+        sleep(Duration::from_secs(1)).await;
+        cluster.shutdown(&host).await.unwrap_err();
+        assert!(!code.is_running().await);
+    };
+    tokio::join!(client.work(), shutdown).0.unwrap_err();
 }

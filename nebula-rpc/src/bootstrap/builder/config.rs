@@ -3,9 +3,8 @@
 //! When the node starts, each of these sources overrides the ones before it:
 //!
 //! 1. The builder's methods.
-//! 2. The `NEBULA_COMPAT__*` variables, whose unknown keys are skipped.
-//! 3. The file of `config_file`.
-//! 4. The variables with the prefix of `config_env`.
+//! 2. The file of `config_file`.
+//! 3. The variables with the prefix of `config_env`.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -24,73 +23,55 @@ use super::config_values::{
     HumanDuration, StringList, advertised_addr, existing_path, file_path, listen_addr, tag_list,
 };
 use super::settings::NodeSettings;
-use crate::behavior::{BehaviorOptions, with_behavior_table};
 use crate::bootstrap::declared_files::read_count;
 use crate::cluster::Topology;
 use crate::cluster::routing::Routing;
 use crate::error::Result;
 
-/// The prefix of the variables that every node reads, and that releases up to 0.1.2 ignore.
-const COMPAT_PREFIX: &str = "NEBULA_COMPAT";
-
-// A macro, because serde cannot flatten the behaviour options and still reject unknown keys.
-macro_rules! define_overrides {
-    (changes $changes:tt options { $($(#[$doc:meta])* $option:ident: $since:ident => $flags:tt)* }) => {
-        /// Settings from a file or the environment. An absent setting keeps the value set in code.
-        #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-        #[serde(default, deny_unknown_fields)]
-        struct SettingOverrides {
-            #[serde(deserialize_with = "tag_list")]
-            tags: Option<StringList>,
-            realm: Option<String>,
-            #[serde(deserialize_with = "file_path")]
-            identity: Option<PathBuf>,
-            #[serde(deserialize_with = "existing_path")]
-            certs: Option<PathBuf>,
-            allow_cookie: Option<bool>,
-            require_policy: Option<bool>,
-            #[serde(deserialize_with = "listen_addr")]
-            listen: Option<SocketAddr>,
-            #[serde(deserialize_with = "advertised_addr")]
-            advertise: Option<SocketAddr>,
-            reach: Option<ReachName>,
-            relay: Option<bool>,
-            #[serde(deserialize_with = "listen_addr")]
-            relay_tcp: Option<SocketAddr>,
-            tcp_fallback: Option<bool>,
-            tcp_links: Option<bool>,
-            unix_links: Option<bool>,
-            seeds: Option<StringList>,
-            seed_files: Option<StringList>,
-            local_discovery: Option<bool>,
-            #[cfg(feature = "lan")]
-            lan: Option<bool>,
-            runtime_dir: Option<PathBuf>,
-            #[serde(deserialize_with = "existing_path")]
-            topology: Option<PathBuf>,
-            replicas: Option<u16>,
-            #[serde(deserialize_with = "existing_path")]
-            replicas_file: Option<PathBuf>,
-            replica_group: Option<String>,
-            default_timeout: Option<HumanDuration>,
-            join_timeout: Option<HumanDuration>,
-            bootstrap_timeout: Option<HumanDuration>,
-            grace: Option<HumanDuration>,
-            overload_protection: Option<bool>,
-            $($option: Option<bool>,)*
-            routing: BTreeMap<String, Routing>,
-            limits: LimitOverrides,
-        }
-
-        impl SettingOverrides {
-            fn apply_behavior(&self, options: &mut BehaviorOptions) {
-                $(options.$option = self.$option.or(options.$option);)*
-            }
-        }
-    };
+/// Settings from a file or the environment. An absent setting keeps the value set in code.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+struct SettingOverrides {
+    #[serde(deserialize_with = "tag_list")]
+    tags: Option<StringList>,
+    realm: Option<String>,
+    #[serde(deserialize_with = "file_path")]
+    identity: Option<PathBuf>,
+    #[serde(deserialize_with = "existing_path")]
+    certs: Option<PathBuf>,
+    allow_cookie: Option<bool>,
+    require_policy: Option<bool>,
+    #[serde(deserialize_with = "listen_addr")]
+    listen: Option<SocketAddr>,
+    #[serde(deserialize_with = "advertised_addr")]
+    advertise: Option<SocketAddr>,
+    reach: Option<ReachName>,
+    relay: Option<bool>,
+    #[serde(deserialize_with = "listen_addr")]
+    relay_tcp: Option<SocketAddr>,
+    tcp_fallback: Option<bool>,
+    tcp_links: Option<bool>,
+    unix_links: Option<bool>,
+    seeds: Option<StringList>,
+    seed_files: Option<StringList>,
+    local_discovery: Option<bool>,
+    #[cfg(feature = "lan")]
+    lan: Option<bool>,
+    runtime_dir: Option<PathBuf>,
+    #[serde(deserialize_with = "existing_path")]
+    topology: Option<PathBuf>,
+    replicas: Option<u16>,
+    #[serde(deserialize_with = "existing_path")]
+    replicas_file: Option<PathBuf>,
+    replica_group: Option<String>,
+    default_timeout: Option<HumanDuration>,
+    join_timeout: Option<HumanDuration>,
+    bootstrap_timeout: Option<HumanDuration>,
+    grace: Option<HumanDuration>,
+    overload_protection: Option<bool>,
+    routing: BTreeMap<String, Routing>,
+    limits: LimitOverrides,
 }
-
-with_behavior_table!(define_overrides);
 
 /// The fields of [`Limits`](crate::Limits).
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -128,9 +109,8 @@ impl NodeBuilder {
     /// `tcp_links`, `unix_links`, `seeds`, `seed_files`, `local_discovery`, `lan` (with that feature),
     /// `runtime_dir`, `topology` (a file), `default_timeout`, `join_timeout`, `bootstrap_timeout`,
     /// `grace`, `replicas`, `replicas_file`, `replica_group`, `overload_protection`, `routing` and
-    /// `limits`, and the [behaviour options](Self#behaviour-options).
-    /// The keys of the `limits` table are the fields of
-    /// [`Limits`](crate::Limits). Durations are written as `500ms`, `2s`, `5m` or `1h`.
+    /// `limits`. The keys of the `limits` table are the fields of [`Limits`](crate::Limits).
+    /// Durations are written as `500ms`, `2s`, `5m` or `1h`.
     ///
     /// ```
     /// # async fn start() -> nebula::Result<()> {
@@ -160,18 +140,11 @@ impl NodeBuilder {
     /// code and the [file](Self::config_file). With the prefix `NODE`, for example:
     /// `NODE__LISTEN=0.0.0.0:9443` and `NODE__LIMITS__MAX_BODY=1048576`.
     ///
-    /// An unknown key is an error, also in older releases. To set a key that an older release must
-    /// tolerate, use the prefix `NEBULA_COMPAT`, which needs no call of this method. Those variables
-    /// override only the code, and an unknown key among them is logged and skipped.
+    /// An unknown key is an error.
     pub fn config_env(mut self, prefix: impl Into<String>) -> Self {
         self.settings.config_env = Some(prefix.into());
         self
     }
-}
-
-fn is_compat_variable(name: &OsStr) -> bool {
-    let key = name.as_encoded_bytes().strip_prefix(COMPAT_PREFIX.as_bytes());
-    key.is_some_and(|key| key.starts_with(b"__"))
 }
 
 /// Returns the intended name of a variable that has only one underscore after this prefix:
@@ -185,8 +158,8 @@ fn warn_of_missing_separator((name, value): &(OsString, OsString), prefix: &str)
     let Some(intended) = with_separator(name, prefix) else { return };
     // A variable such as `NODE_OPTIONS` belongs to another program.
     let is_setting =
-        || read_overrides(None, Some(prefix), [(intended.as_str().into(), value.clone())]).is_ok();
-    if prefix == COMPAT_PREFIX || is_setting() {
+        read_overrides(None, Some(prefix), [(intended.as_str().into(), value.clone())]).is_ok();
+    if is_setting {
         tracing::warn!(
             target: "nebula::node::builder::settings",
             variable = ?name,
@@ -230,12 +203,7 @@ impl NodeSettings {
 
     /// Whether settings are read from a file or the environment.
     pub(super) fn has_config(&self) -> bool {
-        self.config_file.is_some()
-            || self.replicas_file.is_some()
-            || self.config_env.is_some()
-            || std::env::vars_os().any(|(name, _)| {
-                is_compat_variable(&name) || with_separator(&name, COMPAT_PREFIX).is_some()
-            })
+        self.config_file.is_some() || self.replicas_file.is_some() || self.config_env.is_some()
     }
 
     /// Merges the settings from the file and the environment into `self`. Blocks the thread.
@@ -252,20 +220,8 @@ impl NodeSettings {
         variables: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Self> {
         let variables = Vec::from_iter(variables);
-        for prefix in std::iter::once(COMPAT_PREFIX).chain(self.config_env.as_deref()) {
+        if let Some(prefix) = &self.config_env {
             variables.iter().for_each(|variable| warn_of_missing_separator(variable, prefix));
-        }
-
-        // One at a time, so that an unknown key does not hide the others.
-        for variable in variables.iter().filter(|(name, _)| is_compat_variable(name)) {
-            match read_overrides(None, Some(COMPAT_PREFIX), [variable.clone()]) {
-                Err(error @ ConfigError::Unknown { .. }) => tracing::warn!(
-                    target: "nebula::node::builder::settings",
-                    %error,
-                    "skipping a setting that this release does not know"
-                ),
-                overrides => self.apply_overrides(overrides?)?,
-            }
         }
 
         let (file, prefix) = (self.config_file.as_deref(), self.config_env.as_deref());
@@ -287,7 +243,6 @@ impl NodeSettings {
         let duration = |duration: Option<HumanDuration>| duration.map(|duration| duration.0);
         let paths = |list: StringList| Vec::from_iter(list.0.into_iter().map(PathBuf::from));
 
-        config.apply_behavior(&mut self.behavior.options);
         set(&mut self.tags, config.tags.map(|list| list.0));
         set(&mut self.realm, config.realm);
         set(&mut self.identity, config.identity);
@@ -409,25 +364,6 @@ mod tests {
             (limits.max_body, limits.max_members, limits.dial_timeout),
             (5, 7, dial_timeout)
         );
-    }
-
-    #[test]
-    fn compat_variables_override_the_code_and_tolerate_only_unknown_keys() {
-        let variables = [
-            ("NEBULA_COMPAT__KEY_OF_A_LATER_RELEASE", "true"),
-            ("NEBULA_COMPAT__LIMITS__LIMIT_OF_A_LATER_RELEASE", "1"),
-            ("NEBULA_COMPAT__TABLE_OF_A_LATER_RELEASE__KEY", "1"),
-            ("NEBULA_COMPAT__LIMITS__MAX_BODY", "5"),
-            ("NEBULA_COMPAT__REALM", "compat"),
-            ("NEBULA_COMPAT__CAST_BACKPRESSURE", "false"),
-            ("NEBULA_COMPAT__GRACE", "1s"),
-        ];
-        let settings = with_overrides("grace = '2s'", &variables).unwrap();
-        assert_eq!(settings.realm.as_deref(), Some("compat"));
-        assert_eq!(settings.behavior.options.cast_backpressure, Some(false));
-        assert_eq!((settings.limits.unwrap().max_body, settings.grace.as_secs()), (5, 2));
-        let error = with_overrides("", &[("NEBULA_COMPAT__GRACE", "soon")]).unwrap_err();
-        assert!(error.contains("NEBULA_COMPAT__GRACE"), "{error}");
     }
 
     #[test]

@@ -206,36 +206,27 @@ pub(super) fn check(settings: &NodeSettings) -> Result<()> {
 
 /// Checks for the leftovers of a template, a shell or an environment file, which would give the
 /// node another key, other tags or other peers than intended.
-pub(super) fn check_leftovers(settings: &NodeSettings, is_strict: bool) -> Result<()> {
-    let mut faults = Vec::new();
+pub(super) fn check_leftovers(settings: &NodeSettings) -> Result<()> {
+    let invalid = |key: &str, reason: &str| {
+        let prefix = settings.config_env.as_ref();
+        let variable = prefix.map(|prefix| format!("{prefix}__{}", key.to_uppercase()));
+        let variable = variable.filter(|name| std::env::var_os(name).is_some());
+        let origin = variable.map(|name| format!(" in {name}")).unwrap_or_default();
+        Err(Error::msg(format!("invalid `{key}`{origin}: {reason}")))
+    };
+
     for (key, path) in [("identity", &settings.identity), ("runtime_dir", &settings.runtime_dir)] {
         if let Some(path) = path.as_ref().filter(|path| has_line_break(path)) {
-            faults.push((key, format!("the path {path:?} contains a line break; remove it")));
+            return invalid(key, &format!("the path {path:?} contains a line break; remove it"));
         }
     }
     for (key, list) in [("tags", &settings.tags), ("seeds", &settings.seeds)] {
         if list.iter().any(|entry| entry == "#") {
-            faults.push((key, "a comment cannot be part of the value; remove it".to_owned()));
+            return invalid(key, "a comment cannot be part of the value; remove it");
         }
     }
     if settings.tags.iter().any(|tag| tag.starts_with('[') && !tag.ends_with(']')) {
-        faults.push(("tags", "invalid list; write `a,b` or `[a, b]`".to_owned()));
-    }
-    for (key, reason) in faults {
-        let variable =
-            settings.config_env.as_ref().map(|it| format!("{it}__{}", key.to_uppercase()));
-        let variable = variable.filter(|name| std::env::var_os(name).is_some());
-        if is_strict {
-            let origin = variable.map(|name| format!(" in {name}")).unwrap_or_default();
-            return Err(Error::msg(format!("invalid `{key}`{origin}: {reason}")));
-        }
-        tracing::warn!(
-            target: "nebula::node::builder::settings",
-            key,
-            variable,
-            reason,
-            "a setting is malformed, and is used as it is"
-        );
+        return invalid("tags", "invalid list; write `a,b` or `[a, b]`");
     }
     Ok(())
 }

@@ -30,7 +30,6 @@ use tokio::time::{Instant, timeout};
 
 use super::NodeBuilder;
 use super::settings::{check, check_leftovers, must_be_client_only};
-use crate::behavior::VERSION_VARIABLE;
 use crate::bootstrap::declared_files::DeclaredFiles;
 use crate::bootstrap::monitor::NodeMonitor;
 use crate::client::background::BackgroundCalls;
@@ -75,7 +74,6 @@ impl NodeBuilder {
     ///   or tags that differ from those in the topology
     /// - a default timeout of zero or of more than 24 hours
     /// - one of the [`limits`](Self::limits) that must not be zero
-    /// - an invalid [behaviour version](Self::behavior_version) in the environment
     /// - an empty cluster secret
     /// - a seed that [`seed`](Self::seed) rejects, or an unreadable seed file
     /// - an attribute's selector that refers to a name or tag missing from the topology
@@ -124,9 +122,7 @@ impl NodeBuilder {
 
             check(&settings)?;
             settings.inherited_headers.iter().try_for_each(|key| check_inherited_header(key))?;
-            let version = std::env::var_os(VERSION_VARIABLE);
-            let behavior = settings.behavior.resolve(&settings.name, version.as_deref())?;
-            check_leftovers(&settings, behavior.rejects_malformed_settings)?;
+            check_leftovers(&settings)?;
 
             let mut services = services_by_name(services, &settings.name)?;
             let is_client_only = must_be_client_only(&settings)?;
@@ -160,13 +156,11 @@ impl NodeBuilder {
 
             // Phase 2: configure and start the mesh.
             let callers = CallerDirectory::default();
-            let mut mesh = settings.mesh()?.strict_policy(behavior.strict_policy);
-            mesh = mesh.wait_for_unresponsive_seeds(behavior.waits_for_unresponsive_seeds);
+            let mut mesh = settings.mesh()?;
             let replicas = ReplicaCount::new(settings.replicas, group.as_deref());
-            let topology_file = settings.topology_file.filter(|_| behavior.reloads_topology_file);
             let declared_files = DeclaredFiles::new(
                 settings.replicas_file.map(|path| (path, settings.replicas)),
-                topology_file.and_then(|path| Some((path, settings.topology.clone()?))),
+                settings.topology_file.zip(settings.topology.clone()),
             );
 
             // The plain services are registered before the mesh starts, so that the global ones are
@@ -246,28 +240,21 @@ impl NodeBuilder {
                 node_cell,
                 &mesh,
                 key_file,
-                behavior,
             );
 
-            if behavior.shutdown_aborts_stalled_streams_early {
-                mesh.limit_wait_for_lost_peers(Duration::ZERO);
-            }
             let seed = settings.random_seed.unwrap_or_else(rand::random);
             let routers = Routers::new(settings.overload_protection, seed, Instant::now());
 
-            let mut monitor = NodeMonitor::new(
-                &settings.name,
-                behavior.version,
+            let events = Arc::default();
+            let monitor = NodeMonitor::new(
+                &mesh,
+                Arc::clone(&events),
                 Arc::clone(&slots),
                 Arc::clone(&routers),
                 Arc::clone(&proxies),
                 Arc::clone(&work),
                 recorder,
             );
-            let events = Arc::default();
-            if behavior.reports_rejoin {
-                monitor.report_rejoins(&mesh, &events);
-            }
 
             let refresh_loop = run_refresh_loop(
                 live.clone(),
@@ -317,7 +304,7 @@ impl NodeBuilder {
                 cast_windows: Arc::default(),
                 sequencer: Arc::default(),
                 defaults,
-                behavior,
+                behavior: Default::default(),
                 encodes_local_calls: settings.encode_local_calls,
                 refresh_task: refresh_task.abort_handle(),
                 stopped: AtomicBool::new(false),
@@ -340,7 +327,6 @@ impl NodeBuilder {
                 admitted: Default::default(),
                 unfinished: Default::default(),
                 has_overload_protection: settings.overload_protection,
-                behavior,
                 replicas,
                 node: OnceLock::new(),
             });
@@ -382,7 +368,6 @@ impl NodeBuilder {
                 id = ?node.id(),
                 realm = node.mesh().realm(),
                 addr = %node.mesh().addr(),
-                behavior_version = %behavior.version,
                 "node started"
             );
             Ok(node)

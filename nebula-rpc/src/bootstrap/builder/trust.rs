@@ -124,12 +124,12 @@ impl NodeBuilder {
     }
 
     /// Sets whether the node must have an [access policy](crate::guide::policy): it then fails to
-    /// start without one, and keeps it if the file disappears. Defaults to `MACULA_REQUIRE_POLICY`,
-    /// or `false`. A policy in the mode `audit` counts, although it denies nothing.
+    /// start without one. Defaults to `MACULA_REQUIRE_POLICY`, or `false`. A policy in the mode
+    /// `audit` counts, although it denies nothing.
     ///
     /// A `policy.toml` without any key or rule of a policy counts as missing at the start, with a
-    /// warning. In any case, a running node keeps its policy if it finds such a file, or
-    /// if its certificate directory is gone or empty.
+    /// warning. In any case, a running node keeps its policy if it finds such a file, if the file is
+    /// deleted, or if its certificate directory is gone or empty.
     ///
     /// The variable does not apply to a bridge's outer realm. A device that starts from a token has
     /// no policy, and cannot require one. Its token has the identity rules of the `policy.toml` in

@@ -6,9 +6,6 @@
 //!
 //! A call has the grace period. Work that would be lost with its node has [`OVERTIME`] more. The
 //! `on_leave` of actors and the stop hooks each have at least that long, even after overdue work.
-//!
-//! Before the behaviour version 0.1.5, a stop hook may be what ends the work. So a service with such
-//! hooks closes at 90 % of the grace period, and overdue calls are aborted only after the hooks.
 
 use std::mem::take;
 use std::sync::Arc;
@@ -56,13 +53,13 @@ pub(super) async fn run(node: &Node) -> Result<()> {
     let shutdown = Shutdown::new(node, grace);
 
     // Only a voter delays the drain. Otherwise, the status announces the withdrawal of all services.
-    let delays = node.begin_stage(Stage::DelayDrain { deadline: shutdown.drain_deadline() });
+    let delays = node.begin_stage(Stage::DelayDrain { deadline: shutdown.overtime_end });
     let _announcement_hold = delays.is_empty().then(|| drain_mesh(node));
-    let (infrastructure, mut application) = shutdown.stop_admitting();
+    let (infrastructure, application) = shutdown.stop_admitting();
 
     // A voter may have to stay for other nodes, which must not delay this node's application.
     let stop_application = async {
-        let mut errors = shutdown.finish_or_abort_work(&mut application, &mut checks).await;
+        let mut errors = shutdown.finish_or_abort_work(&mut checks).await;
         shutdown.deactivate_actors().await;
         let stopping = shutdown.stop_services(application).await;
         errors.extend(run_checks(&mut checks));
@@ -127,12 +124,6 @@ impl<'n> Shutdown<'n> {
         Self { node, services, grace, backlog_end, grace_end, overtime_end: grace_end + OVERTIME }
     }
 
-    /// Until when a voter may delay the drain. Before the behaviour version 0.1.5, the drain may be
-    /// what ends the work, so it must begin within the grace period.
-    fn drain_deadline(&self) -> Instant {
-        if self.node.behavior().plugins_outlast_work { self.overtime_end } else { self.backlog_end }
-    }
-
     /// Rejects all new work, except the local calls of admitted work. Returns nebula's own services,
     /// which still run, and the others.
     fn stop_admitting(&self) -> (Vec<ServiceHandle>, ApplicationServices) {
@@ -155,14 +146,10 @@ impl<'n> Shutdown<'n> {
     }
 
     /// The barrier. Returns the errors for the work that has outlasted its time.
-    async fn finish_or_abort_work(
-        &self,
-        application: &mut ApplicationServices,
-        checks: &mut Vec<FinalCheck>,
-    ) -> Vec<Error> {
+    async fn finish_or_abort_work(&self, checks: &mut Vec<FinalCheck>) -> Vec<Error> {
         let finish = async {
             let mut errors = Vec::new();
-            if !self.finish_in_grace_period(application).await {
+            if !self.finish_in_grace_period().await {
                 errors.extend(self.check_calls());
                 self.finish_in_overtime().await;
             }
@@ -187,7 +174,7 @@ impl<'n> Shutdown<'n> {
     }
 
     /// Returns whether all work finished in time.
-    async fn finish_in_grace_period(&self, application: &mut ApplicationServices) -> bool {
+    async fn finish_in_grace_period(&self) -> bool {
         let finished = async || {
             self.node.idle_together(&self.services).await;
 
@@ -201,26 +188,7 @@ impl<'n> Shutdown<'n> {
         }
 
         self.services.iter().filter(|served| is_worker(served)).for_each(|worker| worker.close());
-        if !self.node.behavior().plugins_outlast_work {
-            self.stop_services_with_hooks(application);
-        }
         timeout_at(self.grace_end, finished()).await.is_ok()
-    }
-
-    /// Lets the stop hooks run before the barrier, because one may be what ends the remaining work.
-    fn stop_services_with_hooks(&self, application: &mut ApplicationServices) {
-        let (with_hooks, without_hooks): (Vec<_>, Vec<_>) =
-            take(&mut application.keyed).into_iter().partition(ServiceHandle::has_stop_hooks);
-        application.keyed = without_hooks;
-        application.stopping.extend(begin_stop(with_hooks));
-
-        for (service, _) in &application.stopping {
-            if service.has_stop_hooks()
-                && let Some(served) = self.node.served(service.name())
-            {
-                served.close();
-            }
-        }
     }
 
     fn check_calls(&self) -> Option<Error> {
@@ -274,12 +242,10 @@ impl<'n> Shutdown<'n> {
         &self,
         services: ApplicationServices,
     ) -> (Vec<StoppingService>, Instant) {
-        let plugins_outlast_work = self.node.behavior().plugins_outlast_work;
-
         // Overdue calls end first, and remote ones before local ones, with which they would fail.
         let is_overdue = Instant::now() >= self.grace_end;
         if is_overdue {
-            if plugins_outlast_work && self.has_calls() {
+            if self.has_calls() {
                 self.node.mesh().abort_calls();
             }
             self.finish_casts().await;
@@ -288,8 +254,7 @@ impl<'n> Shutdown<'n> {
         let ApplicationServices { keyed, mut stopping } = services;
         self.services.iter().for_each(|served| served.close());
         stopping.extend(begin_stop(keyed));
-        let hook_time = if plugins_outlast_work { OVERTIME } else { Duration::ZERO };
-        let hooks_end = self.overtime_end.max(deadline_after(hook_time));
+        let hooks_end = self.overtime_end.max(deadline_after(OVERTIME));
         wait_until_stopped(&mut stopping, hooks_end).await;
 
         if !is_overdue {
@@ -328,13 +293,11 @@ impl<'n> Shutdown<'n> {
             server.unfinished.report(format!("timed out stopping `{name}`{plugin}"));
         }
 
-        if self.node.behavior().shutdown_aborts_unfinished_work {
-            for (service, _) in &stopping {
-                service.abandon();
-                server.services.release(service.name());
-            }
-            wait_until_stopped(&mut stopping, deadline_after(ABORT_TIMEOUT)).await;
+        for (service, _) in &stopping {
+            service.abandon();
+            server.services.release(service.name());
         }
+        wait_until_stopped(&mut stopping, deadline_after(ABORT_TIMEOUT)).await;
     }
 
     /// Leaves the cluster, waits for the aborted code to exit, and releases the node's state.
@@ -360,8 +323,8 @@ impl<'n> Shutdown<'n> {
 
     fn result(&self, errors: Vec<Error>) -> Result<()> {
         let failures = self.node.server().unfinished.failures();
-        let is_clean = failures.is_empty() && errors.len() <= 1;
-        if is_clean || !self.node.behavior().shutdown_reports_unfinished_work {
+        // A single error is returned as it is, so that it keeps its source.
+        if failures.is_empty() && errors.len() <= 1 {
             return errors.into_iter().next().map_or(Ok(()), Err);
         }
 

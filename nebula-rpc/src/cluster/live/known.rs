@@ -9,8 +9,6 @@
 //! - A *lost* node has crashed or is partitioned, whereas a node that has *left* has shut down.
 //! - A *replica group* is a tag, such as a shard's, whose nodes have their own replica count.
 //! - A *vacancy* is a seat of a replica count that no member fills.
-//! - A *spare* is a lost provider that was released from the roster without a successor, because
-//!   it resynchronizes its state before it serves again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,21 +25,15 @@ use crate::cluster::logic::departures::Departure;
 use crate::cluster::logic::departures::members::started_services;
 use crate::cluster::logic::departures::seats::{Occupant, Presence};
 use crate::cluster::logic::roster::{Groups, KnownNode, MemberState, Relation};
-use crate::cluster::{NodeInfo, Nodes, Runtime};
-
-/// The first release whose records list the services that are not advertised.
-const FIRST_WITH_STANDINGS: semver::Version = semver::Version::new(0, 1, 3);
 
 impl LiveCluster {
-    /// The live and the departed nodes, as far as this service is concerned. A replica group that has
-    /// neither a running nor a lost member is included only with `counts_stopped`. With
-    /// `counts_spares`, spares are lost members too, unless a node declares a replica count.
+    /// The live and the departed nodes, as far as this service is concerned.
     pub(crate) fn known_nodes(
         &self,
         mesh: &Mesh,
         service: &str,
-        counts_spares: bool,
-        counts_stopped: bool,
+        _: bool,
+        _: bool,
     ) -> Vec<KnownNode> {
         // The recorded view is read before the table of departures, so that a node which departs
         // meanwhile is in one of the two.
@@ -51,11 +43,10 @@ impl LiveCluster {
 
         // The nodes in the view. A member that is shutting down counts as having left.
         let hash = service_hash(service);
-        let nodes = self.nodes();
         let seen = self.seen.lock();
         let records = Vec::from_iter(view.nodes().iter().filter_map(|node| node.record.as_deref()));
         let mut known = Vec::from_iter(records.iter().filter_map(|record| {
-            let node = live_node(mesh, service, record, seen.get(&record.name), &nodes);
+            let node = live_node(mesh, service, record, seen.get(&record.name));
             if record.status == NodeStatus::Serving {
                 return Some(node);
             }
@@ -67,11 +58,6 @@ impl LiveCluster {
         let departures = self.departures.lock();
         let departed = departures.iter().filter(|gone| !live_names.contains(&*gone.name));
         known.extend(departed.filter_map(|departure| KnownNode::departed(departure, hash)));
-        if counts_spares && !known.iter().any(KnownNode::declares_count) {
-            let spares = departures.iter().filter(|gone| gone.is_spare(hash));
-            let spares = spares.filter(|gone| !live_names.contains(&*gone.name));
-            known.extend(spares.map(|departure| KnownNode::lost(departure, hash)));
-        }
 
         // Lost nodes that the table of departures does not list.
         for (name, node) in seen.iter().filter(|(_, node)| node.lost_at.is_some()) {
@@ -108,7 +94,7 @@ impl LiveCluster {
         for (node, is_forgotten) in unrecorded.chain(declarers) {
             let Some(tag) = &node.group else { continue };
             let is_new_group = groups.insert(tag.clone());
-            if is_new_group && !is_forgotten && counts_stopped {
+            if is_new_group && !is_forgotten {
                 known.push(node);
             }
         }
@@ -151,7 +137,6 @@ impl LiveCluster {
             }
         }
 
-        let nodes = self.nodes();
         let seen = self.seen.lock();
         let departures = self.departures.lock();
         let occupant = |node: KnownNode, presence| {
@@ -163,7 +148,7 @@ impl LiveCluster {
 
         let occupants = |hash, service: &str| {
             let live = records.iter().filter_map(|record| {
-                let node = live_node(mesh, service, record, None, &nodes);
+                let node = live_node(mesh, service, record, None);
                 let is_suspect = mesh.peer(&record.node).suspect;
                 let presence = if is_suspect { Presence::Suspect } else { Presence::Responsive };
                 node.holds_a_seat().then(|| occupant(node, presence))
@@ -197,7 +182,6 @@ fn live_node(
     service: &str,
     record: &NodeRecord,
     seen: Option<&SeenNode>,
-    nodes: &Nodes,
 ) -> KnownNode {
     let hash = service_hash(service);
     let standing = standing::extract(record).into_iter().find(|entry| entry.service == hash);
@@ -221,38 +205,8 @@ fn live_node(
         })
     };
 
-    let relation = match (state, seen) {
-        (Some(state), _) => Relation::Member(state),
-        (None, Some(seen)) => relation_from_memory(hash, seen, nodes.get(record.node)),
-        (None, None) => Relation::Unrelated,
-    };
-    declared_by(record, hash, relation)
-}
-
-/// Whether a node runs a release up to 0.1.2, or has not reported which release it runs.
-fn may_lack_standings(runtime: Option<&Runtime>) -> bool {
-    let version = runtime.and_then(|runtime| semver::Version::parse(&runtime.version).ok());
-    version.is_none_or(|version| version < FIRST_WITH_STANDINGS)
-}
-
-/// The relation of a live node whose record does not mention the service.
-fn relation_from_memory(service: u64, seen: &SeenNode, node: Option<NodeInfo>) -> Relation {
-    let runtime = node.as_ref().and_then(NodeInfo::runtime);
-    let is_old_release = may_lack_standings(runtime);
-    let is_drained = runtime.is_some_and(|runtime| runtime.is_drained);
-    let has_served = seen.former_services.contains(&service);
-
-    if seen.is_restarting(service) {
-        Relation::Member(MemberState::Starting)
-    } else if is_old_release && has_served && is_drained {
-        Relation::Member(MemberState::Withdrawn)
-    } else if is_old_release && (has_served || (is_drained && seen.former_services.is_empty())) {
-        // An old release does not say whether it has withdrawn or stopped a service. If the node
-        // was drained before this node joined, it may have served anything.
-        Relation::PossibleMember
-    } else if seen.may_be_starting() {
-        Relation::MayBeStarting
-    } else {
-        Relation::Unrelated
-    }
+    // A node that has crashed and returned is expected to start its services again.
+    let is_restarting = seen.is_some_and(|seen| seen.is_restarting(hash));
+    let state = state.or(is_restarting.then_some(MemberState::Starting));
+    declared_by(record, hash, state.map_or(Relation::Unrelated, Relation::Member))
 }

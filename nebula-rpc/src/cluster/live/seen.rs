@@ -5,7 +5,6 @@
 //! | question | answered by | for how long |
 //! |---|---|---|
 //! | Has the node withdrawn a method? | `former_methods` | while its name keeps its tags |
-//! | Has a node of an older release withdrawn a service? | `former_services` | until it restarts |
 //! | Has a restarted node yet to start a service? | `inherited` | `RESTART_TIME` after its join |
 //! | Is a node lost that has no departure yet? | `lost_at` | `UNRECORDED_LOSS_TIME` |
 //!
@@ -30,8 +29,6 @@ use tokio::time::Instant;
 use super::LiveCluster;
 use crate::cluster::logic::departures::members::{Membership, started_services};
 
-/// For this time after its join, a node may still be starting its services.
-const STARTUP_TIME: Duration = Duration::from_secs(10);
 /// For this time, a node that has crashed and returned is expected to start the same services.
 const RESTART_TIME: Duration = Duration::from_secs(60);
 /// How long a loss is remembered if the table of departures does not record it.
@@ -45,8 +42,6 @@ pub(super) struct SeenNode {
     methods: BTreeSet<u64>,
     /// The methods that the node served earlier but no longer serves, at most [`MAX_METHODS`].
     former_methods: BTreeSet<u64>,
-    /// The services that this run has served and no longer lists, at most [`MAX_SERVICES`].
-    pub(super) former_services: BTreeSet<u64>,
     /// The services of the crashed predecessor that this run has not listed yet.
     inherited: BTreeSet<u64>,
     /// The `inherited` services that resynchronize, that is, reload their state before they serve.
@@ -71,19 +66,15 @@ impl SeenNode {
         let former_methods = same_role.map(|seen| seen.methods_missing_from(&methods));
         let unchanged = same_run.filter(|seen| seen.methods.is_superset(&methods));
 
-        // A service is former or inherited only while the new record does not list it.
-        let listed = listed_services(record);
-        let unlisted = |services: BTreeSet<u64>| {
-            BTreeSet::from_iter(services.difference(&listed).take(MAX_SERVICES).copied())
-        };
-        let served = same_run.map(|seen| &started_services(&seen.record) | &seen.former_services);
-        let former_services = unlisted(served.unwrap_or_default());
-
-        // A new run inherits from its predecessor once, and its later records only shrink the set.
-        let inherited = unlisted(match same_run {
+        // A new run inherits from its predecessor once. Its later records only shrink the set, by
+        // the services that they list.
+        let expected = match same_run {
             Some(seen) => seen.inherited.clone(),
             None => same_role.map(Self::services).unwrap_or_default(),
-        });
+        };
+        let listed = listed_services(record);
+        let inherited =
+            BTreeSet::from_iter(expected.difference(&listed).take(MAX_SERVICES).copied());
         let resyncing = same_run.or(same_role).into_iter().flat_map(Self::resyncing);
         let inherited_resyncing = resyncing.filter(|service| inherited.contains(service)).collect();
 
@@ -91,7 +82,6 @@ impl SeenNode {
             record: Arc::clone(record),
             methods,
             former_methods: former_methods.unwrap_or_default(),
-            former_services,
             inherited,
             inherited_resyncing,
             joined_at: same_run.map_or(joined_at, |seen| seen.joined_at),
@@ -111,18 +101,10 @@ impl SeenNode {
         resyncing_services(&self.record).chain(self.inherited_resyncing.iter().copied())
     }
 
-    fn has_joined_within(&self, time: Duration) -> bool {
-        self.joined_at.is_some_and(|at| at.elapsed() < time)
-    }
-
-    /// Whether the node may still start services: it has no methods, or has only just joined.
-    pub(super) fn may_be_starting(&self) -> bool {
-        self.methods.is_empty() || self.has_joined_within(STARTUP_TIME)
-    }
-
     /// Whether the node is still expected to start this service of its crashed predecessor.
     pub(super) fn is_restarting(&self, service: u64) -> bool {
-        self.inherited.contains(&service) && self.has_joined_within(RESTART_TIME)
+        self.inherited.contains(&service)
+            && self.joined_at.is_some_and(|at| at.elapsed() < RESTART_TIME)
     }
 
     /// The services of which the node is a member if it is lost now.

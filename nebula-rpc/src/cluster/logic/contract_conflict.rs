@@ -199,7 +199,7 @@ mod tests {
     static PRINT_2: ServiceInfo =
         ServiceInfo::new("Jobs", &[&LIST_2, &STOP]).global_in("print::api");
     static HIRE: ServiceInfo = ServiceInfo::new("Jobs", &[&LIST]).global_in("hire");
-    /// The contract as announced by an older release.
+    /// A contract without a module.
     static NOWHERE: ServiceInfo = ServiceInfo::new("Jobs", &[&STOP]);
 
     /// Builds a view in which each contract is served by a separate node.

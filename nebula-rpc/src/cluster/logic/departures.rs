@@ -50,6 +50,7 @@ const MAX_SCRIPT_UPTIME: Duration = Duration::from_secs(60);
 
 /// The last known state of a node that has left or was lost. It is kept for a day, or until a node
 /// with the same name joins.
+// The fields with `serde(default)` may be absent from a file of departures.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Departure {
@@ -83,13 +84,14 @@ pub struct Departure {
     pub replaced_by: Option<String>,
     /// Whether an operator has marked it as [not expected back](crate::ClusterHandle::forget).
     pub is_forgotten: bool,
-    /// Whether it was removed because its certificate is revoked. Not reported by nodes up to 0.1.1.
+    /// Whether it was removed because its certificate is revoked.
     #[serde(default)]
     pub is_revoked: bool,
-    /// What rosters need to know of the node. Not reported by nodes up to 0.1.2.
+    /// What rosters need to know of the node.
     #[serde(default)]
     pub(crate) membership: Membership,
-    /// Whether it had a replica of shared state. Not reported by nodes up to 0.1.4.
+    /// Whether it had a replica of shared state. `None` if it was read from a file without the
+    /// field.
     #[serde(default)]
     pub(crate) was_replica: Option<bool>,
 }
@@ -122,10 +124,9 @@ impl Departure {
     /// forgotten. Returns `false` for a node that exposed no services and ran for less than a
     /// minute.
     ///
-    /// A node is missed for only a minute if all of these hold:
+    /// A node is missed for only a minute if both of these hold:
     /// - its services all [resynchronize](crate::plugin::Plugin::resync);
-    /// - they have other providers, and neither a replica count nor a topology;
-    /// - majorities [need a defined total](crate::NodeBuilder::require_defined_total).
+    /// - they have other providers, and neither a replica count nor a topology.
     pub fn is_missed(&self) -> bool {
         let is_infrastructure = self.was_relay
             || self.was_voter
@@ -156,8 +157,8 @@ impl Departure {
         has_same_services && is_same_kind && !self.was_voter
     }
 
-    /// Hashes the id and the facts that peers must agree on. Nodes of different releases compare
-    /// digests, so the formula must not change. All factors are odd, so the product is never 0.
+    /// Hashes the id and the facts that peers must agree on. Peers compare digests, so the formula
+    /// is part of the wire protocol. All factors are odd, so the product is never 0.
     fn digest(&self) -> u64 {
         let id = self.id.as_bytes().first_chunk().map_or(0, |id| u64::from_le_bytes(*id));
         let flags = [self.has_left, self.is_forgotten, self.replaced_by.is_some()];

@@ -16,7 +16,7 @@
 //! # Guarantee
 //! No observation lowers a total. With a topology or full names, the total depends only on those and
 //! the selector. Otherwise it is at least the replica count of each group with a matching provider,
-//! in whatever state that provider is. The old behaviour versions [make exceptions](inferred).
+//! in whatever state that provider is.
 //!
 //! Two concurrent majorities therefore intersect if they count the same declared or named nodes,
 //! give or take one, or if no more replicas run than the smallest count. One more may run, provided
@@ -97,7 +97,6 @@ pub(crate) struct RosterInput<'a> {
     pub(crate) topology: Option<&'a Topology>,
     /// All live and departed nodes. Of those that have left, the latest comes first.
     pub(crate) known: &'a [KnownNode],
-    /// Set for the old behaviour versions, to the [scope](inferred::contract_scope) of the contract.
     pub(crate) infer_within: Option<&'a Selector>,
 }
 
@@ -123,11 +122,7 @@ struct Census<'a> {
 
 impl Roster {
     pub(crate) fn new(input: RosterInput<'_>) -> Self {
-        let census = Census::new(input);
-        match input.infer_within {
-            Some(scope) => inferred::roster(census, scope),
-            None => census.into_roster(),
-        }
+        Census::new(input).into_roster()
     }
 
     pub(crate) fn has_fixed_total(&self) -> bool {
@@ -207,12 +202,12 @@ impl<'a> Census<'a> {
             // A node that the access policy denies cannot add to declared names or to a count.
             let is_member = node.is_permitted_member()
                 || (node.is(MemberState::Denied) && !has_count && !has_names);
-            if matches(&node) && (is_member || node.relation == Relation::PossibleMember) {
+            if matches(&node) && is_member {
                 expected.insert(&node.name);
                 // A starting replica has never voted. It takes a vacancy, or else waits to be
                 // counted, so that a rollout does not raise the threshold before it adds a vote.
                 let is_spare = has_count && node.is(MemberState::Starting);
-                if is_member && !is_spare {
+                if !is_spare {
                     counted.insert(&node.name);
                 }
             } else if matches!(node.relation, Relation::Member(_)) && node.replicas > 0 {
@@ -299,8 +294,7 @@ fn absence(node: Option<&KnownNode>) -> MemberState {
     match node.map(|node| node.relation) {
         Some(Relation::Member(MemberState::Live)) => MemberState::Incompatible,
         Some(Relation::Member(state)) => state,
-        Some(Relation::PossibleMember) => MemberState::Withdrawn,
-        Some(Relation::MayBeStarting | Relation::Unrelated) => MemberState::WithoutService,
+        Some(Relation::Unrelated) => MemberState::WithoutService,
         Some(Relation::Left) | None => MemberState::Absent,
     }
 }

@@ -1,30 +1,18 @@
 //! Contains [`Runtime`], a sample of the resource usage of a node.
 //!
-//! It is sent by gossip, so its encoding is small (at most 128 bytes). Decoding returns `None` for
-//! invalid input.
+//! It is sent by gossip, so its encoding is small. Decoding returns `None` for invalid input.
 //!
 //! # Wire format
-//! The encoding is a sequence of postcard values. Releases only append to it, so a decoder skips
-//! trailing bytes, and uses defaults for the groups that an older sender omits. In order:
-//!
-//! 1. `UsageWire`, the only required group;
-//! 2. the parallelism and the version;
-//! 3. `CallMetricsWire`;
-//! 4. the drain flag, the digest of the departures, and the machine's name, truncated to fit;
-//! 5. the error rate;
-//! 6. the numbers of TCP and Unix links;
-//! 7. the behaviour version.
+//! The encoding is `Sample` in postcard. A decoder ignores trailing bytes, so that a later release
+//! can append fields.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::time::Duration;
 
 use macula::text::is_hidden;
+use serde::{Deserialize, Serialize};
 
-use crate::behavior::BehaviorVersion;
-
-/// The longest encoding of a sample, in bytes.
-pub(crate) const MAX_BYTES: usize = 128;
 /// The maximum length of a version string, in bytes.
 const MAX_VERSION_BYTES: usize = 32;
 /// The longest name of a machine, in bytes.
@@ -56,8 +44,7 @@ pub struct Runtime {
     pub workers: u16,
     /// The time that these workers were busy since the previous sample, in thousandths (0 to 1000).
     pub busy_permille: u16,
-    /// The number of running or queued calls. Nodes up to 0.1.0 count only calls from other nodes,
-    /// here and in the rates below.
+    /// The number of running or queued calls.
     pub in_flight: u32,
     /// The number of queued calls, from any node.
     pub queued: u32,
@@ -65,11 +52,10 @@ pub struct Runtime {
     pub uptime: Duration,
     /// The number of threads that the process can run in parallel, as reported by the system.
     pub parallelism: u16,
-    /// The release of nebula that the node runs, such as `0.1.0`; empty if it is unknown. At most 32
+    /// The release of nebula that the node runs, such as `0.2.0`; empty if it is unknown. At most 32
     /// bytes.
     pub version: Box<str>,
-    /// The calls that the node finished or rejected in the last second. Nodes of older
-    /// releases report 0 for this and the following fields.
+    /// The calls that the node finished or rejected in the last second.
     pub calls_per_second: u32,
     /// How many of those calls had no result: they were rejected, panicked, or timed out. An
     /// application error counts as a result.
@@ -79,31 +65,50 @@ pub struct Runtime {
     /// The 99th-percentile latency of those calls.
     pub latency_p99: Duration,
     /// The machine's name: the environment variable `NEBULA_MACHINE`, or else the host name.
-    /// Truncated to 63 bytes, or to the space left in the sample. Empty for nodes of 0.1.0-beta and
-    /// older.
+    /// Truncated to 63 bytes.
     pub machine: Box<str>,
     /// Whether an operator has [drained the node](crate::ClusterHandle::drain).
     pub is_drained: bool,
-    /// How many calls of the last second returned an application error. 0 from nodes up to 0.1.0.
+    /// How many calls of the last second returned an application error.
     pub errors_per_second: u32,
     /// The number of peers with which the node has a [TCP link](crate::NodeBuilder::tcp_links), at
-    /// most 255. 0 from nodes up to 0.1.0.
+    /// most 255.
     pub tcp_links: u8,
     /// The same for [Unix links](crate::NodeBuilder::unix_links).
     pub unix_links: u8,
     /// A digest of the known departures: equal on nodes that know the same departures, 0 if none.
     pub(crate) departures_digest: u16,
-    /// The behaviour version as major * 10,000 + minor * 100 + patch; 0 if it is unknown.
-    pub(crate) behavior_number: u32,
 }
 
-/// The fields in declaration order, with ratios in permille and the uptime in milliseconds. Each
-/// integer is a postcard varint: at most 3 bytes for a `u16`, 5 for a `u32`, 10 for a `u64`, 64 in
-/// total.
-type UsageWire = (u16, u64, u64, u64, u32, u16, u16, u32, u32, u64);
-/// Fields that older versions do not send: the calls and failed calls per second, and two durations
-/// in microseconds. At most 20 bytes.
-type CallMetricsWire = (u32, u32, u32, u32);
+/// The wire form of a [`Runtime`].
+///
+/// An integer is a varint of at most 3 bytes for a `u16`, 5 for a `u32` and 10 for a `u64`. With the
+/// limits above, a sample has at most 191 bytes, so it fits into a load report of 192.
+#[derive(Deserialize, Serialize)]
+struct Sample<'a> {
+    cpu_permille: u16,
+    memory_used: u64,
+    memory_total: u64,
+    process_memory: u64,
+    tasks: u32,
+    workers: u16,
+    busy_permille: u16,
+    in_flight: u32,
+    queued: u32,
+    uptime_millis: u64,
+    parallelism: u16,
+    version: &'a str,
+    calls_per_second: u32,
+    failed_per_second: u32,
+    latency_p50_micros: u32,
+    latency_p99_micros: u32,
+    is_drained: bool,
+    departures_digest: u16,
+    machine: &'a str,
+    errors_per_second: u32,
+    tcp_links: u8,
+    unix_links: u8,
+}
 
 impl Runtime {
     /// The memory in use, in thousandths of `memory_total` (0 to 1000), or `None` if the
@@ -114,135 +119,82 @@ impl Runtime {
         Some(permille.min(1000) as u32)
     }
 
-    /// The node's [`BehaviorVersion`], such as `0.1.4`, or `None` if the node runs a release before
-    /// 0.1.4. It is a string, because a newer node can have a version that this release lacks.
-    ///
-    /// ```
-    /// # fn example(node: &nebula::Node) {
-    /// for other in node.nodes().iter() {
-    ///     let version = other.runtime().and_then(|runtime| runtime.behavior_version());
-    ///     println!("{}: {version:?}", other.name());
-    /// }
-    /// # }
-    /// ```
+    #[doc(hidden)]
     pub fn behavior_version(&self) -> Option<String> {
-        let number = Some(self.behavior_number).filter(|number| *number != 0)?;
-        Some(format!("{}.{}.{}", number / 10_000, number / 100 % 100, number % 100))
+        None
     }
 
-    pub(crate) fn set_behavior_version(&mut self, version: BehaviorVersion) {
-        let [major, minor, patch] = version.release();
-        self.behavior_number = major * 10_000 + minor * 100 + patch;
-    }
-
-    /// Encodes the sample for gossip, in at most 128 bytes. A version that is too long is left out.
+    /// Encodes the sample for gossip, in at most 191 bytes. A version that is too long is left out.
     pub fn encode(&self) -> Vec<u8> {
-        let wire: UsageWire = (
-            self.cpu_permille,
-            self.memory_used,
-            self.memory_total,
-            self.process_memory,
-            self.tasks,
-            self.workers,
-            self.busy_permille,
-            self.in_flight,
-            self.queued,
-            self.uptime.as_millis().try_into().unwrap_or(u64::MAX),
-        );
-
-        let version = if self.version.len() > MAX_VERSION_BYTES { "" } else { &self.version };
-        // These fields take at most 3 and 33 bytes. Older versions omit them.
-        let parallelism_and_version = (self.parallelism, version);
         let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
-        let calls: CallMetricsWire = (
-            self.calls_per_second,
-            self.failed_per_second,
-            micros(self.latency_p50),
-            micros(self.latency_p99),
-        );
+        let machine = self.machine.get(..self.machine.floor_char_boundary(MAX_MACHINE_BYTES));
+        let sample = Sample {
+            cpu_permille: self.cpu_permille.min(1000),
+            memory_used: self.memory_used,
+            memory_total: self.memory_total,
+            process_memory: self.process_memory,
+            tasks: self.tasks,
+            workers: self.workers,
+            busy_permille: self.busy_permille.min(1000),
+            in_flight: self.in_flight,
+            queued: self.queued,
+            uptime_millis: self.uptime.as_millis().try_into().unwrap_or(u64::MAX),
+            parallelism: self.parallelism,
+            version: if self.version.len() > MAX_VERSION_BYTES { "" } else { &self.version },
+            calls_per_second: self.calls_per_second,
+            failed_per_second: self.failed_per_second,
+            latency_p50_micros: micros(self.latency_p50),
+            latency_p99_micros: micros(self.latency_p99),
+            is_drained: self.is_drained,
+            departures_digest: self.departures_digest,
+            machine: machine.unwrap_or_default(),
+            errors_per_second: self.errors_per_second.min(MAX_ERROR_RATE),
+            tcp_links: self.tcp_links,
+            unix_links: self.unix_links,
+        };
 
-        // These fields take at most 4 bytes. 0.1.0-beta omits them.
-        let drain_and_departures = (self.is_drained, self.departures_digest);
-        let fields = (wire, parallelism_and_version, calls, drain_and_departures);
         // Writing integers and strings into a vector cannot fail.
-        let mut bytes = postcard::to_vec(&fields).unwrap_or_default();
-
-        // The machine's name gets the space that is left after reserving 4 bytes: 1 for its length
-        // prefix, and 3 for the errors, which 0.1.0 omits.
-        let errors = self.errors_per_second.min(MAX_ERROR_RATE);
-        let available_bytes = (MAX_BYTES - 4).saturating_sub(bytes.len()).min(MAX_MACHINE_BYTES);
-        let machine = self.machine.get(..self.machine.floor_char_boundary(available_bytes));
-        postcard::to_extend(&(machine.unwrap_or_default(), errors), &mut bytes).unwrap_or_default();
-
-        // These fields are omitted from the end if they are 0, or if they do not fit.
-        let links = [self.tcp_links, self.unix_links];
-        let has_behavior = self.behavior_number != 0;
-        if (links != [0, 0] || has_behavior) && bytes.len() + links.len() <= MAX_BYTES {
-            bytes.extend(links);
-            let behavior = postcard::to_vec(&self.behavior_number).unwrap_or_default();
-            if has_behavior && bytes.len() + behavior.len() <= MAX_BYTES {
-                bytes.extend(behavior);
-            }
-        }
-        bytes
+        postcard::to_vec(&sample).unwrap_or_default()
     }
 
     /// Decodes a sample, or returns `None` for invalid input. Bytes after the known fields are
-    /// skipped, up to 128 in total: newer versions may send more fields. If the fields after
-    /// `uptime` are absent or invalid, they are 0 and empty. Permille values are clamped to 1000,
-    /// and the error rate to 2,097,151.
+    /// ignored, because a later release may append fields.
+    ///
+    /// Permille values are clamped to 1000, and the error rate to 2,097,151. A version or a machine's
+    /// name that is too long or not printable becomes empty.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        if bytes.len() > MAX_BYTES {
-            return None;
-        }
+        let (sample, _appended) = postcard::take_from_bytes::<Sample<'_>>(bytes).ok()?;
 
-        // If a later group cannot be read, its default also makes `rest` empty, so that all groups
-        // after it get their defaults too.
-        let (wire, rest) = postcard::take_from_bytes::<UsageWire>(bytes).ok()?;
-        let parallelism_and_version = postcard::take_from_bytes::<(u16, &str)>(rest);
-        let ((parallelism, version), rest) = parallelism_and_version.unwrap_or_default();
-        let calls = postcard::take_from_bytes::<CallMetricsWire>(rest);
-        let ((calls_per_second, failed_per_second, p50, p99), rest) = calls.unwrap_or_default();
-        let drain_and_machine = postcard::take_from_bytes::<((bool, u16), &str)>(rest);
-        let (((is_drained, departures), machine), rest) = drain_and_machine.unwrap_or_default();
-        let (errors_per_second, rest) = postcard::take_from_bytes::<u32>(rest).unwrap_or_default();
-        let links = postcard::take_from_bytes::<(u8, u8)>(rest);
-        let ((tcp_links, unix_links), rest) = links.unwrap_or_default();
-        let behavior_number = postcard::from_bytes(rest).unwrap_or_default();
-
-        let is_valid_machine =
-            machine.len() <= MAX_MACHINE_BYTES && !machine.chars().any(is_hidden);
-        let micros = |micros: u32| Duration::from_micros(micros.into());
+        // Tools print these strings, so they must not be able to control a terminal.
+        let Sample { version, machine, .. } = sample;
         let is_valid_version =
             version.len() <= MAX_VERSION_BYTES && version.bytes().all(|b| b.is_ascii_graphic());
-        let version = if is_valid_version { version } else { "" };
+        let is_valid_machine =
+            machine.len() <= MAX_MACHINE_BYTES && !machine.chars().any(is_hidden);
 
-        let (cpu, memory_used, memory_total, process_memory, tasks, ..) = wire;
-        let (.., workers, busy, in_flight, queued, uptime) = wire;
         Some(Self {
-            cpu_permille: cpu.min(1000),
-            memory_used,
-            memory_total,
-            process_memory,
-            tasks,
-            workers,
-            busy_permille: busy.min(1000),
-            in_flight,
-            queued,
-            uptime: Duration::from_millis(uptime),
-            parallelism,
-            version: version.into(),
-            calls_per_second,
-            failed_per_second,
-            latency_p50: micros(p50),
-            latency_p99: micros(p99),
+            cpu_permille: sample.cpu_permille.min(1000),
+            memory_used: sample.memory_used,
+            memory_total: sample.memory_total,
+            process_memory: sample.process_memory,
+            tasks: sample.tasks,
+            workers: sample.workers,
+            busy_permille: sample.busy_permille.min(1000),
+            in_flight: sample.in_flight,
+            queued: sample.queued,
+            uptime: Duration::from_millis(sample.uptime_millis),
+            parallelism: sample.parallelism,
+            version: if is_valid_version { version } else { "" }.into(),
+            calls_per_second: sample.calls_per_second,
+            failed_per_second: sample.failed_per_second,
+            latency_p50: Duration::from_micros(sample.latency_p50_micros.into()),
+            latency_p99: Duration::from_micros(sample.latency_p99_micros.into()),
             machine: if is_valid_machine { machine } else { "" }.into(),
-            is_drained,
-            errors_per_second: errors_per_second.min(MAX_ERROR_RATE),
-            tcp_links,
-            unix_links,
-            departures_digest: departures,
-            behavior_number,
+            is_drained: sample.is_drained,
+            errors_per_second: sample.errors_per_second.min(MAX_ERROR_RATE),
+            tcp_links: sample.tcp_links,
+            unix_links: sample.unix_links,
+            departures_digest: sample.departures_digest,
         })
     }
 }
@@ -257,10 +209,10 @@ pub(crate) mod tests {
         let shares = (0..=1000u16, 0..=1000u16);
         let sizes = any::<(u64, u64, u64, u32, u16, u32, u32, u64, u16)>();
         let versions = "[!-~]{0,32}";
-        let calls = any::<CallMetricsWire>();
+        let calls = any::<(u32, u32, u32, u32)>();
         let micros = |micros: u32| Duration::from_micros(micros.into());
-        let all = (shares, sizes, versions, calls);
-        all.prop_map(move |((cpu_permille, busy_permille), s, version, calls)| Runtime {
+        let all = (shares, sizes, versions, calls, any::<(u8, u8)>());
+        all.prop_map(move |((cpu_permille, busy_permille), s, version, calls, links)| Runtime {
             cpu_permille,
             memory_used: s.0,
             memory_total: s.1,
@@ -277,68 +229,35 @@ pub(crate) mod tests {
             failed_per_second: calls.1,
             latency_p50: micros(calls.2),
             latency_p99: micros(calls.3),
-            machine: if version.len() < 30 { "m1" } else { "" }.into(),
+            machine: "m".repeat(usize::from(s.4) % (MAX_MACHINE_BYTES + 1)).into(),
             is_drained: s.4 % 2 == 0,
             errors_per_second: calls.1 % MAX_ERROR_RATE,
-            tcp_links: 0,
-            unix_links: 0,
+            tcp_links: links.0,
+            unix_links: links.1,
             departures_digest: s.8,
-            behavior_number: 0,
         })
-    }
-
-    #[test]
-    fn behavior_version_follows_the_links_and_is_unknown_without_them() {
-        let mut runtime = Runtime { version: "0.1.4".into(), ..Runtime::default() };
-        let of_0_1_3 = runtime.encode();
-        assert_eq!(Runtime::decode(&of_0_1_3).unwrap().behavior_version(), None);
-        runtime.set_behavior_version(BehaviorVersion::V0_1_3);
-        assert_eq!(runtime.encode(), [&of_0_1_3[..], &[0, 0, 103]].concat());
-        assert_eq!(Runtime::decode(&runtime.encode()), Some(runtime));
-        let of_a_later_release = [&of_0_1_3[..], &[0, 0, 0xdb, 0x4f, 9]].concat();
-        let decoded = Runtime::decode(&of_a_later_release).unwrap();
-        assert_eq!(decoded.behavior_version().as_deref(), Some("1.2.3"));
     }
 
     proptest! {
         #[test]
-        fn runtime_sample_is_decoded_from_current_older_and_newer_encodings(runtime in runtimes()) {
+        fn sample_round_trips_whatever_is_appended(runtime in runtimes(), appended: Vec<u8>) {
             let bytes = runtime.encode();
-            prop_assert!(bytes.len() <= MAX_BYTES);
             prop_assert_eq!(Runtime::decode(&bytes), Some(runtime.clone()));
-            let newer = [&bytes[..], &[7]].concat();
-            prop_assume!(newer.len() <= MAX_BYTES);
-            prop_assert_eq!(Runtime::decode(&newer), Some(runtime.clone()));
-            // The samples of older versions end with the machine, the latencies, the version, or the uptime.
-            let errors = postcard::to_vec(&runtime.errors_per_second).unwrap();
-            let bytes = &bytes[..bytes.len() - errors.len()];
-            let runtime = Runtime { errors_per_second: 0, ..runtime };
-            prop_assert_eq!(Runtime::decode(bytes), Some(runtime.clone()));
-            let last = (runtime.is_drained, runtime.departures_digest, &runtime.machine);
-            let bytes = &bytes[..bytes.len() - postcard::to_vec(&last).unwrap().len()];
-            let runtime = Runtime { machine: "".into(), is_drained: false, departures_digest: 0, ..runtime };
-            prop_assert_eq!(Runtime::decode(bytes), Some(runtime.clone()));
-            let micros = |time: Duration| time.as_micros() as u32;
-            let times = (micros(runtime.latency_p50), micros(runtime.latency_p99));
-            let calls = (runtime.calls_per_second, runtime.failed_per_second, times);
-            let old = &bytes[..bytes.len() - postcard::to_vec(&calls).unwrap().len()];
-            let none = Duration::ZERO;
-            let (calls_per_second, failed_per_second) = (0, 0);
-            let runtime = Runtime {
-                calls_per_second, failed_per_second, latency_p50: none, latency_p99: none, ..runtime
-            };
-            prop_assert_eq!(Runtime::decode(old), Some(runtime.clone()));
-            let tail = postcard::to_vec(&(runtime.parallelism, &runtime.version)).unwrap();
-            let older = &old[..old.len() - tail.len()];
-            let parts = (runtime.parallelism, runtime.version.clone());
-            let read = Runtime { parallelism: 0, version: "".into(), ..runtime };
-            prop_assert_eq!(Runtime::decode(older), Some(read), "without {:?}", parts);
-            prop_assert_eq!(Runtime::decode(&older[..older.len() - 1]), None);
+            prop_assert_eq!(Runtime::decode(&[bytes, appended].concat()), Some(runtime));
+        }
+
+        #[test]
+        fn truncated_sample_is_rejected(runtime in runtimes()) {
+            let bytes = runtime.encode();
+            for end in 0..bytes.len() {
+                prop_assert_eq!(Runtime::decode(bytes.get(..end).unwrap_or_default()), None);
+            }
         }
 
         #[test]
         fn runtime_decode_gives_a_valid_sample_or_none_for_any_bytes(
-            bytes in prop::collection::vec(any::<u8>(), 0..140),
+            // Uniform bytes would almost never be a sample.
+            bytes in prop::collection::vec(prop_oneof![3 => 0..2_u8, 1 => any::<u8>()], 0..200),
         ) {
             if let Some(runtime) = Runtime::decode(&bytes) {
                 prop_assert!(runtime.cpu_permille <= 1000 && runtime.busy_permille <= 1000);
@@ -350,7 +269,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn runtime_encoding_has_at_most_128_bytes() {
+    fn runtime_encoding_has_at_most_191_bytes() {
         let largest = Runtime {
             cpu_permille: u16::MAX,
             memory_used: u64::MAX,
@@ -374,28 +293,17 @@ pub(crate) mod tests {
             tcp_links: u8::MAX,
             unix_links: u8::MAX,
             departures_digest: u16::MAX,
-            behavior_number: u32::MAX,
         };
-        assert_eq!(largest.encode().len(), 64 + 3 + 33 + 20 + 4 + 1 + 3);
-        assert!(largest.encode().len() <= MAX_BYTES);
+        // The name is cut before its 32nd letter, and so is one byte shorter than its limit.
+        assert_eq!(largest.encode().len(), 191 - 1);
         let read = Runtime::decode(&largest.encode()).unwrap();
         assert_eq!((read.cpu_permille, read.busy_permille, read.tasks), (1000, 1000, u32::MAX));
-        assert_eq!((read.memory_permille(), &*read.machine), (Some(1000), ""));
-        let shorter =
-            Runtime { version: "v".repeat(MAX_VERSION_BYTES - 3).into(), ..largest.clone() };
-        assert_eq!(&*Runtime::decode(&shorter.encode()).unwrap().machine, "é");
+        assert_eq!((read.memory_permille(), &*read.machine), (Some(1000), &*"é".repeat(31)));
         assert_eq!((read.parallelism, read.version), (u16::MAX, largest.version.clone()));
         let longer = Runtime { version: "v".repeat(MAX_VERSION_BYTES + 1).into(), ..largest };
         assert_eq!(&*Runtime::decode(&longer.encode()).unwrap().version, "");
         let steering = Runtime { version: "1\u{1b}[2J".into(), ..longer };
         assert_eq!(&*Runtime::decode(&steering.encode()).unwrap().version, "");
-    }
-
-    #[test]
-    fn links_are_appended_only_if_there_are_any() {
-        let linked = Runtime { tcp_links: 3, unix_links: 1, ..Runtime::default() };
-        assert_eq!(linked.encode(), [Runtime::default().encode(), vec![3, 1]].concat());
-        assert_eq!(Runtime::decode(&linked.encode()), Some(linked));
     }
 
     #[test]

@@ -358,7 +358,7 @@ impl NodeInfo {
     }
 
     /// The value of one of the node's [gauges](crate::Node::gauge). `None` if the node has not set
-    /// it since its start, runs 0.1.0 or older, or has sent no gauges for 15 s.
+    /// it since its start, or has sent no gauges for 15 s.
     pub fn gauge(&self, name: &str) -> Option<f64> {
         self.0.gauges.get(name)
     }
@@ -390,8 +390,8 @@ impl NodeInfo {
         self.0.is_relay
     }
 
-    /// The node's [machine name](Runtime::machine). `None` until a sample has arrived, and for
-    /// older releases.
+    /// The node's [machine name](Runtime::machine). `None` until a sample has arrived, and if the
+    /// machine has no name.
     pub fn machine(&self) -> Option<&str> {
         Some(&*self.runtime()?.machine).filter(|name| !name.is_empty())
     }

@@ -396,6 +396,6 @@ fn listed_peer(instance: ServiceInstance) -> Option<(NodeId, (NodeRef, u64))> {
 }
 
 /// The run id that a service instance announces.
-pub(super) fn run_id(instance: &ServiceInstance) -> Option<u64> {
+fn run_id(instance: &ServiceInstance) -> Option<u64> {
     u64::from_str_radix(instance.metadata.get(RUN_METADATA)?, 16).ok()
 }

@@ -35,9 +35,8 @@
 //! older by the writers' clocks. An isolated node remembers up to 64 MiB of keys for that.
 //!
 //! A node that has not joined its cluster, or is alone after it has lost a replica, logs a warning
-//! and starts without their state. Except for a [`Presence`], `synced()` then
-//! [fails](crate::NodeBuilder::strict_readiness) until the node has joined and fetched that state.
-//! No other node takes it for synced meanwhile, unless it runs a release before 0.1.5.
+//! and starts without their state. Except for a [`Presence`], `synced()` then fails until the node
+//! has joined and fetched that state. No other node takes it for synced meanwhile.
 //!
 //! # Types
 //!
@@ -70,7 +69,6 @@ mod protocol;
 mod replicated;
 mod watchers;
 
-use crate::node::Node;
 pub use error::SharedError;
 pub use handle::{Change, Key, SharedObject, Watch};
 pub use presence::{Presence, Tracked};
@@ -82,16 +80,3 @@ const MAX_BYTES: usize = 64 << 20;
 /// The size beyond which entries from peers are rejected. It exceeds `MAX_BYTES` because several
 /// nodes may add entries concurrently.
 const MAX_RECEIVED_BYTES: usize = 2 * MAX_BYTES;
-
-#[cfg(feature = "persist")]
-#[deprecated(note = "use `node.persist_shared(..)`")]
-#[doc(hidden)]
-pub async fn persist(node: &Node, dir: impl Into<std::path::PathBuf>) -> Result<(), SharedError> {
-    node.persist_shared(dir).await
-}
-
-#[deprecated(note = "use `node.shared(..)`")]
-#[doc(hidden)]
-pub fn open<T: SharedObject>(node: &Node, key: Key<T>) -> T {
-    node.shared(key)
-}

@@ -87,8 +87,7 @@ impl Node {
     /// Call this before the first [`shared`](Self::shared). The loaded state is merged with that of
     /// the other nodes. Changes are flushed four times a second, and at shutdown.
     ///
-    /// No node syncs from this one while it loads. From
-    /// [`V0_1_4`](crate::BehaviorVersion::V0_1_4) on, that also holds after an existing file has
+    /// No node syncs from this one while it loads. That also holds after an existing file has
     /// failed to load, until one of these happens:
     ///
     /// - a retry succeeds;

@@ -22,13 +22,10 @@ pub struct PastFigures {
     pub calls_per_second: f32,
     /// The mean of [`Runtime::failed_per_second`].
     pub failed_per_second: f32,
-    /// The mean of [`Runtime::errors_per_second`]. Not reported by nodes up to 0.1.2.
-    #[serde(default)]
+    /// The mean of [`Runtime::errors_per_second`].
     pub errors_per_second: f32,
     /// The failed units of all kinds of [work](crate::diagnostics::WorkCounts::failures), and the
-    /// node's own failed calls. A failure counts on each node that sees it. Not reported by nodes up
-    /// to 0.1.2.
-    #[serde(default)]
+    /// node's own failed calls. A failure counts on each node that sees it.
     pub failures_per_second: f32,
     /// The highest [`Runtime::latency_p99`], in microseconds.
     pub p99_us: u32,

@@ -22,7 +22,7 @@ use nebula_util::discard::Discard as _;
 use tokio::sync::OwnedMutexGuard;
 
 use super::installed_plugin::InstalledPlugin;
-use super::retire::{Requester, RestartConfig, Retirement};
+use super::retire::{Requester, Retirement};
 use super::{Instance, PluginSet, ServiceError};
 use crate::service::plugin::erased::{ErasedPlugin, HostedPlugin};
 use crate::service::plugin::order::resolve;
@@ -228,9 +228,7 @@ impl Instance {
         let PluginSet { entries, reporter, .. } = self.plugin_set.lock().clone();
         let entry = find_entry(&entries, &name)?;
         let Some(reporter) = reporter.filter(|_| entry.is_started()) else { return Ok(()) };
-        let restart_guard = self
-            .begin_restart(std::slice::from_ref(entry), &reporter, RestartConfig::InEffect)
-            .await;
+        let restart_guard = self.begin_restart(std::slice::from_ref(entry), &reporter).await;
         restart_guard.restart(entry).await?;
         restart_guard.resume();
         drop(change_guard);

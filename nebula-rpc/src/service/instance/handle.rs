@@ -15,10 +15,10 @@ use tokio::sync::watch;
 use toml::Table;
 
 use super::retire::Requester;
-use super::{Instance, ServiceError, any_has_hook};
+use super::{Instance, ServiceError};
 use crate::cluster::instances::ServiceInstance;
+use crate::service::plugin::Plugin;
 use crate::service::plugin::host::Extensions;
-use crate::service::plugin::{Hooks, KEYED_PLUGIN, Plugin};
 
 /// A handle to a service on a node of this process, to inspect and change it at run time. Clones
 /// refer to the same service. Dropping all handles does not stop the service.
@@ -38,11 +38,9 @@ use crate::service::plugin::{Hooks, KEYED_PLUGIN, Plugin};
 /// as an endless stream, are not aborted, and reach the plugin after its stop. No call is waited for
 /// if the plugin has neither children nor a `stop` or `drained` hook. Later changes wait their turn.
 ///
-/// A restart skips `drained`, and waits for a moment without calls. From
-/// [`V0_1_5`](crate::BehaviorVersion::V0_1_5) on, it rejects remote calls for a second at a time to get
-/// one. If a steady load leaves no such moment in the grace period, the plugin restarts under its calls.
-/// Before `V0_1_5`, it also does so if the service has a configuration watcher and is reconfigured, or
-/// if a change is rolled back.
+/// A restart skips `drained`, and waits for a moment without calls. It rejects remote calls for a
+/// second at a time to get one. If a steady load leaves no such moment in the grace period, the plugin
+/// restarts under its calls.
 ///
 /// A method may change its own service. If a handler removes or replaces a plugin that has calls in
 /// flight, the operation returns once new calls bypass the plugin, which stops after those calls.
@@ -58,16 +56,6 @@ impl ServiceHandle {
     /// Whether the service is advertised to other nodes, as opposed to local only.
     pub(crate) fn is_global(&self) -> bool {
         self.instance.global
-    }
-
-    /// Whether a plugin would notice that the service stops, other than the one that hosts actors. A
-    /// `start` hook counts, because it may return child tasks, which are stopped with the service.
-    pub(crate) fn has_stop_hooks(&self) -> bool {
-        let mut entries = self.instance.entries();
-        if self.instance.core().info().is_keyed() {
-            entries.retain(|entry| &**entry.name() != KEYED_PLUGIN);
-        }
-        any_has_hook(&entries, &[Hooks::START, Hooks::STOP, Hooks::DRAINED])
     }
 
     /// Aborts the service immediately, in any state and without calling hooks, because its node is

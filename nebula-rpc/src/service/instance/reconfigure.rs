@@ -14,7 +14,7 @@ use nebula_supervisor::lifecycle::managed::{FailureReporter, SERVICE};
 use super::change_plugins::HOOK_TIMEOUT;
 use super::error::ROLLED_BACK;
 use super::installed_plugin::InstalledPlugin;
-use super::retire::{RestartConfig, Retirement};
+use super::retire::Retirement;
 use super::{Instance, ServiceError};
 use crate::service::plugin::erased::HostedPlugin;
 use crate::service::plugin::{Hooks, Updated};
@@ -67,12 +67,6 @@ impl Instance {
             return Ok(());
         };
 
-        // Before behavior version 0.1.5, a change with watchers is committed before the hooks run.
-        // A hook of such a program may delegate to a task that expects the new value in a watcher.
-        let commits_first = self.config.has_watchers()
-            && self.node.upgrade().is_some_and(|node| !node.behavior.watchers_wait_for_hooks);
-        let plan = if commits_first { self.config.commit(plan)? } else { plan };
-
         // Propose. The first rejection undoes the change for the plugins that have accepted it.
         let mut updates = Vec::new();
         for entry in self.affected_plugins(plan.changed()) {
@@ -81,22 +75,17 @@ impl Instance {
                 Err(message) => {
                     entry.hosted.host.unpin_config();
                     end_proposals(&updates);
-                    if commits_first {
-                        self.config.roll_back(plan)?;
-                    }
                     self.revert(&updates, &reporter).await?;
                     let has_applied = !with_progress(&updates, Progress::Applied).is_empty();
-                    return Err(rejection(&entry, message, commits_first || has_applied));
+                    return Err(rejection(&entry, message, has_applied));
                 }
             }
         }
 
         // Commit, once the calls of the plugins that restart have drained.
         let restarts = with_progress(&updates, Progress::AwaitsRestart);
-        let config =
-            if commits_first { RestartConfig::AheadOfPlugins } else { RestartConfig::InEffect };
-        let restart_guard = self.begin_restart(&restarts, &reporter, config).await;
-        let committed = if commits_first { plan } else { self.config.commit(plan)? };
+        let restart_guard = self.begin_restart(&restarts, &reporter).await;
+        let committed = self.config.commit(plan)?;
         end_proposals(&updates);
 
         // Restart. After a failure, the plugins that were stopped restart with the previous
@@ -172,8 +161,7 @@ impl Instance {
             }
         }
 
-        let restart_guard =
-            self.begin_restart(&restarts, reporter, RestartConfig::AheadOfPlugins).await;
+        let restart_guard = self.begin_restart(&restarts, reporter).await;
         for Update { entry, progress } in updates {
             let needs_restart = restarts.iter().any(|other| Arc::ptr_eq(other, entry));
             if needs_restart || *progress == Progress::Restarted {
@@ -235,12 +223,11 @@ impl Instance {
         &'h self,
         entries: &'h [Arc<InstalledPlugin>],
         reporter: &'h FailureReporter,
-        config: RestartConfig,
     ) -> PluginRestartGuard<'h> {
         let guard = PluginRestartGuard { instance: self, entries, reporter, is_complete: false };
 
         if entries.iter().any(|entry| entry.has_call_hooks()) {
-            Retirement::new(self, entries).suspend_service(config).await;
+            Retirement::new(self, entries).suspend_service().await;
         }
         guard
     }

@@ -67,8 +67,7 @@ use crate::service::freshness::{Freshness, Progress};
 use crate::service::plugin::Hooks;
 use crate::service::plugin::erased::HostedPlugin;
 
-/// The time in which a peer that has answered a ping lists this node and sees that it is loading. A
-/// hidden caller of 0.1.4 also learns of the node meanwhile.
+/// The time in which a peer that has answered a ping lists this node and sees that it is loading.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// The pause between two rounds of pings to the witnesses.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(250);

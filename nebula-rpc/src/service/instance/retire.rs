@@ -96,15 +96,6 @@ impl Instance {
     }
 }
 
-/// The configuration that calls see while a restart waits for them.
-#[derive(Clone, Copy, Eq, PartialEq)]
-pub(super) enum RestartConfig {
-    /// The plugins run with that configuration.
-    InEffect,
-    /// The plugins need the restart in order to run with that configuration.
-    AheadOfPlugins,
-}
-
 /// The wait that precedes the stop of some plugins of a running service.
 pub(super) struct Retirement<'a> {
     instance: &'a Instance,
@@ -122,26 +113,14 @@ impl<'a> Retirement<'a> {
     ///
     /// This skips the `drained` hooks, because the service would be closed while they are polled,
     /// and its status gives a plugin no reason to finish its work.
-    pub(super) async fn suspend_service(self, config: RestartConfig) {
-        if self.instance.core().behavior().plugins_outlast_work {
-            self.quiesce_until_idle().await;
-            self.close();
-            // A call may have begun on another thread in between.
-            self.wait_for_calls(QUIESCE_TIME, Duration::ZERO).await;
-        } else {
-            // An older program expects rejections only while the hooks `stop` and `start` run.
-            // Nor may its calls see a configuration that the plugins do not run with.
-            if config == RestartConfig::InEffect {
-                self.wait_while(|| self.calls() > 0, Duration::ZERO).await;
-            }
-            self.close();
-        }
-        self.warn_of_unfinished_work(Vec::new());
-    }
-
-    fn close(&self) {
+    pub(super) async fn suspend_service(self) {
+        self.quiesce_until_idle().await;
         self.instance.core().suspend();
         self.close_plugins();
+
+        // A call may have begun on another thread in between.
+        self.wait_for_calls(QUIESCE_TIME, Duration::ZERO).await;
+        self.warn_of_unfinished_work(Vec::new());
     }
 
     fn close_plugins(&self) {

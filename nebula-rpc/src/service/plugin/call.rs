@@ -83,13 +83,6 @@ impl Inbound<'_> {
         self.cx.insert_extension(value);
     }
 
-    /// The former name of [`insert_extension`](Self::insert_extension).
-    #[doc(hidden)]
-    #[deprecated(note = "use `insert_extension`")]
-    pub fn leave<T: Send + Sync + 'static>(&mut self, value: T) {
-        self.insert_extension(value);
-    }
-
     /// This plugin's view of the service.
     pub fn host(&self) -> &Host {
         self.host

@@ -151,8 +151,7 @@ pub trait Plugin: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// An error is logged, and the plugin counts as stopped. From
-    /// [`V0_1_4`](crate::BehaviorVersion::V0_1_4) on, it also fails a shutdown of the node.
+    /// An error is logged, and the plugin counts as stopped. It also fails a shutdown of the node.
     fn stop(&self, host: &Host) -> impl Future<Output = Result<()>> + Send {
         let _ = host;
         async { Ok(()) }
@@ -212,9 +211,8 @@ pub trait Plugin: Send + Sync + 'static {
     /// A complete result needs no reply from a provider that is paused, drained or not ready. Nor
     /// does it need one from 10 s after a provider was declared lost, or from 60 s if most members,
     /// or over six, were lost. It does need one from a provider that is about to serve. A topology or a
-    /// replica count still sets the minimum. Declare one for quorums, or a lost provider leaves their
-    /// total too, except on a node that [allows a majority](crate::NodeBuilder::require_defined_total)
-    /// without one.
+    /// replica count still sets the minimum. A [`majority`](crate::call::majority) needs such a
+    /// declaration in any case.
     ///
     /// # Limits
     ///
@@ -240,9 +238,7 @@ pub trait Plugin: Send + Sync + 'static {
     ///   task-locals of its reader, and releases its slot shortly after it is dropped.
     /// - Not covered are actors, providers that are leaves, rolling calls, and calls to all through
     ///   a hub or a bridge. Providers need distinct names.
-    /// - A provider without the hook is missing while it is lost or withdrawn. For a caller up to
-    ///   0.1.4, so is every provider, and the guarantee needs a service without a replica count, and
-    ///   a caller that learns of a new provider within 1 s.
+    /// - A provider without the hook is missing while it is lost or withdrawn.
     ///
     /// # Timing assumptions
     ///
@@ -297,7 +293,6 @@ pub trait Plugin: Send + Sync + 'static {
     ///
     /// The hook sees the new configuration, and so does [`Host::config`] in the plugin's own tasks.
     /// Calls and [watchers](crate::config::Watched) see it only when all plugins have accepted it.
-    /// Before [`V0_1_5`](crate::BehaviorVersion::V0_1_5), a service with a watcher changes first.
     /// Reject an unusable value here or in [`Schema::checked`], because a restart that fails has
     /// already closed the service. After a timeout of 60 s the future is dropped, and the update fails.
     ///

@@ -62,7 +62,7 @@ pub(super) struct Samples {
     pub(super) closed: Vec<String>,
     /// Hex-encoded CBOR values.
     pub(super) samples: Vec<String>,
-    /// `None` in a file of 0.1.1 or earlier.
+    /// `None` in a file without the field.
     pub(super) types: Option<Vec<TypeFile>>,
 }
 

@@ -45,8 +45,8 @@ use crate::service::serve::Dispatch;
 ///   field would lose its value. If the two are unrelated, add `"old -> new"` to the list
 ///   `intended` in the file.
 /// - A field may take a name that the last release has as an alias. Aliases are not recorded in
-///   files of 0.1.1 and earlier, nor inside `flatten`, `tag` or `untagged`: list such a rename
-///   under `intended`.
+///   a file without `types`, nor inside `flatten`, `tag` or `untagged`: list such a rename under
+///   `intended`.
 /// - With `deny_dropped_fields`, no change may cause that option to reject a message.
 /// - A field that `skip_serializing_if` omits must keep its default. `None`, booleans, empty
 ///   values, unit variants and the integers from -1 to 1000 are distinguished.

@@ -99,7 +99,6 @@ pub struct FailedCall {
     pub method: String,
     /// The error: why it failed, where, and whether the method has run.
     pub error: String,
-    /// The kind of the error, such as `overloaded` or `no_provider`: the `outcome` of its span. Empty from older releases.
-    #[serde(default)]
+    /// The kind of the error, such as `overloaded` or `no_provider`: the `outcome` of its span.
     pub cause: String,
 }

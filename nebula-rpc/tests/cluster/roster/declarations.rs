@@ -26,13 +26,12 @@ impl Shop for Front {
 
 #[test]
 fn stopping_replica_still_declares_its_count() {
-    for (version, count) in VERSIONS.into_iter().flat_map(|it| [(it, 1), (it, 3)]) {
+    for count in [1, 3] {
         run(1, async |mut cluster| {
             let mut nodes = Vec::new();
             for number in 0..count {
                 let node = cluster.node(format!("db-{number}"));
-                let node =
-                    node.with(|it| it.behavior_version(version).replicas(count)).serve(Empty);
+                let node = node.with(|it| it.replicas(count)).serve(Empty);
                 nodes.push(node.serve_with(|it| Front(StoreClient::new(it))).start().await);
             }
             let web = cluster.node("web").start().await;
@@ -44,7 +43,7 @@ fn stopping_replica_still_declares_its_count() {
             };
             let (saved, _) = tokio::join!(shop.save().to("db-0").into_future(), stop);
             let expected = if count == 1 { (Some(1), true) } else { (None, false) };
-            assert_eq!(saved.unwrap(), expected, "{version:?}");
+            assert_eq!(saved.unwrap(), expected, "{count}");
         });
     }
 }
@@ -54,11 +53,9 @@ fn declared_replicas_of_other_zones_count_while_they_load() {
     let zones = [("a", "eu"), ("b", "eu"), ("c", "us"), ("d", "us"), ("e", "ap")];
     let add = |topology: Topology, (name, zone)| topology.node(name, [zone]).unwrap();
     let topology = zones.into_iter().fold(Topology::new(), add);
-    let named = VERSIONS.map(|version| (version, "@a | @b | @c | @d | @e"));
-    let unnamed = [(V0_1_4, "*"), (V0_1_4, "&eu | &us | &ap")];
-    for (version, selector) in named.into_iter().chain(unnamed) {
+    for selector in ["@a | @b | @c | @d | @e", "*", "&eu | &us | &ap"] {
         run(1, async |mut cluster| {
-            let declare = |it: NodeBuilder| it.behavior_version(version).topology(topology.clone());
+            let declare = |it: NodeBuilder| it.topology(topology.clone());
             let mut nodes = Vec::new();
             for (name, zone) in zones {
                 nodes.push(cluster.node(name).tag(zone).with(declare).start().await);
@@ -69,80 +66,65 @@ fn declared_replicas_of_other_zones_count_while_they_load() {
             sleep(20 * SECOND).await;
             let store = StoreClient::new(&nodes[0]);
             let put = || store.put().on(selector.parse::<Selector>().unwrap());
-            assert!(put().quorum(majority()).await.is_err(), "{version:?}: {selector}");
+            assert!(put().quorum(majority()).await.is_err(), "{selector}");
             assert_eq!(put().all().await.unwrap().missing(), ["c", "d", "e"]);
         });
     }
 }
 
-/// The old behaviour versions know a shard only by its tag.
 #[test]
 fn crashed_replica_stays_missing_beside_another_shard() {
-    for (version, has_groups) in [(V0_1_2, false), (V0_1_3, false), (V0_1_3, true), (V0_1_4, true)]
-    {
-        run(1, async |mut cluster| {
-            let start = async |cluster: &mut Cluster, name: &str| {
-                let declare = |it: NodeBuilder| {
-                    let node = it.behavior_version(version).replicas(3);
-                    if has_groups { node.replica_group(&name[..1]) } else { node.tag(&name[..1]) }
-                };
-                cluster.node(name).with(declare).serve(Empty).start().await
-            };
-            let mut nodes = Vec::new();
-            for name in ["x0", "x1", "x2", "y0", "y1", "y2"] {
-                nodes.push(start(&mut cluster, name).await);
-            }
-            cluster.settle().await;
-            let store = StoreClient::new(&nodes[1]);
-            let missing = async |shard: &str| {
-                let replies = store.put().on(tag(shard)).all().await.unwrap();
-                assert_eq!(replies.is_complete(), replies.missing().is_empty());
-                replies.missing().join(" ")
-            };
-            cluster.kill(&nodes[0]);
-            cluster.kill(&nodes[3]);
-            sleep(30 * SECOND).await;
-            assert_eq!([missing("x").await, missing("y").await], ["x0", "y0"], "{version:?}");
+    run(1, async |mut cluster| {
+        let start = async |cluster: &mut Cluster, name: &str| {
+            let declare = |it: NodeBuilder| it.replica_group(&name[..1]).replicas(3);
+            cluster.node(name).with(declare).serve(Empty).start().await
+        };
+        let mut nodes = Vec::new();
+        for name in ["x0", "x1", "x2", "y0", "y1", "y2"] {
+            nodes.push(start(&mut cluster, name).await);
+        }
+        cluster.settle().await;
+        let store = StoreClient::new(&nodes[1]);
+        let missing = async |shard: &str| {
+            let replies = store.put().on(tag(shard)).all().await.unwrap();
+            assert_eq!(replies.is_complete(), replies.missing().is_empty());
+            replies.missing().join(" ")
+        };
+        cluster.kill(&nodes[0]);
+        cluster.kill(&nodes[3]);
+        sleep(30 * SECOND).await;
+        assert_eq!([missing("x").await, missing("y").await], ["x0", "y0"]);
 
-            start(&mut cluster, "y3").await;
-            sleep(30 * SECOND).await;
-            assert_eq!([missing("x").await, missing("y").await], ["x0", ""], "{version:?}");
-            assert_eq!(store.put().on(tag("x")).quorum(majority()).await.unwrap().total(), 3);
-            if has_groups {
-                let error = store.put().quorum(majority()).await.unwrap_err().to_string();
-                assert!(error.contains("select one replica group"), "{error}");
-            }
-        });
-    }
+        start(&mut cluster, "y3").await;
+        sleep(30 * SECOND).await;
+        assert_eq!([missing("x").await, missing("y").await], ["x0", ""]);
+        assert_eq!(store.put().on(tag("x")).quorum(majority()).await.unwrap().total(), 3);
+        let error = store.put().quorum(majority()).await.unwrap_err().to_string();
+        assert!(error.contains("select one replica group"), "{error}");
+    });
 }
 
 #[test]
-fn isolated_replicas_have_no_majority_and_no_complete_reply_from_version_0_1_4_on() {
-    for version in VERSIONS {
-        run(1, async |mut cluster| {
-            let silent = ["10.9.9.1:7000", "10.9.9.2:7000", "10.9.9.3:7000"];
-            let declare = |node: NodeBuilder| {
-                let node = node.behavior_version(version).replicas(1).bootstrap_timeout(SECOND);
-                silent.into_iter().fold(node, NodeBuilder::seed)
-            };
-            let replica = cluster.node("db").with(declare).serve(Empty).start().await;
-            sleep(20 * SECOND).await;
-            assert!(replica.mesh().is_isolated());
+fn isolated_replicas_have_no_majority_and_no_complete_reply() {
+    run(1, async |mut cluster| {
+        let silent = ["10.9.9.1:7000", "10.9.9.2:7000", "10.9.9.3:7000"];
+        let declare = |node: NodeBuilder| {
+            let node = node.replicas(1).bootstrap_timeout(SECOND);
+            silent.into_iter().fold(node, NodeBuilder::seed)
+        };
+        let replica = cluster.node("db").with(declare).serve(Empty).start().await;
+        sleep(20 * SECOND).await;
+        assert!(replica.mesh().is_isolated());
 
-            let applies = version >= V0_1_4;
-            let store = StoreClient::new(&replica);
-            let error = store.put().quorum(majority()).await.err().map(|error| error.to_string());
-            let names_seeds = error.as_ref().map(|error| error.contains("most of its seeds"));
-            assert_eq!(names_seeds, applies.then_some(true), "{version:?}: {error:?}");
-            assert_eq!(store.put().all().await.unwrap().is_complete(), !applies);
+        let store = StoreClient::new(&replica);
+        let error = store.put().quorum(majority()).await.unwrap_err().to_string();
+        assert!(error.contains("most of its seeds"), "{error}");
+        assert!(!store.put().all().await.unwrap().is_complete());
 
-            let picked = store.get().pick_with_failover(|nodes| nodes.iter().next());
-            let picked = picked.failover_if(Option::is_none).await;
-            for found in [store.get().failover_if(Option::is_none).await, picked] {
-                assert_eq!(found.is_err(), applies, "{version:?}: {found:?}");
-            }
-        });
-    }
+        let picked = store.get().pick_with_failover(|nodes| nodes.iter().next());
+        picked.failover_if(Option::is_none).await.unwrap_err();
+        store.get().failover_if(Option::is_none).await.unwrap_err();
+    });
 }
 
 async fn start_shard(cluster: &mut Cluster, name: &str, count: u16) -> TestNode {
@@ -155,11 +137,8 @@ async fn start_shard(cluster: &mut Cluster, name: &str, count: u16) -> TestNode 
 
 #[test]
 fn stopped_group_stays_in_the_total_until_it_serves_again() {
-    for (version, selector, is_expected) in
-        [(V0_1_4, "*", false), (V0_1_4, "&x | &y", false), (BehaviorVersion::V0_1_5, "*", true)]
-    {
+    for selector in ["*", "&x | &y"] {
         run(1, async |mut cluster| {
-            cluster.behavior_version(version);
             let x = start_shard(&mut cluster, "x0", 1).await;
             let y = start_shard(&mut cluster, "y0", 1).await;
             let is_complete = async |caller: &Node| {
@@ -173,12 +152,12 @@ fn stopped_group_stays_in_the_total_until_it_serves_again() {
             cluster.shutdown(&y).await.unwrap();
             cluster.settle().await;
             let newcomer = cluster.node("new").start().await;
-            assert_eq!([is_complete(&x).await, is_complete(&newcomer).await], [!is_expected; 2]);
+            assert_eq!([is_complete(&x).await, is_complete(&newcomer).await], [false; 2]);
 
             // The node joins long before it has loaded its data.
             let y = cluster.restart(&y).await;
             sleep(100 * SECOND).await;
-            assert_eq!(is_complete(&x).await, !is_expected, "{version:?}: {selector}");
+            assert!(!is_complete(&x).await, "{selector}");
             y.serve(Empty).await.unwrap();
             cluster.settle().await;
             assert!(is_complete(&x).await && is_complete(&newcomer).await);
@@ -236,7 +215,6 @@ fn stopped_members_do_not_keep_a_group_that_has_shrunk_or_is_forgotten() {
 #[test]
 fn crash_soon_after_a_restart_without_a_service_is_no_shutdown() {
     run(1, async |mut cluster| {
-        cluster.behavior_version(V0_1_4);
         let x = start_shard(&mut cluster, "x0", 1).await;
         let y = start_shard(&mut cluster, "y0", 1).await;
         y.serve(Front(StoreClient::new(&y))).await.unwrap();
@@ -251,5 +229,8 @@ fn crash_soon_after_a_restart_without_a_service_is_no_shutdown() {
 
         let replies = StoreClient::new(&x).put().all().await.unwrap();
         assert_eq!(replies.missing(), ["y0"]);
+        // A stopped group would be missing too.
+        let departures = x.cluster().history().await.departures;
+        assert!(matches!(&departures[..], [lost] if !lost.has_left), "{departures:?}");
     });
 }

@@ -1,4 +1,4 @@
-//! The life cycle of a member, as old and new callers see it.
+//! The life cycle of a member, as callers see it that joined before and after each change.
 
 use nebula::Service;
 use nebula::testing::run;
@@ -11,10 +11,9 @@ const ABC: [&str; 3] = ["a", "b", "c"];
 #[test]
 fn drained_and_paused_members_count() {
     run(1, async |mut cluster| {
-        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
-        let nodes = start_replicas(&mut cluster, &ABC[..2], |it| it).await;
+        let nodes = start_replicas(&mut cluster, &ABC[..2], |it| it.replicas(3)).await;
         let web = cluster.node("web").start().await;
-        let c = cluster.node("c").start().await;
+        let c = cluster.node("c").with(|it| it.replicas(3)).start().await;
         let service = c.serve(Service::new(Empty)).await.unwrap();
         service.pause("maintenance").await.unwrap();
         web.cluster().drain(nodes[1].id(), SECOND).await.unwrap();
@@ -31,8 +30,9 @@ fn drained_and_paused_members_count() {
 #[test]
 fn lost_members_count_until_they_are_forgotten() {
     run(2, async |mut cluster| {
-        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
-        let nodes = start_replicas(&mut cluster, &["a", "b", "c", "d", "e"], |it| it).await;
+        // The survivor does not fill the count, so it replaces no lost member.
+        let names = ["a", "b", "c", "d", "e"];
+        let nodes = start_replicas(&mut cluster, &names, |it| it.replicas(2)).await;
         nodes[1..].iter().for_each(|node| cluster.kill(node));
         cluster.settle().await;
         assert_all_callers_get(&mut cluster, &nodes[0], Err((1, 3)), &["b", "c", "d", "e"]).await;
@@ -50,7 +50,6 @@ fn lost_members_count_until_they_are_forgotten() {
 #[test]
 fn caller_that_joins_through_a_new_member_counts_the_lost_ones() {
     run(10, async |mut cluster| {
-        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         let nodes = start_replicas(&mut cluster, &ABC, |it| it.replicas(3)).await;
         nodes[1..].iter().for_each(|node| cluster.kill(node));
         cluster.settle().await;
@@ -64,19 +63,17 @@ fn caller_that_joins_through_a_new_member_counts_the_lost_ones() {
 
 #[test]
 fn member_that_leaves_stops_counting_down_to_the_replica_count() {
-    for (count, expected) in [(0, Ok((1, 1))), (3, Err((1, 2)))] {
+    for (count, expected) in [(1, Ok((1, 1))), (3, Err((1, 2)))] {
         run(3, async |mut cluster| {
-            cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
-            let configure = |it: NodeBuilder| if count > 0 { it.replicas(count) } else { it };
-            let nodes = start_replicas(&mut cluster, &ABC, configure).await;
+            let nodes = start_replicas(&mut cluster, &ABC, |it| it.replicas(count)).await;
             for node in &nodes[1..] {
                 cluster.shutdown(node).await.unwrap();
             }
             cluster.settle().await;
-            let missing = if count > 0 { &ABC[1..] } else { &[] };
+            let missing = if count > 1 { &ABC[1..] } else { &[] };
             assert_all_callers_get(&mut cluster, &nodes[0], expected, missing).await;
             let replies = StoreClient::new(&nodes[0]).put().all().await.unwrap();
-            assert_eq!(replies.is_complete(), count == 0);
+            assert_eq!(replies.is_complete(), count == 1);
         });
     }
 }
@@ -84,7 +81,6 @@ fn member_that_leaves_stops_counting_down_to_the_replica_count() {
 #[test]
 fn count_holds_for_a_side_that_has_never_seen_the_other() {
     run(4, async |mut cluster| {
-        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         let nodes = start_replicas(&mut cluster, &ABC[..1], |it| it.replicas(3)).await;
         assert_eq!(majority_of(&nodes[0]).await, Err((1, 2)));
         start_replicas(&mut cluster, &ABC[1..2], |it| it.replicas(3)).await;
@@ -95,7 +91,6 @@ fn count_holds_for_a_side_that_has_never_seen_the_other() {
 #[test]
 fn minority_does_not_replace_the_members_beyond_a_partition() {
     run(5, async |mut cluster| {
-        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         let nodes = start_replicas(&mut cluster, &ABC, |it| it.replicas(3)).await;
         cluster.partition(&[&nodes[0]], &[&nodes[1], &nodes[2]]);
         sleep(120 * SECOND).await;
@@ -107,7 +102,6 @@ fn minority_does_not_replace_the_members_beyond_a_partition() {
 #[test]
 fn pods_that_return_under_new_names_replace_the_lost_ones() {
     run(6, async |mut cluster| {
-        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         let web = cluster.node("web").start().await;
         let old = start_replicas(&mut cluster, &ABC, |it| it.replicas(3)).await;
         old.iter().for_each(|node| cluster.kill(node));
@@ -139,11 +133,10 @@ mod previous {
 #[test]
 fn members_without_the_method_count() {
     run(7, async |mut cluster| {
-        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         for name in &ABC[1..] {
             cluster.node(*name).serve(previous::Empty).start().await;
         }
-        let nodes = start_replicas(&mut cluster, &ABC[..1], |it| it).await;
+        let nodes = start_replicas(&mut cluster, &ABC[..1], |it| it.replicas(1)).await;
         assert_all_callers_get(&mut cluster, &nodes[0], Err((1, 2)), &["b", "c"]).await;
     });
 }

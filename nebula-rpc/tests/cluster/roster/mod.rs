@@ -3,23 +3,23 @@
 mod churn;
 mod declarations;
 mod members;
+mod rejections;
 mod resizing;
 mod resync;
 mod seats;
 mod topologies;
 mod vacancies;
-mod versions;
 
 use std::time::Duration;
 
-use nebula::BehaviorVersion::{self, V0_1_2, V0_1_3, V0_1_4};
 use nebula::NodeBuilder;
 use nebula::call::QuorumError;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode};
 
+use super::shortfall;
+
 const SECOND: Duration = Duration::from_secs(1);
-const VERSIONS: [BehaviorVersion; 3] = [V0_1_2, V0_1_3, V0_1_4];
 
 #[service(global)]
 trait Store {
@@ -71,8 +71,7 @@ async fn assert_writes_succeed_during(caller: &Node, change: impl Future<Output 
 async fn majority_of(caller: &Node) -> Result<(usize, usize), (usize, usize)> {
     match StoreClient::new(caller).put().quorum(majority()).await {
         Ok(votes) => Ok((votes.required(), votes.total())),
-        Err(QuorumError::Unreachable { workers, required }) => Err((workers, required)),
-        Err(error) => panic!("{error}"),
+        Err(error) => Err(shortfall(&error)),
     }
 }
 

@@ -103,19 +103,6 @@ fn invalid_file_changes_nothing_and_is_reported_until_it_is_corrected() {
     }
 }
 
-#[test]
-fn old_behavior_versions_read_the_topology_only_at_the_start() {
-    run(1, async |mut cluster| {
-        let dir = tempfile::tempdir().unwrap();
-        Declared::Topology.write(dir.path(), NAMES[0], 1);
-        let config = dir.path().join(NAMES[0]).with_extension("toml");
-        let old = |node: NodeBuilder| node.behavior_version(V0_1_3).config_file(&config);
-        let nodes = start_replicas(&mut cluster, &NAMES[..1], old).await;
-        Declared::Topology.roll_out(dir.path(), &nodes, 2).await;
-        assert_eq!(majority_of(&nodes[0]).await, Ok((1, 1)));
-    });
-}
-
 #[tokio::test]
 async fn node_does_not_start_without_its_count_file() {
     let error = Node::builder("db").replicas_file("there/is/none").start().await.unwrap_err();

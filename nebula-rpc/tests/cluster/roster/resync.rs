@@ -9,7 +9,7 @@ use macula::IncidentKind;
 use nebula::plugin::{Host, Plugin};
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode};
-use nebula::{BehaviorVersion, NodeEvent, Service, ServiceHandle};
+use nebula::{NodeEvent, Service, ServiceHandle};
 use tokio::time::{Instant, advance, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -262,28 +262,25 @@ async fn stalled_provider_rejects_a_call_that_precedes_its_timers() {
 
 #[tokio::test(start_paused = true)]
 async fn only_a_node_that_may_have_missed_calls_gets_the_event() {
-    for (version, expected) in [(BehaviorVersion::V0_1_4, false), (BehaviorVersion::V0_1_5, true)] {
-        let mut cluster = Cluster::new(1);
-        cluster.behavior_version(version);
-        let mut nodes = Vec::new();
-        for name in ["a", "b", "c"] {
-            nodes.push(cluster.node(name).start().await);
-        }
-        cluster.settle().await;
-        let events = Vec::from_iter(nodes.iter().map(|node| node.events()));
-        cluster.partition(&[&nodes[0]], &[&nodes[1], &nodes[2]]);
-        sleep(20 * SECOND).await;
-        cluster.heal();
-        cluster.settle().await;
-
-        let mut rejoined = Vec::new();
-        for mut events in events {
-            let next_rejoin =
-                async { while !matches!(events.next().await, Some(NodeEvent::Rejoined)) {} };
-            rejoined.push(timeout(SECOND, next_rejoin).await.is_ok());
-        }
-        assert_eq!(rejoined, [expected, false, false]);
+    let mut cluster = Cluster::new(1);
+    let mut nodes = Vec::new();
+    for name in ["a", "b", "c"] {
+        nodes.push(cluster.node(name).start().await);
     }
+    cluster.settle().await;
+    let events = Vec::from_iter(nodes.iter().map(|node| node.events()));
+    cluster.partition(&[&nodes[0]], &[&nodes[1], &nodes[2]]);
+    sleep(20 * SECOND).await;
+    cluster.heal();
+    cluster.settle().await;
+
+    let mut rejoined = Vec::new();
+    for mut events in events {
+        let next_rejoin =
+            async { while !matches!(events.next().await, Some(NodeEvent::Rejoined)) {} };
+        rejoined.push(timeout(SECOND, next_rejoin).await.is_ok());
+    }
+    assert_eq!(rejoined, [true, false, false]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -527,22 +524,6 @@ async fn provider_that_crashes_again_before_it_serves_needs_no_operator() {
     }
     plane.cluster.kill(&node);
     plane.write(30 * SECOND).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn lost_provider_stays_in_the_total_of_an_undefined_majority() {
-    let mut plane = Plane::start(3).await;
-    let caller = plane.cluster.node("caller").with(|node| node.require_defined_total(false));
-    let caller = caller.start().await;
-    plane.cluster.settle().await;
-    let flags = FlagsClient::new(&caller);
-    assert!(flags.set(1).quorum(majority()).await.is_ok());
-
-    // The provider on its side releases the other two, and shares that.
-    plane.isolate(&[&caller, &plane.pods[0].node]);
-    sleep(120 * SECOND).await;
-    assert!(plane.write_from(&caller, SECOND).await.is_some());
-    assert!(flags.set(2).timeout(SECOND).quorum(majority()).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]

@@ -31,12 +31,11 @@ fn two_groups_with_their_own_topologies_get_no_majorities() {
 
 #[test]
 fn call_is_incomplete_until_the_topology_of_the_providers_arrives() {
-    for (version, is_multicast) in [(V0_1_3, true), (V0_1_4, true), (V0_1_4, false)] {
+    for is_multicast in [true, false] {
         run(1, async |mut cluster| {
             let declare = |it: NodeBuilder| it.topology(topology(&["a", "b"]));
             let nodes = start_replicas(&mut cluster, &["a"], declare).await;
-            let web =
-                cluster.node("web").with(move |it| it.behavior_version(version)).start().await;
+            let web = cluster.node("web").start().await;
             cluster.settle().await;
             let store = StoreClient::new(&web);
             store.put().await.unwrap();
@@ -44,7 +43,7 @@ fn call_is_incomplete_until_the_topology_of_the_providers_arrives() {
             tokio::time::sleep(10 * SECOND).await;
             if is_multicast {
                 let replies = store.put().on(sel!(&store)).all().await.unwrap();
-                assert_eq!(replies.is_complete(), version == V0_1_3, "{replies:?}");
+                assert!(!replies.is_complete(), "{replies:?}");
             } else {
                 store.get().on(sel!(&store)).failover_if(Option::is_none).await.unwrap_err();
             }
@@ -110,9 +109,8 @@ fn voters_are_added_one_at_a_time() {
 }
 
 #[test]
-fn old_behavior_versions_do_not_count_live_nodes_of_another_role() {
+fn declared_nodes_of_another_role_count_unless_the_selector_excludes_them() {
     run(3, async |mut cluster| {
-        cluster.behavior_version(V0_1_3);
         let (replicas, webs) = (["a", "b", "c"], ["web-1", "web-2", "web-3", "web-4"]);
         let all =
             webs.iter().fold(topology(&replicas), |it, name| it.node(*name, ["web"]).unwrap());
@@ -121,11 +119,14 @@ fn old_behavior_versions_do_not_count_live_nodes_of_another_role() {
             cluster.node(name).tag("web").with(|it| it.topology(all.clone())).start().await;
         }
         cluster.settle().await;
-        assert_all_callers_get(&mut cluster, &nodes[0], Ok((2, 3)), &[]).await;
+        assert_all_callers_get(&mut cluster, &nodes[0], Err((3, 4)), &webs).await;
+        assert_eq!(write(&nodes[0]).await.unwrap(), 3);
 
         // A declared node keeps counting, even after a graceful shutdown.
         cluster.shutdown(&nodes[2]).await.unwrap();
         cluster.settle().await;
-        assert_all_callers_get(&mut cluster, &nodes[0], Ok((2, 3)), &["c"]).await;
+        let missing = [&["c"], &webs[..]].concat();
+        assert_all_callers_get(&mut cluster, &nodes[0], Err((2, 4)), &missing).await;
+        assert_eq!(write(&nodes[0]).await.unwrap(), 3);
     });
 }

@@ -16,10 +16,15 @@ impl Table for Book {
 
 struct Book;
 
-async fn replica(cluster: &mut Cluster, name: &str, [role, group]: [&str; 2]) -> TestNode {
-    // These tests rely on groups that are inferred from tags.
-    let declare = |it: NodeBuilder| it.behavior_version(V0_1_3).replicas(2);
-    let node = cluster.node(name).tag(role).tag(group).with(declare);
+async fn replica(cluster: &mut Cluster, name: &str, [role, zone]: [&str; 2]) -> TestNode {
+    let node = cluster.node(name).tag(role).tag(zone).with(|it| it.replicas(2));
+    let node = node.serve(Book).start().await;
+    cluster.settle().await;
+    node
+}
+
+async fn shard_replica(cluster: &mut Cluster, name: &str, shard: &str) -> TestNode {
+    let node = cluster.node(name).tag("db").with(|it| it.replica_group(shard).replicas(2));
     let node = node.serve(Book).start().await;
     cluster.settle().await;
     node
@@ -41,21 +46,23 @@ fn replica_that_its_contract_excludes_is_missing_until_the_count_is_filled() {
 
         replica(&mut cluster, "c", ["db", "west"]).await;
         assert_missing(&table.flush().all().await.unwrap(), &[]);
-        assert_missing(&table.flush().on(sel!(&east)).all().await.unwrap(), &[]);
+
+        // A zone is no replica group, so the whole count applies to it.
+        assert_missing(&table.flush().on(sel!(&east)).all().await.unwrap(), &["b"]);
     });
 }
 
 #[test]
 fn latest_replica_to_leave_is_missing_and_no_other_shard_replaces_it() {
     run(2, async |mut cluster| {
-        let a = replica(&mut cluster, "a", ["db", "one"]).await;
+        let a = shard_replica(&mut cluster, "a", "one").await;
         for name in ["x", "y"] {
-            replica(&mut cluster, name, ["db", "two"]).await;
+            shard_replica(&mut cluster, name, "two").await;
         }
         let table = TableClient::new(&a);
         let flush = async || table.flush().on(sel!(&one)).all().await.unwrap();
         for name in ["c", "d", "b"] {
-            let pod = replica(&mut cluster, name, ["db", "one"]).await;
+            let pod = shard_replica(&mut cluster, name, "one").await;
             assert_missing(&flush().await, &[]);
             cluster.shutdown(&pod).await.unwrap();
             cluster.settle().await;

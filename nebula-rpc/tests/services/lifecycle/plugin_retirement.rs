@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, stream};
 use nebula::config::Schema;
 use nebula::plugin::{Finished, Host, Inbound, Plugin, Refusal, Updated};
 use nebula::prelude::*;
-use nebula::{BehaviorVersion, Children, Restart, Service, ServiceHandle};
+use nebula::{Children, Restart, Service, ServiceHandle};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -130,12 +130,8 @@ struct Branch {
 
 impl Branch {
     async fn open() -> Self {
-        Self::open_with(BehaviorVersion::latest()).await
-    }
-
-    async fn open_with(version: BehaviorVersion) -> Self {
         let mut site = Site::new();
-        let node = site.builder("bank").behavior_version(version).start().await.unwrap();
+        let node = site.node("bank").await;
         let caller = site.node("web").await;
         let (teller, notes) = (Arc::new(Teller::default()), Notes::default());
         let service = Service::new(Arc::clone(&teller)).plugin(Audit(notes.clone()));
@@ -265,41 +261,35 @@ async fn count_failures(succeeds: impl AsyncFn() -> bool) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn restart_under_steady_load_fails_no_local_call_and_up_to_0_1_4_no_remote_one() {
-    for version in [BehaviorVersion::V0_1_4, BehaviorVersion::V0_1_5] {
-        let Branch { service, local, remote, node: _node, .. } = Branch::open_with(version).await;
-        let (slow, urgent, multicasts, ()) = tokio::join!(
-            count_failures(async || local.work(2 * SECOND).await.is_ok()),
-            count_failures(async || remote.work(MOMENT).timeout(SECOND / 2).await.is_ok()),
-            count_failures(async || {
-                remote.work(MOMENT).all().await.is_ok_and(|replies| replies.is_complete())
-            }),
-            async {
-                sleep(SECOND).await;
-                Change::Reconfigure.apply(&service).await;
-            },
-        );
+async fn restart_under_steady_load_fails_no_local_call() {
+    let Branch { service, local, remote, node: _node, .. } = Branch::open().await;
+    // The remote calls are only the load, because the restart may reject them.
+    let (slow, ..) = tokio::join!(
+        count_failures(async || local.work(2 * SECOND).await.is_ok()),
+        count_failures(async || remote.work(MOMENT).timeout(SECOND / 2).await.is_ok()),
+        count_failures(async || {
+            remote.work(MOMENT).all().await.is_ok_and(|replies| replies.is_complete())
+        }),
+        async {
+            sleep(SECOND).await;
+            Change::Reconfigure.apply(&service).await;
+        },
+    );
 
-        assert_eq!(slow, 0, "{version:?}");
-        if version == BehaviorVersion::V0_1_4 {
-            assert_eq!((urgent, multicasts), (0, 0));
-        }
-    }
+    assert_eq!(slow, 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn restart_waits_for_a_call_in_flight_up_to_0_1_4_too() {
-    let branch = Branch::open_with(BehaviorVersion::V0_1_4).await;
+async fn restart_waits_for_a_call_in_flight() {
+    let branch = Branch::open().await;
     branch.begin_work(2 * SECOND).await;
     Change::Reconfigure.apply(&branch.service).await;
     assert_eq!(branch.notes.take(), ["work", "stop"]);
 }
 
-/// With a watcher, the configuration changes first, so calls must not continue with the old plugin.
 #[tokio::test(start_paused = true)]
-async fn restart_follows_a_watched_change_immediately_up_to_0_1_4() {
-    let node = Site::new().builder("bank").behavior_version(BehaviorVersion::V0_1_4);
-    let (node, notes) = (node.start().await.unwrap(), Notes::default());
+async fn restart_for_a_watched_change_waits_for_a_cast_in_flight() {
+    let (node, notes) = (Site::new().node("bank").await, Notes::default());
     let service = Service::new(Teller::default()).config(Buffer { size: 1 });
     let service = node.serve(service.plugin(Audit(notes.clone()))).await.unwrap();
     let _watcher = service.watch_config::<Buffer>();
@@ -307,7 +297,7 @@ async fn restart_follows_a_watched_change_immediately_up_to_0_1_4() {
     sleep(MOMENT).await;
 
     service.reconfigure("plugins.Audit.size = 2").await.unwrap();
-    assert_eq!(notes.take(), ["stop"]);
+    assert_eq!(notes.take(), ["work", "stop"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -361,16 +351,14 @@ async fn restart_does_not_close_the_service_for_work_that_only_a_drain_ends() {
         }
     }
 
-    for version in [BehaviorVersion::V0_1_4, BehaviorVersion::V0_1_5] {
-        let branch = Branch::open_with(version).await;
-        branch.service.add_plugin(Consumer).await.unwrap();
-        let (failures, restarted) = tokio::join!(
-            count_failures(async || branch.local.work(MOMENT).await.is_ok()),
-            branch.service.restart_plugin("Consumer"),
-        );
-        restarted.unwrap();
-        assert_eq!(failures, 0, "{version:?}");
-    }
+    let branch = Branch::open().await;
+    branch.service.add_plugin(Consumer).await.unwrap();
+    let (failures, restarted) = tokio::join!(
+        count_failures(async || branch.local.work(MOMENT).await.is_ok()),
+        branch.service.restart_plugin("Consumer"),
+    );
+    restarted.unwrap();
+    assert_eq!(failures, 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,8 +6,7 @@ use futures_util::FutureExt as _;
 use nebula::config::Schema;
 use nebula::plugin::{Host, Inbound, Plugin, Refusal, Updated};
 use nebula::plugins::Authorize;
-use nebula::testing::Cluster;
-use nebula::{BehaviorVersion, CallError, Children, Error, Service};
+use nebula::{CallError, Children, Error, Service};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -112,7 +111,7 @@ async fn proposed_configuration_is_visible_only_to_hooks_and_their_tasks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn task_of_a_hook_reads_the_new_value_from_a_watcher_up_to_0_1_4() {
+async fn task_of_a_hook_reads_the_committed_value_from_a_watcher() {
     struct Delegate(Notes);
 
     #[nebula::plugin]
@@ -125,20 +124,17 @@ async fn task_of_a_hook_reads_the_new_value_from_a_watcher_up_to_0_1_4() {
             let watched = host.watch_config::<Level>().unwrap();
             let level = tokio::spawn(async move { watched.current().level }).await.unwrap();
             self.0.note(level.to_string());
-            if level == 2 { Err(Error::msg("no route")) } else { Ok(Updated::Kept) }
+            Ok(Updated::Kept)
         }
     }
 
-    let mut cluster = Cluster::new(1);
-    cluster.behavior_version(BehaviorVersion::V0_1_4);
-    let (node, notes) = (cluster.node("server").start().await, Notes::default());
+    let (node, notes) = (Site::new().node("server").await, Notes::default());
     let service = Service::new(Plain::new()).config(Level { level: 0 });
     let service = node.serve(service.plugin(Delegate(notes.clone()))).await.unwrap();
     let _watched = service.watch_config::<Level>().unwrap();
 
     service.reconfigure("plugins.Delegate.level = 1").await.unwrap();
-    let error = service.reconfigure("plugins.Delegate.level = 2").await.unwrap_err();
-    assert!(error.to_string().contains("rolled back"), "{error}");
-    assert_eq!(notes.take(), ["1", "2"]);
-    assert_eq!(service.plugin_config::<Level>("Delegate").unwrap().level, 1);
+    service.reconfigure("plugins.Delegate.level = 2").await.unwrap();
+    assert_eq!(notes.take(), ["0", "1"]);
+    assert_eq!(service.plugin_config::<Level>("Delegate").unwrap().level, 2);
 }

@@ -45,11 +45,11 @@ pub(crate) struct Membership {
     replaced: BTreeSet<u64>,
     /// Whether the departure is over a day old, and is kept only for rosters.
     pub(super) is_expired: bool,
-    /// The replica counts that the node declared. Not reported by nodes up to 0.1.3.
+    /// The replica counts that the node declared.
     counts: BTreeMap<u64, u16>,
-    /// The tag of its replica group. Not reported by nodes up to 0.1.3.
+    /// The tag of its replica group.
     group: Option<String>,
-    /// The services that resynchronize. Not reported by nodes up to 0.1.4.
+    /// The services that resynchronize.
     resyncing: BTreeSet<u64>,
 }
 
@@ -98,8 +98,7 @@ impl Membership {
         services * size_of::<u64>() + self.group.as_ref().map_or(0, String::len)
     }
 
-    /// Mixes `replaced` into the digest of a departure. Older releases never record a replacement,
-    /// so an empty set leaves the digest unchanged, and equal to theirs.
+    /// Mixes `replaced` into the digest of a departure. The factors are odd, as all others there.
     pub(super) fn mix_into(&self, digest: u64) -> u64 {
         self.replaced.iter().fold(digest, |digest, service| digest.wrapping_mul(service | 1))
     }
@@ -131,13 +130,6 @@ impl Departure {
 
     pub(crate) fn resyncs(&self, service: u64) -> bool {
         self.membership.resyncing.contains(&service)
-    }
-
-    /// Whether the node was lost, and [released](DepartureTable::release_resyncing) from this service
-    /// without a successor.
-    pub(crate) fn is_spare(&self, service: u64) -> bool {
-        let is_released = self.resyncs(service) && self.membership.replaced.contains(&service);
-        is_released && !self.has_replica_count(service) && !self.has_left && !self.is_forgotten
     }
 
     /// The replica count that the node declared for this service or 0, and its group.
@@ -296,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn declarations_survive_a_report_from_an_older_release() {
+    fn declarations_survive_a_report_without_them() {
         let (mut table, service) = (DepartureTable::default(), service_hash("Store"));
         let plain = lost("db", &["Store"]);
         let membership =

@@ -14,8 +14,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{DepartureTable, FAILURE_DETECTION_TIME};
-use crate::cluster::logic::roster::inferred::is_of_unfilled_shard;
+use super::DepartureTable;
 use crate::cluster::logic::roster::{Groups, KnownNode};
 
 /// How long a member must have been lost, and the count filled without it, until it is replaced.
@@ -63,15 +62,9 @@ impl Occupant {
 pub(crate) struct Seats {
     /// Since when the responsive members fill the count, by service and group.
     filled_since: BTreeMap<(u64, Option<String>), Duration>,
-    /// Set for the old behaviour versions.
-    infers_shards: bool,
 }
 
 impl Seats {
-    pub(crate) fn new(infers_shards: bool) -> Self {
-        Self { infers_shards, ..Self::default() }
-    }
-
     /// Call with each change of the cluster, and every second. `services` has those with lost
     /// members. Returns whether a member was released.
     pub(crate) fn update(
@@ -89,8 +82,7 @@ impl Seats {
                 by_group.entry(groups.group_of(&occupant.node)).or_default().push(occupant);
             }
             for (tag, members) in by_group {
-                let infers_shards = self.infers_shards && groups.0.is_empty();
-                let Some(mut group) = Group::new(members, infers_shards) else { continue };
+                let Some(mut group) = Group::new(members) else { continue };
                 let key = (service, tag.map(str::to_owned));
                 let filled_since = (group.responsive.len() >= group.count).then(|| {
                     let since = previous.get(&key).copied().unwrap_or(now);
@@ -113,16 +105,15 @@ struct Group<'a> {
     newest: &'a Occupant,
     /// The largest count that a responsive member declares.
     count: usize,
-    infers_shards: bool,
 }
 
 impl<'a> Group<'a> {
-    fn new(members: Vec<&'a Occupant>, infers_shards: bool) -> Option<Self> {
+    fn new(members: Vec<&'a Occupant>) -> Option<Self> {
         let mut responsive = members.clone();
         responsive.retain(|it| it.presence == Presence::Responsive);
         let count = responsive.iter().map(|it| it.node.replicas).max().filter(|it| *it > 0)?;
         let newest = responsive.iter().max_by_key(|it| (it.known_since, &it.node.name))?;
-        Some(Self { newest, count: count.into(), members, responsive, infers_shards })
+        Some(Self { newest, count: count.into(), members, responsive })
     }
 
     /// Removes the members that no longer count, and returns their names.
@@ -131,7 +122,7 @@ impl<'a> Group<'a> {
         let lost = self.members.iter().filter_map(|it| Some((it.lost_at()?, *it)));
         let mut lost = Vec::from_iter(lost);
         lost.sort_by_key(|(at, it)| (*at, &it.node.name));
-        lost.retain(|(at, it)| !self.is_of_another_shard(it, *at));
+
         let mut released = BTreeSet::new();
         for (lost_at, member) in lost {
             // The responsive members may not have reloaded a higher count yet.
@@ -158,18 +149,5 @@ impl<'a> Group<'a> {
         member.is_newcomer
             && at.saturating_sub(member.known_since).max(uptime) < PROBATION_TIME
             && self.members.iter().filter(is_older).count() >= seats
-    }
-
-    fn is_of_another_shard(&self, member: &Occupant, lost_at: Duration) -> bool {
-        if !self.infers_shards {
-            return false;
-        }
-        // A replacement may join before the loss is detected.
-        let last_alive = lost_at.saturating_sub(FAILURE_DETECTION_TIME);
-        let last_alive = last_alive.max(member.known_since + JOIN_MARGIN);
-        let peers = self.members.iter().filter(|it| !it.has_joined_after(last_alive));
-        let peers = Vec::from_iter(peers.map(|it| &it.node));
-        let holders = Vec::from_iter(self.responsive.iter().map(|it| &it.node));
-        is_of_unfilled_shard(&member.node, (&peers, &holders), self.count)
     }
 }

@@ -38,11 +38,6 @@ pub enum MemberState {
 pub(crate) enum Relation {
     /// The node has the service, or had it when it was lost.
     Member(MemberState),
-    /// It runs an older release, which does not say whether it has withdrawn or stopped the service.
-    /// It is reported as missing, but does not count.
-    PossibleMember,
-    /// It is live without the service, but has no service at all or has just joined.
-    MayBeStarting,
     /// It does not have the service.
     Unrelated,
     /// It had the service, and has shut down gracefully or is doing so. Its name can label an
@@ -86,7 +81,7 @@ impl KnownNode {
     }
 
     /// A departed node as a lost member of the service.
-    pub(crate) fn lost(departure: &Departure, service: u64) -> Self {
+    fn lost(departure: &Departure, service: u64) -> Self {
         let resync = departure.resyncs(service).then_some(ResyncPhase::Idle);
         let relation = Relation::Member(MemberState::Lost);
         Self { relation, resync, ..Self::last_of_group(departure, service) }

@@ -19,27 +19,13 @@ fn members(states: &[MemberState], count: u16) -> Vec<KnownNode> {
 }
 
 fn roster(known: &[KnownNode], selector: &str, topology: Option<&Topology>) -> Roster {
-    roster_within(None, known, selector, topology)
-}
-
-/// The roster of the old behaviour versions.
-fn inferred(known: &[KnownNode], selector: &str, topology: Option<&Topology>) -> Roster {
-    roster_within(Some(&Selector::any()), known, selector, topology)
-}
-
-fn roster_within(
-    infer_within: Option<&Selector>,
-    known: &[KnownNode],
-    selector: &str,
-    topology: Option<&Topology>,
-) -> Roster {
     let selector = if selector.is_empty() { Selector::any() } else { selector.parse().unwrap() };
     let is_provider = |it: &&KnownNode| {
         it.relation == Relation::Member(Live) && selector.matches(&it.name, &it.tags)
     };
     let providers = Vec::from_iter(known.iter().filter(is_provider).map(reference));
     let (providers, selector) = (&providers, &selector);
-    Roster::new(RosterInput { providers, selector, topology, known, infer_within })
+    Roster::new(RosterInput { providers, selector, topology, known, infer_within: None })
 }
 
 fn reference(node: &KnownNode) -> NodeRef {
@@ -72,9 +58,8 @@ fn total_is_never_below_the_largest_count() {
     assert_eq!(roster(&known, "", None).total, 3);
     known[1].replicas = 5;
     assert_eq!(roster(&known, "&db", None).total, 5);
-    // The replica of another zone is one of the five, but the unreachable ones may be in this zone.
+    // The count of a replica that the selector excludes does not apply.
     known[1].tags = ["west".to_owned()].into();
-    assert_eq!(inferred(&known, "&db", None).total, 4);
     assert_eq!(roster(&known, "&db", None).total, 3);
     assert_eq!(roster(&known, "@a", None).total, 1);
 }
@@ -102,20 +87,17 @@ fn starting_replica_neither_raises_the_total_nor_holds_a_seat() {
 fn count_covers_its_whole_group_if_the_selector_matches_a_part() {
     let mut known = members(&[Live, Live, Live], 3);
     known[2].tags = ["west".to_owned()].into();
-    let (declared, inferred) = (roster(&known, "&db", None), inferred(&known, "&db", None));
-    assert_eq!((declared.replicas, &*declared.missing), (3, &["c".to_owned()][..]));
-    assert_eq!((inferred.replicas, inferred.missing.len(), inferred.total), (2, 0, 3));
+    let roster = roster(&known, "&db", None);
+    assert_eq!((roster.replicas, roster.total, &*roster.missing), (3, 3, &["c".to_owned()][..]));
 }
 
 #[test]
 fn surplus_of_one_group_fills_no_vacancy_of_another() {
     let known = [group("x", &[Live, Live], 3), group("y", &[Live; 4], 3)].concat();
-    for roster in [roster, inferred] {
-        let (x, both) = (roster(&known, "&x", None), roster(&known, "", None));
-        assert_eq!((x.total, x.unnamed, x.basis), (3, 1, Basis::Count));
-        assert_eq!((both.total, both.unnamed, both.basis), (7, 1, Basis::Observation));
-        assert!(!roster(&known[..2], "&x | &y", None).has_fixed_total(), "`y` may be partitioned");
-    }
+    let (x, both) = (roster(&known, "&x", None), roster(&known, "", None));
+    assert_eq!((x.total, x.unnamed, x.basis), (3, 1, Basis::Count));
+    assert_eq!((both.total, both.unnamed, both.basis), (7, 1, Basis::Observation));
+    assert!(!roster(&known[..2], "&x | &y", None).has_fixed_total(), "`y` may be partitioned");
 }
 
 #[test]
@@ -126,24 +108,23 @@ fn group_is_declared_in_a_rolling_restart() {
 }
 
 #[test]
-fn inferred_role_drops_a_declared_node_unless_the_selector_names_it() {
+fn declared_node_without_the_service_counts_unless_the_selector_excludes_it() {
     let declared = topology("a b c", "db").node("web", ["web"]).unwrap();
     let mut known = members(&[Live, Live], 0);
-    assert_eq!(inferred(&known, "", Some(&declared)).total, 4);
     known.push(node("web", "web", Relation::Unrelated, 0));
-    assert_eq!(inferred(&known, "", Some(&declared)).total, 3);
-    assert_eq!(inferred(&known, "&db | @web", Some(&declared)).total, 4);
-    assert_eq!(roster(&known, "", Some(&declared)).total, 4);
     // A replica joins before it serves.
     known.push(node("c", "db", Relation::Unrelated, 0));
-    assert_eq!(inferred(&known, "", Some(&declared)).total, 3);
+
+    for (selector, total) in [("", 4), ("&db", 3), ("&db | @web", 4)] {
+        assert_eq!(roster(&known, selector, Some(&declared)).total, total, "{selector}");
+    }
 }
 
 #[test]
 fn denied_node_of_another_role_cannot_raise_the_total_or_the_count() {
     let mut known = members(&[Live, Live, Live], 3);
     known.push(node("web", "web", Relation::Member(Denied), 99));
-    assert_eq!([roster, inferred].map(|roster| roster(&known, "", None).total), [3, 3]);
+    assert_eq!(roster(&known, "", None).total, 3);
 }
 
 #[test]

@@ -25,7 +25,6 @@ use super::logic::versions::ChangeId;
 use super::service::{ReplicaContractClient, ReplicatedHub, SERVICE};
 use crate::client::error::attempt::Executed;
 use crate::client::reply::NodeRef;
-use crate::cluster::instances::ServiceInstance;
 use crate::features::shared::protocol::ExchangeProtocol as _;
 use crate::node::Node;
 
@@ -60,15 +59,9 @@ impl ReplicatedHub {
     }
 }
 
-/// Whether an instance reuses writer ids. Releases up to 0.1.0 write under their run id.
-pub(super) fn reuses_ids(instance: &ServiceInstance) -> bool {
-    instance.methods.iter().any(|method| method.name == "borrow_id")
-}
-
-/// The nodes that reuse writer ids, including this one, from the oldest to the newest.
+/// The nodes that have a replica, including this one, from the oldest to the newest.
 pub(super) fn nodes_by_age(node: &Node) -> Vec<NodeId> {
     let mut instances = node.cluster().instances(SERVICE);
-    instances.retain(reuses_ids);
     instances.sort_by_key(|instance| (instance.started, instance.node));
     instances.into_iter().map(|instance| instance.node).collect()
 }

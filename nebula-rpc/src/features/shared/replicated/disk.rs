@@ -59,10 +59,7 @@ async fn start_persistence(node: Node, dir: PathBuf) -> Result<(), SharedError> 
     };
 
     // A file that exists but has failed to load may hold state that the replica lacks.
-    let is_unreadable = loaded.is_err()
-        && !*is_persisted
-        && node.behavior().unreadable_copy_blocks_sync
-        && DatabaseFile::exists(&dir);
+    let is_unreadable = loaded.is_err() && !*is_persisted && DatabaseFile::exists(&dir);
     let disk = if is_unreadable { DiskSource::Unreadable } else { DiskSource::Merged };
     hub.with(|state| state.initial_sync.disk = disk);
     hub.notify_progress();

@@ -231,7 +231,7 @@ async fn fetch_and_merge(
     let (since, timeouts) = hub.with(|state| (state.replica.seen().clone(), state.fetch_timeouts));
     let first = client.fetch(since).timeout(FIRST_CHUNK_TIMEOUT.delay(timeouts));
     let first = first.to(from).no_wait().await?;
-    let FirstPiece { is_synced, transfer, length, bytes } = first;
+    let FirstPiece { is_synced, transfer, length, bytes } = first.ok_or(FetchError::Aborted)?;
 
     if length > MAX_DELTA_BYTES {
         return Err(FetchError::TooLong(length));
@@ -305,10 +305,14 @@ impl OutgoingTransfers {
     }
 }
 
-/// The first chunk of the delta after `since`, for a peer.
-pub(super) async fn first_chunk(hub: &ReplicatedHub, to: NodeId, since: &Seen) -> FirstPiece {
-    let Some((is_synced, delta)) = hub.copy(since).await else { return FirstPiece::aborted() };
-    let Some(delta) = delta else { return FirstPiece { is_synced, ..FirstPiece::default() } };
+/// The first chunk of the delta after `since`, for a peer. `None` if it cannot be sent now.
+pub(super) async fn first_chunk(
+    hub: &ReplicatedHub,
+    to: NodeId,
+    since: &Seen,
+) -> Option<FirstPiece> {
+    let (is_synced, delta) = hub.copy(since).await?;
+    let Some(delta) = delta else { return Some(FirstPiece { is_synced, ..FirstPiece::default() }) };
 
     // The delta may be large, so it is encoded on a blocking thread.
     let encoded = spawn_blocking(move || {
@@ -321,10 +325,10 @@ pub(super) async fn first_chunk(hub: &ReplicatedHub, to: NodeId, since: &Seen) -
             target: "nebula::shared::replicated::fetch",
             "cannot encode shared state"
         );
-        return FirstPiece::aborted();
+        return None;
     };
 
     let length = bytes.len() as u64;
     let (transfer, bytes) = hub.transfers.begin(to, bytes);
-    FirstPiece { is_synced, transfer, length, bytes }
+    Some(FirstPiece { is_synced, transfer, length, bytes })
 }

@@ -198,9 +198,9 @@ async fn attempt_due(hub: &ReplicatedHub, node: &Node, phase: Phase) {
 
 /// The phase that the node would reach now, once it had the state of all peers that it knows.
 fn attainable_phase(node: &Node, is_isolated: bool) -> Phase {
-    if is_isolated && node.behavior().synced_requires_peer {
+    if is_isolated {
         Phase::Isolated
-    } else if is_isolated || node.mesh().is_standalone() || node.waits_for_seeds() {
+    } else if node.mesh().is_standalone() || node.mesh().is_isolated() {
         Phase::Standalone
     } else {
         Phase::Complete

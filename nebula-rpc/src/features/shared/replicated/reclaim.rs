@@ -11,11 +11,10 @@ use macula::directory::NodeStatus;
 use macula::identity::NodeId;
 use tokio::time::sleep;
 
-use super::custody::{nodes_by_age, reuses_ids};
+use super::custody::nodes_by_age;
 use super::fetch::fetch;
 use super::service::{ReplicaContractClient, ReplicatedHub, SERVICE};
 use crate::features::shared::SharedError;
-use crate::features::shared::hub::run_id;
 use crate::features::support::DIRECTORY_TIMEOUT;
 use crate::node::Node;
 
@@ -29,7 +28,7 @@ const MAX_NAMES: usize = 20;
 pub(in super::super) async fn request_reclaim(node: &Node) -> Result<usize, SharedError> {
     node.cluster().refresh(DIRECTORY_TIMEOUT).await;
     let reclaimed = match nodes_by_age(node).first() {
-        None => Err("no node of release 0.1.1 or later uses shared state".to_owned()),
+        None => Err("no node uses shared state".to_owned()),
         Some(&custodian) => {
             let reply = ReplicaContractClient::new(node).reclaim_ids().to(custodian).await;
             reply.map_err(|error| error.split().unwrap_or_else(|error| error.to_string()))
@@ -63,13 +62,8 @@ async fn collect_owned_ids(
     let mut owners = BTreeMap::new();
     for instance in node.cluster().instances(SERVICE) {
         let name = &instance.node_name;
-        let ids = if reuses_ids(&instance) {
-            let ids = client.owned_ids().to(instance.node).no_wait().await;
-            ids.map_err(|error| error.to_string())?
-        } else {
-            // An earlier release writes under its run id.
-            run_id(&instance).map(|run| vec![run])
-        };
+        let ids = client.owned_ids().to(instance.node).no_wait().await;
+        let ids = ids.map_err(|error| error.to_string())?;
         let ids = ids.ok_or_else(|| format!("{name} is starting or stopping; try again"))?;
         if !instance.local {
             let fetched = fetch(hub, &client, instance.node).await;

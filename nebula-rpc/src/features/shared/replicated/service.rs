@@ -154,8 +154,8 @@ impl ReplicaContract for ReplicaService {
         answer
     }
 
-    async fn fetch(&self, cx: &Context, since: Seen) -> FirstPiece {
-        let Some(caller) = cx.caller() else { return FirstPiece::aborted() };
+    async fn fetch(&self, cx: &Context, since: Seen) -> Option<FirstPiece> {
+        let caller = cx.caller()?;
         self.hub.with(|state| state.record_fetch(caller.id, Some(&since)));
         self.hub.buffering_stopped().await;
         first_chunk(&self.hub, caller.id, &since).await
@@ -196,9 +196,10 @@ pub(super) trait ReplicaContract {
     #[api(idempotent, timeout = "10s")]
     async fn exchange(&self, cx: &Context, message: Message) -> Answer;
 
-    /// Returns the delta after the version vector `since`, or its first chunk.
+    /// Returns the delta after the version vector `since`, or its first chunk. `None` if this node
+    /// cannot send its state now.
     #[api(idempotent, timeout = "10s")]
-    async fn fetch(&self, cx: &Context, since: Seen) -> FirstPiece;
+    async fn fetch(&self, cx: &Context, since: Seen) -> Option<FirstPiece>;
 
     /// Returns the chunk that starts at `position`. `None` if the caller has started another
     /// transfer, or this transfer has expired.
@@ -233,13 +234,4 @@ pub(super) struct FirstPiece {
     /// The total length of all chunks; 0 if there is nothing new.
     pub(super) length: u64,
     pub(super) bytes: Bytes,
-}
-
-impl FirstPiece {
-    /// The reply of a node that cannot send its state now. It announces one byte that `fetch_more`
-    /// will not find, so that the fetch fails and is retried on nodes of all releases. A length of
-    /// 0 would tell them that there is nothing to fetch.
-    pub(super) fn aborted() -> Self {
-        Self { length: 1, ..Self::default() }
-    }
 }

@@ -25,16 +25,13 @@ fn lost(name: &str, joined: u64, second: u64) -> Occupant {
     Occupant { presence, ..live(name, joined) }
 }
 
+#[derive(Default)]
 struct Observer {
     seats: Seats,
     table: DepartureTable,
 }
 
 impl Observer {
-    fn new(infers_shards: bool) -> Self {
-        Self { seats: Seats::new(infers_shards), table: DepartureTable::default() }
-    }
-
     /// Returns the lost members that still count after each of these seconds.
     fn sees(&mut self, occupants: &[Occupant], seconds: &[u64]) -> Vec<&str> {
         for occupant in occupants.iter().filter(|it| it.lost_at().is_some()) {
@@ -52,7 +49,7 @@ impl Observer {
 
 #[test]
 fn member_is_replaced_only_after_its_count_was_filled_without_interruption() {
-    let mut observer = Observer::new(false);
+    let mut observer = Observer::default();
     let filled = [live("a", 0), live("b", 0), live("d", 0), lost("c", 0, 100)];
     let mut suspect = filled.clone();
     suspect[1].presence = Presence::Suspect;
@@ -69,10 +66,10 @@ fn member_is_replaced_only_after_its_count_was_filled_without_interruption() {
 #[test]
 fn newcomer_takes_one_seat_beside_a_majority_of_the_others() {
     let replaced = [live("a", 0), live("b", 0), lost("c", 0, 100), live("d", 101)];
-    assert!(Observer::new(false).sees(&replaced, &[101]).is_empty());
+    assert!(Observer::default().sees(&replaced, &[101]).is_empty());
     // The lost ones may be a majority behind a partition.
     let minority = [live("a", 0), lost("b", 0, 100), lost("c", 0, 100), live("d", 101)];
-    assert_eq!(Observer::new(false).sees(&minority, &[101, 200]), ["b", "c"]);
+    assert_eq!(Observer::default().sees(&minority, &[101, 200]), ["b", "c"]);
 }
 
 #[test]
@@ -84,7 +81,7 @@ fn only_a_late_and_short_lived_surplus_replica_is_released_without_a_successor()
         (lost("d", 1, 10), &["c", "d"]),
     ] {
         let occupants = [&seated[..], &[surplus]].concat();
-        assert_eq!(Observer::new(false).sees(&occupants, &[200, 300]), expected);
+        assert_eq!(Observer::default().sees(&occupants, &[200, 300]), expected);
     }
 }
 
@@ -93,23 +90,21 @@ fn members_of_one_shard_do_not_replace_those_of_another() {
     let shard = |tag| {
         [lost(&format!("{tag}0"), 0, 100), live(&format!("{tag}1"), 0), live(&format!("{tag}2"), 0)]
     };
-    let tagged = [&shard("x")[..], &shard("y"), &[live("y3", 101)]].concat();
-    let mut declared = tagged.clone();
+    let mut declared = [&shard("x")[..], &shard("y"), &[live("y3", 101)]].concat();
     declared.iter_mut().for_each(|it| it.node.group = it.node.tags.first().cloned());
-    assert_eq!(Observer::new(false).sees(&declared, &[101, 200]), ["x0"]);
-    assert_eq!(Observer::new(true).sees(&tagged, &[101, 200]), ["x0"]);
+    assert_eq!(Observer::default().sees(&declared, &[101, 200]), ["x0"]);
 }
 
 #[test]
 fn new_colour_replaces_an_old_one_that_was_killed() {
     let old = ["b0", "b1", "b2"].map(|name| lost(name, 0, 100));
     let new = ["g0", "g1", "g2"].map(|name| live(name, 20));
-    assert!(Observer::new(true).sees(&[old, new].concat(), &[100, 110]).is_empty());
+    assert!(Observer::default().sees(&[old, new].concat(), &[100, 110]).is_empty());
 }
 
 #[test]
 fn replicas_of_a_failed_zone_are_replaced_in_another() {
     let zones =
         [live("e0", 0), lost("e1", 0, 100), lost("e2", 0, 100), live("u1", 95), live("u2", 99)];
-    assert!(Observer::new(true).sees(&zones, &[100, 110]).is_empty());
+    assert!(Observer::default().sees(&zones, &[100, 110]).is_empty());
 }

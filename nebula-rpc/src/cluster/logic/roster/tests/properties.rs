@@ -29,12 +29,7 @@ const PROVIDER_STATES: [Relation; 5] = [
     Relation::Member(Lost),
     Relation::Left,
 ];
-const OTHER_STATES: [Relation; 4] = [
-    Relation::Member(Denied),
-    Relation::PossibleMember,
-    Relation::MayBeStarting,
-    Relation::Unrelated,
-];
+const OTHER_STATES: [Relation; 2] = [Relation::Member(Denied), Relation::Unrelated];
 
 /// Nodes in any state and with any tags, whose counts differ.
 fn nodes() -> impl Strategy<Value = Vec<KnownNode>> {
@@ -85,9 +80,9 @@ proptest! {
     }
 
     #[test]
-    fn named_nodes_count_in_every_behavior_version(nodes in nodes(), has_topology: bool) {
+    fn named_nodes_count_whether_they_are_known_or_not(nodes in nodes(), has_topology: bool) {
         let topology = has_topology.then(|| topology_of(&nodes));
-        for (seen, roster) in (0..=nodes.len()).flat_map(|it| [roster, inferred].map(|f| (it, f))) {
+        for seen in 0..=nodes.len() {
             prop_assert_eq!(totals(&roster(&nodes[..seen], SELECTORS[10], topology.as_ref())), [3; 2]);
         }
     }
@@ -105,7 +100,6 @@ proptest! {
         }
         let declared: usize = counts.values().sum();
         prop_assert!(totals(&roster(&nodes, selector, None)).iter().all(|total| *total >= declared));
-        prop_assert!(inferred(&nodes, selector, None).total >= declared);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! A writer id is a token that at most one node owns. A stopping node retires its id, and a
 //! starting node continues that id's sequence of changes. Other replicas cannot tell this from one
-//! long-lived writer, so nothing is ever deleted, and a copy of any age or release merges as usual.
+//! long-lived writer, so nothing is ever deleted, and a copy of any age merges as usual.
 //!
 //! A token is the id with the number of its last change. A node may continue a sequence only if it
 //! has seen exactly that change. A token in doubt is dropped, which costs memory but no safety.

@@ -58,7 +58,7 @@ fn start_and_write(writer: u64, custodian: &mut ReplicatedState) -> ReplicatedSt
 fn state_is_bounded_and_exact_after_10_000_restarts() {
     let mut rng = SmallRng::seed_from_u64(1);
     let mut custodian = started(u64::MAX);
-    // A node of an earlier release, which never changes its id, and is partitioned for long.
+    // A node that never restarts, and is partitioned for long.
     let mut isolated = started(u64::MAX - 1);
     let mut peers = [1, 2, 3].map(started);
     let mut backups: Vec<Delta> = Vec::new();
