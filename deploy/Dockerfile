@@ -31,9 +31,6 @@ COPY --from=build /src/target/release/server /src/target/release/store /src/targ
 # write no files if they get the cookie as a variable. A new named volume takes its owner from this directory.
 COPY --from=build --chown=65532:65532 /state /var/lib/shop
 ENV VOTES=/var/lib/shop/votes DATA=/var/lib/shop/data
-# The behaviour version, without which `nebula` has the defaults of 0.1.2. It overrides the server's own version too, so
-# keep the two equal.
-ENV NEBULA_DEFAULTS=0.1.5
 # `nebula` finds the node of its container by the first two.
 ENV NODE__REALM=shop NODE__LISTEN=[::]:9443 NODE__LOCAL_DISCOVERY=false
 # `/live`, `/ready` and `/metrics`, without authentication.

@@ -14,7 +14,7 @@
 name: shop
 
 x-node: &node
-  # The image sets the realm, the ports and the behaviour version.
+  # The image sets the realm and the ports.
   image: shop
   pull_policy: never
   restart: unless-stopped

@@ -19,7 +19,5 @@ COPY --from=build --chown=65532:65532 /state /var/lib/shop
 ENV DATABASE=/var/lib/shop/shop.db PROBES=[::]:8081 HTTP=[::]:8080
 # `nebula` finds the node of its container by the first two.
 ENV NODE__REALM=shop NODE__LISTEN=[::]:9443 NODE__LOCAL_DISCOVERY=false
-# The behaviour version of `nebula`. It overrides that of the two programs, so keep it equal to theirs.
-ENV NEBULA_DEFAULTS=0.1.5
 EXPOSE 9443/udp 9443/tcp 8080 8081
 CMD ["shop-server"]

@@ -4,7 +4,6 @@ use std::fs::File;
 use std::io::Write;
 use std::time::Duration;
 
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::call::QuorumError;
 use nebula::nodes::{NodeInfo, Nodes, Topology};
 use nebula::prelude::*;
@@ -79,12 +78,7 @@ pub async fn join(role: &Role) -> Result<StepOutput<Stage>, DemoError> {
     for name in NAMES {
         topology = topology.node(name, [TAG])?;
     }
-    let node = Node::builder("client")
-        .behavior_version(V0_1_5)
-        .realm(&role.realm)
-        .topology(topology)
-        .start()
-        .await?;
+    let node = Node::builder("client").realm(&role.realm).topology(topology).start().await?;
     let table = Table::load(&role.data)?;
     // The zone to query. A custom data file might not contain Europe/Berlin.
     let subject = table.zone("Europe/Berlin").or_else(|| table.zones().first().cloned());

@@ -2,7 +2,6 @@
 
 use std::io::{Write, stderr, stdout};
 
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::prelude::*;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
@@ -26,7 +25,6 @@ pub async fn serve(name: &str, role: &Role, lifeline: &mut Lifeline) -> Result<(
     let log = tracing_subscriber::fmt::layer().with_writer(stderr).with_filter(filter);
     tracing_subscriber::registry().with(log).init();
     let node = Node::builder(name)
-        .behavior_version(V0_1_5)
         .realm(&role.realm)
         // The stored key gives a restarted server the same node id.
         .identity(role.logs.join(format!("{name}.key")))

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::keyed::{Key, Timer};
 use nebula::prelude::*;
 use nebula::{Service, event};
@@ -220,8 +219,7 @@ async fn serve(name: &str) -> anyhow::Result<()> {
         .reactivate_after_move()
         .config(Settings { seconds: 60 })
         .config_env("AUCTION");
-    let node =
-        Node::builder(name).behavior_version(V0_1_5).realm("auction").serve(lots).start().await?;
+    let node = Node::builder(name).realm("auction").serve(lots).start().await?;
     println!("{name} is running; stop it with Ctrl-C or `kill -9 {}`", std::process::id());
     Ok(node.run_until_signal().await?)
 }
@@ -229,7 +227,7 @@ async fn serve(name: &str) -> anyhow::Result<()> {
 /// Prints the standings of a lot until it closes.
 async fn watch(lot: &str) -> anyhow::Result<()> {
     let name = format!("watcher-{}", std::process::id());
-    let node = Node::builder(&name).behavior_version(V0_1_5).realm("auction").start().await?;
+    let node = Node::builder(&name).realm("auction").start().await?;
     let mut standings = node.subscribe::<Standing>().key(lot).await?;
     while let Some(standing) = standings.next().await {
         // A missed event does not matter, because each one has the whole standing.

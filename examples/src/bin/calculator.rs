@@ -3,7 +3,6 @@
 
 use std::fmt;
 
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::config::{Invalid, Schema};
 use nebula::plugin::{Around, Hooks, Inbound, Plugin, Refusal};
 use nebula::prelude::*;
@@ -155,7 +154,7 @@ impl Plugin for Round {
 
 #[tokio::main]
 async fn main() -> nebula::Result<()> {
-    let node = Node::builder("desk").behavior_version(V0_1_5).realm("calculator").start().await?;
+    let node = Node::builder("desk").realm("calculator").start().await?;
     let service = node
         .serve(
             Service::new(DivisionOnly)

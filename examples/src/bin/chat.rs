@@ -4,7 +4,6 @@
 use std::io::BufRead;
 
 use macula::text::Safe;
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::event;
 use nebula::prelude::*;
 use nebula::pubsub::{Received, Subscription};
@@ -27,7 +26,7 @@ async fn main() -> nebula::Result<()> {
         std::process::exit(2);
     };
     // Nodes of the same realm on this machine discover each other.
-    let node = Node::builder(name).behavior_version(V0_1_5).realm("chat").start().await?;
+    let node = Node::builder(name).realm("chat").start().await?;
     let messages = node.subscribe::<Message>().key(room).from_others().await?;
     tokio::spawn(print_messages(messages));
     tokio::spawn(print_people(node.clone()));

@@ -15,7 +15,6 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use macula::text::Safe;
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::Error;
 use nebula::prelude::*;
 use nebula::stream::{self, StreamExt};
@@ -125,9 +124,7 @@ async fn get(files: &FilesClient, name: &str, to: &Path) -> nebula::Result<Strin
 
 async fn run(args: &[&str]) -> nebula::Result<()> {
     // Nodes of the same realm on this machine discover each other.
-    let node = Node::builder(format!("copy-{}", std::process::id()))
-        .behavior_version(V0_1_5)
-        .realm("copy");
+    let node = Node::builder(format!("copy-{}", std::process::id())).realm("copy");
     match args {
         ["serve", folder] if Path::new(folder).is_dir() => {
             let node = node.serve(Folder(folder.into())).start().await?;

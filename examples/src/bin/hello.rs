@@ -1,6 +1,5 @@
 //! A server and a client in one file: `cargo run -p examples --bin hello`.
 
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::prelude::*;
 
 #[service(global)]
@@ -18,8 +17,8 @@ impl Greeter for English {
 
 #[tokio::main]
 async fn main() -> nebula::Result<()> {
-    let server = Node::builder("server").behavior_version(V0_1_5).serve(English).start().await?;
-    let client = Node::builder("client").behavior_version(V0_1_5).start().await?;
+    let server = Node::builder("server").serve(English).start().await?;
+    let client = Node::builder("client").start().await?;
     println!("{}", GreeterClient::new(&client).hello("Ada".into()).await?);
     client.shutdown().await?;
     server.shutdown().await

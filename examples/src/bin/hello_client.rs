@@ -4,14 +4,13 @@
 use std::process::ExitCode;
 
 use examples::greeter::{GreeterClient, REALM};
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::prelude::*;
 
 #[tokio::main]
 async fn main() -> nebula::Result<ExitCode> {
     let mut args = std::env::args().skip(1);
     let name = args.next().unwrap_or_else(|| "Ada".into());
-    let mut client = Node::builder("client").behavior_version(V0_1_5).realm(REALM);
+    let mut client = Node::builder("client").realm(REALM);
     if let Some(seed) = args.next() {
         client = client.seed(seed);
     }

@@ -6,7 +6,6 @@
 //! (`hello_client Ada 10.0.0.1:9443`).
 
 use examples::greeter::{Greeter, REALM};
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::prelude::*;
 
 struct English;
@@ -19,7 +18,7 @@ impl Greeter for English {
 
 #[tokio::main]
 async fn main() -> nebula::Result<()> {
-    let mut server = Node::builder("server").behavior_version(V0_1_5).realm(REALM).serve(English);
+    let mut server = Node::builder("server").realm(REALM).serve(English);
     if let Some(address) = std::env::args().nth(1) {
         let Ok(address) = address.parse() else {
             eprintln!("invalid listen address `{address}`; use IP:PORT, such as 0.0.0.0:9443");

@@ -5,13 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use examples::kv::{ReplicaClient, Store, Table};
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::prelude::*;
 
 const NODES: [&str; 5] = ["kv-1", "kv-2", "kv-3", "kv-4", "kv-5"];
 
 async fn start(name: &str, table: &Arc<Table>) -> nebula::Result<Node> {
-    Node::builder(name).behavior_version(V0_1_5).realm("kv").serve(Arc::clone(table)).start().await
+    Node::builder(name).realm("kv").serve(Arc::clone(table)).start().await
 }
 
 #[tokio::main]
@@ -22,7 +21,7 @@ async fn main() -> nebula::Result<()> {
     for (name, table) in NODES.into_iter().zip(&tables) {
         nodes.push(start(name, table).await?);
     }
-    let app = Node::builder("app").behavior_version(V0_1_5).realm("kv").start().await?;
+    let app = Node::builder("app").realm("kv").start().await?;
     app.wait_for_nodes(NODES.len() + 1, Duration::from_secs(10)).await?;
     let store = Store::new(&app, &NODES, majority());
 

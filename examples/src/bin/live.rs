@@ -8,7 +8,6 @@ use axum::response::{Html, IntoResponse};
 use axum::routing::get;
 use axum::{Json, Router};
 use futures_util::StreamExt;
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::event;
 use nebula::prelude::*;
 use nebula::pubsub::Received;
@@ -41,11 +40,7 @@ async fn main() -> nebula::Result<()> {
     let address = listener.local_addr()?;
 
     // Nodes of the same realm on this machine discover each other.
-    let node = Node::builder(format!("live-{}", address.port()))
-        .behavior_version(V0_1_5)
-        .realm("live")
-        .start()
-        .await?;
+    let node = Node::builder(format!("live-{}", address.port())).realm("live").start().await?;
     let app = Router::new()
         .route("/", get(Html(include_str!("live.html"))))
         .route("/events", get(events).post(publish))

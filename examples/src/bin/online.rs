@@ -13,7 +13,6 @@ use axum::response::{Html, IntoResponse};
 use axum::routing::get;
 use futures_util::StreamExt;
 use macula::text::Safe;
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::Status;
 use nebula::prelude::*;
 use nebula::shared::{Change, Key, Presence};
@@ -49,11 +48,7 @@ async fn main() -> nebula::Result<()> {
     let address = listener.local_addr()?;
 
     // Nodes of the same realm on this machine discover each other.
-    let node = Node::builder(format!("online-{}", address.port()))
-        .behavior_version(V0_1_5)
-        .realm("online")
-        .start()
-        .await?;
+    let node = Node::builder(format!("online-{}", address.port())).realm("online").start().await?;
     let online = node.shared(ONLINE);
     // The user is online until this guard is dropped or the process exits.
     let _here = online.track(name, format!("terminal on {}", node.name()))?;

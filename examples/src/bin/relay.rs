@@ -10,7 +10,6 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::prelude::*;
 
 #[tokio::main]
@@ -30,7 +29,6 @@ async fn main() -> nebula::Result<()> {
     let has_https = !listen.is_loopback() && std::net::TcpListener::bind(https).is_ok();
     let tcp = if has_https { https } else { SocketAddr::new(listen, address.port()) };
     let relay = Node::builder(format!("relay@{}", address.ip()))
-        .behavior_version(V0_1_5)
         .listen(SocketAddr::new(listen, address.port()))
         .advertise(address)
         .relay_tcp(tcp)

@@ -6,7 +6,6 @@
 use anyhow::ensure;
 use examples::store::{Replica, Store, StoreAdminClient, TAG, Volume};
 use futures_util::future::try_join_all;
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::prelude::*;
 
 const NAMES: [&str; 4] = ["r1", "r2", "r3", "r4"];
@@ -17,7 +16,7 @@ fn topology(names: &[&str]) -> anyhow::Result<Topology> {
 
 /// Starts a replica with an empty volume, and waits until it is ready.
 async fn start(name: &str) -> anyhow::Result<Node> {
-    let node = Node::builder(name).behavior_version(V0_1_5).realm("replicas");
+    let node = Node::builder(name).realm("replicas");
     let node = node.tag(TAG).topology(topology(&NAMES)?).start().await?;
     Replica::start(&node, Volume::in_memory()?).await?.catch_up().await;
     Ok(node)
@@ -33,7 +32,7 @@ async fn write(store: &Store, items: std::ops::Range<u32>) -> anyhow::Result<()>
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let mut replicas = try_join_all(NAMES.map(start)).await?;
-    let shop = Node::builder("shop").behavior_version(V0_1_5).realm("replicas").start().await?;
+    let shop = Node::builder("shop").realm("replicas").start().await?;
     let store = Store::new(&shop);
     write(&store, 0..50).await?;
     println!("four replicas have founded the store");

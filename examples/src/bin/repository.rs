@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
 use async_trait::async_trait;
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::call::available_majority;
 use nebula::{Node, api, service};
 use serde::{Deserialize, Serialize};
@@ -90,17 +89,12 @@ async fn main() -> anyhow::Result<()> {
     match std::env::args().nth(1).as_deref() {
         None => run(memory).await,
         Some("store") => {
-            let node = Node::builder("store")
-                .behavior_version(V0_1_5)
-                .realm(REALM)
-                .serve(memory)
-                .start()
-                .await?;
+            let node = Node::builder("store").realm(REALM).serve(memory).start().await?;
             println!("serving at {}; press Ctrl-C to stop", node.local_addr());
             node.run_until_signal().await?;
         }
         Some("app") => {
-            let node = Node::builder("app").behavior_version(V0_1_5).realm(REALM).start().await?;
+            let node = Node::builder("app").realm(REALM).start().await?;
             run(Arc::new(UsersClient::new(&node))).await;
             let result = multicast(&UsersClient::new(&node)).await;
             node.shutdown().await?;

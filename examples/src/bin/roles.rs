@@ -8,7 +8,6 @@
 //! The roles are Cargo features of this package, all enabled by default. The second build omits the
 //! `Books` service, and refuses to start as the node that should serve it.
 
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::nodes::NodeName;
 use nebula::prelude::*;
 use nebula::{Roles, on_nodes, roles};
@@ -40,12 +39,7 @@ on_nodes!(&db {
 async fn start(name: NodeName) -> nebula::Result<Node> {
     let cluster = cluster::topology();
     let tags = cluster.tags_of(name.as_str()).cloned().unwrap_or_default();
-    let node = Node::builder(name)
-        .behavior_version(V0_1_5)
-        .tags(tags)
-        .topology(cluster)
-        .realm("roles")
-        .roles(ROLES);
+    let node = Node::builder(name).tags(tags).topology(cluster).realm("roles").roles(ROLES);
     // With `ALLOW_GENERIC=1` the node starts anyway: it hosts no services, but can make calls.
     let allowed = std::env::var("ALLOW_GENERIC").as_deref() == Ok("1");
     let node = node.generic_on_mismatch(allowed);

@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::prelude::*;
 
 #[service(global)]
@@ -60,12 +59,11 @@ async fn roll_out(config: &ConfigClient, version: u64, pool_size: u32) -> nebula
 async fn main() -> nebula::Result<()> {
     let mut nodes = Vec::new();
     for number in 1..=6 {
-        let node = Node::builder(format!("app-{number}")).behavior_version(V0_1_5).realm("rollout");
+        let node = Node::builder(format!("app-{number}")).realm("rollout");
         let node = node.tags((number == 1).then_some("canary")).serve(App(AtomicU64::new(1)));
         nodes.push(node.start().await?);
     }
-    let operator =
-        Node::builder("operator").behavior_version(V0_1_5).realm("rollout").start().await?;
+    let operator = Node::builder("operator").realm("rollout").start().await?;
     operator.wait_for_nodes(7, Duration::from_secs(10)).await?;
     let config = ConfigClient::new(&operator);
 

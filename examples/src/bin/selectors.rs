@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::prelude::*;
 
 #[service(global)]
@@ -20,8 +19,7 @@ impl Who for Me {
 }
 
 async fn start(name: &'static str, tags: &[&str]) -> nebula::Result<Node> {
-    let node =
-        Node::builder(name).behavior_version(V0_1_5).tags(tags.iter().copied()).realm("selectors");
+    let node = Node::builder(name).tags(tags.iter().copied()).realm("selectors");
     node.serve(Me(name)).start().await
 }
 
@@ -32,7 +30,7 @@ async fn main() -> nebula::Result<()> {
         start("db-2@h2", &["db", "backup"]).await?,
         start("cache@h1", &["cache"]).await?,
     ];
-    let web = Node::builder("web@h3").behavior_version(V0_1_5).realm("selectors").start().await?;
+    let web = Node::builder("web@h3").realm("selectors").start().await?;
     web.wait_for_nodes(4, Duration::from_secs(10)).await?;
     let who = WhoClient::new(&web);
 

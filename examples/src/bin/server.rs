@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use axum::routing::get;
 use metrics_exporter_prometheus::{BuildError, PrometheusBuilder, PrometheusHandle};
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::Service;
 use nebula::intercept::ClientMetrics;
 use nebula::plugins::Metrics;
@@ -58,10 +57,7 @@ async fn main() -> nebula::Result<()> {
     let metrics = record_metrics().map_err(std::io::Error::other)?;
 
     let service = Service::new(English(name.clone())).plugin(Metrics::new());
-    let node = Node::builder(name)
-        .behavior_version(V0_1_5)
-        .config_env("NODE")
-        .intercept(ClientMetrics::new());
+    let node = Node::builder(name).config_env("NODE").intercept(ClientMetrics::new());
     let node = node.start().await?;
     if env::var_os("VOTER_ONLY").is_none() {
         node.serve(service).await?;

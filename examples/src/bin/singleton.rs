@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use macula::text::Safe;
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::lock::FencingToken;
 use nebula::prelude::*;
 use nebula_voter::Voter;
@@ -47,12 +46,7 @@ async fn main() -> nebula::Result<()> {
         std::process::exit(2);
     };
     let tickets = Counter { node: name, last: Default::default() };
-    let node = Node::builder(*name)
-        .behavior_version(V0_1_5)
-        .realm("singleton")
-        .serve(tickets)
-        .start()
-        .await?;
+    let node = Node::builder(*name).realm("singleton").serve(tickets).start().await?;
 
     // All three nodes are Raft voters, which decide where the service runs. Each persists its votes
     // on disk.

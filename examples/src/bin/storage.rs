@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::plugin::{Hooks, Host, Plugin};
 use nebula::prelude::*;
 use nebula::{Children, Extensions, Restart, Service, ServiceHandle};
@@ -79,7 +78,7 @@ async fn serve(node: &Node, version: &str) -> nebula::Result<ServiceHandle> {
 
 #[tokio::main]
 async fn main() -> nebula::Result<()> {
-    let node = |name: &str| Node::builder(name).behavior_version(V0_1_5).realm("storage").start();
+    let node = |name: &str| Node::builder(name).realm("storage").start();
     let (mut nodes, mut services) = (Vec::new(), Vec::new());
     for name in ["s1", "s2", "s3"] {
         let node = node(name).await?;

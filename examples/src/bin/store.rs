@@ -20,7 +20,6 @@ use std::{env, fs};
 use anyhow::Context as _;
 use examples::probes::Probes;
 use examples::store::{Replica, TAG, Volume};
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::intercept::ClientMetrics;
 use nebula::prelude::*;
 use tracing_subscriber::EnvFilter;
@@ -35,11 +34,7 @@ async fn main() -> anyhow::Result<()> {
     let volume = Volume::open(&data)?;
     let probes = Probes::bind().await?;
 
-    let node = Node::builder(name)
-        .behavior_version(V0_1_5)
-        .tag(TAG)
-        .config_env("NODE")
-        .intercept(ClientMetrics::new());
+    let node = Node::builder(name).tag(TAG).config_env("NODE").intercept(ClientMetrics::new());
     let node = node.start().await?;
     let gate = probes.serve(&node, "the replica has not caught up");
     let replica = Replica::start(&node, volume).await?;

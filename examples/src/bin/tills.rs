@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use futures_util::StreamExt;
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::NodeBuilder;
 use nebula::nodes::node;
 use nebula::prelude::*;
@@ -146,7 +145,7 @@ fn builder(name: &str) -> NodeBuilder {
     // A heartbeat every 4 s instead of 20 s, so that the tills soon notice the crash.
     let mut limits = macula::Limits::default();
     limits.idle_timeout = Duration::from_secs(6);
-    let builder = Node::builder(name).behavior_version(V0_1_5).realm("fleet").limits(limits);
+    let builder = Node::builder(name).realm("fleet").limits(limits);
     builder.listen(([127, 0, 0, 1], 0).into()).local_discovery(false)
 }
 

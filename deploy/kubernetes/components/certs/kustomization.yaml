@@ -9,7 +9,7 @@
 # To revoke, copy the three files of the secret `shop-admin` to a directory `ops`. The pods have no volume for
 # revocations, so store them in a ConfigMap:
 #
-#     NEBULA_DEFAULTS=0.1.5 nebula --certs ops revoke --export > new.pem && mv new.pem revoked.pem
+#     nebula --certs ops revoke --export > new.pem && mv new.pem revoked.pem
 #     kubectl create configmap shop-revoked --from-file=revoked.pem --dry-run=client -o yaml | kubectl apply -f -
 #
 # All pods share one certificate, so each can take the name of any other, including a voter's. Whoever may create a

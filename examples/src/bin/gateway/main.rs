@@ -8,7 +8,6 @@ mod shop;
 
 use std::time::Duration;
 
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::prelude::*;
 use nebula_gateway::{Gateway, Tool, probes, serve};
 use tokio::net::TcpListener;
@@ -34,7 +33,7 @@ async fn main() -> nebula::Result<()> {
 
     // The shop and the gateway are usually separate programs, and the gateway has none of the
     // contract's types.
-    let shop = Node::builder("shop").behavior_version(V0_1_5).realm("gateway").start().await?;
+    let shop = Node::builder("shop").realm("gateway").start().await?;
     shop.serve(Shop::new(&shop, first_id)).await?;
     // A node can describe an event once it has published or subscribed to it.
     let mut placed = shop.subscribe::<OrderPlaced>().await?;
@@ -46,7 +45,7 @@ async fn main() -> nebula::Result<()> {
             }
         }
     });
-    let node = Node::builder("gateway").behavior_version(V0_1_5).realm("gateway").start().await?;
+    let node = Node::builder("gateway").realm("gateway").start().await?;
     node.wait_for_services(["Orders"], Duration::from_secs(60)).await?;
 
     let gateway = Gateway::new(&node)

@@ -18,7 +18,7 @@ const CARGO: &str = r#"cargo() {
     fi
 }"#;
 /// The CLI prints JSON to a pipe, but a reader has a terminal.
-const NEBULA: &str = r#"nebula() { NEBULA_DEFAULTS=latest "$CLI" --table "$@" 2>&1; }"#;
+const NEBULA: &str = r#"nebula() { "$CLI" --table "$@" 2>&1; }"#;
 const END_MARKER: &str = "end of the command";
 /// Only a failing test waits this long.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(90);
