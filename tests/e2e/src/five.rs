@@ -52,8 +52,6 @@ impl Five {
             servers.insert(name, start.await.expect("cannot start a server"));
         }
         let mut client = site.node(Self::CLIENT).topology(topology(Self::NAMES)).listen(home);
-        // The tests match the numbers of a rejected quorum.
-        client = client.detailed_quorum_errors(false);
         if let Some(told) = told {
             client = client.advertise(told);
         }

@@ -33,12 +33,12 @@ pub struct Rollout {
 }
 
 impl Rollout {
-    /// Starts the servers of `first` with this cluster secret. They restart as servers of `site`.
-    pub async fn start(first: &Site, site: Site, cookie: &str) -> Self {
+    /// Starts the servers and the client with this cluster secret.
+    pub async fn start(site: Site, cookie: &str) -> Self {
         let mut servers = Vec::new();
         for name in Five::NAMES {
             write_private(&dir(&site, name).join("test.cookie"), cookie);
-            servers.push(serve(first, name, home(), Proof::Cookie).await);
+            servers.push(serve(&site, name, home(), Proof::Cookie).await);
         }
         let (client, traffic) = start_client(&site, site.node(CLIENT).cookie(cookie)).await;
         Self { site, servers, client, traffic, outcomes: Vec::new() }

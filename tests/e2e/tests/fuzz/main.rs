@@ -78,19 +78,6 @@ fn targets_survive_random_bytes() {
     }
 }
 
-/// Each line of a file in `frozen` is a sample in hexadecimal. A released line must never change.
-#[test]
-fn fleet_formats_encode_to_their_frozen_bytes() {
-    let hex = |bytes: &Vec<u8>| String::from_iter(bytes.iter().map(|it| format!("{it:02x}")));
-    for name in ["fleet", "signed_call", "token", "lookup", "leaf_events"] {
-        let path = format!("{}/tests/fuzz/frozen/{name}.hex", env!("CARGO_MANIFEST_DIR"));
-        let frozen = fs::read_to_string(path).unwrap();
-        let target = targets().into_iter().find(|it| it.name == name).unwrap();
-        let samples = Vec::from_iter((target.samples)().iter().map(hex));
-        assert_eq!(samples, Vec::from_iter(frozen.lines()), "{name}");
-    }
-}
-
 fn write_samples() {
     for target in targets() {
         let folder = folder().join(target.name);

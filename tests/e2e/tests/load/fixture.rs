@@ -30,10 +30,11 @@ impl Site {
         let mut started = Vec::new();
         for n in 1..=servers {
             let keeper = ShopHandler::default();
-            let server = node(n, format!("s{n}")).serve(keeper.clone()).start().await.unwrap();
+            let server = node(n, format!("s{n}")).replicas(servers.into());
+            let server = server.serve(keeper.clone()).start().await.unwrap();
             started.push((server, keeper));
         }
-        let client = node(99, "client".into()).require_defined_total(false).start().await.unwrap();
+        let client = node(99, "client".into()).start().await.unwrap();
         let site = Self { network: network.clone(), servers: started, client };
         for node in site.nodes() {
             until("all nodes have discovered each other", || {

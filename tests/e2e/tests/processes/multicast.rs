@@ -231,7 +231,7 @@ async fn assert_only_available_servers_are_called(five: &Five, there: &[&str], m
     let result =
         known(five, there, async || replica.put(refused[0]).quorum(at_least(4)).await).await;
     println!("a quorum of 4 of {} was rejected after {:?}", there.len(), start.elapsed());
-    unreachable(result, there.len(), 4);
+    assert_rejected(result, there.len(), 4);
     let call = five.site().call();
     five.gate().open(&Five::NAMES, call);
     let start = Instant::now();
@@ -242,7 +242,7 @@ async fn assert_only_available_servers_are_called(five: &Five, there: &[&str], m
         result => {
             assert!(!most, "{result:?}");
             println!("a majority of 5 was rejected after {:?}", start.elapsed());
-            unreachable(result, there.len(), 3);
+            assert_rejected(result, there.len(), 3);
             refused.push(call);
         }
     }
@@ -265,19 +265,24 @@ async fn known(
     for _ in 0..100 {
         five.sees(there).await;
         match quorum().await {
-            Err(QuorumError::Unreachable { workers, .. }) if workers != there.len() => {}
+            Err(QuorumError::NoTarget(why)) if !why.to_string().contains(&live(there.len())) => {}
             result => return result,
         }
     }
     panic!("the membership of {there:?} keeps flapping");
 }
 
-fn unreachable(result: Result<Votes<u64>, QuorumError<u64>>, live: usize, needed: usize) {
+/// The part of a rejected quorum's message that counts the live nodes.
+fn live(count: usize) -> String {
+    let verb = if count == 1 { "is" } else { "are" };
+    format!("rejected before any call was sent: {count} {verb} live; ")
+}
+
+fn assert_rejected(result: Result<Votes<u64>, QuorumError<u64>>, count: usize, needed: usize) {
+    let expected = format!("quorum of {needed} {}", live(count));
     match result {
-        Err(QuorumError::Unreachable { workers, required }) => {
-            assert_eq!((workers, required), (live, needed));
-        }
-        other => panic!("{needed} of {live}: {other:?}"),
+        Err(QuorumError::NoTarget(why)) if why.to_string().starts_with(&expected) => {}
+        other => panic!("{needed} of {count}: {other:?}"),
     }
 }
 

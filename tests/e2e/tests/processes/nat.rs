@@ -179,7 +179,7 @@ fn calls_continue_through_an_http_proxy_that_closes_each_connection() {
 fn calls_arrive_when_nginx_has_port_443_of_the_relay() {
     require("nginx");
     require("openssl");
-    // nginx encrypts again, which is the only way to reach a relay of 0.1.0.
+    // nginx terminates TLS, and encrypts again towards the relay.
     let location = "location = /macula { proxy_pass https://127.0.0.1:8443; \
         proxy_ssl_protocols TLSv1.3; proxy_http_version 1.1; \
         proxy_set_header Connection upgrade; proxy_set_header Upgrade $http_upgrade; }";

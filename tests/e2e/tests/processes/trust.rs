@@ -25,7 +25,7 @@ call = ["allow @client: add, add_slowly"]
 async fn no_call_fails_from_a_rotation_to_an_enforced_policy() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_e2e")).subcommand("node");
-    let mut cluster = Rollout::start(&site, site.clone(), OLD).await;
+    let mut cluster = Rollout::start(site, OLD).await;
 
     // The servers reload their files, and the client restarts.
     let fingerprint = |text: &str| Cookie::new(text).ok().map(|it| it.fingerprint());

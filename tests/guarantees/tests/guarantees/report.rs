@@ -187,7 +187,7 @@ fn findings(scenario: &Scenario) -> Vec<Finding> {
         }
     }
     for Twin { rule, scenario, counterparts } in script::twins(scenario) {
-        println!("  twin for {rule:?}: {scenario}, {:?}", scenario.version);
+        println!("  twin for {rule:?}: {scenario}");
         for (simpler, operation) in record(&scenario).iter().zip(counterparts) {
             let history = &histories[operation];
             let Err(violation) = checker::compare(rule, history, simpler) else { continue };

@@ -77,7 +77,7 @@ fn has_setting_type(text: &str) -> bool {
     text.split(": ").skip(1).any(is_setting)
 }
 
-/// The public items of a file formatted by rustfmt, except for deprecated aliases.
+/// The public items of a file formatted by rustfmt.
 fn items(source: &str) -> Vec<Item> {
     let lines = Vec::from_iter(source.lines().take_while(|line| !line.ends_with("mod tests {")));
     let declaration = |at: usize| {
@@ -131,7 +131,6 @@ fn items(source: &str) -> Vec<Item> {
             }
         }
     }
-    found.retain(|item| !item.docs.contains("#[deprecated"));
     found
 }
 

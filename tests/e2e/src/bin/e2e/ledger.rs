@@ -21,7 +21,6 @@ use e2e::monotonic_us;
 use examples::greeter::GreeterClient;
 use examples::probes::Probes;
 use examples::store::{Acknowledged, Store, WRITE_TIMEOUT};
-use nebula::BehaviorVersion::V0_1_5;
 use nebula::intercept::ClientMetrics;
 use nebula::prelude::*;
 use serde::Serialize;
@@ -188,7 +187,7 @@ pub(crate) async fn start() -> anyhow::Result<()> {
     };
     let probes = Probes::bind().await?;
 
-    let node = Node::builder(name).behavior_version(V0_1_5).config_env("NODE");
+    let node = Node::builder(name).config_env("NODE");
     let node = node.intercept(ClientMetrics::new()).start().await?;
     let gate = probes.serve(&node, "the services have not answered yet");
     let greeter = env::var_os("GREETER").map(|_| GreeterClient::new(&node));

@@ -3,21 +3,15 @@
 
 mod cache;
 mod copies;
-mod departures_from_release;
 mod events;
-mod fleet_with_release;
 mod ledger;
 mod locks;
-mod majority_with_release;
-mod migrate_release;
 mod node;
 mod presence;
 mod reach;
 mod rolling;
 mod singletons;
 mod soak;
-mod stream_to_release;
-mod upgrade_voters;
 
 use std::alloc::System;
 use std::process::{ExitCode, Termination as _};
@@ -34,21 +28,15 @@ fn main() -> ExitCode {
     match program.as_str() {
         "cache" => cache::start(&args).report(),
         "copies" => copies::start(&args).report(),
-        "departures_from_release" => departures_from_release::start(&args).report(),
         "events" => events::start(&args).report(),
-        "fleet_with_release" => fleet_with_release::start(&args).report(),
         "ledger" => ledger::start().report(),
         "locks" => locks::start(&args).report(),
-        "majority_with_release" => majority_with_release::start(&args).report(),
-        "migrate_release" => migrate_release::start(&args).report(),
         "node" => node::start(&args).report(),
         "presence" => presence::start(&args).report(),
         "reach" => reach::start(&args).report(),
         "rolling" => rolling::start(&args).report(),
         "singletons" => singletons::start(&args).report(),
         "soak" => soak::start(&args),
-        "stream_to_release" => stream_to_release::start(&args).report(),
-        "upgrade_voters" => upgrade_voters::start(&args).report(),
         _ => {
             eprintln!("unknown program {program:?}: name a module of tests/e2e/src/bin/e2e");
             ExitCode::FAILURE

@@ -1,7 +1,6 @@
 //! What a node does about a policy file that is invalid, missing or flawed, or that rejects it.
 
 use macula::IncidentKind;
-use nebula::NodeBuilder;
 use nebula::trust::PolicyMode;
 use tokio::time::sleep;
 
@@ -27,15 +26,10 @@ async fn invalid_file_leaves_the_previous_policy_in_force() {
 
 #[tokio::test(start_paused = true)]
 async fn unavailable_file_does_not_lift_the_policy() {
-    type Setting = fn(NodeBuilder) -> NodeBuilder;
-    let settings: [(Setting, bool); 3] = [
-        (|node| node.strict_policy(false), false),
-        (|node| node, true),
-        (|node| node.strict_policy(false).require_policy(true), true),
-    ];
-    for (setting, survives_deletion) in settings {
+    for is_required in [false, true] {
         let mut shop = Shop::new();
-        let db = setting(shop.node("member/db-1")).serve(Ledger(1)).start().await.unwrap();
+        let db = shop.node("member/db-1").require_policy(is_required);
+        let db = db.serve(Ledger(1)).start().await.unwrap();
         let web = shop.node("member/web").start().await.unwrap();
         let is_denied = async || {
             sleep(RELOAD_TIME).await;
@@ -49,7 +43,7 @@ async fn unavailable_file_does_not_lift_the_policy() {
         assert_has(incidents(&db, IncidentKind::ReloadFailed), "policy: ");
         std::fs::rename(&unmounted, &dir).unwrap();
         std::fs::remove_file(shop.file("db-1")).unwrap();
-        assert_eq!(is_denied().await, survives_deletion);
+        assert!(is_denied().await, "without the file");
     }
 }
 
@@ -73,10 +67,10 @@ async fn rule_that_never_matches_is_reported_or_rejected() {
     assert_has(incidents(&db, IncidentKind::PolicyFlawed), "line 6: `allow @web: ticks, totl`");
     assert_has(incidents(&db, IncidentKind::PolicyFlawed), "did you mean `total`?");
 
-    let strict = shop.node("member/db-2").strict_policy(true);
+    let second = shop.node("member/db-2");
     let shadowed = POLICY.replace("['allow @web']", "['allow *', 'deny @web']");
     std::fs::write(shop.file("db-2"), shadowed).unwrap();
-    assert_has(strict.start().await.unwrap_err(), "line 9: `deny @web` never applies");
+    assert_has(second.start().await.unwrap_err(), "line 9: `deny @web` never applies");
 }
 
 #[tokio::test(start_paused = true)]

@@ -79,7 +79,6 @@ pub(crate) enum Rule {
     FaultHits,
     // These compare a run with a simpler twin.
     OptionGivesMore,
-    NewVersionGivesMore,
     PathIsTransparent,
     GracefulIsInvisible,
 }

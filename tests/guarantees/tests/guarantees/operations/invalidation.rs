@@ -102,6 +102,10 @@ async fn record_rejoins(mut events: Events, Provider { id, workload, .. }: Provi
 
 async fn serve(node: Node, provider: Provider) {
     tokio::spawn(record_rejoins(node.events(), provider.clone()));
+    serve_cache(node, provider).await;
+}
+
+async fn serve_cache(node: Node, provider: Provider) {
     let cache = Cache::new(provider.clone());
     let service = service::build(&node, provider).replicas(0);
     node.serve(service.plugin(cache.clone()).plugin(Reload(cache))).await.unwrap();
@@ -175,11 +179,13 @@ mod tests {
 
     #[test]
     #[ignore = "slow"]
-    fn checker_rejects_a_version_that_reports_no_rejoin() {
+    fn checker_rejects_providers_that_record_no_rejoin() {
         test_support::isolate!();
-        let mut scenario =
-            Scenario::from_cells(&select("invalidation/undeclared/long_partition"), 1);
-        scenario.version = nebula::BehaviorVersion::V0_1_4;
+        const UNOBSERVED: Operation =
+            Operation { serve: |node, it| serve_cache(node, it).boxed(), ..INVALIDATION };
+
+        let cell = select("invalidation/undeclared/long_partition")[0];
+        let scenario = Scenario::from_cells(&[Cell { operation: &UNOBSERVED, ..cell }], 1);
         let findings = Report::new(&[]).run(&scenario);
         assert_eq!(Vec::from_iter(findings.iter().map(|it| it.rule)), [Rule::RejoinIsReported]);
     }

@@ -56,11 +56,6 @@ pub(super) const NOT_DRAWN: &[(&str, &str)] = &[
          ServiceHandle::add_plugin_with ServiceHandle::set_admin",
         "another way to set a value that is drawn",
     ),
-    (
-        "Behavior::pick_within_selector Behavior::cast_backpressure Behavior::input_resets_idle \
-         Behavior::spawn_local_handlers Behavior::strict_readiness Behavior::require_defined_total",
-        "the twin with the oldest behaviour version turns them off together",
-    ),
     ("Call::pick Call::pick_many", "the closure runs once, so no rule for failover applies"),
     (
         "Call::agreed Call::agreed_by Agreed::success First::success Multicast::success \
@@ -82,17 +77,14 @@ pub(super) const NOT_DRAWN: &[(&str, &str)] = &[
          ServiceHandle::reset_config",
         "no condition performs these steps of a service's life cycle yet",
     ),
-    (
-        "Service::deny_on_loader_failure Service::best_effort_shutdown",
-        "the suite's loaders never fail, and its actors leave within the grace period",
-    ),
+    ("Service::best_effort_shutdown", "the suite's actors leave within the grace period"),
     (
         "Publish::acknowledged_by Acquire::timeout",
         "no operation varies the wait for a worker or a lock yet",
     ),
     (
         "Subscribe::keys Subscribe::matching Subscribe::from_others event::own_keys \
-         Behavior::import_event_keys BridgeBuilder::export_to BridgeBuilder::export_events_to",
+         BridgeBuilder::export_to BridgeBuilder::export_events_to",
         "filters: the rules for events assume one key, and each path exports to one cluster",
     ),
     (
@@ -125,8 +117,7 @@ pub(super) const UNRELATED: &[(&str, &str)] = &[
     ),
     (
         "NodeBuilder::cookie NodeBuilder::accept_cookie NodeBuilder::allow_cookie \
-         NodeBuilder::certs* NodeBuilder::require_policy Behavior::strict_policy Authorize::* \
-         Scope::*",
+         NodeBuilder::certs* NodeBuilder::require_policy Authorize::* Scope::*",
         "authentication and authorization",
     ),
     (
@@ -143,7 +134,7 @@ pub(super) const UNRELATED: &[(&str, &str)] = &[
     ("NodeBuilder::random_seed NodeBuilder::encode_local_calls", "aids for tests"),
     (
         "Service::class Service::metadata Plugin::name Plugin::status_changed Tracing::* \
-         ServiceHandle::readiness Call::reply Behavior::detailed_quorum_errors",
+         ServiceHandle::readiness Call::reply",
         "reports and descriptions",
     ),
     ("Order::* Plugin::order", "the order of plugins"),

@@ -20,7 +20,6 @@ const LISTS: &[[&str; 5]] = &[
     ["Quota", "nebula-federation/src/quota.rs", "pub struct Quota {", "\n}", "\n    pub "],
     ["Policy", "nebula-rpc/src/contract/policy.rs", "pub enum Policy {", "\n}", "\n    "],
     ["Plugin", "nebula-rpc/src/service/plugin/mod.rs", "\npub trait Plugin", "\n}", "\n    fn "],
-    ["Behavior", "nebula-rpc/src/behavior/table.rs", "  options {", "\n}", "\n                "],
     ["api", "macula-macros/src/model.rs", "const API_OPTIONS: &str =", ";", " "],
     ["service", "macula-macros/src/model.rs", "const SERVICE_OPTIONS: &str =", ";", " "],
     ["event", "macula-macros/src/event.rs", "const OPTIONS: &str =", ";", " "],
@@ -71,8 +70,7 @@ fn builder_methods(source: &str) -> Vec<String> {
             let signature =
                 String::from_iter(pair[1].split('{').next().unwrap().split_whitespace());
             let has = |texts: &[&str]| texts.iter().any(|text| signature.contains(text));
-            let is_public =
-                !attributes.contains("#[doc(hidden)]") && !attributes.contains("#[deprecated");
+            let is_public = !attributes.contains("#[doc(hidden)]");
             let is_consuming = has(&["(self,", "(self)", "(mutself"]);
             let is_chained = owner == "Call" || has(&[")->Self", &format!(")->{owner}<")]);
             if is_public && is_consuming && is_chained {

@@ -5,9 +5,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use nebula::NodeBuilder;
 use nebula::prelude::*;
 use nebula::testing::{self, Cluster};
-use nebula::{BehaviorVersion, NodeBuilder};
 use tokio::time::{Instant, sleep_until};
 
 use super::run::Run;
@@ -67,14 +67,10 @@ fn simulate(seed: u64, test: impl AsyncFnOnce(Cluster) -> Vec<bool> + Send) -> V
     })
 }
 
-fn configure(node: NodeBuilder, is_protected: bool) -> NodeBuilder {
-    node.behavior_version(BehaviorVersion::latest()).overload_protection(is_protected)
-}
-
 /// Returns which calls succeeded.
 pub(super) fn run(workload: &Workload, is_protected: bool) -> Vec<bool> {
     simulate(workload.seed, async |mut cluster| {
-        let configure = move |node| configure(node, is_protected);
+        let configure = move |node: NodeBuilder| node.overload_protection(is_protected);
         let mut replicas = Vec::new();
         for number in 0..workload.replicas {
             let replica = Arc::new(Replica::default());
@@ -107,7 +103,7 @@ pub(super) fn run_with_disconnects(
 ) -> Vec<bool> {
     simulate(workload.seed, async |mut cluster| {
         let replica = Arc::new(Replica::default());
-        let app = cluster.node("app").with(|node| configure(node, is_protected));
+        let app = cluster.node("app").with(|node| node.overload_protection(is_protected));
         let app = app.serve(replica.clone()).start().await;
         let run = Arc::new(Run::new(workload));
         let sender = |node: &Node| Sender { run: run.clone(), client: MixedClient::new(node) };
@@ -118,8 +114,10 @@ pub(super) fn run_with_disconnects(
         let mut calls = Vec::new();
         for second in 0..workload.calls().len() / batch {
             let caller = cluster.node(format!("caller-{second}"));
-            let caller =
-                caller.with(|node| configure(node, true).grace(Duration::ZERO)).start().await;
+            let caller = caller
+                .with(|node| node.overload_protection(true).grace(Duration::ZERO))
+                .start()
+                .await;
             sleep_until(started_at + Duration::from_secs(second as u64 + 1)).await;
             for call in second * batch..(second + 1) * batch {
                 calls.push(tokio::spawn(sender(&caller).send(call, 0, Duration::from_secs(60))));

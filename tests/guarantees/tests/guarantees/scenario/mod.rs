@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use nebula::BehaviorVersion;
 use nebula::testing::ms;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -51,7 +50,6 @@ pub(crate) struct Scenario {
     pub(crate) options: Vec<&'static DrawnOption>,
     /// Of each link, in one direction.
     pub(crate) latency: Duration,
-    pub(crate) version: BehaviorVersion,
     /// Whether a condition needs them. A twin keeps them although it omits that condition.
     pub(crate) has_certificates: bool,
     /// Only a script has one. Otherwise the load adapts to the faults.
@@ -92,7 +90,6 @@ impl Scenario {
             injections,
             options: Vec::new(),
             latency: LATENCY,
-            version: BehaviorVersion::latest(),
             timetable: None,
             runs_twins: true,
         }
@@ -168,7 +165,6 @@ impl Scenario {
     }
 
     async fn record(&self, mut platform: Platform, injections: &[Injection]) -> Vec<History> {
-        platform.version = self.version;
         platform.has_certificates = self.has_certificates;
         let workload = |operation| Workload::with_options(operation, self.options.clone());
         let workloads = Vec::from_iter(self.operations.iter().copied().map(workload));

@@ -6,7 +6,7 @@ use crate::operations::SCRIPTED_OPERATIONS;
 
 /// Each is judged alone and, unless it has downtime, against its [twins](super::twins).
 pub(crate) const TWINS: &[&str] = &[
-    // An option, and the newest behaviour version.
+    // An option, or a fault alone.
     "idempotent+hedged+long_idempotent/remote/caller_stall_*,provider_stall_*,link_stall_*",
     "long_idempotent/remote/provider_stall_0.7s@2000,link_stall_0.7s@2000",
     "idempotent+long_idempotent/bridged,*_leaf/caller_stall_2s,provider_stall_0.7s@2000,provider_stall_2s,link_stall_0.7s@2000",
@@ -67,8 +67,7 @@ pub(crate) const TWINS: &[&str] = &[
     "idempotent/remote/zone_crash/prefer+hedge_after",
     "hedged/remote/zone_stall_8s/prefer",
     "unary+idempotent+cast+keyed/from_leaf/zone_stall_8s",
-    // With an option, there is no twin of 0.1.2, whose workers outlive a simulated crash.
-    "group/remote/zone_crash/short_handshakes",
+    "group/remote/zone_crash",
     "shared/remote/zone_restart_isolated",
     "persisted/remote/zone_restart_isolated",
     // One provider fails under a heavy load.

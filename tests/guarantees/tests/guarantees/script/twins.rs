@@ -1,14 +1,9 @@
 //! The simpler runs with which a script is compared. Each differs from it in one respect.
 
-use nebula::BehaviorVersion;
-
 use crate::checker::Rule;
 use crate::conditions::Subject;
 use crate::paths::DIRECT;
 use crate::scenario::Scenario;
-
-/// The defaults of a program that selects no behaviour version.
-const OLDEST_VERSION: BehaviorVersion = BehaviorVersion::V0_1_2;
 
 pub(crate) struct Twin {
     pub(crate) rule: Rule,
@@ -37,15 +32,10 @@ pub(crate) fn twins(script: &Scenario) -> Vec<Twin> {
         vec![twin(Rule::GracefulIsInvisible, &omit)]
     } else if script.path.has_intermediaries {
         vec![twin(Rule::PathIsTransparent, &|it| it.path = DIRECT)]
-    } else if let Some(last) = script.options.last() {
-        if last.gives_more {
-            vec![twin(Rule::OptionGivesMore, &|it| _ = it.options.pop())]
-        } else {
-            without_options(script).into_iter().collect()
-        }
+    } else if script.options.last().is_some_and(|option| option.gives_more) {
+        vec![twin(Rule::OptionGivesMore, &|it| _ = it.options.pop())]
     } else {
-        let older = twin(Rule::NewVersionGivesMore, &|it| it.version = OLDEST_VERSION);
-        [older].into_iter().chain(without_options(script)).collect()
+        without_options(script).into_iter().collect()
     }
 }
 

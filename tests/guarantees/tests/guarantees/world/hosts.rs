@@ -156,7 +156,7 @@ impl World {
 
     /// The settings that every node of the suite has.
     pub(super) fn configure(&self, node: NodeBuilder, realm: &str, identity: &str) -> NodeBuilder {
-        let node = node.behavior_version(self.platform.version).constant_samples(true);
+        let node = node.constant_samples(true);
         let node = self.workloads.iter().fold(node, |node, it| (it.operation.configure)(node));
         let node = self.apply_options(node);
         let node = node.realm(realm).cookie(format!("the secret of the realm {realm}"));
@@ -172,7 +172,6 @@ impl World {
         std::fs::write(&file, state.policy.as_deref().unwrap_or(&grant_all)(realm, name)).unwrap();
         state.identities.insert(dir.clone(), id);
         state.policy_files.push((realm.to_owned(), name.to_owned(), file));
-        // `strict_policy` also keeps a deleted policy, so it would mask a bug in `require_policy`.
-        node.certs(dir).allow_cookie(false).require_policy(true).strict_policy(false)
+        node.certs(dir).allow_cookie(false).require_policy(true)
     }
 }

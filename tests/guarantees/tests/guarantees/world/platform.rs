@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use macula::MemoryNetwork;
+use nebula::NodeBuilder;
 use nebula::testing::Cluster;
-use nebula::{BehaviorVersion, NodeBuilder};
 use tokio::runtime::Handle;
 use tokio::sync::RwLock;
 
@@ -15,7 +15,6 @@ const SIMULATED_PORT: u16 = 7000;
 const LOOPBACK_PORT: u16 = 7919;
 
 pub(crate) struct Platform {
-    pub(crate) version: BehaviorVersion,
     /// Whether the nodes have certificates even if the path needs none.
     pub(crate) has_certificates: bool,
     pub(super) seed: u64,
@@ -33,7 +32,6 @@ pub(super) enum Machines {
 impl From<Cluster> for Platform {
     fn from(cluster: Cluster) -> Self {
         Self {
-            version: BehaviorVersion::latest(),
             has_certificates: false,
             seed: cluster.seed(),
             network: cluster.network().clone(),
@@ -45,7 +43,6 @@ impl From<Cluster> for Platform {
 impl Platform {
     pub(crate) fn loopback(seed: u64, providers: Vec<Handle>) -> Self {
         Self {
-            version: BehaviorVersion::latest(),
             has_certificates: false,
             seed,
             network: MemoryNetwork::new(seed),
