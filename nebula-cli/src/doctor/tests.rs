@@ -359,7 +359,7 @@ fn seed_that_is_up_again_is_no_problem() {
 #[test]
 fn unresolvable_seed_is_a_problem_unless_its_node_has_departed() {
     let mut unresolved = incident("no_seed", "h2:9443", (30, 1));
-    unresolved["detail"] = json!("cannot resolve the host name: not found");
+    unresolved["cause"] = json!("unresolved_name");
     let fields = json!({ "incidents": [unresolved] });
     assert_found(&snapshot(fields.clone(), Vec::new()), &["✗ seeds"]);
     let left = departure("c", json!({ "has_left": true }));
@@ -531,10 +531,11 @@ fn failures_that_are_few_on_each_node_add_up() {
 fn long_calls_are_stuck_only_if_the_others_finish_far_sooner() {
     for (p99, expected) in [(0, Some("! stuck calls: 5 calls of `Users.export` on a")), (30, None)]
     {
-        let method = json!({
-            "service": "Users", "method": "export", "calls": 9, "failed": 0, "p50": seconds(0),
-            "p99": seconds(p99), "running": 5, "long_running": 5, "oldest": seconds(25),
+        let recent = json!({ "window": seconds(30), "succeeded": 9, "p99": seconds(p99) });
+        let work = json!({
+            "kind": "call", "name": "Users.export", "recent": recent, "since_success": seconds(0),
+            "running": 5, "long_running": 5, "oldest_running": seconds(25),
         });
-        assert_found(&snapshot(json!({ "methods": [method] }), Vec::new()), expected.as_slice());
+        assert_found(&snapshot(json!({ "work": [work] }), Vec::new()), expected.as_slice());
     }
 }

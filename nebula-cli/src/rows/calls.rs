@@ -234,18 +234,17 @@ mod tests {
     #[test]
     fn calls_have_one_row_when_they_fail_for_one_cause() {
         let failed = |age, cause: &str, error: &str| json!({ "age": seconds(age), "service": "Slow", "method": "work", "error": error, "cause": cause });
-        let new = report(json!({ "failed_calls": [
+        let first = report(json!({ "failed_calls": [
             failed(2, "overloaded", "`Slow.work`: db-1 is overloaded; try again in 1.01s"),
             failed(3, "overloaded", "`Slow.work`: db-2 is overloaded; try again in 980ms"),
             failed(9, "no_provider", "no node serves it"),
         ] }));
-        let old = report(
-            json!({ "failed_calls": [failed(5, "", "in 1.01s"), failed(6, "", "in 2.5s")] }),
-        );
-        let rows = failure_rows(&[("a", &new), ("b", &new), ("c", &old)], None);
+        let timeouts = [failed(5, "timeout", "after 1.01s"), failed(6, "timeout", "after 2.5s")];
+        let second = report(json!({ "failed_calls": timeouts }));
+        let rows = failure_rows(&[("a", &first), ("b", &first), ("c", &second)], None);
         let shown = rows.iter().map(|row| format!("{} {} {:?}", row.count, row.cause, row.nodes));
         let expected =
-            [r#"4 overloaded ["a", "b"]"#, r#"2 failed ["c"]"#, r#"2 no provider ["a", "b"]"#];
+            [r#"4 overloaded ["a", "b"]"#, r#"2 timeout ["c"]"#, r#"2 no provider ["a", "b"]"#];
         assert_eq!(Vec::from_iter(shown), expected);
         assert_eq!(rows[0].error, "db-1 is overloaded; try again in 1.01s");
     }
