@@ -56,10 +56,8 @@ pub(crate) async fn bootstrap_and_watch(
         let infos = other_voters.values().flatten().flatten();
         let infos = Vec::from_iter(infos.filter(|info| !info.is_duplicate));
         infos.iter().for_each(|info| engine.adopt_membership(info));
-        let failures = infos.iter().filter_map(|info| {
-            let health = info.health.as_ref().filter(|health| health.has_stopped)?;
-            Some((info.id, health.problem.clone()?))
-        });
+        let stopped = infos.iter().filter(|info| info.health.has_stopped);
+        let failures = stopped.filter_map(|info| Some((info.id, info.health.problem.clone()?)));
         engine.peer_failures.send_replace(failures.collect());
         let local =
             VoterInfo { among: among.clone(), voters: engine.voters(), ..engine.describe() };

@@ -16,9 +16,7 @@ use openraft::error::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, RaftMetrics};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use crate::directory::{
-    announced_id, describe_voters, discovered_voters, supports_new_commands, voter_id_on_node,
-};
+use crate::directory::{announced_id, describe_voters, discovered_voters, voter_id_on_node};
 use crate::engine::VoterEngine;
 use crate::exchange::{ChangeRefused, EARLY_REJECTION_WINDOW, VoterChange};
 use crate::pre_vote::is_majority;
@@ -96,13 +94,6 @@ impl VoterEngine {
             return Err(failed(format!(
                 "{name} was expelled in a recovery; start it with an empty data directory"
             )));
-        }
-        let discovered = discovered_voters(&self.node);
-        let is_old_release = |id: &u64| !discovered.get(id).is_some_and(supports_new_commands);
-        if self.state.borrow().table.has_new_commands()
-            && let Some((_, name)) = added.iter().find(|(id, _)| is_old_release(id))
-        {
-            return Err(failed(format!("{name} runs an older release than the current voters")));
         }
         let caught_up =
             timeout_at(deadline, self.catch_up_learners(&added)).await.unwrap_or_else(|_| {

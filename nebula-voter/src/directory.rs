@@ -8,17 +8,7 @@ use nebula::nodes::ServiceInstance;
 use tokio::task::JoinSet;
 
 use crate::exchange::{SERVICE, VoterExchangeClient, VoterInfo};
-use crate::wire_keys::{COMMANDS_METADATA, ID_METADATA};
-
-/// The metadata that announces a voter.
-pub(crate) fn metadata(id: u64) -> [(&'static str, String); 2] {
-    [(ID_METADATA, format!("{id:x}")), (COMMANDS_METADATA, "2".to_owned())]
-}
-
-/// Whether a voter supports the commands added after 0.1.0-beta.
-pub(crate) fn supports_new_commands(voter: &ServiceInstance) -> bool {
-    voter.metadata.contains_key(COMMANDS_METADATA)
-}
+use crate::wire_keys::ID_METADATA;
 
 /// The id in a voter's metadata. A voter on a copy of another's data directory announces none.
 pub(crate) fn announced_id(voter: &ServiceInstance) -> Option<u64> {

@@ -45,7 +45,7 @@ impl DiskFile {
     /// content `initial`, so that a crash never leaves an empty file.
     ///
     /// Windows needs `uses_lock_file`, because not all of its file systems can
-    /// replace an open file. Elsewhere the file itself is locked, as earlier releases expect.
+    /// replace an open file. Elsewhere the file itself is locked.
     pub(crate) fn open(
         path: &Path,
         initial: &[u8],

@@ -164,11 +164,10 @@ fn is_copy_of(
     // single voter, each copy appends its own entries, so a longer log proves nothing.
     let is_replicated = local_info.voters.len() > 1 || other_info.voters.len() > 1;
     let rank = |(instance, info): (&ServiceInstance, &VoterInfo)| {
-        let log = info.last_entry().filter(|_| is_replicated);
+        let log = is_replicated.then_some(info.health.last_entry);
         let has_own_name = info.voters.get(&info.id) == Some(&instance.node_name);
         (log, !info.is_starting, has_own_name, Reverse(instance.started), instance.node)
     };
 
-    // A voter of 0.1.0-beta reports no log, and would not yield.
-    !other_info.has_stopped() && (other_info.runs_beta() || rank(local) < rank(other))
+    !other_info.health.has_stopped && rank(local) < rank(other)
 }

@@ -14,7 +14,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::directory::{discovered_voters, supports_new_commands};
 use crate::disqualification::Disqualification;
 use crate::exchange::{DiskUsage, VoterInfo};
 use crate::pre_vote::LastLeaderContact;
@@ -282,23 +281,6 @@ impl VoterEngine {
     fn may_share_group(&self, other: &VoterInfo) -> bool {
         let group_created_at = self.state.borrow().table.token_base();
         group_created_at == 0 || group_created_at == other.began
-    }
-
-    /// Whether all voters support the commands added after 0.1.0-beta.
-    ///
-    /// Once all voters have supported the commands, an absent voter is assumed to support them too.
-    /// Before that, running voters that are not members yet must also support them, because they
-    /// may join.
-    pub(crate) fn all_support_new_commands(&self) -> bool {
-        let were_supported = self.state.borrow().table.has_new_commands();
-        let discovered = discovered_voters(&self.node);
-        let membership = self.raft.metrics().borrow().membership_config.clone();
-        // This voter may not be listed yet.
-        let supports = |id: &u64| {
-            *id == self.id || discovered.get(id).map_or(were_supported, supports_new_commands)
-        };
-        membership.nodes().all(|(id, _)| supports(id))
-            && (were_supported || discovered.values().all(supports_new_commands))
     }
 
     /// Writes commands to the log. Commands that arrive during a write are batched into the next

@@ -48,12 +48,8 @@ pub(crate) trait VoterExchange {
     #[api(idempotent, timeout = "2s")]
     async fn describe(&self) -> VoterInfo;
 
-    /// Whether this voter is the leader, or has recently heard from the leader.
-    #[api(idempotent, timeout = "500ms")]
-    async fn hears_leader(&self) -> bool;
-
     /// Pre-vote: whether this voter hears from no leader, and would vote for a candidate whose log
-    /// ends with `last_entry`. Not supported by 0.1.0-beta.
+    /// ends with `last_entry`.
     #[api(idempotent, timeout = "500ms")]
     async fn would_elect(&self, last_entry: Option<LogId<u64>>) -> bool;
 
@@ -66,8 +62,7 @@ pub(crate) trait VoterExchange {
     #[api(timeout = "60s")]
     async fn change(&self, change: VoterChange) -> Result<(), ChangeRefused>;
 
-    /// Makes `kept` the only voters: see [`recovery`](crate::recovery). Not supported by
-    /// 0.1.0-beta.
+    /// Makes `kept` the only voters: see [`recovery`](crate::recovery).
     #[api(timeout = "30s")]
     async fn recover(&self, kept: BTreeSet<u64>) -> Result<(), ChangeRefused>;
 }
@@ -83,47 +78,23 @@ pub(crate) struct VoterInfo {
     /// The base value of this Raft group's fencing tokens, or 0 if not known yet.
     pub(crate) began: u64,
     /// Index of the log entry that established this membership, or 0 if it is not committed yet.
-    /// Voters of 0.1.0-beta omit this field and the following ones.
-    #[serde(default)]
     pub(crate) changed: u64,
     /// The ids of the voters expelled in a [recovery](crate::recovery).
-    #[serde(default)]
     pub(crate) expelled: Vec<u64>,
-    #[serde(default)]
-    pub(crate) health: Option<VoterHealth>,
-    /// The old and the new voters during joint consensus, and otherwise empty. Voters up to 0.1.3
-    /// omit this field and the following ones.
-    #[serde(default)]
+    pub(crate) health: VoterHealth,
+    /// The old and the new voters during joint consensus, and otherwise empty.
     pub(crate) joint: Vec<BTreeSet<u64>>,
     /// The value of `began` in the log at the voter's start, which is known before any election.
-    #[serde(default)]
     pub(crate) logged_began: u64,
     /// Whether the voter has yet to check that no other node uses its id.
-    #[serde(default)]
     pub(crate) is_starting: bool,
     /// Whether the voter has stopped because another node uses its id.
-    #[serde(default)]
     pub(crate) is_duplicate: bool,
     /// Whether the voter's node is shutting down.
-    #[serde(default)]
     pub(crate) is_stopping: bool,
 }
 
 impl VoterInfo {
-    /// The term and index of the voter's last log entry.
-    pub(crate) fn last_entry(&self) -> Option<(u64, u64)> {
-        Some(self.health.as_ref()?.last_entry)
-    }
-
-    /// Whether the voter runs 0.1.0-beta, the only release that reports neither its role nor its log.
-    pub(crate) fn runs_beta(&self) -> bool {
-        self.health.is_none()
-    }
-
-    pub(crate) fn has_stopped(&self) -> bool {
-        self.health.as_ref().is_some_and(|health| health.has_stopped)
-    }
-
     /// Whether the two voters are known to have the logs of different Raft groups.
     pub(crate) fn is_foreign_to(&self, other: &Self) -> bool {
         // The base value of the fencing tokens identifies a group. It is 0 while it is unknown.
@@ -137,7 +108,7 @@ impl VoterInfo {
 
     /// Whether `infos` include a majority of the voters that this voter knows.
     pub(crate) fn has_majority_in<'i>(&self, infos: impl Iterator<Item = &'i Self>) -> bool {
-        let ids = infos.filter(|info| !info.has_stopped()).map(|info| info.id).collect();
+        let ids = infos.filter(|info| !info.health.has_stopped).map(|info| info.id).collect();
         is_majority(&ids, &self.voters.keys().copied().collect())
     }
 }
@@ -352,7 +323,8 @@ impl VoterPeer {
         let report = async move {
             let has_id = |instance: &ServiceInstance| announced_id(instance) == Some(id);
             let responses = describe_voters(&node, DESCRIBE_TIMEOUT, has_id).await;
-            let last_entry = responses.iter().find_map(|(_, info)| info.as_ref()?.last_entry());
+            let last_entry =
+                responses.iter().find_map(|(_, info)| Some(info.as_ref()?.health.last_entry));
             tracing::warn!(
                 target: "nebula_voter::voter",
                 voter,

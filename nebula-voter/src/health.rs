@@ -28,7 +28,7 @@ impl VoterEngine {
         let configs = membership.membership().get_joint_config();
         let among = Vec::new();
         let voters = voter_names(&membership);
-        let health = Some(self.health());
+        let health = self.health();
         VoterInfo {
             id: self.id,
             among,

@@ -5,8 +5,7 @@
 //! candidate in the next term. This releases them from the leader lease but grants no authority:
 //! the successor must still win a normal election, with a log that contains all committed entries.
 //!
-//! The message is an empty snapshot, which voters of all releases understand. A 0.1.0-beta voter
-//! does not start an election immediately, so it is never chosen as the successor.
+//! The message is an empty snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +17,7 @@ use openraft::{RaftMetrics, Vote};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::directory::{discovered_voters, supports_new_commands};
+use crate::directory::discovered_voters;
 use crate::engine::VoterEngine;
 use crate::exchange::{self, VoterExchangeClient};
 
@@ -30,8 +29,7 @@ impl VoterEngine {
     /// Returns whether a successor was asked to take over.
     pub(crate) async fn transfer_leadership(&self, may_lead: impl Fn(u64) -> bool) -> bool {
         let discovered = discovered_voters(&self.node);
-        let is_suitable =
-            |id| discovered.get(&id).is_some_and(supports_new_commands) && may_lead(id);
+        let is_suitable = |id| discovered.contains_key(&id) && may_lead(id);
         // Finds the most up-to-date follower and its last log index. There are no followers unless
         // this voter is the leader.
         let find_successor = |metrics: &RaftMetrics<u64, String>| {

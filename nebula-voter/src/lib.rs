@@ -33,8 +33,9 @@
 //! After a crash, the voter drops a torn last write, which it never acknowledged. Any other damage
 //! fails the start with [`VoterError::Storage`], because a lost vote could be cast twice. A voter
 //! cannot detect that its file was replaced by an older copy. Nor can it detect the truncation of
-//! the last record before a power loss, or of records that 0.1.0 or older wrote. A leader to which it
-//! had acknowledged the lost entries logs a warning, and a new leader resends them without one.
+//! the last record before a power loss, or of a file of format 1, which has no header. A leader to
+//! which it had acknowledged the lost entries logs a warning, and a new leader resends them without
+//! one.
 //!
 //! If the voters' clocks are correct, fencing tokens keep increasing even after all logs are lost.
 //! If a data directory moves to another node, the voter adopts that node's name within a second.

@@ -172,10 +172,6 @@ impl LockVoters for LockService {
     }
 
     async fn keep_run(&self, claim: Claim, name: String, run: JobRun) -> Result<bool, NotLeading> {
-        self.engine.leader()?;
-        if !self.engine.all_support_new_commands() {
-            return Ok(false);
-        }
         let run = KeptRun { run, written: wall_clock_ms(), by: self.engine.id };
         Ok(self.engine.apply(Command::KeepRun { claim, name, run }).await? == Outcome::Done)
     }

@@ -34,10 +34,8 @@ impl OlderGroup {
         now: Duration,
     ) -> Option<String> {
         let has_majority = |info: &VoterInfo| info.has_majority_in(others.iter().copied());
-        let has_leader = |info: &VoterInfo| match &info.health {
-            Some(health) => (health.leads || health.follows) && health.problem.is_none(),
-            // 0.1.0-beta reports no role.
-            None => has_majority(info),
+        let has_leader = |VoterInfo { health, .. }: &VoterInfo| {
+            (health.leads || health.follows) && health.problem.is_none()
         };
         // Ignore a group that includes this voter: after a recovery, a survivor learns the earlier
         // creation timestamp (`began`) only when it receives the log.
@@ -73,7 +71,7 @@ mod tests {
     /// A voter whose group has the `size` ids from its own on.
     fn voter(id: u64, size: u64, began: u64, leads: bool) -> VoterInfo {
         let voters = (id..id + size).map(|id| (id, id.to_string())).collect();
-        let health = Some(VoterHealth { leads, ..VoterHealth::default() });
+        let health = VoterHealth { leads, ..VoterHealth::default() };
         VoterInfo { id, voters, began, health, ..VoterInfo::default() }
     }
 
@@ -83,10 +81,8 @@ mod tests {
             [(7, 5, true), (5, 7, false), (5, 5, false), (0, 5, false), (5, 0, false)]
         {
             let (local, other) = (voter(1, 1, local, true), voter(2, 1, other, true));
-            for other in [VoterInfo { health: None, ..other.clone() }, other] {
-                let reason = OlderGroup::default().update(&local, &[&other], SECOND);
-                assert_eq!(reason.is_some(), stops, "{local:?} {other:?}");
-            }
+            let reason = OlderGroup::default().update(&local, &[&other], SECOND);
+            assert_eq!(reason.is_some(), stops, "{local:?} {other:?}");
         }
     }
 

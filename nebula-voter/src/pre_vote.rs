@@ -14,7 +14,7 @@ use openraft::LogId;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::directory::{discovered_voters, supports_new_commands};
+use crate::directory::discovered_voters;
 use crate::engine::VoterEngine;
 use crate::exchange::VoterExchangeClient;
 
@@ -86,12 +86,7 @@ impl VoterEngine {
             if is_peer_voter {
                 let client = client.clone();
                 responses.spawn(async move {
-                    let would_elect = if supports_new_commands(&voter) {
-                        client.would_elect(last_entry).to(voter.node).no_wait().await
-                    } else {
-                        let hears = client.hears_leader().to(voter.node).no_wait().await;
-                        hears.map(|hears| !hears)
-                    };
+                    let would_elect = client.would_elect(last_entry).to(voter.node).no_wait().await;
                     would_elect.unwrap_or(false).then_some(id)
                 });
             }

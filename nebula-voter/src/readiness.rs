@@ -1,7 +1,7 @@
 //! Readiness gate: a voter's node becomes ready only when the voter is voting again.
 //!
-//! Restarting a voter while another is still down would cause all locks to be lost. With the node's
-//! option `strict_readiness`, the gate also closes for a voter that is broken.
+//! Restarting a voter while another is still down would cause all locks to be lost. The gate also
+//! closes for a voter that is broken.
 //!
 //! Before the Raft bootstrap there is no majority to protect, and a closed gate would keep a rollout
 //! from correcting the other voters. A voter that has lost its data has an empty log too, so any sign
@@ -16,7 +16,6 @@ use nebula::plugin::{Host, Plugin};
 use nebula::{Node, Service, ServiceError, api, plugin, service};
 use tokio::time::{Instant, timeout};
 
-use crate::directory::discovered_voters;
 use crate::engine::VoterEngine;
 use crate::exchange::{SERVICE, VoterExchangeClient};
 use crate::writer::WriteBacklog;
@@ -74,19 +73,13 @@ impl Plugin for ReadinessGate {
     async fn ready(&self, _: &Host) -> Result<(), String> {
         let has_contact = self.engine.has_leader_contact();
         let has_voted = self.has_voted.fetch_or(has_contact, Ordering::Relaxed) || has_contact;
-        if self.engine.node.behavior().readiness_requires_voter {
-            self.check_strictly(has_voted).await
-        } else if has_voted {
-            Ok(())
-        } else {
-            self.check_starting()
-        }
+        self.check(has_voted).await
     }
 }
 
 impl ReadinessGate {
     /// Succeeds only with evidence that the voter works, or that no majority counts on it.
-    async fn check_strictly(&self, has_voted: bool) -> Result<(), String> {
+    async fn check(&self, has_voted: bool) -> Result<(), String> {
         let engine = &self.engine;
         if let Some(reason) = engine.failure.get() {
             return Err(format!("the local voter has stopped voting: {reason}"));
@@ -111,10 +104,6 @@ impl ReadinessGate {
 
     /// Whether the cluster has shown no sign of a Raft group for [`GROUP_SEARCH_TIME`].
     async fn awaits_bootstrap(&self) -> bool {
-        if !self.engine.node.behavior().voter_is_ready_before_bootstrap {
-            return false;
-        }
-
         // Taken, so that any sign of a group restarts the search.
         let since = self.without_group_since.lock().take().unwrap_or_else(Instant::now);
         let may_exist = timeout(GROUP_QUERY_TIMEOUT, self.group_may_exist());
@@ -146,27 +135,5 @@ impl ReadinessGate {
         // A lost voter may be running behind a partition.
         let departures = node.cluster().history().await.departures;
         departures.iter().any(|node| node.was_voter && !node.has_left && !node.is_forgotten)
-    }
-
-    /// The check without `strict_readiness`, for a voter that has not voted yet. It succeeds if the
-    /// voter is known to be unable to vote, so that no start order can deadlock a rollout.
-    fn check_starting(&self) -> Result<(), String> {
-        let engine = &self.engine;
-        let voters = engine.voters();
-        if !voters.contains_key(&engine.id) || engine.disqualification.get().is_some() {
-            // This voter never votes, or is waiting for the other voters or for `set_voters`, which
-            // may be waiting for this node.
-            return Ok(());
-        }
-
-        if engine.node.mesh().view().is_complete() {
-            let discovered = discovered_voters(&engine.node);
-            let reachable = voters.keys().filter(|id| discovered.contains_key(id)).count();
-            if reachable <= voters.len() / 2 {
-                // The rollout may not start the remaining voters until this node is ready.
-                return Ok(());
-            }
-        }
-        Err(NOT_VOTING.to_owned())
     }
 }

@@ -13,11 +13,6 @@ use crate::engine::{VoterEngine, time_of_day};
 use crate::table::{Command, LeaderId};
 use crate::writer::DISK_FULL;
 
-/// Delay before a leader writes the first command that 0.1.0-beta does not support. Voters running
-/// 0.1.0-beta cannot be added afterwards, and one may be starting concurrently with the first
-/// voter.
-pub(crate) const NEW_COMMANDS_DELAY: Duration = Duration::from_secs(60);
-
 /// How often the leader checks for unresponsive sessions.
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A leader stops serving requests after this long without contact with a majority.
@@ -46,7 +41,6 @@ impl VoterEngine {
     /// sessions.
     pub(crate) async fn track_role(&self) {
         let mut changes = self.raft.server_metrics();
-        let mut leader_since = Instant::now();
         let mut leaderless_since = None;
         let mut unconfirmed_since: Option<Instant> = None;
         loop {
@@ -60,14 +54,8 @@ impl VoterEngine {
             // Without heartbeats, the other voters elect a leader with a majority and a working disk.
             self.raft.runtime_config().heartbeat(!has_lost_majority && !self.unsynced.is_slow());
             if let VoterRole::Leader(leader) = role {
-                let is_established = *self.role.borrow() == role
-                    && (self.state.borrow().table.has_new_commands()
-                        || leader_since.elapsed() < NEW_COMMANDS_DELAY
-                        || !self.all_support_new_commands());
+                let is_established = *self.role.borrow() == role;
                 if is_established || self.start_leading().await {
-                    if !is_established {
-                        leader_since = Instant::now();
-                    }
                     self.record_caught_up();
                     self.expire_sessions(leader);
                 } else {
@@ -127,7 +115,7 @@ impl VoterEngine {
         let token = u64::try_from(now.as_micros()).unwrap_or(u64::MAX / 2);
         // One entry suffices if the group has begun, which shortens a failover by a round trip.
         let has_begun = self.state.borrow().table.token_base() != 0;
-        if has_begun && self.all_support_new_commands() {
+        if has_begun {
             return self.commit_initial(Command::RaiseToken { above: token }).await;
         }
         if !self.commit_initial(Command::Begin { token }).await {
@@ -136,9 +124,7 @@ impl VoterEngine {
         // Only now does the table reflect all committed entries. At bootstrap, `Begin` has set the
         // token.
         let is_first_start = self.state.borrow().table.token_base() == token;
-        is_first_start
-            || !self.all_support_new_commands()
-            || self.commit_initial(Command::RaiseToken { above: token }).await
+        is_first_start || self.commit_initial(Command::RaiseToken { above: token }).await
     }
 
     async fn commit_initial(&self, command: Command) -> bool {

@@ -67,7 +67,7 @@ impl VoterEngine {
     async fn others_have_quorum(&self) -> bool {
         let others = describe_voters(&self.node, REQUEST_TIMEOUT, |voter| !voter.local).await;
         let infos = others.into_iter().filter_map(|(_, info)| info);
-        let staying = infos.filter(|info| !info.is_stopping && !info.has_stopped());
+        let staying = infos.filter(|info| !info.is_stopping && !info.health.has_stopped);
         self.is_quorum(&staying.map(|info| info.id).collect())
     }
 }

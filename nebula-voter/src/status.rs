@@ -18,8 +18,7 @@ pub struct VoterStatus {
     pub state: VoterState,
     /// Replication lag: the number of entries by which this voter trails the longest log.
     ///
-    /// This field and the following ones are `None` if the voter does not respond or runs
-    /// 0.1.0-beta.
+    /// This field and the following ones are `None` if the voter does not respond.
     pub behind: Option<u64>,
     /// The size of the voter's file, in bytes. `None` for an in-memory voter.
     pub file_bytes: Option<u64>,
@@ -44,8 +43,6 @@ pub enum VoterState {
     Follows,
     /// Voting, but not in contact with a leader.
     NoLeader,
-    /// Voting, with an unknown role: the voter runs 0.1.0-beta, which reports no details.
-    Votes,
     /// No node is running the voter.
     Missing,
     /// The voter's node is unresponsive.
@@ -69,7 +66,7 @@ impl VoterState {
 
     /// Whether the voter is currently voting.
     pub fn votes(self) -> bool {
-        matches!(self, Self::Leads | Self::Follows | Self::NoLeader | Self::Votes)
+        matches!(self, Self::Leads | Self::Follows | Self::NoLeader)
     }
 }
 
@@ -79,7 +76,6 @@ impl fmt::Display for VoterState {
             Self::Leads => "leads",
             Self::Follows => "follows",
             Self::NoLeader => "no leader",
-            Self::Votes => "votes",
             Self::Missing => "missing",
             Self::Silent => "silent",
             Self::Stopped => "stopped",
@@ -111,7 +107,7 @@ pub(crate) fn most_authoritative(discovered: &[DiscoveredVoter]) -> Option<&Vote
     members.clone().max_by_key(|info| {
         // After a restart, a voter does not know its Raft group's creation timestamp.
         let group = (info.began != 0, has_majority(info.began), Reverse(info.began));
-        (group, info.changed, info.last_entry())
+        (group, info.changed, info.health.last_entry)
     })
 }
 
@@ -125,7 +121,8 @@ pub(crate) fn summarize(discovered: &[DiscoveredVoter]) -> Vec<VoterStatus> {
     };
     let is_copy = |voter: &DiscoveredVoter| voter.info.as_ref().is_some_and(|it| it.is_duplicate);
     let members = discovered.iter().filter(|voter| voters.contains_key(&voter.id));
-    let latest_entry = members.filter_map(|voter| voter.info.as_ref()?.last_entry()).max();
+    let latest_entry =
+        members.filter_map(|voter| Some(voter.info.as_ref()?.health.last_entry)).max();
     let is_discovered =
         |id: &u64| discovered.iter().any(|voter| voter.id == *id && !is_copy(voter));
     let mut absent: Vec<_> = voters.iter().filter(|(id, _)| !is_discovered(id)).collect();
@@ -134,23 +131,23 @@ pub(crate) fn summarize(discovered: &[DiscoveredVoter]) -> Vec<VoterStatus> {
         let DiscoveredVoter { id, name, info } = voter;
         let original = discovered.iter().take(index).find(|it| it.id == *id && !is_copy(it));
         let lost = absent.iter().position(|(_, absent)| *absent == name);
-        let health = info.as_ref().and_then(|info| info.health.as_ref());
+        let health = info.as_ref().map(|info| &info.health);
         let is_new = info.as_ref().is_some_and(|info| info.voters.is_empty());
-        let state = match (info, health) {
+        let state = match health {
             _ if is_copy(voter) || original.is_some() => VoterState::Duplicate,
-            (None, _) if voters.is_empty() || voters.contains_key(id) => VoterState::Silent,
+            None if voters.is_empty() || voters.contains_key(id) => VoterState::Silent,
             _ if is_new && lost.is_some() => VoterState::LostDirectory,
-            _ if !voters.contains_key(id) => VoterState::NoVote,
-            (_, None) => VoterState::Votes,
-            (_, Some(health)) if health.has_stopped => VoterState::Stopped,
-            (_, Some(health)) if health.leads => VoterState::Leads,
-            (_, Some(health)) if health.follows => VoterState::Follows,
-            (_, Some(_)) => VoterState::NoLeader,
+            None => VoterState::NoVote,
+            Some(_) if !voters.contains_key(id) => VoterState::NoVote,
+            Some(health) if health.has_stopped => VoterState::Stopped,
+            Some(health) if health.leads => VoterState::Leads,
+            Some(health) if health.follows => VoterState::Follows,
+            Some(_) => VoterState::NoLeader,
         };
         let lost = lost.filter(|_| state == VoterState::LostDirectory);
         let member_id = lost.map_or(id, |lost| absent.remove(lost).0);
         let is_member = voters.contains_key(id) && state.has_vote();
-        let last_entry = info.as_ref().filter(|_| is_member).and_then(VoterInfo::last_entry);
+        let last_entry = health.filter(|_| is_member).map(|health| health.last_entry);
         let observed_problem = if let Some(original) = original {
             Some(Disqualification::DuplicateOf(original.name.clone()).message(name))
         } else {
@@ -204,7 +201,7 @@ mod tests {
         let mut info = VoterInfo { id, voters, began: 7, changed: 1, ..VoterInfo::default() };
         let mut health = VoterHealth { last_entry: (1, 10), ..VoterHealth::default() };
         change(&mut info, &mut health);
-        info.health = Some(health);
+        info.health = health;
         DiscoveredVoter { id, name: name.to_owned(), info: Some(info) }
     }
 
@@ -230,10 +227,8 @@ mod tests {
             "a no leader Some(0), b stopped Some(0), c lost its directory None, d no vote None";
         assert_eq!(summary(&discovered), expected);
 
-        let (mut old, mut silent) = (voter(2, "b", |_, _| ()), voter(3, "c", |_, _| ()));
-        old.info.iter_mut().for_each(|info| info.health = None);
-        silent.info = None;
-        assert_eq!(summary(&[leader, old, silent]), "a leads Some(0), b votes None, c silent None");
+        let silent = DiscoveredVoter { info: None, ..voter(3, "c", |_, _| ()) };
+        assert_eq!(summary(&[leader, silent]), "a leads Some(0), b missing None, c silent None");
     }
 
     #[test]

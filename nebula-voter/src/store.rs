@@ -487,9 +487,8 @@ mod tests {
         }
     }
 
-    /// Every later version must be able to open this file, which the first version wrote.
     #[test]
-    fn voter_opens_the_file_of_the_first_version() {
+    fn voter_opens_a_file_of_format_1() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("votes");
         std::fs::write(&path, include_bytes!("../../tests/stored/samples/formats/votes-1"))

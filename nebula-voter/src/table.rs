@@ -16,7 +16,7 @@ use crate::runs::KeptRun;
 /// Maximum number of waiting nodes listed by name for a lock.
 const MAX_NAMED_WAITERS: usize = 16;
 
-/// Identifies a Raft leader. The term alone is not enough, because `openraft` 0.9 may elect two
+/// Identifies a Raft leader. The term alone is not enough, because `openraft` may elect two
 /// leaders in one term.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct LeaderId {
@@ -28,13 +28,12 @@ pub(crate) struct LeaderId {
 
 /// An idempotent change to the lock table.
 ///
-/// A command's semantics must never change, because voters of different releases must compute the
-/// same table. Add new commands at the end, and write them only if [all voters support
-/// them](crate::engine::VoterEngine::all_support_new_commands).
+/// This is a stored format. A command's semantics must never change, because a voter that replays
+/// its log must compute the same table. Add new commands at the end.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Command {
-    /// The first command of every leader. The Raft group's very first `Begin` makes fencing tokens
-    /// start above `token`.
+    /// The first command of a leader that knows no base. The Raft group's very first `Begin`
+    /// makes fencing tokens start above `token`.
     Begin {
         /// The base for fencing tokens.
         token: u64,
@@ -75,7 +74,7 @@ pub(crate) enum Command {
         /// The leader that measured the timeout.
         by: LeaderId,
     },
-    /// Makes later fencing tokens greater than `above`. Not supported by the first release.
+    /// Makes later fencing tokens greater than `above`.
     ///
     /// The leader writes the current time, which exceeds all earlier tokens, including any missing
     /// from a corrupt or restored file.
@@ -83,8 +82,7 @@ pub(crate) enum Command {
         /// The lower bound for later tokens.
         above: u64,
     },
-    /// Records the last run of a periodic job, if the claim holds the job's lock. Not supported by
-    /// the first release.
+    /// Records the last run of a periodic job, if the claim holds the job's lock.
     KeepRun {
         /// The claim that holds the lock.
         claim: Claim,
@@ -150,9 +148,9 @@ pub(crate) struct LockTable {
     token: u64,
     sessions: BTreeMap<SessionId, OpenSession>,
     locks: BTreeMap<String, HeldLock>,
-    /// Whether a command added after 0.1.0-beta has been applied.
+    /// Unused. It keeps the position of the following fields in a stored snapshot.
     #[serde(deserialize_with = "default_if_missing")]
-    has_new_commands: bool,
+    reserved: bool,
     /// The last runs of periodic jobs.
     #[serde(deserialize_with = "default_if_missing")]
     runs: BTreeMap<String, KeptRun>,
@@ -161,8 +159,7 @@ pub(crate) struct LockTable {
     expelled: Vec<u64>,
 }
 
-/// Deserializes a field that is unknown to older releases: they omit it when writing, and ignore it
-/// when reading. Such fields must come last.
+/// Deserializes a field that a stored snapshot may lack. Such fields must come last.
 fn default_if_missing<'de, T, D>(deserializer: D) -> Result<T, D::Error>
 where
     T: Default + Deserialize<'de>,
@@ -200,11 +197,9 @@ impl LockTable {
             Command::Expire { session, by } if *by == leader => self.close(*session, changed),
             Command::Expire { .. } => {}
             Command::KeepRun { claim, name, run } => {
-                self.has_new_commands = true;
                 return self.record_run(*claim, name, *run);
             }
             Command::RaiseToken { above } => {
-                self.has_new_commands = true;
                 self.token = self.token.max(*above);
             }
         }
@@ -218,8 +213,7 @@ impl LockTable {
         self.sessions.clear();
         self.locks.clear();
         self.token = self.token.max(now);
-        // Backdate this group, because voters of all releases stop when they encounter an older
-        // group.
+        // Backdate this group, because voters stop when they encounter an older group.
         self.began = self.began.saturating_sub(1);
     }
 
@@ -266,11 +260,6 @@ impl LockTable {
     /// The base value of the fencing tokens, or 0 if not set yet. Unique to this Raft group.
     pub(crate) fn token_base(&self) -> u64 {
         self.began
-    }
-
-    /// Whether all voters have, at some point, supported the commands added after 0.1.0-beta.
-    pub(crate) fn has_new_commands(&self) -> bool {
-        self.has_new_commands
     }
 
     /// Returns a lock if it is held.
@@ -469,30 +458,16 @@ mod tests {
         }
     }
 
-    /// The table layout of 0.1.0-beta.
-    #[derive(Debug, Deserialize, PartialEq, Serialize)]
-    struct FirstTable {
-        began: u64,
-        token: u64,
-        sessions: BTreeMap<SessionId, OpenSession>,
-        locks: BTreeMap<String, HeldLock>,
-    }
-
     #[test]
-    fn tables_are_read_by_older_and_newer_releases() {
-        let mut new = table(&[1, 2]);
+    fn stored_table_is_read_without_its_optional_fields() {
+        let mut table = table(&[1, 2]);
         for session in [1, 2] {
-            apply(&mut new, LEADER, &acquire(session, 0, true));
+            apply(&mut table, LEADER, &acquire(session, 0, true));
         }
-        let bytes = postcard::to_vec(&new).unwrap();
-        let first: FirstTable = postcard::from_bytes(&bytes).unwrap();
-        assert_eq!((first.token, &first.locks), (101, &new.locks));
-        let old_bytes = postcard::to_vec(&first).unwrap();
-        assert_eq!(postcard::from_bytes::<LockTable>(&old_bytes).unwrap(), new);
-        apply(&mut new, LEADER, &Command::RaiseToken { above: 0 });
-        let bytes = postcard::to_vec(&new).unwrap();
-        assert_eq!(postcard::from_bytes::<LockTable>(&bytes).unwrap(), new);
-        assert_eq!(postcard::from_bytes::<FirstTable>(&bytes).unwrap(), first);
+
+        let LockTable { began, token, sessions, locks, .. } = table.clone();
+        let bytes = postcard::to_vec(&(began, token, sessions, locks)).unwrap();
+        assert_eq!(postcard::from_bytes::<LockTable>(&bytes).unwrap(), table);
     }
 
     #[test]
@@ -597,9 +572,9 @@ mod tests {
     fn later_leaders_keep_the_identity_of_the_group() {
         let mut table = table(&[]);
         apply(&mut table, LEADER, &Command::Begin { token: 500 });
-        assert_eq!((table.token_base(), table.has_new_commands()), (100, false));
+        assert_eq!(table.token_base(), 100);
         apply(&mut table, LEADER, &Command::RaiseToken { above: 500 });
-        assert_eq!((table.token_base(), table.has_new_commands()), (100, true));
+        assert_eq!(table.token_base(), 100);
     }
 
     #[test]

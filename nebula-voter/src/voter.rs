@@ -17,7 +17,6 @@ use tracing::subscriber::NoSubscriber;
 
 use crate::bootstrap::bootstrap_and_watch;
 use crate::change::change_voters;
-use crate::directory;
 use crate::disqualification::watch_for_duplicates;
 use crate::engine::VoterEngine;
 use crate::error::VoterError;
@@ -29,6 +28,7 @@ use crate::readiness::serve_readiness_gate;
 use crate::shutdown;
 use crate::store::{self, TableStore, VoterLogStore};
 use crate::voters::{RunningVoter, check_names};
+use crate::wire_keys::ID_METADATA;
 use crate::writer::JournalWriter;
 
 /// The name of the journal file in a voter's data directory.
@@ -63,11 +63,7 @@ pub(crate) enum VoterStorage {
     Memory,
     Directory(PathBuf),
     #[cfg(test)]
-    Simulated {
-        disk: crate::tests::forgetful_disk::SimulatedDisk,
-        /// Whether the voter announces itself like a 0.1.0-beta voter.
-        is_old_release: bool,
-    },
+    Simulated(crate::tests::forgetful_disk::SimulatedDisk),
 }
 
 impl Voter {
@@ -156,11 +152,6 @@ impl Voter {
             return Err(VoterError::NotAmong { node: node.name().to_owned(), voters: among });
         }
         let new_id = rand::random_range(1..u64::MAX);
-        #[cfg(test)]
-        let is_old_release =
-            matches!(self.storage, VoterStorage::Simulated { is_old_release: true, .. });
-        #[cfg(not(test))]
-        let is_old_release = false;
         let file = match &self.storage {
             VoterStorage::Directory(dir) => Some(dir.join(JOURNAL_FILE)),
             _ => None,
@@ -172,7 +163,7 @@ impl Voter {
                 (new_id, log, table)
             }
             #[cfg(test)]
-            VoterStorage::Simulated { disk, .. } => crate::tests::power_loss::open(disk, new_id),
+            VoterStorage::Simulated(disk) => crate::tests::power_loss::open(disk, new_id),
         };
         let state = Arc::clone(&table.state);
         let waiters = Arc::clone(&table.waiters);
@@ -193,11 +184,10 @@ impl Voter {
             engine.stop_voting(cause);
         }
         let exchange = VoterService { engine: Arc::clone(&engine), among: among.clone() };
-        let service = directory::metadata(id)
-            .into_iter()
-            .take(if is_old_release { 1 } else { 2 })
-            .filter(|_| !engine.is_duplicate())
-            .fold(Service::new(exchange.clone()), |it, (key, value)| it.metadata(key, value));
+        let mut service = Service::new(exchange.clone());
+        if !engine.is_duplicate() {
+            service = service.metadata(ID_METADATA, format!("{id:x}"));
+        }
         let service = node.serve(service.plugin(StopVoting(Arc::clone(&engine)))).await?;
         shutdown::install_hook(&engine);
         tracing::info!(
@@ -266,7 +256,7 @@ fn config() -> Config {
 }
 
 /// Stops the voter if its node crashes, because a crash runs no hooks. Announces a duplicate again
-/// without its id, so that voters of all releases call the original.
+/// without its id, so that the other voters call the original.
 async fn stop_with_service(service: ServiceHandle, exchange: VoterService) {
     let engine = Arc::clone(&exchange.engine);
     let mut status = service.watch();
@@ -308,10 +298,6 @@ struct VoterService {
 impl VoterExchange for VoterService {
     async fn describe(&self) -> VoterInfo {
         VoterInfo { among: self.among.clone(), ..self.engine.describe() }
-    }
-
-    async fn hears_leader(&self) -> bool {
-        self.engine.has_leader_contact()
     }
 
     async fn would_elect(&self, last_entry: Option<LogId<u64>>) -> bool {

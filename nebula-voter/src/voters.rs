@@ -93,8 +93,6 @@ impl Voters {
     /// Sets the voters to exactly `nodes`, while the cluster keeps running.
     ///
     /// Use this to add or remove voters. Start a [`Voter`](crate::Voter) on the new nodes first.
-    /// A leader up to release 0.1.3 begins even a change that lacks a majority, and then cannot
-    /// finish or undo it. `nebula voters remove` checks for that.
     ///
     /// # Errors
     ///
@@ -126,8 +124,7 @@ impl Voters {
     /// # Errors
     ///
     /// Returns [`VoterError::NotChanged`] if there is a leader or a majority, or if no surviving
-    /// voter runs a release newer than 0.1.0-beta. Returns [`VoterError::Unconfirmed`] if the
-    /// response is lost.
+    /// voter responds. Returns [`VoterError::Unconfirmed`] if the response is lost.
     ///
     /// # Cancel safety
     ///
@@ -142,15 +139,15 @@ impl Voters {
         }
         let voters =
             most_authoritative(&discovered).map(|info| info.voters.clone()).unwrap_or_default();
-        let is_survivor = |info: &&VoterInfo| voters.contains_key(&info.id) && !info.has_stopped();
+        let is_survivor =
+            |info: &&VoterInfo| voters.contains_key(&info.id) && !info.health.has_stopped;
         let survivors: Vec<_> =
             discovered.iter().filter_map(|it| it.info.as_ref()).filter(is_survivor).collect();
-        let most_up_to_date =
-            survivors.iter().filter_map(|info| Some((info.last_entry()?, info.id))).max();
+        let most_up_to_date = survivors.iter().map(|info| (info.health.last_entry, info.id)).max();
         let instances = discovered_voters(&self.node);
         let Some(target) = most_up_to_date.and_then(|(_, id)| instances.get(&id)) else {
             let reason = "no voter eligible for recovery responded: it must have its data \
-             directory, free disk space, and a release newer than 0.1.0-beta";
+             directory and free disk space";
             return Err(VoterError::NotChanged(reason.to_owned()));
         };
         self.authorize_if_local(target, "recover")?;
@@ -190,7 +187,7 @@ impl Voters {
     async fn query_all(&self) -> Vec<DiscoveredVoter> {
         let mut found = describe_voters(&self.node, STATUS_TIMEOUT, |_| true).await;
         found.sort_by_key(|(voter, info)| match info {
-            Some(info) => (false, info.has_stopped(), Some(voter.started), None),
+            Some(info) => (false, info.health.has_stopped, Some(voter.started), None),
             None => (true, false, None, Some(Reverse(voter.started))),
         });
         let mut ids = BTreeSet::new();

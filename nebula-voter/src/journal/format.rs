@@ -6,8 +6,7 @@
 //!
 //! In format 2, the first record is a header. Its payload is [`HEADER_TAG`] and the *synced
 //! length* (`u64`, little endian): the number of bytes that were durable when the header was
-//! written. Readers of format 1 decode the header as an empty list and append behind the last
-//! record, so a voter can be rolled back, and the synced length remains a lower bound.
+//! written. The header also decodes as an empty list of changes.
 //!
 //! Damage below the synced length is always corruption. Beyond it, and in format 1, recovery drops
 //! an invalid tail only if a torn write can explain it.
@@ -38,7 +37,7 @@ const _: () = assert!(HEADER_BYTES <= SECTOR_BYTES);
 /// Why a file may lack acknowledged writes.
 #[derive(Debug, Eq, PartialEq, thiserror::Error)]
 pub(crate) enum Corruption {
-    #[error("the file is corrupt, or was not written by a voter of this or an earlier release")]
+    #[error("the file is corrupt, or has an unknown format")]
     Magic,
     #[error("the file is corrupt at byte {0}")]
     Record(usize),

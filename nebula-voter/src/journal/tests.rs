@@ -1,8 +1,8 @@
-//! Compaction, and recovery after crashes, corruption and a rollback.
+//! Compaction, and recovery after crashes and corruption.
 
 use std::fs;
 
-use super::format::{HEADER_BYTES, MAGIC, encode_record, recover, split_record};
+use super::format::{HEADER_BYTES, MAGIC, encode_record, recover};
 use super::*;
 use crate::tests::forgetful_disk::SimulatedDisk;
 
@@ -202,18 +202,10 @@ fn recovered_records_survive_loss_of_unsynced_data() {
     }
 }
 
-/// A release with format 1 decodes every record as changes, and appends without a new header.
+/// The synced length in the header is only a lower bound.
 #[test]
-fn file_survives_a_rollback_to_format_1() {
-    let (mut file, content) = written(20);
-    let mut old = JournalContent::default();
-    let mut rest = file.strip_prefix(b"nebvote1").unwrap();
-    while let Some((payload, next)) = split_record(rest) {
-        let changes: Vec<Change> = postcard::from_bytes(payload).unwrap();
-        changes.into_iter().for_each(|change| old.apply(change));
-        rest = next;
-    }
-    assert_eq!((&old, rest), (&content, &[][..]));
+fn records_beyond_the_synced_length_are_recovered() {
+    let (mut file, _) = written(20);
     for number in 20..25 {
         file.extend(encode_record(&changes(number)).unwrap());
     }

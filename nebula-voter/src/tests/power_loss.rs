@@ -54,25 +54,11 @@ pub(super) struct SimulatedVoter {
 
 impl SimulatedVoter {
     pub(super) async fn start(node: TestNode, disk: SimulatedDisk) -> Self {
-        Self::start_release(node, disk, false).await
+        Self::start_among(node, disk, NAMES).await
     }
 
-    /// Starts a voter that, if `is_old_release` is set, appears to the others as 0.1.0-beta.
-    pub(super) async fn start_release(
-        node: TestNode,
-        disk: SimulatedDisk,
-        is_old_release: bool,
-    ) -> Self {
-        Self::start_among(node, disk, is_old_release, NAMES).await
-    }
-
-    pub(super) async fn start_among(
-        node: TestNode,
-        disk: SimulatedDisk,
-        is_old_release: bool,
-        names: [&str; 3],
-    ) -> Self {
-        let storage = VoterStorage::Simulated { disk: disk.clone(), is_old_release };
+    pub(super) async fn start_among(node: TestNode, disk: SimulatedDisk, names: [&str; 3]) -> Self {
+        let storage = VoterStorage::Simulated(disk.clone());
         let voter = Voter::with_storage(storage).among(names);
         let running = voter.start_on(&node).await.unwrap();
         Self { node, disk, running }

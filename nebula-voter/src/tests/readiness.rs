@@ -1,33 +1,30 @@
-//! The readiness of a voter's node under each behaviour version, in a cluster that has both.
+//! The readiness of a voter's node.
 
 use std::sync::atomic::Ordering;
 
-use nebula::BehaviorVersion::{self, V0_1_2, V0_1_3, V0_1_4};
 use nebula::testing::{self, Cluster, TestNode, ms};
 use tokio::time::{sleep, timeout};
 
 use crate::tests::forgetful_disk::SimulatedDisk;
 use crate::tests::power_loss::{NAMES, SECOND, SimulatedVoter};
 
-/// Runs `test` for each version with a voter of that version, and two voters of another one.
-fn run(test: impl AsyncFn(&mut Cluster, SimulatedVoter, &[SimulatedVoter], BehaviorVersion)) {
-    for (version, others) in [(V0_1_2, V0_1_3), (V0_1_3, V0_1_2), (V0_1_4, V0_1_3)] {
-        testing::run(1, async |mut cluster| {
-            let mut voters = Vec::new();
-            for (name, version) in NAMES.into_iter().zip([others, others, version]) {
-                let node = cluster.node(name).with(|it| it.behavior_version(version)).start().await;
-                voters.push(SimulatedVoter::start(node, SimulatedDisk::default()).await);
-            }
-            for voter in &voters {
-                voter.running.ready(30 * SECOND).await.unwrap();
-            }
-            sleep(3 * SECOND).await;
-            assert!(voters.iter().all(|voter| is_ready(&voter.node)));
-            let voter = voters.pop().unwrap();
-            let test = test(&mut cluster, voter, &voters, version);
-            timeout(600 * SECOND, test).await.expect("test timed out");
-        });
-    }
+/// Runs `test` with one of three ready voters, and the other two.
+fn run(test: impl AsyncFnOnce(&mut Cluster, SimulatedVoter, &[SimulatedVoter])) {
+    testing::run(1, async |mut cluster| {
+        let mut voters = Vec::new();
+        for name in NAMES {
+            let node = cluster.node(name).start().await;
+            voters.push(SimulatedVoter::start(node, SimulatedDisk::default()).await);
+        }
+        for voter in &voters {
+            voter.running.ready(30 * SECOND).await.unwrap();
+        }
+        sleep(3 * SECOND).await;
+        assert!(voters.iter().all(|voter| is_ready(&voter.node)));
+        let voter = voters.pop().unwrap();
+        let test = test(&mut cluster, voter, &voters);
+        timeout(600 * SECOND, test).await.expect("test timed out");
+    });
 }
 
 fn is_ready(node: &TestNode) -> bool {
@@ -45,23 +42,23 @@ async fn becomes_ready(node: &TestNode) -> bool {
 }
 
 #[test]
-fn voter_that_has_stopped_is_ready_only_under_the_old_version() {
-    run(async |_, voter, others, version| {
+fn voter_that_has_stopped_is_unready() {
+    run(async |_, voter, others| {
         voter.disk.fail_syncs();
         others[0].node.lock("write").timeout(30 * SECOND).await.unwrap().release().await;
         sleep(5 * SECOND).await;
-        assert_eq!(is_ready(&voter.node), version == V0_1_2);
+        assert!(!is_ready(&voter.node));
         assert!(others.iter().all(|voter| is_ready(&voter.node)));
     });
 }
 
 #[test]
 fn voter_with_a_hung_disk_is_unready_until_the_disk_recovers() {
-    run(async |_, voter, others, version| {
+    run(async |_, voter, others| {
         voter.disk.hangs().store(true, Ordering::Relaxed);
         others[0].node.lock("write").timeout(30 * SECOND).await.unwrap().release().await;
         sleep(15 * SECOND).await;
-        assert_eq!(is_ready(&voter.node), version == V0_1_2);
+        assert!(!is_ready(&voter.node));
         voter.disk.hangs().store(false, Ordering::Relaxed);
         assert!(becomes_ready(&voter.node).await);
     });
@@ -69,19 +66,19 @@ fn voter_with_a_hung_disk_is_unready_until_the_disk_recovers() {
 
 #[test]
 fn voter_that_has_lost_its_data_is_unready_until_it_is_replaced() {
-    run(async |cluster, voter, others, version| {
+    run(async |cluster, voter, others| {
         voter.node.shutdown().await.unwrap();
         let node = cluster.restart(&voter.node).await;
         let voter = SimulatedVoter::start(node, SimulatedDisk::default()).await;
-        assert_eq!(becomes_ready(&voter.node).await, version == V0_1_2);
+        assert!(!becomes_ready(&voter.node).await);
         others[0].running.replace(NAMES[2], NAMES[2]).await.unwrap();
         assert!(becomes_ready(&voter.node).await);
     });
 }
 
 #[test]
-fn restarted_voter_without_a_majority_is_ready_only_under_the_old_version() {
-    run(async |cluster, voter, others, version| {
+fn restarted_voter_without_a_majority_is_unready() {
+    run(async |cluster, voter, others| {
         let web = cluster.node("web").start().await;
         voter.node.shutdown().await.unwrap();
         for other in others {
@@ -89,7 +86,7 @@ fn restarted_voter_without_a_majority_is_ready_only_under_the_old_version() {
         }
         let node = cluster.restart(&voter.node).await;
         let voter = SimulatedVoter::start(node, voter.disk.restarted()).await;
-        assert_eq!(becomes_ready(&voter.node).await, version == V0_1_2);
+        assert!(!becomes_ready(&voter.node).await);
         let node = cluster.restart(&others[0].node).await;
         let second = SimulatedVoter::start(node, others[0].disk.restarted()).await;
         assert!(becomes_ready(&voter.node).await && becomes_ready(&second.node).await);
@@ -99,10 +96,10 @@ fn restarted_voter_without_a_majority_is_ready_only_under_the_old_version() {
 
 #[test]
 fn working_voter_stays_ready_without_a_leader_and_a_spare_voter_is_ready() {
-    run(async |cluster, voter, others, version| {
-        let node = cluster.node("db-4").with(|it| it.behavior_version(version)).start().await;
+    run(async |cluster, voter, others| {
+        let node = cluster.node("db-4").start().await;
         let names = [NAMES[0], NAMES[1], "db-4"];
-        let spare = SimulatedVoter::start_among(node, SimulatedDisk::default(), false, names).await;
+        let spare = SimulatedVoter::start_among(node, SimulatedDisk::default(), names).await;
         assert!(becomes_ready(&spare.node).await);
         others.iter().for_each(|other| cluster.kill(&other.node));
         sleep(15 * SECOND).await;
@@ -112,36 +109,32 @@ fn working_voter_stays_ready_without_a_leader_and_a_spare_voter_is_ready() {
 
 #[test]
 fn rollout_passes_voters_that_await_the_bootstrap() {
-    for version in [V0_1_3, V0_1_4] {
-        testing::run(1, async |mut cluster| {
-            cluster.behavior_version(version);
-            let mut voters = Vec::new();
-            // The order of a StatefulSet, which waits for each pod before it corrects the next.
-            for name in NAMES.into_iter().rev() {
-                let node = cluster.node(name).start().await;
-                let voter = SimulatedVoter::start(node, SimulatedDisk::default()).await;
-                let is_last = name == NAMES[0];
-                assert_eq!(becomes_ready(&voter.node).await, is_last || version == V0_1_4);
-                voters.push(voter);
-            }
-            voters[0].node.lock("write").timeout(30 * SECOND).await.unwrap().release().await;
-        });
-    }
+    testing::run(1, async |mut cluster| {
+        let mut voters = Vec::new();
+        // The order of a StatefulSet, which waits for each pod before it corrects the next.
+        for name in NAMES.into_iter().rev() {
+            let node = cluster.node(name).start().await;
+            let voter = SimulatedVoter::start(node, SimulatedDisk::default()).await;
+            assert!(becomes_ready(&voter.node).await);
+            voters.push(voter);
+        }
+        voters[0].node.lock("write").timeout(30 * SECOND).await.unwrap().release().await;
+    });
 }
 
 #[test]
 fn voter_that_has_lost_its_data_is_unready_while_the_others_are_unresponsive() {
-    run(async |cluster, voter, others, version| {
+    run(async |cluster, voter, others| {
         let web = cluster.node("web").start().await;
         cluster.settle().await;
         voter.node.shutdown().await.unwrap();
         others.iter().for_each(|other| cluster.pause(&other.node));
         sleep(60 * SECOND).await;
         let seed = web.local_addr().to_string();
-        let node = cluster.node(NAMES[2]).with(|it| it.behavior_version(version).seed(seed));
+        let node = cluster.node(NAMES[2]).with(|it| it.seed(seed));
         let voter = SimulatedVoter::start(node.start().await, SimulatedDisk::default()).await;
         sleep(60 * SECOND).await;
         assert!(voter.node.mesh().has_joined() && !voter.node.mesh().is_isolated());
-        assert_eq!(becomes_ready(&voter.node).await, version == V0_1_2);
+        assert!(!becomes_ready(&voter.node).await);
     });
 }

@@ -1,11 +1,10 @@
-//! Rolling restarts and upgrades of voters, in virtual time and with simulated disk latency.
+//! Rolling restarts of voters, in virtual time and with simulated disk latency.
 
 use nebula::testing::{self, Cluster, TestNode, ms};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Voter;
 use crate::journal::earlier_copy;
-use crate::role::NEW_COMMANDS_DELAY;
 use crate::table::Command;
 use crate::tests::forgetful_disk::SimulatedDisk;
 use crate::tests::power_loss::{NAMES, SECOND, SimulatedVoter};
@@ -18,13 +17,11 @@ fn run(seed: u64, test: impl AsyncFnOnce(Cluster)) {
     });
 }
 
-async fn start_voters(cluster: &mut Cluster, is_old_release: bool) -> Vec<SimulatedVoter> {
+async fn start_voters(cluster: &mut Cluster) -> Vec<SimulatedVoter> {
     let mut voters = Vec::new();
     for name in NAMES {
         let node = cluster.node(name).start().await;
-        voters.push(
-            SimulatedVoter::start_release(node, SimulatedDisk::default(), is_old_release).await,
-        );
+        voters.push(SimulatedVoter::start(node, SimulatedDisk::default()).await);
     }
     for voter in &voters {
         voter.running.ready(30 * SECOND).await.unwrap();
@@ -48,7 +45,7 @@ async fn take_lock(node: &TestNode, last: &mut u64) {
 fn held_locks_stay_while_all_voters_are_restarted_in_any_order() {
     for (seed, order) in (300..).zip(ORDERS) {
         run(seed, async |mut cluster| {
-            let mut voters = start_voters(&mut cluster, false).await;
+            let mut voters = start_voters(&mut cluster).await;
             let web = cluster.node("web").start().await;
             let lock = web.lock("invoices").await.unwrap();
             let mut last = lock.token().get();
@@ -74,18 +71,18 @@ fn held_locks_stay_while_all_voters_are_restarted_in_any_order() {
     }
 }
 
-/// 0.1.0-beta voters crash one at a time, and upgraded voters resume from their files.
+/// The voters crash one at a time, and resume from their files.
 #[test]
 #[ignore = "slow"]
-fn locks_have_one_holder_while_voters_of_the_first_release_are_upgraded_in_any_order() {
+fn locks_have_one_holder_while_voters_crash_in_any_order() {
     for (seed, order) in (310..).zip(ORDERS) {
         run(seed, async |mut cluster| {
-            let mut voters = start_voters(&mut cluster, true).await;
+            let mut voters = start_voters(&mut cluster).await;
             let web = cluster.node("web").start().await;
             let job = cluster.node("job").start().await;
             let mut lock = web.lock("invoices").await.unwrap();
             let mut last = lock.token().get();
-            for (upgraded, number) in order.into_iter().enumerate() {
+            for number in order {
                 let SimulatedVoter { node, disk, .. } = voters.remove(number);
                 cluster.kill(&node);
                 take_lock(&web, &mut last).await;
@@ -93,20 +90,21 @@ fn locks_have_one_holder_while_voters_of_the_first_release_are_upgraded_in_any_o
                 let voter = SimulatedVoter::start(node, disk.restarted()).await;
                 voter.running.ready(20 * SECOND).await.unwrap();
                 voters.insert(number, voter);
-                let all_are_new = upgraded == 2;
-                sleep(3 * SECOND + if all_are_new { NEW_COMMANDS_DELAY } else { ms(0) }).await;
+                sleep(3 * SECOND).await;
                 take_lock(&job, &mut last).await;
-                // The holder's lease may expire during an election between 0.1.0-beta voters.
+                // The holder's lease may expire during an election.
                 if let Some(next) = job.lock("invoices").try_now().await.unwrap() {
                     assert!(!lock.is_held() && next.token().get() > last);
                     last = next.token().get();
                     lock = next;
                 }
-                for voter in &voters {
-                    let commands = voter.commands();
-                    let is_new = |command| matches!(command, &Command::RaiseToken { .. });
-                    assert_eq!(commands.iter().any(is_new), all_are_new, "{commands:?}");
-                }
+            }
+
+            // Each voter has crashed, so the leader has changed.
+            for voter in &voters {
+                let commands = voter.commands();
+                let raises_token = |command| matches!(command, &Command::RaiseToken { .. });
+                assert!(commands.iter().any(raises_token), "{commands:?}");
             }
         });
     }
@@ -116,14 +114,14 @@ fn locks_have_one_holder_while_voters_of_the_first_release_are_upgraded_in_any_o
 fn voter_has_the_name_of_the_node_to_which_its_directory_has_moved() {
     for (seed, new, tell) in [(340, "db-4", true), (341, "a", false), (342, "db-10", true)] {
         run(seed, async |mut cluster| {
-            let mut voters = start_voters(&mut cluster, false).await;
+            let mut voters = start_voters(&mut cluster).await;
             let SimulatedVoter { node, disk, .. } = voters.remove(1);
             node.shutdown().await.unwrap();
             let node = cluster.node(new).start().await;
             let mut names = [NAMES[0], new, NAMES[2]];
             names.sort();
             let disk = disk.restarted();
-            let moved = SimulatedVoter::start_among(node, disk, false, names).await.running;
+            let moved = SimulatedVoter::start_among(node, disk, names).await.running;
             sleep(5 * SECOND).await;
             if tell {
                 voters[0].running.replace(NAMES[1], new).await.unwrap();
@@ -143,7 +141,7 @@ fn voter_that_was_removed_knows_the_others() {
         [(350, false, false), (351, true, false), (352, false, true), (353, true, true)]
     {
         run(seed, async |mut cluster| {
-            let mut voters = start_voters(&mut cluster, false).await;
+            let mut voters = start_voters(&mut cluster).await;
             let removed = voters.iter().position(|voter| voter.running.leads() == removes_leader);
             let SimulatedVoter { node, disk, running } = voters.remove(removed.unwrap());
             let left = Vec::from_iter(NAMES.into_iter().filter(|name| *name != node.name()));
@@ -169,7 +167,7 @@ fn voter_that_was_removed_knows_the_others() {
 fn fencing_tokens_increase_when_all_voters_have_older_files() {
     for (seed, part) in [(320, 0.5), (321, 0.7), (322, 0.95)] {
         run(seed, async |mut cluster| {
-            let mut voters = start_voters(&mut cluster, false).await;
+            let mut voters = start_voters(&mut cluster).await;
             let web = cluster.node("web").start().await;
             let mut last = 0;
             for _ in 0..3 {

@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use nebula::Service;
 use nebula::keyed::LeaveReason;
 use nebula::plugin::{Host, Plugin};
 use nebula::prelude::*;
 use nebula::pubsub::Received;
 use nebula::shared::{Counter, Key};
 use nebula::testing::{Cluster, TestNode, ms};
-use nebula::{BehaviorVersion, Service};
 use nebula_voter::Voter;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -366,34 +366,30 @@ fn casts_that_a_stop_hook_ends_do_not_delay_that_hook() {
 }
 
 #[test]
-fn stop_hook_has_its_time_despite_an_overdue_run_and_ends_that_run_up_to_0_1_4() {
-    for version in [BehaviorVersion::V0_1_4, BehaviorVersion::V0_1_5] {
-        run(7, async |mut cluster| {
-            cluster.behavior_version(version);
-            let _db = start_group(&mut cluster, &["db"], None).await;
-            let (log, stop) = (Log::default(), CancellationToken::new());
-            let shop = cluster.node("shop").start().await;
-            let journal = Service::new(log.clone()).plugin(Flush(stop.clone(), log.clone()));
-            shop.serve(journal).await.unwrap();
+fn stop_hook_has_its_time_despite_an_overdue_run() {
+    run(7, async |mut cluster| {
+        let _db = start_group(&mut cluster, &["db"], None).await;
+        let (log, stop) = (Log::default(), CancellationToken::new());
+        let shop = cluster.node("shop").start().await;
+        let journal = Service::new(log.clone()).plugin(Flush(stop.clone(), log.clone()));
+        shop.serve(journal).await.unwrap();
 
-            let progress = log.clone();
-            shop.every("sale", DAY, move |_| {
-                progress.push("begun");
-                stop.clone().cancelled_owned()
-            });
-            log.until("begun", 1).await;
-
-            let stopped = cluster.shutdown(&shop).await;
-            assert_eq!(stopped.is_ok(), version == BehaviorVersion::V0_1_4, "{stopped:?}");
-            assert_eq!(log.count("flushed"), 1, "{version:?}");
+        let progress = log.clone();
+        shop.every("sale", DAY, move |_| {
+            progress.push("begun");
+            stop.clone().cancelled_owned()
         });
-    }
+        log.until("begun", 1).await;
+
+        let stopped = cluster.shutdown(&shop).await;
+        assert!(stopped.is_err(), "{stopped:?}");
+        assert_eq!(log.count("flushed"), 1);
+    });
 }
 
 #[test]
-fn stop_hook_of_a_keyed_service_ends_a_run_up_to_0_1_4_and_its_actors_are_saved() {
+fn actors_are_saved_before_the_stop_hook_despite_an_overdue_run() {
     run(7, async |mut cluster| {
-        cluster.behavior_version(BehaviorVersion::V0_1_4);
         let _db = start_group(&mut cluster, &["db"], None).await;
         let (log, stop) = (Log::default(), CancellationToken::new());
         let shop = cluster.node("shop").start().await;
@@ -413,7 +409,7 @@ fn stop_hook_of_a_keyed_service_ends_a_run_up_to_0_1_4_and_its_actors_are_saved(
         });
         log.until("begun", 1).await;
 
-        cluster.shutdown(&shop).await.unwrap();
+        cluster.shutdown(&shop).await.unwrap_err();
         assert_eq!(log.lines(), ["begun", "saved", "flushed"]);
     });
 }
@@ -421,40 +417,35 @@ fn stop_hook_of_a_keyed_service_ends_a_run_up_to_0_1_4_and_its_actors_are_saved(
 /// The journal has a stop hook. With two providers, both stop.
 #[test]
 fn actor_acknowledges_no_write_that_it_cannot_save() {
-    for version in [BehaviorVersion::V0_1_4, BehaviorVersion::V0_1_5] {
-        for names in [&["shop-1"][..], &["shop-1", "shop-2"]] {
-            run(7, async |mut cluster| {
-                cluster.behavior_version(version);
-                let _db = start_group(&mut cluster, &["db"], None).await;
-                let (log, mut shops) = (Log::default(), Vec::new());
-                for name in names {
-                    shops.push(start_shop(&mut cluster, name, &log).await);
-                }
-                cluster.settle().await;
+    for names in [&["shop-1"][..], &["shop-1", "shop-2"]] {
+        run(7, async |mut cluster| {
+            let _db = start_group(&mut cluster, &["db"], None).await;
+            let (log, mut shops) = (Log::default(), Vec::new());
+            for name in names {
+                shops.push(start_shop(&mut cluster, name, &log).await);
+            }
+            cluster.settle().await;
 
-                let (cart, progress) = (CartClient::new(&shops[0]).key("ada"), log.clone());
-                shops[0].every("sale", DAY, move |_| {
-                    progress.push("begun");
-                    let (cart, progress) = (cart.clone(), progress.clone());
-                    async move {
-                        let end = Instant::now() + 11 * SECOND;
-                        sleep(7 * SECOND).await;
-                        if cart.add().timeout(SECOND).await.is_ok() {
-                            progress.push("added");
-                        }
-                        sleep_until(end).await;
+            let (cart, progress) = (CartClient::new(&shops[0]).key("ada"), log.clone());
+            shops[0].every("sale", DAY, move |_| {
+                progress.push("begun");
+                let (cart, progress) = (cart.clone(), progress.clone());
+                async move {
+                    let end = Instant::now() + 11 * SECOND;
+                    sleep(7 * SECOND).await;
+                    if cart.add().timeout(SECOND).await.is_ok() {
+                        progress.push("added");
                     }
-                });
-                log.until("begun", 1).await;
-
-                let stopped = join_all(shops.iter().map(|shop| cluster.shutdown(shop))).await;
-                let case = format!("{version:?} on {names:?}: {:?}, {stopped:?}", log.lines());
-                assert_eq!(log.count("added"), log.count("saved"), "{case}");
-                if version == BehaviorVersion::V0_1_5 {
-                    assert_eq!(log.count("added"), 1, "{case}");
+                    sleep_until(end).await;
                 }
             });
-        }
+            log.until("begun", 1).await;
+
+            let stopped = join_all(shops.iter().map(|shop| cluster.shutdown(shop))).await;
+            let case = format!("{names:?}: {:?}, {stopped:?}", log.lines());
+            assert_eq!(log.count("added"), log.count("saved"), "{case}");
+            assert_eq!(log.count("added"), 1, "{case}");
+        });
     }
 }
 
@@ -473,79 +464,40 @@ fn exclusive_actor_saves_each_acknowledged_write_when_the_voters_stop_too() {
         }
     }
 
-    for version in [BehaviorVersion::V0_1_4, BehaviorVersion::V0_1_5] {
-        for names in [&["db"][..], &["db-1", "db-2", "db-3"]] {
-            run(7, async |mut cluster| {
-                cluster.behavior_version(version);
-                let (voters, log) = (start_group(&mut cluster, names, None).await, Log::default());
-                for (node, _) in &voters {
-                    let log = log.clone();
-                    let load = move |_: String| {
-                        ready(nebula::Result::<_>::Ok(CountingCart(log.clone(), 0)))
-                    };
-                    node.serve(Service::keyed(load).exclusive()).await.unwrap();
-                }
-                cluster.settle().await;
-
-                let (cart, progress) = (CartClient::new(&voters[0].0).key("ada"), log.clone());
-                voters[0].0.every("sale", DAY, move |_| {
-                    let (cart, progress) = (cart.clone(), progress.clone());
-                    async move {
-                        for _ in 0..120 {
-                            if cart.add().timeout(SECOND).await.is_ok() {
-                                progress.push("added");
-                            }
-                            sleep(ms(500)).await;
-                        }
-                    }
-                });
-                log.until("added", 1).await;
-
-                let stopped = join_all(voters.iter().map(|(node, _)| cluster.shutdown(node))).await;
-                let case = format!("{version:?} on {names:?}: {stopped:?}");
-                assert_eq!(log.count("added"), log.count("saved"), "{case}");
-            });
-        }
-    }
-}
-
-#[test]
-fn work_on_a_sole_voter_sees_the_drain_in_time_up_to_0_1_4() {
-    async fn checkpoint_at_drain(node: Node, log: Log) {
-        log.push("begun");
-        while !node.mesh().is_draining() {
-            sleep(ms(50)).await;
-        }
-        sleep(ms(300)).await;
-        log.push("done");
-    }
-
-    // Only the periodic run holds a lock, for which the voter stays.
-    for (is_periodic, limit) in [(false, 2 * SECOND), (true, 10 * SECOND)] {
+    for names in [&["db"][..], &["db-1", "db-2", "db-3"]] {
         run(7, async |mut cluster| {
-            cluster.behavior_version(BehaviorVersion::V0_1_4);
-            let db = start_group(&mut cluster, &["db"], None).await.remove(0).0;
-            let log = Log::default();
-            let (node, progress) = (Node::clone(&db), log.clone());
-            let work = move || checkpoint_at_drain(node.clone(), progress.clone());
-            if is_periodic {
-                db.every("sale", DAY, move |_| work());
-            } else {
-                let handle = move |_: Received<Ordered>| work();
-                db.subscribe::<Ordered>().group("shops").each(handle).await.unwrap();
-                db.publish(Ordered).await.unwrap();
+            let (voters, log) = (start_group(&mut cluster, names, None).await, Log::default());
+            for (node, _) in &voters {
+                let log = log.clone();
+                let load =
+                    move |_: String| ready(nebula::Result::<_>::Ok(CountingCart(log.clone(), 0)));
+                node.serve(Service::keyed(load).exclusive()).await.unwrap();
             }
-            log.until("begun", 1).await;
+            cluster.settle().await;
 
-            let done = tokio::time::timeout(limit, log.until("done", 1));
-            let (stopped, done) = tokio::join!(cluster.shutdown(&db), done);
-            assert!(stopped.is_ok() && done.is_ok(), "{is_periodic}: {stopped:?}, {done:?}");
+            let (cart, progress) = (CartClient::new(&voters[0].0).key("ada"), log.clone());
+            voters[0].0.every("sale", DAY, move |_| {
+                let (cart, progress) = (cart.clone(), progress.clone());
+                async move {
+                    for _ in 0..120 {
+                        if cart.add().timeout(SECOND).await.is_ok() {
+                            progress.push("added");
+                        }
+                        sleep(ms(500)).await;
+                    }
+                }
+            });
+            log.until("added", 1).await;
+
+            let stopped = join_all(voters.iter().map(|(node, _)| cluster.shutdown(node))).await;
+            let case = format!("{names:?}: {stopped:?}");
+            assert_eq!(log.count("added"), log.count("saved"), "{case}");
         });
     }
 }
 
 #[test]
-fn stop_hook_ends_an_overdue_call_up_to_0_1_4() {
+fn overdue_call_fails_before_the_stop_hook_runs() {
     struct LongPoll(CancellationToken, Log);
 
     impl Shop for LongPoll {
@@ -555,23 +507,20 @@ fn stop_hook_ends_an_overdue_call_up_to_0_1_4() {
         }
     }
 
-    for version in [BehaviorVersion::V0_1_4, BehaviorVersion::V0_1_5] {
-        run(7, async |mut cluster| {
-            cluster.behavior_version(version);
-            let (log, stop) = (Log::default(), CancellationToken::new());
-            let shop = cluster.node("shop").start().await;
-            let service = Service::new(LongPoll(stop.clone(), log.clone()));
-            shop.serve(service.plugin(Flush(stop, log.clone()))).await.unwrap();
-            let web = cluster.node("web").start().await;
+    run(7, async |mut cluster| {
+        let (log, stop) = (Log::default(), CancellationToken::new());
+        let shop = cluster.node("shop").start().await;
+        let service = Service::new(LongPoll(stop.clone(), log.clone()));
+        shop.serve(service.plugin(Flush(stop, log.clone()))).await.unwrap();
+        let web = cluster.node("web").start().await;
 
-            let client = ShopClient::new(&web);
-            let (reply, ()) = tokio::join!(client.sell(), async {
-                log.until("begun", 1).await;
-                cluster.shutdown(&shop).await.unwrap_err();
-            });
-            assert_eq!(reply.is_ok(), version == BehaviorVersion::V0_1_4, "{reply:?}");
+        let client = ShopClient::new(&web);
+        let (reply, ()) = tokio::join!(client.sell(), async {
+            log.until("begun", 1).await;
+            cluster.shutdown(&shop).await.unwrap_err();
         });
-    }
+        assert!(reply.is_err(), "{reply:?}");
+    });
 }
 
 #[test]

@@ -1,6 +1,5 @@
 //! The bounds of a failover, and what a partitioned node reports, in virtual time.
 
-use nebula::BehaviorVersion::{V0_1_3, V0_1_4};
 use nebula::lock::LockError;
 use nebula::testing::ms;
 use tokio::time::{Instant, sleep, timeout};
@@ -54,38 +53,30 @@ fn majority_replaces_a_leader_that_reaches_only_a_minority() {
 
 #[test]
 fn partitioned_node_reports_that_holders_are_unknown() {
-    for version in [V0_1_3, V0_1_4] {
-        run(11, async |mut cluster| {
-            cluster.behavior_version(version);
-            let db = start_group(&mut cluster, &["db"], None).await.remove(0).0;
-            let web = cluster.node("web").start().await;
-            let (local, _remote) =
-                (web.lock("local").await.unwrap(), db.lock("remote").await.unwrap());
-            let mut watches = ["local", "remote"].map(|name| web.cluster().watch_leader(name));
-            for watch in &mut watches {
-                assert!(watch.changed().await.unwrap().is_some() && watch.is_known());
-            }
-            let [local_watch, remote_watch] = &mut watches;
+    run(11, async |mut cluster| {
+        let db = start_group(&mut cluster, &["db"], None).await.remove(0).0;
+        let web = cluster.node("web").start().await;
+        let (local, _remote) = (web.lock("local").await.unwrap(), db.lock("remote").await.unwrap());
+        let mut watches = ["local", "remote"].map(|name| web.cluster().watch_leader(name));
+        for watch in &mut watches {
+            assert!(watch.changed().await.unwrap().is_some() && watch.is_known());
+        }
+        let [local_watch, remote_watch] = &mut watches;
 
-            cluster.partition(&[&web], &[&db]);
-            local.lost().await;
-            let lost_at = Instant::now();
-            assert_eq!(local_watch.changed().await, Some(None));
-            assert!(lost_at.elapsed() < ms(100) && !local_watch.is_known());
-            let change = timeout(30 * SECOND, remote_watch.changed()).await.ok();
-            assert_eq!(change, (version == V0_1_4).then_some(Some(None)));
-            let held = web.cluster().held_locks().await;
-            if version == V0_1_4 {
-                assert!(matches!(held, Err(LockError::Unavailable { .. })), "{held:?}");
-            } else {
-                assert_eq!(held, Ok(Vec::new()));
-            }
+        cluster.partition(&[&web], &[&db]);
+        local.lost().await;
+        let lost_at = Instant::now();
+        assert_eq!(local_watch.changed().await, Some(None));
+        assert!(lost_at.elapsed() < ms(100) && !local_watch.is_known());
+        let change = timeout(30 * SECOND, remote_watch.changed()).await.ok();
+        assert_eq!(change, Some(Some(None)));
+        let held = web.cluster().held_locks().await;
+        assert!(matches!(held, Err(LockError::Unavailable { .. })), "{held:?}");
 
-            cluster.heal();
-            assert_eq!(local_watch.changed().await, Some(None));
-            assert!(local_watch.is_known());
-        });
-    }
+        cluster.heal();
+        assert_eq!(local_watch.changed().await, Some(None));
+        assert!(local_watch.is_known());
+    });
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Clusters with voters of two Raft groups, or with expelled voters, in virtual time.
 
-use nebula_voter::{Voter, VoterError, Voters};
+use nebula_voter::{VoterError, Voters};
 use tokio::time::sleep;
 
 use crate::fixture::{NAMES, SECOND, leader_of, restart_voter, run, start_group, voting};
@@ -76,26 +76,4 @@ fn one_group_remains_when_two_voters_have_expelled_each_other() {
         assert_eq!(voters[..2].iter().filter(|(_, voter)| voter.leads()).count(), 1);
         assert_eq!(voting(one).await.len(), 1);
     });
-}
-
-/// Every later version must be able to open these files, which 0.1.4 wrote.
-#[test]
-fn stored_disqualifications_are_read() {
-    let samples: [(&[u8], _); 2] = [
-        (include_bytes!("../../../tests/stored/samples/formats/votes-expelled"), "was expelled"),
-        (
-            include_bytes!("../../../tests/stored/samples/formats/votes-duplicate"),
-            "copy of the data directory of db",
-        ),
-    ];
-    for (file, expected) in samples {
-        let data = tempfile::tempdir().unwrap();
-        std::fs::write(data.path().join("votes"), file).unwrap();
-        run(4, async |mut cluster| {
-            let node = cluster.node("restarted").start().await;
-            let voter = Voter::new(data.path()).start_on(&node).await.unwrap();
-            let error = voter.ready(SECOND).await.unwrap_err().to_string();
-            assert!(error.contains(expected), "{error}");
-        });
-    }
 }

@@ -32,7 +32,6 @@ async fn partitioned_seeds_have_no_majority_and_grant_no_lock_until_they_merge()
     let mut voters = Vec::new();
     for (name, addr) in NAMES.into_iter().zip(addrs) {
         let builder = Node::builder(name).cookie("of this test").memory(network.clone(), addr);
-        let builder = builder.behavior_version(nebula::BehaviorVersion::V0_1_2);
         let builder = addrs.iter().fold(builder, |builder, seed| builder.seed(seed.to_string()));
         let node = builder.bootstrap_timeout(Duration::ZERO).serve(Store).start().await.unwrap();
         voters.push(Voter::in_memory().among(NAMES).start_on(&node).await.unwrap());
@@ -65,7 +64,6 @@ async fn replicas_that_join_a_standalone_node_have_no_majority_until_they_are_mo
     let builder = |host: u8| {
         let node = Node::builder(format!("n{host}")).cookie("of this test");
         let node = node.memory(network.clone(), addr(host)).join_timeout(Duration::from_secs(60));
-        let node = node.behavior_version(nebula::BehaviorVersion::V0_1_2);
         (1..=5).fold(node, |node, seed| node.seed(addr(seed).to_string()))
     };
     let mut nodes = Vec::new();

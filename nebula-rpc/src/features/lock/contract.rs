@@ -21,7 +21,7 @@ pub use crate::wire_keys::{NAME_HEADER, SINGLETON_HEADER};
 /// The service name that each voter advertises in the directory.
 pub const SERVICE: &str = crate::contract::LOCK_SERVICE;
 /// Marks a denial by the access policy, which travels as a [`NotLeading`] whose `reason` has this
-/// prefix. Callers of older releases do not know the prefix, and report the reason as it is.
+/// prefix.
 pub const DENIED_PREFIX: &str = "denied by the access policy: ";
 /// The maximum length of the name of a lock, in bytes.
 pub const MAX_NAME_BYTES: usize = 128;
@@ -103,8 +103,7 @@ pub struct HeldLockInfo {
     pub holder: LockHolder,
     /// Number of queued claims.
     pub waiting: u64,
-    /// The names of the first nodes in the queue. Not reported by voters of older releases.
-    #[serde(default)]
+    /// The names of the first nodes in the queue.
     pub waiting_nodes: Vec<String>,
 }
 
@@ -178,13 +177,12 @@ pub trait LockVoters {
     #[api(idempotent, timeout = "2s")]
     async fn holder(&self, name: String) -> Result<Option<LockHolder>, NotLeading>;
 
-    /// Returns all held locks, by name. Not supported by voters of older releases.
+    /// Returns all held locks, by name.
     #[api(idempotent, timeout = "2s")]
     async fn held(&self) -> Result<Vec<HeldLockInfo>, NotLeading>;
 
     /// Records the last run of the periodic job whose lock the claim holds. Returns `false` if the
-    /// run is not recorded: the claim does not hold the lock, or not all voters support this yet.
-    /// Voters of older releases support neither this method nor `last_run`.
+    /// run is not recorded, because the claim does not hold the lock.
     #[api(idempotent, timeout = "2s")]
     async fn keep_run(&self, claim: Claim, name: String, run: JobRun) -> Result<bool, NotLeading>;
 
@@ -193,7 +191,7 @@ pub trait LockVoters {
     async fn last_run(&self, name: String) -> Result<Option<JobRun>, NotLeading>;
 
     /// Asks this voter to delay its shutdown, because the caller is shutting down too and still
-    /// uses locks. Not supported up to 0.1.3.
+    /// uses locks.
     #[api(idempotent, timeout = "500ms")]
     async fn delay_shutdown(&self);
 
@@ -206,7 +204,7 @@ pub trait LockVoters {
     ) -> Result<Option<LockHolder>, NotLeading>;
 
     /// Long-polls until one of these locks is free, for at most [`MAX_WAIT`]. Returns some of the
-    /// free locks. Not supported by voters of older releases.
+    /// free locks.
     #[api(idempotent, timeout = "25s", max_concurrent = 2_000)]
     async fn free_locks(&self, names: Vec<String>) -> Result<Vec<String>, NotLeading>;
 }

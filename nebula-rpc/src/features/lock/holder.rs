@@ -189,15 +189,14 @@ pub struct HeldLock {
     /// Number of waiters in the queue. A node queues for at most 8 periodic jobs. For its other
     /// jobs, it acquires the lock when it becomes free, without queueing.
     pub waiting: u64,
-    /// The names of the first 16 waiting nodes, in queue order. Not reported by voters of older
-    /// releases.
+    /// The names of the first 16 waiting nodes, in queue order.
     pub waiting_nodes: Vec<String>,
 }
 
 /// All locks that are currently held.
 pub(super) async fn held_locks(node: &Node) -> Result<Vec<HeldLock>, LockError> {
     if !node.cluster().services().iter().any(|service| service == SERVICE) {
-        if node.behavior().reports_unknown_lock_holders && may_have_unreachable_voters(node) {
+        if may_have_unreachable_voters(node) {
             let reason = format!("no voter is reachable from {}", node.name());
             return Err(LockError::Unavailable { reason });
         }
@@ -267,8 +266,7 @@ impl LeaderWatch {
     /// A slow reader may skip leaders, but always sees the latest. This method is cancel safe.
     ///
     /// A leader that the voters no longer confirm also yields `Some(None)`: see
-    /// [`is_known`](Self::is_known). Before [`V0_1_4`](crate::BehaviorVersion::V0_1_4), that
-    /// applies only if the leader was this node.
+    /// [`is_known`](Self::is_known).
     pub async fn changed(&mut self) -> Option<Option<Leader>> {
         self.leader.changed().await.ok()?;
         Some(self.leader.borrow_and_update().clone().flatten())
@@ -325,9 +323,7 @@ async fn watch_holder(node: Node, name: String, leader: watch::Sender<KnownLeade
                         "cannot look up the lock holder"
                     );
                     // Mark the holder as unknown.
-                    if is_local || node.behavior().reports_unknown_lock_holders {
-                        leader.send_if_modified(|leader| leader.take().is_some());
-                    }
+                    leader.send_if_modified(|leader| leader.take().is_some());
                     sleep(RETRY_DELAY).await;
                 }
             }

@@ -1,8 +1,9 @@
 //! Records when each periodic job last ran: [`LastRunStore`].
 //!
 //! The Raft voters store the last run with the lock. They measure its age by their own clock, so
-//! the clocks of the nodes that run jobs need not agree. Shared state has a copy, for nodes and
-//! voters of older releases.
+//! the clocks of the nodes that run jobs need not agree. Shared state has a copy, for the runs that the
+//! voters lack: they store a limited number of jobs, accept no record once the lease has expired,
+//! and may lose their data.
 
 use std::time::Duration;
 
@@ -95,7 +96,7 @@ impl LastRunStore {
                 "cannot record the last run in shared state"
             );
         }
-        if let Some(claim) = lock.claim().filter(|_| manager.voters.all_support("keep_run")) {
+        if let Some(claim) = lock.claim() {
             let recorded = manager.voters.call_leader(LEASE_DURATION, |voters, target| {
                 let ago = u64::try_from(run.elapsed().as_millis()).unwrap_or(u64::MAX);
                 let run = JobRun { began: run.started_at_ms, ago };
@@ -115,7 +116,7 @@ impl LastRunStore {
 
 /// The last run according to the voters. Retries until they respond.
 async fn recorded_run(manager: &LockManager, name: &str) -> Option<JobRun> {
-    while manager.voters.all_support("keep_run") {
+    loop {
         let recorded = manager.voters.call_leader(LEASE_DURATION, |voters, target| {
             voters.last_run(name.to_owned()).to(target).no_wait()
         });
@@ -130,7 +131,6 @@ async fn recorded_run(manager: &LockManager, name: &str) -> Option<JobRun> {
         }
         sleep(RETRY_DELAY).await;
     }
-    None
 }
 
 /// Returns the later of the runs recorded by the voters and in shared state, with its age in
@@ -140,7 +140,7 @@ fn latest(recorded: Option<JobRun>, shared: Option<u64>, now: u64) -> Option<(u6
     let Some(JobRun { began, ago }) = recorded else {
         return shared.map(|began| (began, now.saturating_sub(began)));
     };
-    // A node of an older release may have run the job since then, without notifying the voters.
+    // A later run is only in shared state if its node lost the lock before the voters recorded it.
     let newer_by = shared.map_or(0, |shared| shared.saturating_sub(began));
     Some((began + newer_by, ago.saturating_sub(newer_by)))
 }
@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn last_run_is_that_of_the_voters_unless_an_older_release_has_run_the_job_since() {
+    fn last_run_is_that_of_the_voters_unless_shared_state_has_a_later_one() {
         const HOUR: u64 = 3_600_000;
         let now = 500_000 * HOUR;
         let recorded = |began, ago| Some(JobRun { began, ago });

@@ -94,9 +94,7 @@ impl ClusterHandle<'_> {
     ///
     /// # Errors
     ///
-    /// Fails if the voters are unavailable, as after a crash or in a partition, or run a release
-    /// without this method. Before [`V0_1_4`](crate::BehaviorVersion::V0_1_4), the list is empty
-    /// instead if this node sees no voter at all.
+    /// Fails if the voters are unavailable, as after a crash or in a partition.
     pub async fn held_locks(self) -> Result<Vec<HeldLock>, LockError> {
         holder::held_locks(self.0).await
     }
@@ -116,23 +114,5 @@ impl ClusterHandle<'_> {
     /// ```
     pub fn watch_leader(self, name: impl Into<String>) -> LeaderWatch {
         LeaderWatch::new(self.0, name.into())
-    }
-}
-
-#[doc(hidden)]
-impl Node {
-    #[deprecated(note = "use `node.cluster().leader(..)`")]
-    pub async fn leader(&self, name: impl Into<String>) -> Result<Option<Leader>, LockError> {
-        self.cluster().leader(name).await
-    }
-
-    #[deprecated(note = "use `node.cluster().held_locks()`")]
-    pub async fn held_locks(&self) -> Result<Vec<HeldLock>, LockError> {
-        self.cluster().held_locks().await
-    }
-
-    #[deprecated(note = "use `node.cluster().watch_leader(..)`")]
-    pub fn watch_leader(&self, name: impl Into<String>) -> LeaderWatch {
-        self.cluster().watch_leader(name)
     }
 }

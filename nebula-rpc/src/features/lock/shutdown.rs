@@ -44,28 +44,11 @@ pub(super) fn stop(node: &Node, stage: Stage) -> Option<Stopping<'_>> {
 
 /// On a voter, delays the drain of the node while the voter is needed, up to `deadline`.
 async fn keep_voting(node: &Node, voter: &BeforeDrain, deadline: Instant) {
-    if timeout_at(deadline, voter.0(own_work_needs_no_voter(node).boxed())).await.is_err() {
+    if timeout_at(deadline, voter.0(node.admitted_work_finished().boxed())).await.is_err() {
         tracing::warn!(
             target: "nebula::lock::jobs",
             "stopping the Raft voter although a stopping node still works; that node loses its locks"
         );
-    }
-}
-
-/// Waits until the work of this node has finished.
-///
-/// Before the behaviour version 0.1.5, work may run until it sees the mesh drain, which the voter
-/// delays. So the wait also ends once the node neither holds nor requests a lock.
-async fn own_work_needs_no_voter(node: &Node) {
-    let locks_released = async {
-        while has_locks(node) {
-            sleep(DELAY_REQUEST_INTERVAL).await;
-        }
-    };
-    tokio::select! {
-        biased;
-        () = node.admitted_work_finished() => {}
-        () = locks_released, if !node.behavior().plugins_outlast_work => {}
     }
 }
 
@@ -83,7 +66,7 @@ async fn ask_voters_to_stay(node: Node) {
             sleep(DELAY_REQUEST_INTERVAL).await;
             if has_locks(node) {
                 let delayed = client.delay_shutdown().to(voter.node).no_wait().await;
-                delayed.discard("the voter has stopped, is older, or gets the next request");
+                delayed.discard("the voter has stopped, or gets the next request");
             }
         }
     });

@@ -78,10 +78,6 @@ impl Standby {
                 batch_ready.await;
                 continue;
             }
-            if !voters.all_support("free_locks") {
-                self.wake_jobs(&names, || AcquireMode::Queue { _permit: None });
-                continue;
-            }
             let free = voters.call_leader(LEASE_DURATION, |voters, target| {
                 voters.free_locks(names.clone()).to(target).no_wait()
             });

@@ -44,12 +44,6 @@ impl VoterClient {
         self.node.mesh().is_hidden().then(|| self.node.name())
     }
 
-    /// Whether all voters run a release that supports this method.
-    pub(super) fn all_support(&self, method: &str) -> bool {
-        let voters = self.node.cluster().instances(SERVICE);
-        voters.iter().all(|voter| voter.method(method).is_some())
-    }
-
     /// Calls the Raft leader. If it has lost leadership or does not respond, tries other voters for
     /// up to `max_wait`, so the call may be sent several times.
     pub(super) async fn call_leader<'c, T, C>(

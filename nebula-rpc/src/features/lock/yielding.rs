@@ -70,11 +70,6 @@ impl YieldBackoff {
 /// Whether a request may be waiting for a lock that this node holds.
 async fn has_waiter(node: &Node, name: &str) -> bool {
     let voters = &LockManager::for_node(node).voters;
-    // Voters of older releases cannot report waiters, so assume that there is one.
-    if !voters.all_support("held") {
-        return true;
-    }
-
     let held = voters.call_leader(LEASE_DURATION, |voters, to| voters.held().to(to).no_wait());
     // Without the voters, no other node could take the lock, and this node is about to lose it.
     held.await.is_ok_and(|held| held.iter().any(|lock| lock.name == name && lock.waiting > 0))
