@@ -6,6 +6,7 @@ use std::time::Duration;
 use macula::MemoryNetwork;
 use nebula::prelude::*;
 use nebula_voter::Voter;
+use tokio::time::{sleep, timeout};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -33,7 +34,8 @@ async fn partitioned_seeds_have_no_majority_and_grant_no_lock_until_they_merge()
     for (name, addr) in NAMES.into_iter().zip(addrs) {
         let builder = Node::builder(name).cookie("of this test").memory(network.clone(), addr);
         let builder = addrs.iter().fold(builder, |builder, seed| builder.seed(seed.to_string()));
-        let node = builder.bootstrap_timeout(Duration::ZERO).serve(Store).start().await.unwrap();
+        let builder = builder.replicas(3).bootstrap_timeout(Duration::ZERO);
+        let node = builder.serve(Store).start().await.unwrap();
         voters.push(Voter::in_memory().among(NAMES).start_on(&node).await.unwrap());
         nodes.push(node);
     }
@@ -64,11 +66,12 @@ async fn replicas_that_join_a_standalone_node_have_no_majority_until_they_are_mo
     let builder = |host: u8| {
         let node = Node::builder(format!("n{host}")).cookie("of this test");
         let node = node.memory(network.clone(), addr(host)).join_timeout(Duration::from_secs(60));
+        let node = node.bootstrap_timeout(Duration::from_secs(5));
         (1..=5).fold(node, |node, seed| node.seed(addr(seed).to_string()))
     };
     let mut nodes = Vec::new();
     for host in [1, 2] {
-        nodes.push(builder(host).serve(Store).start().await.unwrap());
+        nodes.push(builder(host).replicas(3).serve(Store).start().await.unwrap());
     }
     nodes.push(builder(8).start().await.unwrap());
     nodes.push(builder(9).hidden(true).start().await.unwrap());
@@ -77,11 +80,17 @@ async fn replicas_that_join_a_standalone_node_have_no_majority_until_they_are_mo
         replicas.write().wait_for_provider().quorum(at_least(2)).await.unwrap();
         let error = replicas.write().quorum(majority()).await.unwrap_err();
         assert!(matches!(error, QuorumError::NoTarget(_)), "{}: {error}", node.name());
-        assert!(error.to_string().contains("more than half of its seeds"), "{error}");
+        assert!(error.to_string().contains("most of its seeds"), "{error}");
     }
 
-    nodes.push(builder(3).serve(Store).start().await.unwrap());
+    nodes.push(builder(3).replicas(3).serve(Store).start().await.unwrap());
     for node in &nodes {
+        let has_found_seeds = async {
+            while node.mesh().is_isolated() {
+                sleep(Duration::from_millis(100)).await;
+            }
+        };
+        timeout(Duration::from_secs(10), has_found_seeds).await.unwrap();
         ReplicaClient::new(node).write().wait_for_provider().quorum(majority()).await.unwrap();
     }
 }
