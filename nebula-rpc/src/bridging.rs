@@ -2,8 +2,8 @@
 //! only to implement a bridge, which the `nebula-federation` crate already does.
 //!
 //! A bridge exposes the service `Stock` of the cluster `hq` as `Stock@hq`, and `Stock` in any of
-//! its clusters as `nebula.bridged.Stock`. Neither name has the wire ids of `Stock`, so fan-outs,
-//! quorums and older releases never mistake a bridge for a provider of `Stock`.
+//! its clusters as `nebula.bridged.Stock`. Neither name has the wire ids of `Stock`, so fan-outs
+//! and quorums never mistake a bridge for a provider of `Stock`.
 //!
 //! ```
 //! use nebula::bridging::{any_cluster, in_cluster};

@@ -221,30 +221,27 @@ async fn streams_of_one_method_leave_slots_for_other_methods() {
 
 #[tokio::test(start_paused = true)]
 async fn casts_of_a_leaf_to_its_own_service_wait_for_their_window() {
-    for version in [nebula::BehaviorVersion::V0_1_4, nebula::BehaviorVersion::V0_1_5] {
-        let mut fleet = Fleet::new(1);
-        fleet.cluster.behavior_version(version);
-        let (web, _) = fleet.start(1, 2).await;
-        let leaf = &fleet.leaves[1];
-        let till = TillClient::new(leaf);
+    let mut fleet = Fleet::new(1);
+    let (web, _) = fleet.start(1, 2).await;
+    let leaf = &fleet.leaves[1];
+    let till = TillClient::new(leaf);
 
-        for is_offline in [false, true] {
-            if is_offline {
-                fleet.cluster.partition(&[leaf], &[&fleet.hubs[0], &web]);
-                within(90 * SECOND, || leaf.mesh().hub().is_none()).await;
-            }
-
-            let began = Instant::now();
-            for _ in 0..200 {
-                till.run(ms(10)).cast().await.unwrap();
-            }
-            for _ in 0..200 {
-                till.run(ms(10)).to(leaf.id()).cast().await.unwrap();
-            }
-            // The window has 32 slots.
-            assert!((ms(100)..ms(200)).contains(&began.elapsed()), "{:?}", began.elapsed());
-            sleep(SECOND).await;
-            assert_eq!(fleet.take_runs(), [("till-1".to_owned(), 400)].into(), "{version:?}");
+    for is_offline in [false, true] {
+        if is_offline {
+            fleet.cluster.partition(&[leaf], &[&fleet.hubs[0], &web]);
+            within(90 * SECOND, || leaf.mesh().hub().is_none()).await;
         }
+
+        let began = Instant::now();
+        for _ in 0..200 {
+            till.run(ms(10)).cast().await.unwrap();
+        }
+        for _ in 0..200 {
+            till.run(ms(10)).to(leaf.id()).cast().await.unwrap();
+        }
+        // The window has 32 slots.
+        assert!((ms(100)..ms(200)).contains(&began.elapsed()), "{:?}", began.elapsed());
+        sleep(SECOND).await;
+        assert_eq!(fleet.take_runs(), [("till-1".to_owned(), 400)].into());
     }
 }

@@ -1,6 +1,5 @@
 //! A result is complete only if no device can be missing from it.
 
-use nebula::BehaviorVersion::{V0_1_3, V0_1_4};
 use nebula::nodes::{Selector, node};
 use nebula::prelude::*;
 use nebula::testing::ms;
@@ -78,25 +77,21 @@ async fn call_of_a_leaf_is_incomplete_while_its_hub_fetches_the_topology() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_hub_may_hide_a_leaf_from_a_name_without_host_and_from_failover_if() {
-    for version in [V0_1_3, V0_1_4] {
-        let mut fleet = Fleet::new(1);
-        fleet.cluster.behavior_version(version);
-        let (_, till) = fleet.start(2, 0).await;
-        let _near = fleet.start_at_hub("till@a", 1, 0).await;
-        let _hidden = fleet.start_at_hub("till@b", 2, 1).await;
-        sleep(SECOND).await;
-        assert!(till.name().on(node("till")).all().await.unwrap().is_complete());
-        fleet.cluster.kill(&fleet.hubs[1]);
-        sleep(10 * SECOND).await;
+    let mut fleet = Fleet::new(1);
+    let (_, till) = fleet.start(2, 0).await;
+    let _near = fleet.start_at_hub("till@a", 1, 0).await;
+    let _hidden = fleet.start_at_hub("till@b", 2, 1).await;
+    sleep(SECOND).await;
+    assert!(till.name().on(node("till")).all().await.unwrap().is_complete());
+    fleet.cluster.kill(&fleet.hubs[1]);
+    sleep(10 * SECOND).await;
 
-        let replies = till.name().on(node("till")).all().await.unwrap();
-        let found = till.name().failover_if(|name| name != "till@b").await;
-        assert_eq!(Vec::from_iter(replies.ok()), ["till@a"]);
-        let is_old = version == V0_1_3;
-        assert_eq!((replies.is_complete(), found.is_ok()), (is_old, is_old), "{found:?}");
-        assert!(till.name().on(node("till@a")).all().await.unwrap().is_complete());
-        till.name().on(node("till@a")).failover_if(|_| true).await.unwrap();
-    }
+    let replies = till.name().on(node("till")).all().await.unwrap();
+    let found = till.name().failover_if(|name| name != "till@b").await;
+    assert_eq!(Vec::from_iter(replies.ok()), ["till@a"]);
+    assert_eq!((replies.is_complete(), found.is_ok()), (false, false), "{found:?}");
+    assert!(till.name().on(node("till@a")).all().await.unwrap().is_complete());
+    till.name().on(node("till@a")).failover_if(|_| true).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -243,9 +238,8 @@ async fn call_among_names_misses_a_second_device_with_one_of_them() {
 #[tokio::test(start_paused = true)]
 async fn idle_device_is_called_right_after_a_namesake_attaches_to_another_hub() {
     let mut fleet = Fleet::new(1);
-    let strict = fleet.cluster.node("strict").with(|it| it.require_defined_total(true));
-    let strict = strict.start().await;
-    let till = TillClient::new(&strict);
+    let caller = fleet.cluster.node("caller").start().await;
+    let till = TillClient::new(&caller);
     fleet.start(2, 0).await;
     let mut devices = Vec::new();
     for (host, hub) in [(1, 0), (2, 1)] {
@@ -257,10 +251,8 @@ async fn idle_device_is_called_right_after_a_namesake_attaches_to_another_hub() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn restart_with_a_new_key_does_not_delay_a_call_to_all() {
+async fn restart_with_a_new_key_delays_a_call_to_all_by_at_most_one_ping() {
     let mut fleet = Fleet::new(1);
-    // Later versions ping the namesake.
-    fleet.cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
     let (_, till) = fleet.start(2, 1).await;
     let leaf = &fleet.leaves[0];
     fleet.cluster.partition(&[leaf], &[&fleet.hub_of(leaf)]);
@@ -275,7 +267,8 @@ async fn restart_with_a_new_key_does_not_delay_a_call_to_all() {
     let began = Instant::now();
     let replies = till.name().all().await.unwrap();
     assert!(replies.is_complete(), "{replies:?}");
-    assert!(began.elapsed() < SECOND / 4, "{:?}", began.elapsed());
+    let ping_timeout = SECOND / 2;
+    assert!(began.elapsed() < ping_timeout + SECOND / 4, "{:?}", began.elapsed());
 }
 
 #[tokio::test(start_paused = true)]

@@ -40,9 +40,8 @@ async fn hub_that_has_not_joined_sends_its_leaves_elsewhere() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_hub_with_a_retired_seed_is_incomplete_only_for_a_caller_that_opts_in() {
+async fn only_hub_with_a_retired_seed_is_incomplete() {
     let mut fleet = Fleet::new(1);
-    fleet.cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
     let retired = fleet.cluster.node("retired").start().await;
     fleet.cluster.shutdown(&retired).await.unwrap();
     fleet.add_hub(|hub| hub.seed(retired.local_addr().to_string())).await;
@@ -51,11 +50,12 @@ async fn only_hub_with_a_retired_seed_is_incomplete_only_for_a_caller_that_opts_
         sleep(70 * SECOND).await;
         let mesh = fleet.hubs[0].mesh();
         assert!(!mesh.has_joined() || mesh.is_provisional());
-        assert!(TillClient::new(&fleet.hubs[0]).name().all().await.unwrap().is_complete());
         let tool = fleet.cluster.node(format!("tool-{}", mesh.id()));
-        let tool = tool.with(|it| it.hidden(true).require_defined_total(true)).start().await;
-        let replies = TillClient::new(&tool).name().all().await.unwrap();
-        assert_eq!(replies.missing(), ["hub-0 (the rest of its cluster)"]);
+        let tool = tool.with(|it| it.hidden(true)).start().await;
+        for caller in [&fleet.hubs[0], &tool] {
+            let replies = TillClient::new(caller).name().all().await.unwrap();
+            assert_eq!(replies.missing(), ["hub-0 (the rest of its cluster)"]);
+        }
         fleet.cluster.kill(&tool);
         fleet.hubs[0] = fleet.cluster.restart_as_new(&fleet.hubs[0]).await;
     }
@@ -65,7 +65,7 @@ async fn only_hub_with_a_retired_seed_is_incomplete_only_for_a_caller_that_opts_
 async fn fleet_is_incomplete_at_a_hub_that_has_not_joined() {
     let mut fleet = Fleet::new(1);
     fleet.add_hub(|hub| hub).await;
-    fleet.add_hub(|hub| hub.require_defined_total(true)).await;
+    fleet.add_hub(|hub| hub).await;
     let (web, _) = fleet.start(0, 1).await;
     fleet.cluster.partition(&[&fleet.hubs[1]], &[&fleet.hubs[0], &web]);
     fleet.hubs[1] = fleet.cluster.restart_as_new(&fleet.hubs[1]).await;

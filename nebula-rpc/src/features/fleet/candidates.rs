@@ -78,7 +78,7 @@ impl<'a> HubQuery<'a> {
             signatures: plan.key.into_iter().chain(plan.shorter_keys()).collect(),
             version: plan.version.as_ref().map(ToString::to_string),
         };
-        let tries_all = plan.failover_if.is_some() && local_node.behavior.reports_unlisted_nodes;
+        let tries_all = plan.failover_if.is_some();
         let sample_size = if tries_all { MAX_ATTEMPTS } else { SAMPLE_SIZE };
         let limit = if is_multicast || needs_all || is_named { u32::MAX } else { sample_size };
         let awaits_slow_hubs = needs_all || plan.uses_replica_order || plan.failover_if.is_some();

@@ -23,6 +23,7 @@ use macula::rpc::{
 };
 use nebula_util::discard::Discard as _;
 use nebula_util::wait::deadline_after;
+use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -37,7 +38,6 @@ use crate::features::fleet::hubs::lookup::look_up;
 use crate::features::fleet::hubs::protocol::{
     Filter, LOOKUP, Listing, Lookup, MAX_LISTED_FOR_LEAF, MethodFilter, NodeKind,
 };
-use crate::features::fleet::hubs::unlisted::{Format, Reply, decode_request, encode_reply};
 use crate::features::fleet::isolation::{is_isolated, shed_leaves_while_cut_off};
 use crate::features::fleet::watch::changes::{CHANGES, list_changes};
 use crate::features::forward::{Forwarder, Hop, Target};
@@ -157,9 +157,7 @@ impl Handler for HubService {
                 .boxed()
             }
             // A hub that is starting has no leaves yet.
-            (None, Some(LOOKUP)) => {
-                std::future::ready(encode(Listing::default(), Format::Typed)).boxed()
-            }
+            (None, Some(LOOKUP)) => std::future::ready(encode(&Listing::default())).boxed(),
             _ => std::future::ready(Err(HandlerError::Draining)).boxed(),
         }
     }
@@ -212,8 +210,8 @@ impl Hub {
             return Err(invalid("it has too many names"));
         }
 
-        let (mut lookup, format) =
-            decode_request::<Lookup>(&call.body).map_err(|error| invalid(&error.to_string()))?;
+        let mut lookup: Lookup =
+            postcard::from_bytes(&call.body).map_err(|error| invalid(&error.to_string()))?;
         if is_from_leaf {
             lookup.is_for_leaf = true;
             // The request does not say whether any of the matching leaves will do.
@@ -261,16 +259,16 @@ impl Hub {
             _ => return Err(invalid("a leaf must name a method, and at most 1024 leaves")),
         };
 
-        encode(listing, format)
+        encode(&listing)
     }
 
     fn changes(&self, call: &Incoming) -> Result<Answer, HandlerError> {
         if self.mesh.is_leaf_peer(&call.caller.node) {
             return Err(HandlerError::Malformed("a leaf cannot watch the fleet".into()));
         }
-        let (request, format) = decode_request(&call.body)
+        let request = postcard::from_bytes(&call.body)
             .map_err(|e| HandlerError::Malformed(format!("invalid request for changes: {e}")))?;
-        encode(list_changes(&self.mesh, &self.locations.roster, &request), format)
+        encode(&list_changes(&self.mesh, &self.locations.roster, &request))
     }
 
     /// Passes a signed call on to its recipient, or to the hub of that recipient.
@@ -329,9 +327,9 @@ fn add_missing_members(
     }
 }
 
-fn encode(reply: impl Reply, format: Format) -> Result<Answer, HandlerError> {
+fn encode(reply: &impl Serialize) -> Result<Answer, HandlerError> {
     let body =
-        encode_reply(reply, format).map_err(|error| HandlerError::Unwritable(error.to_string()))?;
+        postcard::to_vec(reply).map_err(|error| HandlerError::Unwritable(error.to_string()))?;
     Ok(Bytes::from(body).into())
 }
 
@@ -377,12 +375,11 @@ pub(crate) async fn hand_over(
     let has_other_hub = mesh.redirect_leaves(within / 2);
 
     // An unresponsive leaf may only be slow. If it is offline, its connection times out.
-    let counts_all = node.behavior().reports_unlisted_nodes;
     let has_leaves = |counts_unresponsive| {
         mesh.leaves().iter().any(|leaf| counts_unresponsive || leaf.round_trip().is_some())
     };
     let unresponsive_deadline = deadline_after(unresponsive_timeout);
-    let must_wait = |now| now < deadline && has_leaves(counts_all && now < unresponsive_deadline);
+    let must_wait = |now| now < deadline && has_leaves(now < unresponsive_deadline);
     // The handover is abandoned if the hub accepts leaves again, as it does after `resume`.
     while has_other_hub && must_wait(Instant::now()) && !mesh.accepts_leaves() {
         sleep(HANDOVER_POLL_INTERVAL).await;
@@ -390,7 +387,7 @@ pub(crate) async fn hand_over(
 
     // The service is withdrawn only after a complete handover. A hub that stops while it still
     // advertises the service counts as lost, because its leaves must find another.
-    !has_leaves(counts_all) && !mesh.accepts_leaves() && mesh.set_advertised(HUB, false).is_ok()
+    !has_leaves(true) && !mesh.accepts_leaves() && mesh.set_advertised(HUB, false).is_ok()
 }
 
 /// Like [`hand_over`], and then aborts the streams that are idle.

@@ -21,7 +21,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 /// gives it a failed entry. From 45 s after its loss, the hub is in `missing()` instead.
 ///
 /// For 20 s after a device attaches under the name of another, a call to `all`
-/// [pings](crate::NodeBuilder::require_defined_total) the older one before it skips it.
+/// pings the older one for up to 0.5 s before it skips it.
 ///
 /// After all hubs were down, results are incomplete for 45 s from when the first is back. A device
 /// on a slow link can take longer to return.
@@ -34,8 +34,7 @@ pub struct Leaves {
     /// more leaves may be online. A lost hub stays here until it returns, is replaced or is
     /// [forgotten](ClusterHandle::forget), and for at least 45 s.
     ///
-    /// A hub that has not found the cluster of its seeds is
-    /// [here too](crate::NodeBuilder::require_defined_total).
+    /// A hub that has not found the cluster of its seeds is here too.
     pub missing_hubs: BTreeMap<String, String>,
     /// For the CLI: those of the `missing_hubs` that were lost at a time that the hubs do not give.
     #[doc(hidden)]

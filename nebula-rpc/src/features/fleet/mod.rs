@@ -53,7 +53,6 @@ impl Fleets {
 
 impl Feature for Fleets {
     fn start(&self, node: &Node) {
-        self.locations.roster.is_strict.get_or_init(|| node.behavior().strict_fleet_listings);
         self.locations.roster.cluster.get_or_init(|| Arc::clone(&node.calling_node().live));
         self.locations.roster.refresh(node.mesh());
         self.hub.as_ref().inspect(|hub| hub.start(node, &self.locations));

@@ -92,10 +92,7 @@ pub(super) async fn find_targets(
     let Proxied { nodes, route } = query.proxied(Arc::clone(&located));
     let (nodes, coverage) = match &plan.targets {
         TargetFilter::Among(_) => (nodes, duplicates(&located)),
-        _ => {
-            let may_hide = located.may_match_more && local_node.behavior.reports_unlisted_nodes;
-            listed(plan, kind, &located, is_named && !may_hide)
-        }
+        _ => listed(plan, kind, &located, is_named && !located.may_match_more),
     };
     Ok(ProxiedTargets { nodes, routes: vec![route], coverage, why })
 }

@@ -182,7 +182,7 @@ impl<'a> Driver<'a> {
             // Tell the caller that a stall has begun or ended, so that it can race another proxy.
             self.is_stall_reported = is_stuck;
             let is_notified = lease.report_stall(is_stuck);
-            // The caller of an older release can only be notified by an error.
+            // A caller on this node has no connection for that report, so it needs an error.
             if !is_notified && is_stuck && call.hints.leaves_if_silent {
                 let location = call.hop.location(self.attempts[0].target);
                 return Poll::Ready(Event::Abandoned(format!("{location}: {}", RpcError::Silent)));

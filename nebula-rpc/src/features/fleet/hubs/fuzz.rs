@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::protocol::{Details, Filter, Gap, Listed, Listing, Lookup, MethodFilter, NodeKind};
-use super::unlisted::{Format, Unlisted, decode_reply, encode_reply, encode_request};
+use super::unlisted::Unlisted;
 use crate::features::fleet::watch::changes::{Changes, ChangesRequest};
 
 const LEAF: NodeId = NodeId::from_bytes([1; 32]);
@@ -38,8 +38,6 @@ pub(crate) fn run(bytes: &[u8]) {
     }
     if let Ok(decoded) = postcard::from_bytes::<Listing>(bytes) {
         round_trip(&decoded);
-    }
-    if let Ok(decoded) = decode_reply::<Listing>(bytes) {
         assert!(decoded.unlisted.labels().count() <= bytes.len() + 256, "the labels are unbounded");
         let mut merged = listing();
         merged.merge(decoded);
@@ -103,14 +101,10 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
             tries_all: false,
         })
     };
-    let reply = |format| {
-        let unlisted = Unlisted {
-            clones: ["till-7".into()].into(),
-            unjoined_hubs: ["hub-3".into()].into(),
-            unproven_hubs: ["hub-4".into()].into(),
-            unnamed_replicas: 1,
-        };
-        encode_reply(Listing { unlisted, ..Listing::default() }, format).unwrap_or_default()
+    let unlisted = Unlisted {
+        clones: ["till-7".into()].into(),
+        unjoined_hubs: ["hub-3".into()].into(),
+        unnamed_replicas: 1,
     };
     let selector: Selector = "&eu @till-7".parse().expect("the selector is valid");
     vec![
@@ -118,15 +112,13 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
         lookup(NodeKind::Leaves, Filter::Names(["till-7".into(), "till-8".into()].into())),
         lookup(NodeKind::Members, Filter::Node(HUB)),
         round_trip(&listing()),
-        round_trip(&ChangesRequest { selector: selector.clone(), since: Some(7) }),
+        round_trip(&ChangesRequest { selector, since: Some(7) }),
         round_trip(&Changes {
             version: 9,
             changed: Some([LEAF].into()),
             attached: listing().nodes.into_iter().map(|leaf| (8, leaf)).collect(),
             summary: Listing { nodes: Vec::new(), ..listing() },
         }),
-        encode_request(&ChangesRequest { selector, since: Some(7) }).unwrap_or_default(),
-        reply(Format::Typed),
-        reply(Format::Text),
+        round_trip(&Listing { unlisted, ..Listing::default() }),
     ]
 }

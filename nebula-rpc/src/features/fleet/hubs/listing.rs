@@ -193,9 +193,6 @@ impl MemberLister {
                     });
                     continue;
                 }
-                Err(error) if lacks_signed_calls(&error) => {
-                    "runs a release that accepts no calls through hubs; upgrade it".to_owned()
-                }
                 Err(error) => format!("does not answer the hub: {error}"),
             };
             listing.exclude(&record.name, reason);
@@ -279,9 +276,4 @@ impl<'a> Matcher<'a> {
         listing.exclude(&record.name, reason);
         None
     }
-}
-
-/// Whether the request for a member's clock has failed because it runs a release up to 0.1.1.
-fn lacks_signed_calls(error: &RpcError) -> bool {
-    matches!(error, RpcError::UnknownMethod)
 }

@@ -16,12 +16,12 @@ use macula::Mesh;
 use macula::fleet::{hub_request, is_hub, leaf_key};
 use macula::identity::NodeId;
 use macula::rpc::{DeadlineBudget, Request, RpcError};
+use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
 use super::listing::list_leaves;
 use super::protocol::{Filter, Gap, LOOKUP, Listed, Listing, Lookup};
 use super::roster::HubRoster;
-use super::unlisted::{Reply, decode_reply, encode_request};
 
 /// Once a unicast call has a candidate, the other hubs have this long to answer.
 const GRACE_PERIOD: Duration = Duration::from_millis(50);
@@ -58,7 +58,7 @@ pub(crate) async fn look_up(
     needs_all: bool,
     deadline: Instant,
 ) -> Result<Listing, LookupError> {
-    let body = Bytes::from(encode_request(lookup).map_err(|_| LookupError::Selector)?);
+    let body = Bytes::from(postcard::to_vec(lookup).map_err(|_| LookupError::Selector)?);
     let deadline = deadline.min(Instant::now() + MAX_LOOKUP_TIME);
     let mut listing = if mesh.is_via_hub() {
         let hub = mesh.hub().ok_or(LookupError::Detached)?;
@@ -89,12 +89,10 @@ pub(crate) async fn look_up(
         listing
     };
     let superseded = listing.remove_duplicates();
-    // Opt-in, because the ping of a device that has really restarted delays the call.
-    if needs_all && !superseded.is_empty() && roster.is_strict.get() == Some(&true) {
+    if needs_all && !superseded.is_empty() {
         listing.nodes.extend(Box::pin(ping_namesakes(mesh, lookup, &superseded, deadline)).await);
         listing.remove_duplicates();
     }
-    roster.add_unproven_clusters(&mut listing);
     Ok(listing)
 }
 
@@ -139,7 +137,7 @@ async fn ping_namesakes(
     let deadline = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
     let ping = |(hub, leaf)| async move {
         let lookup = Lookup { filter: Filter::Node(leaf), pings: true, ..lookup.clone() };
-        let body = encode_request(&lookup).ok()?.into();
+        let body = postcard::to_vec(&lookup).ok()?.into();
         let answer = timeout_at(deadline, ask(mesh, hub, &lookup, &body, deadline)).await;
         let leaf = answer.ok()?.ok()?.nodes.pop().filter(|it| it.round_trip.is_some())?;
         Some(Listed { idle_time: Duration::ZERO, ..leaf })
@@ -235,7 +233,7 @@ async fn ask(
     call_hub(mesh, hub, LOOKUP, body.clone(), deadline).await
 }
 
-pub(crate) async fn call_hub<T: Reply>(
+pub(crate) async fn call_hub<T: DeserializeOwned>(
     mesh: &Mesh,
     hub: NodeId,
     method: u64,
@@ -244,5 +242,5 @@ pub(crate) async fn call_hub<T: Reply>(
 ) -> Result<T, RpcError> {
     let request = hub_request(method, body, DeadlineBudget::fixed(deadline));
     let reply = mesh.call_to(hub, Request { leave_if_silent: true, ..request }).await.result?;
-    decode_reply(&reply).map_err(|error| RpcError::ReplyUnwritable(error.to_string()))
+    postcard::from_bytes(&reply).map_err(|error| RpcError::ReplyUnwritable(error.to_string()))
 }

@@ -1,5 +1,4 @@
 //! The request and the reply of the method `nebula.hub/lookup`, encoded with postcard.
-//! Each has a trailer, for what is [unlisted](super::unlisted).
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -117,8 +116,6 @@ pub(crate) struct Listing {
     /// A hub that this node has asked was unresponsive, and may only be overloaded.
     #[serde(skip)]
     pub(crate) has_stalled_hub: bool,
-    /// Sent after the listing.
-    #[serde(skip)]
     pub(crate) unlisted: Unlisted,
 }
 

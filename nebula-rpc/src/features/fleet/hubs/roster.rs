@@ -27,8 +27,6 @@ pub(crate) struct HubRoster {
     state: Mutex<RosterState>,
     /// On a hub, returns the lost hubs that were neither replaced nor forgotten.
     pub(crate) missed: OnceLock<MissedHubs>,
-    /// The flag `strict_fleet_listings`.
-    pub(crate) is_strict: OnceLock<bool>,
     pub(crate) cluster: OnceLock<Arc<LiveCluster>>,
 }
 
@@ -102,11 +100,7 @@ impl HubRoster {
         let mut unlisted = Unlisted::default();
         // Not a gap, which would stop the rollouts of an only hub that has a retired seed.
         if self.missed.get().is_some() && (!mesh.has_joined() || mesh.is_provisional()) {
-            if mesh.has_unknown_hub() {
-                unlisted.unjoined_hubs.insert(mesh.name().to_owned());
-            } else {
-                unlisted.unproven_hubs.insert(mesh.name().to_owned());
-            }
+            unlisted.unjoined_hubs.insert(mesh.name().to_owned());
         }
         let state = self.state.lock();
         let recent = state.lost.iter().filter(|(_, (_, since))| since.elapsed() < REATTACH_TIME);
@@ -123,14 +117,6 @@ impl HubRoster {
             missing: missing.into_iter().collect(),
             unlisted,
             ..Listing::default()
-        }
-    }
-
-    /// A hub that has not found its cluster may be the only one, so the caller decides whether that
-    /// makes a listing incomplete.
-    pub(crate) fn add_unproven_clusters(&self, listing: &mut Listing) {
-        if self.is_strict.get() == Some(&true) {
-            listing.unlisted.unjoined_hubs.append(&mut listing.unlisted.unproven_hubs);
         }
     }
 }

@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use crate::features::fleet::hubs::listing::describe;
 use crate::features::fleet::hubs::protocol::{Listed, Listing};
 use crate::features::fleet::hubs::roster::HubRoster;
-use crate::features::fleet::hubs::unlisted::Reply;
 
 pub(crate) const CHANGES: u64 = method_id(HUB, "changes");
 
@@ -34,12 +33,6 @@ pub(crate) struct Changes {
     pub(crate) attached: Vec<(u64, Listed)>,
     /// What this hub knows about the hubs, without nodes.
     pub(crate) summary: Listing,
-}
-
-impl Reply for Changes {
-    fn listing(&mut self) -> &mut Listing {
-        &mut self.summary
-    }
 }
 
 pub(crate) fn list_changes(mesh: &Mesh, roster: &HubRoster, request: &ChangesRequest) -> Changes {

@@ -19,7 +19,6 @@ use self::changes::{CHANGES, Changes, ChangesRequest, list_changes};
 use self::tracker::Tracker;
 use super::hubs::cache::Locations;
 use super::hubs::lookup::{ask_hubs, call_hub};
-use super::hubs::unlisted::encode_request;
 use super::leaves::{LeafInfo, TIMEOUT};
 use crate::client::calling_node::{CallingNode, in_runtime};
 use crate::cluster::{IntoSelector, Selector};
@@ -46,8 +45,8 @@ pub enum LeafEvent {
     Changed(LeafInfo),
     /// The leaf has detached, or no longer matches. This is its last known state.
     Down(LeafInfo),
-    /// A hub does not answer, is lost, or runs 0.1.2, so leaves may come and go unseen until the
-    /// next `Complete`. Those of a lost hub go `Down` unless they reconnect within 45 s.
+    /// A hub does not answer or is lost, so leaves may come and go unseen until the next
+    /// `Complete`. Those of a lost hub go `Down` unless they reconnect within 45 s.
     #[non_exhaustive]
     HubMissing {
         /// The hub's name.
@@ -142,7 +141,6 @@ impl Watcher {
             Ok(summary)
         };
         ask_hubs(&mut summary, &ask, |_, _| None, deadline).await;
-        self.locations.roster.add_unproven_clusters(&mut summary);
         let events = self.tracker.apply(summary, std::mem::take(&mut answers.lock()));
         self.next_poll = Some(Instant::now() + POLL_INTERVAL);
         (!self.node.has_stopped()).then_some((events, self))
@@ -155,7 +153,7 @@ impl Watcher {
         if hub == mesh.id() {
             return Ok(list_changes(mesh, &self.locations.roster, &request));
         }
-        let body = encode_request(&request).map_err(|it| RpcError::Input(it.to_string()))?;
+        let body = postcard::to_vec(&request).map_err(|it| RpcError::Input(it.to_string()))?;
         call_hub(mesh, hub, CHANGES, body.into(), deadline).await
     }
 }
