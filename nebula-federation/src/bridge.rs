@@ -113,9 +113,8 @@ impl BridgeBuilder {
         self
     }
 
-    /// Sets whether the outer node connects to all other bridges, as in 0.1.0. Defaults to `false`:
-    /// it connects only to its seeds, to relays, and to the bridges that it exchanges calls or
-    /// events with.
+    /// Sets whether the outer node connects to all other bridges. Defaults to `false`: it connects
+    /// only to its seeds, to relays, and to the bridges that it exchanges calls or events with.
     ///
     /// By default, the spokes of a hub list each other as members but never connect, so an idle
     /// spoke sends about 0.7 kB/s however many there are.

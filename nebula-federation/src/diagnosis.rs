@@ -105,22 +105,8 @@ impl Diagnosis {
                 continue;
             }
 
-            // A flaw is only a notice, whereas the other kinds fail `doctor`. Behaviour versions
-            // before 0.1.5 must not fail for them, so there they are reported as flaws.
             let subject = format!("{} (outer realm)", incident.subject);
-            let detail = &incident.detail;
-            let flaw = match incident.kind {
-                _ if self.bridge.inner.behavior().has_revised_verdicts => None,
-                IncidentKind::CertificateExpiring => {
-                    Some(format!("the certificate of {subject} expires at {detail}"))
-                }
-                IncidentKind::ReloadFailed => Some(format!("cannot reload {subject}: {detail}")),
-                _ => None,
-            };
-            match flaw {
-                Some(flaw) => inner.note_incident(IncidentKind::CertificateFlawed, &flaw, ""),
-                None => inner.note_incident(incident.kind, &subject, detail),
-            }
+            inner.note_incident(incident.kind, &subject, &incident.detail);
         }
 
         // If the outer certificate is no longer valid, the imports go missing and are reported for

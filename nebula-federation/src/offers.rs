@@ -115,8 +115,7 @@ impl Offer {
         metadata_list(self.targets.keys())
     }
 
-    /// The version if all instances have the same one, and otherwise an empty string. Callers of
-    /// 0.1.0 read only this version, and not the `mixed_versions`.
+    /// The version if all instances have the same one, and otherwise an empty string.
     pub(crate) fn common_version(&self) -> &str {
         self.versions
             .first()
@@ -238,8 +237,8 @@ pub(crate) fn exports(sources: &[Source<'_>], allowlist: &AllowList) -> BTreeMap
 
 /// Removes methods whose wire id collides with another service in `view`.
 ///
-/// Other clusters control the method names of imports. After a collision, callers on older releases
-/// would mistake the bridge for a provider of the other service.
+/// Other clusters control the method names of imports. After a collision, a lookup by wire id would
+/// mistake the bridge for a provider of the other service.
 pub(crate) fn remove_colliding_ids(offers: &mut BTreeMap<String, Offer>, view: &View) {
     for (name, offer) in offers {
         offer.methods.retain(|method, _| {

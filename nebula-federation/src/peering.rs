@@ -83,7 +83,7 @@ impl Exports {
     }
 }
 
-/// `None` for a bridge in a full mesh, such as one of 0.1.0, which does not announce its imports.
+/// `None` for a bridge in a full mesh, which does not announce its imports.
 fn imports_of(record: &NodeRecord) -> Option<&str> {
     let marker = record.services.iter().find(|service| service.name == BRIDGE_METHOD.0)?;
     marker.metadata.get(IMPORTS_METADATA)

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use nebula::{CallError, NodeId};
@@ -77,8 +76,7 @@ async fn copy_all(
     for import in imports.snapshot() {
         let Some(checkpoint) = import.state.lock().checkpoint.clone() else { continue };
         let (event, cluster) = (import.event.clone(), import.cluster.clone());
-        // The last argument keeps a bridge of 0.1.4 from deleting the copy.
-        let call = client.adopt(event, cluster, checkpoint, Duration::MAX);
+        let call = client.adopt(event, cluster, checkpoint);
         call.to(to).timeout(STORE_TIMEOUT).no_wait().await?;
     }
     Ok(())

@@ -20,11 +20,9 @@ pub(super) struct Checkpoint {
     /// The events before this cursor may have been republished.
     pub(super) published: EventCursor,
     /// Whether the cursors have each run that predates the import, so that any other run is wanted
-    /// from its first event. False until a bridge with a log was read.
+    /// from its first event. False until a log was read.
     pub(super) has_baseline: bool,
     pub(super) reader: ReaderState,
-    /// Bridges up to 0.1.3 omit it.
-    #[serde(default)]
     pub(super) groups: GroupPositions,
 }
 
@@ -94,7 +92,7 @@ impl Checkpoint {
         self.reader = ReaderState { epoch: self.reader.epoch.saturating_add(1), id, source };
     }
 
-    /// Whether the latest reader has recorded its groups, and has kept to the [`WINDOW`].
+    /// Whether the latest reader has its groups in this copy, which rejects oversized ones.
     pub(super) fn has_groups(&self) -> bool {
         self.groups.reader == self.reader
     }

@@ -14,7 +14,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use macula::directory::ServiceRecord;
 use nebula::NodeId;
 use nebula::bridging::GroupBacklog;
 use nebula_util::discard::Discard as _;
@@ -24,12 +23,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::checkpoint::{Checkpoint, WINDOW};
 use super::contract::{FEED_PREFIX, IMPORTER};
 use super::reader::Reader;
-use crate::wire_keys::GROUPS_METADATA;
 
 pub(super) const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for storing a checkpoint on one bridge.
 pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often an unchanged checkpoint is stored again, because bridges up to 0.1.4 let it expire.
+/// How often an unchanged checkpoint is stored again, because a full table may have evicted it.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 /// An incarnation of a bridge that stores a copy of the checkpoint.
@@ -39,8 +37,6 @@ pub(super) struct Replica {
     incarnation: u64,
     /// Whether the bridge belongs to the other cluster, and so is reached through the outer realm.
     is_exporter: bool,
-    /// Whether its release stores the positions of queue groups.
-    stores_groups: bool,
 }
 
 /// What a replica has stored.
@@ -130,12 +126,10 @@ impl Reader {
         }
     }
 
-    /// Whether every possible successor would learn the positions of the groups: some replica
-    /// stores them, and so do all other importing bridges.
-    pub(super) fn can_store_groups(&self) -> bool {
-        let replicas = self.replicas();
-        replicas.iter().any(|replica| replica.stores_groups)
-            && replicas.iter().all(|replica| replica.stores_groups || replica.is_exporter)
+    /// Whether a responsive bridge stores the checkpoint, so that a successor would learn the
+    /// positions of the groups.
+    pub(super) fn has_replica(&self) -> bool {
+        !self.replicas().is_empty()
     }
 
     /// Waits until the subscribing nodes have everything before the current position.
@@ -153,7 +147,7 @@ impl Reader {
     /// The responsive bridges that store a copy.
     fn replicas(&self) -> Vec<Replica> {
         let exporters = self.import.exporters.borrow().clone();
-        let exporters = exporters.iter().filter(|peer| peer.has_log).map(|peer| (peer.node, true));
+        let exporters = exporters.iter().map(|peer| (peer.node, true));
         let siblings = self.bridge.siblings(IMPORTER, "store").into_iter();
         let bridges = exporters.chain(siblings.map(|node| (node, false)));
         let feed = format!("{FEED_PREFIX}{}", self.import.event);
@@ -162,9 +156,8 @@ impl Reader {
             let mesh = if is_exporter { &self.bridge.outer } else { &self.bridge.inner }.mesh();
             let record = mesh.record(&node).filter(|_| !mesh.peer(&node).suspect)?;
             let name = if is_exporter { &feed } else { IMPORTER };
-            let service = record.services.iter().find(|own| own.name == name)?;
-            let stores_groups = stores_groups(service);
-            Some(Replica { node, incarnation: record.incarnation, is_exporter, stores_groups })
+            let is_serving = record.services.iter().any(|own| own.name == name);
+            is_serving.then_some(Replica { node, incarnation: record.incarnation, is_exporter })
         }))
     }
 
@@ -220,9 +213,4 @@ impl Reader {
             ),
         }
     }
-}
-
-/// Whether a feed or an importer stores the positions of queue groups. Bridges up to 0.1.3 do not.
-fn stores_groups(service: &ServiceRecord) -> bool {
-    service.metadata.get(GROUPS_METADATA).is_some()
 }

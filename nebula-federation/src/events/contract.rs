@@ -9,9 +9,7 @@
 
 use std::time::Duration;
 
-use futures_util::Stream;
 use nebula::bridging::EventCursor;
-use nebula::pubsub::OpaqueEvent;
 use nebula::{Context, api, service};
 use serde::{Deserialize, Serialize};
 
@@ -29,13 +27,9 @@ pub(crate) fn event_name<'v>(service: &'v str, _cluster: &str) -> Option<&'v str
     service.strip_prefix(FEED_PREFIX)
 }
 
-/// The log of one exported event, in the outer realm. Bridges of 0.1.0 have only `follow`.
+/// The log of one exported event, in the outer realm.
 #[service(global, name = "nebula.events")]
 pub(super) trait EventFeed {
-    /// Streams the events that the cluster's nodes publish from now on.
-    #[api(idempotent)]
-    async fn follow(&self, cx: &Context) -> Result<impl Stream<Item = OpaqueEvent>, String>;
-
     /// Returns what the log has, and where the caller's cluster has read to. `ago` selects the
     /// [baseline](FeedState::baseline).
     #[api(idempotent, timeout = "5s")]
@@ -45,8 +39,7 @@ pub(super) trait EventFeed {
     #[api(idempotent, timeout = "5s")]
     async fn store(&self, cx: &Context, update: CheckpointUpdate) -> Result<bool, String>;
 
-    /// Returns the end of the log, and of each run that has advanced `since` an earlier end. Since
-    /// 0.1.5.
+    /// Returns the end of the log, and of each run that has advanced `since` an earlier end.
     #[api(idempotent, timeout = "5s")]
     async fn end(
         &self,
@@ -87,13 +80,12 @@ pub(super) struct FeedState {
     pub(super) end: EventCursor,
     /// The end of the log as of the requested time.
     pub(super) baseline: EventCursor,
-    /// The keys whose retained event was evicted. Bridges up to 0.1.3 omit it.
-    #[serde(default)]
+    /// The keys whose retained event was evicted.
     pub(super) evicted_keys: u64,
 }
 
-/// Served in the inner cluster by each bridge that exports events, since 0.1.4. The prefix of its
-/// name makes older nodes require the grant of a bridge.
+/// Served in the inner cluster by each bridge that exports events. The prefix of its name makes an
+/// access policy require the grant of a bridge.
 #[service(global, name = "nebula.imports.logs")]
 pub(super) trait Exporter {
     /// Reads the log of an event from an offset, or else its head. Returns `None` if the bridge
@@ -122,9 +114,9 @@ pub(super) trait Importer {
     #[api(idempotent, timeout = "5s")]
     async fn store(&self, event: String, cluster: String, update: CheckpointUpdate) -> bool;
 
-    /// Stores another bridge's copy of a checkpoint. A bridge of 0.1.4 deletes it after `ttl`.
+    /// Stores another bridge's copy of a checkpoint.
     #[api(idempotent, timeout = "5s")]
-    async fn adopt(&self, event: String, cluster: String, checkpoint: Checkpoint, ttl: Duration);
+    async fn adopt(&self, event: String, cluster: String, checkpoint: Checkpoint);
 }
 
 #[cfg(test)]
@@ -161,23 +153,5 @@ mod tests {
         let (age, item) = &chunk.items[0];
         assert_eq!((age.as_secs(), item.position_after(), chunk.evicted_keys), (2, (7, 8), 3));
         assert_eq!(encode(&chunk, Format::Postcard).unwrap(), sample[..]);
-    }
-
-    /// Bridges whose types differ exchange them with field names.
-    #[test]
-    fn checkpoint_is_exchanged_with_0_1_3() {
-        #[derive(Deserialize, Serialize)]
-        struct Released {
-            delivered: EventCursor,
-            published: EventCursor,
-            has_baseline: bool,
-            reader: super::super::checkpoint::ReaderState,
-        }
-        let sample = b"\x01\x07\x05\x01\x07\x06\x01\x03\x09\x00";
-        let old: Released = decode(sample, Format::Postcard).unwrap();
-        let new: Checkpoint = decode(&encode(&old, Format::Cbor).unwrap(), Format::Cbor).unwrap();
-        assert!(new.has_baseline && !new.has_groups());
-        let old: Released = decode(&encode(&new, Format::Cbor).unwrap(), Format::Cbor).unwrap();
-        assert_eq!(encode(&old, Format::Postcard).unwrap(), sample[..]);
     }
 }

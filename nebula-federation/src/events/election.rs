@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
-use macula::directory::{MAX_METHODS, ServiceRecord, View};
+use macula::directory::{MAX_METHODS, View};
 use nebula::NodeId;
 use nebula::bridging::IMPORTS_PREFIX;
 
@@ -71,16 +71,9 @@ impl Markers {
 pub(super) struct Candidate {
     started: u64,
     pub(super) node: NodeId,
-    /// Whether the bridge runs 0.1.0, whose markers name no clusters and which stores no checkpoint.
-    pub(super) is_old_release: bool,
 }
 
-/// Whether a marker is that of a bridge of 0.1.0. Later releases add a method for each cluster.
-fn names_no_clusters(marker: &ServiceRecord) -> bool {
-    marker.methods.is_empty()
-}
-
-/// The best candidate by event and cluster. The cluster is `*` for an old release's wildcard.
+/// The best candidate by event and cluster.
 pub(super) struct Winners<'v>(BTreeMap<(&'v str, &'v str), Candidate>);
 
 impl<'v> Winners<'v> {
@@ -89,15 +82,12 @@ impl<'v> Winners<'v> {
         for record in serving_records(inner_view) {
             for service in &record.services {
                 let entry = service.name.strip_prefix(IMPORTS_PREFIX);
-                let Some((event, entry_cluster)) = entry.and_then(|s| s.split_once('@')) else {
+                let Some((event, _)) = entry.and_then(|s| s.split_once('@')) else {
                     continue;
                 };
 
-                let is_old_release = names_no_clusters(service);
-                let candidate =
-                    Candidate { started: service.started, node: record.node, is_old_release };
-                let clusters = service.methods.iter().map(|method| method.name.as_str());
-                for cluster in clusters.chain(is_old_release.then_some(entry_cluster)) {
+                let candidate = Candidate { started: service.started, node: record.node };
+                for cluster in service.methods.iter().map(|method| method.name.as_str()) {
                     let best = winners.entry((event, cluster)).or_insert(candidate);
                     *best = candidate.min(*best);
                 }
@@ -107,6 +97,6 @@ impl<'v> Winners<'v> {
     }
 
     pub(super) fn get(&self, event: &str, cluster: &str) -> Option<Candidate> {
-        [cluster, "*"].into_iter().filter_map(|name| self.0.get(&(event, name)).copied()).min()
+        self.0.get(&(event, cluster)).copied()
     }
 }

@@ -7,8 +7,6 @@
 //! 2. `seek` finds the reader's position in this log, and returns the first page.
 //! 3. `fetch` long-polls the following pages, while `store` replicates the reader's checkpoint.
 //!
-//! Readers of 0.1.0 call only `follow`, which streams the live events.
-//!
 //! Terms:
 //!
 //! - An *offset* is a log's id and the *index* of an entry. It is valid only in that log.
@@ -18,16 +16,15 @@
 //!   increases whenever a reader connects or stops.
 //! - The *baseline* is the cursor at which a cluster without a checkpoint starts.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use futures_util::{Stream, StreamExt as _, stream};
 use macula::sync::Mutex;
 use nebula::bridging::{EventCursor, ObserverGuard, OpaqueBatch};
-use nebula::pubsub::{OpaqueEvent, OpaqueEvents};
+use nebula::pubsub::OpaqueEvents;
 use nebula::{Context, NodeId, Service};
 use nebula_util::discard::Discard as _;
 use nebula_util::event_store::ByteSize as _;
@@ -41,9 +38,9 @@ use super::log_copy::{self, ExporterService};
 use crate::audience::{self, Audience};
 use crate::error::BridgeError;
 use crate::names::{AllowList, cluster_of};
-use crate::quota::{Flow, Permit, Usage};
+use crate::quota::{Flow, Usage};
 use crate::state::BridgeState;
-use crate::wire_keys::{ANNOTATED_KEYS_HEADER, AUDIENCE_METADATA, GROUPS_METADATA};
+use crate::wire_keys::AUDIENCE_METADATA;
 
 /// How long `fetch` waits for an entry.
 const POLL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -115,8 +112,7 @@ impl EventExports {
             audience: audience.clone(),
             flow: Flow::from_event(name),
         };
-        let service = Service::new(service).name(format!("{FEED_PREFIX}{name}"));
-        let mut service = service.metadata(GROUPS_METADATA, "1");
+        let mut service = Service::new(service).name(format!("{FEED_PREFIX}{name}"));
         if let Some(audience) = audience.metadata() {
             service = service.metadata(AUDIENCE_METADATA, audience);
         }
@@ -279,86 +275,9 @@ impl FeedService {
     }
 }
 
-/// Whether the reader accepts annotated keys. Bridges up to 0.1.2 do not.
-fn accepts_annotated_keys(cx: &Context) -> bool {
-    cx.header(ANNOTATED_KEYS_HEADER).is_some()
-}
-
-/// Removes the annotations from the keys, if the reader does not accept them.
-fn adapt_to_reader(mut page: Page, cx: &Context) -> Page {
-    if !accepts_annotated_keys(cx) {
-        for item in &mut page.items {
-            if let Item::Event(event, _) | Item::Retained(event, _) = item {
-                *event = event.without_annotation();
-            }
-        }
-    }
-    page
-}
-
 const QUOTA_EXCEEDED: &str = "cluster quota exceeded";
 
-/// The state of a `follow` stream.
-struct Follower {
-    /// The offset of the next page.
-    from: LogOffset,
-    /// What is left of the current page.
-    items: VecDeque<Item>,
-    cluster: String,
-    usage: Arc<Usage>,
-    /// Counts the stream towards the cluster's quota until it is dropped.
-    _permit: Permit,
-}
-
 impl EventFeed for FeedService {
-    /// The legacy path, for readers of 0.1.0.
-    async fn follow(&self, cx: &Context) -> Result<impl Stream<Item = OpaqueEvent>, String> {
-        let feed = &self.feed;
-        let (cluster, usage) = self.caller(cx)?;
-        let permit = usage.admit(self.flow, 0, Instant::now()).map_err(|_| QUOTA_EXCEEDED)?;
-
-        let (from, end) = {
-            let log = feed.log.lock();
-            (log.end_offset(), log.end_cursor())
-        };
-
-        // This reader stores no checkpoint, but its upgraded successor resumes from one. So the
-        // exporter keeps one for it, in which every event that is sent counts as delivered.
-        feed.with_consumer(&cluster, |consumer| {
-            let checkpoint = consumer.checkpoint.get_or_insert_default();
-            checkpoint.delivered.merge(&end);
-            checkpoint.has_baseline = true;
-            let (unknown_reader, no_source) = (0, None);
-            checkpoint.next_epoch(unknown_reader, no_source);
-        })?;
-
-        let state = Follower { from, items: VecDeque::new(), cluster, usage, _permit: permit };
-        let events = stream::unfold(state, move |mut state| async move {
-            let Follower { from, items, cluster, usage, .. } = &mut state;
-            loop {
-                match items.pop_front() {
-                    Some(Item::Event(event, _)) => {
-                        usage.pace(self.flow, event.size()).await;
-                        let advance = |consumer: &mut Consumer| {
-                            let checkpoint = consumer.checkpoint.get_or_insert_default();
-                            checkpoint.delivered.advance(event.run, event.number.saturating_add(1))
-                        };
-                        feed.with_consumer(cluster, advance).ok()?;
-                        return Some((event.without_annotation(), state));
-                    }
-                    Some(Item::Retained(..) | Item::Position { .. }) => {}
-                    None => match feed.next_page(*from, MAX_PAGE_BYTES).await {
-                        Some(page) => (*from, *items) = (page.next, page.items.into()),
-                        // The offset was evicted. The reader detects the loss from the sequence
-                        // numbers.
-                        None => *from = feed.log.lock().start_offset(),
-                    },
-                }
-            }
-        });
-        Ok(events.take_until(self.bridge.stopping.cancelled()))
-    }
-
     async fn load(&self, cx: &Context, ago: Option<Duration>) -> Result<FeedState, String> {
         let (cluster, _) = self.caller(cx)?;
         let stored = |consumer: &mut Consumer| (consumer.checkpoint.clone(), consumer.sent.clone());
@@ -425,7 +344,7 @@ impl EventFeed for FeedService {
             page.next = next;
         }
         usage.charge(self.flow, page.items.iter().map(Item::bytes).sum());
-        Ok(adapt_to_reader(page, cx))
+        Ok(page)
     }
 
     async fn fetch(
@@ -456,6 +375,6 @@ impl EventFeed for FeedService {
 
         usage.charge(self.flow, page.items.iter().map(Item::bytes).sum());
         self.record_sent(&cluster, epoch, &page.items)?;
-        Ok(Some(adapt_to_reader(page, cx)))
+        Ok(Some(page))
     }
 }

@@ -23,7 +23,7 @@ const UNKNOWN_WORKER: u64 = 0;
 /// The events that each group has not finished. Of two copies, the later one wins.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct GroupPositions {
-    /// The reader that has recorded them. Bridges up to 0.1.3 record none.
+    /// The reader that has recorded them.
     pub(super) reader: ReaderState,
     /// Increases with each change.
     version: u64,
@@ -97,7 +97,7 @@ pub(super) fn truncate(backlogs: &mut BTreeMap<String, GroupBacklog>) {
 }
 
 /// Reduces a backlog that a crashed reader may have dispatched to the events that can be replayed.
-/// `is_recorded` is whether that reader let workers record them. Returns how many may be lost.
+/// `is_recorded` is whether the checkpoint lists the workers. Returns how many may be lost.
 pub(super) fn resolve(
     backlog: &mut GroupBacklog,
     replies: &WorkerReplies,

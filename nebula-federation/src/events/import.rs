@@ -29,7 +29,6 @@ use crate::error::BridgeError;
 use crate::names::AllowList;
 use crate::offers::Source;
 use crate::state::BridgeState;
-use crate::wire_keys::GROUPS_METADATA;
 
 /// How long a bridge stays a candidate for a cluster that does not respond, so that a short outage
 /// does not move the import.
@@ -43,23 +42,7 @@ const MAX_IMPORTS: usize = 16_384;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Exporter {
     pub(super) node: NodeId,
-    /// False for a bridge of 0.1.0, which only streams live events.
-    pub(super) has_log: bool,
-    /// False for a bridge up to 0.1.4, whose log cannot be polled for its end.
-    pub(super) reports_end: bool,
     pub(super) is_responsive: bool,
-}
-
-impl Exporter {
-    fn new(source: &Source<'_>, is_responsive: bool) -> Self {
-        let serves = |name| source.service.methods.iter().any(|method| method.name == name);
-        Self {
-            node: source.node,
-            has_log: serves("fetch"),
-            reports_end: serves("end"),
-            is_responsive,
-        }
-    }
 }
 
 /// One event of one cluster.
@@ -179,7 +162,7 @@ impl Importer for ImporterService {
         is_stored
     }
 
-    async fn adopt(&self, event: String, cluster: String, checkpoint: Checkpoint, _ttl: Duration) {
+    async fn adopt(&self, event: String, cluster: String, checkpoint: Checkpoint) {
         let Some(import) = self.0.get_or_create(&event, &cluster) else { return };
         import.state.lock().checkpoint.get_or_insert_default().merge(&checkpoint);
     }
@@ -210,8 +193,7 @@ impl EventImports {
         let mut tasks = JoinSet::new();
         let stop = CancellationToken::new();
         if !allowlist.imports.is_empty() {
-            let service =
-                Service::new(ImporterService(Arc::clone(&imports))).metadata(GROUPS_METADATA, "1");
+            let service = Service::new(ImporterService(Arc::clone(&imports)));
             bridge.inner.serve(service).await.map_err(BridgeError::node)?;
             tasks.spawn(
                 bootstrap::run(Arc::clone(bridge), Arc::clone(&imports), stop.clone()).boxed(),
@@ -259,11 +241,6 @@ impl EventImports {
                 continue;
             };
 
-            // A bridge of 0.1.0 stores no checkpoint, so its successor starts from the last time at
-            // which that bridge was the reader.
-            if winner.is_old_release {
-                state.baseline_time = now;
-            }
             if winner.node != bridge.inner.id() {
                 state.stop_reading();
             } else if state.stop_reader.as_ref().is_none_or(CancellationToken::is_cancelled) {
@@ -284,7 +261,8 @@ impl EventImports {
     ) -> Vec<Arc<Import>> {
         let mut exporters_by_import = BTreeMap::<_, Vec<_>>::new();
         for source in sources {
-            let exporter = Exporter::new(source, !bridge.outer.mesh().peer(&source.node).suspect);
+            let is_responsive = !bridge.outer.mesh().peer(&source.node).suspect;
+            let exporter = Exporter { node: source.node, is_responsive };
             exporters_by_import.entry((source.name, source.cluster)).or_default().push(exporter);
         }
 

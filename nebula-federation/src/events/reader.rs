@@ -35,7 +35,6 @@ use super::import::Import;
 use super::log::Item;
 use crate::quota::Flow;
 use crate::state::BridgeState;
-use crate::wire_keys::ANNOTATED_KEYS_HEADER;
 
 /// The backoff after a failure.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
@@ -108,11 +107,7 @@ pub(super) struct Reader {
 
 impl Reader {
     fn new(bridge: Arc<BridgeState>, import: Arc<Import>, id: u64) -> Result<Self, String> {
-        let mut feed =
-            EventFeedClient::named(&bridge.outer, &format!("{FEED_PREFIX}{}", import.event));
-        if bridge.inner.behavior().import_event_keys {
-            feed = feed.map(|feed| feed.with(|options| options.header(ANNOTATED_KEYS_HEADER, "1")));
-        }
+        let feed = EventFeedClient::named(&bridge.outer, &format!("{FEED_PREFIX}{}", import.event));
         Ok(Self {
             events: OpaqueEvents::new(&bridge.inner, &import.event)
                 .map_err(|error| error.to_string())?

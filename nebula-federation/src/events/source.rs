@@ -1,8 +1,7 @@
 //! Reads the log of one exporter, and changes to another log that has more.
 //!
 //! Guarantee: the reader skips an event only if no responsive log has it, and finds an event that
-//! only another log has within two [`POLL_INTERVAL`]s. Exporters up to 0.1.4 cannot be polled, so
-//! they are read only after a gap or a failure.
+//! only another log has within two [`POLL_INTERVAL`]s.
 //!
 //! This is the main loop of a `Reader`, on the importing bridge. An exporter is a bridge of the
 //! remote cluster, the source is the exporter being read, and a filler is another exporter whose
@@ -27,36 +26,24 @@ use super::takeover::GRACE_POLL_INTERVAL;
 /// behind them, because an event does not reach all logs simultaneously.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The exporter that a reader reads.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Source {
-    Log(NodeId),
-    /// A bridge of 0.1.0, which only streams live events.
-    Live(NodeId),
-}
-
-impl Source {
-    pub(super) fn node(self) -> NodeId {
-        let (Self::Log(node) | Self::Live(node)) = self;
-        node
-    }
-}
-
 impl Reader {
     /// Republishes the events of whichever exporter has them, starting with `source`.
-    pub(super) async fn read_exporters(&self, mut source: Source) {
+    pub(super) async fn read_exporters(&self, mut source: NodeId) {
         let mut gaps = KnownGaps::default();
         loop {
             // `Ok(Some(_))` names the log to change to. `Ok(None)` means that the source must be
             // chosen afresh.
             let next = tokio::select! {
                 result = self.read_from(source, &mut gaps) => result.map(Some),
-                node = self.wait_for_log_ahead(source.node()) => Ok(Some(node)),
+                node = self.wait_for_log_ahead(source) => Ok(Some(node)),
                 () = self.wait_for_better_exporter(source) => Ok(None),
             };
 
             source = match next {
-                Ok(Some(node)) => self.change_source(node).await,
+                Ok(Some(node)) => {
+                    self.change_source(node).await;
+                    node
+                }
                 Ok(None) => self.connect_with_retries().await,
                 Err(reason) => {
                     self.back_off(&reason).await;
@@ -67,20 +54,14 @@ impl Reader {
     }
 
     /// Records `node` as the source in the checkpoint, and replicates that.
-    async fn change_source(&self, node: NodeId) -> Source {
+    async fn change_source(&self, node: NodeId) {
         self.update_progress(|checkpoint, _| checkpoint.next_epoch(self.id, Some(node)));
         // A successor must know which exporter to ask about the events in flight.
         self.commit().await;
-        Source::Log(node)
     }
 
     /// Reads until another log may fill a gap, and returns its exporter.
-    async fn read_from(&self, source: Source, gaps: &mut KnownGaps) -> Result<NodeId, String> {
-        let Source::Log(source) = source else {
-            self.follow(source.node()).await?;
-            return Err("the remote bridge has ended the stream".to_owned());
-        };
-
+    async fn read_from(&self, source: NodeId, gaps: &mut KnownGaps) -> Result<NodeId, String> {
         // Each round seeks to the reader's position, and then fetches page after page.
         loop {
             self.record_groups(self.group_backlogs());
@@ -101,7 +82,7 @@ impl Reader {
                     return Ok(filler);
                 }
                 // After progress, all logs may be tried again. The first page does not count as
-                // progress, because that of an exporter up to 0.1.4 has no entries.
+                // progress, because it may have no entries.
                 if !is_first_page {
                     *gaps = KnownGaps::default();
                 }
@@ -154,17 +135,6 @@ impl Reader {
         feeds
     }
 
-    /// Reads the live events of a bridge without a log.
-    async fn follow(&self, source: NodeId) -> Result<(), String> {
-        let mut events = self.feed.follow().to(source).await.map_err(to_string)?;
-        self.consecutive_failures.store(0, Ordering::Relaxed);
-        while let Some(event) = events.next().await {
-            let unknown_time = 0;
-            self.apply(Item::Event(event.map_err(to_string)?, unknown_time)).await?;
-        }
-        Ok(())
-    }
-
     /// Resolves when another log has had events for one interval that the log of `source` lacks.
     async fn wait_for_log_ahead(&self, source: NodeId) -> NodeId {
         let mut ends = LogEnds::default();
@@ -172,7 +142,7 @@ impl Reader {
             sleep(POLL_INTERVAL).await;
             let exporters = self.import.exporters.borrow().clone();
             let (own, others): (Vec<_>, Vec<_>) = (exporters.into_iter())
-                .filter(|exporter| exporter.is_responsive && exporter.reports_end)
+                .filter(|exporter| exporter.is_responsive)
                 .map(|exporter| exporter.node)
                 .partition(|node| *node == source);
             ends.retain(|node| own.contains(&node) || others.contains(&node));
@@ -200,15 +170,11 @@ impl Reader {
         }
     }
 
-    /// Resolves when another exporter responds and `source` does not, or has no log.
-    async fn wait_for_better_exporter(&self, source: Source) {
-        let is_live = matches!(source, Source::Live(_));
+    /// Resolves when another exporter responds and `source` does not.
+    async fn wait_for_better_exporter(&self, source: NodeId) {
         let has_better = |exporters: &Vec<Exporter>| {
             let responsive = || exporters.iter().filter(|exporter| exporter.is_responsive);
-            let is_unresponsive = responsive().all(|exporter| exporter.node != source.node());
-            responsive()
-                .filter(|other| other.node != source.node())
-                .any(|other| is_unresponsive || (other.has_log && is_live))
+            responsive().next().is_some() && responsive().all(|exporter| exporter.node != source)
         };
         let mut exporters = self.import.exporters.subscribe();
         exporters.wait_for(has_better).await.discard("the sender outlives this wait");

@@ -28,7 +28,6 @@ use super::contract::{FeedState, IMPORTER};
 use super::groups;
 use super::import::{Exporter, Import};
 use super::reader::{HANDOVER_TIMEOUT, Reader};
-use super::source::Source;
 
 /// How long the reader waits for another exporter before it accepts a loss. After an outage, the
 /// bridges of a cluster do not all return at the same time.
@@ -51,7 +50,7 @@ type Replays = BTreeMap<String, Replay>;
 impl Reader {
     /// Retries until an exporter is chosen. A choice that loses events is accepted only after
     /// `EXPORTER_GRACE`.
-    pub(super) async fn connect_with_retries(&self) -> Source {
+    pub(super) async fn connect_with_retries(&self) -> NodeId {
         let mut grace_deadline = None;
         loop {
             let is_reachable =
@@ -83,16 +82,16 @@ impl Reader {
 
     /// Chooses the exporter in whose log the fewest events are missing. Returns `None` if events
     /// would be lost and that is not accepted yet.
-    async fn connect(&self, accepts_loss: bool) -> Result<Option<Source>, String> {
+    async fn connect(&self, accepts_loss: bool) -> Result<Option<NodeId>, String> {
         let is_takeover = !self.has_taken_over.load(Ordering::Relaxed);
         self.events.start_publishing().await.map_err(|error| error.to_string())?;
         let released = if is_takeover { self.release_siblings().await } else { Vec::new() };
 
         let exporters = self.import.exporters.borrow().clone();
         let (feeds, error) = self.load_feed_states(&exporters).await;
-        let live_only = exporters.iter().find(|peer| peer.is_responsive && !peer.has_log);
-        if feeds.is_empty() && live_only.is_none() {
-            return Err(error.unwrap_or_else(|| "no exporting bridge responds".to_owned()));
+        let no_exporter = || error.clone().unwrap_or_else(|| "no exporting bridge responds".into());
+        if feeds.is_empty() {
+            return Err(no_exporter());
         }
 
         // Plan on copies, because this attempt may still be abandoned.
@@ -118,9 +117,8 @@ impl Reader {
         // Without a baseline, the import looks new. But an exporter that has not replied may store
         // the only copy of its checkpoint.
         let had_baseline = checkpoint.has_baseline;
-        let log_count = exporters.iter().filter(|exporter| exporter.has_log).count();
-        awaits_reply |= !had_baseline && feeds.len() < log_count;
-        if !had_baseline && !feeds.is_empty() {
+        awaits_reply |= !had_baseline && feeds.len() < exporters.len();
+        if !had_baseline {
             start_at_baseline(&mut checkpoint, &mut position, &feeds);
         }
 
@@ -135,27 +133,24 @@ impl Reader {
         // The reader's id is random, so ties spread the importing clusters over the exporters.
         let tie_breaker = |node: &NodeId| node.as_bytes()[0] ^ self.id as u8;
         let best = losses.min_by_key(|(loss, node, _)| (*loss, tie_breaker(node)));
+        let (loss, source, feed) = best.ok_or_else(no_exporter)?;
 
-        let may_lose_events = awaits_reply || best.is_some_and(|(loss, ..)| loss > 0);
+        let may_lose_events = awaits_reply || loss > 0;
         if may_lose_events && !accepts_loss {
             return Ok(None);
         }
 
-        let chosen = best.map(|(_, node, _)| Source::Log(node));
-        let chosen = chosen.or(live_only.map(|exporter| Source::Live(exporter.node)));
-        let feed = best.map(|(.., feed)| feed);
-
         // Tell the subscribers where this reader starts, the first time that is known.
-        if checkpoint.has_baseline && (is_takeover || !had_baseline) {
+        if is_takeover || !had_baseline {
             let mut start = checkpoint.delivered.clone();
             start.merge(&position);
             let start = start.positions().into_iter().map(|(run, next)| (self.scoped(run), next));
-            self.events.begin_import(start.collect(), feed.map_or(0, |feed| feed.evicted_keys));
+            self.events.begin_import(start.collect(), feed.evicted_keys);
         }
 
         let logged_runs = feeds.iter().flat_map(|(_, feed)| self.scoped_runs(&feed.end));
         self.begin_replays(replays, &Vec::from_iter(BTreeSet::from_iter(logged_runs)));
-        checkpoint.next_epoch(self.id, chosen.map(Source::node));
+        checkpoint.next_epoch(self.id, Some(source));
         self.update_progress(|stored, stored_position| {
             *stored = checkpoint;
             *stored_position = position;
@@ -164,7 +159,7 @@ impl Reader {
         self.has_taken_over.store(true, Ordering::Relaxed);
         // A successor must know which exporter to ask about the events in flight.
         self.commit().await;
-        Ok(chosen)
+        Ok(Some(source))
     }
 
     /// Determines what each group lacks of the events that earlier readers have published.
@@ -284,8 +279,7 @@ impl Reader {
             Vec::from_iter(backlogs.values_mut().map(|backlog| std::mem::take(backlog).events));
 
         let exporters = self.import.exporters.borrow().clone();
-        let has_no_log = !exporters.is_empty() && exporters.iter().all(|peer| !peer.has_log);
-        if unsettled.iter().all(|set| set.count() == 0) || has_no_log || !self.can_store_groups() {
+        if unsettled.iter().all(|set| set.count() == 0) || !self.has_replica() {
             return backlogs;
         }
 
@@ -349,7 +343,7 @@ impl Reader {
         };
 
         let load = async |node| (node, self.feed.load(baseline_age).to(node).no_wait().await);
-        let responsive = exporters.iter().filter(|peer| peer.has_log && peer.is_responsive);
+        let responsive = exporters.iter().filter(|peer| peer.is_responsive);
         let mut feeds = Vec::new();
         let mut error = None;
         for (node, reply) in join_all(Vec::from_iter(responsive.map(|e| load(e.node)))).await {

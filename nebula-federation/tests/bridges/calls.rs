@@ -112,20 +112,21 @@ async fn call_stays_in_its_cluster_when_it_is_near_only_or_names_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bridge_is_no_replica_for_a_fan_out_a_quorum_or_an_older_caller() {
+async fn bridge_is_no_replica_for_a_fan_out_or_a_quorum() {
     let mut shop = Shop::start(2).await;
     assert!(shop.stock.left(0).first().await.is_err());
-    shop.add_local_provider("near").await;
+    let near = shop.world.node("shop", "near").replicas(1).serve(Shelf::new("near"));
+    let _near = near.start().await.unwrap();
+    offered(&shop.till, "Stock", 1).await;
     assert_eq!(shop.stock.left(0).all().await.unwrap().len(), 1);
     assert!(shop.stock.left(0).quorum(at_least(2)).await.is_err());
     assert_eq!(shop.stock.left(0).quorum(available_majority()).await.unwrap().total(), 1);
-    let caller = shop.world.node("shop", "old").require_defined_total(false).start().await.unwrap();
-    assert!(StockClient::new(&caller).left(0).quorum(majority()).await.is_ok());
+    assert_eq!(shop.stock.left(0).quorum(majority()).await.unwrap().total(), 1);
     assert_eq!(shop.far.runs(), 0);
     let named = StockClient::named(&shop.till, "Stock@hq").unwrap();
     assert_eq!(named.left(0).all().await.unwrap().len(), 1);
     assert_eq!(shop.far.runs(), 1, "two bridges should not run it twice");
-    // Older releases call only the nodes in this list.
+    // The bridges lack the wire id of the method.
     let view = shop.till.mesh().view();
     assert_eq!(view.providers(nebula::bridging::method_id("Stock", "left")).len(), 1);
 }

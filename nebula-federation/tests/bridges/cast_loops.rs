@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
-use nebula::BehaviorVersion::{self, V0_1_2, V0_1_3, V0_1_4};
 use nebula::prelude::*;
 use tokio::time::sleep;
 
@@ -86,7 +85,7 @@ struct Regions {
 }
 
 impl Regions {
-    async fn start(version: BehaviorVersion, names: &[&'static str]) -> Self {
+    async fn start(names: &[&'static str]) -> Self {
         let (mut world, mut nodes, runs) = (World::new(), Vec::new(), Arc::<AtomicU32>::default());
         let imports = |own: &str| {
             let others = names.iter().filter(|name| **name != own);
@@ -95,7 +94,7 @@ impl Regions {
 
         for name in names {
             let (imports, runs) = (imports(name), Arc::clone(&runs));
-            let node = world.node(name, "app").behavior_version(version).serve_with(move |node| {
+            let node = world.node(name, "app").serve_with(move |node| {
                 let others = imports.iter().map(|it| PagesClient::named(node, it).unwrap());
                 Region { local: PagesClient::new(node), others: others.collect(), runs }
             });
@@ -119,35 +118,31 @@ impl Regions {
 }
 
 #[tokio::test(start_paused = true)]
-async fn loop_of_casts_ends_under_every_version() {
-    for version in [V0_1_2, V0_1_3, V0_1_4] {
-        let regions = Regions::start(version, &["eu", "us"]).await;
-        regions.first.purge().await.unwrap();
-        assert_eq!(regions.take_runs().await, 4, "{version:?}");
-        regions.first.purge_indirectly(false).await.unwrap();
-        assert_eq!(regions.take_runs().await, 4, "{version:?}");
-        regions.first.ping(u8::MAX).await.unwrap();
-        assert_eq!(regions.take_runs().await, 6, "{version:?}");
-    }
+async fn loop_of_casts_ends() {
+    let regions = Regions::start(&["eu", "us"]).await;
+    regions.first.purge().await.unwrap();
+    assert_eq!(regions.take_runs().await, 4);
+    regions.first.purge_indirectly(false).await.unwrap();
+    assert_eq!(regions.take_runs().await, 4);
+    regions.first.ping(u8::MAX).await.unwrap();
+    assert_eq!(regions.take_runs().await, 6);
 }
 
 #[tokio::test(start_paused = true)]
 async fn loop_of_casts_that_fans_out_ends() {
-    let regions = Regions::start(V0_1_4, &["eu", "us", "asia"]).await;
+    let regions = Regions::start(&["eu", "us", "asia"]).await;
     regions.first.purge().await.unwrap();
     // The last cast of each branch can only go to the one region that is not on its list.
     assert_eq!(regions.take_runs().await, 1 + 2 + 4 + 8 + 8);
 }
 
 #[tokio::test(start_paused = true)]
-async fn casts_reply_to_the_cluster_of_their_sender_under_every_version() {
-    for version in [V0_1_2, V0_1_3, V0_1_4] {
-        let regions = Regions::start(version, &["eu", "us"]).await;
-        for _ in 0..3 {
-            regions.first.tell(3).await.unwrap();
-            assert_eq!(regions.take_runs().await, 4, "{version:?}");
-            regions.first.ping(5).await.unwrap();
-            assert_eq!(regions.take_runs().await, 6, "{version:?}");
-        }
+async fn casts_reply_to_the_cluster_of_their_sender() {
+    let regions = Regions::start(&["eu", "us"]).await;
+    for _ in 0..3 {
+        regions.first.tell(3).await.unwrap();
+        assert_eq!(regions.take_runs().await, 4);
+        regions.first.ping(5).await.unwrap();
+        assert_eq!(regions.take_runs().await, 6);
     }
 }

@@ -101,22 +101,6 @@ async fn inner_node_reports_the_outer_certificate_until_it_is_renewed() {
     assert_eq!(settled_warnings(&bridge).await, [invalid]);
 }
 
-/// Any other kind of warning would fail `nebula doctor`, which succeeds with 0.1.4.
-#[tokio::test(start_paused = true)]
-async fn trouble_with_the_outer_certificate_is_only_a_flaw_up_to_version_0_1_4() {
-    let (mut world, files, now) = (World::new(), Files::new(), SystemTime::now());
-    let id = format!("{OUTER}/{OUTER_ID}");
-    files.0.issue_between(&files.dir("out"), &id, now - 6000 * SECOND, now + 600 * SECOND);
-    let inner = world.node("hq", "in").behavior_version(nebula::BehaviorVersion::V0_1_4);
-    let outer = files.node(&mut world, OUTER, "out").tag("cluster.hq");
-    let bridge = Bridge::builder("hq", inner, outer).start().await.unwrap();
-
-    write_private(&files.dir("out").join("tls.crt"), "half a file");
-    let (kinds, subjects): (Vec<_>, Vec<_>) = settled_warnings(&bridge).await.into_iter().unzip();
-    assert_eq!(kinds, [IncidentKind::CertificateFlawed; 2], "{subjects:?}");
-    assert!(subjects[0].starts_with("cannot reload certificates (outer realm)"), "{subjects:?}");
-}
-
 #[tokio::test(start_paused = true)]
 async fn inner_node_reports_its_exports_when_the_outer_certificate_is_revoked() {
     let (mut world, files) = (World::new(), Files::new());

@@ -2,13 +2,11 @@
 
 use nebula::bridging::{EventFeed, FeedItem, event_feed};
 use nebula::event;
-use nebula::prelude::*;
 use nebula::pubsub::{OpaqueEvent, OpaqueEvents};
-use nebula_federation::Bridge;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use crate::fixture::{OUTER, SECOND, World};
+use crate::fixture::{SECOND, World};
 
 /// In postcard, the signed 7 equals the unsigned 14.
 #[event(key = order, keep_last)]
@@ -16,13 +14,6 @@ use crate::fixture::{OUTER, SECOND, World};
 struct Paid {
     cents: u32,
     order: i64,
-}
-
-/// What a bridge of 0.1.0 calls.
-#[service(global, name = "nebula.events.Paid")]
-trait OldFeed {
-    #[api(idempotent)]
-    async fn follow(&self) -> Result<impl Stream<Item = OpaqueEvent>, String>;
 }
 
 async fn keys(feed: &mut EventFeed) -> Vec<String> {
@@ -45,39 +36,22 @@ async fn imported_event_keeps_a_key_that_is_not_a_string() {
     pay(-1).await;
     pay(0).await;
     world.bridge("hq", "hq-1").export_events(["Paid"]).start().await.unwrap();
-    let inner = world.node("shop", "shop-1").behavior_version(nebula::BehaviorVersion::V0_1_3);
-    let shop = Bridge::builder("shop", inner, world.node(OUTER, "shop-1"));
-    let shop = shop.import_events(["Paid@hq"]).start().await.unwrap();
+    let shop = world.bridge("shop", "shop-1").import_events(["Paid@hq"]).start().await.unwrap();
     sleep(5 * SECOND).await;
 
     let mut feed = event_feed(&till, "Paid");
     let mut tap = till.cluster().watch_events("Paid", Some("7"));
     let mut subscription = OpaqueEvents::new(&till, "Paid").unwrap().subscribe(8).await.unwrap();
-    let mut old_import = OldFeedClient::new(shop.outer()).follow().await.unwrap();
     assert_eq!(keys(&mut feed).await, ["-1", "0"]);
     pay(7).await;
     assert_eq!(keys(&mut feed).await, ["7"]);
     assert_eq!(timeout(SECOND, tap.next()).await.unwrap().unwrap().key, 7);
 
-    // Older nodes compare the bytes of keys.
-    let plain = old_import.next().await.unwrap().unwrap();
-    for event in [&plain, &*subscription.next().await.unwrap().unwrap()] {
-        assert_eq!(serde_json::to_value(event).unwrap()["key"], serde_json::json!([14]));
-    }
-    // A gateway retains one event per key, so the keys of older publishers must stay distinct.
+    // Subscribers compare the bytes of keys, so they get no annotation.
+    let plain = OpaqueEvent::clone(&subscription.next().await.unwrap().unwrap());
+    assert_eq!(serde_json::to_value(&plain).unwrap()["key"], serde_json::json!([14]));
+
+    // A gateway retains one event per key, so a key without an annotation must stay distinct.
     OpaqueEvents::new(shop.inner(), "Paid").unwrap().publish(plain).await.unwrap();
     assert_eq!(keys(&mut feed).await, ["[14]"]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn imported_integer_key_is_opaque_under_0_1_2() {
-    let mut world = World::new();
-    let (office, till) = (world.start("hq", "office").await, world.start("shop", "till").await);
-    office.publish(Paid { cents: 14, order: 7 }).await.unwrap();
-    world.bridge("hq", "hq-1").export_events(["Paid"]).start().await.unwrap();
-    let inner = world.node("shop", "shop-1").behavior_version(nebula::BehaviorVersion::V0_1_2);
-    let shop = Bridge::builder("shop", inner, world.node(OUTER, "shop-1"));
-    shop.import_events(["Paid@hq"]).start().await.unwrap();
-    sleep(5 * SECOND).await;
-    assert_eq!(keys(&mut event_feed(&till, "Paid")).await, ["[14]"]);
 }

@@ -174,7 +174,6 @@ async fn second_hub_bridge_calls_a_spoke_behind_a_nat_after_an_outage() {
 #[tokio::test(start_paused = true)]
 #[ignore = "nightly: long outages"]
 async fn nightly_second_hub_bridge_calls_a_spoke_after_outages_with_full_meshes_and_no_seed() {
-    // A full mesh behaves like a bridge of 0.1.0.
     for full_mesh in [[false, false], [true, false], [false, true]] {
         call_spoke_after_outages(full_mesh, &[20, 60]).await;
     }

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use crate::fixture::{SECOND, Shelf, Shop, StockClient, World, offered};
 
-/// A release of the contract whose `Price` has these fields.
-macro_rules! release {
+/// A version of the contract whose `Price` has these fields.
+macro_rules! version {
     ($name:ident { $($field:ident: $type:ty = $value:expr),* }) => {
         mod $name {
             use nebula::prelude::*;
@@ -28,7 +28,7 @@ macro_rules! release {
                 async fn quote(&self) -> Price;
             }
 
-            #[allow(dead_code, reason = "some releases only call")]
+            #[allow(dead_code, reason = "some versions only call")]
             pub(crate) struct List;
 
             impl Prices for List {
@@ -45,9 +45,9 @@ macro_rules! release {
     };
 }
 
-release!(old { cents: u32 = 7 });
-release!(new { tax: Option<u32> = Some(1), cents: u32 = 7 });
-release!(other { euros: String = "seven".into() });
+version!(old { cents: u32 = 7 });
+version!(new { tax: Option<u32> = Some(1), cents: u32 = 7 });
+version!(other { euros: String = "seven".into() });
 
 #[tokio::test(start_paused = true)]
 async fn call_crosses_with_compatible_types_and_is_rejected_otherwise() {

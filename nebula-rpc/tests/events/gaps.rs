@@ -106,8 +106,7 @@ async fn key_added_during_a_short_partition_reports_its_filtered_events() {
         // This node keeps the other two from declaring each other dead.
         cluster.node("witness").start().await;
         let publisher = cluster.node("publisher").start().await;
-        let subscriber =
-            cluster.node("subscriber").with(|it| it.strict_readiness(true)).start().await;
+        let subscriber = cluster.node("subscriber").start().await;
         let mut old = subscriber.subscribe::<Alarm>().key(1u32).await.unwrap();
         let _old_level = subscriber.subscribe::<Level>().key(1u32).await.unwrap();
         let publish = async || {
@@ -137,14 +136,13 @@ async fn key_added_during_a_short_partition_reports_its_filtered_events() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn late_subscription_counts_other_keys_only_under_strict_readiness() {
+async fn late_subscription_counts_the_events_of_other_keys() {
     for has_filter in [false, true] {
         let mut cluster = Cluster::new(1);
         let publisher = cluster.node("publisher").start().await;
-        let keyed = cluster.node("keyed").with(|it| it.strict_readiness(false)).start().await;
-        let strict = cluster.node("strict").with(|it| it.strict_readiness(true)).start().await;
+        let keyed = cluster.node("keyed").start().await;
         let unkeyed = cluster.node("unkeyed").start().await;
-        let subscribers = [&keyed, &strict, &unkeyed];
+        let subscribers = [&keyed, &unkeyed];
         let mut earlier = Vec::new();
         if has_filter {
             cluster.node("witness").start().await;
@@ -159,18 +157,15 @@ async fn late_subscription_counts_other_keys_only_under_strict_readiness() {
         if !has_filter {
             cluster.settle().await;
         }
-        let (mut keyed, mut strict, mut unkeyed) = tokio::try_join!(
-            keyed.subscribe::<Alarm>().key(2u32),
-            strict.subscribe::<Alarm>().key(2u32),
-            unkeyed.subscribe::<Alarm>(),
-        )
-        .unwrap();
+        let (mut keyed, mut unkeyed) =
+            tokio::try_join!(keyed.subscribe::<Alarm>().key(2u32), unkeyed.subscribe::<Alarm>(),)
+                .unwrap();
         sleep(ms(50)).await;
         publisher.publish(Alarm(3)).await.unwrap();
         cluster.heal();
         cluster.settle().await;
         sleep(ms(5000)).await;
-        assert_eq!(next(&mut strict).await.unwrap_err().count, 1);
+        assert_eq!(next(&mut keyed).await.unwrap_err().count, 1);
         assert_eq!(next(&mut unkeyed).await.unwrap_err().count, 1);
         assert!(is_quiet(&mut keyed).await, "has_filter: {has_filter}");
     }

@@ -22,7 +22,7 @@ struct Reindex {
     id: u64,
 }
 
-/// An event in an old release.
+/// An event in an old version.
 #[event(name = "payment")]
 #[derive(Debug, Deserialize, Serialize)]
 struct OldPayment {
@@ -35,7 +35,7 @@ enum OldMeans {
     Card,
 }
 
-/// The same event in a new release.
+/// The same event in a new version.
 #[event(name = "payment")]
 #[derive(Debug, Deserialize, Serialize)]
 struct Payment {

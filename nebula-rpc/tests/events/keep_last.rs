@@ -315,20 +315,17 @@ async fn methods_for_feeds_and_claims_keep_their_wire_format() {
     cluster.settle().await;
     let record = node.mesh().record(&node.id()).unwrap();
     let ids_and_keys =
-        ["deliver", "open_feed", "claim", "claim_values", "subscribed_for", "count_filtered"].map(
-            |name| {
-                let mut methods = record.services.iter().flat_map(|service| &service.methods);
-                let method = methods.find(|method| method.name == name).unwrap();
-                format!("{:016x} {:016x}", method.id, u64::from_be_bytes(method.key))
-            },
-        );
+        ["deliver", "open_feed", "claim", "subscribed_for", "count_filtered"].map(|name| {
+            let mut methods = record.services.iter().flat_map(|service| &service.methods);
+            let method = methods.find(|method| method.name == name).unwrap();
+            format!("{:016x} {:016x}", method.id, u64::from_be_bytes(method.key))
+        });
     assert_eq!(
         ids_and_keys,
         [
             "c7d85b37b3567653 5de6c74465086a7c",
             "f95158cf68d25ca2 9a2099f130c86181",
-            "31ecfaeaabfb32e6 7acec8f791ce0b4e",
-            "e0d222a9cbdf4771 ba31a8cc0ad61817",
+            "31ecfaeaabfb32e6 ba31a8cc0ad61817",
             "cf601f51ca6a9382 e77a36e477899e8b",
             "e18505d79a1db22a e7c4dd04884800ea"
         ]

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{is_quiet, next};
 
-/// Declares an event in two releases, and how each release maps a number to a key value.
-macro_rules! releases {
+/// Declares an event in two versions, and how each version maps a number to a key value.
+macro_rules! versions {
     ($($change:ident: $old:ty = $make_old:expr, $new:ty = $make_new:expr;)*) => {$(
         mod $change {
             use super::*;
@@ -48,12 +48,12 @@ macro_rules! releases {
             async fn subscribers_get_the_events_of_their_key() {
                 let (old, new): (fn(u8) -> $old, fn(u8) -> $new) = ($make_old, $make_new);
                 check(
-                    Release {
+                    Version {
                         key: old,
                         event: Box::new(move |number| Old { key: old(number), number }),
                         number: |event| event.number,
                     },
-                    Release {
+                    Version {
                         key: new,
                         event: Box::new(move |number| New { key: new(number), number }),
                         number: |event| event.number,
@@ -109,7 +109,7 @@ pub(crate) enum NewRegion {
     Us,
 }
 
-releases! {
+versions! {
     unsigned_becomes_signed: u32 = u32::from, i64 = i64::from;
     signed_becomes_unsigned: i32 = i32::from, u64 = u64::from;
     byte_becomes_wider: u8 = |n| n, u16 = u16::from;
@@ -126,14 +126,14 @@ releases! {
     list_has_other_numbers: Vec<u16> = |n| vec![n.into(), 1], Vec<i16> = |n| vec![n.into(), 1];
 }
 
-/// Constructors for an event and its key in one release, given a number.
-struct Release<E: KeyedEvent> {
+/// Constructors for an event and its key in one version, given a number.
+struct Version<E: KeyedEvent> {
     key: fn(u8) -> E::Key,
     event: Box<dyn Fn(u8) -> E>,
     number: fn(&E) -> u8,
 }
 
-async fn check<Old, New>(in_old: Release<Old>, in_new: Release<New>)
+async fn check<Old, New>(in_old: Version<Old>, in_new: Version<New>)
 where
     Old: KeyedEvent + Debug,
     New: KeyedEvent + Debug,
@@ -180,7 +180,7 @@ async fn check_kept<P, S: KeyedEvent + Debug>(
     assert!(is_quiet(&mut kept).await);
 }
 
-/// The event has no key in the old release, and gains a key in the new release.
+/// The event has no key in the old version, and gains a key in the new version.
 mod key_is_new {
     use super::*;
 

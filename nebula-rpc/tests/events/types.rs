@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{is_quiet, next};
 
-/// The event in an old release.
+/// The event in an old version.
 #[event(name = "user", key = id)]
 #[derive(Debug, Deserialize, Serialize)]
 struct OldUser {
@@ -15,7 +15,7 @@ struct OldUser {
     name: String,
 }
 
-/// The same event in a new release, with reordered fields and a new field.
+/// The same event in a new version, with reordered fields and a new field.
 #[event(name = "user", key = id)]
 #[derive(Debug, Deserialize, Serialize)]
 struct NewUser {

@@ -25,13 +25,9 @@ use crate::context::Context;
 /// Receives events. Served by each node with subscribers, under the event name.
 #[service(global, name = "nebula.subscriber")]
 pub(crate) trait EventReceiver {
-    /// Delivers a batch of events to the subscribers' buffers. Safe to retry: see
+    /// Delivers a batch of events to the subscribers' buffers. Also returns the sequence numbers,
+    /// from `confirmed` on, of the events that the node could not decode. Safe to retry: see
     /// [`sequence`](super::subscribing::logic::sequence).
-    #[api(idempotent, timeout = "10s")]
-    async fn receive(&self, cx: &Context, head: BatchHeader, events: Bytes) -> BatchReply;
-
-    /// Like `receive`, and also returns the sequence numbers, from `confirmed` on, of the events
-    /// that the node could not decode. Nodes up to 0.1.1 lack it.
     #[api(idempotent, timeout = "10s")]
     async fn deliver(
         &self,
@@ -42,7 +38,7 @@ pub(crate) trait EventReceiver {
     ) -> (BatchReply, Vec<u64>);
 
     /// For how many milliseconds the node has been subscribed without a session of the caller's
-    /// `run`. Nodes up to 0.1.2 lack it.
+    /// `run`.
     #[api(idempotent, timeout = "10s")]
     async fn subscribed_for(&self, cx: &Context, run: u64) -> Option<u64>;
 }
@@ -75,12 +71,12 @@ pub(crate) trait EventSource {
     ) -> Option<KeptEvents>;
 
     /// Returns once the feed with this id has this node's retained events, and will get its next
-    /// events. Nodes up to 0.1.1 lack it, and send nothing to feeds.
+    /// events.
     #[api(idempotent, timeout = "5s")]
     async fn open_feed(&self, id: u64);
 
-    /// How many events of the last `millis` the caller's key filter may have withheld. Nodes up to
-    /// 0.1.2 lack it. It is not `idempotent`, because a retry needs a new age.
+    /// How many events of the last `millis` the caller's key filter may have withheld. It is not
+    /// `idempotent`, because a retry needs a new age.
     #[api(timeout = "5s")]
     async fn count_filtered(&self, cx: &Context, event: String, millis: u64) -> u64;
 }
@@ -89,13 +85,9 @@ pub(crate) trait EventSource {
 #[service(global, name = "nebula.retained")]
 pub(crate) trait EventRetainer {
     /// Invalidates the retained events that are older than these [claims](super::retained::logic::claims).
+    /// Returns for each claim whether this node retains an equal event, which it keeps.
     #[api(idempotent, timeout = "5s")]
-    async fn claim(&self, cx: &Context, claims: Vec<(Bytes, u64)>);
-
-    /// Like `claim`, but equal events are kept. Returns for each claim whether this node retains an
-    /// equal event. Nodes up to 0.1.2 lack it.
-    #[api(idempotent, timeout = "5s")]
-    async fn claim_values(&self, cx: &Context, claims: Vec<Claim>) -> Vec<bool>;
+    async fn claim(&self, cx: &Context, claims: Vec<Claim>) -> Vec<bool>;
 }
 
 /// A node's retained events.
@@ -107,33 +99,29 @@ pub(crate) struct KeptEvents {
     pub(crate) next: u64,
     /// Encoded as [`frames`](super::wire::frames).
     pub(crate) events: Bytes,
-    /// How many of the requested keys were evicted because the node published too many. Nodes of
-    /// release 0.1.0-beta omit this field.
-    #[serde(default)]
+    /// How many of the requested keys were evicted because the node published too many.
     pub(crate) forgotten: u64,
 }
 
 /// Handles the events of a queue group. Served by each worker, under the event and group names.
 #[service(global, name = "nebula.worker", policy = "round_robin")]
 pub(crate) trait EventWorker {
-    /// Handles an event that is encoded with field names.
-    #[api(timeout = "30s", max_extensions = 1000)]
+    /// Handles an event that is encoded with field names. The publisher sets the timeout.
+    #[api]
     async fn handle(&self, cx: &Context, event: Bytes) -> HandleReply;
 
-    /// Like `handle`, for an idempotent event, which may be handled twice.
-    #[api(idempotent, timeout = "30s", max_extensions = 1000)]
-    async fn handle_idempotent(&self, cx: &Context, event: Bytes) -> HandleReply;
+    /// Waits for a free slot, and reserves it briefly for the caller's next event. Returns `false`
+    /// if the worker stays busy.
+    #[api(idempotent, timeout = "5s")]
+    async fn reserve(&self, cx: &Context) -> bool;
 
     /// Returns the imported events of these runs that the worker has accepted, those that it no
-    /// longer remembers, and whether their type is idempotent. Nodes up to 0.1.3 lack it.
+    /// longer remembers, and whether their type is idempotent.
     #[api(idempotent, timeout = "2s")]
     async fn accepted(&self, runs: Vec<u64>) -> (EventSet, EventSet, bool);
 }
 
 /// What a worker did with an event.
-///
-/// The type name is part of the signature key of the methods that return it, so renaming it would
-/// break calls from nodes of other releases.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum HandleReply {
     /// The event was handled.
@@ -145,10 +133,6 @@ pub(crate) enum HandleReply {
     /// Not handled: the worker's program has a different type for the event.
     Unreadable(String),
 }
-
-/// The probe sent in place of an event to ask whether a worker is free. It is invalid CBOR, so a
-/// 0.1.0-beta worker replies with a decode error as soon as it has a free slot.
-pub(crate) const CAPACITY_PROBE: &[u8] = &[0xff];
 
 /// How long a publisher waits before it asks a receiver again whose policy has denied its events.
 pub(crate) const DENIED_RETRY_DELAY: Duration = Duration::from_secs(1);

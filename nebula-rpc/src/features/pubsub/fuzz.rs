@@ -16,7 +16,7 @@ use super::wire::interest::Interest;
 use super::wire::leaf_protocol::{
     Absence, Append, Backlog, Confirm, Continuity, Groups, LastUpload, LeafOrigin, Loss, Millis,
     Page, PagePart, QueuePosition, ReplicaState, Replicate, Run, SealedSession, Segment, Source,
-    Subscribe, Tail, Trailer, Upload, UploadReply, UploadSession, UploadTimes, owner,
+    Subscribe, Tail, Upload, UploadReply, UploadSession, UploadTimes, owner,
 };
 
 const LEAF: NodeId = NodeId::from_bytes([1; 32]);
@@ -38,12 +38,10 @@ enum Step {
     Expire,
     Replicate(Millis, Replicate),
     ReplicaState(ReplicaState),
-    Trailers(Absence, Continuity, UploadTimes),
     Groups(Groups),
     Backlog(Backlog),
     Session(UploadSession, Option<LastUpload>),
     Inherit(Vec<SealedSession>),
-    ReplyOf014(Trailer<Groups>, Trailer<std::time::Duration>),
     UploadReply(UploadReply),
 }
 
@@ -73,9 +71,6 @@ pub(crate) fn run(mut bytes: &[u8]) {
                 is_confined &= run.source.own_keys;
                 log.merge(run, segment, |at| at.min(now));
             }
-            Step::Trailers(.., times) => {
-                positions.expects_previous(1, times, now);
-            }
             Step::Backlog(backlog) => {
                 for event in backlog.relayed(LEAF, LEAF_NAME).unwrap_or_default() {
                     assert_eq!(LeafOrigin::read(&event.key()).map(|leaf| leaf.id), Some(LEAF));
@@ -88,14 +83,17 @@ pub(crate) fn run(mut bytes: &[u8]) {
                 assert!(table.seal(now).iter().flatten().count() <= count);
             }
             Step::Confirm(..)
-            | Step::ReplyOf014(..)
             | Step::UploadReply(_)
             | Step::Session(..)
             | Step::Groups(_)
             | Step::Replicate(..)
             | Step::ReplicaState(_) => {}
             Step::RelayedKey(key) => {
-                LeafOrigin::read(&key).and_then(|origin| positions.accept(&origin, true).ok());
+                LeafOrigin::read(&key).and_then(|origin| {
+                    let expects_previous =
+                        origin.times.is_none_or(|times| positions.expects_previous(1, times, now));
+                    positions.accept(&origin, expects_previous).ok()
+                });
             }
             Step::HubLoss(count) => positions.on_hub_loss(count),
             Step::Expire => {
@@ -134,12 +132,12 @@ fn event(key: &str, time: u64) -> EncodedEvent {
 
 fn two_events(first: u64) -> Bytes {
     let events = [(first, event("till-7/tea", first)), (first + 1, event("till-8", 0))];
-    frames::write_all(&events, true).into()
+    frames::write_all(&events).into()
 }
 
 fn subscribe() -> Subscribe {
     let event = "Price".into();
-    Subscribe { slot: 2, id: 77, event, key_type: Some(8), only: None, resume: None }
+    Subscribe { slot: 2, id: 77, event, key_type: Some(8), only: None, resume: None, absence: None }
 }
 
 pub(crate) fn samples() -> Vec<Vec<u8>> {
@@ -155,6 +153,7 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
 
     let only = vec![Interest::Key(encode(&"till-7/tea").into()), Interest::Pattern("a.*".into())];
     let resume = Some((std::time::Duration::from_secs(60), vec![(9, 2)].into()));
+    let absence = Some(Absence { duration: MAX_AGE, open_runs: vec![9], waited: MAX_AGE });
     let part = PagePart {
         publisher: (PUBLISHER, "web".into()),
         missed: 3,
@@ -167,16 +166,28 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
         append(9, 5, None),
         append(9, 3, None),
         Step::Expire,
-        Step::Subscribe(Subscribe { only: Some(only), resume, ..subscribe() }),
+        Step::Subscribe(Subscribe { only: Some(only), resume, absence, ..subscribe() }),
         append(10, 7, Some(8)),
     ];
 
-    let page = Page { subscription: 77, number: 1, cursor: vec![(9, 5)].into(), parts: vec![part] };
-    let origin = LeafOrigin { id: LEAF, name: LEAF_NAME, run: 9, seq: 12, lost: 1 };
+    let continuity = Some(Continuity { broken_at: Some("hub".into()), open_runs: vec![10] });
+    let page = Page {
+        subscription: 77,
+        number: 1,
+        cursor: vec![(9, 5)].into(),
+        parts: vec![part],
+        continuity,
+    };
+    let origin =
+        LeafOrigin { id: LEAF, name: LEAF_NAME, run: 9, seq: 12, lost: 1, times: Some(TIMES) };
+    let position = QueuePosition { hub: PUBLISHER, run: 6, end: 40 };
     let from_leaves = vec![
         Step::Upload(Upload {
             event: "Sold:2".into(),
             run: 9,
+            session: 7,
+            previous_age: Some(MAX_AGE),
+            previous_position: Some(position),
             lost: 3,
             skips_groups: true,
             acknowledged: vec![5],
@@ -210,11 +221,6 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
         segment(Segment::Retained(vec![(3, 50, event("till-7/tea", 3))])),
         segment(tail(event("till-7", 4))),
         Step::Replicate(70, Replicate::Complete { hub_run: 6, since: -100 }),
-        Step::Trailers(
-            Absence { duration: MAX_AGE, open_runs: vec![9], waited: MAX_AGE },
-            Continuity { broken_at: Some("hub".into()), open_runs: vec![10] },
-            TIMES,
-        ),
     ];
 
     let groups = vec![
@@ -230,14 +236,17 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
     let sessions = vec![Step::Session(session, Some(Some((4, vec!["billing".into()]))))];
     let last = Some((4, vec!["billing".into()]));
     let age = std::time::Duration::from_secs(3);
-    let position = QueuePosition { hub: session.hub, run: 6, end: 40 };
-    let no_groups = || Trailer(Some(Groups::default()));
+    let reply = UploadReply {
+        groups: Groups::default(),
+        backlog_age: Some(age),
+        position: Some(position),
+        quota: 200,
+    };
     let handover = vec![
         Step::Inherit(vec![SealedSession { leaf: LEAF, run: 9, id: 7, last, age }]),
-        Step::ReplyOf014(no_groups(), Trailer(Some(age))),
+        Step::UploadReply(reply),
     ];
-    let reply = (no_groups(), Trailer(Some(age)), Trailer(Some(position)), Trailer(Some(200)));
-    let since_0_1_5 = vec![segment(tail(EncodedEvent::default())), Step::UploadReply(reply)];
+    let placeholder = vec![segment(tail(EncodedEvent::default()))];
 
     let round_trip = |step: &Step| {
         let bytes = encode(step);
@@ -253,7 +262,7 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
         groups,
         sessions,
         handover,
-        since_0_1_5,
+        placeholder,
     ];
     sequences.map(|steps| steps.iter().flat_map(round_trip).collect()).into()
 }

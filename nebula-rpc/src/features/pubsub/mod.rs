@@ -52,8 +52,7 @@
 //! The publishers of such a type connect to each other. A node that takes over a key tells the
 //! others, which drop their older event, so a new subscription gets the newest event or none. An
 //! older event survives only if its successor's node stops before it has reached another publisher
-//! (for leaves, also a hub), or if either event comes from a bridge or from a node that runs 0.1.1 or
-//! earlier. A publisher of 0.1.4 or earlier can give a new hub a replaced event.
+//! (for leaves, also a hub), or if either event comes from a bridge.
 //!
 //! A value stays while any node that published an equal one runs. Values are compared in serialized
 //! form, so avoid `HashMap` and `HashSet` in them.
@@ -73,8 +72,8 @@
 //!
 //! When a leaf changes its hub, its events wait for up to a minute until all subscribers have those
 //! that the previous hub has queued. They do not wait for a subscriber that has stalled for 20 s, nor
-//! if that hub is unresponsive, the leaf stops or has 2 MiB queued, or the leaf or a hub runs 0.1.4
-//! or earlier. A subscriber that is behind may then get a [`Missed`].
+//! if that hub is unresponsive, or the leaf stops or has 2 MiB queued. A subscriber that is behind
+//! may then get a [`Missed`].
 //!
 //! A leaf holds events for a queue group without workers only if the leaf or its hub has seen that
 //! group. Newer events may overtake the held ones, and the leaf logs what it drops.
@@ -118,10 +117,7 @@ mod topic;
 mod wire;
 mod workers;
 
-use crate::client::reply::NodeRef;
-use crate::cluster::instances::DiscoveryWatch;
 pub use crate::features::support::key::IntoKey;
-use crate::node::Node;
 pub use error::{NotReceived, PublishError, SameName, SubscribeError};
 pub use event::{Event, EventInfo, KeyedEvent, NoKey, TextKey};
 pub use imports::logic::opaque_event::OpaqueEvent;
@@ -129,34 +125,9 @@ pub use imports::opaque::OpaqueEvents;
 pub use outcomes::missed::{Missed, MissedReason};
 pub use publishing::publish::{Publish, Publishing};
 #[cfg(feature = "json")]
-#[expect(deprecated)]
-pub use raw::{RawEvent, publish_raw, subscribe_raw};
+pub use raw::RawEvent;
 pub use subscribing::subscribe::{AllKeys, SomeKeys, Subscribe};
 pub use subscribing::subscription::{Received, Subscription};
 pub use topic::logic::outbox::Published;
 pub use wire::keys::{BadPattern, Pattern};
 pub use workers::worker::{JoinGroup, StartWorker, WorkerResult};
-
-#[deprecated(note = "use `node.publish(..)`")]
-#[doc(hidden)]
-pub fn publish<E: Event>(node: &Node, event: E) -> Publish<'_, E> {
-    node.publish(event)
-}
-
-#[deprecated(note = "use `node.subscribe(..)`")]
-#[doc(hidden)]
-pub fn subscribe<E: Event>(node: &Node) -> Subscribe<'_, E> {
-    node.subscribe()
-}
-
-#[deprecated(note = "use `node.cluster().subscribers::<E>()`")]
-#[doc(hidden)]
-pub fn subscribers<E: Event>(node: &Node) -> Vec<NodeRef> {
-    node.cluster().subscribers::<E>()
-}
-
-#[deprecated(note = "use `node.cluster().watch(|cluster| cluster.subscribers::<E>())`")]
-#[doc(hidden)]
-pub fn watch_subscribers<E: Event>(node: &Node) -> DiscoveryWatch<Vec<NodeRef>> {
-    crate::features::support::watch_providers(node, E::INFO.service())
-}

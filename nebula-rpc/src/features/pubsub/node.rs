@@ -11,7 +11,6 @@ use super::subscribing::subscribe::SomeKeys;
 use super::subscribing::subscribe::Subscribe;
 #[cfg(feature = "json")]
 use super::wire::keys::Pattern;
-use crate::cluster::instances::DiscoveryWatch;
 use crate::cluster::logic::snapshot::NodeRef;
 use crate::features::support::node_of;
 use crate::node::Node;
@@ -48,10 +47,9 @@ impl Node {
     ///
     /// A publisher that does not respond within a second learns of the subscription later, so its
     /// first events may be missed. A [`Missed`](crate::pubsub::Missed) then reports them, unless
-    /// they came through a bridge or from a node up to 0.1.2. It can omit the first second of a
-    /// node's first subscription, or more after a partition of several minutes. With keys or
-    /// patterns, [this report](crate::NodeBuilder::strict_readiness) also
-    /// counts the events of other keys.
+    /// they came through a bridge. It can omit the first second of a node's first subscription, or
+    /// more after a partition of several minutes. With keys or patterns, this report also counts
+    /// the events of other keys.
     ///
     /// ```no_run
     /// # use nebula::{Node, event};
@@ -143,28 +141,5 @@ impl ClusterHandle<'_> {
     /// subscriptions of leaves: see [`leaf_subscribers`](Self::leaf_subscribers).
     pub fn subscribers<E: Event>(self) -> Vec<NodeRef> {
         self.instances(&E::INFO.service()).into_iter().map(node_of).collect()
-    }
-}
-
-#[doc(hidden)]
-impl Node {
-    #[deprecated(note = "use `node.cluster().subscribers()`")]
-    pub fn subscribers<E: Event>(&self) -> Vec<NodeRef> {
-        self.cluster().subscribers::<E>()
-    }
-
-    #[cfg(feature = "json")]
-    #[deprecated(note = "use `node.cluster().watch_events(..)`")]
-    pub fn watch_events(
-        &self,
-        name: impl Into<String>,
-        key: Option<&str>,
-    ) -> crate::diagnostics::EventWatch {
-        self.cluster().watch_events(name, key)
-    }
-
-    #[deprecated(note = "use `node.cluster().watch(|cluster| cluster.subscribers::<E>())`")]
-    pub fn watch_subscribers<E: Event>(&self) -> DiscoveryWatch<Vec<NodeRef>> {
-        self.cluster().watch(|cluster| cluster.subscribers::<E>())
     }
 }

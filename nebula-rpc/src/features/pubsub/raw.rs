@@ -4,9 +4,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::event::{Event, EventInfo, KeyedEvent};
-use super::publishing::publish::Publish;
-use super::subscribing::subscribe::{SomeKeys, Subscribe};
-use crate::node::Node;
 
 /// An event with a string topic and a JSON value: see
 /// [`Node::publish_raw`](nebula::Node::publish_raw).
@@ -29,15 +26,3 @@ impl Event for RawEvent {
 }
 
 impl KeyedEvent for RawEvent {}
-
-#[deprecated(note = "use `node.publish_raw(..)`")]
-#[doc(hidden)]
-pub fn publish_raw(node: &Node, topic: impl Into<String>, value: Value) -> Publish<'_, RawEvent> {
-    node.publish_raw(topic, value)
-}
-
-#[deprecated(note = "use `node.subscribe_raw(..)`")]
-#[doc(hidden)]
-pub fn subscribe_raw<'n>(node: &'n Node, pattern: &str) -> Subscribe<'n, RawEvent, SomeKeys> {
-    node.subscribe_raw(pattern)
-}

@@ -88,11 +88,10 @@ async fn unread_backlog_does_not_delay_a_shutdown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn up_to_0_1_4_only_a_small_buffer_drops_a_backlog() {
+async fn small_buffer_gets_the_whole_backlog() {
     let mut fleet = Fleet::new(1);
-    fleet.cluster.behavior_version(nebula::BehaviorVersion::V0_1_4);
     let (web, _) = fleet.start(1, 1).await;
-    let mut newest = fleet.leaves[0].subscribe::<Price>().buffer(1).await.unwrap();
+    let mut small = fleet.leaves[0].subscribe::<Price>().buffer(1).await.unwrap();
     let mut all = fleet.leaves[0].subscribe::<Price>().await.unwrap();
     disconnect(&fleet, &web).await;
     for number in 0..2000 {
@@ -101,7 +100,7 @@ async fn up_to_0_1_4_only_a_small_buffer_drops_a_backlog() {
     reconnect(&fleet).await;
 
     sleep(5 * SECOND).await;
-    assert_eq!(drain(&mut newest).await, [Err(1999), Ok(1999)]);
+    assert_eq!(drain(&mut small).await, Vec::from_iter((0..2000).map(Ok)));
     assert_eq!(drain(&mut all).await, Vec::from_iter((0..2000).map(Ok)));
 }
 

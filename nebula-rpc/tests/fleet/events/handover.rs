@@ -209,7 +209,7 @@ async fn subscriber_does_not_acknowledge_an_overtaken_event() {
     let leaf = &fleet.leaves[0];
     leaf.publish(sold(0)).acknowledged().await.unwrap();
 
-    // Without this service, the hub answers as one of 0.1.4 does, so the next hub does not wait.
+    // Without this service, the hub cannot say what it has queued, so the next hub does not wait.
     hub.mesh().remove_service("nebula.leaf");
     fleet.cluster.link(&hub, &web).delay(ms(900));
     let later = async {

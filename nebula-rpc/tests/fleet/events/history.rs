@@ -236,9 +236,8 @@ async fn history_that_a_policy_withholds_is_reported_or_arrives_with_the_grant()
 }
 
 #[tokio::test(start_paused = true)]
-async fn withheld_type_does_not_shorten_the_history_of_others_before_version_0_1_4() {
+async fn withheld_type_makes_the_history_of_others_incomplete() {
     let mut fleet = Fleet::certified(1);
-    fleet.cluster.behavior_version(nebula::BehaviorVersion::V0_1_3);
     let (web, _) = fleet.start(1, 1).await;
     let mut prices = miss_departed_publisher(&mut fleet, &web).await;
     web.publish(Command("reboot".into(), 1)).await.unwrap();
@@ -254,9 +253,10 @@ async fn withheld_type_does_not_shorten_the_history_of_others_before_version_0_1
     let new = fleet.node("member", "hub-1", "nebula.hub").start().await;
     let old = std::mem::replace(&mut fleet.hubs[0], new);
     sleep(10 * SECOND).await;
-    fleet.cluster.shutdown(&old).await.unwrap();
+    assert_error(fleet.cluster.shutdown(&old).await, "over to another hub");
     reconnect_leaves(&fleet).await;
 
+    assert_eq!(first_item(&mut prices).await, Some(Err(MissedReason::HistoryLost)));
     assert_eq!(first_item(&mut prices).await, Some(Ok(1)));
     assert_eq!(first_item(&mut prices).await, None);
 }

@@ -4,7 +4,6 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::future::OptionFuture;
 use futures_util::stream::FuturesUnordered;
@@ -18,9 +17,7 @@ use crate::client::error::CallError;
 use crate::client::error::attempt::Executed;
 use crate::client::tracked::TrackedAttempt;
 use crate::cluster::instances::ServiceInstance;
-use crate::features::pubsub::contract::{
-    CAPACITY_PROBE, DENIED_RETRY_DELAY, EventWorkerClient, HandleReply,
-};
+use crate::features::pubsub::contract::{DENIED_RETRY_DELAY, EventWorkerClient, HandleReply};
 use crate::features::pubsub::leaves::receive::leaf_header;
 use crate::features::pubsub::outcomes::logic::ledger::{Loss, Outcome};
 use crate::features::pubsub::outcomes::metrics::{count_loss, group_meter};
@@ -29,7 +26,6 @@ use crate::features::pubsub::publishing::logic::subscribing_nodes::{
 };
 use crate::features::pubsub::topic::Topic;
 use crate::features::pubsub::topic::logic::outbox::WorkerGroup;
-use crate::features::pubsub::wire::leaf_protocol::IDEMPOTENT;
 use crate::node::Node;
 use crate::routing::outcome::Outcome as AttemptOutcome;
 use crate::wire_keys::{
@@ -40,8 +36,6 @@ use crate::work::meter::WorkMeter;
 
 /// Delay before an unreachable worker is probed again.
 const PROBE_RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Timeout for a worker's reply to a capacity probe.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the liveness of the workers is read while there are events, because that takes locks.
 const LIVENESS_INTERVAL: Duration = Duration::from_millis(100);
 /// How long events wait for a new worker after the last one has left, or denies them.
@@ -195,8 +189,8 @@ impl Dispatcher<'_> {
         self.track_denial(worker, reply.as_ref().err())
     }
 
-    fn on_probe(&mut self, worker: WorkerId, reply: &WorkerReply) -> Option<()> {
-        let has_capacity = !matches!(reply, Ok(HandleReply::Busy) | Err(_));
+    fn on_probe(&mut self, worker: WorkerId, reply: &ProbeReply) -> Option<()> {
+        let has_capacity = matches!(reply, Ok(true));
         self.workers.on_reply(worker, has_capacity);
         // A probe calls another method than an event does, so the next event ends a denial.
         if has_capacity { Some(()) } else { self.track_denial(worker, reply.as_ref().err()) }
@@ -286,22 +280,24 @@ impl QueueHandle<'_> {
     }
 }
 
+/// Whether a probed worker has capacity.
+type ProbeReply = Result<bool, DispatchFailure>;
+
 /// Long-polls a busy worker until it is free.
 async fn probe(
     client: &EventWorkerClient,
     (worker, denied_at): (WorkerId, Option<Instant>),
-) -> (WorkerId, WorkerReply) {
+) -> (WorkerId, ProbeReply) {
     if let Some(denied_at) = denied_at {
         sleep_until(denied_at + DENIED_RETRY_DELAY).await;
     }
-    let call = client.handle_idempotent(Bytes::from_static(CAPACITY_PROBE));
-    let reply = match call.to(worker.node).no_wait().timeout(PROBE_TIMEOUT).await {
-        Ok(reply) => return (worker, Ok(reply)),
+    let reply = match client.reserve().to(worker.node).no_wait().await {
+        Ok(has_capacity) => return (worker, Ok(has_capacity)),
         Err(error) if error.is_denied_by_policy() => {
             Err(DispatchFailure::Denied(error.to_string()))
         }
         // A plugin that denies probes may still permit events, so the worker gets the next one.
-        Err(error @ CallError::Denied(_)) => Ok(HandleReply::Failed(error.to_string())),
+        Err(CallError::Denied(_)) => Ok(true),
         Err(_) => Err(DispatchFailure::NotRun),
     };
     sleep(PROBE_RETRY_DELAY).await;
@@ -380,15 +376,12 @@ fn classify(error: CallError) -> WorkerReply {
     }
 }
 
-/// A worker's concurrency. `None` for a worker of 0.1.0-beta, which does not immediately report that
-/// it is busy.
-fn concurrency(worker: &ServiceInstance) -> Option<usize> {
-    worker.metadata.get(CONCURRENCY_METADATA)?.parse().ok()
+/// A worker's concurrency. An invalid value counts as the default of one.
+fn concurrency(worker: &ServiceInstance) -> usize {
+    worker.metadata.get(CONCURRENCY_METADATA).and_then(|value| value.parse().ok()).unwrap_or(1)
 }
 
-/// Whether a worker allows redelivery. Workers of 0.1.2 and 0.1.3 say so only if they accept the
-/// events of leaves, and older ones never do.
+/// Whether a worker allows redelivery.
 fn is_idempotent_worker(worker: &ServiceInstance) -> bool {
     worker.metadata.contains_key(IDEMPOTENT_METADATA)
-        || worker.metadata.get(FROM_LEAVES_METADATA).is_some_and(|value| value == IDEMPOTENT)
 }

@@ -220,8 +220,6 @@ impl OpaqueEvents {
     pub async fn ask_workers(&self, group: &str, runs: &[u64]) -> WorkerReplies {
         let ask = async |worker: ServiceInstance| {
             let reply = async {
-                // Workers up to 0.1.3 lack the method, and count as not having replied.
-                worker.method("accepted")?;
                 let client = EventWorkerClient::named(&self.node, &worker.service).ok()?;
                 client.accepted(runs.to_vec()).to(worker.node).no_wait().await.ok()
             };

@@ -84,7 +84,6 @@ pub(crate) fn on_upload(
     outcome: GroupOutcome,
 ) -> Vec<String> {
     let absent = match outcome {
-        GroupOutcome::Unnamed => Vec::new(),
         GroupOutcome::Known(groups) => topic.held.learn(&groups),
         GroupOutcome::Unknown(groups) => {
             if !topic.held.learn(&groups).is_empty() || !groups.queued.is_empty() {

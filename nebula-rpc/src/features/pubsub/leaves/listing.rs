@@ -34,8 +34,7 @@ impl ClusterHandle<'_> {
     /// # }
     /// ```
     ///
-    /// A hub of 0.1.2 cannot tell, and is among the `missing_hubs`. A leaf of 0.1.2 that has dropped
-    /// its subscription stays listed until the next event for it. This method is cancel safe.
+    /// This method is cancel safe.
     ///
     /// # Errors
     ///

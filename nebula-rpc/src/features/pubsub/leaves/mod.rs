@@ -52,8 +52,6 @@ use serde::de::DeserializeOwned;
 
 use super::wire::batch::MAX_EVENT_BYTES;
 use super::wire::leaf_protocol::Millis;
-#[cfg(feature = "fleets")]
-pub(crate) use super::wire::leaf_protocol::Trailer;
 use crate::node::Node;
 use logic::retry::BACKOFF;
 pub(crate) use logic::retry::permanent_error;

@@ -27,8 +27,7 @@ use super::logic::reader::Reader;
 use super::logs::{HubLogs, SharedLog};
 use super::{BACKOFF, PUSH, call, clock, permanent_error};
 use crate::features::pubsub::wire::leaf_protocol::{
-    Absence, Continuity, MAX_NAME_BYTES, MAX_SUBSCRIPTIONS_PER_LEAF, Page, Subscribe, Trailer,
-    before,
+    Absence, Continuity, MAX_NAME_BYTES, MAX_SUBSCRIPTIONS_PER_LEAF, Page, Subscribe, before,
 };
 use crate::features::support::spawn;
 use crate::node::Node;
@@ -87,7 +86,7 @@ pub(crate) fn unsubscribe(node: &Node, leaf: NodeId, (slot, id): (u8, u64)) -> b
 pub(crate) fn subscribe(
     node: &Node,
     leaf: Leaf,
-    (request, Trailer(absence)): (Subscribe, Trailer<Absence>),
+    request: Subscribe,
     is_isolated: fn(&Node) -> bool,
 ) -> Result<(), HandlerError> {
     if request.slot >= MAX_SUBSCRIPTIONS_PER_LEAF || request.event.len() > MAX_NAME_BYTES {
@@ -109,7 +108,7 @@ pub(crate) fn subscribe(
     let task = spawn(node, async move {
         tokio::select! {
             () = pusher.leaf.disconnected() => {}
-            () = pusher.run(request, absence) => {}
+            () = pusher.run(request) => {}
         }
         // A later request may have taken over the slot.
         let mut tasks = pusher.shared.tasks.lock();
@@ -169,9 +168,10 @@ impl Pusher {
         false
     }
 
-    async fn run(&self, request: Subscribe, absence: Option<Absence>) {
+    async fn run(&self, mut request: Subscribe) {
         let log = HubLogs::for_node(&self.node).open(&self.event);
         let subscription = request.id;
+        let absence = request.absence.take();
         let mut reader = Reader::new(&self.leaf.record().name, request, clock(&self.node));
         let is_covered = match absence {
             Some(absence) => self.covers(&log, absence).await,
@@ -190,9 +190,9 @@ impl Pusher {
             if changed.is_some() || !cursor.is_empty() {
                 open_runs = changed.clone().or(open_runs);
                 let broken_at = (number == 1 && !is_covered).then(|| self.node.name().to_owned());
-                let trailer = Trailer(changed.map(|open_runs| Continuity { broken_at, open_runs }));
-                let page = Page { subscription, number, cursor, parts };
-                if !Box::pin(self.push(page, trailer)).await {
+                let continuity = changed.map(|open_runs| Continuity { broken_at, open_runs });
+                let page = Page { subscription, number, cursor, parts, continuity };
+                if !Box::pin(self.push(page)).await {
                     return;
                 }
                 number += 1;
@@ -201,7 +201,7 @@ impl Pusher {
     }
 
     /// Retries until the leaf has the page, and returns whether it is still subscribed.
-    async fn push(&self, mut page: Page, trailer: Trailer<Continuity>) -> bool {
+    async fn push(&self, mut page: Page) -> bool {
         let record = self.leaf.record();
         let mut backoff = BACKOFF;
         let mesh = self.node.mesh();
@@ -211,7 +211,7 @@ impl Pusher {
             if self.authorize().is_ok() {
                 let permits = (page.bytes() / BYTES_PER_PERMIT) as u32;
                 let _permit = self.shared.in_flight.acquire_many(permits).await;
-                let error = match call(mesh, record.node, PUSH, &(&page, &trailer)).await {
+                let error = match call(mesh, record.node, PUSH, &page).await {
                     Ok(is_subscribed) => return is_subscribed,
                     Err(error) => error,
                 };

@@ -22,7 +22,7 @@ use crate::features::pubsub::topic::Topic;
 use crate::features::pubsub::topic::sessions::PublisherState;
 use crate::features::pubsub::topic::subscribers::{DeferredWork, DeliveredEvent};
 use crate::features::pubsub::wire::frames::{self, EncodedEvent};
-use crate::features::pubsub::wire::leaf_protocol::{LeafOrigin, Millis, Trailer, owner};
+use crate::features::pubsub::wire::leaf_protocol::{LeafOrigin, Millis, owner};
 
 /// The time in which all hubs learn of a new subscriber.
 const ANNOUNCE_TIME: Millis = 5000;
@@ -95,11 +95,7 @@ impl Topic {
 
         let frames = frames::read(&batch.events).unwrap_or_default();
         for frame in frames.iter().filter(|frame| frame.seq >= *first_new_seq) {
-            let Ok((origin, Trailer(times))) =
-                postcard::from_bytes::<(LeafOrigin<'_>, _)>(frame.key)
-            else {
-                continue;
-            };
+            let Some(origin) = LeafOrigin::read(frame.key) else { continue };
 
             let leaf = &Arc::new(NodeRef { id: origin.id, name: origin.name.into() });
             let decoded = self.decode_with_key(frame.body);
@@ -108,8 +104,9 @@ impl Topic {
 
             // Held during the delivery, so that events through two hubs stay in order.
             let mut positions = self.leaf_positions.lock();
-            let expects_previous =
-                times.is_some_and(|times| positions.expects_previous(batch.head.run, times, now));
+            let expects_previous = origin
+                .times
+                .is_some_and(|times| positions.expects_previous(batch.head.run, times, now));
             let accepted = positions.accept(&origin, expects_previous);
             if decoded.is_none() || accepted == Err(Discarded::Overtaken) {
                 // This fails the event's receipt.

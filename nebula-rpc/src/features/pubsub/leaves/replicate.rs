@@ -139,14 +139,6 @@ async fn transfer(
     Ok(Transferred { hub_run, is_granted })
 }
 
-/// Whether a hub replicates logs. Hubs of 0.1.2 lack the method.
-fn has_replicas(node: &Node, hub: NodeId) -> bool {
-    node.mesh().record(&hub).is_none_or(|record| {
-        let mut hubs = record.services.iter().filter(|service| service.name == HUB);
-        hubs.all(|hub| hub.methods.iter().any(|method| method.id == REPLICATE))
-    })
-}
-
 /// Sends a hub the events of this node before the number `end`.
 pub(crate) async fn backfill(
     node: &Node,
@@ -155,10 +147,6 @@ pub(crate) async fn backfill(
     run: Run,
     end: u64,
 ) -> Result<(), RpcError> {
-    if hub != node.id() && !has_replicas(node, hub) {
-        return Ok(());
-    }
-
     let segments = |_, from| Some(topic.outbox.lock().store.as_ref()?.segments(from));
     match transfer(node, hub, topic.versioned_name(), (vec![(run, end)], None), segments).await {
         Err(error) if permanent_error(&error).is_some() => {
@@ -175,10 +163,9 @@ fn note_failure(node: &Node, hub: NodeId, error: &RpcError) {
     node.mesh().note_incident(IncidentKind::HistoryNotReplicated, &name, &error.to_string());
 }
 
-/// The other hubs that replicate logs.
 pub(crate) fn other_hubs(node: &Node) -> Vec<ListedFeed> {
     let mut hubs = read_hubs(&node.mesh().view());
-    hubs.retain(|hub| hub.node != node.id() && has_replicas(node, hub.node));
+    hubs.retain(|hub| hub.node != node.id());
     hubs
 }
 
@@ -204,9 +191,7 @@ async fn sync(node: &Node, hub: NodeId) -> Result<bool, RpcError> {
         is_granted &= transfer(node, hub, &event, heads, segments).await?.is_granted;
     }
 
-    // Without this behavior flag, `Complete` is sent even if events were withheld.
-    let may_vouch = is_granted || !node.behavior().reports_unfetched_retained_events;
-    if may_vouch && let Some(since) = since {
+    if is_granted && let Some(since) = since {
         send(node, hub, Replicate::Complete { hub_run, since }).await?;
     }
     Ok(is_granted)

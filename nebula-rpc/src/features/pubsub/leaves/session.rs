@@ -11,7 +11,7 @@
 //! of the leaf, so it does not apply to a stalled subscriber or an unresponsive hub.
 //!
 //! Limit: the outcome stays unknown if the node with the session has crashed, is unreachable, or
-//! has stopped without a keeper. Nodes of 0.1.3 and older neither copy nor keep sessions.
+//! has stopped without a keeper.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,9 +27,10 @@ use macula::sync::Mutex;
 use nebula_util::fnv::method_id;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::logic::retry::is_unsupported;
 use super::logic::upload_sessions::{MAX_CHUNK_BYTES, UploadSessions};
-use super::{BACKOFF, CLOSE, InternalService, LEAF_SERVICE, call, clock, decode, reply};
+use super::{
+    BACKOFF, CLOSE, InternalService, LEAF_SERVICE, call, clock, decode, permanent_error, reply,
+};
 use crate::features::pubsub::publishing::logic::subscribing_nodes::split_group_service;
 use crate::features::pubsub::topic::registry::Topics;
 use crate::features::pubsub::wire::leaf_protocol::{
@@ -97,8 +98,8 @@ pub(crate) async fn is_queued_elsewhere(node: &Node, position: QueuePosition) ->
     match timeout(PEER_TIMEOUT, call(node.mesh(), position.hub, IS_QUEUED, &position)).await {
         Ok(Ok(is_queued)) => is_queued,
         Ok(Err(RpcError::Overloaded { .. })) => true,
-        // The hub has probably crashed, or is too old to know the method. If it is only slow, the
-        // leaf's next upload may overtake the events that it has queued.
+        // The hub has probably crashed. If it is only slow, the leaf's next upload may overtake the
+        // events that it has queued.
         Ok(Err(_)) | Err(_) => false,
     }
 }
@@ -127,8 +128,9 @@ async fn find(node: &Node, session: UploadSession) -> Option<LastUpload> {
         while let Some(answer) = answers.next().await {
             match answer {
                 Ok(Some(last)) => return Some(last),
-                Ok(None) => {}
-                Err(error) => is_conclusive &= is_unsupported(&error),
+                // A node that has not started to keep sessions has none.
+                Ok(None) | Err(RpcError::UnknownMethod) => {}
+                Err(error) => is_conclusive &= permanent_error(&error).is_some(),
             }
         }
 

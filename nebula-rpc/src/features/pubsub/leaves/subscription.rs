@@ -40,7 +40,7 @@ use crate::features::pubsub::topic::subscribers::{
 use crate::features::pubsub::wire::batch::MAX_BYTES;
 use crate::features::pubsub::wire::frames::EncodedEvent;
 use crate::features::pubsub::wire::leaf_protocol::{
-    Absence, Continuity, MAX_SUBSCRIPTIONS_PER_LEAF, Page, PagePart, Subscribe, Trailer,
+    MAX_SUBSCRIPTIONS_PER_LEAF, Page, PagePart, Subscribe,
 };
 use crate::features::support::spawn;
 use crate::node::Node;
@@ -48,8 +48,7 @@ use crate::node::Node;
 /// After this time, a subscription of an offline leaf starts in the background.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 
-type Push = (Page, Trailer<Continuity>);
-type Pages = mpsc::Sender<Push>;
+type Pages = mpsc::Sender<Page>;
 
 /// The subscriptions of this leaf, by slot. As a handler, it serves `push`, and replies whether the
 /// subscription of the page still exists.
@@ -66,13 +65,13 @@ struct Slot {
 
 impl Handler for Slots {
     fn handle(&self, call: Incoming) -> HandlerFuture {
-        let found = decode::<Push>(&call.body, 2 * MAX_BYTES).map(|(page, trailer)| {
+        let found = decode::<Page>(&call.body, 2 * MAX_BYTES).map(|page| {
             let slot = self.0.lock().values().find(|slot| slot.id == page.subscription).cloned();
-            (slot, (page, trailer))
+            (slot, page)
         });
         async move {
             match found? {
-                (Some(Slot { pages, .. }), push) => reply(&pages.send(push).await.is_ok()),
+                (Some(Slot { pages, .. }), page) => reply(&pages.send(page).await.is_ok()),
                 (None, _) => reply(&false),
             }
         }
@@ -119,8 +118,6 @@ pub(crate) async fn subscribe(
         pages,
         started: Some(started),
         follower: Follower::new(read_clocks()),
-        prefers_newest: !node.behavior().reports_rejoin
-            && subscriber.with_buffer(|buffer| buffer.is_small()),
     };
 
     let task = AbortOnDropHandle::new(spawn(node, task.run()));
@@ -159,13 +156,10 @@ struct SubscriptionTask {
     subscriber: Arc<LocalSubscription>,
     slots: Arc<Slots>,
     slot: u8,
-    pages: mpsc::Receiver<Push>,
+    pages: mpsc::Receiver<Page>,
     /// Tells `subscribe` about the first page or a permanent error. `None` afterwards.
     started: Option<oneshot::Sender<Result<(), String>>>,
     follower: Follower,
-    /// Whether no backlog waits for the reader. Up to the behaviour version 0.1.4, a small buffer
-    /// means that the reader wants only recent events.
-    prefers_newest: bool,
 }
 
 fn read_clocks() -> Clocks {
@@ -217,13 +211,13 @@ impl SubscriptionTask {
         }
 
         self.follower.on_accepted(hub, Instant::now());
-        while let Some(push) = self.pages.recv().await {
+        while let Some(page) = self.pages.recv().await {
             // A page can be larger than the whole buffer. While the leaf catches up, the buffer is
             // made lossless for the delivery, so that it exceeds its limit instead of dropping
             // events.
-            let may_exceed = !self.prefers_newest && self.wait_for_reader(&push.0).await;
+            let may_exceed = self.wait_for_reader(&page).await;
             self.subscriber.with_buffer(|buffer| buffer.is_lossless = may_exceed);
-            self.receive(hub, push);
+            self.receive(hub, page);
             self.subscriber.with_buffer(|buffer| buffer.is_lossless = false);
         }
     }
@@ -249,7 +243,7 @@ impl SubscriptionTask {
     }
 
     /// Builds a request with a new id. From now on, the pages of earlier requests are rejected.
-    fn next_request(&mut self, hub: NodeId) -> (Subscribe, Trailer<Absence>) {
+    fn next_request(&mut self, hub: NodeId) -> Subscribe {
         let id = rand::random();
         self.slots.0.lock().entry(self.slot).and_modify(|slot| slot.id = id);
         // A filter that is too large is omitted. `deliver` checks the keys in any case.
@@ -258,24 +252,24 @@ impl SubscriptionTask {
         };
 
         let (resume, absence) = self.follower.request(hub, id, read_clocks());
-        let request = Subscribe {
+        Subscribe {
             slot: self.slot,
             id,
             event: self.topic.versioned_name().to_owned(),
             key_type: self.topic.type_keys.key,
             only: self.subscriber.key_selection.interests().filter(fits),
             resume,
-        };
-        (request, Trailer(absence))
+            absence,
+        }
     }
 
-    fn receive(&mut self, hub: NodeId, (page, Trailer(continuity)): Push) {
-        let Some(kind) = self.follower.on_page(&page, continuity.as_ref(), read_clocks()) else {
+    fn receive(&mut self, hub: NodeId, page: Page) {
+        let Some(kind) = self.follower.on_page(&page, read_clocks()) else {
             return;
         };
 
         // The hub's logs do not cover the leaf's absence, so the number of lost events is unknown.
-        if let Some(name) = continuity.and_then(|more| more.broken_at) {
+        if let Some(name) = page.continuity.and_then(|more| more.broken_at) {
             let part =
                 PagePart { publisher: (hub, name), missed: 1, not_kept: 0, events: Vec::new() };
             self.deliver(&part, MissedReason::HistoryLost);

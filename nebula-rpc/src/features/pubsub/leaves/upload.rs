@@ -29,7 +29,7 @@ use crate::features::pubsub::topic::Topic;
 use crate::features::pubsub::wire::batch::EventBatch;
 use crate::features::pubsub::wire::frames;
 use crate::features::pubsub::wire::leaf_protocol::{
-    Confirm, DELIVERY_TIMEOUT, Groups, Trailer, Upload,
+    Confirm, DELIVERY_TIMEOUT, Groups, Upload, UploadReply,
 };
 use crate::features::support::spawn;
 use crate::node::Node;
@@ -112,7 +112,7 @@ async fn upload_queue(node: Node, topic: Arc<Topic>, wake: Arc<Notify>) {
         let mut upload = Upload {
             lost: lost + batch.head.lost,
             acknowledged: acknowledged.unwrap_or_default(),
-            events: frames::write_all(&events, true).into(),
+            events: frames::write_all(&events).into(),
             skips_groups: false,
             ..empty_upload(&topic)
         };
@@ -174,15 +174,15 @@ async fn confirm(
     receipt: ReceiptSender,
     absent: Vec<String>,
 ) {
-    let (outcome, Trailer(groups)) = loop {
+    let (outcome, queued) = loop {
         match call(&mesh, hub, CONFIRM, &event).await {
             Err(RpcError::Overloaded { retry_after }) => {
                 sleep(retry_after.max(TIME_PER_CALL)).await
             }
-            result => break result.unwrap_or((DeliveryOutcome::Unknown, Trailer(None))),
+            result => break result.unwrap_or((DeliveryOutcome::Unknown, Vec::new())),
         }
     };
-    receipt.report(outcome, Groups { queued: groups.unwrap_or_default(), absent });
+    receipt.report(outcome, Groups { queued, absent });
 }
 
 /// An upload without events, which only asks for the hub's reply.
@@ -190,6 +190,10 @@ fn empty_upload(topic: &Topic) -> Upload {
     Upload {
         event: topic.versioned_name().to_owned(),
         run: topic.outbox.lock().run(),
+        // `send` sets these three for each attempt.
+        session: 0,
+        previous_age: None,
+        previous_position: None,
         lost: 0,
         skips_groups: true,
         acknowledged: Vec::new(),
@@ -247,12 +251,14 @@ async fn send(
             }
             Request::Upload { session, skips_groups, previous_age } => {
                 upload.skips_groups = skips_groups;
-                let position =
-                    Trailer(uploader.queued_at.filter(|_| can_wait_for_handover(node, topic)));
-                let request = (&*upload, Trailer(previous_age), Trailer(session), position);
-                let reply = unless_abandoned(call(mesh, hub, UPLOAD, &request), moved).await;
-                if let Ok((_, _, _, Trailer(quota))) = &reply {
-                    pacer(node).lock().quota = *quota;
+                upload.session = session;
+                upload.previous_age = previous_age;
+                upload.previous_position =
+                    uploader.queued_at.filter(|_| can_wait_for_handover(node, topic));
+
+                let reply = unless_abandoned(call(mesh, hub, UPLOAD, &*upload), moved).await;
+                if let Ok(UploadReply { quota, .. }) = &reply {
+                    pacer(node).lock().quota = Some(*quota);
                 }
                 uploader.on_upload(reply, sent_at, Instant::now())
             }

@@ -46,8 +46,7 @@ pub enum MissedReason {
     /// during its shutdown, or whose type that hub may not subscribe to.
     HistoryLost,
     /// The publisher did not send its retained events within a second, so this new subscription to
-    /// events with `keep_last` may lack any number of them. The `count` is 1. Reported from
-    /// [`V0_1_4`](crate::BehaviorVersion::V0_1_4) on.
+    /// events with `keep_last` may lack any number of them. The `count` is 1.
     NotFetched,
 }
 

@@ -103,8 +103,8 @@ impl<'n, E: Event> Publish<'n, E> {
     /// While an access policy denies the event on all workers of a group, or on a leaf's hub, the
     /// event waits too, and the error has the reason.
     ///
-    /// A subscriber that cannot decode the event makes it fail too, unless that node runs 0.1.1 or
-    /// earlier. Browsers and leaves count neither here nor for [`at_least`](Self::at_least).
+    /// A subscriber that cannot decode the event makes it fail too. Browsers and leaves count
+    /// neither here nor for [`at_least`](Self::at_least).
     ///
     /// On a leaf, it also fails if there is no receiver, and the outcome is unknown after 30 s.
     pub fn acknowledged(mut self) -> Self {
@@ -128,7 +128,7 @@ impl<'n, E: Event> Publish<'n, E> {
     ///
     /// Without a worker, publishing fails with [`PublishError::NoWorker`] after the timeout. A leaf
     /// does not wait for a worker: the other receivers get the event, and publishing fails with
-    /// [`PublishError::NotReceived`]. It always does so at a hub of 0.1.2, which names no groups.
+    /// [`PublishError::NotReceived`].
     pub fn acknowledged_by(mut self, group: impl Into<String>) -> Self {
         self.options.required_groups.push(group.into());
         self.acknowledged()

@@ -13,7 +13,6 @@ use futures_util::stream::FuturesUnordered;
 use macula::fleet::HUB;
 use macula::identity::NodeId;
 use macula::rpc::RpcError;
-use nebula_util::fnv::method_id;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -30,7 +29,7 @@ use crate::features::pubsub::topic::Topic;
 use crate::features::pubsub::wire::batch::EventBatch;
 use crate::features::pubsub::wire::frames::EncodedEvent;
 use crate::node::Node;
-use crate::wire_keys::{ANNOTATED_KEYS_METADATA, POSITIONS_METADATA};
+use crate::wire_keys::ANNOTATED_KEYS_METADATA;
 
 /// Delay before a failed batch is retransmitted.
 const RETRANSMIT_DELAY: Duration = Duration::from_millis(50);
@@ -70,7 +69,7 @@ pub(crate) async fn send_events(
     // Events that the peer has missed since it subscribed are reported before the first batch.
     if matches!(recipient, Recipient::Node(_)) {
         while let Some(session) = with_queue(&topic, &recipient, &wake, |queue, _| queue.session) {
-            let reported = report_before_session(&topic, &node, &client, peer, session).await;
+            let reported = report_before_session(&topic, &client, peer, session).await;
             let Err(error) = reported else { break };
             if is_permanent_error(&error) {
                 break;
@@ -80,10 +79,7 @@ pub(crate) async fn send_events(
         }
     }
 
-    let reports_undecodable = reports_undecodable(&node, peer, service);
-    let annotates_keys =
-        topic.has_keys && advertises(&node, peer, service, ANNOTATED_KEYS_METADATA);
-    let reads_positions = advertises(&node, peer, service, POSITIONS_METADATA);
+    let annotates_keys = topic.has_keys && wants_annotated_keys(&node, peer, service);
     let is_hub = service == HUB;
 
     // Not an async closure: with the probed reply types of this client, rustc reports a query cycle
@@ -93,10 +89,8 @@ pub(crate) async fn send_events(
         async move {
             SendResult::Ok(if is_hub {
                 (Box::pin(send_to_hub(node, topic, peer, batch)).await?, Vec::new())
-            } else if reports_undecodable {
-                client.deliver(batch.head, batch.events, acked_until).to(peer).await?
             } else {
-                (client.receive(batch.head, batch.events).to(peer).await?, Vec::new())
+                client.deliver(batch.head, batch.events, acked_until).to(peer).await?
             })
         }
     };
@@ -107,7 +101,7 @@ pub(crate) async fn send_events(
         loop {
             let next = |queue: &mut PeerQueue, imports: &Imports| {
                 let mut batch = queue.next_batch();
-                if let Some(batch) = batch.as_mut().filter(|_| reads_positions) {
+                if let Some(batch) = batch.as_mut().filter(|_| !is_hub) {
                     batch.add_positions(imports);
                 }
                 // Only a hub's handover needs the stall time, so other topics read no clock.
@@ -174,19 +168,11 @@ impl Topic {
     }
 }
 
-/// Whether a subscriber serves `deliver`, which reports undecodable events. Releases up to 0.1.1 do
-/// not.
-fn reports_undecodable(node: &Node, peer: NodeId, service: &str) -> bool {
-    let deliver = method_id(service, "deliver");
-    node.mesh().view().providers(deliver).iter().any(|provider| provider.node == peer)
-}
-
-/// Whether a subscriber has this metadata key. Releases up to 0.1.2 never ask for annotated keys, and
-/// those up to 0.1.3 never for positions.
-fn advertises(node: &Node, peer: NodeId, service: &str, key: &str) -> bool {
+/// Whether a subscriber lacks the event type, as a bridge does, and so asks for annotated keys.
+fn wants_annotated_keys(node: &Node, peer: NodeId, service: &str) -> bool {
     let Some(record) = node.mesh().record(&peer) else { return false };
     let service = record.services.iter().find(|own| own.name == service);
-    service.is_some_and(|service| service.metadata.get(key).is_some())
+    service.is_some_and(|service| service.metadata.get(ANNOTATED_KEYS_METADATA).is_some())
 }
 
 /// Calls `work` with the queue of this task, if it still exists.

@@ -5,7 +5,6 @@
 //! documented on [`EventSource`].
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use macula::identity::NodeId;
@@ -13,7 +12,6 @@ use macula::trust::access::Permission;
 
 use super::logic::subscribing_nodes::split_group_service;
 use super::receivers::Receivers;
-use crate::client::reply::NodeRef;
 use crate::context::Context;
 use crate::features::pubsub::contract::{EventSource, KeptEvents};
 use crate::features::pubsub::subscribing::gaps;
@@ -109,16 +107,10 @@ impl EventSource for PublisherService {
         let caller = cx.caller()?;
         self.node.mesh().authorize(caller.id, Permission::Subscribe(topic.info.name)).ok()?;
 
-        let peer =
-            topic.outbox.lock().peers.get(&caller.id).map(|peer| peer.subscribing_node.clone());
-        let peer = peer.filter(|peer| !peer.is_legacy);
-        let has_different_key_type =
-            peer.as_ref().is_some_and(|peer| peer.shared_type_key(topic.type_keys).is_none());
-        let supports_origins = peer.as_ref().is_some_and(|peer| peer.supports_origins);
+        let has_different_key_type = (topic.outbox.lock().peers.get(&caller.id))
+            .is_some_and(|peer| peer.subscribing_node.shared_type_key(topic.type_keys).is_none());
         // Keys of different types cannot be compared, so such a caller gets all events.
-        let wanted = wanted.filter(|_| !has_different_key_type);
-        let supports_timestamps = peer.is_some();
-        Some(topic.retained_events(wanted, supports_timestamps, supports_origins))
+        Some(topic.retained_events(wanted.filter(|_| !has_different_key_type)))
     }
 
     async fn count_filtered(&self, cx: &Context, event: String, millis: u64) -> u64 {
@@ -155,17 +147,7 @@ impl Topic {
         let peer = outbox.peers.get_mut(&node);
         if let Some(peer) = peer.filter(|peer| peer.subscribing_node.started_at_ms >= update.since)
         {
-            let subscriber = &peer.subscribing_node;
-            let may_mismatch =
-                subscriber.is_legacy && subscriber.type_keys.event != self.type_keys.event;
-            if may_mismatch
-                && self.has_keys
-                && update.only.as_ref().is_some_and(|keys| !keys.is_empty())
-            {
-                self.warn_key_mismatch(&subscriber.node);
-            }
-
-            if !subscriber.is_legacy && subscriber.shared_type_key(self.type_keys).is_none() {
+            if peer.subscribing_node.shared_type_key(self.type_keys).is_none() {
                 // The subscriber does not know yet that its keys have a different type.
                 update.only = None;
             }
@@ -175,39 +157,16 @@ impl Topic {
         outbox.is_closed()
     }
 
-    /// Warns once that a subscribing node compares keys whose types may differ.
-    fn warn_key_mismatch(&self, node: &NodeRef) {
-        if !self.has_logged_key_mismatch.swap(true, Ordering::Relaxed) {
-            tracing::warn!(
-                target: "nebula::pubsub::hub",
-                event = self.info.name, %node,
-                "subscriptions with keys may receive events of other keys, or none: the \
-                 subscriber has a different event type and an older nebula release; upgrade \
-                 it, or subscribe there without keys"
-            );
-        }
-    }
-
     /// The retained events of this node for the wanted keys.
-    pub(crate) fn retained_events(
-        &self,
-        wanted: Option<Vec<Interest>>,
-        supports_timestamps: bool,
-        supports_origins: bool,
-    ) -> KeptEvents {
+    pub(crate) fn retained_events(&self, wanted: Option<Vec<Interest>>) -> KeptEvents {
         let filter = KeyFilter::new(wanted);
         let outbox = self.outbox.lock();
-        let (mut events, forgotten) = outbox.retained_events(|key| filter.matches(key));
+        let (events, forgotten) = outbox.retained_events(|key| filter.matches(key));
         let run = outbox.run();
         let next = outbox.next_seq();
         drop(outbox);
 
-        if !supports_origins {
-            events
-                .iter_mut()
-                .for_each(|(_, event)| *event = event.edit(|frame| frame.cluster = None));
-        }
-        let events = frames::write_all(&events, supports_timestamps).into();
+        let events = frames::write_all(&events).into();
         KeptEvents { run, next, events, forgotten }
     }
 }

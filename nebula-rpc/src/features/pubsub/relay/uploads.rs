@@ -33,7 +33,7 @@ use crate::features::pubsub::topic::logic::outbox::{Outbox, OutgoingEvent};
 use crate::features::pubsub::topic::registry::Topics;
 use crate::features::pubsub::wire::frames::EncodedEvent;
 use crate::features::pubsub::wire::leaf_protocol::{
-    Confirm, DELIVERY_TIMEOUT, Groups, QueuePosition, Trailer, Upload, UploadReply, UploadSession,
+    Confirm, DELIVERY_TIMEOUT, Groups, QueuePosition, Upload, UploadReply, UploadSession,
     UploadTimes, before,
 };
 use crate::node::Node;
@@ -48,7 +48,6 @@ pub(crate) const EVENT_COST: usize = 1 << 10;
 /// No event type has this version, so a relay and this node's own topic can have the same name.
 const RELAY_VERSION: u32 = u32::MAX;
 
-type UploadRequest = (Upload, Trailer<Duration>, Trailer<u64>, Trailer<QueuePosition>);
 type Receipts = Vec<(EventDestination, Receipt)>;
 
 /// The receipts that leaves are about to ask for.
@@ -74,7 +73,7 @@ impl Unconfirmed {
 pub(crate) async fn publish(
     node: &Node,
     leaf: Leaf,
-    (upload, Trailer(previous), Trailer(session_id), Trailer(queued_at)): UploadRequest,
+    upload: Upload,
     is_isolated: bool,
 ) -> Result<UploadReply, HandlerError> {
     let record = leaf.record();
@@ -83,16 +82,17 @@ pub(crate) async fn publish(
     }
 
     // Subscribers discard the events that later ones have overtaken, so this upload waits for the
-    // leaf's previous one, whose age is `previous`, if another hub is still delivering that.
-    let may_wait = previous.is_none_or(|age| age < HANDOVER_TIMEOUT);
-    if let Some(position) = queued_at.filter(|_| may_wait)
+    // leaf's previous one, if another hub is still delivering that.
+    let may_wait = upload.previous_age.is_none_or(|age| age < HANDOVER_TIMEOUT);
+    if let Some(position) = upload.previous_position.filter(|_| may_wait)
         && session::is_queued_elsewhere(node, position).await
     {
         return Err(HandlerError::Overloaded { retry_after: DELIVERY_TIMEOUT });
     }
 
     let now = clock(node);
-    let times = UploadTimes { this: now, previous: previous.map(|age| before(now, age)) };
+    let times =
+        UploadTimes { this: now, previous: upload.previous_age.map(|age| before(now, age)) };
     let events = upload.relayed(record.node, &record.name, times);
     let events = events.ok_or_else(|| HandlerError::Malformed("invalid event batch".into()))?;
     let count = events.len() as u64;
@@ -112,8 +112,7 @@ pub(crate) async fn publish(
         Some(topic) => Some(topic.wait_for_groups(node, None, bytes).await?),
         None => None,
     };
-    let (mut of_last, queued, end) =
-        queue(node, topic.as_deref(), record.node, &upload, session_id, events)?;
+    let (mut of_last, queued, end) = queue(node, topic.as_deref(), record.node, &upload, events)?;
     drop(admission);
 
     of_last.retain(|(receiver, _)| matches!(receiver, EventDestination::Node(_)));
@@ -133,8 +132,12 @@ pub(crate) async fn publish(
     let lagging = outbox.filter(|outbox| !outbox.has_delivered(end));
     let position = lagging.map(|outbox| QueuePosition { hub: node.id(), run: outbox.run(), end });
 
-    let groups = Some(Groups { queued, absent });
-    Ok((Trailer(groups), Trailer(backlog_age), Trailer(position), Trailer(Some(leaf.quota()))))
+    Ok(UploadReply {
+        groups: Groups { queued, absent },
+        backlog_age,
+        position,
+        quota: leaf.quota(),
+    })
 }
 
 /// For how long the oldest event of any group has waited for a worker. `None` if all are idle.
@@ -155,7 +158,6 @@ fn queue(
     topic: Option<&Topic>,
     leaf: NodeId,
     upload: &Upload,
-    session_id: Option<u64>,
     events: Vec<(u64, EncodedEvent)>,
 ) -> Result<(Receipts, Vec<String>, u64), HandlerError> {
     let unconfirmed = Unconfirmed::of(node);
@@ -168,12 +170,10 @@ fn queue(
     let groups = outbox.iter().flat_map(|all| &all.groups).filter(|(_, g)| !g.is_suspended);
     let groups = Vec::from_iter(groups.map(|(name, _)| name.clone()));
 
-    if let Some(id) = session_id {
-        let session = UploadSession { hub: node.id(), leaf, run: upload.run, id };
-        let queued = upload.first_seq().map(|seq| (seq, groups.clone()));
-        if !session::table(node).lock().record(session, queued) {
-            return Err(HandlerError::Draining);
-        }
+    let session = UploadSession { hub: node.id(), leaf, run: upload.run, id: upload.session };
+    let queued = upload.first_seq().map(|seq| (seq, groups.clone()));
+    if !session::table(node).lock().record(session, queued) {
+        return Err(HandlerError::Draining);
     }
 
     let is_acknowledged = |seq: &u64| upload.acknowledged.binary_search(seq).is_ok();
@@ -209,7 +209,7 @@ pub(crate) async fn confirm(
     node: &Node,
     leaf: NodeId,
     event: Confirm,
-) -> (DeliveryOutcome, Trailer<Vec<String>>) {
+) -> (DeliveryOutcome, Vec<String>) {
     let receipts = Unconfirmed::of(node).lock().0.remove(&(leaf, event)).map(|(.., entry)| entry.1);
     let groups =
         Vec::from_iter(receipts.iter().flatten().filter_map(|(receiver, _)| match receiver {
@@ -224,7 +224,7 @@ pub(crate) async fn confirm(
         }
         Some(receipts) => outcome(receipts).await,
     };
-    (outcome, Trailer(Some(groups)))
+    (outcome, groups)
 }
 
 async fn outcome(receipts: Receipts) -> DeliveryOutcome {

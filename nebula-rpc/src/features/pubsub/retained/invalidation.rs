@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use macula::directory::View;
 use macula::identity::NodeId;
 use macula::trust::access::Permission;
@@ -58,12 +57,7 @@ struct RetainerService {
 }
 
 impl EventRetainer for RetainerService {
-    async fn claim(&self, cx: &Context, claims: Vec<(Bytes, u64)>) {
-        let claims = claims.into_iter().map(|(key, time)| Claim { key, time, digest: None });
-        self.claim_values(cx, claims.collect()).await;
-    }
-
-    async fn claim_values(&self, cx: &Context, claims: Vec<Claim>) -> Vec<bool> {
+    async fn claim(&self, cx: &Context, claims: Vec<Claim>) -> Vec<bool> {
         let Some(caller) = cx.caller() else { return Vec::new() };
         if self.node.mesh().authorize(caller.id, Permission::Publish(self.topic.info.name)).is_err()
         {
@@ -89,16 +83,6 @@ pub(crate) async fn send_claims(topic: Arc<Topic>, node: Node, peer: NodeId, wak
 
     let advance =
         |acknowledged: Vec<Claim>| topic.outbox.lock().advance_claims((peer, &wake), &acknowledged);
-    let claim_values = method_id(&service_name(&topic), "claim_values");
-    // Returns for each claim whether the peer retains an equal event. Releases up to 0.1.2 lack
-    // `claim_values`, so they get no digests, and the result is empty.
-    let send = async |claims: Vec<Claim>| {
-        if node.mesh().view().providers(claim_values).iter().any(|provider| provider.node == peer) {
-            return client.claim_values(claims).to(peer).no_wait().await;
-        }
-        let claims = claims.into_iter().map(|claim| (claim.key, claim.time)).collect();
-        client.claim(claims).to(peer).no_wait().await.map(|()| Vec::new())
-    };
 
     let mut backoff = CLAIM_BACKOFF;
     let mut acknowledged = Vec::new();
@@ -109,7 +93,7 @@ pub(crate) async fn send_claims(topic: Arc<Topic>, node: Node, peer: NodeId, wak
             continue;
         }
 
-        match send(claims.clone()).await {
+        match client.claim(claims.clone()).to(peer).no_wait().await {
             Ok(are_shared) => {
                 // A peer that keeps its event has in effect sent the same claim.
                 for (claim, _) in claims.iter().zip(are_shared).filter(|(_, is_shared)| *is_shared)

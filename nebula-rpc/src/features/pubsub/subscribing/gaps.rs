@@ -16,8 +16,8 @@
 //! In 1 and 3, the subscriber sends the age of its subscription, which the publisher converts to a
 //! sequence number by the *checkpoints* of its `Timeline`.
 //!
-//! The keys of events that were never queued are unknown, so a late subscription with keys may have
-//! lost none of them. Its reports are therefore opt-in, by the flag `reports_missed_for_keys`.
+//! The keys of events that were never queued are unknown, so the report of a late subscription with
+//! keys also counts the events of other keys.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -26,7 +26,6 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use macula::identity::NodeId;
 use nebula_util::discard::Discard as _;
-use nebula_util::fnv::method_id;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::client::error::CallError;
@@ -76,15 +75,12 @@ pub(crate) fn start_checkpoints(topic: &Arc<Topic>, node: &Node) {
 /// missed. This has no effect if `peer` knows an earlier session.
 pub(crate) async fn report_before_session(
     topic: &Topic,
-    node: &Node,
     client: &EventReceiverClient,
     peer: NodeId,
     session: SendSession,
 ) -> Result<(), CallError> {
-    let method = method_id(&topic.service, "subscribed_for");
-    let is_supported = node.mesh().view().providers(method).iter().any(|p| p.node == peer);
     let has_earlier_events = session.start > 1;
-    if !is_supported || !reports_gaps(topic) || !has_earlier_events {
+    if !reports_gaps(topic) || !has_earlier_events {
         return Ok(());
     }
 
@@ -128,7 +124,8 @@ pub(crate) async fn report_filtered(
         match client.count_filtered(topic.service.clone(), millis).to(publisher.id).no_wait().await
         {
             Ok(count) => break count,
-            Err(error) if cannot_count_filtered(&error) => return,
+            // The publisher is lost, and its next session reports the gap.
+            Err(CallError::NoProvider(_)) => return,
             Err(_) if subscription.strong_count() == 0 || node.mesh().is_draining() => return,
             Err(error) => {
                 tracing::debug!(target: "nebula::pubsub::announce", %error, "cannot count missed events; retrying");
@@ -176,21 +173,13 @@ pub(crate) async fn report_backlog(topic: Arc<Topic>, node: &Node) {
 async fn open_session(
     client: &EventReceiverClient,
     peer: NodeId,
-    SendSession { run, start, type_key, supports_timestamps }: SendSession,
+    SendSession { run, start, type_key }: SendSession,
     retained: &[(u64, EncodedEvent)],
 ) -> Result<(), CallError> {
     let first = retained.first().map_or(start, |(seq, _)| *seq);
     let head = BatchHeader { run, type_key, first, end: start, lost: 0, opened: Some(start) };
+    let events = Bytes::from(frames::write_all(retained));
 
-    client
-        .receive(head, Bytes::from(frames::write_all(retained, supports_timestamps)))
-        .to(peer)
-        .await
-        .map(drop)
-}
-
-/// Whether the publisher runs a release up to 0.1.2, which lacks `count_filtered`, or is lost. In
-/// that case, its next session reports the gap.
-fn cannot_count_filtered(error: &CallError) -> bool {
-    matches!(error, CallError::NoProvider(_))
+    // No receipt waits for this batch, so all undecodable events count as confirmed.
+    client.deliver(head, events, u64::MAX).to(peer).await.map(drop)
 }

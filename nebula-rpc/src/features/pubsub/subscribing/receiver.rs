@@ -40,8 +40,7 @@ use crate::features::support::{StopHook, since_epoch, spawn};
 use crate::node::Node;
 use crate::service::instance::{Service, ServiceError, ServiceHandle};
 use crate::wire_keys::{
-    ANNOTATED_KEYS_METADATA, FROM_LEAVES_METADATA, KEY_TYPE_METADATA, ORIGINS_METADATA,
-    POSITIONS_METADATA, TYPE_KEY_METADATA,
+    ANNOTATED_KEYS_METADATA, FROM_LEAVES_METADATA, KEY_TYPE_METADATA, TYPE_KEY_METADATA,
 };
 
 /// How much later than this node a publisher may adopt an access policy that lets this node
@@ -60,22 +59,10 @@ pub(crate) struct EventReceiverService {
 impl EventReceiver for EventReceiverService {
     async fn subscribed_for(&self, cx: &Context, run: u64) -> Option<u64> {
         // The publisher uses the reply to report the events before its first session as missed.
-        // Their keys are unknown, so a subscription with keys may have missed none of them.
-        if !self.node.behavior().reports_missed_for_keys
-            && !self.topic.subscribers.read().wants_all_keys()
-        {
-            return None;
-        }
         let since = (*self.topic.timeline.subscribed_at.lock())?;
         let state = self.topic.publisher_state(cx.caller()?.id);
         let is_new = !self.topic.is_opaque() && !state.sequencer.lock().await.knows(run);
         is_new.then(|| since.elapsed().as_millis() as u64)
-    }
-
-    async fn receive(&self, cx: &Context, head: BatchHeader, events: Bytes) -> BatchReply {
-        // This method cannot report undecodable events, so all of them count as confirmed.
-        let (reply, _undecodable) = self.deliver(cx, head, events, u64::MAX).await;
-        reply
     }
 
     async fn deliver(
@@ -341,9 +328,12 @@ pub(crate) async fn start_receiver(topic: Arc<Topic>, node: Node) -> Result<bool
         let stop = StopHook::new("CloseSubscriptionsOnStop", &weak, close_subscriptions);
         let mut service = Service::new(service).name(&topic.service).plugin(stop);
 
-        // The metadata tells publishers which types and parts of the encoding this node reads.
+        // The metadata tells publishers which types this node has, and which events it wants.
         if let Some(key) = topic.type_keys.event {
             service = service.metadata(TYPE_KEY_METADATA, format!("{key:x}"));
+        }
+        if let Some(key) = topic.type_keys.key {
+            service = service.metadata(KEY_TYPE_METADATA, format!("{key:x}"));
         }
         if topic.is_opaque() && !topic.is_relay() {
             service = service.metadata(ANNOTATED_KEYS_METADATA, "1");
@@ -352,10 +342,6 @@ pub(crate) async fn start_receiver(topic: Arc<Topic>, node: Node) -> Result<bool
             service = service.metadata(FROM_LEAVES_METADATA, "1");
         }
 
-        // Always set, because its presence signals that this release advertises its key type.
-        let key = topic.type_keys.key.map_or_else(|| "?".to_owned(), |key| format!("{key:x}"));
-        service = service.metadata(KEY_TYPE_METADATA, key).metadata(ORIGINS_METADATA, "1");
-        service = service.metadata(POSITIONS_METADATA, "1");
         *topic.timeline.receiver_started_at.lock() = Some(Instant::now());
         let service = node.serve(service).await?;
         topic.receiving_since.store(started_at_millis(&service), Ordering::SeqCst);
@@ -455,7 +441,7 @@ mod tests {
             let opened = (first == 0).then_some(0);
             let head =
                 BatchHeader { run: 1, type_key: None, first, end: first + 1, lost: 0, opened };
-            EventBatch { head, events: frames::write_all(&[(first, event)], true).into() }
+            EventBatch { head, events: frames::write_all(&[(first, event)]).into() }
         };
         let receive = |first| topic.receive(&topic.this_node, &state, &batch(first)).now_or_never();
         let (polled, result) = mpsc::channel();

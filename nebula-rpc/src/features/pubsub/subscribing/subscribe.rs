@@ -167,8 +167,7 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
     /// exceed them.
     ///
     /// A leaf that catches up after it has attached gets its backlog as fast as the subscription
-    /// reads, for up to two minutes. Before [`V0_1_5`](crate::BehaviorVersion::V0_1_5), a buffer
-    /// smaller than the default keeps the newest events instead.
+    /// reads, for up to two minutes.
     pub fn buffer(mut self, events: usize) -> Self {
         self.buffer = events;
         self
@@ -266,9 +265,7 @@ pub(crate) fn register(
             let (retained, unanswered) = registration.fetch_retained_events().await;
             // If the service is new, each publisher has yet to open a session with it. A session
             // begins with the retained events, so those of a slow publisher are not lost.
-            let is_reported =
-                !started_receiver && node.behavior().reports_unfetched_retained_events;
-            registration.seed_retained(retained, if is_reported { &unanswered } else { &[] });
+            registration.seed_retained(retained, if started_receiver { &[] } else { &unanswered });
         } else {
             let publishers = others_serving(node, PUBLISHER).into_iter();
             let announcements = join_all(publishers.map(|to| registration.announce_to(to)));
@@ -354,13 +351,11 @@ impl SubscriptionGuard {
         let node = self.node.clone();
         let subscription = Arc::downgrade(&self.subscriber);
         let since = Instant::now();
-        let reports_loss =
-            node.behavior().reports_missed_for_keys || !self.subscriber.key_selection.is_filtered;
 
         spawn(&self.node, async move {
             announce_to(Arc::clone(&topic), node.clone(), publisher.id).await;
             let is_late = done.send(()).is_err();
-            if is_late && reports_loss && subscription.strong_count() > 0 {
+            if is_late && subscription.strong_count() > 0 {
                 report_filtered(&topic, &node, publisher, subscription, since).await;
             }
         });
@@ -406,9 +401,7 @@ impl SubscriptionGuard {
 
         if self.topic.is_published() && self.subscriber.excluded_node.is_none() {
             let wanted = self.subscriber.key_selection.interests();
-            let (supports_timestamps, supports_origins) = (true, true);
-            let retained =
-                self.topic.retained_events(wanted, supports_timestamps, supports_origins);
+            let retained = self.topic.retained_events(wanted);
             retained_by_publisher.push((NodeRef::clone(&self.topic.this_node), retained));
         }
         (retained_by_publisher, unanswered)
@@ -458,16 +451,15 @@ impl SubscriptionGuard {
         }
 
         // These times let the receiver drop older retained events that a later session brings.
-        for (key, (time, _)) in newest.iter().filter(|(_, (time, _))| *time > 0) {
+        for (key, (time, _)) in &newest {
             self.topic.newest_event_times.lock().add(key, *time);
         }
 
-        // Nodes of 0.1.0-beta do not send publish times, so all of their events are kept.
         events.retain(|RetainedCandidate { time, key, event, .. }| {
-            *time == 0 || newest.get(key) == Some(&(*time, event.publisher.id))
+            newest.get(key) == Some(&(*time, event.publisher.id))
         });
         events.sort_by_key(|candidate| (candidate.sort_time, candidate.event.publisher.id));
-        let events = events.into_iter().map(|newest| (newest.time, newest.event)).collect();
+        let events = events.into_iter().map(|newest| newest.event).collect();
 
         let forgotten = evictions.iter().map(|missed| missed.count).sum();
         self.topic.metrics.missed(MissedReason::NotKept, forgotten);
@@ -480,7 +472,7 @@ impl SubscriptionGuard {
 
 /// A fetched retained event, which another publisher's event of the same key may supersede.
 struct RetainedCandidate {
-    /// The publish time in nanoseconds since the Unix epoch; zero if unknown.
+    /// The publish time in nanoseconds since the Unix epoch.
     time: u64,
     /// The time by which the events of all publishers are ordered.
     sort_time: u64,

@@ -107,8 +107,7 @@ impl<E> Received<E> {
     }
 
     /// The cluster from which a bridge has imported the event, or `None` for an event of this
-    /// cluster. The name is proved if the bridges' outer realm has certificates. Bridges of 0.1.0
-    /// name no cluster.
+    /// cluster. The name is proved if the bridges' outer realm has certificates.
     ///
     /// ```
     /// # use nebula::pubsub::Received;

@@ -131,15 +131,13 @@ impl Process {
         let subscribing = |other: &ProcessId| SubscribingNode {
             node: NodeRef { id: node_id(other.node), name: "node".into() },
             type_keys: TYPES,
-            is_legacy: false,
-            supports_origins: true,
             started_at_ms: other.start,
         };
         let groups = known.values().map(|_| GROUP.to_owned()).collect();
         let nodes = SubscribingNodes { nodes: others.map(subscribing).collect(), groups };
         self.version += 1;
         self.outbox.set_subscribing_nodes(self.version, &nodes, TYPES);
-        self.workers.set(&known.values().map(|one| (one.worker(), Some(1))).collect());
+        self.workers.set(&known.values().map(|one| (one.worker(), 1)).collect());
         self.known = known;
     }
 

@@ -19,9 +19,8 @@ impl ClusterHandle<'_> {
     /// Fetches the [JSON schema](crate::codec::json_schema) of the event type of this name, in the
     /// highest version known to the first node that replies.
     ///
-    /// Returns `None` until a running node has published or subscribed to such an event. Nodes
-    /// running 0.1.0-beta do not support this call. Requires the `json` feature, on the remote
-    /// nodes too.
+    /// Returns `None` until a running node has published or subscribed to such an event. Requires
+    /// the `json` feature, on the remote nodes too.
     ///
     /// This method is cancel safe.
     ///

@@ -18,7 +18,6 @@ use tokio::sync::mpsc;
 
 use super::json::to_json;
 use super::logic::feeds::FEED_PREFIX;
-use crate::cluster::instances::ServiceInstance;
 use crate::context::Context;
 use crate::features::pubsub::contract::{BatchReply, EventReceiver, EventSourceClient};
 use crate::features::pubsub::imports::logic::positions::{ImportPosition, SenderLosses};
@@ -29,7 +28,7 @@ use crate::features::pubsub::wire::batch::{BatchHeader, EventBatch};
 use crate::features::pubsub::wire::frames::{self, EventFrame, loss_marker_count};
 use crate::node::Node;
 use crate::service::instance::{Service, ServiceError, ServiceHandle};
-use crate::wire_keys::{FEED_ID_METADATA, POSITIONS_METADATA};
+use crate::wire_keys::FEED_ID_METADATA;
 
 /// The number of sessions at which those of departed publishers are forgotten.
 const MAX_SESSIONS: usize = 8192;
@@ -52,11 +51,6 @@ pub enum FeedItem {
     Missed { key: Option<String>, count: Option<u64> },
 }
 
-/// Whether a publisher sends its events to feeds. Releases up to 0.1.1 do not.
-pub(crate) fn supports_feeds(publisher: &ServiceInstance) -> bool {
-    publisher.method("open_feed").is_some()
-}
-
 /// Starts a feed of the events with this name, and waits briefly until the publishers know of it.
 pub(crate) async fn subscribe(
     node: &Node,
@@ -74,7 +68,7 @@ pub(crate) async fn subscribe(
         let feed = Service::new(feed).name(format!("{FEED_PREFIX}{index}"));
         let feed =
             feed.metadata(FEED_EVENT_METADATA, event).metadata(FEED_ID_METADATA, format!("{id:x}"));
-        match node.serve(feed.metadata(POSITIONS_METADATA, "1")).await {
+        match node.serve(feed).await {
             Err(ServiceError::NameTaken(_)) => index += 1,
             served => break served?,
         }
@@ -89,8 +83,7 @@ pub(crate) async fn subscribe(
             tracing::debug!(target: "nebula::pubsub::announce", %error, "cannot announce feed");
         }
     };
-    let mut publishers = node.cluster().instances(PUBLISHER);
-    publishers.retain(supports_feeds);
+    let publishers = node.cluster().instances(PUBLISHER);
     join_all(publishers.into_iter().map(|publisher| open(publisher.node))).await;
     Ok(service)
 }
@@ -115,12 +108,6 @@ impl EventReceiver for FeedService {
         None
     }
 
-    async fn receive(&self, cx: &Context, head: BatchHeader, events: Bytes) -> BatchReply {
-        let Some(caller) = cx.caller() else { return BatchReply::Reopen };
-        let next = self.accept(caller.id, EventBatch { head, events }).await;
-        next.map_or(BatchReply::Reopen, BatchReply::Next)
-    }
-
     async fn deliver(
         &self,
         cx: &Context,
@@ -128,7 +115,9 @@ impl EventReceiver for FeedService {
         events: Bytes,
         _confirmed: u64,
     ) -> (BatchReply, Vec<u64>) {
-        (self.receive(cx, head, events).await, Vec::new())
+        let Some(caller) = cx.caller() else { return (BatchReply::Reopen, Vec::new()) };
+        let next = self.accept(caller.id, EventBatch { head, events }).await;
+        (next.map_or(BatchReply::Reopen, BatchReply::Next), Vec::new())
     }
 }
 

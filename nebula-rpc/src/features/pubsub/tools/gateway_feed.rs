@@ -1,11 +1,11 @@
 //! The events of a gateway: a [feed](super::feed), with taps where that is impossible.
 //!
 //! A feed is a subscription by event name, for which publishers keep a queue. A tap only copies
-//! events while it is connected and keeps up. Both write to the one channel that the gateway reads.
+//! events while it is connected and keeps up. Either writes to the channel that the gateway reads.
 
 use tokio::sync::mpsc;
 
-use super::feed::{FeedItem, missed_item, subscribe, supports_feeds};
+use super::feed::{FeedItem, missed_item, subscribe};
 use super::watch::{EventWatch, TapItem, WatchedEvent, log_denial};
 use crate::features::support::spawn;
 use crate::node::Node;
@@ -21,7 +21,7 @@ pub type EventFeed = mpsc::Receiver<Vec<FeedItem>>;
 
 /// Starts a feed, which closes when the node stops. Not a stable API.
 ///
-/// Publishers up to 0.1.1 are tapped instead, as are all publishers if the node cannot serve.
+/// The publishers are tapped instead if the node cannot serve.
 #[doc(hidden)]
 pub fn event_feed(node: &Node, name: &str) -> EventFeed {
     let (items, feed) = mpsc::channel(BUFFERED_BATCHES);
@@ -29,10 +29,10 @@ pub fn event_feed(node: &Node, name: &str) -> EventFeed {
     feed
 }
 
-/// Runs the feed's service, and forwards tapped events, until the reader or the node is gone.
+/// Runs the feed's service until the reader or the node is gone.
 async fn run(node: Node, name: String, items: mpsc::Sender<Vec<FeedItem>>) {
     let service = match subscribe(&node, &name, &items).await {
-        Ok(service) => Some(service),
+        Ok(service) => service,
         Err(ServiceError::NodeStopped | ServiceError::Denied(_)) => return,
         Err(error) => {
             tracing::warn!(
@@ -41,17 +41,32 @@ async fn run(node: Node, name: String, items: mpsc::Sender<Vec<FeedItem>>) {
                 %error,
                 "cannot subscribe to events; tapping them instead, which may lose some"
             );
-            None
+            return forward_taps(&node, name, &items).await;
         }
     };
 
-    let filter = WantedEvents { name, key: None, replays_retained: true };
-    let EventWatch(mut taps) = match service {
-        Some(_) => EventWatch::new(&node, filter, |peer| !supports_feeds(peer)),
-        None => EventWatch::new(&node, filter, |_| true),
-    };
+    // The service writes to `items` itself. A watch of a constant ends when the node stops.
+    if items.send(vec![FeedItem::Subscribed]).await.is_ok() {
+        let mut running = node.cluster().watch(|_| ());
+        tokio::select! {
+            () = async { while running.changed().await.is_some() {} } => {}
+            () = items.closed() => {}
+        }
+    }
 
-    // The service writes to `items` itself, so this loop forwards only what the taps yield.
+    drop(items);
+    if !node.has_stopped()
+        && let Err(error) = service.stop().await
+    {
+        tracing::debug!(target: "nebula::diagnostics::event_watch", %error, "cannot stop feed");
+    }
+}
+
+/// Taps all publishers until the reader or the node is gone.
+async fn forward_taps(node: &Node, name: String, items: &mpsc::Sender<Vec<FeedItem>>) {
+    let filter = WantedEvents { name, key: None, replays_retained: true };
+    let EventWatch(mut taps) = EventWatch::new(node, filter);
+
     let mut next = Some(vec![FeedItem::Subscribed]);
     while let Some(batch) = next
         && items.send(batch).await.is_ok()
@@ -60,13 +75,6 @@ async fn run(node: Node, name: String, items: mpsc::Sender<Vec<FeedItem>>) {
             tapped = taps.recv() => tapped.map(to_items),
             () = items.closed() => None,
         };
-    }
-
-    drop(items);
-    if let Some(service) = service.filter(|_| !node.has_stopped())
-        && let Err(error) = service.stop().await
-    {
-        tracing::debug!(target: "nebula::diagnostics::event_watch", %error, "cannot stop feed");
     }
 }
 

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-use futures_util::future::OptionFuture;
 use futures_util::{FutureExt as _, StreamExt as _};
 use macula::trust::access::Permission;
 use nebula_codec::Format;
@@ -22,7 +21,6 @@ use super::json::json;
 use super::tap::{events_of, key_matches};
 use crate::client::error::CallError;
 use crate::client::reply::NodeRef;
-use crate::cluster::instances::ServiceInstance;
 use crate::codec;
 use crate::diagnostics::contract::NodeDiagnosticsClient;
 use crate::features::pubsub::subscribing::announce::PUBLISHER;
@@ -91,29 +89,23 @@ impl ClusterHandle<'_> {
     /// ```
     pub fn watch_events(self, name: impl Into<String>, key: Option<&str>) -> EventWatch {
         let (name, key) = (name.into(), key.map(str::to_owned));
-        EventWatch::new(self.0, WantedEvents { name, key, replays_retained: false }, |_| true)
+        EventWatch::new(self.0, WantedEvents { name, key, replays_retained: false })
     }
 
     /// Like [`watch_events`](Self::watch_events) for all keys, but starts with the last event of
     /// each key if the type [retains](crate::pubsub::EventInfo::keep_last) them.
     ///
-    /// If several nodes have published under a key, each sends its last event, in any order. Nodes
-    /// running 0.1.0-beta send no retained events.
+    /// If several nodes have published under a key, each sends its last event, in any order.
     pub fn watch_last_events(self, name: impl Into<String>) -> EventWatch {
         let wanted = WantedEvents { name: name.into(), key: None, replays_retained: true };
-        EventWatch::new(self.0, wanted, |_| true)
+        EventWatch::new(self.0, wanted)
     }
 }
 
 impl EventWatch {
-    /// Taps only the publishers that pass `is_tapped`.
-    pub(crate) fn new(
-        node: &Node,
-        filter: WantedEvents,
-        is_tapped: fn(&ServiceInstance) -> bool,
-    ) -> Self {
+    pub(crate) fn new(node: &Node, filter: WantedEvents) -> Self {
         let (sender, receiver) = mpsc::channel(BUFFERED_EVENTS);
-        node.runtime().spawn(tap_publishers(node.clone(), filter, is_tapped, sender).boxed());
+        node.runtime().spawn(tap_publishers(node.clone(), filter, sender).boxed());
         Self(receiver)
     }
 
@@ -168,16 +160,11 @@ pub(crate) fn log_denial(error: &CallError) {
 }
 
 /// Reads the events of every publisher until the receiver is dropped.
-async fn tap_publishers(
-    node: Node,
-    filter: WantedEvents,
-    is_tapped: fn(&ServiceInstance) -> bool,
-    events: mpsc::Sender<TapItem>,
-) {
+async fn tap_publishers(node: Node, filter: WantedEvents, events: mpsc::Sender<TapItem>) {
     let started = Instant::now();
-    let mut publishers = node.cluster().watch(move |cluster| {
-        Vec::from_iter(cluster.instances(PUBLISHER).into_iter().filter(is_tapped).map(node_of))
-    });
+    let mut publishers = node
+        .cluster()
+        .watch(|cluster| Vec::from_iter(cluster.instances(PUBLISHER).into_iter().map(node_of)));
     // The publishers in the directory.
     let mut listed = Vec::<NodeRef>::new();
     // The publishers that have a task in `streams`.
@@ -248,15 +235,11 @@ async fn tap_publisher(
     } else {
         let WantedEvents { name, key, replays_retained } = filter;
         let client = NodeDiagnosticsClient::new(node);
-        // `last_events` streams the retained events and then the live ones. `events` streams only
-        // the live ones, and is also the fallback for a publisher that lacks `last_events`.
-        let retained = client.last_events(name.clone()).to(publisher.id).no_wait();
-        match OptionFuture::from(replays_retained.then(|| retained.into_future())).await {
-            Some(reply) if !reply.as_ref().is_err_and(lacks_retained_events) => reply?.boxed(),
-            _ => {
-                let events = client.events(name, key).to(publisher.id).await?;
-                events.map(|event| event.map(|event| TimedEvent { event, time: None })).boxed()
-            }
+        if replays_retained {
+            client.last_events(name).to(publisher.id).no_wait().await?.boxed()
+        } else {
+            let events = client.events(name, key).to(publisher.id).await?;
+            events.map(|event| event.map(|event| TimedEvent { event, time: None })).boxed()
         }
     };
 
@@ -289,10 +272,4 @@ async fn tap_publisher(
 
     events.send(TapItem::Gap).await.discard("the receiver may be gone");
     result
-}
-
-/// Whether `last_events` has failed as it does on a publisher of 0.1.0-beta, which sends only what it
-/// publishes from now on.
-fn lacks_retained_events(error: &CallError) -> bool {
-    matches!(error, CallError::NoProvider(_) | CallError::Incompatible { .. })
 }

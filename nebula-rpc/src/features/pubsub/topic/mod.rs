@@ -89,8 +89,6 @@ pub(crate) struct Topic {
     pub(crate) newest_event_times: Mutex<NewestEventTimes>,
     /// How far this node has received the events that bridges republish.
     pub(crate) import_position: Mutex<ImportPosition>,
-    /// Whether a warning about a subscribing node's mismatched key type was already logged.
-    pub(crate) has_logged_key_mismatch: AtomicBool,
     /// The state of each node that sends this type here. The `bool` is set for the events that a
     /// hub relays for its leaves, because a hub can also publish the type itself.
     pub(crate) publishers: Mutex<BTreeMap<(NodeId, bool), Arc<PublisherState>>>,
@@ -168,7 +166,6 @@ impl Topic {
             subscribers: RwLock::default(),
             newest_event_times: Mutex::default(),
             import_position: Mutex::default(),
-            has_logged_key_mismatch: AtomicBool::new(false),
             publishers: Mutex::default(),
             leaf_positions: Mutex::default(),
             held: HeldEvents::default(),

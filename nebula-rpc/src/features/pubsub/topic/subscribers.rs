@@ -169,7 +169,7 @@ impl LocalSubscription {
     pub(crate) fn seed_retained(
         &self,
         start_positions: BTreeMap<NodeId, (u64, u64)>,
-        retained: Vec<(u64, BufferedEvent<SharedEvent>)>,
+        retained: Vec<BufferedEvent<SharedEvent>>,
         evictions: Vec<Missed>,
     ) {
         let first =
@@ -316,7 +316,7 @@ impl LocalSubscriptions {
         self.with_patterns.len()
     }
 
-    pub(crate) fn wants_all_keys(&self) -> bool {
+    fn wants_all_keys(&self) -> bool {
         !self.unfiltered.is_empty()
     }
 

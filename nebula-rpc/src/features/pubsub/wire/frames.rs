@@ -10,13 +10,12 @@
 //! Integers are big endian. `seq` is the event's sequence number for its type and publisher. Bit
 //! 0 of the flags is set if the body is in CBOR instead of postcard, bit 1 if there is a trace, and
 //! bit 2 if the trace is sampled. Bit 3 is set if there is a publish time, in nanoseconds since the
-//! Unix epoch. Nodes of 0.1.0-beta reject this bit. Bit 4 is set if there is an [origin](Origin),
-//! bit 5 if that event is a retained one, and bit 6 if there is the name of the cluster from which
-//! a bridge has imported it. These three are sent only to nodes that advertise support. The key is
+//! Unix epoch. Bit 4 is set if there is an [origin](Origin), bit 5 if that event is a retained one,
+//! and bit 6 if there is the name of the cluster from which a bridge has imported it. The key is
 //! always in postcard.
 //!
-//! For a node that advertises support, the batch of a bridge may end with [`POSITIONS_MARKER`] and
-//! its [positions](crate::features::pubsub::imports::logic::positions) in postcard.
+//! Unless it goes to a hub, the batch of a bridge may end with [`POSITIONS_MARKER`] and its
+//! [positions](crate::features::pubsub::imports::logic::positions) in postcard.
 
 use std::cell::Cell;
 
@@ -157,21 +156,17 @@ impl EncodedEvent {
         self.frame().map(part).map(|part| self.0.slice_ref(part)).unwrap_or_default()
     }
 
-    /// Appends the frame, omitting the timestamp if the receiver does not support timestamps.
-    pub(crate) fn write(&self, seq: u64, supports_timestamps: bool, out: &mut Vec<u8>) {
+    /// Appends the frame.
+    pub(crate) fn write(&self, seq: u64, out: &mut Vec<u8>) {
         out.put_u64(seq);
-        if supports_timestamps || self.time().is_none() {
-            out.put_slice(&self.0);
-        } else {
-            out.put_slice(&self.edit(|frame| frame.time = 0).0);
-        }
+        out.put_slice(&self.0);
     }
 }
 
-/// Encodes the frames of numbered events, with timestamps only if the receiver supports them.
-pub(crate) fn write_all(events: &[(u64, EncodedEvent)], supports_timestamps: bool) -> Vec<u8> {
+/// Encodes the frames of numbered events.
+pub(crate) fn write_all(events: &[(u64, EncodedEvent)]) -> Vec<u8> {
     let mut out = Vec::with_capacity(events.iter().map(|(_, event)| event.len()).sum());
-    events.iter().for_each(|(seq, event)| event.write(*seq, supports_timestamps, &mut out));
+    events.iter().for_each(|(seq, event)| event.write(*seq, &mut out));
     out
 }
 
@@ -353,7 +348,7 @@ pub(crate) mod tests {
         let event = event.edit(|frame| frame.origin = Some(origin));
         let sample = b"\0\0\0\0\0\0\0\x01\x39\0\x01\0\0\0\x01\
             \0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x04kv";
-        assert_eq!(write_all(&[(1, event)], true), sample);
+        assert_eq!(write_all(&[(1, event)]), sample);
         let [frame] = read(sample).unwrap()[..] else { panic!("expected one frame") };
         assert_eq!((frame.origin, frame.time, frame.body), (Some(origin), 4, &b"v"[..]));
     }
@@ -367,7 +362,7 @@ pub(crate) mod tests {
         let event = imported.edit(|frame| frame.origin = Some(origin));
         let sample = b"\0\0\0\0\0\0\0\x01\x59\0\x01\0\0\0\x01\
             \0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\x02hq\0\0\0\0\0\0\0\x04kv";
-        assert_eq!(write_all(&[(1, event)], true), sample);
+        assert_eq!(write_all(&[(1, event)]), sample);
         let [frame] = read(sample).unwrap()[..] else { panic!("expected one frame") };
         assert_eq!((frame.cluster, frame.time, frame.body), (Some("hq"), 4, &b"v"[..]));
     }
@@ -410,7 +405,6 @@ pub(crate) mod tests {
         fn frames_are_read_as_written(
             events in events(),
             times in proptest::collection::vec(0..3_u64, 20),
-            supports_timestamps in any::<bool>(),
         ) {
             let mut out = Vec::new();
             for ((seq, format, trace, key, body), time) in events.iter().zip(&times) {
@@ -419,14 +413,13 @@ pub(crate) mod tests {
                 prop_assert_eq!(event.trace(), *trace);
                 prop_assert_eq!(&event.edit(|_| ()), &event);
                 let before = out.len();
-                event.write(*seq, supports_timestamps, &mut out);
-                let omitted = if *time > 0 && !supports_timestamps { TIME_BYTES } else { 0 };
-                prop_assert_eq!(out.len() - before, event.len() - omitted);
+                event.write(*seq, &mut out);
+                prop_assert_eq!(out.len() - before, event.len());
             }
             let frames = read(&out).unwrap();
             prop_assert_eq!(frames.len(), events.len());
             for (frame, time) in frames.iter().zip(&times) {
-                prop_assert_eq!(frame.time, if supports_timestamps { *time } else { 0 });
+                prop_assert_eq!(frame.time, *time);
             }
             for (frame, (seq, format, trace, key, body)) in frames.iter().zip(&events) {
                 prop_assert_eq!((frame.seq, frame.format), (*seq, *format));

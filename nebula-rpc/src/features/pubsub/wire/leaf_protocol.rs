@@ -11,23 +11,20 @@
 //! | a leaf publishes through its hub | `Upload`, `Confirm`, `UploadSession` |
 //! | the unhandled events of a queue group move to another node | `Backlog` |
 //!
-//! Postcard encodes fields by position, so a message can grow only by a `Trailer`. An `event` field
-//! is the event name, with its version unless that is 1: `Sold` or `Sold:2`.
+//! An `event` field is the event name, with its version unless that is 1: `Sold` or `Sold:2`.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
 use macula::identity::NodeId;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 use super::batch::{BATCH_BYTES, BatchHeader};
 use super::cursor::EventCursor;
 use super::frames::{self, EncodedEvent, EventFrame};
 use super::interest::{Interest, decode_string_key};
 
-/// The value of the metadata `leaves` for a worker whose events a hub may redeliver.
-pub(crate) const IDEMPOTENT: &str = "idempotent";
 /// The type key of the batches in which a hub relays the events of its leaves.
 pub(crate) const RELAYED: u64 = u64::from_be_bytes(*b"fromleaf");
 pub(crate) const MAX_SUBSCRIPTIONS_PER_LEAF: u8 = 32;
@@ -42,18 +39,6 @@ pub(crate) type Millis = i64;
 /// Subtracts a duration from a time, saturating.
 pub(crate) fn before(time: Millis, by: Duration) -> Millis {
     time.saturating_sub(by.as_millis().try_into().unwrap_or(Millis::MAX))
-}
-
-/// An option at the end of a message, which older nodes neither send nor read. 0.1.2 has no
-/// trailers, and 0.1.3 lacks the age of a backlog and the format of a listing.
-#[derive(Debug, Serialize)]
-pub(crate) struct Trailer<T>(pub(crate) Option<T>);
-
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for Trailer<T> {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        // postcard is not self-describing, so the end of an older node's message is an error.
-        Ok(Self(Option::deserialize(from).unwrap_or_default()))
-    }
 }
 
 /// From a publisher to a hub. The reply is a `BatchReply`.
@@ -139,7 +124,7 @@ pub(crate) struct Tail {
     pub(crate) events: Vec<(Millis, EncodedEvent)>,
 }
 
-/// The trailer of a [`Subscribe`]: what a hub must know to prove that the leaf has missed nothing.
+/// What a hub must know to prove that a returning leaf has missed nothing.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Absence {
     pub(crate) duration: Duration,
@@ -148,7 +133,7 @@ pub(crate) struct Absence {
     pub(crate) waited: Duration,
 }
 
-/// The trailer of the first [`Page`], and of each that changes it.
+/// What a leaf needs to prove at its next hub that it has missed nothing.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Continuity {
     /// The name of the hub, if its logs do not cover the leaf's absence.
@@ -157,8 +142,8 @@ pub(crate) struct Continuity {
     pub(crate) open_runs: Vec<u64>,
 }
 
-/// The trailer of the first [`LeafOrigin`] of an upload, in the hub's clock.
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+/// The times of an upload, in the hub's clock.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct UploadTimes {
     /// When the hub received this upload.
     pub(crate) this: Millis,
@@ -178,6 +163,8 @@ pub(crate) struct Subscribe {
     pub(crate) only: Option<Vec<Interest>>,
     /// The age and the position of a subscription that has started at another hub.
     pub(crate) resume: Option<(Duration, EventCursor)>,
+    /// Set together with `resume`.
+    pub(crate) absence: Option<Absence>,
 }
 
 /// From a hub to a leaf, which replies whether it still has the subscription.
@@ -187,9 +174,11 @@ pub(crate) struct Page {
     /// Counts from 1. A retransmission has the same number.
     pub(crate) number: u64,
     /// The positions that have changed since the previous page. Zero stands for a run that the hub
-    /// has evicted, which leaves up to 0.1.4 ignore.
+    /// has evicted.
     pub(crate) cursor: EventCursor,
     pub(crate) parts: Vec<PagePart>,
+    /// Set in the first page, and in each that changes it.
+    pub(crate) continuity: Option<Continuity>,
 }
 
 impl Page {
@@ -210,12 +199,17 @@ pub(crate) struct PagePart {
     pub(crate) events: Vec<EncodedEvent>,
 }
 
-/// From a leaf to its hub. Its trailers are the previous upload's age, an [`UploadSession`] id, and
-/// the previous upload's [`QueuePosition`].
+/// From a leaf to its hub.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Upload {
     pub(crate) event: String,
     pub(crate) run: u64,
+    /// The id of the [`UploadSession`].
+    pub(crate) session: u64,
+    /// The age of the leaf's previous upload, if any.
+    pub(crate) previous_age: Option<Duration>,
+    /// The end of the previous upload, if this one must not overtake it.
+    pub(crate) previous_position: Option<QueuePosition>,
     /// The number of events that the leaf has dropped before these.
     pub(crate) lost: u64,
     /// Workers may have these events already, and must not get them twice.
@@ -252,17 +246,19 @@ pub(crate) struct SealedSession {
     pub(crate) age: Duration,
 }
 
-/// The reply to an [`Upload`], in this order:
-///
-/// 1. the queue groups;
-/// 2. for how long their oldest event has waited, unless their queues are idle;
-/// 3. the upload's position, unless all subscribers have its events;
-/// 4. the hub's `leaf_calls_per_second`.
-pub(crate) type UploadReply =
-    (Trailer<Groups>, Trailer<Duration>, Trailer<QueuePosition>, Trailer<u32>);
+/// The reply to an [`Upload`].
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct UploadReply {
+    pub(crate) groups: Groups,
+    /// For how long the oldest event of any group has waited, unless their queues are idle.
+    pub(crate) backlog_age: Option<Duration>,
+    /// The end of the upload, unless all subscribers have its events.
+    pub(crate) position: Option<QueuePosition>,
+    /// The hub's `leaf_calls_per_second`.
+    pub(crate) quota: u32,
+}
 
-/// The end of an upload in the subscriber queues of a hub, and the request of `is_queued`. Releases
-/// up to 0.1.4 lack both.
+/// The end of an upload in the subscriber queues of a hub, and the request of `is_queued`.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct QueuePosition {
     pub(crate) hub: NodeId,
@@ -305,13 +301,13 @@ impl Backlog {
     /// Gives the events a leaf's proved identity. Returns `None` if they are invalid.
     pub(crate) fn relayed(&self, id: NodeId, name: &str) -> Option<Vec<EncodedEvent>> {
         // Workers read no positions.
-        let origin = LeafOrigin { id, name, run: 0, seq: 0, lost: 0 };
-        self.events.iter().map(|event| with_origin(&event.frame()?, &origin, None)).collect()
+        let origin = LeafOrigin { id, name, run: 0, seq: 0, lost: 0, times: None };
+        self.events.iter().map(|event| with_origin(&event.frame()?, &origin)).collect()
     }
 }
 
 /// From a leaf to its hub: the run and the sequence number of an uploaded event that needs a
-/// receipt. The reply is its `DeliveryOutcome`, with the names of its groups as a trailer.
+/// receipt. The reply is its `DeliveryOutcome`, and the names of its groups.
 pub(crate) type Confirm = (u64, u64);
 
 /// The key of a relayed event. Subscribers take the real key from the event, because a leaf could
@@ -324,6 +320,8 @@ pub(crate) struct LeafOrigin<'a> {
     pub(crate) seq: u64,
     /// The number of events that the leaf has dropped just before this one.
     pub(crate) lost: u64,
+    /// Set in the first event of an upload.
+    pub(crate) times: Option<UploadTimes>,
 }
 
 impl<'a> LeafOrigin<'a> {
@@ -356,20 +354,17 @@ impl Upload {
                 run: self.run,
                 seq: frame.seq,
                 lost: std::mem::take(&mut lost),
+                times: times.take(),
             };
-            Some((frame.seq, with_origin(&frame, &origin, times.take())?))
+            Some((frame.seq, with_origin(&frame, &origin)?))
         };
         frames.into_iter().map(relay).collect()
     }
 }
 
-/// Re-encodes a leaf's event with `origin` and `times` in place of its key.
-fn with_origin(
-    frame: &EventFrame<'_>,
-    origin: &LeafOrigin<'_>,
-    times: Option<UploadTimes>,
-) -> Option<EncodedEvent> {
-    let key = postcard::to_vec(&(origin, Trailer(times))).ok()?;
+/// Re-encodes a leaf's event with `origin` in place of its key.
+fn with_origin(frame: &EventFrame<'_>, origin: &LeafOrigin<'_>) -> Option<EncodedEvent> {
+    let key = postcard::to_vec(origin).ok()?;
     let relayed = EventFrame::new(nebula_codec::Format::Cbor, &key, frame.body);
     Some(EventFrame { trace: frame.trace, ..relayed }.encode())
 }

@@ -1,7 +1,7 @@
 //! What nodes agree on: the encodings of batches, keys, filters and positions, and the requests of
 //! leaves. Sans-I/O.
 //!
-//! Guarantee: every release reads these encodings, and no input from a peer causes a panic.
+//! Guarantee: no input from a peer causes a panic.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]

@@ -21,8 +21,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// A worker is busy if no event has started or finished for this long.
 const STALL_TIMEOUT: Duration = Duration::from_millis(20);
-/// Extra wait for events from 0.1.0-beta publishers, which retry the same worker every 20 ms.
-const LEGACY_EXTRA_WAIT: Duration = Duration::from_millis(30);
 /// The maximum time that an event waits for a slot.
 const MAX_WAIT: Duration = Duration::from_millis(500);
 /// The maximum time that a probe waits. It is long, because a distant publisher would lose its
@@ -66,23 +64,19 @@ impl WorkerSlots {
     }
 
     /// Waits for a slot for an event from `publisher`. `None` if the worker is busy.
-    pub(crate) async fn take(
-        self: &Arc<Self>,
-        publisher: NodeId,
-        is_legacy_publisher: bool,
-    ) -> Option<WorkerSlot> {
+    pub(crate) async fn take(self: &Arc<Self>, publisher: NodeId) -> Option<WorkerSlot> {
         let reserved = self.reservations.lock().remove(&publisher);
         let permit = match reserved {
             Some((_, permit)) => permit,
-            None => self.wait(is_legacy_publisher).await?,
+            None => self.wait().await?,
         };
         self.record_progress();
         Some(WorkerSlot { slots: Arc::clone(self), _permit: permit })
     }
 
     /// Waits for a permit. Returns `None` if the worker stalls first, or after `MAX_WAIT`.
-    async fn wait(&self, is_legacy_publisher: bool) -> Option<OwnedSemaphorePermit> {
-        let mut permit = pin!(Arc::clone(&self.semaphore).acquire_owned());
+    async fn wait(&self) -> Option<OwnedSemaphorePermit> {
+        let permit = Arc::clone(&self.semaphore).acquire_owned();
         let mut stalled = pin!(self.stalled.notified());
         stalled.as_mut().enable();
 
@@ -94,14 +88,10 @@ impl WorkerSlots {
 
         tokio::select! {
             biased;
-            permit = &mut permit => return permit.ok(),
-            () = is_busy => {}
-            () = sleep(MAX_WAIT) => return None,
+            permit = permit => permit.ok(),
+            () = is_busy => None,
+            () = sleep(MAX_WAIT) => None,
         }
-
-        // The worker has stalled. Even a zero timeout polls the permit once more.
-        let extra_wait = if is_legacy_publisher { LEGACY_EXTRA_WAIT } else { Duration::ZERO };
-        timeout(extra_wait, permit).await.ok()?.ok()
     }
 
     /// Waits for a slot, and reserves it briefly for `publisher`. Returns `false` if the worker is
@@ -191,7 +181,7 @@ mod tests {
         time: Duration,
     ) -> Result<Duration, Duration> {
         let arrived = Instant::now();
-        let slot = slots.take(node(from), false).await.ok_or_else(|| arrived.elapsed())?;
+        let slot = slots.take(node(from)).await.ok_or_else(|| arrived.elapsed())?;
         let waited = arrived.elapsed();
         slot.run(sleep(time).boxed()).await;
         Ok(waited)
@@ -202,7 +192,7 @@ mod tests {
         for (count, time) in [(1, 7), (2, 15), (8, 19)] {
             let (slots, polls) = (WorkerSlots::new(count), AtomicUsize::new(0));
             let events = (0..50).map(async |_| {
-                let mut slot = Box::pin(slots.take(node(1), false));
+                let mut slot = Box::pin(slots.take(node(1)));
                 let slot = poll_fn(|cx| {
                     polls.fetch_add(1, Ordering::Relaxed);
                     slot.as_mut().poll(cx)
@@ -223,18 +213,9 @@ mod tests {
             sleep(MS).await;
             join_all((0..3).map(|_| handle(&slots, 1, hour))).await
         };
-        let longer = async {
-            sleep(MS).await;
-            let arrived = Instant::now();
-            assert!(slots.take(node(1), true).await.is_none());
-            arrived.elapsed()
-        };
-        let all = async {
-            tokio::join!(handle(&slots, 1, hour), handle(&slots, 1, 10 * MS), later, longer)
-        };
-        let (_, _, later, longer) = all.await;
+        let (_, _, later) =
+            tokio::join!(handle(&slots, 1, hour), handle(&slots, 1, 10 * MS), later);
         assert_eq!(later, [Ok(9 * MS), Err(29 * MS), Err(29 * MS)]);
-        assert_eq!(longer, 59 * MS);
     }
 
     #[tokio::test(start_paused = true)]

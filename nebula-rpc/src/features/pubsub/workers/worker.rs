@@ -8,7 +8,6 @@
 //! serves it and announces it to the publishers. `EventWorker::handle` takes each call: it waits
 //! for a slot, decodes the event, skips an imported duplicate, and runs the handler in a task.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::future::pending;
 use std::marker::PhantomData;
@@ -19,7 +18,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
-use macula::identity::NodeId;
 use macula::sync::Mutex;
 use nebula_codec::Format;
 use nebula_util::cancel::SpawnOnDrop;
@@ -32,9 +30,7 @@ use super::slots::{WorkerSlot, WorkerSlots};
 use crate::client::reply::NodeRef;
 use crate::context::Context;
 use crate::context::trace::parent_span;
-use crate::features::pubsub::contract::{
-    CAPACITY_PROBE, EventSourceClient, EventWorker, HandleReply,
-};
+use crate::features::pubsub::contract::{EventSourceClient, EventWorker, HandleReply};
 use crate::features::pubsub::error::SubscribeError;
 use crate::features::pubsub::event::{self, Event, EventInfo};
 use crate::features::pubsub::imports::logic::positions::AcceptedEvents;
@@ -50,7 +46,6 @@ use crate::features::pubsub::subscribing::subscription::Received;
 use crate::features::pubsub::wire::event_set::EventSet;
 use crate::features::pubsub::wire::interest::FilterUpdate;
 use crate::features::pubsub::wire::key_bytes::key_bytes;
-use crate::features::pubsub::wire::leaf_protocol::IDEMPOTENT;
 use crate::features::support::{StopHook, in_runtime, others_serving};
 use crate::node::Node;
 use crate::service::instance::{Service, ServiceError, ServiceHandle};
@@ -63,28 +58,8 @@ use crate::work::WorkLog;
 use crate::work::guard::WorkStart;
 use crate::work::meter::WorkMeter;
 
-/// How often a worker checks the remaining time of a running handler.
-const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Delays the `Busy` reply to a hub whose directory record has not arrived, to pace its retries.
 const UNKNOWN_HUB_DELAY: Duration = Duration::from_millis(50);
-/// The extendable timeout that 0.1.0-beta publishers give a handler.
-const LEGACY_HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Whether an event comes from a publisher of 0.1.0-beta. Later releases give the handler a day, so
-/// their calls match only in the last seconds of that day.
-fn has_legacy_timeout(cx: &Context) -> bool {
-    cx.remaining() <= LEGACY_HANDLER_TIMEOUT
-}
-
-/// Keeps the call of a 0.1.0-beta publisher from timing out while its handler runs.
-async fn extend_legacy_timeout(cx: &Context) -> Infallible {
-    loop {
-        sleep(DEADLINE_CHECK_INTERVAL).await;
-        if has_legacy_timeout(cx) {
-            cx.extend(LEGACY_HANDLER_TIMEOUT).discard("the call then times out");
-        }
-    }
-}
 
 impl<'n, E: Event> Subscribe<'n, E> {
     /// Joins a queue group: each event goes to one worker of the group, on any node.
@@ -152,13 +127,12 @@ impl<'n, E: Event> JoinGroup<'n, E> {
         let handle = Arc::new(handle);
         let dropped_fields = Arc::clone(&self.node.server().dropped_fields);
         let admitted = self.node.server().admitted.clone();
-        let aborts_on_shutdown = self.node.behavior().shutdown_aborts_unfinished_work;
 
         let worker = WorkerService {
             slots: WorkerSlots::new(self.max_concurrent),
             event: E::INFO,
             accepted: Mutex::default(),
-            unfinished: aborts_on_shutdown.then(|| self.node.server().unfinished.clone()),
+            unfinished: self.node.server().unfinished.clone(),
             meter: group_meter(self.node, E::INFO.name, &self.group),
             log: Arc::clone(&self.node.server().work),
             handle: Box::new(move |body, publisher, cx| {
@@ -246,8 +220,7 @@ impl<'n> IntoFuture for StartWorker<'n> {
             }
             if event.from_leaves {
                 start_keeper(self.node);
-                let value = if event.idempotent { IDEMPOTENT } else { "1" };
-                service = service.metadata(FROM_LEAVES_METADATA, value);
+                service = service.metadata(FROM_LEAVES_METADATA, "1");
             }
             let service = service.metadata(CONCURRENCY_METADATA, concurrency).plugin(stop);
 
@@ -293,8 +266,8 @@ struct WorkerService {
     event: EventInfo,
     /// The events from other clusters that this worker has accepted from bridges.
     accepted: Mutex<AcceptedEvents>,
-    /// Set if the node's shutdown aborts handlers.
-    unfinished: Option<UnfinishedWork>,
+    /// Lets the node's shutdown abort the handlers that outlast it.
+    unfinished: UnfinishedWork,
     meter: Arc<WorkMeter>,
     log: Arc<WorkLog>,
     handle: Box<WorkerHandlerFn>,
@@ -323,16 +296,6 @@ impl WorkerService {
         run.in_current_span().boxed()
     }
 
-    /// Answers a [`CAPACITY_PROBE`], which publishers send since 0.1.0. Any other reply than `Busy`
-    /// means that a slot is reserved.
-    ///
-    /// Success is `Unreadable`, as on a worker of 0.1.0-beta. Such a worker takes the probe for an
-    /// event, and fails to decode it as soon as it has a free slot.
-    async fn probe(&self, publisher: NodeId) -> HandleReply {
-        let is_free = self.slots.reserve(publisher).await;
-        if is_free { HandleReply::Unreadable("no event".to_owned()) } else { HandleReply::Busy }
-    }
-
     /// Records the event as accepted if a bridge has imported it, and returns whether to run its
     /// handler. That is `false` only for a duplicate whose type is not idempotent.
     ///
@@ -350,16 +313,9 @@ impl WorkerService {
     /// Runs a handler, and acknowledges its event if it returns.
     async fn run(&self, cx: &Context, slot: WorkerSlot, handler: HandlerFuture) -> HandleReply {
         // Spawned, so that the handler is not aborted if the publisher leaves.
-        let task = tokio::spawn(match &self.unfinished {
-            Some(unfinished) => unfinished.supervise(slot.run(handler)).boxed(),
-            None => slot.run(handler).map(Some).boxed(),
-        });
-        let returned = tokio::select! {
-            joined = task => joined.ok().flatten(),
-            never = extend_legacy_timeout(cx) => match never {},
-        };
+        let task = tokio::spawn(self.unfinished.supervise(slot.run(handler)).boxed());
 
-        match returned {
+        match task.await.ok().flatten() {
             Some(Ok(())) => HandleReply::Done,
             Some(Err(error)) => {
                 tracing::warn!(target: "nebula::pubsub::group_worker", event = self.event.name, ?error, "event handler failed");
@@ -378,9 +334,6 @@ impl WorkerService {
 impl EventWorker for WorkerService {
     async fn handle(&self, cx: &Context, event: Bytes) -> HandleReply {
         let Some(caller) = cx.caller() else { return HandleReply::Busy };
-        if event == CAPACITY_PROBE {
-            return self.probe(caller.id).await;
-        }
         // Only a hub may relay a leaf's event. A caller has no name until its directory record
         // arrives, which proves it to be a hub, so it has to try again.
         if caller.name.is_empty() && cx.header(LEAF_HEADER).is_some() {
@@ -389,9 +342,7 @@ impl EventWorker for WorkerService {
         }
 
         let arrived = Instant::now();
-        // A publisher of 0.1.0-beta would only retry this worker, so its events wait longer.
-        let is_legacy_publisher = has_legacy_timeout(cx);
-        let Some(slot) = self.slots.take(caller.id, is_legacy_publisher).await else {
+        let Some(slot) = self.slots.take(caller.id).await else {
             return HandleReply::Busy;
         };
 
@@ -407,8 +358,9 @@ impl EventWorker for WorkerService {
         }
     }
 
-    async fn handle_idempotent(&self, cx: &Context, event: Bytes) -> HandleReply {
-        EventWorker::handle(self, cx, event).await
+    async fn reserve(&self, cx: &Context) -> bool {
+        let Some(caller) = cx.caller() else { return false };
+        self.slots.reserve(caller.id).await
     }
 
     async fn accepted(&self, runs: Vec<u64>) -> (EventSet, EventSet, bool) {

@@ -10,9 +10,6 @@
 //! waits for a busy worker rather than go to an ejected one, which would fail the whole backlog. A
 //! worker is *unresponsive* if its connection has stalled. It gets no events, because they would be
 //! lost if it has crashed.
-//!
-//! Workers of 0.1.0-beta take up to half a second to report that they are busy, so they are probed
-//! before each event, unless they have just finished an event.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
@@ -45,8 +42,8 @@ pub(crate) struct WorkerBalancer {
 
 #[derive(Debug)]
 struct WorkerLoad {
-    /// The worker's concurrency; `None` for an older release.
-    max_concurrent: Option<usize>,
+    /// The worker's concurrency.
+    max_concurrent: usize,
     state: WorkerState,
     /// The worker's in-flight events from this node.
     in_flight: usize,
@@ -77,15 +74,13 @@ enum WorkerState {
 }
 
 impl WorkerBalancer {
-    /// Sets the current workers and their concurrency, which is `None` for an older release.
-    pub(crate) fn set(&mut self, current: &BTreeMap<WorkerId, Option<usize>>) {
+    /// Sets the current workers and their concurrency.
+    pub(crate) fn set(&mut self, current: &BTreeMap<WorkerId, usize>) {
         self.workers.retain(|id, worker| current.get(id) == Some(&worker.max_concurrent));
         for (id, &max_concurrent) in current {
-            let state =
-                if max_concurrent.is_none() { WorkerState::Busy } else { WorkerState::Free };
             self.workers.entry(*id).or_insert(WorkerLoad {
                 max_concurrent,
-                state,
+                state: WorkerState::Free,
                 in_flight: 0,
                 max_queued: MAX_QUEUED,
                 last_dispatch: 0,
@@ -115,17 +110,12 @@ impl WorkerBalancer {
             worker.has_capacity() && is_eligible(id) && (is_healthy(id) || !has_healthy)
         });
 
-        let load =
-            |worker: &WorkerLoad| worker.in_flight / worker.max_concurrent.unwrap_or(1).max(1);
+        let load = |worker: &WorkerLoad| worker.in_flight / worker.max_concurrent.max(1);
         let (id, worker) = free.min_by_key(|(_, worker)| (load(worker), worker.last_dispatch))?;
 
         self.dispatched += 1;
         worker.in_flight += 1;
         worker.last_dispatch = self.dispatched;
-        // A worker of an older release must finish an event or answer a probe before the next.
-        if worker.max_concurrent.is_none() {
-            worker.state = WorkerState::Busy;
-        }
         Some(*id)
     }
 
@@ -201,7 +191,7 @@ impl WorkerBalancer {
 
 impl WorkerLoad {
     fn has_capacity(&self) -> bool {
-        let limit = self.max_concurrent.unwrap_or(1).saturating_add(self.max_queued);
+        let limit = self.max_concurrent.saturating_add(self.max_queued);
         self.state == WorkerState::Free && self.in_flight < limit
     }
 }
@@ -218,7 +208,7 @@ mod tests {
         WorkerId { node: NodeId::from_bytes([number; 32]), started: SystemTime::UNIX_EPOCH }
     }
 
-    fn workers(max_concurrent: &[Option<usize>]) -> WorkerBalancer {
+    fn workers(max_concurrent: &[usize]) -> WorkerBalancer {
         let mut workers = WorkerBalancer::default();
         workers.set(&(0..).map(id).zip(max_concurrent.iter().copied()).collect());
         workers
@@ -226,7 +216,7 @@ mod tests {
 
     #[test]
     fn events_go_to_the_least_loaded_worker_then_round_robin() {
-        let mut workers = workers(&[Some(1); 3]);
+        let mut workers = workers(&[1; 3]);
         let first: Vec<_> = (0..7).filter_map(|_| workers.next()).collect();
         assert_eq!(first, [0, 1, 2, 0, 1, 2, 0].map(id));
         workers.finished(id(1), true);
@@ -239,7 +229,7 @@ mod tests {
 
     #[test]
     fn worker_gets_events_for_its_concurrency_and_a_limited_number_more() {
-        let mut workers = workers(&[Some(1), Some(3)]);
+        let mut workers = workers(&[1, 3]);
         let first: Vec<_> = (0..8).filter_map(|_| workers.next()).collect();
         assert_eq!(first.iter().filter(|worker| **worker == id(1)).count(), 6);
         assert_eq!(std::iter::from_fn(|| workers.next()).count(), 4 + 2 * MAX_QUEUED - 8);
@@ -249,7 +239,7 @@ mod tests {
 
     #[test]
     fn busy_worker_gets_nothing_until_it_has_capacity() {
-        let mut workers = workers(&[Some(1); 2]);
+        let mut workers = workers(&[1; 2]);
         assert_eq!(workers.next(), Some(id(0)));
         assert_eq!(workers.next(), Some(id(1)));
         workers.finished(id(0), false);
@@ -275,7 +265,7 @@ mod tests {
 
     #[test]
     fn event_goes_to_a_worker_that_can_read_it() {
-        let mut workers = workers(&[Some(1); 3]);
+        let mut workers = workers(&[1; 3]);
         assert_eq!(workers.next_except(&[id(0)].into()), Some(id(1)));
         assert_eq!(workers.next_except(&[id(0), id(1)].into()), Some(id(2)));
         workers.finished(id(2), false);
@@ -290,7 +280,7 @@ mod tests {
 
     #[test]
     fn ejected_worker_gets_only_events_that_no_other_can_read() {
-        let mut workers = workers(&[Some(1); 2]);
+        let mut workers = workers(&[1; 2]);
         workers.ejected = vec![id(0).node];
         assert_eq!(workers.next(), Some(id(1)));
         workers.finished(id(1), false);
@@ -300,7 +290,7 @@ mod tests {
 
     #[test]
     fn event_waits_for_an_unresponsive_worker_if_the_other_is_ejected() {
-        let mut workers = workers(&[Some(64); 2]);
+        let mut workers = workers(&[64; 2]);
         (workers.unresponsive, workers.ejected) = (vec![id(0).node], vec![id(1).node]);
         assert_eq!(workers.next(), None);
 
@@ -309,20 +299,9 @@ mod tests {
     }
 
     #[test]
-    fn older_worker_is_probed_before_each_event_unless_it_has_just_finished_one() {
-        let mut workers = workers(&[None, Some(1)]);
-        assert_eq!((workers.next(), workers.next()), (Some(id(1)), Some(id(1))));
-        assert_eq!(workers.probe_busy().map(|(id, _)| id).collect::<Vec<_>>(), [id(0)]);
-        workers.on_reply(id(0), true);
-        assert_eq!((workers.next(), workers.next()), (Some(id(0)), Some(id(1))));
-        workers.finished(id(0), true);
-        assert_eq!((workers.next(), workers.next()), (Some(id(0)), Some(id(1))));
-    }
-
-    #[test]
     fn worker_that_is_updated_or_has_left_is_forgotten() {
-        let mut workers = workers(&[None, Some(1)]);
-        workers.set(&BTreeMap::from([(id(0), Some(4))]));
+        let mut workers = workers(&[1, 1]);
+        workers.set(&BTreeMap::from([(id(0), 4)]));
         assert_eq!((workers.next(), workers.next()), (Some(id(0)), Some(id(0))));
         workers.set(&BTreeMap::new());
         workers.finished(id(0), true);

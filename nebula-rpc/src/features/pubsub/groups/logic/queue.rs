@@ -387,7 +387,7 @@ mod tests {
     }
 
     fn set(workers: &mut WorkerBalancer, now: &[WorkerId]) {
-        workers.set(&now.iter().map(|id| (*id, Some(1))).collect());
+        workers.set(&now.iter().map(|id| (*id, 1)).collect());
     }
 
     fn event() -> EncodedEvent {

@@ -45,7 +45,7 @@ impl OpaqueEvent {
         &self.key
     }
 
-    /// Removes the key's CBOR form, which bridges up to 0.1.2 would take for a part of the key.
+    /// Removes the key's CBOR form, so that the key has the bytes that subscribers compare.
     #[doc(hidden)]
     #[must_use]
     pub fn without_annotation(&self) -> Self {

@@ -18,7 +18,7 @@ use super::hub_log::MAX_AGE;
 use crate::features::pubsub::wire::batch::BATCH_BYTES;
 use crate::features::pubsub::wire::cursor::EventCursor;
 use crate::features::pubsub::wire::frames::EncodedEvent;
-use crate::features::pubsub::wire::leaf_protocol::{Absence, Continuity, MAX_OPEN_RUNS, Page};
+use crate::features::pubsub::wire::leaf_protocol::{Absence, MAX_OPEN_RUNS, Page};
 
 /// With a filter of a quarter of its size, this many positions fit into a request.
 const MAX_RESUMED_RUNS: usize = 1024;
@@ -72,8 +72,8 @@ pub(crate) struct Follower {
     /// The next sequence number of each run, least recently advanced first.
     positions: Vec<(u64, u64)>,
     catch_up_deadline: Option<Instant>,
-    /// `None` after a hub of 0.1.2, whose history no other hub inherits.
-    open_runs: Option<Vec<u64>>,
+    /// The runs of which the leaf may get more events, according to its last hub.
+    open_runs: Vec<u64>,
     /// The last time at which a hub is known to have served this subscription.
     served_until: Clocks,
     /// The hub that has accepted a request but sent no page, and since when. Outlasts attachments.
@@ -89,14 +89,14 @@ impl Follower {
             started_at: None,
             positions: Vec::new(),
             catch_up_deadline: None,
-            open_runs: None,
+            open_runs: Vec::new(),
             served_until: now,
             awaited_hub: None,
             newest: CompactedLog::default(),
         }
     }
 
-    /// Begins the request with this id. Returns its field `resume`, and its trailer.
+    /// Begins the request with this id. Returns its fields `resume` and `absence`.
     pub(crate) fn request(
         &mut self,
         hub: NodeId,
@@ -113,8 +113,12 @@ impl Follower {
         let cursor = self.positions.iter().copied().collect();
         let resume = self.started_at.map(|at| (since(at) + suspended, cursor));
         let waited = self.awaited_hub.map(|(_, at)| since(at)).unwrap_or_default();
-        let absence = |open_runs| Absence { duration: unserved + suspended, open_runs, waited };
-        (resume, self.open_runs.clone().map(absence))
+        let absence = resume.is_some().then(|| Absence {
+            duration: unserved + suspended,
+            open_runs: self.open_runs.clone(),
+            waited,
+        });
+        (resume, absence)
     }
 
     pub(crate) fn on_accepted(&mut self, hub: NodeId, now: Instant) {
@@ -137,12 +141,7 @@ impl Follower {
     }
 
     /// Returns `None` for a retransmission, or a page of an earlier request.
-    pub(crate) fn on_page(
-        &mut self,
-        page: &Page,
-        continuity: Option<&Continuity>,
-        now: Clocks,
-    ) -> Option<PageKind> {
+    pub(crate) fn on_page(&mut self, page: &Page, now: Clocks) -> Option<PageKind> {
         let kind = match self.state {
             State::Requested { id, at } if id == page.subscription && page.number > 0 => {
                 let is_initial = self.started_at.is_none();
@@ -157,9 +156,8 @@ impl Follower {
             _ => return None,
         };
 
-        if kind != PageKind::Next || continuity.is_some() {
-            self.open_runs =
-                continuity.map(|new| new.open_runs.iter().copied().take(MAX_OPEN_RUNS).collect());
+        if let Some(continuity) = &page.continuity {
+            self.open_runs = continuity.open_runs.iter().copied().take(MAX_OPEN_RUNS).collect();
         }
 
         self.state = State::Following { id: page.subscription, last_page: page.number };
@@ -202,13 +200,16 @@ impl Follower {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::features::pubsub::wire::leaf_protocol::Continuity;
 
     const HUB: NodeId = NodeId::from_bytes([1; 32]);
     const OTHER: NodeId = NodeId::from_bytes([2; 32]);
     const SECOND: Duration = Duration::from_secs(1);
 
     fn page(subscription: u64, number: u64) -> Page {
-        Page { subscription, number, cursor: vec![(9, number)].into(), parts: Vec::new() }
+        let continuity = (number == 1).then(|| Continuity { broken_at: None, open_runs: vec![9] });
+        let cursor = vec![(9, number)].into();
+        Page { subscription, number, cursor, parts: Vec::new(), continuity }
     }
 
     /// Returns a follower that has its initial page, and the clocks by seconds since then.
@@ -221,8 +222,7 @@ mod tests {
         };
         let mut follower = Follower::new(at(0));
         assert!(matches!(follower.request(HUB, 1, at(0)), (None, None)));
-        let continuity = Continuity { broken_at: None, open_runs: vec![9] };
-        let kind = follower.on_page(&page(1, 1), Some(&continuity), at(0));
+        let kind = follower.on_page(&page(1, 1), at(0));
         assert_eq!(kind, Some(PageKind::Initial));
         (follower, at)
     }
@@ -230,25 +230,23 @@ mod tests {
     #[test]
     fn each_page_of_the_latest_request_is_accepted_once() {
         let (mut follower, at) = following();
-        let kinds = [1, 2, 2].map(|number| follower.on_page(&page(1, number), None, at(0)));
+        let kinds = [1, 2, 2].map(|number| follower.on_page(&page(1, number), at(0)));
         assert_eq!(kinds, [None, Some(PageKind::Next), None]);
         follower.on_detached(at(1).monotonic);
-        assert_eq!(follower.on_page(&page(1, 3), None, at(1)), None);
+        assert_eq!(follower.on_page(&page(1, 3), at(1)), None);
         let (resume, absence) = follower.request(OTHER, 2, at(5));
         let (age, cursor) = resume.unwrap();
         assert_eq!((age, cursor.get(9)), (5 * SECOND, Some(2)));
         assert_eq!(absence.unwrap().open_runs, [9]);
-        assert_eq!(follower.on_page(&page(1, 3), None, at(5)), None);
-        assert_eq!(follower.on_page(&page(2, 1), None, at(5)), Some(PageKind::Resumed));
-        // That hub has sent no trailer, so no other has its history.
-        assert!(follower.request(HUB, 3, at(6)).1.is_none());
+        assert_eq!(follower.on_page(&page(1, 3), at(5)), None);
+        assert_eq!(follower.on_page(&page(2, 1), at(5)), Some(PageKind::Resumed));
     }
 
     #[test]
     fn position_of_zero_forgets_a_run() {
         let (mut follower, at) = following();
         let page = Page { cursor: vec![(9, 0), (10, 4)].into(), ..page(1, 2) };
-        follower.on_page(&page, None, at(0));
+        follower.on_page(&page, at(0));
         let (_, cursor) = follower.request(HUB, 2, at(1)).0.unwrap();
         assert_eq!(cursor.positions(), [(10, 4)]);
     }
@@ -264,7 +262,7 @@ mod tests {
         follower.request(HUB, 2, at(1));
         let end = Some(at(1).monotonic + MAX_CATCH_UP_TIME);
         assert_eq!(deadline(&mut follower, false, 1), end);
-        follower.on_page(&page(2, 1), None, at(1));
+        follower.on_page(&page(2, 1), at(1));
         let later = [(false, 100), (false, 121), (true, 2), (false, 3)];
         let deadlines = later.map(|(fits, seconds)| deadline(&mut follower, fits, seconds));
         assert_eq!(deadlines, [end, None, None, None]);

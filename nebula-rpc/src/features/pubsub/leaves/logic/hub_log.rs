@@ -359,8 +359,15 @@ mod tests {
     fn reader_forgets_evicted_runs_but_not_those_that_may_still_arrive() {
         const UNKNOWN: u64 = u64::MAX;
         let resume = Some((Duration::ZERO, vec![(UNKNOWN, 5)].into()));
-        let request =
-            Subscribe { slot: 0, id: 1, event: String::new(), key_type: None, only: None, resume };
+        let request = Subscribe {
+            absence: None,
+            slot: 0,
+            id: 1,
+            event: String::new(),
+            key_type: None,
+            only: None,
+            resume,
+        };
         let mut reader = Reader::new("till", request, 0);
         let mut log = EventLog::default();
 

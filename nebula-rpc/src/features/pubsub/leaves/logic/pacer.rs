@@ -37,7 +37,7 @@ pub(crate) fn quota_cost(events: usize, bytes: usize) -> f64 {
 
 #[derive(Debug, Default)]
 pub(crate) struct Pacer {
-    /// The calls per second in the reply to the last upload. Hubs up to 0.1.4 state none.
+    /// The calls per second in the reply to the last upload. `None` before the first.
     pub(crate) quota: Option<u32>,
     /// Until when all traffic, including the queue, has used up the rate.
     used_until: Option<Instant>,

@@ -142,6 +142,7 @@ mod tests {
             run,
             seq,
             lost,
+            times: None,
         };
         let mut positions = LeafPositions::default();
         let accepted = [(5, 2), (5, 2), (4, 0), (6, 0), (5, 0), (9, 0), (7, 0)]

@@ -23,12 +23,6 @@ pub(crate) fn permanent_error(error: &RpcError) -> Option<String> {
     }
 }
 
-/// Whether a retry cannot help. That includes hubs of 0.1.2, which lack `open` and `close`, and nodes
-/// up to 0.1.3, which lack `find`.
-pub(crate) fn is_unsupported(error: &RpcError) -> bool {
-    matches!(error, RpcError::UnknownMethod) || permanent_error(error).is_some()
-}
-
 pub(crate) fn retry_delay(error: &RpcError, backoff: &mut Backoff) -> Duration {
     match *error {
         // Backpressure from a queue group, which a growing backoff would leave idle.

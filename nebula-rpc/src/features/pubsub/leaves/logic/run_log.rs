@@ -47,8 +47,8 @@ impl EventStore {
         let losses = self.losses.since(from).map(|(seq, key, loss)| (seq, key.0.clone(), *loss));
         let mut losses = Vec::from_iter(losses);
 
-        // A hub of any release retains what it replays. So an event that another publisher has
-        // replaced travels as a loss, and a placeholder keeps the numbers of the others.
+        // A hub retains what it replays. So an event that another publisher has replaced
+        // travels as a loss, and a placeholder keeps the numbers of the others.
         for (seq, (at, event)) in (first..self.next()).zip(&mut events) {
             if event.time().is_some() && self.get(&SortedKey(event.key())).is_none() {
                 let loss = Loss { at: *at, was_retained: false };

@@ -20,9 +20,9 @@ use macula::rpc::{Executed, RpcError};
 use nebula_util::backoff::Backoff;
 use tokio::time::Instant;
 
-use super::retry::{BACKOFF, is_unsupported, permanent_error, retry_delay};
+use super::retry::{BACKOFF, permanent_error, retry_delay};
 use crate::features::pubsub::wire::leaf_protocol::{
-    Groups, LastUpload, QueuePosition, Trailer, UploadReply, UploadSession,
+    Groups, LastUpload, QueuePosition, UploadReply, UploadSession,
 };
 
 /// Beyond this many batches that a hub may have queued, the newest are counted as one.
@@ -32,8 +32,6 @@ const MAX_TRACKED_BATCHES: usize = 256;
 enum Session {
     Closed,
     Open(UploadSession),
-    /// This hub runs 0.1.2, which has no sessions.
-    Unsupported(NodeId),
     /// The leaf must learn what this session has queued before it opens another.
     Closing(UploadSession),
 }
@@ -54,7 +52,7 @@ enum Delivery {
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) enum Request {
     Open,
-    Upload { session: Option<u64>, skips_groups: bool, previous_age: Option<Duration> },
+    Upload { session: u64, skips_groups: bool, previous_age: Option<Duration> },
     Close(UploadSession),
 }
 
@@ -78,8 +76,6 @@ pub(crate) enum Rejection {
 /// What an accepted batch means for the queue groups.
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) enum GroupOutcome {
-    /// A hub of 0.1.2 names no groups.
-    Unnamed,
     Known(Groups),
     /// Any of these groups may have or lack the batch.
     Unknown(Groups),
@@ -145,29 +141,26 @@ impl Uploader {
 
     pub(crate) fn next_request(&mut self, hub: NodeId, now: Instant) -> Request {
         // A session belongs to one hub, so it ends when the leaf has moved.
-        if let Session::Open(UploadSession { hub: former, .. }) | Session::Unsupported(former) =
-            self.session
-            && former != hub
-        {
+        if matches!(self.session, Session::Open(session) if session.hub != hub) {
             self.end_session();
         }
         let session = match self.session {
             Session::Closed => return Request::Open,
             Session::Closing(session) => return Request::Close(session),
-            Session::Open(session) => Some(session.id),
-            Session::Unsupported(_) => None,
+            Session::Open(session) => session.id,
         };
         let previous_age = self.previous.map(|at| now.saturating_duration_since(at));
         Request::Upload { session, skips_groups: !self.is_for_groups(), previous_age }
     }
 
     pub(crate) fn on_open(&mut self, hub: NodeId, reply: Result<UploadSession, RpcError>) -> Step {
-        self.session = match reply {
-            // A reply that names another hub must not cause an endless sequence of sessions.
-            Ok(session) => Session::Open(UploadSession { hub, ..session }),
-            Err(error) if is_unsupported(&error) => Session::Unsupported(hub),
-            Err(error) => return self.retry(error),
+        let session = match reply {
+            Ok(session) => session,
+            Err(error) => return self.reject_or_retry(error),
         };
+
+        // A reply that names another hub must not cause an endless sequence of sessions.
+        self.session = Session::Open(UploadSession { hub, ..session });
         Step::Continue
     }
 
@@ -177,20 +170,19 @@ impl Uploader {
         sent_at: Instant,
         now: Instant,
     ) -> Step {
-        let (Trailer(groups), Trailer(backlog_age), Trailer(position), _) = match reply {
+        let UploadReply { groups, backlog_age, position, .. } = match reply {
             Ok(reply) => reply,
             Err(error) => return self.on_upload_error(error),
         };
 
         let outcome = match (groups, std::mem::replace(&mut self.delivery, Delivery::NotQueued)) {
-            (None, _) => GroupOutcome::Unnamed,
-            (Some(groups), Delivery::NotQueued) => GroupOutcome::Known(groups),
+            (groups, Delivery::NotQueued) => GroupOutcome::Known(groups),
             // This attempt has skipped the groups, so only those of the earlier one have the batch.
-            (Some(Groups { queued: skipped, mut absent }), Delivery::Queued(queued)) => {
+            (Groups { queued: skipped, mut absent }, Delivery::Queued(queued)) => {
                 absent.extend(skipped);
                 GroupOutcome::Known(Groups { queued, absent })
             }
-            (Some(groups), Delivery::InDoubt | Delivery::Unknown) => GroupOutcome::Unknown(groups),
+            (groups, Delivery::InDoubt | Delivery::Unknown) => GroupOutcome::Unknown(groups),
         };
 
         // `backlog_age` is the age of the oldest event in the hub's group queues, or `None` if they
@@ -217,7 +209,7 @@ impl Uploader {
     pub(crate) fn on_close(&mut self, reply: Result<Option<LastUpload>, RpcError>) -> Step {
         let last = match reply {
             Ok(last) => last,
-            Err(error) if is_unsupported(&error) => None,
+            Err(error) if permanent_error(&error).is_some() => None,
             Err(error) => return self.retry(error),
         };
 
@@ -239,22 +231,26 @@ impl Uploader {
         Step::Continue
     }
 
-    fn on_upload_error(&mut self, error: RpcError) -> Step {
-        match (permanent_error(&error), &error) {
+    /// Rejects the batch after a permanent error, and retries after any other.
+    fn reject_or_retry(&mut self, error: RpcError) -> Step {
+        let Some(reason) = permanent_error(&error) else { return self.retry(error) };
+        match error {
             // The batch cannot return to its queue, where its events would get other numbers.
-            (_, RpcError::Denied(_)) if self.may_have_arrived => return self.retry(error),
-            (Some(reason), RpcError::Denied(_)) => {
-                return Step::Rejected(Rejection::Denied(reason));
-            }
-            (Some(reason), _) => return Step::Rejected(Rejection::Invalid(reason)),
-            (None, _) => {
-                self.may_have_arrived |= self.batch_len > 0 && error.executed() != Executed::No
-            }
+            RpcError::Denied(_) if self.may_have_arrived => self.retry(error),
+            RpcError::Denied(_) => Step::Rejected(Rejection::Denied(reason)),
+            _ => Step::Rejected(Rejection::Invalid(reason)),
+        }
+    }
+
+    fn on_upload_error(&mut self, error: RpcError) -> Step {
+        if permanent_error(&error).is_some() {
+            return self.reject_or_retry(error);
         }
 
-        if !self.is_idempotent && self.is_for_groups() && error.executed() != Executed::No {
-            let has_session = matches!(self.session, Session::Open(_));
-            self.delivery = if has_session { Delivery::InDoubt } else { Delivery::Unknown };
+        let may_have_run = error.executed() != Executed::No;
+        self.may_have_arrived |= self.batch_len > 0 && may_have_run;
+        if !self.is_idempotent && self.is_for_groups() && may_have_run {
+            self.delivery = Delivery::InDoubt;
         }
         // After any error but overload, the hub may have forgotten the session.
         if !matches!(error, RpcError::Overloaded { .. }) {
@@ -298,12 +294,8 @@ mod tests {
     }
 
     fn reply(backlog_age: Option<Duration>) -> Result<UploadReply, RpcError> {
-        Ok((
-            Trailer(Some(groups(&["billing"], &[]))),
-            Trailer(backlog_age),
-            Trailer(None),
-            Trailer(None),
-        ))
+        let groups = groups(&["billing"], &[]);
+        Ok(UploadReply { groups, backlog_age, position: None, quota: 200 })
     }
 
     /// Returns an uploader with a session, and three events from the number 5 on.
@@ -320,7 +312,7 @@ mod tests {
         assert_eq!(uploader.next_request(hub, now), Request::Open);
         assert_eq!(uploader.on_open(hub, Ok(SESSION)), Step::Continue);
         match uploader.next_request(hub, now) {
-            Request::Upload { session: Some(7), skips_groups, .. } => skips_groups,
+            Request::Upload { session: 7, skips_groups, .. } => skips_groups,
             other => panic!("{other:?}"),
         }
     }
@@ -362,21 +354,24 @@ mod tests {
         let overloaded = RpcError::Overloaded { retry_after: SECOND };
         let step = uploader.on_upload(Err(overloaded.clone()), now, now);
         assert_eq!(step, Step::Retry(SECOND, overloaded));
-        let upload = Request::Upload { session: Some(7), skips_groups: false, previous_age: None };
+        let upload = Request::Upload { session: 7, skips_groups: false, previous_age: None };
         assert_eq!(uploader.next_request(HUB, now), upload);
         let step = uploader.on_upload(Err(RpcError::Malformed("no".into())), now, now);
         assert!(matches!(step, Step::Rejected(_)));
     }
 
     #[test]
-    fn interrupted_batch_skips_the_groups_without_a_session() {
-        let (mut uploader, now) = start(false);
+    fn denied_session_rejects_the_batch_unless_it_may_have_arrived() {
+        let denied = || Err(RpcError::Denied("no".into()));
+        let (mut uploader, now) = start(true);
         assert_eq!(uploader.next_request(OTHER_HUB, now), Request::Open);
-        uploader.on_open(OTHER_HUB, Err(RpcError::UnknownMethod));
-        let upload = Request::Upload { session: None, skips_groups: false, previous_age: None };
-        assert_eq!(uploader.next_request(OTHER_HUB, now), upload);
+        let step = uploader.on_open(OTHER_HUB, denied());
+        assert!(matches!(step, Step::Rejected(Rejection::Denied(_))));
+
+        assert!(!reopen(&mut uploader, HUB, now));
         uploader.on_upload(Err(RpcError::Disconnected), now, now);
-        assert!(reopen(&mut uploader, HUB, now));
+        assert_eq!(uploader.next_request(HUB, now), Request::Open);
+        assert!(matches!(uploader.on_open(HUB, denied()), Step::Retry(..)));
     }
 
     #[test]
@@ -408,7 +403,7 @@ mod tests {
         uploader.on_upload(reply(None), now, now);
         assert!(!uploader.has_unconfirmed());
         let previous_age = Some(SECOND);
-        let upload = Request::Upload { session: Some(7), skips_groups: true, previous_age };
+        let upload = Request::Upload { session: 7, skips_groups: true, previous_age };
         assert_eq!(uploader.next_request(HUB, now), upload);
     }
 }

@@ -49,7 +49,6 @@ const MAX_UPSTREAM_LOSSES: usize = 256;
 #[derive(Debug, Default)]
 pub(crate) struct UnencodedBatch {
     pub(crate) head: BatchHeader,
-    supports_timestamps: bool,
     pub(crate) events: Vec<(u64, EncodedEvent)>,
     /// The already encoded events, if this is a retransmission.
     encoded: Bytes,
@@ -71,12 +70,12 @@ impl UnencodedBatch {
 
     /// Concatenates the events.
     pub(crate) fn encode(self) -> EventBatch {
-        let Self { head, supports_timestamps, events, encoded, positions, .. } = self;
+        let Self { head, events, encoded, positions, .. } = self;
         if !encoded.is_empty() {
             return EventBatch { head, events: encoded };
         }
 
-        let mut events = frames::write_all(&events, supports_timestamps);
+        let mut events = frames::write_all(&events);
         if let Some(positions) = positions {
             events.extend_from_slice(frames::POSITIONS_MARKER);
             events.extend_from_slice(&positions);
@@ -101,8 +100,6 @@ pub(crate) struct SendSession {
     pub(crate) start: u64,
     /// As in [`BatchHeader`].
     pub(crate) type_key: Option<u64>,
-    /// Whether the peer supports event timestamps.
-    pub(crate) supports_timestamps: bool,
 }
 
 /// The send queue for one peer.
@@ -480,14 +477,14 @@ impl PeerQueue {
         self.unacked.push_back((end, events.len()));
         let first = std::mem::replace(&mut self.batched_until, end);
         let lost = std::mem::take(&mut self.lost);
-        let SendSession { run, start, type_key, supports_timestamps } = self.session;
+        let SendSession { run, start, type_key } = self.session;
         let opened = (!std::mem::replace(&mut self.has_built_batch, true)).then_some(start);
         let head = BatchHeader { run, type_key, first, end, lost, opened };
 
         // Positions go only into a batch that empties the queue. Until then, the flag stays set.
         self.needs_positions |= lost > 0;
         let needs_positions = self.is_drained() && std::mem::take(&mut self.needs_positions);
-        UnencodedBatch { head, supports_timestamps, events, needs_positions, ..Default::default() }
+        UnencodedBatch { head, events, needs_positions, ..Default::default() }
     }
 }
 
@@ -500,7 +497,7 @@ mod tests {
 
     #[test]
     fn batches_are_larger_while_replies_are_fast() {
-        let session = SendSession { run: 1, start: 0, type_key: None, supports_timestamps: true };
+        let session = SendSession { run: 1, start: 0, type_key: None };
         let mut queue = PeerQueue::new(session, Vec::new());
         for seq in 0..100 {
             queue.push(seq, encoded(Format::Postcard, None, &[], &[7; 10_000]), None);

@@ -12,9 +12,7 @@ use macula::identity::NodeId;
 
 use crate::client::reply::NodeRef;
 use crate::features::pubsub::wire::leaf_protocol::RELAYED;
-use crate::wire_keys::{
-    FROM_LEAVES_METADATA, KEY_TYPE_METADATA, ORIGINS_METADATA, TYPE_KEY_METADATA,
-};
+use crate::wire_keys::{FROM_LEAVES_METADATA, KEY_TYPE_METADATA, TYPE_KEY_METADATA};
 
 /// The name prefix of services that receive events.
 pub(crate) const EVENT_SERVICE_PREFIX: &str = "event:";
@@ -34,11 +32,6 @@ pub(crate) struct EventTypeKeys {
 pub(crate) struct SubscribingNode {
     pub(crate) node: NodeRef,
     pub(crate) type_keys: EventTypeKeys,
-    /// Whether the node runs 0.1.0-beta, which neither advertises its key type nor supports event
-    /// timestamps.
-    pub(crate) is_legacy: bool,
-    /// Whether the node deduplicates republished events.
-    pub(crate) supports_origins: bool,
     /// The start time of the node's receiving service, in milliseconds since the Unix epoch. A
     /// restarted service is a new subscriber.
     pub(crate) started_at_ms: u64,
@@ -67,8 +60,6 @@ impl SubscribingNode {
                 event: read(TYPE_KEY_METADATA),
                 key: read(KEY_TYPE_METADATA),
             },
-            is_legacy: is_legacy_subscriber(service),
-            supports_origins: supports_origins(service),
             started_at_ms: service.started,
         }
     }
@@ -77,13 +68,13 @@ impl SubscribingNode {
     pub(crate) fn any_hub() -> Self {
         let node = NodeRef { id: NodeId::from_bytes([0; 32]), name: "the cluster".into() };
         let type_keys = EventTypeKeys::default();
-        Self { node, type_keys, is_legacy: false, supports_origins: true, started_at_ms: 0 }
+        Self { node, type_keys, started_at_ms: 0 }
     }
 
     /// Whether events for this subscriber must be encoded with field names.
     pub(crate) fn needs_field_names(&self, local: EventTypeKeys) -> bool {
         let has_same_event = local.event.is_some() && self.type_keys.event == local.event;
-        !(has_same_event && (self.is_legacy || self.has_same_key_type(local)))
+        !(has_same_event && self.has_same_key_type(local))
     }
 
     /// Whether the subscriber advertises the same key type.
@@ -157,14 +148,4 @@ pub(crate) fn read_subscribing_nodes(
 
     all.values_mut().for_each(|subscribers| subscribers.nodes.sort_by_key(|other| other.node.id));
     all
-}
-
-/// Whether a subscriber runs 0.1.0-beta, the only release that omits its key type.
-fn is_legacy_subscriber(service: &ServiceRecord) -> bool {
-    service.metadata.get(KEY_TYPE_METADATA).is_none()
-}
-
-/// Whether a subscriber deduplicates republished events. Releases up to 0.1.0 do not.
-fn supports_origins(service: &ServiceRecord) -> bool {
-    service.metadata.get(ORIGINS_METADATA).is_some()
 }

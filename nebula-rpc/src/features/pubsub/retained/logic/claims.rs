@@ -9,8 +9,8 @@
 //! the key. Further events of a key cost nothing while it is not shared.
 //!
 //! Limits: [`MAX_PENDING`] undelivered claims per publisher. Events are equal if their encodings
-//! are. A claim without a digest equals nothing: one from 0.1.2, or one that a third node forwards,
-//! which cannot know whether the claimant has changed the value since.
+//! are. A claim without a digest equals nothing. A third node forwards such claims, because it
+//! cannot know whether the claimant has changed the value since.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

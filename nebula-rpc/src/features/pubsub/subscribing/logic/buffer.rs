@@ -59,11 +59,6 @@ impl<E> SubscriptionBuffer<E> {
         Self { lost_before, entries, bytes: 0, max_events, max_bytes, is_lossless }
     }
 
-    /// Whether the capacity is below the default.
-    pub(crate) fn is_small(&self) -> bool {
-        self.max_events < DEFAULT_BUFFER_CAPACITY
-    }
-
     /// Whether another event would evict an older one.
     pub(crate) fn is_full(&self) -> bool {
         self.entries.len() >= self.max_events || self.bytes >= self.max_bytes
@@ -118,30 +113,28 @@ impl<E> SubscriptionBuffer<E> {
         Some(entry)
     }
 
-    /// Puts the `retained` events, each with its publish time, in front of the buffered ones, and
-    /// the `evictions` in front of both. The capacity grows by the retained events.
+    /// Puts the `retained` events in front of the buffered ones, and the `evictions` in front of
+    /// both. The capacity grows by the retained events.
     ///
     /// A new subscription buffers live events while it fetches the retained ones, so the two can
     /// overlap. `start_positions` maps each publisher that has replied to the sequence number at
     /// which its live events start. The reply replaces that publisher's earlier events and its
-    /// losses. A retained event that is already buffered keeps its position, unless its time is
-    /// zero (unknown).
+    /// losses. A retained event that is already buffered keeps its position.
     ///
     /// Returns the discarded entries, so that the caller can drop them outside its lock.
     pub(crate) fn seed_retained(
         &mut self,
         start_positions: &BTreeMap<NodeId, u64>,
-        retained: Vec<(u64, BufferedEvent<E>)>,
+        retained: Vec<BufferedEvent<E>>,
         evictions: Vec<Missed>,
     ) -> VecDeque<Result<BufferedEvent<E>, Missed>> {
         self.grow(retained.len());
-        self.max_bytes += retained.iter().map(|(_, event)| event.bytes).sum::<usize>();
+        self.max_bytes += retained.iter().map(|event| event.bytes).sum::<usize>();
 
         // Remove what the replies replace. A retained event that is found in the buffer stays,
         // and is taken out of `unbuffered_retained`.
         let id = |event: &BufferedEvent<E>| (event.publisher.id, event.seq);
-        let mut unbuffered_retained: BTreeSet<_> =
-            retained.iter().filter(|(time, _)| *time > 0).map(|(_, event)| id(event)).collect();
+        let mut unbuffered_retained: BTreeSet<_> = retained.iter().map(id).collect();
         let (rest, mut replaced): (VecDeque<_>, VecDeque<_>) =
             std::mem::take(&mut self.entries).into_iter().partition(|entry| match entry {
                 Ok(event) => {
@@ -157,8 +150,8 @@ impl<E> SubscriptionBuffer<E> {
         evictions.into_iter().for_each(|missed| merge(&mut self.lost_before, missed));
 
         // Prepend the other retained events, in reverse so that they keep their order.
-        for (time, event) in retained.into_iter().rev() {
-            if time == 0 || unbuffered_retained.contains(&id(&event)) {
+        for event in retained.into_iter().rev() {
+            if unbuffered_retained.contains(&id(&event)) {
                 self.entries.push_front(Ok(event));
             } else {
                 replaced.push_back(Ok(event));
@@ -314,7 +307,7 @@ mod tests {
         buffer.push(event(1, 8, 1), &mut Vec::new());
         let start_positions = BTreeMap::from([(node(1).id, 8)]);
         let missed = Missed::new(&node(1), 5, MissedReason::NotKept);
-        let retained = vec![(5, event(1, 3, 1)), (6, event(1, 7, 1))];
+        let retained = vec![event(1, 3, 1), event(1, 7, 1)];
         assert_eq!(buffer.seed_retained(&start_positions, retained, vec![missed]).len(), 2);
         assert_eq!(rest(&mut buffer), [Err(5), Ok(3), Ok(1), Ok(7), Ok(8)]);
     }
@@ -323,14 +316,14 @@ mod tests {
     fn buffer_begins_with_the_last_events_of_several_nodes_in_their_order() {
         let mut buffer = SubscriptionBuffer::new(10, 100, false);
         buffer.push(event(3, 1, 1), &mut Vec::new());
-        // This event's timestamp is unknown, so it may be older than the other retained events.
+        // This retained event is already buffered, and keeps its position.
         buffer.push(event(1, 7, 9), &mut Vec::new());
         buffer.push_missed(Missed::new(&node(2), 4, MissedReason::Disconnected), &mut Vec::new());
         buffer.push(event(2, 5, 1), &mut Vec::new());
         let start_positions = BTreeMap::from([(node(1).id, 8), (node(2).id, 5)]);
-        let retained = vec![(0, event(1, 7, 9)), (1, event(2, 4, 9)), (2, event(1, 6, 9))];
+        let retained = vec![event(2, 4, 9), event(1, 6, 9), event(1, 7, 9)];
         buffer.seed_retained(&start_positions, retained, Vec::new());
         assert_eq!(buffer.bytes, 29);
-        assert_eq!(rest(&mut buffer), [Ok(7), Ok(4), Ok(6), Ok(1), Ok(5)]);
+        assert_eq!(rest(&mut buffer), [Ok(4), Ok(6), Ok(1), Ok(7), Ok(5)]);
     }
 }

@@ -370,7 +370,6 @@ impl Outbox {
                     // of rejected uploads are no loss, because the leaf repeats their events.
                     start: self.next_seq - self.rejected.count_for(&subscriber.node.id),
                     type_key: subscriber.shared_type_key(type_keys),
-                    supports_timestamps: !subscriber.is_legacy,
                 };
                 let retained = self.store.as_ref().map(|retained| retained.matching(|_| true));
                 let queue = PeerQueue::new(session, retained.unwrap_or_default());
@@ -424,12 +423,8 @@ impl Outbox {
         let mut new = Vec::new();
         for &feed in listed {
             self.feeds.entry(feed.id).or_insert_with(|| {
-                let session = SendSession {
-                    run: self.run,
-                    start: self.next_seq,
-                    type_key: Some(feed.id),
-                    supports_timestamps: true,
-                };
+                let session =
+                    SendSession { run: self.run, start: self.next_seq, type_key: Some(feed.id) };
                 let retained = self.store.as_ref().map(EventStore::annotated);
                 let queue = PeerQueue::new(session, retained.unwrap_or_default());
                 new.push((feed.clone(), Arc::clone(&queue.wake)));

@@ -62,10 +62,7 @@ struct SimulatedConnection {
 
 impl SimulatedConnection {
     fn session(start: u64) -> PeerQueue {
-        PeerQueue::new(
-            SendSession { run: 7, start, type_key: None, supports_timestamps: true },
-            Vec::new(),
-        )
+        PeerQueue::new(SendSession { run: 7, start, type_key: None }, Vec::new())
     }
 
     fn publish(&mut self, bytes: usize) {

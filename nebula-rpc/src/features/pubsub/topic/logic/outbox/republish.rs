@@ -19,8 +19,7 @@ pub enum Delivery {
     /// No node of this cluster has published the event. All receivers get it.
     New,
     /// Another node may have published the event. Subscribers get it unless they have it already.
-    /// Receivers that cannot deduplicate do not get it: queue groups skip it, and nodes that run
-    /// 0.1.0 or earlier count it as missed.
+    /// Queue groups cannot deduplicate, and skip it.
     Replay,
     /// The event is the last one of its key. Subscribers get it unless they have it or a newer one,
     /// and it is retained for later subscriptions. Queue groups skip it.
@@ -75,12 +74,7 @@ impl Outbox {
         let key = event.key();
         let with_origin = imported.edit(|frame| frame.origin = Some(origin));
         for peer in self.peers.values_mut().filter(|peer| peer.queue.filter.matches(&key)) {
-            match (peer.subscribing_node.supports_origins, delivery) {
-                (true, _) => dropped += peer.queue.push(seq, with_origin.clone(), None),
-                (_, Delivery::New) => dropped += peer.queue.push(seq, event.clone(), None),
-                (_, Delivery::Replay) => peer.queue.add_lost(seq, 1),
-                (_, Delivery::Retained) => {}
-            }
+            dropped += peer.queue.push(seq, with_origin.clone(), None);
         }
 
         let annotate = |event: &EncodedEvent| {
