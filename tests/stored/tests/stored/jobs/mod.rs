@@ -1,0 +1,8 @@
+//! The tables of `nebula-jobs`.
+
+mod contracts;
+mod dumps;
+#[expect(dead_code, reason = "the tests of nebula-jobs use the rest")]
+#[path = "../../../../../nebula-jobs/tests/jobs/fixture.rs"]
+mod fixture;
+mod migrations;
