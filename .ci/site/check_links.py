@@ -1,7 +1,5 @@
-"""Checks that each link, image and redirect within a built site leads to a file and its anchor."""
+"""Checks that each link and image within a built site leads to a file and its anchor."""
 
-import json
-import re
 import sys
 from html.parser import HTMLParser
 from pathlib import Path
@@ -13,11 +11,7 @@ class Page(HTMLParser):
         super().__init__()
         self.ids: set[str] = set()
         self.links: list[str] = []
-        text = file.read_text(encoding="utf-8")
-        self.feed(text)
-        # mdBook redirects anchors with a script.
-        for redirects in re.findall(r"fragmentMap =\s*(\{.*?\})", text, re.S):
-            self.links += json.loads(redirects).values()
+        self.feed(file.read_text(encoding="utf-8"))
 
     def handle_starttag(self, tag: str, attrs: list) -> None:
         self.ids.update(value for name, value in attrs if name == "id")

@@ -18,7 +18,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: [format clippy default-features derives docs book, test, clients examples ui, released mixed]
+        steps: [format clippy default-features derives docs book, test, clients examples ui]
     uses: ./.github/workflows/steps.yml
     with:
       steps: ${{ matrix.steps }}

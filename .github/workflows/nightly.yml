@@ -25,7 +25,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: [alerts abort serde, all-slow-tests, kubernetes, wine, arm, targets features fuzzers protocol-bugs, all-releases, own-tests, packages sizes, benchmarks, many-requests generators]
+        steps: [alerts abort serde, all-slow-tests, kubernetes, wine, arm, targets features fuzzers protocol-bugs, packages sizes, benchmarks, many-requests generators]
     uses: ./.github/workflows/steps.yml
     with:
       steps: ${{ matrix.steps }}

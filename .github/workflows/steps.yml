@@ -23,9 +23,6 @@ jobs:
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
-        with:
-          # The step `released` builds earlier commits.
-          fetch-depth: 0
       - run: git config --global --add safe.directory '*'
       - uses: taiki-e/install-action@v2
         with:

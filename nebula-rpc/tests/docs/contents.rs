@@ -69,17 +69,6 @@ fn file_names_are_unique() {
     }
 }
 
-/// A redirect also keeps the page's old module in `nebula::guide`.
-#[test]
-fn every_released_page_exists_or_is_redirected() {
-    let pages = manual();
-    let config = read("docs/book.toml");
-    for page in include_str!("released-pages.txt").lines() {
-        let is_redirected = config.contains(&format!("\n\"/{page}.html\" = \""));
-        assert_ne!(pages.contains(&format!("docs/{page}.md")), is_redirected, "{page}");
-    }
-}
-
 #[test]
 fn every_page_with_rust_samples_is_compiled() {
     let crates =

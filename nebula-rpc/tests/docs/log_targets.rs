@@ -53,7 +53,7 @@ fn every_event_names_a_pinned_target_and_every_pinned_target_is_used() {
     let new = Vec::from_iter(used.difference(&pinned));
     assert!(new.is_empty(), "add {new:?} to nebula-rpc/tests/docs/log-targets.txt");
     let lost = Vec::from_iter(pinned.difference(&used));
-    assert!(lost.is_empty(), "no event has the released targets {lost:?} any more");
+    assert!(lost.is_empty(), "no event has the listed targets {lost:?} any more");
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! Checks that the tables in the folder `conformance` are complete and name only existing tests.
 //! The modules check the manual.
 
-mod behavior;
 mod contents;
 mod discarded;
+mod history;
 mod layers;
 mod links;
 mod log_targets;

@@ -115,13 +115,6 @@ fn keys(structure: &str) -> Names {
     fields.filter_map(|line| Some(line.split_once(": ")?.0.trim().to_owned())).collect()
 }
 
-/// Returns the behaviour options, whose keys are generated.
-fn behavior_options() -> Names {
-    let table = read("nebula-rpc/src/behavior/table.rs");
-    let rows = table.lines().filter(|line| line.contains(" => {"));
-    rows.filter_map(|line| Some(line.split_once(": V0_")?.0.trim().to_owned())).collect()
-}
-
 #[test]
 fn configuration_has_a_key_for_each_field_of_limits() {
     assert_same("the file", &keys("LimitOverrides"), &default_limits().into_keys().collect());
@@ -131,11 +124,7 @@ fn configuration_has_a_key_for_each_field_of_limits() {
 fn guide_has_the_keys_of_the_configuration() {
     let tables = Page::read("docs/reference/configuration.md").tables();
     let documented = names(tables.iter().flat_map(|table| table.column("key")));
-    assert_same(
-        "configuration.md",
-        &documented,
-        &(&keys("SettingOverrides") | &behavior_options()),
-    );
+    assert_same("configuration.md", &documented, &keys("SettingOverrides"));
 }
 
 #[test]

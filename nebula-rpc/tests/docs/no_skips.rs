@@ -9,8 +9,7 @@ const REASONS: [&str; 3] = [" = \"needs ", " = \"slow", " = \"nightly"];
 #[test]
 fn every_ignored_test_gives_its_reason() {
     let mut count = 0;
-    // The programs of earlier releases are frozen.
-    for file in files("", ".rs").iter().filter(|file| !file.starts_with("tests/released/")) {
+    for file in &files("", ".rs") {
         let source = read(file);
         for reason in source.lines().filter_map(|line| line.trim().strip_prefix("#[ignore")) {
             count += 1;
