@@ -1,18 +1,20 @@
 //! Online Raft membership changes, applied completely or not at all.
 //!
-//! `openraft` uses joint consensus: between its two steps, it needs a majority of both the old and
-//! the new voters, and cannot turn back without them. The leader therefore first proves that a
-//! majority of the new voters is live. A new voter catches up on the whole log as a learner, and is
-//! removed again if that takes too long. If the leader is lost between the steps, the next leader
-//! [rolls back](VoterEngine::reconcile_periodically) to the old voters, and the caller retries the
-//! change on that leader.
+//! Unless all majorities of the old and the new voters overlap, `openraft` uses joint consensus:
+//! between its two steps, it needs a majority of both the old and the new voters, and cannot turn
+//! back without them. The leader therefore first proves that a majority of the new voters is live.
+//! A new voter catches up on the whole log as a learner, and is removed again if that takes too
+//! long. If the leader is lost between the steps, the next leader [rolls
+//! back](VoterEngine::reconcile_periodically) to the old voters, and the caller retries the change
+//! on that leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use macula::discard::Discard as _;
-use openraft::error::{ClientWriteError, RaftError};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, RaftMetrics};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
@@ -20,6 +22,7 @@ use crate::directory::{announced_id, describe_voters, discovered_voters, voter_i
 use crate::engine::VoterEngine;
 use crate::exchange::{ChangeRefused, EARLY_REJECTION_WINDOW, VoterChange};
 use crate::pre_vote::is_majority;
+use crate::raft_types::{Batch, VoterTypes};
 
 /// Timeout for new voters to catch up on the log.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -112,9 +115,6 @@ impl VoterEngine {
         }
         let changed = self.raft.change_membership(new.into_keys().collect::<BTreeSet<_>>(), false);
         changed.await.map_err(to_rejection)?;
-        if is_leaving {
-            self.transfer_leadership(|_| true).await;
-        }
         Ok(())
     }
 
@@ -145,19 +145,19 @@ impl VoterEngine {
     /// are enough, or after [`LIVENESS_WINDOW`].
     async fn live_voters(
         &self,
-        is_enough: impl Fn(&BTreeSet<u64>) -> bool,
+        is_enough: impl Fn(&BTreeSet<u64>) -> bool + Sync,
     ) -> Result<BTreeSet<u64>, ChangeRefused> {
-        let entry = self.raft.client_write(Vec::new()).await.map_err(to_rejection)?;
-        let live = |metrics: &RaftMetrics<u64, String>| -> BTreeSet<u64> {
+        let entry = self.raft.client_write(Batch::default()).await.map_err(to_rejection)?;
+        let live = |metrics: &RaftMetrics<VoterTypes>| -> BTreeSet<u64> {
             let matched = metrics.replication.iter().flatten();
             let has_entry = matched.filter(|(_, last)| **last >= Some(entry.log_id));
             has_entry.map(|(id, _)| *id).chain([self.id]).collect()
         };
         let mut metrics = self.raft.metrics();
-        timeout(LIVENESS_WINDOW, metrics.wait_for(|metrics| is_enough(&live(metrics))))
+        timeout(LIVENESS_WINDOW, metrics.wait_until(|metrics| is_enough(&live(metrics))))
             .await
             .discard("the caller checks the voters that have responded");
-        Ok(live(&metrics.borrow()))
+        Ok(live(&metrics.borrow_watched()))
     }
 
     /// Adds the new voters as learners, and returns when all of them are caught up at the same
@@ -211,7 +211,8 @@ impl VoterEngine {
 
     /// Must not be called concurrently with another membership change.
     async fn reconcile_membership(&self) -> Result<(), ChangeRefused> {
-        let membership = self.raft.metrics().borrow().membership_config.membership().clone();
+        let membership =
+            self.raft.metrics().borrow_watched().membership_config.membership().clone();
         // There are two configurations during joint consensus, and none before bootstrap.
         let Some(voters) = membership.get_joint_config().first() else { return Ok(()) };
         let is_changing = membership.get_joint_config().len() > 1;
@@ -228,7 +229,7 @@ impl VoterEngine {
         if is_changing {
             corrections.push(ChangeMembers::ReplaceAllVoters(voters.clone()));
         }
-        let learners = BTreeSet::from_iter(membership.learner_ids());
+        let learners = BTreeSet::from_iter(membership.non_write_voter_ids());
         if !learners.is_empty() {
             corrections.push(ChangeMembers::RemoveNodes(learners));
         }
@@ -261,7 +262,7 @@ fn failed(reason: impl Into<String>) -> ChangeRefused {
     ChangeRefused::Failed(reason.into())
 }
 
-fn to_rejection(error: RaftError<u64, ClientWriteError<u64, String>>) -> ChangeRefused {
+fn to_rejection(error: RaftError<VoterTypes, ClientWriteError<VoterTypes>>) -> ChangeRefused {
     match error {
         RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
             failed(error.to_string())

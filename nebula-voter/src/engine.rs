@@ -9,20 +9,22 @@ use macula::sync::Mutex;
 use nebula::Node;
 pub(crate) use nebula::lock::contract::time_of_day;
 use nebula::lock::contract::{NotLeading, SessionId};
-use openraft::{Raft, StoredMembership};
-use tokio::sync::{mpsc, oneshot, watch};
+use openraft::ReadPolicy;
+use openraft::async_runtime::WatchReceiver as _;
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::disqualification::Disqualification;
 use crate::exchange::{DiskUsage, VoterInfo};
 use crate::pre_vote::LastLeaderContact;
+use crate::raft_types::{Batch, LoggedMembership, Raft};
 use crate::role::VoterRole;
 use crate::session_times::SessionTimes;
-use crate::store::{CommittedState, LogView, VoterTypes};
+use crate::store::{CommittedState, LogView};
 use crate::table::{Command, LeaderId, LockTable, Outcome};
 use crate::waiters::LockWaiters;
-use crate::writer::UnsyncedEntries;
+use crate::writer::WriteBacklog;
 
 /// Maximum number of requests queued for the log or for a leadership confirmation.
 const QUEUE_CAPACITY: usize = 1024;
@@ -35,17 +37,17 @@ type PendingCommand = (Command, oneshot::Sender<Outcome>);
 /// A voter's Raft instance and its state.
 pub(crate) struct VoterEngine {
     pub(crate) id: u64,
-    pub(crate) raft: Raft<VoterTypes>,
+    pub(crate) raft: Raft,
     pub(crate) state: Arc<watch::Sender<CommittedState>>,
     pub(crate) log: LogView,
     pub(crate) waiters: Arc<LockWaiters>,
     pub(crate) node: Node,
     pub(crate) leader_contact: LastLeaderContact,
-    pub(crate) unsynced: Arc<UnsyncedEntries>,
+    pub(crate) backlog: WriteBacklog,
     pub(crate) role: watch::Sender<VoterRole>,
     pub(crate) commands: mpsc::Sender<PendingCommand>,
-    /// Held while commands are written to the log.
-    pub(crate) write_lock: tokio::sync::Mutex<()>,
+    /// Notified when a successor has accepted a leadership transfer.
+    pub(crate) transfer_accepted: Arc<Notify>,
     /// Held during a membership change.
     pub(crate) membership_lock: tokio::sync::Mutex<()>,
     /// Renewals and reads that wait for a majority to confirm this voter's leadership.
@@ -90,10 +92,11 @@ pub(crate) struct EngineQueues {
 impl VoterEngine {
     pub(crate) fn new(
         id: u64,
-        (raft, log): (Raft<VoterTypes>, LogView),
+        (raft, log): (Raft, LogView),
         state: Arc<watch::Sender<CommittedState>>,
         waiters: Arc<LockWaiters>,
-        unsynced: Arc<UnsyncedEntries>,
+        backlog: WriteBacklog,
+        transfer_accepted: Arc<Notify>,
         node: &Node,
     ) -> (Arc<Self>, EngineQueues) {
         let (commands, command_queue) = mpsc::channel(QUEUE_CAPACITY);
@@ -108,10 +111,10 @@ impl VoterEngine {
             waiters,
             node: node.clone(),
             leader_contact: LastLeaderContact::default(),
-            unsynced,
+            backlog,
             role: watch::Sender::new(VoterRole::NoLeader),
             commands,
-            write_lock: tokio::sync::Mutex::default(),
+            transfer_accepted,
             membership_lock: tokio::sync::Mutex::default(),
             reads,
             unavailable_reason: watch::Sender::default(),
@@ -253,7 +256,7 @@ impl VoterEngine {
 
     /// Voter names by id. Empty until all voters have started for the first time.
     pub(crate) fn voters(&self) -> BTreeMap<u64, String> {
-        let membership = self.raft.metrics().borrow().membership_config.clone();
+        let membership = self.raft.metrics().borrow_watched().membership_config.clone();
         let is_newer_membership = |reported: &&VoterInfo| {
             membership.log_id().is_some_and(|local| local.index < reported.changed)
                 && self.may_share_group(reported)
@@ -290,12 +293,8 @@ impl VoterEngine {
         while queue.recv_many(&mut batch, MAX_COMMANDS_PER_ENTRY).await > 0 {
             let (commands, senders): (Vec<_>, Vec<_>) = batch.drain(..).unzip();
             let Ok(leader) = self.leader() else { continue };
-            let write = async {
-                let _write_guard = self.write_lock.lock().await;
-                self.raft.client_write(commands).await
-            };
             let written = tokio::select! {
-                written = write => written,
+                written = self.raft.client_write(Batch(commands)) => written,
                 // `openraft` may never respond after leadership is lost. The commands may still be
                 // applied.
                 () = self.lost_leadership(leader) => continue,
@@ -337,12 +336,12 @@ impl VoterEngine {
     /// Confirms leadership with the other voters, and waits until all committed entries are
     /// applied.
     async fn confirm_leadership(&self) -> bool {
-        match self.raft.ensure_linearizable().await {
+        match self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
             Ok(read_log_id) => {
                 // `openraft` has only waited for the log index, regardless of which leader wrote
                 // that entry.
                 let mut state = self.state.subscribe();
-                state.wait_for(|state| state.applied >= read_log_id).await.is_ok()
+                state.wait_for(|state| state.applied >= Some(*read_log_id.log_id())).await.is_ok()
             }
             Err(error) => {
                 tracing::debug!(
@@ -357,7 +356,7 @@ impl VoterEngine {
 }
 
 /// Returns the names of the voters in `membership`, by id.
-pub(crate) fn voter_names(membership: &StoredMembership<u64, String>) -> BTreeMap<u64, String> {
+pub(crate) fn voter_names(membership: &LoggedMembership) -> BTreeMap<u64, String> {
     let membership = membership.membership();
     let name = |id| membership.get_node(&id).cloned().unwrap_or_default();
     membership.voter_ids().map(|id| (id, name(id))).collect()

@@ -14,23 +14,23 @@ use macula::discard::Discard as _;
 use macula::sync::Mutex;
 use nebula::nodes::ServiceInstance;
 use nebula::{Node, NodeId, api, service};
-use openraft::error::{
-    Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
-};
-use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{LogId, Raft, Snapshot, SnapshotMeta, Vote};
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::directory::{announced_id, describe_voters, discovered_voters};
 use crate::engine::VoterEngine;
+use crate::leadership_transfer::TRANSFER_TIMEOUT;
 use crate::pre_vote::is_majority;
-use crate::store::VoterTypes;
+use crate::raft_types::{LogId, Snapshot, SnapshotMeta, Vote, VoterTypes, commands};
 use crate::table::LockTable;
-use crate::writer::UnsyncedEntries;
 
 /// The service name under which each voter is listed in the service directory.
 pub(crate) const SERVICE: &str = "nebula.votes";
@@ -38,6 +38,12 @@ pub(crate) const SERVICE: &str = "nebula.votes";
 pub(crate) const EARLY_REJECTION_WINDOW: Duration = Duration::from_millis(500);
 /// Retry delay for an unreachable voter.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Timeout for an append without commands: twice the longest supported round trip. It is short,
+/// because a call to a crashed node delays the next one, which may reach the restarted voter.
+const APPEND_TIMEOUT: Duration = Duration::from_millis(500);
+/// What each command adds to that timeout. A large append takes several round trips, and `openraft`
+/// retries it unchanged, so a distant voter would never catch up with a fixed timeout.
+const TIMEOUT_PER_COMMAND: Duration = Duration::from_millis(1);
 /// Timeout for a voter whose log has reverted to report its last index.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -51,7 +57,7 @@ pub(crate) trait VoterExchange {
     /// Pre-vote: whether this voter hears from no leader, and would vote for a candidate whose log
     /// ends with `last_entry`.
     #[api(idempotent, timeout = "500ms")]
-    async fn would_elect(&self, last_entry: Option<LogId<u64>>) -> bool;
+    async fn would_elect(&self, last_entry: Option<LogId>) -> bool;
 
     /// Delivers an `openraft` message to the voter with id `to`. A voter with another id rejects
     /// the message; a voter that has lost its file has a new id.
@@ -156,41 +162,40 @@ pub(crate) enum ChangeRefused {
 #[derive(Deserialize, Serialize)]
 enum RaftRequest {
     Append(AppendEntriesRequest<VoterTypes>),
-    Vote(VoteRequest<u64>),
-    Snapshot(Vote<u64>, SnapshotMeta<u64, String>, LockTable),
+    Vote(VoteRequest<VoterTypes>),
+    Snapshot(Vote, SnapshotMeta, LockTable),
+    Transfer(TransferLeaderRequest<VoterTypes>),
+}
+
+impl RaftRequest {
+    /// The id of the leader or the candidate that has sent the request.
+    fn sender(&self) -> u64 {
+        let vote = match self {
+            Self::Append(request) => &request.vote,
+            Self::Vote(request) => &request.vote,
+            Self::Snapshot(vote, ..) => vote,
+            Self::Transfer(request) => request.from_leader(),
+        };
+        vote.leader_id.node_id
+    }
 }
 
 /// The response to the [`RaftRequest`] variant of the same name.
 #[derive(Deserialize, Serialize)]
 enum RaftAnswer {
-    Append(AppendEntriesResponse<u64>),
-    Vote(VoteResponse<u64>),
-    Snapshot(Vote<u64>),
-}
-
-/// Encodes the leader's step-down message, which names its successor: see
-/// [`leadership_transfer`](crate::leadership_transfer).
-pub(crate) fn step_down_message(successor: Vote<u64>) -> Option<Bytes> {
-    let message = RaftRequest::Snapshot(successor, SnapshotMeta::default(), LockTable::default());
-    Some(postcard::to_vec(&message).ok()?.into())
-}
-
-/// Whether this voter is the successor in a [`step_down_message`].
-fn is_successor(raft: &Raft<VoterTypes>, vote: &Vote<u64>) -> bool {
-    !vote.is_committed() && vote.leader_id().voted_for() == Some(raft.metrics().borrow().id)
+    Append(Result<(), StreamAppendError<VoterTypes>>),
+    Vote(VoteResponse<VoterTypes>),
+    Snapshot(Vote),
+    Transfer(TransferLeaderResponse<VoterTypes>),
 }
 
 /// Passes another voter's message to `openraft`. Returns `None` if the message cannot be decoded or
 /// this voter is not voting.
 pub(crate) async fn receive(engine: &VoterEngine, message: &[u8]) -> Option<Bytes> {
     let VoterEngine { raft, leader_contact, .. } = engine;
-    let request = postcard::from_bytes(message).ok()?;
-    let (RaftRequest::Append(AppendEntriesRequest { vote, .. })
-    | RaftRequest::Vote(VoteRequest { vote, .. })
-    | RaftRequest::Snapshot(vote, ..)) = &request;
+    let request: RaftRequest = postcard::from_bytes(message).ok()?;
 
-    // Every request carries a vote, which names the leader or the candidate.
-    let is_from_expelled = engine.state.borrow().table.expelled().contains(&vote.leader_id.node_id);
+    let is_from_expelled = engine.state.borrow().table.expelled().contains(&request.sender());
     // A failed voter must not forward messages, since `openraft` would log an error for each.
     if is_from_expelled || !engine.may_vote() {
         return None;
@@ -205,8 +210,9 @@ pub(crate) async fn receive(engine: &VoterEngine, message: &[u8]) -> Option<Byte
             let committed = request.leader_commit.filter(|last| last.leader_id.term == term);
 
             let response = raft.append_entries(request).await.ok()?;
+            let response = response.map(drop).map_err(StreamAppendError::from);
             // `HigherVote` means that the sender has been deposed.
-            if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+            if !matches!(response, Err(StreamAppendError::HigherVote(_))) {
                 leader_contact.renew();
                 if let Some(last) = committed {
                     engine.record_commit_index(Some(last.index), now);
@@ -217,21 +223,16 @@ pub(crate) async fn receive(engine: &VoterEngine, message: &[u8]) -> Option<Byte
         RaftRequest::Vote(request) => {
             // Renew the leader contact time before the vote is persisted, so that this voter does
             // not start an election itself.
-            if request.last_log_id >= raft.data_metrics().borrow().last_log {
+            if request.last_log_id >= raft.data_metrics().borrow_watched().last_log {
                 leader_contact.renew();
             }
             RaftAnswer::Vote(raft.vote(request).await.ok()?)
         }
-        // Not a real snapshot: the leader steps down, and asks this voter to start an election.
-        RaftRequest::Snapshot(vote, ..) if is_successor(raft, &vote) => {
-            leader_contact.renew();
-            if raft.metrics().borrow().vote < vote {
-                raft.trigger().elect().await.ok()?;
-            }
-            RaftAnswer::Snapshot(vote)
+        RaftRequest::Transfer(request) => {
+            RaftAnswer::Transfer(raft.handle_transfer_leader(request).await.ok()?)
         }
         RaftRequest::Snapshot(vote, meta, table) => {
-            let snapshot = Snapshot { meta, snapshot: Box::new(table) };
+            let snapshot = Snapshot { meta, snapshot: table };
             let response = raft.install_full_snapshot(vote, snapshot).await.ok()?;
             if response.vote == vote {
                 leader_contact.renew();
@@ -258,14 +259,29 @@ pub(crate) struct VoterNetwork {
     client: VoterExchangeClient,
     /// The node on which each voter last responded, by voter id.
     voter_nodes: Arc<Mutex<BTreeMap<u64, NodeId>>>,
-    /// The leader's entries that are not on its own disk yet. They cap the commit index it sends.
-    unsynced: Arc<UnsyncedEntries>,
+    /// What each voter has confirmed, by voter id. Shared, because `openraft` sends heartbeats and
+    /// entries through different [`VoterPeer`]s.
+    acknowledged: Arc<Mutex<BTreeMap<u64, Acknowledged>>>,
+    /// Notified when a successor has accepted a leadership transfer.
+    pub(crate) transfer_accepted: Arc<Notify>,
+}
+
+/// The index up to which a voter has confirmed the log of the leader with this vote.
+#[derive(Clone, Copy)]
+struct Acknowledged {
+    vote: Vote,
+    index: u64,
 }
 
 impl VoterNetwork {
-    pub(crate) fn new(node: &Node, unsynced: Arc<UnsyncedEntries>) -> Self {
-        let client = VoterExchangeClient::new(node);
-        Self { node: node.clone(), client, voter_nodes: Arc::default(), unsynced }
+    pub(crate) fn new(node: &Node) -> Self {
+        Self {
+            node: node.clone(),
+            client: VoterExchangeClient::new(node),
+            voter_nodes: Arc::default(),
+            acknowledged: Arc::default(),
+            transfer_accepted: Arc::default(),
+        }
     }
 }
 
@@ -273,7 +289,7 @@ impl RaftNetworkFactory<VoterTypes> for VoterNetwork {
     type Network = VoterPeer;
 
     async fn new_client(&mut self, target: u64, name: &String) -> VoterPeer {
-        VoterPeer { network: self.clone(), id: target, name: name.clone(), acknowledged: None }
+        VoterPeer { network: self.clone(), id: target, name: name.clone() }
     }
 }
 
@@ -282,19 +298,16 @@ pub(crate) struct VoterPeer {
     network: VoterNetwork,
     id: u64,
     name: String,
-    /// The index up to which the voter has confirmed this leader's log.
-    acknowledged: Option<u64>,
 }
 
-type RaftRpcError<E = RaftError<u64>> = RPCError<u64, String, E>;
+type RaftRpcError = RPCError<VoterTypes>;
 
 impl VoterPeer {
-    #[expect(clippy::result_large_err, reason = "`openraft` needs this error by value")]
-    async fn send<E: std::error::Error>(
+    async fn send(
         &self,
         request: &RaftRequest,
         timeout: Duration,
-    ) -> Result<RaftAnswer, RaftRpcError<E>> {
+    ) -> Result<RaftAnswer, RaftRpcError> {
         let network = &self.network;
         let not_found = || Unreachable::new(&ExchangeError::NotFound(self.name.clone()));
         let cached = network.voter_nodes.lock().get(&self.id).copied();
@@ -315,6 +328,28 @@ impl VoterPeer {
         };
         network.voter_nodes.lock().insert(self.id, target);
         postcard::from_bytes(&response).map_err(|error| NetworkError::new(&error).into())
+    }
+
+    /// Records that the voter has the log of the leader with this vote up to `index`.
+    fn record_acknowledged(&self, vote: Vote, index: u64) {
+        let mut acknowledged = self.network.acknowledged.lock();
+        let known = acknowledged.entry(self.id).or_insert(Acknowledged { vote, index });
+        if (known.vote, known.index) < (vote, index) {
+            *known = Acknowledged { vote, index };
+        }
+    }
+
+    /// Returns and forgets the acknowledged index, if it covers an entry that the voter now lacks.
+    /// A follower never discards entries that it has acknowledged to its current leader.
+    fn take_lost_index(&self, vote: Vote, missing: u64) -> Option<u64> {
+        let mut acknowledged = self.network.acknowledged.lock();
+        let known = *acknowledged.get(&self.id)?;
+        if known.vote != vote || known.index < missing {
+            return None;
+        }
+
+        acknowledged.remove(&self.id);
+        Some(known.index)
     }
 
     /// Warns that the voter has lost entries that it had acknowledged. `openraft` resends them.
@@ -342,44 +377,46 @@ impl VoterPeer {
 }
 
 /// The error for a response that does not match the request.
-fn mismatched_response<E: std::error::Error>() -> RaftRpcError<E> {
+fn mismatched_response() -> RaftRpcError {
     NetworkError::new(&ExchangeError::MismatchedResponse).into()
 }
 
-impl RaftNetwork<VoterTypes> for VoterPeer {
+impl RaftNetworkV2<VoterTypes> for VoterPeer {
+    type SnapshotData = LockTable;
+
     async fn append_entries(
         &mut self,
-        mut request: AppendEntriesRequest<VoterTypes>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, RaftRpcError> {
-        request.leader_commit = self.network.unsynced.cap_commit_index(request.leader_commit);
-        let previous = request.prev_log_id.map(|entry| entry.index);
-        let last = request.entries.last().map(|entry| entry.log_id.index).or(previous);
+        request: AppendEntriesRequest<VoterTypes>,
+        _: RPCOption,
+    ) -> Result<AppendResult<VoterTypes>, RaftRpcError> {
+        let vote = request.vote;
+        let last = request.last_log_id();
+        let count: usize = request.entries.iter().map(|entry| commands(entry).len()).sum();
+        let timeout =
+            APPEND_TIMEOUT + TIMEOUT_PER_COMMAND * u32::try_from(count).unwrap_or(u32::MAX);
         let RaftAnswer::Append(response) =
-            self.send(&RaftRequest::Append(request), option.hard_ttl()).await?
+            self.send(&RaftRequest::Append(request), timeout).await?
         else {
             return Err(mismatched_response());
         };
 
-        // A `VoterPeer` lives for at most one term, in which a follower never discards entries that
-        // it has acknowledged. A conflict at or below that index means that it has lost them.
-        match response {
-            AppendEntriesResponse::Success => self.acknowledged = self.acknowledged.max(last),
-            AppendEntriesResponse::Conflict if previous <= self.acknowledged => {
-                if let Some(index) = self.acknowledged.take() {
+        match (&response, last) {
+            (Ok(()), Some(last)) => self.record_acknowledged(vote, last.index),
+            (Err(StreamAppendError::Conflict(missing)), _) => {
+                if let Some(index) = self.take_lost_index(vote, missing.index) {
                     self.report_reverted_log(index).await;
                 }
             }
             _ => {}
         }
-        Ok(response)
+        Ok(response.map(|()| last).map_err(Into::into))
     }
 
     async fn vote(
         &mut self,
-        request: VoteRequest<u64>,
+        request: VoteRequest<VoterTypes>,
         option: RPCOption,
-    ) -> Result<VoteResponse<u64>, RaftRpcError> {
+    ) -> Result<VoteResponse<VoterTypes>, RaftRpcError> {
         match self.send(&RaftRequest::Vote(request), option.hard_ttl()).await? {
             RaftAnswer::Vote(response) => Ok(response),
             _ => Err(mismatched_response()),
@@ -388,14 +425,14 @@ impl RaftNetwork<VoterTypes> for VoterPeer {
 
     async fn full_snapshot(
         &mut self,
-        vote: Vote<u64>,
-        snapshot: Snapshot<VoterTypes>,
+        vote: Vote,
+        snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
-    ) -> Result<SnapshotResponse<u64>, StreamingError<VoterTypes, Fatal<u64>>> {
-        let request = RaftRequest::Snapshot(vote, snapshot.meta, *snapshot.snapshot);
+    ) -> Result<SnapshotResponse<VoterTypes>, StreamingError<VoterTypes>> {
+        let request = RaftRequest::Snapshot(vote, snapshot.meta, snapshot.snapshot);
         let sent = tokio::select! {
-            sent = self.send::<Fatal<u64>>(&request, option.hard_ttl()) => sent,
+            sent = self.send(&request, option.hard_ttl()) => sent,
             closed = cancel => return Err(closed.into()),
         };
 
@@ -406,7 +443,24 @@ impl RaftNetwork<VoterTypes> for VoterPeer {
         }
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(RETRY_DELAY))
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<VoterTypes>,
+        _: RPCOption,
+    ) -> Result<TransferLeaderResponse<VoterTypes>, RaftRpcError> {
+        let is_successor = *request.to_node_id() == self.id;
+        let request = RaftRequest::Transfer(request);
+        let RaftAnswer::Transfer(response) = self.send(&request, TRANSFER_TIMEOUT).await? else {
+            return Err(mismatched_response());
+        };
+
+        if is_successor && response.is_ok() {
+            self.network.transfer_accepted.notify_waiters();
+        }
+        Ok(response)
+    }
+
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(RETRY_DELAY)))
     }
 }

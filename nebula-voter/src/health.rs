@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
+use openraft::async_runtime::WatchReceiver as _;
+
 use crate::directory::discovered_voters;
 use crate::disqualification::Disqualification;
 use crate::engine::{VoterEngine, voter_names};
@@ -17,7 +19,7 @@ impl VoterEngine {
             let state = self.state.borrow();
             (state.table.token_base(), state.table.expelled().to_vec(), *state.membership.log_id())
         };
-        let membership = self.raft.metrics().borrow().membership_config.clone();
+        let membership = self.raft.metrics().borrow_watched().membership_config.clone();
         let changed = committed.filter(|committed| Some(*committed) == *membership.log_id());
         let membership_index = changed.map_or(0, |entry| entry.index);
         let expelled = match self.disqualification.get() {
@@ -46,7 +48,7 @@ impl VoterEngine {
     }
 
     pub(crate) fn health(&self) -> VoterHealth {
-        let last_entry = self.raft.data_metrics().borrow().last_log;
+        let last_entry = self.raft.data_metrics().borrow_watched().last_log;
         let is_just_initialized =
             !self.was_initialized.load(Ordering::Acquire) && last_entry.is_some();
         let unavailable_reason =
@@ -84,7 +86,7 @@ impl VoterEngine {
     /// The sets of voters that each need a majority: two during joint consensus, otherwise one.
     fn configs(&self) -> Vec<BTreeMap<u64, String>> {
         let voters = self.voters();
-        let membership = self.raft.metrics().borrow().membership_config.clone();
+        let membership = self.raft.metrics().borrow_watched().membership_config.clone();
         let configs = membership.membership().get_joint_config();
         if configs.len() < 2 || voters != voter_names(&membership) {
             return vec![voters];

@@ -1,107 +1,50 @@
 //! Leadership transfer, for a leader that is stopping or being removed from the voters.
 //!
-//! `openraft` 0.9 does not support this: for one second after the leader's last message, a voter
-//! rejects all other candidates. The leader therefore notifies all voters that its successor is a
-//! candidate in the next term. This releases them from the leader lease but grants no authority:
-//! the successor must still win a normal election, with a log that contains all committed entries.
-//!
-//! The message is an empty snapshot.
+//! This module picks the successor, and `openraft` does the rest: it rejects further writes, and
+//! asks the successor to start an election once that voter has the whole log. If the successor
+//! fails to take over, the leader [is a candidate again](VoterEngine::track_role).
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
-use macula::discard::Discard as _;
-use nebula::nodes::ServiceInstance;
-use openraft::{RaftMetrics, Vote};
-use tokio::task::JoinSet;
+use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::timeout;
 
 use crate::directory::discovered_voters;
 use crate::engine::VoterEngine;
-use crate::exchange::{self, VoterExchangeClient};
 
-/// Timeout for each step: finishing in-flight writes, and waiting for the other voters' responses.
-const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for the successor to accept the transfer.
+pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl VoterEngine {
     /// If this voter is the leader, transfers leadership to a voter for which `may_lead` is true.
     /// Returns whether a successor was asked to take over.
     pub(crate) async fn transfer_leadership(&self, may_lead: impl Fn(u64) -> bool) -> bool {
-        let discovered = discovered_voters(&self.node);
-        let is_suitable = |id| discovered.contains_key(&id) && may_lead(id);
-        // Finds the most up-to-date follower and its last log index. There are no followers unless
-        // this voter is the leader.
-        let find_successor = |metrics: &RaftMetrics<u64, String>| {
-            let is_voter = |id| metrics.membership_config.voter_ids().any(|voter| voter == id);
-            let followers = metrics.replication.iter().flatten();
-            followers
-                .filter(|(id, _)| **id != self.id && is_voter(**id) && is_suitable(**id))
-                .map(|(id, matched)| (matched.map(|entry| entry.index), *id))
-                .max()
-        };
-        // The other voters reject a successor that lacks an entry, so block writes during the
-        // transfer.
-        let _write_guard = timeout(STEP_TIMEOUT, self.write_lock.lock()).await;
-        let mut metrics = self.raft.metrics();
-        let is_caught_up = |metrics: &RaftMetrics<u64, String>| {
-            find_successor(metrics).is_none_or(|(last, _)| last >= metrics.last_log_index)
-        };
-        timeout(STEP_TIMEOUT, metrics.wait_for(is_caught_up))
-            .await
-            .discard("a successor that lags loses the election, and a normal election follows");
-        let (successor, term, voters) = {
-            let metrics = metrics.borrow();
-            let voters: BTreeSet<_> = metrics.membership_config.voter_ids().collect();
-            (find_successor(&metrics), metrics.current_term, voters)
-        };
-        let Some((_, successor)) = successor else { return false };
-        let Some(step_down_message) = exchange::step_down_message(Vote::new(term + 1, successor))
-        else {
-            return false;
-        };
-        let client = VoterExchangeClient::new(&self.node);
-        // Spawned because this voter is notified too, and the caller may be cancelled when it loses
-        // leadership.
-        let announcement =
-            announce_successor(client, step_down_message, discovered, voters, successor);
-        self.node.runtime().spawn(announcement).await.unwrap_or(false)
-    }
-}
+        let Some(successor) = self.find_successor(may_lead) else { return false };
 
-/// Announces the successor to all voters, and returns whether the successor was notified.
-async fn announce_successor(
-    client: VoterExchangeClient,
-    step_down_message: Bytes,
-    discovered: BTreeMap<u64, ServiceInstance>,
-    voters: BTreeSet<u64>,
-    successor: u64,
-) -> bool {
-    let notify = |id, node| {
-        let client = client.clone();
-        let step_down_message = step_down_message.clone();
-        async move {
-            let notified =
-                client.send(id, step_down_message).to(node).no_wait().timeout(STEP_TIMEOUT);
-            matches!(notified.await, Ok(Some(_)))
+        // A stopping voter accepts no calls, so it would not hear of the successor's election.
+        let accepted = self.transfer_accepted.notified();
+        if self.raft.trigger().transfer_leader(successor).await.is_err() {
+            return false;
         }
-    };
-    let mut notifications = JoinSet::new();
-    for id in voters.iter().filter(|id| **id != successor) {
-        if let Some(voter) = discovered.get(id) {
-            notifications.spawn(notify(*id, voter.node));
+
+        if timeout(TRANSFER_TIMEOUT, accepted).await.is_err() {
+            tracing::debug!(
+                target: "nebula_voter::leading",
+                "the successor has not accepted the leadership; an election follows"
+            );
         }
+        true
     }
-    // Notify the successor only after enough other voters have been notified to elect it.
-    let mut acks_needed = voters.len() / 2;
-    while acks_needed > 0
-        && let Some(notified) = notifications.join_next().await
-    {
-        acks_needed -= usize::from(notified.unwrap_or(false));
-    }
-    notifications.detach_all();
-    match discovered.get(&successor) {
-        Some(voter) => notify(successor, voter.node).await,
-        None => false,
+
+    /// The most up-to-date follower. There are no followers unless this voter is the leader.
+    fn find_successor(&self, may_lead: impl Fn(u64) -> bool) -> Option<u64> {
+        let discovered = discovered_voters(&self.node);
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let matched = metrics.replication.as_ref()?;
+
+        let followers = metrics.membership_config.voter_ids().filter(|id| *id != self.id);
+        let suitable = followers.filter(|id| discovered.contains_key(id) && may_lead(*id));
+        suitable.max_by_key(|id| matched.get(id).copied().flatten())
     }
 }

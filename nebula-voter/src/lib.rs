@@ -42,9 +42,8 @@
 //! If it is copied, and both voters run, the copy stops voting permanently.
 
 // Control flow: `engine.rs` appends commands for the state machine `table.rs` to `openraft`'s log,
-// and confirms its leadership before answering a renewal. A leader replicates entries in parallel
-// with its own disk write (`writer.rs`), so a lock request waits for one fsync instead of two
-// sequential ones. `journal.rs` is the write-ahead log, `role.rs` expires sessions, and
+// and confirms its leadership before answering a renewal. `store.rs` is the storage of
+// `openraft`, `journal.rs` is the write-ahead log, `role.rs` expires sessions, and
 // `bootstrap.rs` initializes the log.
 
 #![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
@@ -65,6 +64,7 @@ mod locks;
 mod monitor;
 mod older_group;
 mod pre_vote;
+mod raft_types;
 mod readiness;
 mod recovery;
 mod role;

@@ -1,22 +1,25 @@
 //! Raft pre-vote: a voter starts an election only if a majority has no contact with a leader and
 //! would vote for it.
 //!
-//! By itself, `openraft` starts an election as soon as the election timeout expires. A restarted or
-//! partitioned voter would then depose a leader that all other voters follow, and a voter with a
-//! shorter log would only disrupt their elections. Each voter therefore polls the others first.
+//! A restarted or partitioned voter would otherwise depose a leader that all other voters follow,
+//! and a voter with a shorter log would only disrupt their elections.
+//!
+//! `openraft` has a pre-vote too, but its timer waits for an election timeout after the leader's
+//! lease has expired. With distant voters, that delay would endanger the holders' leases.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use macula::discard::Discard as _;
 use macula::sync::Mutex;
-use openraft::LogId;
+use openraft::async_runtime::WatchReceiver as _;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::directory::discovered_voters;
 use crate::engine::VoterEngine;
 use crate::exchange::VoterExchangeClient;
+use crate::raft_types::LogId;
 
 /// A follower considers the leader lost after this long without contact. `openraft` rejects other
 /// candidates for the same duration.
@@ -49,8 +52,8 @@ impl VoterEngine {
     }
 
     /// Whether this voter would vote for a candidate whose log ends with `last_entry`.
-    pub(crate) fn would_elect(&self, last_entry: Option<LogId<u64>>) -> bool {
-        let local_last_entry = self.raft.data_metrics().borrow().last_log;
+    pub(crate) fn would_elect(&self, last_entry: Option<LogId>) -> bool {
+        let local_last_entry = self.raft.data_metrics().borrow_watched().last_log;
         self.may_vote() && !self.has_leader_contact() && local_last_entry <= last_entry
     }
 
@@ -58,17 +61,18 @@ impl VoterEngine {
     pub(crate) async fn run_elections(&self) {
         loop {
             sleep(PRE_VOTE_INTERVAL).await;
+            let may_lead = self.may_vote() && !self.backlog.is_hung();
             let would_win =
-                self.may_vote() && !self.has_leader_contact() && self.majority_would_elect().await;
+                may_lead && !self.has_leader_contact() && self.majority_would_elect().await;
             // This voter may have voted for another candidate in the meantime.
             if would_win && !self.has_leader_contact() {
                 // A leader that has lost its majority cannot be a candidate, but can regain that
                 // majority with a heartbeat.
-                let is_leader = self.raft.metrics().borrow().state.is_leader();
-                let triggered = if is_leader && !self.unsynced.is_slow() {
+                let is_leader = self.raft.metrics().borrow_watched().state.is_leader();
+                let triggered = if is_leader {
                     self.raft.trigger().heartbeat().await
                 } else {
-                    self.raft.trigger().elect().await
+                    self.raft.trigger().elect(false).await
                 };
                 triggered.discard("`track_role` reports that Raft stopped");
                 sleep(rand::random_range(ELECTION_TIMEOUT..2 * ELECTION_TIMEOUT)).await;
@@ -77,8 +81,8 @@ impl VoterEngine {
     }
 
     async fn majority_would_elect(&self) -> bool {
-        let membership = self.raft.metrics().borrow().membership_config.clone();
-        let last_entry = self.raft.data_metrics().borrow().last_log;
+        let membership = self.raft.metrics().borrow_watched().membership_config.clone();
+        let last_entry = self.raft.data_metrics().borrow_watched().last_log;
         let client = VoterExchangeClient::new(&self.node);
         let mut responses = JoinSet::new();
         for (id, voter) in discovered_voters(&self.node) {

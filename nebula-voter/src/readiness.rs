@@ -18,7 +18,6 @@ use tokio::time::{Instant, timeout};
 
 use crate::engine::VoterEngine;
 use crate::exchange::{SERVICE, VoterExchangeClient};
-use crate::writer::WriteBacklog;
 
 /// How long a voter with an empty log looks for an existing Raft group before it becomes ready.
 const GROUP_SEARCH_TIME: Duration = Duration::from_secs(10);
@@ -44,12 +43,10 @@ impl LocalVoter for ReadinessService {
 /// Starts the service.
 pub(crate) async fn serve_readiness_gate(
     engine: &Arc<VoterEngine>,
-    backlog: WriteBacklog,
     node: &Node,
 ) -> Result<(), ServiceError> {
     let gate = ReadinessGate {
         engine: Arc::clone(engine),
-        backlog,
         has_voted: AtomicBool::new(false),
         without_group_since: Mutex::default(),
     };
@@ -58,7 +55,6 @@ pub(crate) async fn serve_readiness_gate(
 
 struct ReadinessGate {
     engine: Arc<VoterEngine>,
-    backlog: WriteBacklog,
     /// Set permanently by the first contact with a leader. This keeps the node ready if the leader
     /// is lost later. Otherwise, all voter nodes would become unready at the same time.
     has_voted: AtomicBool,
@@ -96,7 +92,7 @@ impl ReadinessGate {
         if let Some(reason) = engine.unavailable_reason.borrow().clone() {
             return Err(reason);
         }
-        if self.backlog.is_hung() {
+        if self.engine.backlog.is_hung() {
             return Err("the disk of the local voter is hung".to_owned());
         }
         if has_voted { Ok(()) } else { Err(NOT_VOTING.to_owned()) }
@@ -107,7 +103,7 @@ impl ReadinessGate {
         // Taken, so that any sign of a group restarts the search.
         let since = self.without_group_since.lock().take().unwrap_or_else(Instant::now);
         let may_exist = timeout(GROUP_QUERY_TIMEOUT, self.group_may_exist());
-        if self.backlog.is_hung() || may_exist.await.unwrap_or(true) {
+        if self.engine.backlog.is_hung() || may_exist.await.unwrap_or(true) {
             return false;
         }
 

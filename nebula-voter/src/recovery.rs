@@ -9,14 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use nebula::lock::contract::EXPIRES_AFTER;
-use openraft::{
-    CommittedLeaderId, LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, Vote,
-};
+use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::{Instant, sleep};
 
 use crate::change::IN_PROGRESS;
 use crate::engine::{VoterEngine, time_of_day};
 use crate::exchange::ChangeRefused;
+use crate::raft_types::{
+    LogId, LoggedMembership, Membership, RaftLeaderId, Snapshot, SnapshotMeta, Vote,
+};
 
 /// Number of log indexes to skip. No other log is that far ahead.
 const LOG_INDEX_GAP: u64 = 1 << 24;
@@ -50,23 +51,22 @@ impl VoterEngine {
         }
         let (term, last_index) = {
             let metrics = self.raft.metrics();
-            let metrics = metrics.borrow();
+            let metrics = metrics.borrow_watched();
             (metrics.current_term + 1, metrics.last_log_index.unwrap_or_default())
         };
         let mut table = self.log.table_with_uncommitted(&self.state.borrow());
         let now = u64::try_from(time_of_day().as_micros()).unwrap_or(u64::MAX / 2);
         table.expel(lost.keys().copied(), now);
         let last_log_id = Some(LogId::new(
-            CommittedLeaderId::new(term, PLACEHOLDER_LEADER_ID),
+            RaftLeaderId { term, node_id: PLACEHOLDER_LEADER_ID },
             last_index + LOG_INDEX_GAP,
         ));
-        let membership = Membership::new(vec![survivors.keys().copied().collect()], survivors);
+        let membership = Membership::from(survivors);
         let meta = SnapshotMeta {
             last_log_id,
-            last_membership: StoredMembership::new(last_log_id, membership),
-            snapshot_id: format!("recovered-{term}"),
+            last_membership: LoggedMembership::new(last_log_id, membership),
         };
-        let snapshot = Snapshot { meta, snapshot: Box::new(table) };
+        let snapshot = Snapshot { meta, snapshot: table };
         let installed = self
             .raft
             .install_full_snapshot(Vote::new_committed(term, PLACEHOLDER_LEADER_ID), snapshot);

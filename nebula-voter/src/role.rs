@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use macula::discard::Discard as _;
 use nebula::lock::contract::EXPIRES_AFTER;
-use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::{Instant as _, ServerState};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use crate::engine::{VoterEngine, time_of_day};
+use crate::raft_types::Batch;
 use crate::table::{Command, LeaderId};
 use crate::writer::DISK_FULL;
 
@@ -18,8 +20,8 @@ const SESSION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A leader stops serving requests after this long without contact with a majority.
 const MAJORITY_CONTACT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// It suspends heartbeats this much later, when all leases have expired, so that a short outage costs
-/// no election. This stands in for Raft's CheckQuorum, which `openraft` 0.9 lacks: a follower that
-/// gets heartbeats rejects every election and recovery.
+/// no election. This is Raft's CheckQuorum: a follower that gets heartbeats rejects every election
+/// and recovery. The variant of `openraft` has no such grace period.
 const HEARTBEAT_GRACE_PERIOD: Duration = EXPIRES_AFTER;
 /// Timeout for a new leader's first entry.
 const FIRST_ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,14 +47,17 @@ impl VoterEngine {
         let mut unconfirmed_since: Option<Instant> = None;
         loop {
             let mut role = self.current_role();
-            let is_unconfirmed =
-                role == VoterRole::NoLeader && changes.borrow().state == ServerState::Leader;
+            let is_raft_leader = changes.borrow_watched().state == ServerState::Leader;
+            let is_unconfirmed = role == VoterRole::NoLeader && is_raft_leader;
             unconfirmed_since =
                 is_unconfirmed.then(|| unconfirmed_since.unwrap_or_else(Instant::now));
             let has_lost_majority =
                 unconfirmed_since.is_some_and(|since| since.elapsed() >= HEARTBEAT_GRACE_PERIOD);
             // Without heartbeats, the other voters elect a leader with a majority and a working disk.
-            self.raft.runtime_config().heartbeat(!has_lost_majority && !self.unsynced.is_slow());
+            self.raft.runtime_config().heartbeat(!has_lost_majority && !self.backlog.is_hung());
+            // `run_elections` cannot make a leader a candidate. Only the election timer of `openraft`
+            // can, and does so after a failed leadership transfer.
+            self.raft.runtime_config().elect(is_raft_leader);
             if let VoterRole::Leader(leader) = role {
                 let is_established = *self.role.borrow() == role;
                 if is_established || self.start_leading().await {
@@ -87,7 +92,7 @@ impl VoterEngine {
             self.waiters.remove_closed();
             let has_stopped =
                 matches!(timeout(SESSION_CHECK_INTERVAL, changes.changed()).await, Ok(Err(_)));
-            let state = self.raft.metrics().borrow().running_state.clone();
+            let state = self.raft.metrics().borrow_watched().running_state.clone();
             if has_stopped || state.is_err() {
                 // For example, the disk is full. The voter's persisted Raft state is then unknown.
                 let error =
@@ -106,8 +111,8 @@ impl VoterEngine {
         }
     }
 
-    /// Commits an initial entry before serving. After a restart, `openraft` may resume leadership
-    /// without knowing the commit index; once this entry is applied, all earlier entries are too.
+    /// Commits an initial entry before serving. A new leader does not know the commit index; once
+    /// this entry is applied, all earlier entries are too.
     async fn start_leading(&self) -> bool {
         let now = time_of_day();
         // The current time exceeds all earlier fencing tokens, even if the voters that issued them
@@ -128,19 +133,21 @@ impl VoterEngine {
     }
 
     async fn commit_initial(&self, command: Command) -> bool {
-        let written = self.raft.client_write(vec![command]);
+        let written = self.raft.client_write(Batch(vec![command]));
         matches!(timeout(FIRST_ENTRY_TIMEOUT, written).await, Ok(Ok(_)))
     }
 
     fn current_role(&self) -> VoterRole {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
-        let since_quorum_ack = metrics.millis_since_quorum_ack.map(Duration::from_millis);
+        let metrics = metrics.borrow_watched();
+        let since_quorum_ack = metrics.last_quorum_acked.map(|at| at.into_inner().elapsed());
         match metrics.current_leader {
-            Some(leader) if leader == self.id && self.unsynced.is_hung() => VoterRole::NoLeader,
+            Some(leader) if leader == self.id && self.backlog.is_hung() => VoterRole::NoLeader,
             Some(leader) if leader == self.id => {
-                let has_quorum =
-                    since_quorum_ack.is_some_and(|elapsed| elapsed < MAJORITY_CONTACT_TIMEOUT);
+                // A sole voter gets no acknowledgements.
+                let is_sole_voter = metrics.membership_config.voter_ids().all(|id| id == self.id);
+                let has_quorum = is_sole_voter
+                    || since_quorum_ack.is_some_and(|elapsed| elapsed < MAJORITY_CONTACT_TIMEOUT);
                 if metrics.state == ServerState::Leader && has_quorum {
                     VoterRole::Leader(LeaderId { term: metrics.current_term, voter: self.id })
                 } else {

@@ -3,67 +3,84 @@
 //! The state is small, so all of it is kept in memory and [written](crate::writer) to the journal
 //! sequentially. A failed write stops the voter, because the on-disk state is then unknown.
 
-#![expect(clippy::result_large_err, reason = "the `openraft` traits require this error type")]
+mod format;
 
 use std::collections::BTreeMap;
-use std::fmt::{Debug, Display};
+use std::fmt::Debug;
+use std::io;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
+use futures_util::{Stream, TryStreamExt as _};
 use macula::sync::Mutex;
-use openraft::storage::{LogFlushed, RaftLogStorage, RaftStateMachine};
-use openraft::{
-    AnyError, Entry, EntryPayload, LogId, LogState, OptionalSend, RaftLogReader,
-    RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError, StorageIOError, StoredMembership,
-    Vote,
-};
+use openraft::storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMachine};
+use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader, RaftSnapshotBuilder};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use self::format::{StoredEntry, StoredLogId, StoredSnapshot, StoredVote};
 use crate::disk::JournalDisk;
 use crate::disqualification::{self, Disqualification};
 use crate::journal::{Change, Journal};
+use crate::raft_types::{
+    Entry, LogId, LoggedMembership, Snapshot, SnapshotMeta, Vote, VoterTypes, commands,
+};
 use crate::runs::RunTimes;
-use crate::runtime::QuietRuntime;
-use crate::table::{Command, LeaderId, LockTable, Outcome};
+use crate::table::{ChangedLock, Command, LeaderId, LockTable, Outcome};
 use crate::waiters::LockWaiters;
-use crate::writer::{JournalWriter, UnsyncedEntries, WriteBacklog};
+use crate::writer::{JournalWriter, WriteBacklog};
 
-openraft::declare_raft_types!(
-    /// The `openraft` type configuration.
-    ///
-    /// A voter's id is generated together with its file, so a voter that loses its file becomes a
-    /// different voter. `Node` is the name of a nebula node. An entry batches many commands,
-    /// because `openraft` 0.9 waits for the disk once per entry.
-    pub(crate) VoterTypes: D = Vec<Command>, R = Vec<Outcome>, NodeId = u64, Node = String, SnapshotData = LockTable,
-    AsyncRuntime = QuietRuntime
-);
-
-/// The error of a store.
-pub(crate) type StoreError = StorageError<u64>;
-type VoterMembership = StoredMembership<u64, String>;
+/// Maximum number of commands in one message to a voter that catches up. It bounds the size of the
+/// message, and so its timeout.
+const MAX_COMMANDS_PER_MESSAGE: usize = 2048;
 
 /// The state of the Raft state machine.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CommittedState {
     /// The last applied log entry.
-    pub(crate) applied: Option<LogId<u64>>,
+    pub(crate) applied: Option<LogId>,
     /// The voters.
-    pub(crate) membership: VoterMembership,
+    pub(crate) membership: LoggedMembership,
     /// The locks.
     pub(crate) table: LockTable,
     /// When this voter applied the last run of each periodic job.
     pub(crate) run_times: RunTimes,
 }
 
+impl CommittedState {
+    fn from_snapshot(Snapshot { meta, snapshot }: Snapshot) -> Self {
+        Self {
+            applied: meta.last_log_id,
+            membership: meta.last_membership,
+            table: snapshot,
+            run_times: RunTimes::default(),
+        }
+    }
+
+    /// Applies a committed entry, and returns the outcomes of its commands.
+    fn apply(&mut self, entry: &Entry, changed: &mut Vec<ChangedLock>) -> Vec<Outcome> {
+        self.applied = Some(entry.log_id);
+        if let EntryPayload::Membership(membership) = &entry.payload {
+            self.membership = LoggedMembership::new(Some(entry.log_id), membership.clone());
+        }
+
+        let apply = |command| {
+            let outcome = self.table.apply(leader_of(entry), command, changed);
+            if let (Command::KeepRun { name, .. }, Outcome::Done) = (command, outcome) {
+                self.run_times.record_applied(name, entry.log_id.index, Instant::now().into_std());
+            }
+            outcome
+        };
+        commands(entry).iter().map(apply).collect()
+    }
+}
+
 /// The log and the vote of a voter.
 #[derive(Clone, Debug)]
 pub(crate) struct VoterLogStore {
-    id: u64,
     memory: Arc<Mutex<InMemoryLog>>,
-    pub(crate) unsynced: Arc<UnsyncedEntries>,
     pub(crate) writer: JournalWriter,
     /// Why the voter had stopped permanently before this start.
     pub(crate) disqualification: Option<Disqualification>,
@@ -71,9 +88,9 @@ pub(crate) struct VoterLogStore {
 
 #[derive(Debug, Default)]
 struct InMemoryLog {
-    entries: BTreeMap<u64, Entry<VoterTypes>>,
-    purged: Option<LogId<u64>>,
-    vote: Option<Vote<u64>>,
+    entries: BTreeMap<u64, Entry>,
+    purged: Option<LogId>,
+    vote: Option<Vote>,
 }
 
 /// The Raft state machine of a voter: the lock table and its latest snapshot.
@@ -82,24 +99,24 @@ pub(crate) struct TableStore {
     /// Updated with each applied entry.
     pub(crate) state: Arc<watch::Sender<CommittedState>>,
     pub(crate) waiters: Arc<LockWaiters>,
-    snapshot: Arc<Mutex<Option<Snapshot<VoterTypes>>>>,
-    unsynced: Arc<UnsyncedEntries>,
+    snapshot: Arc<Mutex<Option<Snapshot>>>,
     writer: JournalWriter,
 }
 
-fn storage_error(reason: impl Display) -> StoreError {
-    StorageIOError::write(AnyError::error(reason)).into()
+fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
+    postcard::to_vec(value).map_err(io::Error::other)
 }
 
-fn encode(value: &impl Serialize) -> Result<Vec<u8>, StoreError> {
-    postcard::to_vec(value).map_err(storage_error)
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    postcard::from_bytes(bytes).map_err(io::Error::other)
 }
 
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StoreError> {
-    postcard::from_bytes(bytes).map_err(storage_error)
+/// Decodes a log entry of the journal.
+pub(crate) fn decode_entry(bytes: &[u8]) -> io::Result<Entry> {
+    decode::<StoredEntry>(bytes)?.try_into()
 }
 
-fn value_change(name: &str, value: &impl Serialize) -> Result<Change, StoreError> {
+fn value_change(name: &str, value: &impl Serialize) -> io::Result<Change> {
     Ok(Change::Value(name.to_owned(), encode(value)?))
 }
 
@@ -113,67 +130,46 @@ pub(crate) fn read<D: JournalDisk>(
     mut journal: Journal<D>,
     new_id: u64,
     start_writer: impl FnOnce(Journal<D>) -> JournalWriter,
-) -> Result<(u64, VoterLogStore, TableStore), StoreError> {
+) -> io::Result<(u64, VoterLogStore, TableStore)> {
     if !journal.content().values.contains_key("id") {
-        journal.write(vec![value_change("id", &new_id)?]).map_err(storage_error)?;
+        journal.write(vec![value_change("id", &new_id)?])?;
     }
+
     let content = journal.content();
-    let value = |name: &str| content.values.get(name);
-    let id = value("id").map_or(Ok(new_id), |id| decode(id))?;
-    let mut vote: Option<Vote<u64>> = value("vote").map(|vote| decode(vote)).transpose()?;
-    if let Some(vote) = vote.as_mut().filter(|vote| vote.leader_id().voted_for() == Some(id)) {
-        // `openraft` would resume leadership in the same term, which [`UnsyncedEntries`] forbids.
-        // Force a new election instead.
-        vote.committed = false;
-    }
-    let purged = value("purged").map(|purged| decode(purged)).transpose()?;
+    let value = |name: &str| content.values.get(name).map(Vec::as_slice);
+    let id = value("id").map_or(Ok(new_id), decode)?;
+    let vote = value("vote").map(decode::<StoredVote>).transpose()?.map(Vote::from);
+    let purged = value("purged").map(decode::<StoredLogId>).transpose()?.map(LogId::from);
+    let snapshot = value("snapshot").map(decode::<StoredSnapshot>).transpose()?;
+    let snapshot = snapshot.map(Snapshot::try_from).transpose()?;
+    let disqualification = value(disqualification::KEY).map(decode).transpose()?;
     let mut entries = BTreeMap::new();
     for (index, entry) in &content.entries {
-        entries.insert(*index, decode(entry)?);
+        entries.insert(*index, decode_entry(entry)?);
     }
-    let mut state = CommittedState::default();
-    let mut snapshot = None;
-    if let Some(bytes) = value("snapshot") {
-        let (meta, table): (SnapshotMeta<u64, String>, LockTable) = decode(bytes)?;
-        let applied = meta.last_log_id;
-        let membership = meta.last_membership.clone();
-        state = CommittedState {
-            applied,
-            membership,
-            table: table.clone(),
-            ..CommittedState::default()
-        };
-        snapshot = Some(Snapshot { meta, snapshot: Box::new(table) });
-    }
+
     let memory = InMemoryLog { entries, purged, vote };
-    let disqualification = value(disqualification::KEY).map(|cause| decode(cause)).transpose()?;
-    let (log, table) = stores(id, memory, state, snapshot, start_writer(journal));
+    let (log, table) = stores(memory, snapshot, start_writer(journal));
     Ok((id, VoterLogStore { disqualification, ..log }, table))
 }
 
 /// Creates the stores of a voter that persists nothing.
-pub(crate) fn in_memory(id: u64) -> (VoterLogStore, TableStore) {
-    stores(id, InMemoryLog::default(), CommittedState::default(), None, JournalWriter::in_memory())
+pub(crate) fn in_memory() -> (VoterLogStore, TableStore) {
+    stores(InMemoryLog::default(), None, JournalWriter::in_memory())
 }
 
 fn stores(
-    id: u64,
     memory: InMemoryLog,
-    state: CommittedState,
-    snapshot: Option<Snapshot<VoterTypes>>,
+    snapshot: Option<Snapshot>,
     writer: JournalWriter,
 ) -> (VoterLogStore, TableStore) {
-    let unsynced = Arc::new(UnsyncedEntries::default());
-    let log = VoterLogStore {
-        id,
-        memory: Arc::new(Mutex::new(memory)),
-        unsynced: Arc::clone(&unsynced),
-        writer: writer.clone(),
-        disqualification: None,
-    };
+    let memory = Arc::new(Mutex::new(memory));
+    let log = VoterLogStore { memory, writer: writer.clone(), disqualification: None };
+
+    let state = snapshot.clone().map(CommittedState::from_snapshot).unwrap_or_default();
     let state = Arc::new(watch::Sender::new(state));
     let snapshot = Arc::new(Mutex::new(snapshot));
-    (log, TableStore { state, waiters: Arc::default(), snapshot, unsynced, writer })
+    (log, TableStore { state, waiters: Arc::default(), snapshot, writer })
 }
 
 /// A read-only view of a voter's log. Unlike the store, it does not keep the file open.
@@ -195,11 +191,9 @@ impl LogView {
     pub(crate) fn table_with_uncommitted(&self, state: &CommittedState) -> LockTable {
         let mut table = state.table.clone();
         let next = state.applied.map_or(0, |last| last.index + 1);
-        for (_, Entry { log_id, payload }) in self.0.lock().entries.range(next..) {
-            if let EntryPayload::Normal(commands) = payload {
-                for command in commands {
-                    table.apply(leader_of(log_id), command, &mut Vec::new());
-                }
+        for (_, entry) in self.0.lock().entries.range(next..) {
+            for command in commands(entry) {
+                table.apply(leader_of(entry), command, &mut Vec::new());
             }
         }
         table
@@ -207,111 +201,99 @@ impl LogView {
 }
 
 /// Returns the leader that wrote an entry.
-fn leader_of(entry: &LogId<u64>) -> LeaderId {
-    LeaderId { term: entry.leader_id.term, voter: entry.leader_id.node_id }
-}
-
-impl InMemoryLog {
-    fn last(&self) -> Option<LogId<u64>> {
-        self.entries.last_key_value().map(|(_, entry)| entry.log_id).or(self.purged)
-    }
-
-    /// Whether this voter is the leader, according to its stored vote.
-    fn is_leader(&self, id: u64) -> bool {
-        self.vote.is_some_and(|vote| vote.committed && vote.leader_id().voted_for() == Some(id))
-    }
+fn leader_of(entry: &Entry) -> LeaderId {
+    let leader = entry.log_id.leader_id;
+    LeaderId { term: leader.term, voter: leader.node_id }
 }
 
 impl RaftLogReader<VoterTypes> for VoterLogStore {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
-    ) -> Result<Vec<Entry<VoterTypes>>, StoreError> {
+    ) -> io::Result<Vec<Entry>> {
         Ok(self.memory.lock().entries.range(range).map(|(_, entry)| entry.clone()).collect())
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        let mut entries = Vec::new();
+        let mut count = 0;
+        for (_, entry) in self.memory.lock().entries.range(start..end) {
+            count += commands(entry).len();
+            if count > MAX_COMMANDS_PER_MESSAGE && !entries.is_empty() {
+                break;
+            }
+            entries.push(entry.clone());
+        }
+        Ok(entries)
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.memory.lock().vote)
     }
 }
 
 impl RaftLogStorage<VoterTypes> for VoterLogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<VoterTypes>, StoreError> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<VoterTypes>> {
         let memory = self.memory.lock();
-        Ok(LogState { last_purged_log_id: memory.purged, last_log_id: memory.last() })
+        let last_entry = memory.entries.last_key_value().map(|(_, entry)| entry.log_id);
+        Ok(LogState {
+            last_purged_log_id: memory.purged,
+            last_log_id: last_entry.or(memory.purged),
+        })
     }
 
     async fn get_log_reader(&mut self) -> Self {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StoreError> {
-        self.writer
-            .write_durably(vec![value_change("vote", vote)?])
-            .await
-            .map_err(storage_error)?;
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        self.writer.write_durably(vec![value_change("vote", &StoredVote::from(*vote))?]).await?;
         self.memory.lock().vote = Some(*vote);
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StoreError> {
-        Ok(self.memory.lock().vote)
-    }
-
-    async fn append<I>(
-        &mut self,
-        entries: I,
-        flushed: LogFlushed<VoterTypes>,
-    ) -> Result<(), StoreError>
+    async fn append<I>(&mut self, entries: I, flushed: IOFlushed<VoterTypes>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<VoterTypes>> + OptionalSend,
+        I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries: Vec<_> = entries.into_iter().collect();
-        let to_change =
-            |entry: &Entry<VoterTypes>| Ok(Change::Entry(entry.log_id.index, encode(entry)?));
-        let changes = entries.iter().map(to_change).collect::<Result<_, StoreError>>()?;
-        let Some(first) = entries.first().map(|entry| entry.log_id.index) else {
-            flushed.log_io_completed(Ok(()));
-            return Ok(());
-        };
-        // A membership change alters the quorum, so it must be durable on every voter.
-        let changes_voters =
-            entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Membership(_)));
-        // Hold the lock until the write is queued, to preserve write order.
+        let mut changes = Vec::new();
         let mut memory = self.memory.lock();
-        let previous = memory.last();
-        memory.entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
-        if memory.is_leader(self.id) && !changes_voters {
-            let unsynced = Arc::clone(&self.unsynced);
-            unsynced.begin_batch(first, previous);
-            self.writer.write(changes, Box::new(move |result| unsynced.complete_batch(result)));
-            flushed.log_io_completed(Ok(()));
-        } else {
-            self.writer.write(changes, Box::new(|result| flushed.log_io_completed(result)));
+        for entry in entries {
+            changes.push(Change::Entry(entry.log_id.index, encode(&StoredEntry::from(&entry))?));
+            memory.entries.insert(entry.log_id.index, entry);
         }
+
+        // The lock is held until the write is queued, to preserve write order.
+        self.writer.write(changes, Box::new(|result| flushed.io_completed(result)));
         Ok(())
     }
 
-    async fn truncate(&mut self, from: LogId<u64>) -> Result<(), StoreError> {
-        drop(self.memory.lock().entries.split_off(&from.index));
-        self.writer.write_durably(vec![Change::Truncate(from.index)]).await.map_err(storage_error)
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        let from = last.map_or(0, |last| last.index + 1);
+        drop(self.memory.lock().entries.split_off(&from));
+        self.writer.write_durably(vec![Change::Truncate(from)]).await
     }
 
-    async fn purge(&mut self, last: LogId<u64>) -> Result<(), StoreError> {
+    async fn purge(&mut self, last: LogId) -> io::Result<()> {
         {
             let mut memory = self.memory.lock();
             memory.entries = memory.entries.split_off(&(last.index + 1));
             memory.purged = Some(last);
         }
-        let changes = vec![value_change("purged", &last)?, Change::Purge(last.index)];
-        self.writer.write_durably(changes).await.map_err(storage_error)
+
+        let purged = value_change("purged", &StoredLogId::from(last))?;
+        self.writer.write_durably(vec![purged, Change::Purge(last.index)]).await
     }
 }
 
 impl TableStore {
     /// Stores a snapshot unless a newer one exists, because `openraft` can build one snapshot while
     /// installing another.
-    async fn store(&self, snapshot: Snapshot<VoterTypes>) -> Result<(), StoreError> {
-        let stored = value_change("snapshot", &(&snapshot.meta, &*snapshot.snapshot))?;
+    async fn store(&self, snapshot: Snapshot) -> io::Result<()> {
+        let stored = value_change("snapshot", &StoredSnapshot::from(&snapshot))?;
         let written = {
             // Hold the lock until the write is queued, to preserve write order.
             let mut last = self.snapshot.lock();
@@ -323,96 +305,61 @@ impl TableStore {
             *last = Some(snapshot);
             self.writer.write_durably(vec![stored])
         };
-        written.await.map_err(storage_error)
+        written.await
     }
 }
 
 impl RaftSnapshotBuilder<VoterTypes> for TableStore {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<VoterTypes>, StoreError> {
+    type SnapshotData = LockTable;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let CommittedState { applied, membership, table, .. } = self.state.borrow().clone();
-        let snapshot_id = applied.map_or_else(String::new, |id| id.to_string());
-        let meta = SnapshotMeta { last_log_id: applied, last_membership: membership, snapshot_id };
-        let snapshot = Snapshot { meta, snapshot: Box::new(table) };
+        let meta = SnapshotMeta { last_log_id: applied, last_membership: membership };
+        let snapshot = Snapshot { meta, snapshot: table };
         self.store(snapshot.clone()).await?;
         Ok(snapshot)
     }
 }
 
 impl RaftStateMachine<VoterTypes> for TableStore {
+    type SnapshotData = LockTable;
     type SnapshotBuilder = Self;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId<u64>>, VoterMembership), StoreError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, LoggedMembership)> {
         let state = self.state.borrow();
         Ok((state.applied, state.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Vec<Outcome>>, StoreError>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<VoterTypes>> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<VoterTypes>>> + Unpin + OptionalSend,
     {
-        let entries: Vec<_> = entries.into_iter().collect();
-        if let Some(last) = entries.last() {
-            self.unsynced.wait_for(last.log_id.index).await.map_err(storage_error)?;
-        }
-        let mut responses = Vec::new();
-        let mut changed = Vec::new();
-        self.state.send_modify(|state| {
-            for Entry { log_id, payload } in entries {
-                state.applied = Some(log_id);
-                let leader = leader_of(&log_id);
-                let outcomes = match payload {
-                    EntryPayload::Normal(commands) => {
-                        let CommittedState { table, run_times, .. } = state;
-                        let apply = |command| {
-                            let outcome = table.apply(leader, command, &mut changed);
-                            if let (Command::KeepRun { name, .. }, Outcome::Done) =
-                                (command, outcome)
-                            {
-                                let now = Instant::now().into_std();
-                                run_times.record_applied(name, log_id.index, now);
-                            }
-                            outcome
-                        };
-                        commands.iter().map(apply).collect()
-                    }
-                    EntryPayload::Membership(membership) => {
-                        state.membership = VoterMembership::new(Some(log_id), membership);
-                        Vec::new()
-                    }
-                    EntryPayload::Blank => Vec::new(),
-                };
-                responses.push(outcomes);
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let mut outcomes = Vec::new();
+            let mut changed = Vec::new();
+            self.state.send_modify(|state| outcomes = state.apply(&entry, &mut changed));
+
+            self.waiters.notify(changed);
+            if let Some(responder) = responder {
+                responder.send(outcomes);
             }
-        });
-        self.waiters.notify(changed);
-        Ok(responses)
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {
         self.clone()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<LockTable>, StoreError> {
-        Ok(Box::default())
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta<u64, String>,
-        table: Box<LockTable>,
-    ) -> Result<(), StoreError> {
-        self.store(Snapshot { meta: meta.clone(), snapshot: table.clone() }).await?;
-        let applied = meta.last_log_id;
-        let membership = meta.last_membership.clone();
-        let state =
-            CommittedState { applied, membership, table: *table, ..CommittedState::default() };
-        self.state.send_replace(state);
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, table: LockTable) -> io::Result<()> {
+        let snapshot = Snapshot { meta: meta.clone(), snapshot: table };
+        self.store(snapshot.clone()).await?;
+        self.state.send_replace(CommittedState::from_snapshot(snapshot));
         self.waiters.notify_all();
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<VoterTypes>>, StoreError> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         Ok(self.snapshot.lock().clone())
     }
 }
@@ -422,13 +369,14 @@ mod tests {
     use std::path::Path;
 
     use nebula::lock::contract::LockHolder;
-    use openraft::CommittedLeaderId;
-    use openraft::testing::{StoreBuilder, Suite};
+    use openraft::StorageError;
+    use openraft::testing::log::{StoreBuilder, Suite};
 
     use super::*;
+    use crate::raft_types::{Batch, RaftLeaderId};
     use crate::tests::forgetful_disk::SimulatedDisk;
 
-    fn open(path: &Path, new_id: u64) -> Result<(u64, VoterLogStore, TableStore), StoreError> {
+    fn open(path: &Path, new_id: u64) -> io::Result<(u64, VoterLogStore, TableStore)> {
         read(Journal::open(path).unwrap(), new_id, JournalWriter::start)
     }
 
@@ -442,16 +390,31 @@ mod tests {
     impl StoreBuilder<VoterTypes, VoterLogStore, TableStore, tempfile::TempDir> for TemporaryFiles {
         async fn build(
             &self,
-        ) -> Result<(tempfile::TempDir, VoterLogStore, TableStore), StoreError> {
+        ) -> Result<(tempfile::TempDir, VoterLogStore, TableStore), StorageError<VoterTypes>>
+        {
             let dir = tempfile::tempdir().unwrap();
-            let (_, log, table) = open(&dir.path().join("votes"), 0)?;
+            let (_, log, table) = open(&dir.path().join("votes"), 0).unwrap();
             Ok((dir, log, table))
         }
     }
 
-    #[test]
-    fn stores_pass_the_suite_of_openraft() {
-        Suite::test_all(TemporaryFiles).unwrap();
+    #[tokio::test]
+    async fn stores_pass_the_suite_of_openraft() {
+        Suite::test_all(TemporaryFiles).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn message_to_a_lagging_voter_has_a_limited_number_of_commands() {
+        let (mut log, _) = in_memory();
+        let entry = |index| {
+            let commands = vec![Command::Close { session: 1 }; MAX_COMMANDS_PER_MESSAGE / 4];
+            let log_id = LogId::new(RaftLeaderId { term: 1, node_id: 7 }, index);
+            Entry { log_id, payload: EntryPayload::Normal(Batch(commands)) }
+        };
+        log.append((0..10).map(entry), IOFlushed::noop()).await.unwrap();
+
+        assert_eq!(log.limited_get_log_entries(1, 10).await.unwrap().len(), 4);
+        assert_eq!(log.limited_get_log_entries(1, 3).await.unwrap().len(), 2);
     }
 
     #[test]
@@ -461,9 +424,9 @@ mod tests {
             let disk = SimulatedDisk::default();
             let (_, _, mut table) = read_disk(&disk, 7);
             for index in order {
-                let last_log_id = Some(LogId::new(CommittedLeaderId::new(1, 7), index));
+                let last_log_id = Some(LogId::new(RaftLeaderId { term: 1, node_id: 7 }, index));
                 let meta = SnapshotMeta { last_log_id, ..SnapshotMeta::default() };
-                let snapshot = Snapshot { meta, snapshot: Box::default() };
+                let snapshot = Snapshot { meta, snapshot: LockTable::default() };
                 runtime.block_on(table.store(snapshot)).unwrap();
             }
             let (_, _, mut restarted) = read_disk(&disk.restarted(), 8);
@@ -497,16 +460,17 @@ mod tests {
         let (id, mut log, mut table) = open(&path, 8).unwrap();
         assert_eq!(id, 11);
         let vote = runtime.block_on(log.read_vote()).unwrap();
-        // The voter was the leader, and must be re-elected.
-        assert_eq!(vote, Some(Vote::new(3, 11)));
+        assert_eq!(vote, Some(Vote::new_committed(3, 11)));
         let state = table.state.borrow().clone();
-        let names: Vec<_> = state.membership.nodes().map(|(_, name)| name.as_str()).collect();
+        let names: Vec<_> =
+            state.membership.membership().nodes().map(|(_, name)| name.as_str()).collect();
         assert_eq!(names, ["db-1", "db-2", "db-3"]);
         let holder = |node: &str, token| Some(LockHolder { node: node.to_owned(), token });
         assert_eq!(state.table.holder("invoices"), holder("web-1", 1001));
         // The last entry is not in the snapshot.
         let entries = runtime.block_on(log.try_get_log_entries(4..)).unwrap();
-        runtime.block_on(table.apply(entries)).unwrap();
+        let entries = entries.into_iter().map(|entry| Ok((entry, None)));
+        runtime.block_on(table.apply(futures_util::stream::iter(entries))).unwrap();
         assert_eq!(table.state.borrow().table.holder("invoices"), holder("web-2", 1002));
     }
 

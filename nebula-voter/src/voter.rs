@@ -11,7 +11,7 @@ use bytes::Bytes;
 use macula::cancel::SpawnOnDrop;
 use nebula::plugin::{Host, Plugin};
 use nebula::{Node, Service, ServiceHandle, plugin};
-use openraft::{Config, LogId, Raft, SnapshotPolicy};
+use openraft::{Config, SnapshotPolicy};
 use tracing::instrument::WithSubscriber as _;
 use tracing::subscriber::NoSubscriber;
 
@@ -24,6 +24,7 @@ use crate::exchange::{self, ChangeRefused, VoterChange, VoterExchange, VoterInfo
 use crate::journal::{Corruption, Journal, OpenError};
 use crate::locks::LockService;
 use crate::monitor::monitor;
+use crate::raft_types::{LogId, Raft};
 use crate::readiness::serve_readiness_gate;
 use crate::shutdown;
 use crate::store::{self, TableStore, VoterLogStore};
@@ -159,7 +160,7 @@ impl Voter {
         let (id, log, table) = match self.storage {
             VoterStorage::Directory(dir) => open(dir, node.name().to_owned(), new_id).await?,
             VoterStorage::Memory => {
-                let (log, table) = store::in_memory(new_id);
+                let (log, table) = store::in_memory();
                 (new_id, log, table)
             }
             #[cfg(test)]
@@ -167,17 +168,18 @@ impl Voter {
         };
         let state = Arc::clone(&table.state);
         let waiters = Arc::clone(&table.waiters);
-        let unsynced = Arc::clone(&log.unsynced);
         let (view, backlog) = (log.view(), log.backlog());
         let writer = log.writer.clone();
         let disqualification = log.disqualification.clone();
-        let network = VoterNetwork::new(node, Arc::clone(&unsynced));
+        let network = VoterNetwork::new(node);
+        let transfer_accepted = Arc::clone(&network.transfer_accepted);
         let raft = Raft::new(id, Arc::new(self.config), network, log, table);
         let raft = raft
             .with_subscriber(NoSubscriber::new())
             .await
             .map_err(|error| VoterError::Service(error.to_string()))?;
-        let (engine, queues) = VoterEngine::new(id, (raft, view), state, waiters, unsynced, node);
+        let (engine, queues) =
+            VoterEngine::new(id, (raft, view), state, waiters, backlog, transfer_accepted, node);
         // A new id has no duplicate.
         engine.is_starting.store(id != new_id, Ordering::Release);
         if let Some(cause) = disqualification {
@@ -204,7 +206,7 @@ impl Voter {
         node.runtime().spawn(engine.halted.clone().run_until_cancelled_owned(watch));
         node.runtime().spawn(monitor(Arc::clone(&engine), file));
         node.serve(Service::new(LockService::new(Arc::clone(&engine)))).await?;
-        serve_readiness_gate(&engine, backlog, node).await?;
+        serve_readiness_gate(&engine, node).await?;
         Ok(RunningVoter { engine })
     }
 }
@@ -247,6 +249,10 @@ fn config() -> Config {
         election_timeout_max: 1000,
         // `run_elections` triggers elections, after a pre-vote.
         enable_elect: false,
+        // A restarted leader must first check that no other node uses its id.
+        enable_leader_restore: Some(false),
+        // Otherwise a follower on an outdated copy of its directory would crash the leader.
+        allow_log_reversion: Some(true),
         install_snapshot_timeout: 10_000,
         // Up to 1200 entries are in memory, each with up to 256 commands.
         snapshot_policy: SnapshotPolicy::LogsSinceLast(1000),
@@ -300,7 +306,7 @@ impl VoterExchange for VoterService {
         VoterInfo { among: self.among.clone(), ..self.engine.describe() }
     }
 
-    async fn would_elect(&self, last_entry: Option<LogId<u64>>) -> bool {
+    async fn would_elect(&self, last_entry: Option<LogId>) -> bool {
         self.engine.would_elect(last_entry)
     }
 
@@ -356,7 +362,7 @@ mod tests {
         }
         cluster.heal();
         while !voters[first].leads() {
-            voters[first].engine.raft.trigger().elect().await.unwrap();
+            voters[first].engine.raft.trigger().elect(false).await.unwrap();
             sleep(3 * SECOND).await;
         }
         assert!(nodes[first].lock("x").timeout(30 * SECOND).await.is_ok());

@@ -420,6 +420,7 @@ pub(crate) fn check_names(mut names: Vec<String>) -> Result<Vec<String>, VoterEr
 #[cfg(test)]
 mod tests {
     use nebula::testing;
+    use openraft::async_runtime::WatchReceiver as _;
 
     use super::*;
     use crate::Voter;
@@ -445,28 +446,25 @@ mod tests {
                 cluster.everywhere().delay(Duration::from_millis(20));
                 let leader = voters.iter().find(|voter| voter.leads()).unwrap();
                 let caller = voters[3].clone();
-                let change = tokio::spawn(async move { caller.set_voters(NAMES).await });
+                let follower = voters.iter().position(|voter| !voter.leads()).unwrap();
+                let change =
+                    tokio::spawn(async move { caller.replace(NAMES[follower], "db-4").await });
+
                 // The three phases: the new voter as a learner, joint consensus, and the final
                 // configuration.
-                let groups = |voter: &RunningVoter| {
-                    let membership = voter.engine.raft.metrics().borrow().membership_config.clone();
-                    let groups = membership.membership().get_joint_config();
-                    groups.len() + groups.last().map_or(0, |last| last.len())
+                let phase = || {
+                    let membership =
+                        leader.engine.raft.metrics().borrow_watched().membership_config.clone();
+                    let membership = membership.membership();
+                    let new_id = voters[3].engine.id;
+                    membership.get_node(&new_id)?;
+                    Some(match membership.get_joint_config().as_slice() {
+                        [ids] if ids.contains(&new_id) => 2,
+                        [_] => 0,
+                        _ => 1,
+                    })
                 };
-                let expected = [4, 6, 5][step];
-                while groups(leader) != expected
-                    || (step == 0
-                        && leader
-                            .engine
-                            .raft
-                            .metrics()
-                            .borrow()
-                            .replication
-                            .iter()
-                            .flatten()
-                            .count()
-                            < 4)
-                {
+                while phase() != Some(step) {
                     sleep(Duration::from_millis(1)).await;
                 }
                 voters.iter().for_each(|voter| voter.engine.stopped.cancel());

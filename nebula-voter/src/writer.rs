@@ -1,5 +1,4 @@
-//! Group commit to a voter's [journal](crate::journal) ([`JournalWriter`]), and tracking of log
-//! entries that are reported as written before they are durable ([`UnsyncedEntries`]).
+//! Group commit to a voter's [journal](crate::journal): [`JournalWriter`].
 
 use std::collections::VecDeque;
 use std::fmt::{self, Debug};
@@ -9,18 +8,14 @@ use std::time::Duration;
 
 use macula::discard::Discard as _;
 use macula::sync::Mutex;
-use openraft::LogId;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use crate::disk::JournalDisk;
 use crate::journal::{Change, Journal};
 
-/// A leader suspends heartbeats if an entry is still unsynced after this time. This has no effect
-/// if the write completes shortly afterwards.
-const SLOW_WRITE_THRESHOLD: Duration = Duration::from_millis(250);
-/// The disk counts as hung if an entry is still unsynced after this time.
+/// The disk counts as hung if a write is still unsynced after this time.
 const HUNG_WRITE_THRESHOLD: Duration = Duration::from_secs(1);
 /// Prefix of the write error when the disk is full.
 pub(crate) const DISK_FULL: &str = "its disk is full";
@@ -166,92 +161,6 @@ impl<D: JournalDisk> JournalWriteQueue<D> {
         }
         for callback in callbacks {
             callback(self.write_error.clone().map_or(Ok(()), |error| Err(io::Error::other(error))));
-        }
-    }
-}
-
-/// Log entries that a leader is already replicating, but that are not yet durable on its local
-/// disk.
-///
-/// `openraft` replicates entries only after they are reported as written, so a lock would wait for
-/// two disk writes in sequence. A leader therefore reports its entries as written immediately.
-///
-/// In exchange, neither this voter's lock table ([`wait_for`](Self::wait_for)) nor the other voters
-/// ([`cap_commit_index`](Self::cap_commit_index)) may see such an entry as committed until it is
-/// also durable locally. If the process crashes, it loses the entry, and must not resume leadership
-/// in the same term, where it would reuse the index for a different entry.
-#[derive(Debug, Default)]
-pub(crate) struct UnsyncedEntries(watch::Sender<UnsyncedBatches>);
-
-#[derive(Debug, Default)]
-struct UnsyncedBatches {
-    /// In log order.
-    batches: VecDeque<UnsyncedBatch>,
-    /// The write error, if these batches can no longer become durable.
-    write_error: Option<String>,
-}
-
-#[derive(Debug)]
-struct UnsyncedBatch {
-    first: u64,
-    queued_at: Instant,
-    /// The entry before `first`, which is durable unless it belongs to an earlier batch.
-    previous: Option<LogId<u64>>,
-}
-
-impl UnsyncedEntries {
-    /// Records that the entries from index `first` on are being written.
-    pub(crate) fn begin_batch(&self, first: u64, previous: Option<LogId<u64>>) {
-        let batch = UnsyncedBatch { first, queued_at: Instant::now(), previous };
-        self.0.send_modify(|unsynced| unsynced.batches.push_back(batch));
-    }
-
-    /// Records that the oldest batch is durable, or that its write failed.
-    pub(crate) fn complete_batch(&self, written: io::Result<()>) {
-        self.0.send_modify(|unsynced| match written {
-            Ok(()) => drop(unsynced.batches.pop_front()),
-            Err(error) => unsynced.write_error = Some(error.to_string()),
-        });
-    }
-
-    /// Whether the disk is hung, in which case another voter should become the leader.
-    pub(crate) fn is_hung(&self) -> bool {
-        self.oldest_age() > HUNG_WRITE_THRESHOLD
-    }
-
-    /// Whether the disk is so slow that it may be hung.
-    pub(crate) fn is_slow(&self) -> bool {
-        self.oldest_age() > SLOW_WRITE_THRESHOLD
-    }
-
-    fn oldest_age(&self) -> Duration {
-        let unsynced = self.0.borrow();
-        unsynced.batches.front().map_or(Duration::ZERO, |batch| batch.queued_at.elapsed())
-    }
-
-    /// Waits until the entry at this index is durable.
-    pub(crate) async fn wait_for(&self, index: u64) -> io::Result<()> {
-        let is_durable = |unsynced: &UnsyncedBatches| {
-            unsynced.batches.front().is_none_or(|batch| index < batch.first)
-        };
-        let mut batches = self.0.subscribe();
-        let durable_or_failed = batches
-            .wait_for(|unsynced| is_durable(unsynced) || unsynced.write_error.is_some())
-            .await;
-        match durable_or_failed.map_err(io::Error::other)? {
-            unsynced if is_durable(&unsynced) => Ok(()),
-            unsynced => Err(io::Error::other(unsynced.write_error.clone().unwrap_or_default())),
-        }
-    }
-
-    /// Caps `committed`, the commit index of `openraft`, at the last entry that other voters may
-    /// see as committed.
-    pub(crate) fn cap_commit_index(&self, committed: Option<LogId<u64>>) -> Option<LogId<u64>> {
-        match self.0.borrow().batches.front() {
-            Some(batch) if committed.is_some_and(|committed| committed.index >= batch.first) => {
-                batch.previous
-            }
-            _ => committed,
         }
     }
 }

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use macula::sync::Mutex;
 use nebula::testing::{self, Cluster, TestNode};
-use openraft::{Entry, EntryPayload};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::journal::Journal;
-use crate::store::{self, TableStore, VoterLogStore, VoterTypes};
+use crate::raft_types::commands;
+use crate::store::{self, TableStore, VoterLogStore};
 use crate::table::{Command, LockTable};
 use crate::tests::forgetful_disk::SimulatedDisk;
 use crate::voter::VoterStorage;
@@ -68,11 +68,7 @@ impl SimulatedVoter {
     pub(super) fn commands(&self) -> Vec<Command> {
         let journal = Journal::read(SimulatedDisk::default(), &self.disk.after_crash(0)).unwrap();
         let entries = journal.content().entries.values();
-        let commands = entries.map(|entry| match postcard::from_bytes(entry).unwrap() {
-            Entry::<VoterTypes> { payload: EntryPayload::Normal(commands), .. } => commands,
-            _ => Vec::new(),
-        });
-        commands.flatten().collect()
+        entries.flat_map(|entry| commands(&store::decode_entry(entry).unwrap()).to_vec()).collect()
     }
 
     fn table(&self) -> LockTable {

@@ -260,7 +260,8 @@ fn change_without_a_live_majority_of_the_new_voters_is_rejected() {
     }
 }
 
-/// The new voter crashes between the two steps of the change.
+/// The new voter crashes between the two steps of the change. There are two steps because the old
+/// voters have a majority without db-1.
 #[test]
 fn stuck_change_names_the_missing_voter_and_is_recovered() {
     run(73, async |mut cluster| {
@@ -268,12 +269,13 @@ fn stuck_change_names_the_missing_voter_and_is_recovered() {
         first.ready(30 * SECOND).await.unwrap();
         let second = start(&mut cluster, "db-2", &["db-1", "db-2"]).await.0;
         let third = start(&mut cluster, "db-3", &NAMES).await.0;
+        let _fourth = start(&mut cluster, "db-4", &FIVE).await;
         cluster.settle().await;
-        first.set_voters(["db-1", "db-2"]).await.unwrap();
+        first.set_voters(["db-1", "db-2", "db-4"]).await.unwrap();
         cluster.everywhere().delay(ms(20));
         let leader = first.clone();
         let change = tokio::spawn(async move { leader.set_voters(["db-1", "db-3"]).await });
-        while first.voters() != NAMES {
+        while first.voters() != FIVE[..4] {
             sleep(ms(1)).await;
         }
         cluster.kill(&third);
@@ -282,8 +284,8 @@ fn stuck_change_names_the_missing_voter_and_is_recovered() {
         assert!(error.contains("2 of 2 voters") && error.contains("cannot reach db-3"), "{error}");
         let status = Voters::of(&node).status().await;
         let changes = Vec::from_iter(status.iter().map(|it| (it.is_joining, it.is_leaving)));
-        assert_eq!(changes, [(false, false), (false, true), (true, false)]);
-        assert_eq!(Voters::of(&node).recover().await.unwrap(), ["db-1", "db-2"]);
+        assert_eq!(changes, [(false, false), (false, true), (true, false), (false, true)]);
+        assert_eq!(Voters::of(&node).recover().await.unwrap(), ["db-1", "db-2", "db-4"]);
         grants_locks(&node).await;
     });
 }

@@ -1,7 +1,9 @@
 //! The bounds of a failover, and what a partitioned node reports, in virtual time.
 
+use futures_util::future::join_all;
 use nebula::lock::LockError;
 use nebula::testing::ms;
+use nebula_voter::Voters;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::fixture::{FIVE, SECOND, leader_of, run, start_group, start_voters};
@@ -91,4 +93,35 @@ fn error_names_the_leader_that_only_this_node_cannot_reach() {
         assert!(error.contains(leader.name()), "{error}");
         assert!(error.contains("web cannot reach") || error.contains("unresponsive"), "{error}");
     });
+}
+
+/// The backlog of the distant voter takes several round trips to send.
+#[test]
+fn distant_voter_catches_up_and_replaces_a_lost_voter() {
+    for round_trip in [200, 250] {
+        run(14, async |mut cluster| {
+            let mut voters = start_voters(&mut cluster).await;
+            let (leader, _) = voters.remove(leader_of(&voters));
+            let (near, far) = (&voters[0].0, &voters[1].0);
+            cluster.around(far).delay(ms(round_trip / 2));
+            cluster.partition(&[far], &[&leader, near]);
+            sleep(5 * SECOND).await;
+
+            for round in 0..100 {
+                let lock = async |tenant| {
+                    let name = format!("orders/tenant-{tenant}/order-{round}");
+                    leader.lock(name).await.unwrap().release().await;
+                };
+                join_all((0..20).map(lock)).await;
+                sleep(ms(100)).await;
+            }
+            cluster.heal();
+            sleep(30 * SECOND).await;
+
+            let status = Voters::of(&leader).status().await;
+            assert!(status.iter().all(|voter| voter.behind == Some(0)), "{status:?}");
+            cluster.kill(near);
+            leader.lock("books").timeout(2 * SECOND).await.unwrap().release().await;
+        });
+    }
 }

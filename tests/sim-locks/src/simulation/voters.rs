@@ -138,7 +138,7 @@ impl World {
     pub(super) fn restart(&mut self, at: usize) {
         let now = self.now;
         let voter = &mut self.voters[at];
-        // `openraft` resumes leadership of the term that it led, if it knows of no other term.
+        // Raft allows a leader to resume its term after a restart, so locks must be safe then too.
         voter.leads |= !voter.is_up && voter.term > 0 && voter.led == voter.term;
         voter.lengths[at] = voter.log.len();
         // Keep round numbers monotonic across restarts, so that a late reply to an old round is not
