@@ -209,7 +209,7 @@ pub(super) fn report(node: &Node) -> NodeReport {
             .map(|(refused, cause)| RefusedPeer {
                 addr: refused.addr.to_string(),
                 reason: refused.reason,
-                cause: Some(cause),
+                cause,
             })
             .collect(),
         contract_conflicts: node

@@ -199,8 +199,7 @@ pub struct RefusedPeer {
     /// Human-readable reason, whose wording may change.
     pub reason: String,
     /// The typed cause.
-    #[serde(default)]
-    pub cause: Option<IncidentCause>,
+    pub cause: IncidentCause,
 }
 
 /// An event type that a node has published.

@@ -119,11 +119,6 @@ impl Runtime {
         Some(permille.min(1000) as u32)
     }
 
-    #[doc(hidden)]
-    pub fn behavior_version(&self) -> Option<String> {
-        None
-    }
-
     /// Encodes the sample for gossip, in at most 191 bytes. A version that is too long is left out.
     pub fn encode(&self) -> Vec<u8> {
         let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);

@@ -274,7 +274,7 @@ fn rejection_expires_some_minutes_after_the_foreign_node_has_gone() {
         assert!(refused.detail.contains("cluster secret") && refused.count > 1, "{refused:?}");
         assert_eq!(refused.cause, Some(IncidentCause::WrongCookie));
         let report = node.cluster().report(node.id()).await.unwrap();
-        assert_eq!(report.refused_peers[0].cause, refused.cause);
+        assert_eq!(report.refused_peers[0].cause, IncidentCause::WrongCookie);
         assert_eq!(
             incidents(&stranger, IncidentKind::NoSeed)[0].cause,
             Some(IncidentCause::RejectedByPeer)
