@@ -214,8 +214,6 @@ impl ExposedMethod {
 pub(crate) struct RequestReader {
     pub(crate) access: Arc<AccessControl>,
     pub(crate) max_body: usize,
-    /// Whether the client's timeout includes the time that the hooks take.
-    pub(crate) timeout_covers_hooks: bool,
 }
 
 /// A request from an authorized caller.
@@ -287,16 +285,14 @@ impl RequestReader {
         let started = Instant::now();
         let hooks = self.access.authorize_request(&parts);
         let timed_out = |_| Status::new("timeout", 504, "timed out authorizing the request");
-        let hook_timeout = requested.filter(|_| self.timeout_covers_hooks);
-        let (mut headers, scope) = match hook_timeout {
+        let (mut headers, scope) = match requested {
             Some(limit) => {
                 timeout(limit.min(MAX_HOOK_TIMEOUT), hooks).await.map_err(timed_out)??
             }
             None => hooks.await?,
         };
-        // The call gets the time that the hooks have left, or all of it if they do not count.
-        let timeout =
-            hook_timeout.map(|limit| limit.saturating_sub(started.elapsed())).or(requested);
+        // The call gets the time that the hooks have left.
+        let timeout = requested.map(|limit| limit.saturating_sub(started.elapsed()));
 
         // An actor key that the gateway chose for this caller takes precedence.
         if headers.get(KEY_HEADER).is_none() {

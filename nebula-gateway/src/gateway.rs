@@ -272,7 +272,7 @@ impl Gateway {
     /// | an enum with `tag` | also has a `discriminator` | `oneOf` in arguments |
     /// | an enum in a result | unchanged | also admits unlisted variants |
     /// | a `format` that validators do not know | unchanged | moved to the `description` |
-    /// | a field with `default` that every sample writes | required, if no request contains its struct and it cannot be `null` | optional, because an older node may omit it |
+    /// | a field with `default` that every sample writes | required, if no request contains its struct and it cannot be `null` | optional, because a node with another version of the type may omit it |
     /// | a type named `Status` | keeps its name; the gateway's error body becomes `NebulaStatus` | inlined |
     pub fn adapt_schemas(mut self, enabled: bool) -> Self {
         self.settings.adapts_schemas = enabled;
@@ -297,8 +297,7 @@ impl Gateway {
     ///
     /// Event routes are an exception, because a browser never reconnects after an error. If the
     /// request has `Accept: text/event-stream`, they answer 408, 429 and 5xx with 200 and an empty
-    /// stream. Under the [behaviour version](nebula::BehaviorVersion) 0.1.2, only the
-    /// [multiplexed](Self::multiplex_events) route does.
+    /// stream.
     ///
     /// A header is large enough for an OpenID Connect token. `nebula-key` confines the client to
     /// one actor. The OpenAPI document lists that header as a parameter of keyed methods, which is
@@ -477,8 +476,7 @@ impl Gateway {
         let access = Arc::new(access);
         access.report_unscoped(&node, &events);
         let descriptions = Arc::new(DescriptionCache::new(node.clone()));
-        let timeout_covers_hooks = node.behavior().timeout_covers_gateway_hooks;
-        let reader = RequestReader { access: Arc::clone(&access), max_body, timeout_covers_hooks };
+        let reader = RequestReader { access: Arc::clone(&access), max_body };
 
         let exposed = |service: &str, method: &str| ExposedMethod {
             node: node.clone(),

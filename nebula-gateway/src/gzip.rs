@@ -4,7 +4,7 @@
 //! event.
 //!
 //! tower-http's layer is not used, because it compresses on the runtime's workers, which also carry
-//! the node's calls, and removes the `content-length` that released gateways send.
+//! the node's calls, and removes the `content-length` header.
 
 use std::io::{self, Read as _, Write as _};
 

@@ -1,9 +1,9 @@
 //! Passes the actor key of a keyed service. HTTP clients send it as a header, and MCP clients as a
 //! tool argument, since a model cannot set headers.
 
-// Percent-decoding `nebula-key` would change the meaning of existing keys that contain `%`.
-// `nebula-key-encoded` carries any key in ASCII, and the gateway decodes it, so nodes of all
-// releases see the same key.
+// Percent-decoding `nebula-key` would change the meaning of keys that contain `%`.
+// `nebula-key-encoded` carries any key in ASCII, and the gateway decodes it, so nodes see only
+// `nebula-key`.
 
 use std::collections::BTreeMap;
 

@@ -16,8 +16,7 @@ use crate::server::ServerState;
 /// | `/ready` | the node has joined, is not drained, [excluded](Node::is_excluded) or shutting down, and all its services accept calls | 503: wait |
 ///
 /// A replica is not ready either while it is [isolated](macula::Mesh::is_isolated). That is a node
-/// with a replica count, or a member of its topology. Isolation applies from behaviour version 0.1.4
-/// on.
+/// with a replica count, or a member of its topology.
 ///
 /// `/ready?min_members=2` also fails while the node is isolated, or sees fewer live members, including
 /// itself, as after it has lost its cluster. An invalid number gives 400. Nodes that wait for each other in

@@ -14,7 +14,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, stream};
 use nebula::call::{Executed, Outcome, RawCall};
-use nebula::{CallError, HeaderError, IntoStatus as _, Status};
+use nebula::{CallError, IntoStatus as _, Status};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use tokio::task::yield_now;
@@ -24,12 +24,10 @@ use crate::recording::ApplicationError;
 use crate::server::ServerState;
 use crate::wire_keys::{END_HEADER, EXECUTED_HEADER, PROXY_BUFFERING_HEADER};
 
-/// Prefix of the rejection message from a node without the `json` feature. The same in all
-/// releases.
+/// Prefix of the rejection message from a node without the `json` feature.
 const NO_JSON_FEATURE_PREFIX: &str = "they are JSON, and the program of this node is built without";
 
-/// The error message from a node that cannot serialize a number in a result. The same in all
-/// releases.
+/// The error message from a node that cannot serialize a number in a result.
 const NON_FINITE_NUMBER_MESSAGE: &str = "JSON has no form for NaN and infinite numbers";
 
 /// Why a request failed.
@@ -132,7 +130,8 @@ impl From<CallError<Box<RawValue>>> for CallFailure {
         let executed = error.executed();
         let status = match &error {
             CallError::Protocol(log) => match log.attempts().last().map(|last| &last.outcome) {
-                Some(Outcome::Untaken(reason)) if is_missing_capability(reason) => {
+                // No client can fix a node that is built without JSON.
+                Some(Outcome::Untaken(reason)) if reason.starts_with(NO_JSON_FEATURE_PREFIX) => {
                     bad_gateway(&error.status())
                 }
                 // The arguments are invalid, and the client should learn why.
@@ -155,11 +154,6 @@ impl From<CallError<Box<RawValue>>> for CallFailure {
         };
         Self::Failed(status, executed)
     }
-}
-
-/// Whether a node rejected a call because its build lacks a capability, which no client can fix.
-fn is_missing_capability(reason: &str) -> bool {
-    reason.starts_with(NO_JSON_FEATURE_PREFIX) || reason == HeaderError::OldRelease.to_string()
 }
 
 /// The status for a failure between the gateway and a service. The details name nodes, so they are

@@ -65,8 +65,7 @@ impl Scope {
     /// Grants the events with this name and these event keys, whether they are live, retained or
     /// resumed. A client's `?key` can only narrow the grant.
     ///
-    /// Only [`Keys::all`] includes events whose key is neither a string nor an integer in JSON, or
-    /// is [hidden](nebula::NodeBuilder::import_event_keys) by an importing bridge.
+    /// Only [`Keys::all`] includes events whose key is neither a string nor an integer in JSON.
     ///
     /// Event ids and the counts in `missed` reveal how many events other keys have, but nothing
     /// else.

@@ -1,6 +1,6 @@
 //! The names of the HTTP headers that neither `axum` nor `nebula` defines.
 //!
-//! A released key never changes. A new one needs a row in the table of keys in
+//! HTTP clients depend on these keys. A new one needs a row in the table of keys in
 //! `docs/internals/protocol.md`, which the test binary `docs` compares with this module.
 
 /// The request header with the client's timeout, in seconds.

@@ -88,10 +88,7 @@ pub(crate) async fn handle(
 ) -> Result<Response, CallFailure> {
     let scope = match route.access.authorize_request(&request).await {
         Ok((_, scope)) => scope,
-        Err(failure) if route.node.behavior().event_routes_hide_transient_errors => {
-            return Ok(retry_if_transient(failure.into_response(), &request));
-        }
-        Err(failure) => return Ok(failure.into_response()),
+        Err(failure) => return Ok(retry_if_transient(failure.into_response(), &request)),
     };
 
     let filter = route.authorize(&scope, key.as_deref())?;

@@ -32,7 +32,7 @@ pub(super) fn names(tools: &[&Tool]) -> Vec<String> {
         if is_unique && (1..=MAX_NAME_LEN).contains(&name.len()) {
             return name.clone();
         }
-        // FNV-1a, so that all gateways and releases choose the same name.
+        // FNV-1a, so that every gateway and every build chooses the same name.
         let step = |hash: u32, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
         let hash = format!("{service}/{method}").bytes().fold(0x811c_9dc5, step);
         format!("{name:.length$}-{hash:08x}", length = MAX_NAME_LEN - 9)

@@ -73,16 +73,12 @@ async fn calls_follow_a_deployment_that_changes_the_selector() {
 
 /// A new pod reaches none of the old ones, but a client that has not joined either reaches it.
 #[tokio::test(start_paused = true)]
-async fn pod_that_has_met_only_a_lost_client_is_not_ready_from_version_0_1_4_on() {
-    use nebula::BehaviorVersion::{V0_1_2, V0_1_3, V0_1_4};
-
-    for (version, count, expected) in
-        [(V0_1_2, 3, 200), (V0_1_3, 3, 200), (V0_1_4, 3, 503), (V0_1_4, 0, 503), (V0_1_3, 0, 200)]
-    {
+async fn pod_that_has_met_only_a_lost_client_is_not_ready() {
+    for count in [3, 0] {
         let mut cluster = Cluster::new(1);
         let pod = |node: nebula::NodeBuilder| {
             let seeds = ["10.0.0.1:7000", "10.9.9.1:7000", "10.9.9.2:7000", "10.9.9.3:7000"];
-            seeds.into_iter().fold(node.behavior_version(version), nebula::NodeBuilder::seed)
+            seeds.into_iter().fold(node, nebula::NodeBuilder::seed)
         };
         let new = cluster.node("new").tag("eu").with(|it| pod(it).replicas(count));
         let new = new.serve(Region("eu")).start().await;
@@ -93,28 +89,24 @@ async fn pod_that_has_met_only_a_lost_client_is_not_ready_from_version_0_1_4_on(
         for path in ["/ready", "/ready?min_members=2"] {
             let request = Request::get(path).body(Body::empty()).unwrap();
             let status = probes(&new).oneshot(request).await.unwrap().status();
-            assert_eq!(status, expected, "{version:?}, {count}, {path}");
+            assert_eq!(status, 503, "{count}, {path}");
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn replica_with_unresponsive_seeds_is_ready_before_version_0_1_4() {
-    use nebula::BehaviorVersion::{V0_1_2, V0_1_3, V0_1_4};
+async fn replica_with_unresponsive_seeds_is_not_ready() {
+    let network = macula::MemoryNetwork::new(1);
+    let (own, retired) = ("10.0.0.1:7000", "10.0.0.2:7000");
+    network.unplug(retired.parse().unwrap());
+    let db = nebula::Node::builder("db").cookie("of this test");
+    let db = db.memory(network, own.parse().unwrap()).seed(own).seed(retired);
+    let db = db.replicas(1).start().await.unwrap();
+    tokio::time::sleep(std::time::Duration::from_secs(30)).await;
 
-    for (version, expected) in [(V0_1_2, 200), (V0_1_3, 200), (V0_1_4, 503)] {
-        let network = macula::MemoryNetwork::new(1);
-        let (own, retired) = ("10.0.0.1:7000", "10.0.0.2:7000");
-        network.unplug(retired.parse().unwrap());
-        let db = nebula::Node::builder("db").cookie("of this test");
-        let db = db.memory(network, own.parse().unwrap()).seed(own).seed(retired);
-        let db = db.behavior_version(version).replicas(1).start().await.unwrap();
-        tokio::time::sleep(std::time::Duration::from_secs(30)).await;
-
-        let request = Request::get("/ready").body(Body::empty()).unwrap();
-        let status = probes(&db).oneshot(request).await.unwrap().status();
-        assert_eq!(status.as_u16(), expected, "{version:?}");
-    }
+    let request = Request::get("/ready").body(Body::empty()).unwrap();
+    let status = probes(&db).oneshot(request).await.unwrap().status();
+    assert_eq!(status.as_u16(), 503);
 }
 
 #[tokio::test(start_paused = true)]

@@ -319,32 +319,26 @@ async fn hidden_gateway_taps_events_and_reports_when_a_tap_closes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn transient_error_of_the_caller_function_lets_a_browser_reconnect_from_0_1_3_on() {
-    use nebula::BehaviorVersion::{V0_1_2, V0_1_3, V0_1_4};
-
+async fn transient_error_of_the_caller_function_lets_a_browser_reconnect() {
     let mut cluster = Cluster::new(1);
-    for version in [V0_1_2, V0_1_3, V0_1_4] {
-        let node = cluster.node(format!("gateway-{}", version as u8));
-        let node = node.with(|it| it.behavior_version(version)).start().await;
-        for (failure, accept, is_hidden) in [
-            (503, "text/event-stream", true),
-            (429, "text/event-stream", true),
-            (408, "text/event-stream", true),
-            (503, "*/*", false),
-            (401, "text/event-stream", false),
-        ] {
-            let user_of = move |_| async move {
-                Err::<nebula::Headers, _>(nebula::Status::new("no_session", failure, ""))
-            };
-            let app = Gateway::new(&node).expose_public_events("Said").multiplex_events(true);
-            let app = app.caller(user_of).router();
-            // Release 0.1.2 has no multiplexed route.
-            for (path, may_hide) in [("/events/Said", version > V0_1_2), ("/events?Said", true)] {
-                let request = Request::get(path).header("accept", accept);
-                let response = app.clone().oneshot(request.body(Body::empty()).unwrap()).await;
-                let expected = if is_hidden && may_hide { 200 } else { failure };
-                assert_eq!(response.unwrap().status().as_u16(), expected, "{version}: {path}");
-            }
+    let node = cluster.node("gateway").start().await;
+    for (failure, accept, is_hidden) in [
+        (503, "text/event-stream", true),
+        (429, "text/event-stream", true),
+        (408, "text/event-stream", true),
+        (503, "*/*", false),
+        (401, "text/event-stream", false),
+    ] {
+        let user_of = move |_| async move {
+            Err::<nebula::Headers, _>(nebula::Status::new("no_session", failure, ""))
+        };
+        let app = Gateway::new(&node).expose_public_events("Said").multiplex_events(true);
+        let app = app.caller(user_of).router();
+        for path in ["/events/Said", "/events?Said"] {
+            let request = Request::get(path).header("accept", accept);
+            let response = app.clone().oneshot(request.body(Body::empty()).unwrap()).await;
+            let expected = if is_hidden { 200 } else { failure };
+            assert_eq!(response.unwrap().status().as_u16(), expected, "{path}");
         }
     }
 }

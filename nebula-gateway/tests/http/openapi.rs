@@ -7,7 +7,6 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::http::Request;
-use nebula::nodes::ServiceDescription;
 use nebula::prelude::*;
 use nebula::testing::Cluster;
 use nebula::{Incoming, Status, event, stream};
@@ -250,39 +249,6 @@ async fn schemas_are_derived_once_per_service() {
         assert_eq!(node.cluster().describe("Stock").await.unwrap(), first);
     }
     assert_eq!(stock::READ.load(Ordering::Relaxed), read);
-}
-
-#[tokio::test(start_paused = true)]
-async fn descriptions_are_read_by_releases_with_and_without_schemas() {
-    use nebula::codec::{Format, decode, encode};
-
-    #[derive(Deserialize, Serialize)]
-    struct OldService {
-        name: String,
-        version: String,
-        docs: String,
-        methods: Vec<OldMethod>,
-    }
-    #[derive(Deserialize, Serialize)]
-    struct OldMethod {
-        name: String,
-        docs: String,
-        arguments: Vec<BTreeMap<String, String>>,
-        returns: String,
-        error: Option<String>,
-        idempotent: bool,
-        timeout: Duration,
-        takes_stream: bool,
-        returns_stream: bool,
-    }
-    let mut cluster = Cluster::new(7);
-    let server = cluster.node("server").serve(Shop).start().await;
-    let new = server.cluster().describe("Orders").await.unwrap();
-    let old: OldService = decode(&encode(&new, Format::Cbor).unwrap(), Format::Cbor).unwrap();
-    let old: ServiceDescription =
-        decode(&encode(&old, Format::Cbor).unwrap(), Format::Cbor).unwrap();
-    assert_eq!(old.to_string(), new.to_string());
-    assert!(old.methods[0].schemas.is_none() && old.definitions.iter().next().is_none());
 }
 
 #[tokio::test(start_paused = true)]

@@ -126,22 +126,6 @@ async fn timeout_of_the_client_covers_a_hook_that_hangs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn timeout_of_the_client_starts_after_the_hooks_under_0_1_2() {
-    let mut cluster = Cluster::new(3);
-    start(&mut cluster).await;
-    let node = cluster.node("old").with(|it| it.behavior_version(nebula::BehaviorVersion::V0_1_2));
-    let node = node.start().await;
-    cluster.settle().await;
-    let slow_hook = async |_| {
-        tokio::time::sleep(std::time::Duration::from_secs(3)).await;
-        Ok(nebula::Headers::new())
-    };
-    for body in bodies(Gateway::new(&node).caller(slow_hook), "plain").await {
-        assert!(body.contains("secret"), "the method's own error is expected: {body}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn error_without_a_status_is_redacted_on_request() {
     let mut cluster = Cluster::new(4);
     let node = start(&mut cluster).await;

@@ -377,7 +377,6 @@ async fn status_is_502_when_a_node_lacks_a_required_feature() {
                         `json` of nebula: add it there";
     for (reason, status) in [
         (without_json.to_owned(), 502),
-        (nebula::HeaderError::OldRelease.to_string(), 502),
         (format!("argument `name`: invalid value: string \"{without_json}\""), 400),
     ] {
         let mut cluster = Cluster::new(7);

@@ -45,10 +45,15 @@ async fn write(client: &BlocksClient, blocks: u32) -> (usize, Duration) {
 async fn check(mut cluster: Cluster, blocks: u32, is_frozen: bool) {
     let hangs = Arc::new(AtomicBool::new(false));
     for name in ["a", "b"] {
-        cluster.node(name).serve(Disk(Arc::default())).start().await;
+        cluster.node(name).with(|node| node.replicas(3)).serve(Disk(Arc::default())).start().await;
     }
-    let bad = cluster.node("c").serve(Disk(Arc::clone(&hangs))).start().await;
-    let writer = cluster.node("writer").with(|it| it.require_defined_total(false)).start().await;
+    let bad = cluster
+        .node("c")
+        .with(|node| node.replicas(3))
+        .serve(Disk(Arc::clone(&hangs)))
+        .start()
+        .await;
+    let writer = cluster.node("writer").start().await;
     cluster.settle().await;
     let client = BlocksClient::new(&writer);
     write(&client, 3).await;

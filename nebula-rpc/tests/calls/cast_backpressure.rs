@@ -5,8 +5,6 @@ use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use nebula::BehaviorVersion::V0_1_3;
-use nebula::NodeBuilder;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode, ms};
 use tokio::time::{Instant, sleep, timeout};
@@ -54,25 +52,18 @@ async fn start_server(cluster: &mut Cluster, name: &str) -> (TestNode, Arc<Atomi
     (node, records)
 }
 
-/// Returns how many casts of a burst from a node with these settings have run.
-async fn count_burst(configure: fn(NodeBuilder) -> NodeBuilder) -> u32 {
+#[tokio::test(start_paused = true)]
+async fn every_cast_of_a_burst_runs() {
     let mut cluster = Cluster::new(1);
     let (_server, records) = start_server(&mut cluster, "server").await;
-    let web = cluster.node("web").with(configure).start().await;
+    let web = cluster.node("web").start().await;
     cluster.settle().await;
     let audit = AuditClient::new(&web);
     for _ in 0..CASTS {
         audit.record(ms(100)).cast().await.unwrap();
     }
     sleep(ms(10_000)).await;
-    records.load(SeqCst)
-}
-
-#[tokio::test(start_paused = true)]
-async fn burst_is_lossless_only_with_backpressure_under_the_newest_version() {
-    assert_eq!(count_burst(|it| it).await, CASTS);
-    assert!(count_burst(|it| it.cast_backpressure(false)).await < CASTS);
-    assert!(count_burst(|it| it.behavior_version(V0_1_3)).await < CASTS);
+    assert_eq!(records.load(SeqCst), CASTS);
 }
 
 #[tokio::test(start_paused = true)]

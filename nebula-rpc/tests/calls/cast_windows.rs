@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use nebula::BehaviorVersion::{V0_1_4, V0_1_5};
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode, ms, run};
 use nebula::{Executed, Options, Service, Share};
@@ -121,10 +120,8 @@ fn cast_that_may_go_elsewhere_skips_a_full_provider() {
         |options| options.share(Share::new(sel!(&first), 0.5).unwrap()),
         |options| options.prefer(sel!(&first)),
     ];
-    let older = variants[..2].iter().map(|variant| (*variant, V0_1_4));
-    for (variant, version) in older.chain(variants.map(|variant| (variant, V0_1_5))) {
+    for variant in variants {
         run(1, async |mut cluster| {
-            cluster.behavior_version(version);
             let site = Site::start(&mut cluster, &[HUNG_MS, 1]).await;
             let visits = VisitsClient::new(&site.web).with(variant);
             let began = Instant::now();
@@ -138,39 +135,34 @@ fn cast_that_may_go_elsewhere_skips_a_full_provider() {
 }
 
 #[test]
-fn casts_with_a_preference_share_a_window_up_to_version_0_1_4() {
+fn casts_with_a_preference_fill_the_window_of_each_provider() {
     let elsewhere: fn(Options) -> Options = |options| options.on(sel!(&other));
     let variants = [
         (elsewhere, 3 * WINDOW),
         (|options| options.policy(Policy::Closest), 4 * WINDOW),
         (|options| options.prefer(sel!(&other)), 4 * WINDOW),
     ];
-    for (variant, newest) in variants {
-        for (version, in_flight) in [(V0_1_4, WINDOW), (V0_1_5, newest)] {
-            run(1, async |mut cluster| {
-                cluster.behavior_version(version);
-                let site = Site::start(&mut cluster, &[HUNG_MS; 4]).await;
-                let visits = VisitsClient::new(&site.servers[0].0).with(variant);
-                while timeout(SECOND, visits.record().cast()).await.is_ok() {}
-                assert_eq!(site.started().await.iter().sum::<usize>(), in_flight, "{version}");
-            });
-        }
+    for (variant, in_flight) in variants {
+        run(1, async |mut cluster| {
+            let site = Site::start(&mut cluster, &[HUNG_MS; 4]).await;
+            let visits = VisitsClient::new(&site.servers[0].0).with(variant);
+            while timeout(SECOND, visits.record().cast()).await.is_ok() {}
+            assert_eq!(site.started().await.iter().sum::<usize>(), in_flight);
+        });
     }
 }
 
 #[test]
 fn casts_leave_a_local_provider_that_hangs_but_hardly_one_that_is_busy() {
-    let cases = [(V0_1_4, 200, 0), (V0_1_5, 200, WINDOW / 4), (V0_1_5, HUNG_MS, 2 * WINDOW)];
-    for (version, work_ms, elsewhere) in cases {
+    for (work_ms, elsewhere) in [(200, WINDOW / 4), (HUNG_MS, 2 * WINDOW)] {
         run(1, async |mut cluster| {
-            cluster.behavior_version(version);
             let site = Site::start(&mut cluster, &[work_ms, HUNG_MS, HUNG_MS]).await;
             let visits = VisitsClient::new(&site.servers[0].0);
             for _ in 0..300 {
                 drop(timeout(ms(5), visits.record().cast()).await);
             }
             let started = site.started().await;
-            assert_eq!(started[1] + started[2], elsewhere, "{version}, {work_ms} ms: {started:?}");
+            assert_eq!(started[1] + started[2], elsewhere, "{work_ms} ms: {started:?}");
         });
     }
 }
@@ -183,42 +175,6 @@ fn paused_local_service_does_not_limit_the_casts_to_others() {
         node.service("Visits").unwrap().pause("test").await.unwrap();
         while timeout(SECOND, VisitsClient::new(node).record().cast()).await.is_ok() {}
         assert_eq!(site.started().await, [0, WINDOW, WINDOW]);
-    });
-}
-
-#[test]
-fn sticky_casts_and_each_replica_set_share_a_window_up_to_version_0_1_4() {
-    run(1, async |mut cluster| {
-        cluster.behavior_version(V0_1_4);
-        let site = Site::start(&mut cluster, &[HUNG_MS; 4]).await;
-        let visits = VisitsClient::new(&site.web);
-        let casts = (0..300).map(|user| visits.record().policy(Policy::sticky(user)).cast());
-        timeout(SECOND, join_all(casts.map(IntoFuture::into_future))).await.unwrap_err();
-        assert_eq!(site.started().await.iter().sum::<usize>(), WINDOW + WINDOW / 4);
-    });
-
-    run(1, async |mut cluster| {
-        cluster.behavior_version(V0_1_4);
-        let site = Site::start(&mut cluster, &[HUNG_MS; 4]).await;
-        let visits = VisitsClient::new(&site.web);
-        for set in [["db-0", "db-1"], ["db-2", "db-3"]] {
-            while timeout(SECOND, visits.record().among(set).cast()).await.is_ok() {}
-        }
-        assert_eq!(site.started().await, [WINDOW, 0, WINDOW, 0]);
-    });
-}
-
-#[test]
-fn casts_to_actors_share_a_window_up_to_version_0_1_4() {
-    run(1, async |mut cluster| {
-        cluster.behavior_version(V0_1_4);
-        let site = Site::start(&mut cluster, &[HUNG_MS; 3]).await;
-        let visitors = VisitorClient::new(&site.web);
-        let mut sent = 0;
-        while timeout(SECOND, visitors.key(sent % 200).greet().cast()).await.is_ok() {
-            sent += 1;
-        }
-        assert_eq!(sent, 2048 + 512);
     });
 }
 
@@ -308,27 +264,24 @@ fn providers_behind_a_hub_share_a_window_unless_the_cast_names_one() {
 
 #[test]
 fn casts_to_a_hung_receiver_wait_for_one_timeout() {
-    for version in [V0_1_4, V0_1_5] {
-        run(1, async |mut cluster| {
-            cluster.behavior_version(version);
-            let site = Site::start(&mut cluster, &[HUNG_MS]).await;
-            for node in [&site.web, &site.servers[0].0] {
-                let visits = VisitsClient::new(node);
-                let casts = (0..300).map(async |number| {
-                    sleep(ms(20 * number)).await;
-                    timed(visits.record().cast()).await
-                });
-                let (results, waits): (Vec<_>, Vec<_>) = join_all(casts).await.into_iter().unzip();
-                assert!(waits.iter().all(|wait| *wait < ms(5200)), "{:?}", waits.iter().max());
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, &[HUNG_MS]).await;
+        for node in [&site.web, &site.servers[0].0] {
+            let visits = VisitsClient::new(node);
+            let casts = (0..300).map(async |number| {
+                sleep(ms(20 * number)).await;
+                timed(visits.record().cast()).await
+            });
+            let (results, waits): (Vec<_>, Vec<_>) = join_all(casts).await.into_iter().unzip();
+            assert!(waits.iter().all(|wait| *wait < ms(5200)), "{:?}", waits.iter().max());
 
-                let errors = Vec::from_iter(results.into_iter().filter_map(Result::err));
-                assert!(errors.iter().all(|it| matches!(it, CallError::Overloaded { .. })));
-                assert!(errors[0].to_string().contains("did not run"), "{}", errors[0]);
-                assert_eq!(site.started().await, [300 - errors.len()]);
-                site.servers[0].1.started.store(0, SeqCst);
-            }
-        });
-    }
+            let errors = Vec::from_iter(results.into_iter().filter_map(Result::err));
+            assert!(errors.iter().all(|it| matches!(it, CallError::Overloaded { .. })));
+            assert!(errors[0].to_string().contains("did not run"), "{}", errors[0]);
+            assert_eq!(site.started().await, [300 - errors.len()]);
+            site.servers[0].1.started.store(0, SeqCst);
+        }
+    });
 }
 
 #[test]
@@ -346,47 +299,23 @@ fn one_slow_message_fails_no_waiting_cast() {
 }
 
 #[test]
-fn waiting_casts_with_pick_survive_a_shutdown_up_to_version_0_1_4() {
+fn waiting_cast_runs_its_failover_closure_once() {
     run(1, async |mut cluster| {
-        cluster.behavior_version(V0_1_4);
         let site = Site::start(&mut cluster, &[200, 200]).await;
         let visits = VisitsClient::new(&site.web);
-        let casts = (0..300).map(|number| {
-            let choose = move |nodes: nebula::Nodes| nodes.iter().nth(number % nodes.len());
-            visits.record().pick(choose).cast().into_future()
-        });
-
-        let shutdown = async {
-            sleep(ms(300)).await;
-            cluster.shutdown(&site.servers[0].0).await.unwrap();
-        };
-        let (results, ()) = tokio::join!(join_all(casts), shutdown);
-        assert_eq!(results, vec![Ok(()); 300]);
+        for _ in 0..100 {
+            let mut names = ["db-0", "db-1"].into_iter();
+            let next = move |nodes: nebula::Nodes| nodes.by_name(names.next()?);
+            visits.record().pick_with_failover(next).cast().await.unwrap();
+        }
+        assert_eq!(site.started().await, [100, 0]);
     });
-}
-
-#[test]
-fn waiting_cast_runs_its_failover_closure_once() {
-    for version in [V0_1_4, V0_1_5] {
-        run(1, async |mut cluster| {
-            cluster.behavior_version(version);
-            let site = Site::start(&mut cluster, &[200, 200]).await;
-            let visits = VisitsClient::new(&site.web);
-            for _ in 0..100 {
-                let mut names = ["db-0", "db-1"].into_iter();
-                let next = move |nodes: nebula::Nodes| nodes.by_name(names.next()?);
-                visits.record().pick_with_failover(next).cast().await.unwrap();
-            }
-            assert_eq!(site.started().await, [100, 0], "{version:?}");
-        });
-    }
 }
 
 #[test]
 fn waiting_casts_pick_again_if_their_node_stops_or_crashes() {
     for is_crash in [false, true] {
         run(1, async |mut cluster| {
-            cluster.behavior_version(V0_1_5);
             let site = Site::start(&mut cluster, &[200, 200]).await;
             let visits = VisitsClient::new(&site.web);
             let casts = (0..300).map(|_| {
@@ -412,29 +341,20 @@ fn waiting_casts_pick_again_if_their_node_stops_or_crashes() {
 }
 
 #[test]
-fn one_crash_fails_no_cast_that_waits_in_a_shared_window() {
-    for has_limit in [false, true] {
-        run(1, async |mut cluster| {
-            cluster.behavior_version(V0_1_4);
-            let site = Site::start(&mut cluster, &[200, 200, 200]).await;
-            let visits = VisitsClient::new(&site.web);
-            let casts = (0..300).map(async |_| {
-                if has_limit {
-                    return visits.record().prefer(sel!(&first)).cast().max_in_flight(16).await;
-                }
-                let mut names = ["db-0", "db-1"].into_iter();
-                let next = move |nodes: nebula::Nodes| names.find_map(|name| nodes.by_name(name));
-                visits.record().pick_with_failover(next).cast().await
-            });
+fn one_crash_fails_no_cast_that_waits_in_an_explicit_window() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, &[200, 200, 200]).await;
+        let visits = VisitsClient::new(&site.web);
+        let casts = (0..300)
+            .map(async |_| visits.record().prefer(sel!(&first)).cast().max_in_flight(16).await);
 
-            let crash = async {
-                sleep(ms(500)).await;
-                cluster.kill(&site.servers[0].0);
-            };
-            let (results, ()) = tokio::join!(join_all(casts), crash);
-            assert_eq!(results.iter().find(|result| result.is_err()), None, "{has_limit}");
-        });
-    }
+        let crash = async {
+            sleep(ms(500)).await;
+            cluster.kill(&site.servers[0].0);
+        };
+        let (results, ()) = tokio::join!(join_all(casts), crash);
+        assert_eq!(results.iter().find(|result| result.is_err()), None);
+    });
 }
 
 #[test]
@@ -465,9 +385,8 @@ fn waiting_casts_sleep_while_the_record_of_a_new_node_is_missing() {
 }
 
 #[test]
-fn casts_with_pick_wait_only_behind_those_with_the_same_selector() {
+fn casts_with_pick_wait_only_for_the_picked_node() {
     run(1, async |mut cluster| {
-        cluster.behavior_version(V0_1_4);
         let site = Site::start(&mut cluster, &[HUNG_MS, 1]).await;
         let cast = async |selector| {
             let visits = VisitsClient::new(&site.web).with(|options| options.on(selector));
@@ -532,18 +451,14 @@ fn timeout_and_no_wait_bound_the_wait_for_any_window() {
 
 #[test]
 fn concurrent_bulk_sender_waits_while_its_provider_makes_progress() {
-    let explicit: fn(Options) -> Options = |options| options.timeout(SECOND).no_wait();
-    for (version, options) in [(V0_1_4, explicit), (V0_1_5, |options| options)] {
-        run(1, async |mut cluster| {
-            cluster.behavior_version(version);
-            let site = Site::start(&mut cluster, &[900]).await;
-            let visits = VisitsClient::new(&site.web).with(options);
-            let results = join_all((0..400).map(|_| visits.record().cast().into_future())).await;
-            assert!(results.iter().all(Result::is_ok), "{version}");
-            sleep(SECOND).await;
-            assert_eq!(site.web.cast_counts().answered, 400, "{version}");
-        });
-    }
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, &[900]).await;
+        let visits = VisitsClient::new(&site.web);
+        let results = join_all((0..400).map(|_| visits.record().cast().into_future())).await;
+        assert!(results.iter().all(Result::is_ok));
+        sleep(SECOND).await;
+        assert_eq!(site.web.cast_counts().answered, 400);
+    });
 }
 
 #[test]

@@ -4,7 +4,7 @@ use nebula::call::StoredCall;
 use nebula::codec::{self, Format};
 use nebula::prelude::*;
 use nebula::testing::run;
-use nebula::{BehaviorVersion, Score, Share};
+use nebula::{Score, Share};
 
 #[service(global)]
 trait Printer {
@@ -50,14 +50,9 @@ fn stored_call_chooses_the_same_node_as_the_call() {
 
 #[test]
 fn call_with_a_score_cannot_be_stored() {
-    for (version, is_stored) in [(BehaviorVersion::V0_1_3, true), (BehaviorVersion::V0_1_4, false)]
-    {
-        run(1, async |mut cluster| {
-            cluster.behavior_version(version);
-            let node = cluster.node("a").start().await;
-            let printer =
-                PrinterClient::new(&node).with(|it| it.balance_by(Score::lowest("queue")));
-            assert_eq!(StoredCall::try_from(printer.print()).is_ok(), is_stored);
-        });
-    }
+    run(1, async |mut cluster| {
+        let node = cluster.node("a").start().await;
+        let printer = PrinterClient::new(&node).with(|it| it.balance_by(Score::lowest("queue")));
+        assert!(StoredCall::try_from(printer.print()).is_err());
+    });
 }

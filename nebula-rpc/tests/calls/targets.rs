@@ -13,6 +13,8 @@ use nebula::{NodeBuilder, Topology};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::time::{Instant, sleep};
 
+use crate::calls::quorum_errors::assert_too_few_live;
+
 /// The service that every worker node serves.
 #[service(global)]
 pub(crate) trait Work {
@@ -125,6 +127,12 @@ impl Cluster {
         let worker = Worker { name, ..Worker::default() };
         let node = self.builder(name).tag("work").serve(worker.clone()).start().await.unwrap();
         (node, worker)
+    }
+
+    /// Starts one of three declared replicas.
+    async fn replica(&mut self, name: &'static str) -> Node {
+        let worker = Worker { name, ..Worker::default() };
+        self.builder(name).replicas(3).serve(worker).start().await.unwrap()
     }
 
     async fn client(&mut self, name: &str) -> Node {
@@ -273,13 +281,13 @@ async fn majority_without_a_topology_is_rejected_before_the_join() {
     cluster.1 = 1;
     // No node listens at the seed address.
     let builder = cluster.builder("lost").join_timeout(Duration::from_millis(1));
-    let builder = builder.behavior_version(nebula::BehaviorVersion::V0_1_2);
     let worker = Worker { name: "lost", ..Worker::default() };
     let lost = builder.serve(worker.clone()).start().await.unwrap();
     let work = WorkClient::new(&lost);
     let begun = Instant::now();
     let refused = work.name().quorum(majority()).await.unwrap_err();
-    assert!(matches!(refused, QuorumError::Unreachable { workers: 0, required: 1 }), "{refused}");
+    assert!(matches!(refused, QuorumError::NoTarget(_)), "{refused}");
+    assert!(refused.to_string().contains("still joining the cluster"), "{refused}");
     assert_eq!(begun.elapsed().as_secs(), 2);
     assert_eq!(worker.begun.load(SeqCst), 0);
     // Thresholds that count only available nodes work.
@@ -303,10 +311,10 @@ async fn majority_counts_the_tags_of_the_topology() {
     let (_b, b) = cluster.worker("b").await;
     let (_stranger, stranger) = cluster.worker("stranger").await;
     let builder = cluster.builder("web").tag("work").topology(three().unwrap());
-    let web = builder.detailed_quorum_errors(false).start().await.unwrap();
+    let web = builder.start().await.unwrap();
     let work = WorkClient::new(&web);
     let refused = work.name().on(tag("work")).quorum(majority()).await.unwrap_err();
-    assert!(matches!(refused, QuorumError::Unreachable { workers: 1, required: 2 }), "{refused}");
+    assert_too_few_live(&refused, 1, 2);
     let one = work.name().on(tag("work")).quorum(at_least(1)).await.unwrap();
     assert_eq!(one.successes().len(), 1);
     assert_eq!((b.begun.load(SeqCst), stranger.begun.load(SeqCst)), (0, 0));
@@ -329,17 +337,12 @@ async fn majority_counts_the_tags_of_the_topology() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn majority_counts_crashed_nodes_but_not_those_that_left() {
+async fn majority_counts_partitioned_replicas_and_vacancies() {
     let mut cluster = Cluster::new();
-    let web = cluster
-        .builder("web")
-        .behavior_version(nebula::BehaviorVersion::V0_1_2)
-        .start()
-        .await
-        .unwrap();
-    let (a, _) = cluster.worker("a").await;
-    let (b, _) = cluster.worker("b").await;
-    let (c, _) = cluster.worker("c").await;
+    let web = cluster.client("web").await;
+    let a = cluster.replica("a").await;
+    let b = cluster.replica("b").await;
+    let c = cluster.replica("c").await;
     workers(&web, 3).await;
     let work = WorkClient::new(&web);
     let required = async || work.name().quorum(majority()).await.unwrap().required();
@@ -348,7 +351,7 @@ async fn majority_counts_crashed_nodes_but_not_those_that_left() {
     workers(&web, 2).await;
     assert_eq!(required().await, 2);
     // A new node replaces the departed node of the same name.
-    let (a, _) = cluster.worker("a").await;
+    let a = cluster.replica("a").await;
     workers(&web, 3).await;
     assert_eq!(required().await, 2);
     a.shutdown().await.unwrap();
@@ -358,7 +361,7 @@ async fn majority_counts_crashed_nodes_but_not_those_that_left() {
     }
     workers(&web, 1).await;
     let refused = work.name().quorum(majority()).await.unwrap_err();
-    assert!(matches!(refused, QuorumError::Unreachable { workers: 1, required: 2 }), "{refused}");
+    assert_too_few_live(&refused, 1, 2);
 }
 
 #[tokio::test(start_paused = true)]

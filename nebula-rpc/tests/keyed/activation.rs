@@ -94,13 +94,13 @@ fn loader_error_is_retryable_and_reaches_the_caller() {
 }
 
 #[test]
-fn loader_failure_is_denied_on_request_and_recorded_with_its_cause() {
+fn loader_failure_is_recorded_with_its_cause() {
     run(3, async |mut cluster, _| {
         let make = async |key: String| {
             assert_ne!(key, "panics");
             Err::<CounterActor, _>("connection refused")
         };
-        let service = move || Service::keyed(make).deny_on_loader_failure();
+        let service = move || Service::keyed(make);
         let node = cluster.node("a").serve_fresh(service).start().await;
         let shop = cluster.node("shop").start().await;
         cluster.settle().await;
@@ -109,8 +109,8 @@ fn loader_failure_is_denied_on_request_and_recorded_with_its_cause() {
         {
             for caller in [&node, &shop] {
                 let error = CounterClient::new(caller).key(key).note().await.unwrap_err();
-                assert!(matches!(error, CallError::Denied(_)), "{error:?}");
-                assert_eq!((error.executed(), error.attempts().len()), (Executed::No, 1));
+                assert!(matches!(error, CallError::NoProvider(_)), "{error:?}");
+                assert_eq!(error.executed(), Executed::No);
             }
             let incidents = shop.cluster().report(node.id()).await.unwrap().incidents.unwrap();
             let failed = incidents.iter().find(|it| it.kind == IncidentKind::ActivationFailed);

@@ -1,10 +1,9 @@
-//! Casts to actors under each behaviour version.
+//! Backpressure for casts to actors.
 
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use nebula::BehaviorVersion::{self, V0_1_2, V0_1_3};
 use nebula::Service;
 use nebula::keyed::Key;
 use nebula::prelude::*;
@@ -66,8 +65,8 @@ fn service() -> Service {
     Service::keyed(async |key: Key| Ok::<_, nebula::Status>(LogActor(key, Vec::new())))
 }
 
-async fn start_sender(cluster: &mut Cluster, name: &str, version: BehaviorVersion) -> TestNode {
-    let node = cluster.node(name).with(|it| it.behavior_version(version)).start().await;
+async fn start_sender(cluster: &mut Cluster, name: &str) -> TestNode {
+    let node = cluster.node(name).start().await;
     cluster.settle().await;
     node
 }
@@ -96,33 +95,22 @@ async fn until_casts_finish(node: &Node) {
 }
 
 #[test]
-fn fast_sender_loses_casts_only_under_the_old_version() {
-    for host_version in [V0_1_2, V0_1_3] {
-        run(1, async |mut cluster, _| {
-            let host = cluster.node("host").with(|it| it.behavior_version(host_version));
-            let host = host.serve_fresh(service).start().await;
-            let old = start_sender(&mut cluster, "old", V0_1_2).await;
-            let new = start_sender(&mut cluster, "new", V0_1_3).await;
-            // Under the old version, a local cast returns the error of a full mailbox.
-            let local = (host_version == V0_1_3).then_some((&host, V0_1_3));
-            for (node, version) in [(&old, V0_1_2), (&new, V0_1_3)].into_iter().chain(local) {
-                let numbers = flood(node, node.name(), 1500, 1).await;
-                if version == V0_1_3 {
-                    assert!(numbers.into_iter().eq(1..=1500), "{}", node.name());
-                } else {
-                    assert!(numbers.len() < 1500 && node.cast_counts().failed > 0);
-                }
-            }
-        });
-    }
+fn fast_sender_loses_no_casts() {
+    run(1, async |mut cluster, _| {
+        let host = cluster.node("host").serve_fresh(service).start().await;
+        let remote = start_sender(&mut cluster, "remote").await;
+        for node in [&remote, &host] {
+            let numbers = flood(node, node.name(), 1500, 1).await;
+            assert!(numbers.into_iter().eq(1..=1500), "{}", node.name());
+        }
+    });
 }
 
 #[test]
 fn casts_wait_for_a_slow_actor_with_a_small_mailbox() {
     run(2, async |mut cluster, _| {
-        let host = cluster.node("host").with(|it| it.cast_backpressure(true));
-        let host = host.serve_fresh(|| service().mailbox(2)).start().await;
-        let remote = start_sender(&mut cluster, "remote", V0_1_3).await;
+        let host = cluster.node("host").serve_fresh(|| service().mailbox(2)).start().await;
+        let remote = start_sender(&mut cluster, "remote").await;
         cluster.everywhere().delay(ms(40));
         let send = async |node: &TestNode, first: u32| {
             let log = LogClient::new(node).key("slow");
@@ -142,7 +130,7 @@ fn casts_wait_for_a_slow_actor_with_a_small_mailbox() {
 fn method_of_a_waiting_cast_has_its_own_timeout_and_extensions() {
     run(3, async |mut cluster, _| {
         cluster.node("host").serve_fresh(service).start().await;
-        let sender = start_sender(&mut cluster, "sender", V0_1_3).await;
+        let sender = start_sender(&mut cluster, "sender").await;
         let log = LogClient::new(&sender).key("ada");
         log.entries().await.unwrap();
         for _ in 0..4 {
@@ -164,7 +152,7 @@ fn burst_to_many_actors_stays_below_the_limits_of_their_node() {
         let mut limits = nebula::Limits::default();
         limits.max_calls_per_peer = 2400;
         cluster.node("host").with(|it| it.limits(limits)).serve_fresh(service).start().await;
-        let sender = start_sender(&mut cluster, "sender", V0_1_3).await;
+        let sender = start_sender(&mut cluster, "sender").await;
         let logs = LogClient::new(&sender);
         for key in 0..2600 {
             logs.key(key.to_string()).append(1, 1000).cast().await.unwrap();
@@ -178,7 +166,7 @@ fn burst_to_many_actors_stays_below_the_limits_of_their_node() {
 fn senders_to_a_slow_actor_do_not_delay_casts_to_another() {
     run(5, async |mut cluster, _| {
         cluster.node("host").serve_fresh(service).start().await;
-        let sender = start_sender(&mut cluster, "sender", V0_1_3).await;
+        let sender = start_sender(&mut cluster, "sender").await;
         let [slow, fast] = ["slow", "fast"].map(|key| LogClient::new(&sender).key(key));
         let blocked = join_all((1..3000).map(|it| slow.append(it, 1000).cast().into_future()));
         let other = async {
@@ -196,10 +184,9 @@ fn senders_to_a_slow_actor_do_not_delay_casts_to_another() {
 }
 
 #[test]
-fn actor_can_cast_to_itself_as_often_as_without_backpressure() {
+fn actor_can_cast_to_itself_up_to_its_larger_window() {
     run(6, async |mut cluster, _| {
-        let host = cluster.node("host").with(|it| it.behavior_version(V0_1_3));
-        let host = host.serve_fresh(service).start().await;
+        let host = cluster.node("host").serve_fresh(service).start().await;
         LogClient::new(&host).key("ada").fill(1024).await.unwrap();
         assert!(appended(&host, "ada").await.into_iter().eq(1..=1024));
     });
@@ -208,7 +195,7 @@ fn actor_can_cast_to_itself_as_often_as_without_backpressure() {
 #[test]
 fn local_casts_that_waited_beyond_their_timeout_follow_their_actor() {
     run(1, async |mut cluster, _| {
-        let sender = start_sender(&mut cluster, "sender", V0_1_3).await;
+        let sender = start_sender(&mut cluster, "sender").await;
         let local = sender.serve(service()).await.unwrap();
         for number in 1..=10 {
             LogClient::new(&sender).key("a").append(number, 1000).cast().await.unwrap();
@@ -226,7 +213,7 @@ fn local_casts_that_waited_beyond_their_timeout_follow_their_actor() {
 fn large_casts_wait_for_a_slow_actor_beyond_their_timeout() {
     run(7, async |mut cluster, _| {
         cluster.node("host").serve_fresh(service).start().await;
-        let sender = start_sender(&mut cluster, "sender", V0_1_3).await;
+        let sender = start_sender(&mut cluster, "sender").await;
         let log = LogClient::new(&sender).key("books");
         // Each needs a stream of its own, and so waits for the previous one at the sender.
         for number in 1..=40 {
@@ -250,17 +237,15 @@ impl Bell for () {
 
 #[test]
 fn casts_wait_for_the_slot_of_a_loader() {
-    for version in [V0_1_2, V0_1_3] {
-        run(8, async |mut cluster, _| {
-            let bells = || Service::keyed(|_: String| sleep(ms(100)).map(Ok::<_, String>));
-            cluster.node("host").serve_fresh(bells).start().await;
-            let sender = start_sender(&mut cluster, "sender", version).await;
-            for key in 0..80 {
-                BellClient::new(&sender).key(key).ring().cast().await.unwrap();
-            }
-            until_casts_finish(&sender).await;
-            let counts = sender.cast_counts();
-            assert_eq!(counts.answered == 80, version == V0_1_3, "{counts:?}");
-        });
-    }
+    run(8, async |mut cluster, _| {
+        let bells = || Service::keyed(|_: String| sleep(ms(100)).map(Ok::<_, String>));
+        cluster.node("host").serve_fresh(bells).start().await;
+        let sender = start_sender(&mut cluster, "sender").await;
+        for key in 0..80 {
+            BellClient::new(&sender).key(key).ring().cast().await.unwrap();
+        }
+        until_casts_finish(&sender).await;
+        let counts = sender.cast_counts();
+        assert_eq!(counts.answered, 80, "{counts:?}");
+    });
 }

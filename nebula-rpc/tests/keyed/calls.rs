@@ -68,9 +68,9 @@ fn call_by_name_with_the_key_header_goes_directly_to_the_actor() {
     });
 }
 
-/// The contract as a program of a release without keyed services writes it.
+/// The same contract without `keyed`.
 #[service(global, name = "Counter")]
-trait OldCounter {
+trait UnkeyedCounter {
     #[api]
     async fn note(&self) -> u64;
 }
@@ -81,10 +81,11 @@ fn call_reaches_the_actor_when_it_is_sent_to_another_node_first() {
         let (nodes, shop) = start(&mut cluster, &database, &["a", "b"]).await;
         CounterClient::new(&shop).key("ada").note().await.unwrap();
         let other = nodes.iter().find(|node| node.id() != home(&cluster, "ada").id()).unwrap();
-        let old = OldCounterClient::new(&shop).with(|options| options.header(KEY_HEADER, "ada"));
-        let refused = old.note().to(other.id()).timeout(SECOND).await.unwrap_err();
+        let unkeyed =
+            UnkeyedCounterClient::new(&shop).with(|options| options.header(KEY_HEADER, "ada"));
+        let refused = unkeyed.note().to(other.id()).timeout(SECOND).await.unwrap_err();
         assert_eq!(refused.executed(), Executed::No, "{refused:#}");
-        assert_eq!(old.note().await, Ok(2));
+        assert_eq!(unkeyed.note().await, Ok(2));
         assert_eq!(database.books().made, ["ada"]);
     });
 }
@@ -93,7 +94,7 @@ fn call_reaches_the_actor_when_it_is_sent_to_another_node_first() {
 fn call_is_denied_with_advice_when_its_key_is_missing_empty_or_too_long() {
     run(5, async |mut cluster, database| {
         let (_nodes, shop) = start(&mut cluster, &database, &["a", "b"]).await;
-        let without = OldCounterClient::new(&shop).note().await.unwrap_err();
+        let without = UnkeyedCounterClient::new(&shop).note().await.unwrap_err();
         let status = without.denial().unwrap();
         assert_eq!((status.code(), status.http()), ("key_required", 400));
         assert!(without.to_string().contains("the `nebula-key` header"), "{without}");
@@ -306,7 +307,7 @@ async fn local_client_calls_its_single_actor_for_any_key() {
 
 struct Plain;
 
-impl OldCounter for Plain {
+impl UnkeyedCounter for Plain {
     async fn note(&self) -> u64 {
         0
     }

@@ -140,24 +140,26 @@ fn burst_of_casts_fits_the_default_mailbox() {
 }
 
 #[test]
-fn dropped_casts_are_counted_and_backpressure_avoids_them() {
+fn casts_beyond_a_full_mailbox_either_run_or_return_an_error() {
     run(4, async |mut cluster, database| {
         database.start_with(&mut cluster, "a", |service| service.mailbox(8)).await;
-        let shop = cluster.node("shop").with(|it| it.cast_backpressure(false)).start().await;
+        let shop = cluster.node("shop").start().await;
         cluster.settle().await;
         let [ada, bob] = ["ada", "bob"].map(|key| CounterClient::new(&shop).key(key));
         ada.get().await.unwrap();
-        for _ in 0..100 {
-            ada.add(100).cast().await.unwrap();
+
+        // The sender's window admits 32 casts, although the mailbox is smaller.
+        for number in 0..100 {
+            let cast = ada.add(100).no_wait().cast().await;
+            assert_eq!(cast.is_ok(), number < 32, "{number}: {cast:?}");
         }
         sleep(10 * SECOND).await;
-        let dropped = shop.cast_counts().failed;
-        assert!(dropped > 0);
-        assert_eq!(ada.get().await, Ok(100 - dropped));
+        assert_eq!((ada.get().await, shop.cast_counts().failed), (Ok(32), 0));
+
         for _ in 0..200 {
             bob.add(100).cast().max_in_flight(8).await.unwrap();
         }
         sleep(SECOND).await;
-        assert_eq!((bob.get().await, shop.cast_counts().failed), (Ok(200), dropped));
+        assert_eq!((bob.get().await, shop.cast_counts().failed), (Ok(200), 0));
     });
 }

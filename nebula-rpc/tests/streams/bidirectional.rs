@@ -1,6 +1,5 @@
 //! The input of a bidirectional stream flows, and counts as activity, whatever its output does.
 
-use nebula::BehaviorVersion::{self, V0_1_2, V0_1_3};
 use tokio::sync::mpsc;
 
 use super::*;
@@ -21,11 +20,10 @@ impl Tally for Counter {
 }
 
 /// A server, and another node.
-async fn start(version: BehaviorVersion) -> (Cluster, [TestNode; 2]) {
+async fn start() -> (Cluster, [TestNode; 2]) {
     let mut cluster = Cluster::new(1);
-    let server = cluster.node("server").with(|it| it.behavior_version(version));
-    let server = server.serve(Counter).start().await;
-    let caller = cluster.node("caller").with(|it| it.behavior_version(version)).start().await;
+    let server = cluster.node("server").serve(Counter).start().await;
+    let caller = cluster.node("caller").start().await;
     cluster.settle().await;
     (cluster, [server, caller])
 }
@@ -45,7 +43,7 @@ fn slow_input() -> impl Stream<Item = u64> {
 
 #[tokio::test(start_paused = true)]
 async fn input_can_be_written_before_the_output_is_read() {
-    let (_cluster, [server, caller]) = start(V0_1_3).await;
+    let (_cluster, [server, caller]) = start().await;
     for tally in [TallyClient::new(&caller), TallyClient::new(&server)] {
         let (sender, items) = channel::<u64>();
         let output = tally.count(items).await.unwrap();
@@ -59,7 +57,7 @@ async fn input_can_be_written_before_the_output_is_read() {
 
 #[tokio::test(start_paused = true)]
 async fn requests_can_be_pipelined_and_dropping_the_output_cancels_the_handler() {
-    let world = world_with(V0_1_3).await;
+    let world = world().await;
     for (place, files) in world.clients.iter().filter(|(place, _)| *place != "no node") {
         let (sender, items) = channel::<Even>();
         let output = files.echo(items).await.unwrap();
@@ -74,34 +72,29 @@ async fn requests_can_be_pipelined_and_dropping_the_output_cancels_the_handler()
 }
 
 #[tokio::test(start_paused = true)]
-async fn local_handler_keeps_the_task_locals_unless_it_is_spawned() {
+async fn local_handler_is_spawned_without_the_task_locals_of_its_caller() {
     tokio::task_local!(static CALLER: ());
-    for (version, expected) in [(V0_1_2, 8), (V0_1_3, 0)] {
-        let (_cluster, [server, _]) = start(version).await;
-        let items = slow_input().filter(|_| std::future::ready(CALLER.try_with(|()| ()).is_ok()));
-        let call =
-            async { all(TallyClient::new(&server).count(items).idle(60 * SECOND).await?).await };
-        assert_eq!(CALLER.scope((), call).await.unwrap(), [expected]);
-    }
+    let (_cluster, [server, _]) = start().await;
+    let items = slow_input().filter(|_| std::future::ready(CALLER.try_with(|()| ()).is_ok()));
+    let call = async { all(TallyClient::new(&server).count(items).idle(60 * SECOND).await?).await };
+    assert_eq!(CALLER.scope((), call).await.unwrap(), [0]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn input_restarts_the_idle_timeout_if_the_behavior_version_says_so() {
-    for (version, seconds) in [(V0_1_2, 3), (V0_1_3, 7)] {
-        let (_cluster, nodes) = start(version).await;
-        for node in &nodes {
-            let began = Instant::now();
-            let output = TallyClient::new(node).count(slow_input().chain(stream::pending())).await;
-            assert!(matches!(all(output.unwrap()).await, Err(CallError::Deadline(_))));
-            assert_eq!(began.elapsed().as_secs(), seconds, "{}", node.name());
-        }
+async fn input_restarts_the_idle_timeout() {
+    let (_cluster, nodes) = start().await;
+    for node in &nodes {
+        let began = Instant::now();
+        let output = TallyClient::new(node).count(slow_input().chain(stream::pending())).await;
+        assert!(matches!(all(output.unwrap()).await, Err(CallError::Deadline(_))));
+        assert_eq!(began.elapsed().as_secs(), 7, "{}", node.name());
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_waits_for_a_stream_whose_input_flows() {
     for caller in 0..2 {
-        let (_cluster, nodes) = start(V0_1_2).await;
+        let (_cluster, nodes) = start().await;
         let tally = TallyClient::new(&nodes[caller]);
         let output = tally.count(slow_input()).idle(60 * SECOND).await.unwrap();
         let (counts, stopped) = tokio::join!(all(output), nodes[0].shutdown());

@@ -1,7 +1,6 @@
 //! A shutdown outlasts the outage of a peer that no failure detector removes, and succeeds if that
 //! peer is lost.
 
-use nebula::BehaviorVersion::{self, V0_1_2, V0_1_3, V0_1_4};
 use nebula::Service;
 use nebula::testing::{TestNodeBuilder, ms};
 use tempfile::TempDir;
@@ -11,15 +10,6 @@ use super::*;
 
 /// Shorter than the idle timeout of a connection.
 const GRACE: Duration = Duration::from_secs(25);
-/// Under 0.1.3, an idle result stream is closed after a second, and the goodbye takes another.
-const RESULT_STREAM_LIMIT: Duration = Duration::from_secs(4);
-/// Under 0.1.3, a peer counts as lost after five seconds.
-const LIMIT: Duration = Duration::from_secs(8);
-
-/// Each version, with and without a hub.
-fn cases() -> impl Iterator<Item = (BehaviorVersion, bool)> {
-    [V0_1_2, V0_1_3, V0_1_4].into_iter().flat_map(|version| [(version, false), (version, true)])
-}
 
 #[service(global)]
 trait Transfers {
@@ -87,7 +77,6 @@ impl Firmware for Device {
 
 /// A provider, and a caller that is not a member: a hidden node, or a leaf behind a hub.
 struct Setup {
-    version: BehaviorVersion,
     cluster: Cluster,
     storage: Storage,
     caller: TestNode,
@@ -99,14 +88,14 @@ struct Setup {
 }
 
 impl Setup {
-    async fn start(version: BehaviorVersion, has_hub: bool) -> Self {
+    async fn start(has_hub: bool) -> Self {
         let mut cluster = Cluster::new(1);
         cluster.everywhere().delay(ms(1));
         let (ca, dir) = (TestCa::new(), TempDir::new().unwrap());
         let mut node = |role: &str, name: &str, tag: &str| -> TestNodeBuilder {
             let certs = dir.path().join(name);
             ca.issue(&certs, &format!("testing/{role}/{name}/{tag}"));
-            let node = cluster.node(name).tag(tag).with(|it| it.behavior_version(version));
+            let node = cluster.node(name).tag(tag);
             node.with(|it| it.certs(certs).allow_cookie(false).grace(GRACE))
         };
         let storage = Storage::default();
@@ -122,7 +111,7 @@ impl Setup {
         let caller = caller.start().await;
         sleep(3 * SECOND).await;
         let client = TransfersClient::new(&caller);
-        Self { version, cluster, storage, caller, client, provider, first_hop, _certs: dir }
+        Self { cluster, storage, caller, client, provider, first_hop, _certs: dir }
     }
 
     /// Starts an upload whose source never ends.
@@ -147,32 +136,30 @@ impl Setup {
         tokio::join!(outage, shutdown);
     }
 
-    /// Kills the caller, and shuts the first hop down while a call still waits for it. Only
-    /// the version 0.1.3 has a `limit` below the grace period.
-    async fn assert_shutdown_within(&self, limit: Duration) {
-        let limit = if self.version == V0_1_3 { limit } else { GRACE };
+    /// Kills the caller, and shuts the first hop down while a call still waits for it.
+    async fn assert_shutdown_within_grace(&self) {
         self.cluster.kill(&self.caller);
         sleep(ms(500)).await;
         assert_eq!(self.first_hop.mesh().serving(), 1);
         let began = Instant::now();
         self.cluster.shutdown(&self.first_hop).await.unwrap();
-        assert!(began.elapsed() < limit, "{}: {:?}", self.first_hop.name(), began.elapsed());
+        assert!(began.elapsed() < GRACE, "{}: {:?}", self.first_hop.name(), began.elapsed());
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn finished_stream_of_a_lost_caller_is_closed() {
-    for (version, has_hub) in cases() {
-        let setup = Setup::start(version, has_hub).await;
+    for has_hub in [false, true] {
+        let setup = Setup::start(has_hub).await;
         let mut chunks = setup.client.download(2, 1).await.unwrap();
         chunks.next().await.unwrap().unwrap();
-        setup.assert_shutdown_within(RESULT_STREAM_LIMIT).await;
+        setup.assert_shutdown_within_grace().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn idle_timeout_ends_the_finished_stream_of_a_lost_caller() {
-    let setup = Setup::start(V0_1_4, false).await;
+    let setup = Setup::start(false).await;
     let mut chunks = setup.client.download_with_idle_timeout().await.unwrap();
     chunks.next().await.unwrap().unwrap();
     setup.cluster.kill(&setup.caller);
@@ -183,65 +170,51 @@ async fn idle_timeout_ends_the_finished_stream_of_a_lost_caller() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn finished_stream_outlasts_the_idle_timeout_of_its_method_under_0_1_2() {
-    let setup = Setup::start(V0_1_2, false).await;
-    let mut chunks = setup.client.download_with_idle_timeout().idle(60 * SECOND).await.unwrap();
-    chunks.next().await.unwrap().unwrap();
-    setup.cluster.partition(&[&setup.caller], &[&setup.provider]);
-    sleep(8 * SECOND).await;
-    assert_eq!(setup.provider.mesh().serving(), 1);
-    setup.cluster.heal();
-    assert_eq!(all(chunks).await.map(|it| it.len()), Ok(1));
-}
-
-#[tokio::test(start_paused = true)]
 async fn upload_of_a_lost_caller_is_aborted_and_never_looks_complete() {
-    for (version, has_hub) in cases() {
-        let setup = Setup::start(version, has_hub).await;
+    for has_hub in [false, true] {
+        let setup = Setup::start(has_hub).await;
         setup.start_upload().await;
-        setup.assert_shutdown_within(LIMIT).await;
+        setup.assert_shutdown_within_grace().await;
         assert_eq!(setup.storage.completed.load(SeqCst), 0);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn upload_to_a_lost_leaf_is_aborted() {
-    for version in [V0_1_2, V0_1_3, V0_1_4] {
-        let setup = Setup::start(version, true).await;
-        let firmware = FirmwareClient::new(&setup.provider);
-        let image = chunks(1, 1).chain(stream::pending());
-        let flashed = tokio::spawn(async move { firmware.flash(image).await });
-        sleep(ms(500)).await;
-        setup.assert_shutdown_within(LIMIT).await;
-        assert_ne!(flashed.await.unwrap().unwrap_err().executed(), Executed::No);
-    }
+    let setup = Setup::start(true).await;
+    let firmware = FirmwareClient::new(&setup.provider);
+    let image = chunks(1, 1).chain(stream::pending());
+    let flashed = tokio::spawn(async move { firmware.flash(image).await });
+    sleep(ms(500)).await;
+    setup.assert_shutdown_within_grace().await;
+    assert_ne!(flashed.await.unwrap().unwrap_err().executed(), Executed::No);
 }
 
 #[tokio::test(start_paused = true)]
 async fn large_reply_to_a_lost_caller_is_abandoned() {
-    for (version, has_hub) in cases() {
-        let setup = Setup::start(version, has_hub).await;
+    for has_hub in [false, true] {
+        let setup = Setup::start(has_hub).await;
         let client = setup.client.clone();
         tokio::spawn(async move { client.fetch(ms(100), 1 << 20).await });
         sleep(ms(50)).await;
-        setup.assert_shutdown_within(LIMIT).await;
+        setup.assert_shutdown_within_grace().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn handler_without_streams_finishes_although_its_caller_is_lost() {
-    let setup = Setup::start(V0_1_4, false).await;
+    let setup = Setup::start(false).await;
     let client = setup.client.clone();
     tokio::spawn(async move { client.fetch(15 * SECOND, 1).await });
     sleep(ms(50)).await;
-    setup.assert_shutdown_within(GRACE).await;
+    setup.assert_shutdown_within_grace().await;
     assert_eq!(setup.storage.completed.load(SeqCst), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn stream_whose_end_was_not_delivered_fails_for_a_reader_that_returns() {
-    for (version, has_hub) in cases() {
-        let setup = Setup::start(version, has_hub).await;
+    for has_hub in [false, true] {
+        let setup = Setup::start(has_hub).await;
         let mut chunks = setup.client.download(2, 1).await.unwrap();
         chunks.next().await.unwrap().unwrap();
         setup.cluster.partition(&[&setup.caller], &[&setup.first_hop]);
@@ -254,8 +227,8 @@ async fn stream_whose_end_was_not_delivered_fails_for_a_reader_that_returns() {
 
 #[tokio::test(start_paused = true)]
 async fn finished_stream_is_delivered_over_a_slow_link_during_a_shutdown() {
-    for (version, has_hub) in cases() {
-        let setup = Setup::start(version, has_hub).await;
+    for has_hub in [false, true] {
+        let setup = Setup::start(has_hub).await;
         let mut chunks = setup.client.download(2, 60_000).await.unwrap();
         // The first chunk grows the window, so that the second is in flight as a whole.
         chunks.next().await.unwrap().unwrap();
@@ -267,36 +240,36 @@ async fn finished_stream_is_delivered_over_a_slow_link_during_a_shutdown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn upload_outlasts_an_outage_during_a_shutdown_except_under_0_1_3() {
-    for (version, has_hub) in cases() {
-        let setup = Setup::start(version, has_hub).await;
+async fn upload_outlasts_an_outage_during_a_shutdown() {
+    for has_hub in [false, true] {
+        let setup = Setup::start(has_hub).await;
         let paced = stream::iter(0..12).then(async |_| {
             sleep(SECOND).await;
             Bytes::from_static(b"chunk")
         });
         let upload = setup.client.upload(chunks(1, 1).chain(paced)).into_future();
         let (count, ()) = tokio::join!(upload, setup.shut_down_during_outage(SECOND));
-        assert_eq!(count.ok(), (version != V0_1_3).then_some(13), "{version}, hub: {has_hub}");
+        assert_eq!(count.ok(), Some(13), "hub: {has_hub}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn finished_stream_outlasts_an_outage_during_a_shutdown() {
-    for (version, has_hub) in cases().filter(|(version, _)| *version != V0_1_3) {
-        let setup = Setup::start(version, has_hub).await;
+    for has_hub in [false, true] {
+        let setup = Setup::start(has_hub).await;
         let mut chunks = setup.client.download(2, 1).await.unwrap();
         chunks.next().await.unwrap().unwrap();
         let (rest, ()) = tokio::join!(all(chunks), setup.shut_down_during_outage(Duration::ZERO));
-        assert_eq!(rest.map(|it| it.len()), Ok(1), "{version}, hub: {has_hub}");
+        assert_eq!(rest.map(|it| it.len()), Ok(1), "hub: {has_hub}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn large_reply_outlasts_an_outage_during_a_shutdown() {
-    for (version, has_hub) in cases().filter(|(version, _)| *version != V0_1_3) {
-        let setup = Setup::start(version, has_hub).await;
+    for has_hub in [false, true] {
+        let setup = Setup::start(has_hub).await;
         let fetch = setup.client.fetch(ms(100), 1 << 20).into_future();
         let (reply, ()) = tokio::join!(fetch, setup.shut_down_during_outage(ms(50)));
-        assert_eq!(reply.map(|it| it.len()), Ok(1 << 20), "{version}, hub: {has_hub}");
+        assert_eq!(reply.map(|it| it.len()), Ok(1 << 20), "hub: {has_hub}");
     }
 }

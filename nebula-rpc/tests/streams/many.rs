@@ -1,7 +1,6 @@
 //! More streams between two nodes than the default limit, and uploads that begin late.
 
 use futures_util::FutureExt as _;
-use nebula::BehaviorVersion::{V0_1_2, V0_1_3, V0_1_4};
 
 use super::*;
 
@@ -95,36 +94,28 @@ async fn idle_timeout_governs_the_wait_for_the_first_item() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn explicit_timeout_bounds_the_first_item_unless_the_caller_has_version_0_1_3() {
-    for (version, explicit) in [(V0_1_2, 2), (V0_1_3, 30), (V0_1_4, 2)] {
-        let mut cluster = Cluster::new(1);
-        let configure =
-            |it: nebula::NodeBuilder| it.behavior_version(version).default_timeout(SECOND);
-        let server = cluster.node("server").with(configure).serve(Source).start().await;
-        let web = cluster.node("web").with(configure).start().await;
-        cluster.settle().await;
-        for node in [server, web] {
-            let feeds = FeedsClient::new(&node).with(|it| it.idle(30 * SECOND));
-            let limited = feeds.with(|it| it.timeout(2 * SECOND));
-            let none = stream::pending::<u8>;
-            for (source, call, seconds) in [
-                ("call", feeds.count(none()).timeout(2 * SECOND).into_future().boxed(), explicit),
-                ("client", limited.count(none()).into_future().boxed(), explicit),
-                ("attribute", feeds.count_with_timeout(none()).into_future().boxed(), explicit),
-                ("default of the node", feeds.count(none()).into_future().boxed(), 30),
-            ] {
-                let began = Instant::now();
-                assert!(matches!(call.await, Err(CallError::Deadline(_))));
-                assert_eq!(
-                    began.elapsed().as_secs(),
-                    seconds,
-                    "{version}, {}, {source}",
-                    node.name()
-                );
-            }
-            let second = stream::iter([1_u8]).then(|item| sleep(20 * SECOND).map(move |()| item));
-            assert_eq!(limited.count(stream::iter([1]).chain(second)).await, Ok(2));
+async fn explicit_timeout_bounds_the_first_item() {
+    let mut cluster = Cluster::new(1);
+    let configure = |it: nebula::NodeBuilder| it.default_timeout(SECOND);
+    let server = cluster.node("server").with(configure).serve(Source).start().await;
+    let web = cluster.node("web").with(configure).start().await;
+    cluster.settle().await;
+    for node in [server, web] {
+        let feeds = FeedsClient::new(&node).with(|it| it.idle(30 * SECOND));
+        let limited = feeds.with(|it| it.timeout(2 * SECOND));
+        let none = stream::pending::<u8>;
+        for (source, call, seconds) in [
+            ("call", feeds.count(none()).timeout(2 * SECOND).into_future().boxed(), 2),
+            ("client", limited.count(none()).into_future().boxed(), 2),
+            ("attribute", feeds.count_with_timeout(none()).into_future().boxed(), 2),
+            ("default of the node", feeds.count(none()).into_future().boxed(), 30),
+        ] {
+            let began = Instant::now();
+            assert!(matches!(call.await, Err(CallError::Deadline(_))));
+            assert_eq!(began.elapsed().as_secs(), seconds, "{}, {source}", node.name());
         }
+        let second = stream::iter([1_u8]).then(|item| sleep(20 * SECOND).map(move |()| item));
+        assert_eq!(limited.count(stream::iter([1]).chain(second)).await, Ok(2));
     }
 }
 

@@ -242,15 +242,10 @@ struct Fixture {
 }
 
 async fn world() -> Fixture {
-    world_with(nebula::BehaviorVersion::V0_1_2).await
-}
-
-async fn world_with(version: nebula::BehaviorVersion) -> Fixture {
     let mut cluster = Cluster::new(7);
     let (running, ended) = (Arc::<AtomicUsize>::default(), Arc::<Notify>::default());
     let disk = || Disk { name: "disk", running: running.clone(), ended: ended.clone() };
-    let server = cluster.node("server").with(|it| it.behavior_version(version));
-    let server = server.serve(disk()).start().await;
+    let server = cluster.node("server").serve(disk()).start().await;
     let caller = cluster.node("caller").start().await;
     cluster.settle().await;
     let clients = [

@@ -164,8 +164,8 @@ fn contract_check_reports_a_rename_in_every_message() {
         "the reply of `download`: `max`",
     ];
     assert_eq!(removed_fields(old::SERVICE, renamed::SERVICE, |file| file), expected);
-    let as_of_0_1_1 = |file: String| file.replace(".types =", ".unknown =");
-    assert_eq!(removed_fields(old::SERVICE, renamed::SERVICE, as_of_0_1_1), expected);
+    let without_types = |file: String| file.replace(".types =", ".unknown =");
+    assert_eq!(removed_fields(old::SERVICE, renamed::SERVICE, without_types), expected);
     let keyed = removed_fields(old::KEYED, renamed::KEYED, |file| file);
     assert_eq!(keyed, ["the arguments of `scan`: `query/max`"]);
     assert_eq!(removed_fields(old::EVENT, renamed::EVENT, |file| file), ["the event: `max`"]);

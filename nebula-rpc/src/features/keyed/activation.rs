@@ -193,11 +193,6 @@ async fn load<T: Send + 'static>(
 impl<T: Send + 'static> Drop for Activation<T> {
     fn drop(&mut self) {
         let Some(refusal) = &self.rejection else { return };
-        let denies = self.actors.table.lock().settings().denies_on_loader_failure;
-        let refusal = match refusal.activation_failure() {
-            Some(reason) if denies => Refusal::Failed(reason.to_owned()),
-            _ => refusal.clone(),
-        };
 
         let id = self.turn.id;
         let waiters =

@@ -45,7 +45,7 @@ pub(crate) enum Message<'m> {
     /// is whether the receiver is serving.
     Strays(#[serde(borrow)] Vec<&'m str>),
     /// The sender has deactivated the actor of this key, which the receiver should activate. The
-    /// reply is empty. Releases up to 0.1.0 reject it as malformed.
+    /// reply is empty.
     Activate(&'m str),
 }
 

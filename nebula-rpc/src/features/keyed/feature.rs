@@ -9,8 +9,6 @@
 //!    provider to call.
 //! 3. `Deactivate`: admitted work has ended, so the services that are still or again open are
 //!    drained.
-//!
-//! Before the behaviour version 0.1.5, a drained service stays closed: see [`may_reactivate`].
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -116,7 +114,7 @@ async fn drain(services: &[KeyedService], timeout: Duration) {
 
 /// Deactivates the actors of services that have no other provider. Admitted work may use them for
 /// half of the grace period, so that `on_leave` has the other half. Work that is slower activates
-/// them again, if it [may](may_reactivate).
+/// them again, which is safe because stop hooks and Raft voters outlast that work.
 async fn deactivate_after_work(node: &Node, services: &[KeyedService], grace: Duration) {
     if services.is_empty() {
         return;
@@ -126,22 +124,13 @@ async fn deactivate_after_work(node: &Node, services: &[KeyedService], grace: Du
     let has_finished = timeout(grace / 2, node.admitted_work_finished()).await.is_ok();
 
     admit_all_local_calls(node);
-    if has_finished || !may_reactivate(node) {
+    if has_finished {
         return drain(services, deadline.saturating_duration_since(Instant::now())).await;
     }
     services.iter().for_each(|keyed| keyed.actors.serve_only_local_calls());
     while services.iter().any(|keyed| keyed.actors.is_deactivating()) && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Whether admitted work may activate actors again after the handover.
-///
-/// Such an actor saves only after that work. Before the behaviour version 0.1.5, services with stop
-/// hooks and the Raft voters may stop earlier, so the actor could lose acknowledged writes: its
-/// storage would be closed, or the lease of its shard would have expired.
-fn may_reactivate(node: &Node) -> bool {
-    node.behavior().plugins_outlast_work
 }
 
 /// Lifts the restriction of services to calls that are nested in admitted work. `on_leave` may save
@@ -154,7 +143,7 @@ fn admit_all_local_calls(node: &Node) {
 /// call them elsewhere: the last other provider may be stopping at the same time.
 async fn reopen_for_admitted_work(node: &Node) -> Infallible {
     let services = keyed_services(node);
-    if services.is_empty() || !may_reactivate(node) {
+    if services.is_empty() {
         std::future::pending::<()>().await;
     }
 

@@ -31,7 +31,7 @@ use crate::service::serve::{Described, Dispatch, Provider};
 use crate::status::Status;
 use crate::wire_keys::EXCLUSIVE_METADATA;
 
-/// The capacity of a mailbox in 0.1.0. A service's `queue` never lowers it.
+/// The smallest default capacity of a mailbox. A service's `queue` can only raise it.
 const MIN_DEFAULT_MAILBOX_CAPACITY: usize = 64;
 
 /// The methods of the keyed service `S` on actors of type `T`. Generated once per trait, for
@@ -158,8 +158,8 @@ impl Service {
     /// of the mailbox, it is rejected if less time is left than its method's mean run time or, once
     /// the actor is overloaded, its longest recent one. A call that is slower than all recent ones
     /// can still be interrupted. A call that times out while it waits fails with `Deadline` and
-    /// `Executed::No`. Timers, and casts with
-    /// [backpressure](crate::NodeBuilder::cast_backpressure), are not rejected by their mailbox.
+    /// `Executed::No`. Timers and [casts](crate::Call::cast) are not rejected by their mailbox,
+    /// except for a cast through `client.within(&cx)`.
     #[inline]
     pub fn mailbox(self, calls: usize) -> Self {
         self.set_keyed("mailbox", |settings| settings.mailbox = calls)
@@ -178,9 +178,9 @@ impl Service {
         self.set_keyed("activation_timeout", |settings| settings.activation_timeout = timeout)
     }
 
-    /// Cancels a running method of a [keyed](Self::keyed) service when its caller leaves, as 0.1.0
-    /// did. That drops the actor if the method takes `&mut self`. By default the method runs on,
-    /// up to its deadline.
+    /// Cancels a running method of a [keyed](Self::keyed) service when its caller leaves. That
+    /// drops the actor if the method takes `&mut self`. By default the method runs on, up to its
+    /// deadline.
     ///
     /// Any other service fails to start with this setting.
     #[inline]
@@ -188,21 +188,9 @@ impl Service {
         self.set_keyed("cancel_with_caller", |settings| settings.cancels_with_caller = true)
     }
 
-    /// Treats an error or a panic of a [keyed](Self::keyed) service's loader as an internal error,
-    /// as 0.1.0 did: the waiting calls fail with [`CallError::Denied`](crate::CallError::Denied),
-    /// which is HTTP 500. By default they fail with the retryable `NoProvider`, which is HTTP 503.
-    ///
-    /// Any other service fails to start with this setting.
-    #[inline]
-    pub fn deny_on_loader_failure(self) -> Self {
-        self.set_keyed("deny_on_loader_failure", |settings| {
-            settings.denies_on_loader_failure = true
-        })
-    }
-
     /// Lets [`Node::shutdown`](crate::Node::shutdown) succeed even if actors of this
-    /// [keyed](Self::keyed) service remain after the grace period, as 0.1.0 did. Their `on_leave`
-    /// has not finished, so the node logs a warning. Use it if `on_leave` saves nothing essential.
+    /// [keyed](Self::keyed) service remain after the grace period. Their `on_leave` has not
+    /// finished, so the node logs a warning. Use it if `on_leave` saves nothing essential.
     ///
     /// Any other service fails to start with this setting.
     #[inline]
@@ -218,8 +206,8 @@ impl Service {
     /// are back, however long that takes.
     ///
     /// The new node runs up to 32 such activations at a time, and retries a failed one with backoff
-    /// for about a minute. This is best effort: it does not happen after a crash, if no other
-    /// node is serving, or if the new node runs 0.1.0.
+    /// for about a minute. This is best effort: it does not happen after a crash, or if no other
+    /// node is serving.
     ///
     /// Any other service fails to start with this setting.
     #[inline]

@@ -80,14 +80,12 @@ async fn casts_are_counted_as_begun_and_as_answered_or_failed() {
 #[tokio::test(start_paused = true)]
 async fn cast_fails_when_the_method_cannot_begin() {
     let mut cluster = Cluster::new(1);
-    // Under later versions, a cast waits for a busy method.
-    cluster.behavior_version(nebula::BehaviorVersion::V0_1_3);
     let (db, web, _store) = pair(&mut cluster).await;
     let nobody = DiaryClient::new(&web).write("x".into()).timeout(SECOND).cast().await.unwrap_err();
     assert!(matches!(nobody, CallError::NoProvider(_)), "{nobody:?}");
     let users = UsersClient::new(&db);
     users.alone(1000).cast().await.unwrap();
-    let busy = users.alone(1000).cast().await.unwrap_err();
+    let busy = users.alone(1000).no_wait().cast().await.unwrap_err();
     assert!(matches!(busy, CallError::Overloaded { .. }), "{busy:?}");
     let zero = users.slow(1).timeout(ZERO).cast().await.unwrap_err();
     assert!(matches!(zero, CallError::Deadline(_)), "{zero:?}");

@@ -38,8 +38,9 @@ async fn instance_list_follows_services_and_nodes_that_start_and_stop() {
     assert_eq!(a.cluster().services(), ["Users"], "a non-global service is listed only locally");
     assert_eq!(names(&b.cluster().instances("Diary")), ["b"]);
     assert!(a.cluster().instances("Diary").is_empty());
-    #[expect(deprecated)]
-    let serving = b.nodes_serving("Users");
+    let instances = b.cluster().instances("Users");
+    let serving =
+        Vec::from_iter(instances.iter().filter_map(|instance| b.nodes().get(instance.node)));
     assert_eq!(serving.iter().map(|node| node.name()).collect::<Vec<_>>(), ["b", "a"]);
     assert!(serving[0].is_self() && !serving[1].is_self());
 

@@ -17,8 +17,9 @@ async fn instance_and_node_watches_yield_only_changes_of_their_service() {
     let web = cluster.node("web").start().await;
     cluster.settle().await;
     let mut users = web.cluster().watch(|cluster| cluster.instances("Users"));
-    #[expect(deprecated)]
-    let mut nodes = web.watch_nodes_serving("Users");
+    let mut nodes = web.cluster().watch(|cluster| {
+        Vec::from_iter(cluster.instances("Users").into_iter().map(|instance| instance.node_name))
+    });
     let mut services = web.cluster().watch(|cluster| cluster.services());
     assert!(users.changed().await.unwrap().is_empty(), "the first call returns immediately");
     assert!(nodes.changed().await.unwrap().is_empty());
@@ -34,7 +35,7 @@ async fn instance_and_node_watches_yield_only_changes_of_their_service() {
 
     let service = db.serve(Service::new(Store::new("db")).version("1.1.0")).await.unwrap();
     assert_eq!(users.changed().await.unwrap()[0].version, "1.1.0");
-    assert_eq!(&*nodes.changed().await.unwrap()[0].name, "db");
+    assert_eq!(nodes.changed().await.unwrap(), ["db"]);
     assert_eq!(services.changed().await.unwrap(), ["Users"]);
     // New nodes and other services change the cluster, but not this service.
     web.serve(Lines::default()).await.unwrap();

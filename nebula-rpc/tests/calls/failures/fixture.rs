@@ -51,8 +51,7 @@ impl Site {
     }
 
     pub(crate) async fn client(&self) -> Node {
-        // The tests count majorities of undeclared nodes.
-        self.node("client").require_defined_total(false).start().await.unwrap()
+        self.node("client").start().await.unwrap()
     }
 }
 

@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::calls::failures::fixture::{PATIENCE, Site, met};
 use crate::calls::failures::scripted_service::{Behavior, Count, DeskClient, TestHandler};
+use crate::calls::quorum_errors::assert_too_few_live;
 
 const LIMIT: Duration = Duration::from_secs(3);
 
@@ -23,10 +24,12 @@ struct ScriptedCluster {
 impl ScriptedCluster {
     async fn new(behaviors: &[Behavior]) -> Self {
         let site = Site::new();
+        let count = u16::try_from(behaviors.len()).unwrap();
         let (mut handlers, mut nodes) = (Vec::new(), Vec::new());
         for (name, behavior) in ["a", "b", "c", "d"].into_iter().zip(behaviors) {
             let handler = TestHandler::new(name, *behavior);
-            nodes.push(site.serve(name, &handler).await);
+            let replica = site.node(name).replicas(count).serve(handler.clone());
+            nodes.push(replica.start().await.unwrap());
             handlers.push(handler);
         }
         let client = site.client().await;
@@ -155,7 +158,7 @@ async fn quorum_succeeds_with_one_failed_and_one_hanging_node() {
     let picky = row.desk.write().quorum(at_least(2)).success(|label| label == "a");
     assert!(matches!(picky.await, Err(QuorumError::Deadline(_) | QuorumError::NotReached(_))));
     let none = row.desk.write().quorum(at_least(5)).await.unwrap_err();
-    assert!(matches!(none, QuorumError::Unreachable { workers: 4, required: 5 }), "{none:?}");
+    assert_too_few_live(&none, 4, 5);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,11 +1,11 @@
 //! Duplicate and invalid names.
 
-use nebula::call::QuorumError;
 use nebula::nodes::Topology;
 use nebula::prelude::*;
 
 use crate::calls::failures::fixture::{Site, met};
 use crate::calls::failures::scripted_service::{Behavior, DeskClient, TestHandler};
+use crate::calls::quorum_errors::assert_too_few_live;
 
 #[test]
 fn topology_with_a_duplicate_name_is_rejected() {
@@ -28,17 +28,14 @@ async fn two_live_nodes_with_one_name_have_one_vote() {
     let desk = DeskClient::new(&client);
 
     let error = desk.write().quorum(at_least(2)).await.unwrap_err();
-    assert!(
-        matches!(error, QuorumError::Unreachable { workers: 1, required: 2 }),
-        "two nodes, one name: {error:?}"
-    );
+    assert_too_few_live(&error, 1, 2);
     assert_eq!(one.count().began + two.count().began, 0, "must be rejected before any call");
-    let votes = desk.write().quorum(majority()).await.unwrap();
+    let votes = desk.write().on(node("db")).quorum(majority()).await.unwrap();
     assert_eq!((votes.required(), votes.len()), (1, 1));
 
     let third = site.serve("web", &other).await;
     met(&[&first, &second, &third, &client]).await;
-    let votes = desk.write().quorum(majority()).await.unwrap();
+    let votes = desk.write().on(node("db") | node("web")).quorum(majority()).await.unwrap();
     let mut names: Vec<_> = votes.successes().iter().map(|reply| &*reply.node.name).collect();
     names.sort_unstable();
     assert_eq!((votes.required(), names), (2, vec!["db", "web"]));
@@ -57,14 +54,10 @@ async fn node_with_a_duplicate_name_counts_once_under_a_topology() {
     let first = site.serve("db-1", &handler).await;
     let twin = site.serve("db-1", &handler).await;
     let foreign = site.serve("db-9", &handler).await;
-    let client =
-        site.node("client").topology(topology).detailed_quorum_errors(false).start().await.unwrap();
+    let client = site.node("client").topology(topology).start().await.unwrap();
     met(&[&first, &twin, &foreign, &client]).await;
     let error = DeskClient::new(&client).write().quorum(majority()).await.unwrap_err();
-    assert!(
-        matches!(error, QuorumError::Unreachable { workers: 1, required: 2 }),
-        "only one of three configured nodes is live: {error:?}"
-    );
+    assert_too_few_live(&error, 1, 2);
     assert_eq!(handler.count().began, 0);
 }
 

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use crate::calls::failures::fixture::{Site, met};
 use crate::calls::failures::scripted_service::{Behavior, DeskClient, TestHandler};
+use crate::calls::quorum_errors::assert_too_few_live;
 
 #[service(global, on = "&stora")]
 trait Mistagged {
@@ -102,6 +103,6 @@ async fn quorum_among_no_picked_nodes_is_unreachable() {
     let store = site.serve("store", &handler).await;
     let desk = DeskClient::new(&store);
     let error = desk.act().pick_many(|_| None).quorum(at_least(2)).await.unwrap_err();
-    assert!(matches!(error, QuorumError::Unreachable { workers: 0, required: 2 }), "{error:?}");
+    assert_too_few_live(&error, 0, 2);
     assert_eq!(handler.count().began, 0);
 }

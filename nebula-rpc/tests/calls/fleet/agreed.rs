@@ -12,7 +12,7 @@ use super::fixture::*;
 #[test]
 fn agreement_lists_who_answered_what_and_does_not_wait_for_the_rest() {
     run(1, async |mut cluster| {
-        let fleet = Fleet::start(&mut cluster, &[6, 0, 7, 7, 7, 7, 7]).await;
+        let fleet = Fleet::start_replicas(&mut cluster, &[6, 0, 7, 7, 7, 7, 7]).await;
         (2..6).for_each(|at| fleet.apps[at].delay_ms.store(100, SeqCst));
         fleet.apps[6].hang();
         let began = Instant::now();
@@ -28,7 +28,7 @@ fn agreement_lists_who_answered_what_and_does_not_wait_for_the_rest() {
 #[test]
 fn disagreement_fails_as_soon_as_it_is_certain() {
     run(1, async |mut cluster| {
-        let fleet = Fleet::start(&mut cluster, &[1, 2, 3, 4, 5]).await;
+        let fleet = Fleet::start_replicas(&mut cluster, &[1, 2, 3, 4, 5]).await;
         fleet.apps[4].hang();
         let began = Instant::now();
         let error = fleet.admin.value().agreed(majority()).await.unwrap_err();
@@ -51,7 +51,7 @@ fn disagreement_fails_as_soon_as_it_is_certain() {
 fn one_bad_node_of_three_leaves_a_majority_but_no_unanimity() {
     for fault in FAULTS {
         run(1, async |mut cluster| {
-            let fleet = Fleet::start(&mut cluster, &[7, 7, 7]).await;
+            let fleet = Fleet::start_replicas(&mut cluster, &[7, 7, 7]).await;
             fleet.apply(&cluster, 0, fault).await;
             assert_eq!(*fleet.admin.value().agreed(majority()).await.unwrap().value(), 7);
             assert!(fleet.admin.value().agreed(at_least(3)).await.is_err(), "{fault:?}");
@@ -62,8 +62,8 @@ fn one_bad_node_of_three_leaves_a_majority_but_no_unanimity() {
 #[test]
 fn impossible_threshold_sends_nothing_and_cancellation_reaches_all_nodes() {
     run(1, async |mut cluster| {
-        let fleet = Fleet::start(&mut cluster, &[7, 7, 7]).await;
-        for (count, expected) in [(0, "use `at_least(1)`"), (4, "4 are required")] {
+        let fleet = Fleet::start_replicas(&mut cluster, &[7, 7, 7]).await;
+        for (count, expected) in [(0, "use `at_least(1)`"), (4, "quorum of 4 rejected")] {
             let error = fleet.admin.value().agreed(at_least(count)).await.unwrap_err();
             assert!(
                 matches!(error, AgreementError::NotSent(_)) && error.to_string().contains(expected)

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
+use nebula::NodeBuilder;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode, ms};
 use tokio::time::sleep;
@@ -77,18 +78,27 @@ pub(super) struct Fleet {
 impl Fleet {
     /// Starts `app-000` and so on, with these values. The first two have the tag `eu`.
     pub(super) async fn start(cluster: &mut Cluster, values: &[u64]) -> Self {
+        Self::start_with(cluster, values, |node| node).await
+    }
+
+    /// Like `start`, but the nodes declare their number, which defines the total of a majority.
+    pub(super) async fn start_replicas(cluster: &mut Cluster, values: &[u64]) -> Self {
+        let count = u16::try_from(values.len()).unwrap();
+        Self::start_with(cluster, values, |node| node.replicas(count)).await
+    }
+
+    async fn start_with(
+        cluster: &mut Cluster,
+        values: &[u64],
+        configure: impl Fn(NodeBuilder) -> NodeBuilder,
+    ) -> Self {
         let (mut nodes, in_flight) = (Vec::new(), Arc::default());
         let apps = Vec::from_iter(values.iter().map(|value| App::new(*value, &in_flight)));
         for (at, app) in apps.iter().enumerate() {
             let node = cluster.node(format!("app-{at:03}")).tags((at < 2).then_some("eu"));
-            let node = node.with(|it| it.spawn_local_handlers(true));
-            nodes.push(node.serve(app.clone()).start().await);
+            nodes.push(node.with(&configure).serve(app.clone()).start().await);
         }
-        // The tests count majorities of undeclared nodes, and match the numbers of a rejection.
-        let web = cluster
-            .node("web")
-            .with(|it| it.require_defined_total(false).detailed_quorum_errors(false));
-        let web = web.start().await;
+        let web = cluster.node("web").start().await;
         cluster.settle().await;
         Self { nodes, apps, in_flight, admin: AdminClient::new(&web), web }
     }

@@ -10,6 +10,7 @@ use nebula::testing::{ms, run};
 use tokio::time::{Instant, sleep};
 
 use super::fixture::*;
+use crate::calls::quorum_errors::assert_too_few_live;
 
 #[test]
 fn unicast_tries_the_members_in_order() {
@@ -73,29 +74,13 @@ async fn client_without_a_node_calls_its_service_for_each_member() {
     assert_eq!((votes.successes().len(), calls.load(SeqCst)), (2, 2));
 }
 
-/// Only a variable gives such a client an older version, so this test starts itself.
-#[tokio::test(start_paused = true)]
-async fn client_without_a_node_calls_its_service_once_before_version_0_1_4() {
-    if std::env::var("NEBULA_DEFAULTS").as_deref() != Ok("0.1.3") {
-        let [program, args @ ..] = test_support::rerun_args();
-        let mut child = std::process::Command::new(program);
-        let output = child.args(args).env("NEBULA_DEFAULTS", "0.1.3").output().unwrap();
-        return test_support::assert_rerun_passed(&output);
-    }
-
-    let app = App::new(7, &Default::default());
-    let admin = AdminClient::local(app.clone());
-    assert!(admin.value().among(["b", "a", "c"]).all().await.unwrap().all_ok());
-    assert_eq!(app.calls.load(SeqCst), 1);
-}
-
 #[test]
 fn absent_members_count_and_have_entries() {
     run(1, async |mut cluster| {
         let fleet = Fleet::start(&mut cluster, &[1, 2, 3]).await;
         let call = || fleet.admin.value().among(names([2, 9, 0, 8, 2]));
         let error = call().quorum(majority()).await.unwrap_err();
-        assert!(matches!(error, QuorumError::Unreachable { workers: 2, required: 3 }), "{error}");
+        assert_too_few_live(&error, 2, 3);
         assert!(call().agreed(majority()).await.is_err());
         assert_eq!(fleet.take_calls(), [0, 0, 0]);
 
@@ -149,7 +134,7 @@ fn joint_quorum_needs_a_majority_of_each_set() {
             fleet.take_calls();
         }
         let error = old().and_among(names([2, 8, 9])).await.unwrap_err();
-        assert!(matches!(error, QuorumError::Unreachable { workers: 1, required: 2 }), "{error}");
+        assert_too_few_live(&error, 1, 2);
         let alone = fleet.admin.value().quorum(majority()).and_among(names([0])).await;
         assert!(matches!(alone, Err(QuorumError::NoTarget(_))));
     });

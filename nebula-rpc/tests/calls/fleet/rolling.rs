@@ -106,9 +106,7 @@ fn invalid_rolling_call_sends_nothing_and_cancellation_calls_no_further_node() {
 #[test]
 fn call_by_name_has_the_same_endings() {
     run(1, async |mut cluster| {
-        // The fleet declares no total.
-        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
-        let fleet = Fleet::start(&mut cluster, &[7, 7, 0]).await;
+        let fleet = Fleet::start_replicas(&mut cluster, &[7, 7, 0]).await;
         // The caller is one of the targets.
         let call = |args| fleet.nodes[1].call_raw("Admin", "value", args).multicast();
         let value = || call(serde_json::json!([]));

@@ -10,6 +10,7 @@ use test_support::CapturedLog;
 use tokio::time::{Instant, sleep};
 
 use super::fixture::*;
+use crate::calls::quorum_errors::assert_too_few_live;
 
 fn topology() -> Topology {
     (0..5).fold(Topology::new(), |all, at| all.node(format!("app-{at:03}"), ["db"]).unwrap())
@@ -26,22 +27,18 @@ async fn declared(cluster: &mut Cluster, names: Vec<String>) -> Vec<TestNode> {
     nodes
 }
 
-fn rejection(result: Result<Votes<u64, String>, QuorumError<u64, String>>) -> (usize, usize) {
-    match result {
-        Err(QuorumError::Unreachable { workers, required }) => (workers, required),
-        other => panic!("{other:?}"),
-    }
-}
-
 #[test]
 fn new_caller_uses_the_topology_of_the_providers_and_can_wait_for_enough_of_them() {
     run(1, async |mut cluster| {
-        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         declared(&mut cluster, names([0])).await;
         let web = cluster.node("web").start().await;
         let admin = AdminClient::new(&web);
-        assert_eq!(rejection(admin.value().quorum(majority()).await), (1, 3));
-        assert_eq!(rejection(admin.value().on(sel!(&db)).quorum(majority()).await), (1, 3));
+        assert_too_few_live(&admin.value().quorum(majority()).await.unwrap_err(), 1, 3);
+        assert_too_few_live(
+            &admin.value().on(sel!(&db)).quorum(majority()).await.unwrap_err(),
+            1,
+            3,
+        );
 
         let waiting = admin.value().wait_for_provider().quorum(majority());
         let (votes, _) = tokio::join!(waiting, async {
@@ -57,7 +54,6 @@ fn new_caller_uses_the_topology_of_the_providers_and_can_wait_for_enough_of_them
 #[test]
 fn majority_is_rejected_while_the_topology_cannot_be_fetched() {
     run(1, async |mut cluster| {
-        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         let nodes = declared(&mut cluster, names([0])).await;
         let web = cluster.node("web").start().await;
         cluster.settle().await;
@@ -66,14 +62,13 @@ fn majority_is_rejected_while_the_topology_cannot_be_fetched() {
         let error = admin.value().timeout(ms(1000)).quorum(majority()).await.unwrap_err();
         assert!(error.to_string().contains("no provider has sent its topology"), "{error}");
         cluster.resume(&nodes[0]);
-        assert_eq!(rejection(admin.value().quorum(majority()).await), (1, 3));
+        assert_too_few_live(&admin.value().quorum(majority()).await.unwrap_err(), 1, 3);
     });
 }
 
 #[test]
 fn failed_fetch_is_retried_although_no_record_changes() {
     run(1, async |mut cluster| {
-        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         let nodes = declared(&mut cluster, names([0])).await;
         // Until the reload, the reply does not match the announced hash.
         let next = topology().node("app-005", ["db"]).unwrap();
@@ -85,7 +80,7 @@ fn failed_fetch_is_retried_although_no_record_changes() {
             sleep(ms(1500)).await;
             nodes[0].reload_topology(next).unwrap();
         });
-        assert_eq!(rejection(result), (1, 4));
+        assert_too_few_live(&result.unwrap_err(), 1, 4);
     });
 }
 
@@ -111,25 +106,19 @@ fn topology_keeps_its_wire_format() {
 }
 
 #[test]
-fn named_nodes_count_when_absent_and_an_undefined_total_is_logged_once() {
+fn named_nodes_count_when_absent_and_an_undefined_total_is_rejected() {
     test_support::isolate!();
     let log = CapturedLog::default();
     tracing_subscriber::fmt().with_writer(log.clone()).init();
     run(1, async |mut cluster| {
-        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         let fleet = Fleet::start(&mut cluster, &[1]).await;
         let call = || fleet.admin.value().on(node("app-000") | node("b") | node("web"));
-        assert_eq!(rejection(call().quorum(majority()).await), (1, 2));
+        assert_too_few_live(&call().quorum(majority()).await.unwrap_err(), 1, 2);
         assert_eq!(call().all().await.unwrap().missing(), ["b", "web"]);
-        assert!(log.lines("majorities may not overlap").is_empty());
 
-        // Like a node of an older release, this one announces a topology that it cannot send.
-        fleet.nodes[0].mesh().set_topology(Some([1; 8])).unwrap();
-        cluster.settle().await;
-        for _ in 0..2 {
-            assert_eq!(fleet.admin.value().quorum(majority()).await.unwrap().total(), 1);
-        }
-        assert_eq!(log.lines("majorities may not overlap").len(), 1);
+        // Without the names, nothing defines the total.
+        let error = fleet.admin.value().quorum(majority()).await.unwrap_err();
+        assert!(error.to_string().contains("nothing defines its total"), "{error}");
 
         let twice = fleet.admin.value().available_nodes().into_iter().cycle().take(2);
         assert_eq!(scatter(twice, |_| fleet.admin.value()).all().await.unwrap().len(), 1);
@@ -138,13 +127,13 @@ fn named_nodes_count_when_absent_and_an_undefined_total_is_logged_once() {
 }
 
 #[test]
-fn topology_edit_vetoes_a_majority_only_if_it_changes_the_voters() {
+fn topology_edit_vetoes_a_majority_only_if_it_changes_several_voters() {
     run(1, async |mut cluster| {
-        cluster.behavior_version(nebula::BehaviorVersion::V0_1_3);
         let nodes = declared(&mut cluster, names([0, 1, 2])).await;
         let web = cluster.node("web").start().await;
         for (tag, is_reached) in [("web", true), ("db", false)] {
-            nodes[2].reload_topology(topology().node("new", [tag]).unwrap()).unwrap();
+            let edited = topology().node("new-1", [tag]).unwrap().node("new-2", [tag]).unwrap();
+            nodes[2].reload_topology(edited).unwrap();
             cluster.settle().await;
             for caller in [&nodes[0], &nodes[2], &web] {
                 match AdminClient::new(caller).value().on(sel!(&db)).quorum(majority()).await {
@@ -160,7 +149,6 @@ fn topology_edit_vetoes_a_majority_only_if_it_changes_the_voters() {
 #[test]
 fn results_list_the_declared_nodes_beyond_a_partition() {
     run(1, async |mut cluster| {
-        cluster.behavior_version(nebula::BehaviorVersion::V0_1_2);
         let nodes = declared(&mut cluster, names([0, 1, 2, 3, 4])).await;
         cluster.partition(&[&nodes[0], &nodes[1], &nodes[2]], &[&nodes[3], &nodes[4]]);
         cluster.settle().await;
@@ -174,7 +162,7 @@ fn results_list_the_declared_nodes_beyond_a_partition() {
 
         let minority = AdminClient::new(&nodes[4]);
         let call = minority.value().among(topology().names());
-        assert_eq!(rejection(call.quorum(majority()).await), (2, 3));
+        assert_too_few_live(&call.quorum(majority()).await.unwrap_err(), 2, 3);
     });
 }
 
@@ -207,9 +195,8 @@ impl Sidecar for IdleSidecar {
 }
 
 #[test]
-fn replacement_is_missing_while_it_starts_its_services() {
+fn declared_replacement_stays_missing_without_the_service() {
     run(1, async |mut cluster| {
-        cluster.behavior_version(nebula::BehaviorVersion::V0_1_3);
         let nodes = declared(&mut cluster, names([0, 1, 2, 3, 4])).await;
         cluster.kill(&nodes[3]);
         cluster.shutdown(&nodes[4]).await.unwrap();
@@ -221,8 +208,8 @@ fn replacement_is_missing_while_it_starts_its_services() {
         let admin = AdminClient::new(&nodes[0]);
         assert_eq!(admin.value().all().await.unwrap().missing(), names([3, 4]));
 
-        // A graceful restart may have moved the service to other nodes.
+        // The topology still declares both nodes, however their predecessors stopped.
         sleep(ms(12_000)).await;
-        assert_eq!(admin.value().all().await.unwrap().missing(), names([3]));
+        assert_eq!(admin.value().all().await.unwrap().missing(), names([3, 4]));
     });
 }

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use nebula::BehaviorVersion;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode, ms, run};
 use tokio::time::{sleep, timeout};
@@ -125,19 +124,16 @@ async fn start(cluster: &mut Cluster) -> (TestNode, TestNode, Arc<Rows>) {
 
 #[test]
 fn nested_call_inherits_a_longer_deadline_unless_it_has_a_timeout() {
-    for (version, inherited) in [(BehaviorVersion::V0_1_3, 5), (BehaviorVersion::V0_1_4, 60)] {
-        run(1, async |mut cluster| {
-            cluster.behavior_version(version);
-            let (front, web, _) = start(&mut cluster).await;
-            for front in [&front, &web].map(|node| FrontClient::new(node)) {
-                let timeouts = front.timeouts().timeout(60 * SECOND).await;
-                assert_eq!(timeouts, Ok([inherited, inherited, 2, 3, 4]));
-                assert_eq!(front.timeouts().timeout(SECOND).await, Ok([1; 5]));
-                let mut in_stream = front.timeout_in_stream().await.unwrap();
-                assert_eq!(in_stream.next().await, Some(Ok(5)));
-            }
-        });
-    }
+    run(1, async |mut cluster| {
+        let (front, web, _) = start(&mut cluster).await;
+        for front in [&front, &web].map(|node| FrontClient::new(node)) {
+            let timeouts = front.timeouts().timeout(60 * SECOND).await;
+            assert_eq!(timeouts, Ok([60, 60, 2, 3, 4]));
+            assert_eq!(front.timeouts().timeout(SECOND).await, Ok([1; 5]));
+            let mut in_stream = front.timeout_in_stream().await.unwrap();
+            assert_eq!(in_stream.next().await, Some(Ok(5)));
+        }
+    });
 }
 
 #[test]

@@ -58,7 +58,7 @@ trait Borrows {
     }
 }
 
-/// The same contract with owned types, as an earlier release required.
+/// The same contract with owned types.
 #[service(global, name = "Echo")]
 trait Owns {
     #[api]

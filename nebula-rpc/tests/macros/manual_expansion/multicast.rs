@@ -1,5 +1,6 @@
 //! Tests `all`, `first` and `quorum` with a single node.
 
+use std::fmt::Debug;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
@@ -65,20 +66,34 @@ async fn success_filter_applies_to_replies_and_its_panics_are_contained() {
     }
 }
 
+/// Checks that the quorum was rejected because only `live` of the `required` nodes are live.
+#[track_caller]
+fn assert_too_few_live<T: Debug, E: Debug>(
+    error: &QuorumError<T, E>,
+    live: usize,
+    required: usize,
+) {
+    let QuorumError::NoTarget(why) = error else { panic!("{error:?}") };
+    let verb = if live == 1 { "is" } else { "are" };
+    let expected =
+        format!("quorum of {required} rejected before any call was sent: {live} {verb} live; ");
+    assert!(why.to_string().starts_with(&expected), "expected `{expected}` in: {why}");
+}
+
 #[tokio::test]
 async fn impossible_quorum_is_rejected_before_any_call() {
     let store = Store::new();
     let users = UsersClient::local(store.clone());
     let quorum = users.find(7).quorum(at_least(2)).await;
-    assert!(matches!(quorum, Err(QuorumError::Unreachable { workers: 1, required: 2 })));
+    assert_too_few_live(&quorum.unwrap_err(), 1, 2);
     let topology = Topology::new().node("db@h1", ["db"]).unwrap();
     let topology = topology.node("db@h2", ["db"]).unwrap().node("web@h3", ["web"]).unwrap();
-    let builder = alone("db@h1").tag("db").topology(topology).detailed_quorum_errors(false);
+    let builder = alone("db@h1").tag("db").topology(topology);
     let db = builder.serve(store.clone()).start().await.unwrap();
     let users = UsersClient::new(&db);
     // The topology gives two nodes the tag, but only one of them is running.
     let quorum = users.find(7).on(tag("db")).quorum(majority()).await;
-    assert!(matches!(quorum, Err(QuorumError::Unreachable { workers: 1, required: 2 })));
+    assert_too_few_live(&quorum.unwrap_err(), 1, 2);
     assert_eq!(store.0.dropped.load(SeqCst), 0);
 }
 
@@ -120,5 +135,5 @@ async fn call_without_targets_returns_the_reason() {
     assert_eq!(users.find(7).no_wait().all().stream().count().await, 0);
     let picked =
         users.find(7).no_wait().pick_many(|nodes| nodes.connected()).quorum(at_least(1)).await;
-    assert!(matches!(picked, Err(QuorumError::Unreachable { workers: 0, required: 1 })));
+    assert_too_few_live(&picked.unwrap_err(), 0, 1);
 }

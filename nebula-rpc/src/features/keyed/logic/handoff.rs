@@ -24,7 +24,7 @@ use super::table::{Availability, LeaveReason, Table};
 pub(crate) const MAX_MISPLACED_KEYS: usize = 256;
 /// Maximum number of keys that are remembered for a bypassed peer.
 const MAX_BYPASSED_KEYS: usize = 4096;
-/// Stands for all keys in a report. It is not a valid key, so releases up to 0.1.0 ignore it.
+/// Stands for all keys in a report. It is not a valid key, so no actor can have it.
 const ALL_KEYS: &str = "";
 /// A renewed identity and a reconnect to a peer belong to one outage if they are this close.
 const OUTAGE_WINDOW: Duration = Duration::from_secs(30);

@@ -77,7 +77,6 @@ pub(crate) struct Settings {
     pub(crate) activation_timeout: Option<Duration>,
     pub(crate) cancels_with_caller: bool,
     pub(crate) reactivates: bool,
-    pub(crate) denies_on_loader_failure: bool,
     pub(crate) is_best_effort_at_shutdown: bool,
 }
 
@@ -90,7 +89,6 @@ impl Settings {
         activation_timeout: None,
         cancels_with_caller: false,
         reactivates: false,
-        denies_on_loader_failure: false,
         is_best_effort_at_shutdown: false,
     };
 }
