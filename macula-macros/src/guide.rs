@@ -16,8 +16,6 @@ use proc_macro2::TokenStream;
 use quote::{format_ident, quote};
 
 const INDEX: &str = "docs/README.md";
-/// The configuration of the manual's website, whose redirects list the pages that have moved.
-const SITE_CONFIG: &str = "docs/book.toml";
 /// The folders with user-facing pages. The modules are flat, so file names must be unique.
 const FOLDERS: [&str; 6] =
     ["docs", "docs/tutorial", "docs/guide", "docs/features", "docs/operations", "docs/reference"];
@@ -58,24 +56,7 @@ fn modules(root: &Path) -> io::Result<TokenStream> {
             guide.extend(quote!(pub mod #name { #content }));
         }
     }
-
-    // A renamed page keeps a stub module, so that links to its old name still resolve.
-    let site_config = fs::read_to_string(root.join(SITE_CONFIG))?;
-    for (old, new) in site_config.lines().filter_map(renamed_module) {
-        let old = format_ident!("{old}");
-        let text = format!("Moved to [`{new}`](crate::guide::{new}).");
-        guide.extend(quote!(#[doc = #text] pub mod #old {}));
-    }
     Ok(quote!(pub mod guide { #guide }))
-}
-
-/// The old and the new name of a module, if the line redirects a page to one with another name.
-/// A redirect looks like `"/guide/command-line.html" = "../reference/cli.html"`.
-fn renamed_module(line: &str) -> Option<(String, String)> {
-    let (old, new) = line.strip_prefix("\"/")?.split_once(".html\" = \"")?;
-    let old = format!("docs/{old}.md");
-    let new = resolve(&old, &format!("{}.md", new.split_once(".html")?.0));
-    module_name(&old).zip(module_name(&new)).filter(|(old, new)| old != new)
 }
 
 /// The name of the module for a file of the repository, if it has one.
@@ -202,14 +183,6 @@ mod tests {
             "[a](crate::Context::extend) [b](macro@crate::service) \
              c (`nebula-jobs/src/jobs.rs` in the repository)"
         );
-    }
-
-    #[test]
-    fn renamed_page_keeps_its_old_module() {
-        let renamed =
-            renamed_module(r#""/guide/command-line.html" = "../reference/cli.html#usage""#);
-        assert_eq!(renamed, Some(("command_line".into(), "cli".into())));
-        assert_eq!(renamed_module(r#""/guide/jobs.html" = "../features/jobs.html""#), None);
     }
 
     #[test]

@@ -375,7 +375,7 @@ mod tests {
     fn versions_have_three_numbers() {
         for (version, is_valid) in [
             ("1.2.0", true),
-            ("0.1.0+build.7", true),
+            ("2.1.0+build.7", true),
             ("1.2", false),
             ("01.2.0", false),
             ("", false),

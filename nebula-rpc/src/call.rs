@@ -76,28 +76,3 @@ pub use crate::wire_keys::KEY_HEADER;
 pub use crate::wire_keys::{
     EXCLUSIVE_METADATA, JOB_HEADER, TRACEPARENT_HEADER, TRACESTATE_HEADER, TURNS_HEADER,
 };
-
-/// The former name of [`AttemptLog`].
-#[doc(hidden)]
-#[deprecated(note = "use `AttemptLog`")]
-pub type Log = AttemptLog;
-/// The former name of [`CandidateReport`].
-#[doc(hidden)]
-#[deprecated(note = "use `CandidateReport`")]
-pub type Why = CandidateReport;
-/// The former name of [`AnyTarget`].
-#[doc(hidden)]
-#[deprecated(note = "use `AnyTarget`")]
-pub type Unsaid = AnyTarget;
-/// The former name of [`PickedTarget`].
-#[doc(hidden)]
-#[deprecated(note = "use `PickedTarget`")]
-pub type Chosen = PickedTarget;
-/// The former name of [`CallWithMetadata`].
-#[doc(hidden)]
-#[deprecated(note = "use `CallWithMetadata`")]
-pub type Replying<'a, M> = CallWithMetadata<'a, M>;
-/// The former name of [`SignatureKey`].
-#[doc(hidden)]
-#[deprecated(note = "use `SignatureKey`")]
-pub type ApiKey = SignatureKey;

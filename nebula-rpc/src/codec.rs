@@ -126,21 +126,6 @@ pub fn encode_checked<T: Wire>(value: &T, format: Format) -> Result<Bytes, Codec
     Ok(bytes)
 }
 
-/// The same as [`encode_into`].
-///
-/// # Errors
-///
-/// As for [`encode`].
-#[doc(hidden)]
-#[deprecated(since = "0.1.1", note = "use `encode_into`")]
-pub fn encode_unchecked<T: Wire>(
-    value: &T,
-    format: Format,
-    out: &mut Vec<u8>,
-) -> Result<(), CodecError> {
-    encode_into(value, format, out)
-}
-
 /// Like [`encode`], but appends the value to `out`, without a delimiter. After an error, `out` may
 /// end with a part of the value.
 ///

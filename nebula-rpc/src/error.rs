@@ -242,9 +242,9 @@ mod tests {
 
     #[test]
     fn error_converts_from_errors_of_a_fan_out() {
-        let quorum = QuorumError::<()>::Unreachable { workers: 1, required: 2 };
-        assert_eq!(Error::from(quorum.clone()).to_string(), quorum.to_string());
         let why = CandidateReport::new("Users", "find").node("a@h", "lacks the tag db");
+        let quorum = QuorumError::<()>::NoTarget(why.clone());
+        assert_eq!(Error::from(quorum.clone()).to_string(), quorum.to_string());
         let first = FirstError::<()>::NoTarget(why.clone());
         assert_eq!(format!("{:?}", Error::from(first)), format!("{why:#}"));
         assert_eq!(format!("{:?}", Error::from(NoTarget(why.clone()))), format!("{why:#}"));

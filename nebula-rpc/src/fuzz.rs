@@ -77,7 +77,7 @@ fn runtimes() -> Vec<Vec<u8>> {
         memory_used: 1 << 33,
         memory_total: 1 << 34,
         tasks: 40,
-        version: "0.1.0".into(),
+        version: "1.2.3".into(),
         ..Runtime::default()
     };
     vec![runtime.encode(), Runtime::default().encode()]

@@ -5,12 +5,9 @@
 //!
 //! ```toml
 //! [dependencies]
-//! nebula-rpc = { version = "0.1", features = ["behavior-version-0-1-5", "json"] }
+//! nebula-rpc = { version = "0.2", features = ["json"] }
 //! tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
 //! ```
-//!
-//! The first feature selects the newest defaults, and keeps them when you upgrade: see
-//! [`BehaviorVersion`]. Enable it in programs, and never in a library.
 //!
 //! This program starts two nodes, which find each other, and one calls the other:
 //!
@@ -209,23 +206,6 @@ pub use self::{
 #[cfg(feature = "actors")]
 #[doc(hidden)]
 pub use self::server::ServeKeyed;
-
-/// The former name of [`ExtendError`].
-#[doc(hidden)]
-#[deprecated(note = "use `ExtendError`")]
-pub type Exhausted = ExtendError;
-/// The former name of [`ReplyHeaderError`].
-#[doc(hidden)]
-#[deprecated(note = "use `ReplyHeaderError`")]
-pub type NotSaid = ReplyHeaderError;
-/// The former name of [`DesiredState`].
-#[doc(hidden)]
-#[deprecated(note = "use `DesiredState`")]
-pub type Admin = DesiredState;
-/// The former name of [`ServiceState`].
-#[doc(hidden)]
-#[deprecated(note = "use `ServiceState`")]
-pub type Running = ServiceState;
 
 /// Items for generated code. Not a public or stable API.
 #[doc(hidden)]

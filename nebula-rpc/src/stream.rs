@@ -36,10 +36,10 @@
 //! panicked, so prefer a [`pipe`] for bytes.
 //!
 //! In a local call, items are not serialized, and the handler runs only while its stream is polled.
-//! But a bidirectional handler [moves to a task](crate::NodeBuilder::spawn_local_handlers) once it has
-//! returned its stream, and may then be 64
-//! items ahead of its reader. Beyond such buffers, unread output blocks any handler, so a caller
-//! that expects much output must write and read concurrently.
+//! But a bidirectional handler moves to a task once it has returned its stream. It then loses the
+//! caller's task-locals, and may be 64 items ahead of its reader. Beyond such buffers, unread
+//! output blocks any handler, so a caller that expects much output must write and read
+//! concurrently.
 //!
 //! # Timeouts
 //!
@@ -52,10 +52,11 @@
 //! | before the reply, while the method is not reading its input | `idle`; if unset, none |
 //! | from the last input item until the method replies or opens its stream | the call's timeout, restarted |
 //!
-//! Until the method replies or opens its stream, `idle` applies to the input, and then to
-//! [both directions](crate::NodeBuilder::input_resets_idle) together. With
-//! `#[api(idle = "..")]`, the server also cancels a method that stops reading its input before it
-//! has replied, after that time or one hour, whichever is longer.
+//! Until the method replies or opens its stream, `idle` applies to the input, and then to both
+//! directions together. Input to another node counts when it is sent, so it hides a stuck handler
+//! until the stream's buffer is full. With `#[api(idle = "..")]`, the server also cancels a method
+//! that stops reading its input before it has replied, after that time or one hour, whichever is
+//! longer.
 //!
 //! When a service stops, active streams have 90 % of the grace period to finish. A stream that
 //! neither sends nor receives for one second is closed earlier, unless it is only an upload.

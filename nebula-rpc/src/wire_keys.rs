@@ -1,17 +1,13 @@
 //! The keys of all headers and service metadata that this crate sends or reads, except those of
 //! `macula`.
 //!
-//! A released key never changes. A new one needs a row in the table of keys in
-//! `docs/internals/protocol.md`, which the test binary `docs` compares with this module.
+//! Each key needs a row in the table of keys in `docs/internals/protocol.md`, which the test binary
+//! `docs` compares with this module.
 
 // Encodings
 
 /// The header that names the encoding of a body.
 pub(crate) const CODEC_HEADER: &str = "nebula-codec";
-
-/// The header that carries the types key of a positionally encoded call, when the target node's
-/// release may not support types keys.
-pub(crate) const TYPES_HEADER: &str = "nebula-types";
 
 /// The header that marks a JSON call whose caller expects a stream.
 pub(crate) const STREAM_HEADER: &str = "nebula-stream";
@@ -29,16 +25,16 @@ pub const TRACEPARENT_HEADER: &str = "traceparent";
 #[doc(hidden)]
 pub const TRACESTATE_HEADER: &str = "tracestate";
 
-/// In a request, asks for the run time of the method. In the reply, carries that time in
-/// microseconds.
+/// In a request, asks for the run time of the method and for [`LOAD_HEADER`]. In the reply, carries
+/// that time in microseconds.
 pub(crate) const RUN_TIME_HEADER: &str = "nebula-run-time";
 
 /// The reply header with the number of running and queued calls, followed by `!` if the method is
-/// congested. Release 0.1.1 reports both for the whole service.
+/// congested.
 pub(crate) const LOAD_HEADER: &str = "nebula-load";
 
 /// Asks the server to keep an upload's deadline until the first item. Without it, the server lifts
-/// the deadline when the handler waits, because a caller of 0.1.3 does not say whether it has `idle`.
+/// the deadline when the handler waits, because the caller's idle timeout limits that wait.
 pub(crate) const KEEP_DEADLINE_HEADER: &str = "nebula-keep-deadline";
 
 /// The header of a nested call that has its handler's deadline instead of the default timeout, and

@@ -295,10 +295,10 @@ fn bignum_tag_is_rejected_when_no_byte_string_follows() {
     }
 }
 
-/// Other releases depend on these bytes and keys. Changing the bytes requires a new `nebula-codec`
-/// header value. Changing the keys makes identical types look different.
+/// Stored data and other nodes depend on these bytes and keys. Changing the bytes requires a new
+/// `nebula-codec` header value. Changing the keys makes identical types look different.
 #[test]
-fn cbor_bytes_and_shape_hashes_match_other_releases() {
+fn cbor_bytes_and_shape_hashes_are_stable() {
     let order = Order { lines: vec![Line { net: 1, gross: 200 }] };
     let named = b"\xa1\x65lines\x81\xa2\x63net\x01\x65gross\x18\xc8";
     assert_eq!(written(&order, Format::Cbor), named);

@@ -401,7 +401,7 @@ pub fn encode_json<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Result<(), Une
         write(value, Format::Cbor, &mut as_cbor)?;
         let is_whole = as_cbor.len() < size_limit::max_length();
         if is_whole && cbor::has_non_finite(&as_cbor) {
-            // Gateways of all releases match this message, so it must not change.
+            // Gateways match this message.
             return Err(Unencodable::new("JSON has no form for NaN and infinite numbers"));
         }
         Ok(is_whole)

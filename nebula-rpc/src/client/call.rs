@@ -142,9 +142,8 @@ impl<'a, M: Method> Call<'a, M> {
     /// The closure runs once, so the call cannot fail over: see
     /// [`pick_with_failover`](Self::pick_with_failover).
     ///
-    /// The closure sees [only](crate::NodeBuilder::pick_within_selector) the nodes that the selector
-    /// of the client, the method or the contract allows. The call fails if the closure picks no node
-    /// or panics.
+    /// The closure sees only the nodes that the selector of the client, the method or the contract
+    /// allows. The call fails if the closure picks no node or panics.
     pub fn pick(
         self,
         choose: impl FnOnce(Nodes) -> Option<NodeInfo> + Send + 'a,
@@ -246,8 +245,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     }
 
     /// Sets the priority of the call. An [overloaded](crate::guide::overload) service rejects calls
-    /// of a lower priority first. Without overload the priority has no effect, and releases up to
-    /// 0.1.0 ignore it.
+    /// of a lower priority first. Without overload the priority has no effect.
     ///
     /// The default is the priority of the calling handler, `Low` for a background job, or else
     /// `Normal`. It is sent in the header `nebula-priority`, unless the call's headers are full.
@@ -424,8 +422,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// 1,024, or else 32 casts in flight. A cast skips a provider whose window is full, unless it is
     /// `sticky`, follows the order of `among`, or would exceed a share or reach a failing node.
     /// Otherwise it waits for a slot, and is routed again meanwhile. The method's timeout starts after
-    /// that wait. [Actors](crate::NodeBuilder::cast_backpressure) have their own windows, and
-    /// [`Cast::max_in_flight`] replaces the default.
+    /// that wait. Actors have their own windows, and [`Cast::max_in_flight`] replaces the default.
     ///
     /// - A node that prefers its own service has at most 8 casts beyond that service's window, until
     ///   the service has answered none for 250 ms. With `max_concurrent`, it has none beyond it, even
@@ -433,9 +430,6 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     ///   limit, except for the casts that already wait.
     /// - Other senders can fill the windows of all providers. If many do, or if the providers share a
     ///   database, set a lower `max_in_flight`.
-    /// - Before `V0_1_5`, the providers always share a window: of 1,024 for evenly balanced casts, and
-    ///   else of one provider's size. Casts with `sticky` or a share have a separate one, which is a
-    ///   quarter larger.
     /// - The providers behind a hub share one window, of which each may fill half, unless the cast
     ///   names its node. Those behind a bridge count as one provider.
     /// - A window is first in, first out, so slow casts delay the node's other casts to that method.
@@ -444,6 +438,20 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// - These windows do not apply in a handler, or to a client `within` a handler's context, because
     ///   handlers that cast to each other could deadlock. A task that a handler awaits therefore needs
     ///   `within`.
+    ///
+    /// # Backpressure for actors
+    ///
+    /// A cast to an actor waits before it is sent while this node has 32 in flight to that actor,
+    /// or 2,048 to the service's actors on its node. The mailbox then admits the cast even if it is
+    /// full, and the cast's timeout does not run while it waits there, for up to 500 timeouts.
+    ///
+    /// - Waiting could deadlock actors that cast to themselves or to each other. A cast for which
+    ///   an actor is waiting therefore waits only at 1,024 in flight to its target.
+    /// - A cast is still lost if a node fails, if the actor cannot be activated, or if [all
+    ///   mailboxes together](crate::Service::mailbox) are full. See
+    ///   [`Node::cast_counts`](crate::Node::cast_counts).
+    /// - A cast through `client.within(&cx)` waits before it is sent, but is then rejected if it
+    ///   does not fit into the mailbox or its timeout.
     ///
     /// # Errors
     ///
@@ -457,9 +465,8 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// | a [`timeout`](Self::timeout) | after that time | `Deadline` |
     /// | neither | once two casts ahead of it have failed, and none was answered for one timeout | `Overloaded` |
     ///
-    /// Before [`V0_1_5`](crate::BehaviorVersion::V0_1_5), the last row applies to all casts. In a
-    /// window that several providers share, the loss of a node restarts that timeout once. Behind
-    /// a hub or a bridge, any cast that times out counts as such a loss.
+    /// In a window that several providers share, the loss of a node restarts the timeout of the
+    /// last row once. Behind a hub or a bridge, any cast that times out counts as such a loss.
     pub fn cast(self) -> Cast<'a, M>
     where
         M::Input: SentToMany,

@@ -19,7 +19,7 @@ use tokio::task::AbortHandle;
 use tokio::task::coop::poll_proceed;
 use tokio::time::Instant;
 
-use crate::behavior::{Behavior, VERSION_VARIABLE};
+use crate::behavior::Behavior;
 use crate::client::background::BackgroundCalls;
 use crate::client::cast_window::CastWindows;
 use crate::client::error::CallError;
@@ -107,18 +107,6 @@ pub(crate) struct NodeCallDefaults {
     pub(crate) policy: Option<Policy>,
 }
 
-impl Behavior {
-    /// The flags of `local_node`, or those of the program for a client without a node.
-    pub(crate) fn for_caller(local_node: Option<&CallingNode>) -> Self {
-        // An invalid variable is ignored here, because there is no node start that could fail.
-        static WITHOUT_NODE: LazyLock<Behavior> = LazyLock::new(|| {
-            let version = std::env::var(VERSION_VARIABLE).ok().and_then(|text| text.parse().ok());
-            Behavior::without_node(version.unwrap_or_default())
-        });
-        local_node.map_or_else(|| *WITHOUT_NODE, |node| node.behavior)
-    }
-}
-
 impl NodeRef {
     /// Returns a reference to `local_node`, or [`in_process`](Self::in_process) if it is `None`.
     pub(crate) fn local(local_node: Option<&CallingNode>) -> Self {
@@ -135,12 +123,6 @@ impl CallingNode {
 
     pub(crate) fn id(&self) -> NodeId {
         self.caller.id
-    }
-
-    /// Whether this node is [isolated](macula::Mesh::is_isolated), under a behaviour version in
-    /// which that has any effect.
-    pub(crate) fn is_isolated(&self) -> bool {
-        self.behavior.waits_for_unresponsive_seeds && self.mesh.is_isolated()
     }
 
     /// The reference to this node in replies and errors.

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use super::background::CastCountGuard;
 use super::cast_window::{CastOutcome, MAX_METHOD_WINDOW, Slot, SlotWait, Window};
-use super::shared_window::{SharedWindow, declared_concurrency, with_reserve};
+use super::shared_window::{declared_concurrency, shared_window};
 use crate::client::attempt::local::LocalStart;
 use crate::client::call_spec::{CallSpec, UnsentCall};
 use crate::client::calling_node::{CallingNode, in_runtime, spawn};
@@ -68,8 +68,8 @@ impl<'a, M: Method> Cast<'a, M> {
     /// Applies backpressure: waits until fewer than `calls` (at least 1) such casts from this node
     /// to the same service and actor are in flight. The timeout starts after that wait.
     ///
-    /// This replaces the default window: that of an [actor](crate::NodeBuilder::cast_backpressure),
-    /// or [that of each provider](crate::Call::cast) of another service.
+    /// This replaces the default window: that of an actor, or that of each provider of another
+    /// service. [`Call::cast`](crate::Call::cast) describes both.
     ///
     /// Choose a number that the receiver can queue and handle within the timeout, from all senders
     /// together. Further casts to a plain service are lost after `Ok`. Only casts with the same
@@ -142,25 +142,17 @@ async fn begin(
     max_in_flight: Option<usize>,
 ) -> Result<(UnicastState<'static>, Vec<Slot>), CallError> {
     spec.is_cast = true;
-    let behavior = spec.client_state.backend.node().map(|node| node.behavior);
-    let has_backpressure = behavior.is_some_and(|behavior| {
-        behavior.cast_backpressure
-            && (spec.policy().is_keyed() || behavior.backpressure_covers_all_casts)
-    });
     let wait = SlotWait::new(spec);
-    let mut slots = take_unrouted_slots(spec, &wait, max_in_flight, has_backpressure).await?;
+    let mut slots = take_unrouted_slots(spec, &wait, max_in_flight).await?;
 
-    let mut size = method_window(spec).filter(|_| has_backpressure && max_in_flight.is_none());
+    let mut size = method_window(spec).filter(|_| max_in_flight.is_none());
     if let Some(window) = size.and_then(|size| own_window_if_hidden(spec, size)) {
         slots.push(wait.acquire(spec, window).await?);
         size = None;
     }
 
-    let mut shared_size = None;
-    match size.and_then(|size| SharedWindow::of(spec, size)) {
-        Some(SharedWindow::BeforeRouting(window)) => slots.push(wait.acquire(spec, window).await?),
-        Some(SharedWindow::AfterRouting { size }) => shared_size = Some(size),
-        None => {}
+    if let Some(window) = size.and_then(|size| shared_window(spec, size)) {
+        slots.push(wait.acquire(spec, window).await?);
     }
 
     let (mut start, precheck) = CallStart::now(spec);
@@ -171,7 +163,8 @@ async fn begin(
         let defaults = spec.defaults().limits;
         let options = &spec.options;
         let mut limits = defaults.with(options.timeout, options.max_extensions).unwrap_or(defaults);
-        if has_backpressure {
+        // Only a node has the windows that bound what the mailbox must admit.
+        if spec.client_state.backend.node().is_some() {
             let terms = CastTerms { timeout: limits.timeout(), extensions: limits.extensions() };
             terms.write(&mut start.headers);
             limits = CallTimeLimits::new(terms.timeout, MAX_EXTENSIONS);
@@ -212,7 +205,7 @@ async fn begin(
         driver = driver.search(None, pick).await?;
     }
     if let Some((node, size)) = spec.node().zip(size) {
-        driver = driver.take_slot((&node, spec), (size, shared_size), &wait, &mut slots).await?;
+        driver = driver.take_slot((&node, spec), size, &wait, &mut slots).await?;
     }
     Ok((UnicastState::Driven(driver), slots))
 }
@@ -223,30 +216,22 @@ async fn take_unrouted_slots(
     spec: &mut CallSpec<'_>,
     wait: &SlotWait,
     max_in_flight: Option<usize>,
-    has_backpressure: bool,
 ) -> Result<Vec<Slot>, CallError> {
     let mut slots = Vec::new();
     let Some(node) = spec.node() else { return Ok(slots) };
     let actor = if let Policy::Keyed(key) = spec.policy() { Some(key.as_u64()) } else { None };
-    let has_defaults = has_backpressure && actor.is_some();
     let is_nested = is_actor_waiting();
 
     let default = if is_nested { WINDOW_BETWEEN_ACTORS } else { ACTOR_WINDOW };
-    if let Some(size) = max_in_flight.or(has_defaults.then_some(default)) {
+    if let Some(size) = max_in_flight.or(actor.map(|_| default)) {
         let window = node.cast_windows.get((spec.method.names().0, "actor", actor), size);
         slots.push(wait.acquire(spec, window).await?);
     }
 
-    if has_defaults && !is_nested {
+    if actor.is_some() && !is_nested {
         let window =
             node.cast_windows.get((spec.method.names().0, spec.first_choice()), HOST_WINDOW);
         slots.push(wait.acquire(spec, window).await?);
-
-        // Older versions have one window for all hosts, and their bulk senders may rely on it.
-        if !node.behavior.options_bound_cast_wait {
-            let window = node.cast_windows.get(spec.method.names().0, with_reserve(HOST_WINDOW));
-            slots.push(wait.acquire(spec, window).await?);
-        }
     }
     Ok(slots)
 }

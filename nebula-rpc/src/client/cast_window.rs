@@ -5,9 +5,8 @@
 //!
 //! A window alone does not keep an actor's mailbox from rejecting casts: the mailbox may be smaller
 //! than the window, other nodes may fill it too, or the actor may be slow. Retrying rejected casts
-//! would reorder them, and sending one at a time would cost a round trip each. So with
-//! `cast_backpressure`, the window bounds the memory, and the mailbox admits every cast that has
-//! passed a window.
+//! would reorder them, and sending one at a time would cost a round trip each. So the window
+//! bounds the memory, and the mailbox admits every cast that has passed a window.
 
 use std::collections::BTreeMap;
 use std::hash::Hash;
@@ -176,14 +175,11 @@ enum WaitLimit {
 
 impl SlotWait {
     pub(super) fn new(spec: &CallSpec<'_>) -> Self {
-        let node = spec.client_state.backend.node();
-        let obeys_options = node.is_some_and(|node| node.behavior.options_bound_cast_wait);
-
         // An attribute describes the method, and not how long its senders can wait.
         let (call, client) = (&spec.options, &spec.client_state.options);
         let limit = match spec.rare_options().find_map(|rare| rare.provider_wait) {
-            Some(ProviderWaitLimit::NoWait) if obeys_options => WaitLimit::NoWait,
-            _ if obeys_options && call.timeout.or(client.timeout).is_some() => WaitLimit::Timeout,
+            Some(ProviderWaitLimit::NoWait) => WaitLimit::NoWait,
+            _ if call.timeout.or(client.timeout).is_some() => WaitLimit::Timeout,
             _ => WaitLimit::Stall,
         };
         let timeout = call.timeout.unwrap_or(spec.defaults().limits.timeout()).min(TIMEOUT_MAX);

@@ -25,14 +25,14 @@ use crate::payload::args::omit_trailing_args;
 use crate::payload::codec::{CBOR, CallCodec};
 use crate::payload::dropped_fields::rejection;
 use crate::payload::reply_samples::{self, SAMPLES};
-use crate::payload::types::{NO_KEY, TYPES_MISMATCH, TypesKey, key_text};
+use crate::payload::types::TypesKey;
 use crate::payload::values::CallPayload;
-use crate::wire_keys::{CODEC_HEADER, TYPES_HEADER};
+use crate::wire_keys::CODEC_HEADER;
 
 /// The encoding and wire key with which a node accepts calls of a method.
 ///
-/// `SameTypes` and `Legacy` hold the caller's types key. `Samples` and `FieldNames` hold the remote
-/// node's, if it is known.
+/// `SameTypes` holds the caller's types key. `Samples` and `FieldNames` hold the remote node's, if
+/// it is known.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum NegotiatedEncoding {
     /// Positional encoding under the types key, because the node has the same types.
@@ -43,9 +43,6 @@ pub(crate) enum NegotiatedEncoding {
     Samples(Option<[u8; 8]>),
     /// Encoding with field names, because the node's types key differs, as far as is known.
     FieldNames(Option<[u8; 8]>),
-    /// Positional encoding under the method key, for an old release that supports only that key.
-    /// The types key is sent too, in case the node has since been upgraded.
-    Legacy([u8; 8]),
     /// JSON, regardless of the node's types.
     #[cfg(feature = "json")]
     Json,
@@ -85,7 +82,7 @@ impl NegotiatedEncoding {
                 }
                 Ok((self, VectoredBody::default()))
             }
-            Self::FieldNames(_) | Self::Legacy(_) if unknown_arg_count > 0 => {
+            Self::FieldNames(_) if unknown_arg_count > 0 => {
                 self.encode_without_trailing_args((args, payload), unknown_arg_count, retains_args)
             }
             _ => {
@@ -96,7 +93,7 @@ impl NegotiatedEncoding {
     }
 
     /// Like `encode`, but omits the trailing arguments if they are `None`. Otherwise sends all
-    /// arguments with field names, so that the node's error names the unknown argument.
+    /// arguments, so that the node's error names the unknown argument.
     #[cold]
     fn encode_without_trailing_args(
         self,
@@ -104,35 +101,26 @@ impl NegotiatedEncoding {
         unknown_arg_count: usize,
         retains_args: bool,
     ) -> Result<(Self, VectoredBody), String> {
-        // The encoding with field names shows whether the trailing arguments are all `None`.
-        let (_, named) = args.clone().encode(payload, CallCodec::Cbor, false)?;
-        let named = named.join();
-        let Some(shorter) = omit_trailing_args(unknown_arg_count, &named) else {
-            return Ok((Self::FieldNames(None), named.into()));
-        };
-
-        match args.encode(payload, self.codec(), retains_args)? {
-            // Postcard encodes each `None` as one byte.
-            (CallCodec::Postcard, body) => {
-                let body = body.join();
-                Ok((self, body.slice(..body.len().saturating_sub(unknown_arg_count)).into()))
-            }
-            (codec, _) => Ok((self.for_body(codec), shorter.into())),
-        }
+        let (_, all) = args.encode(payload, CallCodec::Cbor, retains_args)?;
+        let all = all.join();
+        Ok(match omit_trailing_args(unknown_arg_count, &all) {
+            Some(shorter) => (self, shorter.into()),
+            None => (Self::FieldNames(None), all.into()),
+        })
     }
 
     /// Returns the actual encoding of a body written by `codec`, which may differ from the
     /// requested encoding.
     fn for_body(self, codec: CallCodec) -> Self {
         match (self, codec) {
-            (Self::SameTypes(_) | Self::Legacy(_), CallCodec::Cbor) => Self::FieldNames(None),
+            (Self::SameTypes(_), CallCodec::Cbor) => Self::FieldNames(None),
             _ => self,
         }
     }
 
     pub(super) fn codec(self) -> CallCodec {
         match self {
-            Self::SameTypes(_) | Self::Legacy(_) => CallCodec::Postcard,
+            Self::SameTypes(_) => CallCodec::Postcard,
             Self::FieldNames(_) | Self::Samples(_) => CallCodec::Cbor,
             #[cfg(feature = "json")]
             Self::Json => CallCodec::Json,
@@ -152,61 +140,25 @@ impl NegotiatedEncoding {
     #[inline]
     pub(crate) fn add_headers(self, headers: &Headers) -> Result<Headers, String> {
         let (key, value) = match self {
-            Self::FieldNames(_) => (CODEC_HEADER, CBOR.to_owned()),
-            Self::Samples(_) => (CODEC_HEADER, SAMPLES.to_owned()),
-            Self::Legacy(types) => (TYPES_HEADER, key_text(types)),
+            Self::FieldNames(_) => (CODEC_HEADER, CBOR),
+            Self::Samples(_) => (CODEC_HEADER, SAMPLES),
             _ => return Ok(headers.clone()),
         };
         let mut headers = headers.clone();
-        headers.insert(key, &value).map_err(|full| full.to_string())?;
+        headers.insert(key, value).map_err(|full| full.to_string())?;
         Ok(headers)
     }
 
     /// Returns the encoding to try next after the node rejected this encoding before anything ran.
     /// `None` if no other encoding would help.
-    pub(crate) fn fallback_after(
-        self,
-        failure: &RpcError,
-        method_key: [u8; 8],
-        types: TypesKey,
-    ) -> Option<Self> {
+    pub(crate) fn fallback_after(self, failure: &RpcError) -> Option<Self> {
         match (self, failure) {
-            (Self::SameTypes(ours), _) if lacks_types_keys(failure, method_key) => {
-                Some(Self::Legacy(ours))
-            }
             (Self::SameTypes(_), RpcError::Incompatible { theirs }) => {
                 Some(Self::Samples(Some(*theirs)))
-            }
-            (Self::Legacy(_), RpcError::Malformed(why)) if why == TYPES_MISMATCH => {
-                Some(Self::Samples(None))
-            }
-            (Self::Samples(theirs), _) if lacks_samples(failure) => Some(Self::FieldNames(theirs)),
-            // Without a types key, nothing indicates that the node would misread positional values.
-            (Self::FieldNames(None), _) if types == TypesKey::Unknown && lacks_cbor(failure) => {
-                Some(Self::Legacy(NO_KEY))
             }
             _ => None,
         }
     }
-}
-
-/// Prefix of the error message with which a 0.1.0-alpha node rejects an unknown encoding.
-const UNKNOWN_ENCODING_PREFIX: &str = "they are in the form `cbor`";
-
-/// Whether the node runs 0.1.0-alpha, which answers a types key with the method's signature key.
-fn lacks_types_keys(failure: &RpcError, method_key: [u8; 8]) -> bool {
-    matches!(failure, RpcError::Incompatible { theirs } if *theirs == method_key)
-}
-
-/// Whether the node has rejected a request for sample replies, as 0.1.0-alpha does.
-fn lacks_samples(failure: &RpcError) -> bool {
-    matches!(failure, RpcError::Malformed(_))
-}
-
-/// Whether the node runs 0.1.0-alpha, which rejects CBOR as an unknown encoding. Only the message
-/// tells that from undecodable arguments.
-fn lacks_cbor(failure: &RpcError) -> bool {
-    matches!(failure, RpcError::Malformed(why) if why.starts_with(UNKNOWN_ENCODING_PREFIX))
 }
 
 /// Checks, before the method runs, that this node can decode a remote node's replies, by decoding
@@ -252,36 +204,24 @@ mod tests {
 
     const METHOD: [u8; 8] = [1; 8];
     const OURS: [u8; 8] = [2; 8];
+    const THEIRS: [u8; 8] = [3; 8];
 
     #[test]
     fn encoding_changes_when_a_node_rejects_the_current_one() {
-        let incompatible = |theirs| RpcError::Incompatible { theirs };
         let first = NegotiatedEncoding::initial(TypesKey::Known(OURS));
         assert_eq!((first.key(METHOD), first.codec()), (OURS, CallCodec::Postcard));
-        let known = TypesKey::Known(OURS);
-        let samples = first.fallback_after(&incompatible([3; 8]), METHOD, known).unwrap();
-        assert_eq!(samples, NegotiatedEncoding::Samples(Some([3; 8])));
-        let unsupported = RpcError::Malformed("they are in the form `samples`".into());
-        let names = samples.fallback_after(&unsupported, METHOD, known).unwrap();
-        assert_eq!(names, NegotiatedEncoding::FieldNames(Some([3; 8])));
-        assert_eq!((names.key(METHOD), names.codec()), (METHOD, CallCodec::Cbor));
-        let old = first.fallback_after(&incompatible(METHOD), METHOD, known).unwrap();
-        assert_eq!((old.key(METHOD), old.codec()), (METHOD, CallCodec::Postcard));
-        assert_eq!(
-            old.fallback_after(&RpcError::Malformed(TYPES_MISMATCH.into()), METHOD, known).unwrap(),
-            NegotiatedEncoding::Samples(None)
-        );
+
+        let samples = first.fallback_after(&RpcError::Incompatible { theirs: THEIRS }).unwrap();
+        assert_eq!(samples, NegotiatedEncoding::Samples(Some(THEIRS)));
+        assert_eq!(samples.key(METHOD), METHOD);
     }
 
     #[test]
-    fn encoding_is_positional_for_an_old_release_when_types_are_unknown() {
-        let unsupported = RpcError::Malformed(format!(
-            "{UNKNOWN_ENCODING_PREFIX}, which this node does not know"
-        ));
-        let fallback_after =
-            |types| NegotiatedEncoding::initial(types).fallback_after(&unsupported, METHOD, types);
-        assert_eq!(fallback_after(TypesKey::Unknown), Some(NegotiatedEncoding::Legacy(NO_KEY)));
-        assert_eq!(fallback_after(TypesKey::NeedNames), None, "the node would misdecode the value");
+    fn encoding_has_field_names_when_there_is_no_types_key() {
+        for types in [TypesKey::Unknown, TypesKey::NeedNames] {
+            let names = NegotiatedEncoding::initial(types);
+            assert_eq!((names.key(METHOD), names.codec()), (METHOD, CallCodec::Cbor));
+        }
     }
 
     #[test]
@@ -289,23 +229,13 @@ mod tests {
         let malformed = RpcError::Malformed("in `net`: no".into());
         for encoding in [
             NegotiatedEncoding::FieldNames(None),
-            NegotiatedEncoding::Legacy(OURS),
+            NegotiatedEncoding::Samples(Some(THEIRS)),
             NegotiatedEncoding::SameTypes(OURS),
         ] {
-            assert_eq!(encoding.fallback_after(&malformed, METHOD, TypesKey::Unknown), None);
-            assert_eq!(
-                encoding.fallback_after(&RpcError::Draining, METHOD, TypesKey::Unknown),
-                None
-            );
+            assert_eq!(encoding.fallback_after(&malformed), None);
+            assert_eq!(encoding.fallback_after(&RpcError::Draining), None);
         }
-        let still = RpcError::Incompatible { theirs: [3; 8] };
-        assert_eq!(
-            NegotiatedEncoding::FieldNames(None).fallback_after(
-                &still,
-                METHOD,
-                TypesKey::Known(OURS)
-            ),
-            None
-        );
+        let still = RpcError::Incompatible { theirs: THEIRS };
+        assert_eq!(NegotiatedEncoding::FieldNames(None).fallback_after(&still), None);
     }
 }

@@ -180,7 +180,7 @@ fn with_absent_members(query: ProviderQuery<'_>, topology: Option<&Topology>) ->
         return report;
     }
     let selector = plan.targets.selector().cloned().unwrap_or_else(Selector::any);
-    let service = (plan.method.names().0, &Selector::any());
+    let service = plan.method.names().0;
     let roster = local_node.roster(service, &query.find(&view).nodes, (&selector, topology));
     roster.members.iter().fold(report, |report, member| match member.state {
         MemberState::Lost | MemberState::Absent => {

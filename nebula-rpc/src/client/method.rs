@@ -7,8 +7,6 @@ use bytes::Bytes;
 use nebula_util::fnv::method_id;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::Selector;
-use crate::cluster::logic::roster::inferred::contract_scope;
 use crate::contract::{MethodInfo, ServiceInfo};
 use crate::payload::args::{complete_args, omit_trailing_args};
 use crate::payload::codec::CallCodec;
@@ -46,8 +44,6 @@ pub(crate) struct NamedMethod {
     pub(super) is_declared_idempotent: bool,
     /// Whether the caller knows that leaves serve it, even without its contract.
     pub(super) is_on_leaves: bool,
-    /// The [scope](CalledMethod::scope) that a provider has described.
-    pub(super) scope: Option<Selector>,
 }
 
 impl NamedMethod {
@@ -96,17 +92,6 @@ impl CalledMethod {
     pub(crate) fn is_served_by_leaves(&self) -> bool {
         let is_declared = || matches!(self, Self::Named(method) if method.is_on_leaves);
         self.contract().map_or_else(is_declared, |(service, _)| service.is_served_by_leaves())
-    }
-
-    /// The nodes that the contract lets serve any of its methods, as far as the caller knows.
-    pub(crate) fn scope(&self) -> Selector {
-        match (self.contract(), self) {
-            (Some((service, _)), _) => {
-                contract_scope(service.methods().iter().map(|it| service.default_selector(it)))
-            }
-            (None, Self::Named(method)) => method.scope.clone().unwrap_or_else(Selector::any),
-            (None, Self::Typed(..)) => Selector::any(),
-        }
     }
 
     /// Whether the method is idempotent, as far as the caller knows.

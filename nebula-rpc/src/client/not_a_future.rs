@@ -4,11 +4,11 @@
 //! implementation here has a bound that never holds, and the compiler prints the message of that
 //! bound instead of a bare "is not a future".
 
-// Programs written for earlier releases rely on a call's `into_future()` returning `Unicast`, and a
-// type cannot implement both `Future` and a custom `IntoFuture`. To be passed to `tokio::spawn`, a
-// call would also have to own its client, which costs two contended atomic operations. So the
-// compiler error suggests the fix instead. Similarly, `CallError` has no `source()`, which would
-// need a bound that `CallError<String>` does not satisfy.
+// A call's `into_future()` returns `Unicast`, and a type cannot implement both `Future` and a
+// custom `IntoFuture`. To be passed to `tokio::spawn`, a call would also have to own its client,
+// which costs two contended atomic operations. So the compiler error suggests the fix instead.
+// Similarly, `CallError` has no `source()`, which would need a bound that `CallError<String>` does
+// not satisfy.
 
 /// Never implemented. If the bound were on the builder itself, the compiler would not print this
 /// message.

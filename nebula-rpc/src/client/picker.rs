@@ -1,8 +1,8 @@
 //! The closures with which an application picks nodes.
 
-// Released programs pass `FnOnce` closures to `pick`, so it cannot be called again on failover, nor
-// be asked about the healthy nodes first. `pick_with_failover` takes an `FnMut` for that. `pick`
-// does not hide ejected nodes, because the closure may need that very node.
+// The closure of `pick` is `FnOnce`, so it cannot be called again on failover, nor be asked about
+// the healthy nodes first. `pick_with_failover` takes an `FnMut` for that. `pick` does not hide
+// ejected nodes, because the closure may need that very node.
 
 use macula::identity::NodeId;
 

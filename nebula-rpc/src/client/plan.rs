@@ -17,7 +17,6 @@ use macula::rpc::{DeadlineBudget, Headers, STREAMING_CALLS};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::behavior::Behavior;
 use crate::client::call_spec::{CallSpec, CallTarget};
 use crate::client::calling_node::CallingNode;
 use crate::client::cast_window::Window;
@@ -132,20 +131,17 @@ impl StreamOptions {
         let idle_timeout = idle_timeout.or(info.and_then(MethodInfo::idle_timeout));
         let takes_stream = info.is_some_and(MethodInfo::takes_a_stream);
 
-        // An explicit timeout wins over the idle timeout, except under behaviour version 0.1.3.
+        // An explicit timeout wins over the idle timeout.
         let has_explicit_timeout =
             spec.options.timeout.is_some() || spec.defaults().has_explicit_timeout;
-        let behavior = Behavior::for_caller(spec.client_state.backend.node().map(Arc::as_ref));
-        let idle_overrides = behavior.idle_overrides_explicit_timeout;
-        let idle_replaces_timeout =
-            idle_timeout.is_some() && (!has_explicit_timeout || idle_overrides);
+        let idle_replaces_timeout = idle_timeout.is_some() && !has_explicit_timeout;
 
         let declared_limit =
             contract.and_then(|(service, method)| method.concurrency().or(service.concurrency()));
         Self {
             idle_timeout,
             idle_replaces_timeout,
-            keeps_deadline: takes_stream && !idle_replaces_timeout && !idle_overrides,
+            keeps_deadline: takes_stream && !idle_replaces_timeout,
             declared_limit: declared_limit.filter(|limit| *limit > STREAMING_CALLS),
             reply_timeout: start.time_budget.deadline().saturating_duration_since(start.started),
         }
@@ -172,11 +168,7 @@ impl TargetFilter {
         match &spec.target {
             CallTarget::Node(id) => Self::Node(*id),
             CallTarget::Among(replicas) => Self::Among(Arc::clone(replicas)),
-            CallTarget::Pick(_) => {
-                let node = spec.client_state.backend.node();
-                let keeps_selector = node.is_some_and(|node| node.behavior.pick_within_selector);
-                Self::PickPending(spec.selector().filter(|_| keeps_selector).cloned())
-            }
+            CallTarget::Pick(_) => Self::PickPending(spec.selector().cloned()),
             CallTarget::Unset => spec.selector().cloned().map_or(Self::AnyNode, Self::Selector),
         }
     }

@@ -99,7 +99,7 @@ impl CallRoster {
         }
 
         let ours = plan.topology.as_deref();
-        let criteria = (&plan.method.scope(), selector, ours);
+        let criteria = (selector, ours);
         let roster = Self::new(local_node, plan.method.names(), criteria, providers, revision);
         let roster = Arc::new(roster);
 
@@ -135,17 +135,17 @@ impl CallRoster {
         revision: u64,
     ) -> Self {
         let ours = local_node.current_topology();
-        let criteria = (&Selector::any(), Some(selector), ours.as_deref());
+        let criteria = (Some(selector), ours.as_deref());
         let no_method = "";
         Self::new(local_node, (service, no_method), criteria, providers, revision)
     }
 
-    /// `scope` matches the nodes that the contract lets serve the service, and `ours` is this
-    /// node's topology. `revision` is that of the cluster, read before the other inputs.
+    /// `ours` is this node's topology. `revision` is that of the cluster, read before the other
+    /// inputs.
     fn new(
         local_node: &CallingNode,
         method @ (service, _): (&str, &str),
-        (scope, call_selector, ours): (&Selector, Option<&Selector>, Option<&DeclaredTopology>),
+        (call_selector, ours): (Option<&Selector>, Option<&DeclaredTopology>),
         providers: &Arc<[NodeRef]>,
         revision: u64,
     ) -> Self {
@@ -157,8 +157,7 @@ impl CallRoster {
             (!is_internal_service(service)).then(|| live.request_departures(mesh)).flatten();
         let TopologyComparison { topology, mismatch, fetching_since } =
             compare_topologies(local_node, service, (&selector, ours), providers);
-        let nodes =
-            local_node.roster((service, scope), providers, (&selector, topology.as_deref()));
+        let nodes = local_node.roster(service, providers, (&selector, topology.as_deref()));
 
         Self {
             absences: Arc::new(Absences::new(method, &nodes, topology.is_some())),
@@ -188,19 +187,13 @@ impl CallRoster {
     /// call's topology is being fetched, because that topology may declare another member.
     pub(crate) fn unnamed(&self, local_node: &CallingNode) -> usize {
         let is_pending = self.fetching_since.is_some() && self.topology.is_none();
-        let may_lack_member = is_pending && local_node.behavior.reports_unlisted_nodes;
-        self.nodes.unnamed_for(local_node.is_isolated()).max(may_lack_member.into())
-    }
-
-    /// The time until which the first fetch of the departures is worth waiting for.
-    pub(crate) fn departures_due_at(&self) -> Option<Instant> {
-        Some(self.departures_since? + FETCH_TIMEOUT)
+        self.nodes.unnamed_for(local_node.mesh.is_isolated()).max(is_pending.into())
     }
 
     /// The time until which any fetch that may add members is worth waiting for.
     pub(crate) fn settles_at(&self) -> Option<Instant> {
         let topology_since = self.fetching_since.filter(|_| self.topology.is_none());
-        topology_since.map(|since| since + FETCH_TIMEOUT).max(self.departures_due_at())
+        topology_since.max(self.departures_since).map(|since| since + FETCH_TIMEOUT)
     }
 
     /// Waits for the next change of an unsettled roster, but not beyond `limit`. Returns `true` if
@@ -213,21 +206,15 @@ impl CallRoster {
 }
 
 impl CallingNode {
-    /// The roster of a service whose contract lets only the nodes in `scope` serve it.
+    /// The roster of a service with these providers.
     pub(crate) fn roster(
         &self,
-        (service, scope): (&str, &Selector),
+        service: &str,
         providers: &[NodeRef],
         (selector, topology): (&Selector, Option<&Topology>),
     ) -> Roster {
-        // Peers may release a lost provider that resynchronizes, which makes it a spare. If this
-        // node allows majorities of a merely observed total, it still counts the spares, because
-        // the release would lower that total.
-        let counts_spares = !self.behavior.require_defined_total;
-        let counts_stopped = self.behavior.expects_stopped_groups;
-        let known = &self.live.known_nodes(&self.mesh, service, counts_spares, counts_stopped);
-        let infer_within = self.behavior.infers_roster_from_tags.then_some(scope);
-        Roster::new(RosterInput { providers, selector, topology, known, infer_within })
+        let known = &self.live.known_nodes(&self.mesh, service, false, true);
+        Roster::new(RosterInput { providers, selector, topology, known, infer_within: None })
     }
 }
 
@@ -280,8 +267,7 @@ struct TopologyComparison {
 /// Chooses the topology of a call, and compares it with those of all providers of the service.
 ///
 /// A provider may differ by one voter, because its majorities then still intersect with those of this
-/// call. Among the topologies of the caller and the voters, the larger one applies. Before the
-/// behaviour version 0.1.4, the caller and the voters must agree exactly.
+/// call. Among the topologies of the caller and the voters, the larger one applies.
 fn compare_topologies(
     local_node: &CallingNode,
     service: &str,
@@ -291,7 +277,6 @@ fn compare_topologies(
     let CallingNode { mesh, live, handle, .. } = local_node;
     let view = mesh.view();
     let our_hash = ours.map(|ours| ours.hash);
-    let tolerates_step = local_node.behavior.tolerates_topology_step;
 
     let is_declared = |name: &str| {
         ours.is_none_or(|ours| {
@@ -317,17 +302,16 @@ fn compare_topologies(
         let state = live.topologies.get((mesh, handle), hash, holders);
         OtherTopology { hash, is_outsider, state }
     }));
-    let mut topology = choose_topology(ours, &others, selector, tolerates_step);
+    let mut topology = choose_topology(ours, &others, selector);
 
     // Find the topologies whose majorities may not intersect with those of the chosen one.
     let mut differing = BTreeSet::new();
     let mut fetching_since = None;
     for OtherTopology { hash, is_outsider, state } in others {
         let differs = match state {
-            PeerTopology::Known(other) => topology.as_ref().is_some_and(|chosen| {
-                let max_changed_voters = if is_outsider || tolerates_step { 1 } else { 0 };
-                changed_voters(chosen, &other, selector) > max_changed_voters
-            }),
+            PeerTopology::Known(other) => {
+                topology.as_ref().is_some_and(|chosen| changed_voters(chosen, &other, selector) > 1)
+            }
             PeerTopology::Pending(since) => {
                 fetching_since = fetching_since.max(Some(since));
                 true
@@ -351,15 +335,15 @@ fn compare_topologies(
     TopologyComparison { topology, mismatch, fetching_since }
 }
 
-/// Returns this node's topology, or else the first known one of the `others`. If it `may_grow`, a
-/// voter's topology that adds exactly one voter replaces it, at most once.
+/// Returns this node's topology, or else the first known one of the `others`. A voter's topology
+/// that adds exactly one voter replaces it, at most once.
 fn choose_topology(
     ours: Option<&DeclaredTopology>,
     others: &[OtherTopology],
     selector: &Selector,
-    mut may_grow: bool,
 ) -> Option<Arc<Topology>> {
     let mut topology = ours.map(|ours| Arc::clone(&ours.topology));
+    let mut may_grow = true;
     for OtherTopology { is_outsider, state, .. } in others {
         let PeerTopology::Known(other) = state else { continue };
         let chosen = topology.get_or_insert_with(|| Arc::clone(other));

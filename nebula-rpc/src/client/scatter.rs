@@ -29,8 +29,9 @@ type ItemResult<I, M> = (I, Result<Value<M>, CallError<Error<M>>>);
 /// starts with its turn. In a handler, all calls [end early](crate::Options::deadline_margin), and
 /// the items whose turn has not come by then fail without running.
 ///
-/// Remote handlers, [spawned](crate::NodeBuilder::spawn_local_handlers) local ones and timeouts keep
-/// running while you process a result, but calls start and fail over only while the stream is polled.
+/// Handlers and timeouts keep running while you process a result, but calls start and fail over
+/// only while the stream is polled. A local handler that has to wait moves to a task for that, and
+/// so loses the caller's task-locals.
 ///
 /// ```
 /// use futures_util::StreamExt;

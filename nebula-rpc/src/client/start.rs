@@ -6,13 +6,11 @@
 //! the `within` context if there is one. A multicast call also leaves a `DeadlineMargin`.
 
 use std::future::pending;
-use std::sync::Arc;
 use std::time::Duration;
 
 use macula::rpc::{DeadlineBudget, Headers};
 use tokio::time::{Instant, sleep_until};
 
-use crate::behavior::Behavior;
 use crate::client::call_spec::CallSpec;
 use crate::client::error::CallError;
 use crate::client::error::attempt::{Attempt, Outcome};
@@ -110,12 +108,8 @@ fn inherited_timeout(spec: &CallSpec<'_>, deadline: Instant, now: Instant) -> Op
             || current_service().is_some_and(|name| !is_internal_service(name));
         has_application_caller && !is_internal_service(spec.method.names().0)
     };
-    let behavior = || Behavior::for_caller(spec.client_state.backend.node().map(Arc::as_ref));
 
-    let inherits = is_longer
-        && !defaults.has_explicit_timeout
-        && behavior().nested_calls_inherit_longer_deadline
-        && is_application();
+    let inherits = is_longer && !defaults.has_explicit_timeout && is_application();
     inherits.then_some(remaining)
 }
 

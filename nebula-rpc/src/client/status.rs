@@ -147,7 +147,7 @@ fn split_first<T, E: IntoStatus>(error: &FirstError<T, E>) -> Result<&E, Status>
 /// Like [`split_first`], for a quorum.
 fn split_quorum<T, E: IntoStatus>(error: &QuorumError<T, E>) -> Result<&E, Status> {
     Err(match error {
-        QuorumError::Unreachable { required: 0, .. } => {
+        QuorumError::NoTarget(why) if why.is_zero_quorum() => {
             with_executed(Status::internal_error(""), Executed::No)
         }
         QuorumError::Unreachable { .. }

@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::behavior::Behavior;
 use crate::client::call_spec::{CallSpec, CallTarget};
 use crate::client::options::{Options, RareOptions};
 use crate::cluster::Selector;
@@ -40,7 +39,6 @@ impl StoredRouting {
             return Err(REPLICAS_ERROR);
         }
 
-        let behavior = Behavior::for_caller(spec.node().as_deref());
         let mut stored = Self::default();
         for options in spec.rare_options() {
             let RareOptions {
@@ -74,7 +72,7 @@ impl StoredRouting {
             if version.is_some() {
                 return Err(TARGET_ERROR);
             }
-            if score.is_some() && behavior.stored_calls_reject_score {
+            if score.is_some() {
                 return Err(
                     "`balance_by` is not supported; set it with `routing` on the nodes that make the call",
                 );
@@ -134,7 +132,7 @@ mod tests {
     use super::*;
     use crate::codec::{self, Format};
 
-    /// The sample of 0.1.4. These bytes must never change.
+    /// Stored calls contain these bytes, so they must stay readable.
     #[test]
     fn stored_routing_keeps_its_encoding() {
         let sample = b"\xa4\x66prefer\x63&eu\x65share\xa3\x62on\x67&canary\x67version\xf6\x68fraction\xfb\x3f\xe0\0\0\0\0\0\0\

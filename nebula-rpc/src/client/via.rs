@@ -7,7 +7,7 @@
 //! A handler may legitimately answer its caller with a cast, which goes back to a listed cluster.
 //! So a cast starts a new list, and records that *restart* in the `nebula-casts` header, as a hash
 //! of its method. A chain of casts may restart only a few times for each method. After that it
-//! keeps its list, and bridges of any release deny the loop.
+//! keeps its list, and bridges deny the loop.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 

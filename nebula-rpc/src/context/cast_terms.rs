@@ -4,7 +4,7 @@
 //! its method, but every request has a deadline. So the sender allows the maximum number of
 //! deadline extensions, and the actor's node uses them to keep the cast alive in the mailbox. The
 //! header carries the real limits, which apply to the method itself, as
-//! `<timeout in ms>,<extensions>`. Releases up to 0.1.2 ignore it.
+//! `<timeout in ms>,<extensions>`.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]

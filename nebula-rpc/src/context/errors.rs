@@ -7,6 +7,7 @@ use macula::rpc::{HeaderError, NotExtended};
 /// [`Context::extend`](crate::Context::extend) has failed: the deadline is unchanged, and no
 /// extension was used up.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ExtendError {
     /// The call has used up its `max_extensions`.
     #[error(

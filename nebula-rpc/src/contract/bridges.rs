@@ -23,7 +23,7 @@ pub const BRIDGE_METHOD: (&str, &str) = ("nebula.bridge", "cluster");
 pub const IMPORTS_PREFIX: &str = "nebula.imports.";
 
 /// The marker service whose methods are named after the offers that a bridge has withdrawn because
-/// their providers are unresponsive. Its prefix makes older nodes require the grant of a bridge.
+/// their providers are unresponsive. Its prefix makes the policy require the grant of a bridge.
 #[doc(hidden)]
 pub const UNRESPONSIVE_MARKER: &str = "nebula.imports.unresponsive";
 

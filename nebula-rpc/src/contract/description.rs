@@ -62,10 +62,9 @@ pub struct MethodDescription {
     pub idempotent: bool,
     /// The default timeout of a call.
     pub timeout: Duration,
-    /// The idle timeout of the method's stream, if set. Nodes of 0.1.0-beta do not report it.
-    #[serde(default)]
+    /// The idle timeout of the method's stream, if set.
     pub idle: Option<Duration>,
-    /// The selector of the method, or else of its service. Nodes up to 0.1.2 do not report it.
+    /// The selector of the method, or else of its service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<Selector>,
     /// Whether the method takes a stream.
@@ -73,7 +72,7 @@ pub struct MethodDescription {
     /// Whether the method returns a stream.
     pub returns_stream: bool,
     /// The JSON schemas of its types. Needs the feature `json`. `None` for nodes without that
-    /// feature, for nodes of 0.1.0-beta, and for nebula's own services.
+    /// feature, and for nebula's own services.
     #[cfg(feature = "json")]
     #[serde(default)]
     pub schemas: Option<MethodSchemas>,

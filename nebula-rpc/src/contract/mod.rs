@@ -415,7 +415,7 @@ pub(crate) fn is_infrastructure_service(name: &str) -> bool {
         && !name.starts_with("nebula.jobs.")
 }
 
-/// The name of the diagnostics service. Nodes of 0.1.0-alpha, the first release, do not serve it.
+/// The name of the diagnostics service.
 pub(crate) const DIAGNOSTICS_SERVICE: &str = "nebula.node";
 
 /// The name of the lock service, which Raft voters serve.

@@ -268,9 +268,6 @@ pub(crate) fn join_samples(arguments: &[Vec<Vec<u8>>], names: &[&str]) -> Vec<Ve
     (0..count).filter_map(join).collect()
 }
 
-/// `None` in the positional encoding.
-const POSTCARD_NONE: u8 = 0;
-
 /// Fills in the arguments that a call with this signature key lacks.
 ///
 /// # Errors
@@ -282,32 +279,31 @@ pub(crate) fn complete_args(
     codec: CallCodec,
     body: Bytes,
 ) -> Result<Bytes, Malformed> {
+    // A positional call has the same types, and JSON arguments are completed as they are decoded.
+    if codec != CallCodec::Cbor {
+        return Ok(body);
+    }
     let Some(key_index) = method.shorter_keys().position(|shorter| shorter == key) else {
         return Ok(body);
     };
+
     let missing = key_index + 1;
-    match codec {
-        CallCodec::Postcard => Ok([&body[..], &vec![POSTCARD_NONE; missing]].concat().into()),
-        CallCodec::Cbor => {
-            let common = method.arguments().len().saturating_sub(missing);
-            let declared = method.arguments();
-            let (given, entries) = take_map_head(&body)?;
-            if given > common {
-                let declared = declared.get(..common).unwrap_or_default();
-                return Err(too_many_args(declared, &split_args(&body)?.0));
-            }
-            let mut out = Vec::with_capacity(body.len() + 32 * missing);
-            put_head(cbor::MAP, (given + missing) as u64, &mut out);
-            out.extend_from_slice(entries);
-            for name in declared.iter().skip(common) {
-                put_text(name, &mut out);
-                out.extend_from_slice(NULL);
-            }
-            Ok(out.into())
-        }
-        #[cfg(feature = "json")]
-        CallCodec::Json | CallCodec::PublicJson => Ok(body),
+    let declared = method.arguments();
+    let common = declared.len().saturating_sub(missing);
+    let (given, entries) = take_map_head(&body)?;
+    if given > common {
+        let declared = declared.get(..common).unwrap_or_default();
+        return Err(too_many_args(declared, &split_args(&body)?.0));
     }
+
+    let mut out = Vec::with_capacity(body.len() + 32 * missing);
+    put_head(cbor::MAP, (given + missing) as u64, &mut out);
+    out.extend_from_slice(entries);
+    for name in declared.iter().skip(common) {
+        put_text(name, &mut out);
+        out.extend_from_slice(NULL);
+    }
+    Ok(out.into())
 }
 
 /// Removes trailing arguments from the named encoding, for a node that does not know them. Returns

@@ -184,8 +184,8 @@ impl CallCodec {
     }
 }
 
-/// Returns the error message for an unsupported encoding. Do not reword it: gateways match on the
-/// message for JSON, and clients on the message for `cbor`, across releases.
+/// Returns the error message for an unsupported encoding. Gateways match on the start of the
+/// message for JSON.
 fn unsupported_message(name: &str) -> String {
     match name {
         JSON => {

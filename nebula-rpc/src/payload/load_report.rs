@@ -1,9 +1,8 @@
 //! The load of a method on a node, as a reply header: the number of running and queued calls,
 //! followed by `!` if the method is congested, as in `120!`. Callers use it for load balancing.
 
-/// Set as the value of the `nebula-run-time` header to request a load report as well. Release 0.1.0
-/// ignores the value.
-pub(crate) const WITH_LOAD: &str = "load";
+/// The value of the `nebula-run-time` header in a request, which the server ignores.
+pub(crate) const WITH_LOAD: &str = "";
 
 pub(crate) fn write(calls: usize, is_congested: bool) -> String {
     format!("{calls}{}", if is_congested { "!" } else { "" })

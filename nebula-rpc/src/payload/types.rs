@@ -52,11 +52,8 @@ impl TypesKey {
 
 /// The sentinel key for types that require the named encoding.
 pub(crate) const NO_KEY: [u8; 8] = [0; 8];
-/// The error message if the local types key differs from that of the call. Do not reword it:
-/// clients match on it across releases.
-pub(crate) const TYPES_MISMATCH: &str = "the types of the method are others here";
 
-/// Formats a key for [`TYPES_HEADER`](crate::wire_keys::TYPES_HEADER).
+/// Formats a key for [`READABLE_TYPES_HEADER`](crate::wire_keys::READABLE_TYPES_HEADER).
 pub(crate) fn key_text(key: [u8; 8]) -> String {
     format!("{:016x}", u64::from_be_bytes(key))
 }

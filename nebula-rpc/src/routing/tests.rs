@@ -318,7 +318,7 @@ fn load_is_own_calls_plus_the_last_report_until_it_expires() {
     caller.end(0, ticket, Succeeded);
     caller.router.set_report(&caller.id(1), caller.now, None);
     let loads = |caller: &Caller| Vec::from_iter(caller.assessed().iter().map(|it| it.load));
-    assert_eq!(loads(&caller), [11, 300], "an old release has only the load of its node");
+    assert_eq!(loads(&caller), [11, 300], "without a report, the load of the node counts");
     caller.now += 2 * SECOND;
     assert_eq!(loads(&caller), [1, 300]);
 }

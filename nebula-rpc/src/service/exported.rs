@@ -29,12 +29,12 @@ use crate::contract::description::DESCRIBE;
 use crate::contract::{ServiceInfo, is_internal_service};
 use crate::payload::args::complete_args;
 use crate::payload::codec::CallCodec;
-use crate::payload::load_report::{self, WITH_LOAD};
+use crate::payload::load_report;
 use crate::payload::reply_samples::{self, SAMPLES};
 use crate::payload::stored;
-use crate::payload::types::{NO_KEY, TYPES_MISMATCH, TypesKey, key_text};
+use crate::payload::types::{NO_KEY, TypesKey};
 use crate::payload::values::TypedPayload;
-use crate::wire_keys::{CODEC_HEADER, LOAD_HEADER, RUN_TIME_HEADER, STREAM_HEADER, TYPES_HEADER};
+use crate::wire_keys::{CODEC_HEADER, LOAD_HEADER, RUN_TIME_HEADER, STREAM_HEADER};
 
 /// Handles remote calls to the service in a slot. The plugins of the service may change at any
 /// time.
@@ -135,14 +135,11 @@ impl ExportedService {
     /// Without a `waker`, the call is only prepared and not polled.
     #[inline]
     fn begin(&self, mut call: Incoming, key: [u8; 8], waker: Option<&Waker>) -> Handled {
-        // The header asks for the run time, and its value says whether the load is wanted too.
-        let request = call.headers.get(RUN_TIME_HEADER);
-        let wants_run_time = request.is_some();
-        let wants_load = request == Some(WITH_LOAD);
-        if wants_run_time {
+        let wants_report = call.headers.get(RUN_TIME_HEADER).is_some();
+        if wants_report {
             call.headers.remove(RUN_TIME_HEADER);
         }
-        let started_at = wants_run_time.then(Instant::now);
+        let started_at = wants_report.then(Instant::now);
 
         let method = call.method;
         let mut handled =
@@ -156,7 +153,7 @@ impl ExportedService {
             answer.headers.insert_optional(RUN_TIME_HEADER, &micros);
         }
 
-        if !wants_load {
+        if !wants_report {
             return handled;
         }
         let service_and_method = self.accepting_service().zip(self.indices.get(method));
@@ -185,12 +182,7 @@ impl ExportedService {
             });
         }
 
-        // After a mismatch of types the caller resends with field names, so that is no failure.
-        let encoding = self.encoding(&mut call, key).inspect_err(|error| {
-            if matches!(error, HandlerError::Malformed(reason) if reason == TYPES_MISMATCH) {
-                served.meter(method_index).ignore_rejection();
-            }
-        })?;
+        let encoding = self.encoding(&mut call, key)?;
 
         // A JSON caller does not know the types, so check that it can handle the method's streams.
         let method = served.info().at(method_index);
@@ -213,7 +205,7 @@ impl ExportedService {
         let budget = DeadlineBudget::fixed(call.lease.deadline());
         let cx = Context::new(Some(caller), budget, Some(call.lease), call.headers);
 
-        // A caller with an older signature may omit arguments, which are filled in here. If the
+        // A caller with a shorter signature may omit arguments, which are filled in here. If the
         // types are the same, none are missing.
         let body = match method.filter(|_| encoding != CallEncoding::SameTypes) {
             Some(method) => complete_args(method, key, encoding.codec(), call.body)
@@ -259,39 +251,25 @@ impl ExportedService {
     /// that the caller sent. Removes the headers that concern the encoding. For a stored call, also
     /// restarts the timeout.
     fn encoding(&self, call: &mut Incoming, key: [u8; 8]) -> Result<CallEncoding, HandlerError> {
-        if call.headers.is_empty() {
-            let types = self.types_keys.get(call.method).and_then(OnceLock::get);
-            return Ok(positional_encoding(key, types.and_then(|types| types.key())));
-        }
-
-        let codec = CallCodec::take_from(&mut call.headers)?;
-        if codec == CallCodec::Cbor && stored::admit(&mut call.headers, &call.lease) {
-            return Ok(CallEncoding::Stored);
-        }
-        if codec != CallCodec::Postcard {
-            return Ok(CallEncoding::Other(codec));
-        }
-
-        let local_key = self.types_key(call.method);
-        let Some(caller_key) = call.headers.get(TYPES_HEADER) else {
-            return Ok(positional_encoding(key, local_key));
+        let codec = if call.headers.is_empty() {
+            CallCodec::Postcard
+        } else {
+            CallCodec::take_from(&mut call.headers)?
         };
 
-        if local_key.map(key_text).as_deref() != Some(caller_key) {
-            return Err(HandlerError::Malformed(TYPES_MISMATCH.to_owned()));
+        match codec {
+            CallCodec::Postcard if self.types_key(call.method) == Some(key) => {
+                Ok(CallEncoding::SameTypes)
+            }
+            // The mesh also admits signature keys, which do not prove that the fields are the same.
+            CallCodec::Postcard => {
+                Err(HandlerError::Malformed("positional arguments need the types key".to_owned()))
+            }
+            CallCodec::Cbor if stored::admit(&mut call.headers, &call.lease) => {
+                Ok(CallEncoding::Stored)
+            }
+            codec => Ok(CallEncoding::Other(codec)),
         }
-        call.headers.remove(TYPES_HEADER);
-        Ok(CallEncoding::SameTypes)
-    }
-}
-
-/// Recognises a caller of 0.1.0-alpha, which sends postcard with the signature key instead of the
-/// types key.
-fn positional_encoding(sent_key: [u8; 8], types_key: Option<[u8; 8]>) -> CallEncoding {
-    if types_key == Some(sent_key) {
-        CallEncoding::SameTypes
-    } else {
-        CallEncoding::LegacyPositional
     }
 }
 
@@ -367,7 +345,7 @@ impl rpc::Handler for ExportedService {
     }
 
     fn types_key(&self, method: usize) -> Option<[u8; 8]> {
-        // `NO_KEY` still tells the caller that this node supports types keys.
+        // Callers and forwarders take `NO_KEY` for types that need field names.
         Some(self.types_key(method).unwrap_or(NO_KEY))
     }
 

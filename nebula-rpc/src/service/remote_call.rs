@@ -46,8 +46,6 @@ pub(super) enum CallEncoding {
     /// Positional. The caller has the same types, and can also decode a reply in the named
     /// encoding.
     SameTypes,
-    /// Positional. The caller runs 0.1.0-alpha, which only decodes positional replies.
-    LegacyPositional,
     /// The named encoding, or JSON.
     Other(CallCodec),
     /// A `StoredCall`. It uses the named encoding, and its reply omits the value.
@@ -57,7 +55,7 @@ pub(super) enum CallEncoding {
 impl CallEncoding {
     pub(super) fn codec(self) -> CallCodec {
         match self {
-            Self::SameTypes | Self::LegacyPositional => CallCodec::Postcard,
+            Self::SameTypes => CallCodec::Postcard,
             Self::Other(codec) => codec,
             Self::Stored => CallCodec::Cbor,
         }
@@ -159,7 +157,7 @@ fn start_streaming(
 
     values.receive_input(&control, ItemDecoder { codec, method, dropped_fields });
     if !cx.remove_header(KEEP_DEADLINE_HEADER) {
-        // The caller enforces its own timeouts, and cancels the call.
+        // The caller's idle timeout replaces the deadline, and the caller enforces it.
         values.input().inspect(|input| input.progress().lift_deadline_on_wait());
     }
 
@@ -194,7 +192,7 @@ fn poll_to_reply(
 }
 
 /// Encodes the reply in the request's encoding. Falls back to the named encoding if the reply
-/// requires it and the caller supports it.
+/// requires it.
 fn encode(
     control: &CallControl,
     ReplyFormat { encoding, max_body }: ReplyFormat,
@@ -210,17 +208,12 @@ fn encode(
 
     let (reply_codec, VectoredBody { first, tail }) = reply.map_err(HandlerError::Unwritable)?;
     let body = if tail.is_empty() { first } else { control.reply_vectored(first, tail) };
-    match encoding {
-        _ if reply_codec == encoding.codec() => Ok(rpc::Answer { body, headers }),
-        CallEncoding::LegacyPositional => {
-            Err(HandlerError::Unwritable(NEEDS_FIELD_NAMES_MESSAGE.to_owned()))
-        }
-        _ => cbor_reply(body, headers),
+    if reply_codec == encoding.codec() {
+        Ok(rpc::Answer { body, headers })
+    } else {
+        cbor_reply(body, headers)
     }
 }
-
-const NEEDS_FIELD_NAMES_MESSAGE: &str = "the reply omits fields through an attribute such as \
- `skip_serializing_if`, but the caller's release decodes fields by position only";
 
 #[cfg(test)]
 mod tests;

@@ -28,7 +28,6 @@ use super::gates::{DEFAULT_CONCURRENT, DEFAULT_QUEUE, ServiceGates};
 use super::plugin::chain::PluginChain;
 use super::sequencer::{Sequencer, Ticket};
 use super::serve::Dispatch;
-use crate::behavior::Behavior;
 use crate::context::Context;
 use crate::contract::sticky_key::StickyKey;
 use crate::contract::{ServiceInfo, is_internal_service};
@@ -83,7 +82,6 @@ pub(crate) struct ServiceCore {
     /// The version of the instance, if it differs from the version of the contract.
     version: OnceLock<Box<str>>,
     grace: OnceLock<Duration>,
-    behavior: OnceLock<Behavior>,
     max_body: OnceLock<usize>,
     dropped_fields: OnceLock<Arc<DroppedFieldLog>>,
     #[cfg(feature = "json")]
@@ -191,15 +189,6 @@ impl ServedService {
     /// Sets the grace period. Only the first call has an effect.
     pub(crate) fn set_grace(&self, grace: Duration) {
         self.core.grace.get_or_init(|| grace);
-    }
-
-    /// The flags of the node that serves the service.
-    pub(crate) fn behavior(&self) -> Behavior {
-        self.core.behavior.get().copied().unwrap_or_default()
-    }
-
-    pub(crate) fn set_behavior(&self, behavior: Behavior) {
-        self.core.behavior.get_or_init(|| behavior);
     }
 
     /// The log of the node that serves the service.
@@ -430,7 +419,6 @@ impl ServiceCore {
             owner,
             version: OnceLock::new(),
             grace: OnceLock::new(),
-            behavior: OnceLock::new(),
             max_body: OnceLock::new(),
             dropped_fields: OnceLock::new(),
             #[cfg(feature = "json")]

@@ -300,15 +300,16 @@ mod calls {
         fn fan_out_without_a_target_is_service_not_available() {
             let why = CandidateReport::new("Users", "find").node("db@h1", "down");
             let first = FirstError::<u8, Status>::NoTarget(why.clone());
-            let unreachable = QuorumError::<u8, Status>::Unreachable { workers: 1, required: 2 };
-            let nobody = QuorumError::<u8, Status>::NoTarget(why);
+            let too_few = why.clone().with_rejected_quorum("1 of 2 is live");
+            let too_few = QuorumError::<u8, Status>::NoTarget(too_few);
+            let nobody = QuorumError::<u8, Status>::NoTarget(why.clone());
             let expected = Status::service_not_available("").with("executed", "no");
-            for shown in [first.public(), unreachable.public(), nobody.public()] {
+            for shown in [first.public(), too_few.public(), nobody.public()] {
                 assert_eq!(shown, expected);
             }
             assert_eq!(Status::from(first.clone()).message(), first.to_string());
             assert_eq!(Status::from(nobody.clone()).message(), nobody.to_string());
-            let zero = QuorumError::<u8, Status>::Unreachable { workers: 1, required: 0 };
+            let zero = QuorumError::<u8, Status>::NoTarget(why.with_zero_quorum());
             assert!(zero.shown().is_none() && zero.status().message().contains("quorum of 0"));
             let late = QuorumError::Deadline(replies(vec![conflict("one")]));
             assert_eq!(

@@ -83,7 +83,7 @@ proptest! {
 }
 
 #[test]
-fn bytes_are_identical_to_those_of_release_0_1_1() {
+fn bytes_of_random_samples_keep_their_hashes() {
     let random = (0..2000_u64).map(|seed| seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let samples = Vec::from_iter(random.map(sample));
     let hashes = FORMATS.map(|format| fnv1a(FNV_OFFSET, &written(&samples, format)));

@@ -23,9 +23,7 @@ use tokio::time::Instant;
 
 use super::AttemptResult;
 use super::local_admission::{UnadmittedCall, executed_while_pending};
-use super::local_handler::{
-    AdmittedHandler, DeadlineWatch, LocalOutcome, may_spawn, spawn_if_pending,
-};
+use super::local_handler::{AdmittedHandler, DeadlineWatch, LocalOutcome, spawn_if_pending};
 use super::round_trip::{needs_round_trip, round_trip_reply};
 use crate::client::calling_node::{CallingNode, enter};
 use crate::client::failed::{FailedAttempt, FailureContext};
@@ -115,7 +113,7 @@ impl LocalAttempt {
         // A method that runs to completion gets a task of its own anyway. It must not get a second
         // one here, because dropping that task with the caller would cancel the method's context.
         let outlives_caller = || attempt.method(plan).is_some_and(MethodInfo::runs_to_completion);
-        if plan.spawns_local && may_spawn(attempt.local_node.as_deref()) && !outlives_caller() {
+        if plan.spawns_local && !outlives_caller() {
             let _entered = enter(attempt.local_node.as_deref());
             attempt.future = spawn_if_pending(attempt.future, attempt.control.clone());
         }

@@ -142,7 +142,7 @@ impl UnadmittedCall {
             let errors = ItemErrors::new(codec, &*values);
             let method = (&served, method_index);
             let input = values.input();
-            LocalStreams::new(options, method, &mut cx, input, errors, local_node.as_deref())
+            LocalStreams::new(options, method, &mut cx, input, errors)
         });
 
         let info = served.info().at(method_index);

@@ -26,7 +26,6 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 
-use crate::behavior::Behavior;
 use crate::client::calling_node::{CallingNode, spawn};
 use crate::client::candidates::cancelled;
 use crate::client::plan::StreamOptions;
@@ -177,11 +176,6 @@ impl AdmittedHandler {
     }
 }
 
-/// Whether a handler may leave its caller's task, and so lose its task-locals.
-pub(super) fn may_spawn(local_node: Option<&CallingNode>) -> bool {
-    Behavior::for_caller(local_node).spawn_local_handlers
-}
-
 /// Runs an attempt whether or not its caller polls it, as a remote node does. The first poll happens
 /// here, which preserves the ordering of calls to an actor.
 #[cold]
@@ -270,9 +264,8 @@ impl LocalStreams {
         cx: &mut CallContext,
         input: Option<Arc<dyn InputSlot>>,
         errors: ItemErrors,
-        local_node: Option<&CallingNode>,
     ) -> Self {
-        let spawns = input.is_some() && may_spawn(local_node);
+        let spawns = input.is_some();
         let (sent, opened) = HandlerOutput::for_local_caller(cx, errors, spawns);
         let stop = StopWatcher::new(served, method_index, input.clone());
 

@@ -19,7 +19,6 @@ use crate::client::proxy::{Dispatch, Outbound};
 use crate::client::reply::NodeRef;
 use crate::client::streams::upload;
 use crate::contract::hints::CallHints;
-use crate::payload::load_report::WITH_LOAD;
 use crate::payload::values::CallPayload;
 use crate::wire_keys::{KEEP_DEADLINE_HEADER, RUN_TIME_HEADER};
 
@@ -37,9 +36,9 @@ pub(super) struct RemoteRequest {
     /// Asks the target proxy for a node that has the caller's types. Set once the replies of
     /// another node behind that proxy have proved unreadable.
     pub(super) needs_same_types: bool,
-    /// Asks the node to report the method's run time in the reply, if the method did not wait.
+    /// Asks the node to report the method's load and, if the method did not wait, its run time.
     pub(super) requests_run_time: bool,
-    /// Asks for the load of the method as well.
+    /// Whether the router wants the load from that report.
     pub(super) requests_load: bool,
     /// Shares the deadline extension with other tasks.
     pub(super) extension: Option<DeadlineExtension>,
@@ -123,9 +122,8 @@ impl RemoteRequest {
         }
 
         // The run time is not requested if the call's headers are full.
-        let value = if self.requests_load { WITH_LOAD } else { "" };
         self.requests_run_time =
-            self.requests_run_time && request.headers.insert_optional(RUN_TIME_HEADER, value);
+            self.requests_run_time && request.headers.insert_optional(RUN_TIME_HEADER, "");
         Ok((request, body.tail))
     }
 

@@ -88,13 +88,12 @@ impl Candidates {
             CallRoster::for_unicast(local_node, plan, &self.nodes)
                 .is_none_or(|roster| roster.is_complete(local_node))
         };
-        let is_strict = local_node.is_some_and(|node| node.behavior.reports_unlisted_nodes);
 
         // The roster knows whether providers of this cluster are missing. For the candidates of a
-        // proxy, its route knows, but only newer behaviour versions ask it.
+        // proxy, its route knows.
         !has_untried
             && self.nodes.iter().all(|node| has_declined(node.id))
             && local_node.filter(|_| self.route.is_none()).is_none_or(has_all_members)
-            && self.route.as_ref().is_none_or(|route| !is_strict || route.is_complete(plan))
+            && self.route.as_ref().is_none_or(|route| route.is_complete(plan))
     }
 }

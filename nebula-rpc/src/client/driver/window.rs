@@ -35,13 +35,12 @@ const MAX_CHOICES: usize = 16;
 impl CallDriver {
     /// Takes a slot in a window of this `size`, and directs the first attempt to its provider.
     ///
-    /// A cast to one of several providers behind a proxy, or with a `shared_size`, needs a second
-    /// slot, in a shared window. The slots are appended to `slots`. After each wait, the cast is
-    /// routed again.
+    /// A cast to one of several providers behind a proxy needs a second slot, in a shared window.
+    /// The slots are appended to `slots`. After each wait, the cast is routed again.
     pub(in crate::client) async fn take_slot(
         mut self: Box<Self>,
         (local_node, spec): (&CallingNode, &mut CallSpec<'_>),
-        (size, shared_size): (usize, Option<usize>),
+        size: usize,
         wait: &SlotWait,
         slots: &mut Vec<Slot>,
     ) -> Result<Box<Self>, CallError> {
@@ -54,8 +53,7 @@ impl CallDriver {
 
         loop {
             let is_proxied = self.candidates.route.is_some() && self.candidates.nodes.len() > 1;
-            let (share, shared_size) =
-                if is_proxied { (size.div_ceil(2), Some(size)) } else { (size, shared_size) };
+            let share = if is_proxied { size.div_ceil(2) } else { size };
             match self.choose(local_node, share, slot.take()) {
                 Ok(chosen) => {
                     // The casts behind this one may not know of the chosen provider, and would take
@@ -65,7 +63,7 @@ impl CallDriver {
                     }
 
                     // The cast can proceed unless it needs a shared slot and gets none.
-                    let shared = shared_size.map(|size| self.plan.window(local_node, None, size));
+                    let shared = is_proxied.then(|| self.plan.window(local_node, None, size));
                     shared_slot = shared_slot.or_else(|| shared.as_ref()?.try_acquire());
                     let Some(shared) = shared.filter(|_| shared_slot.is_none()) else {
                         slots.extend([chosen].into_iter().chain(shared_slot));

@@ -38,6 +38,8 @@ struct CandidateReportInner {
     fatal_error: Option<Box<str>>,
     /// The fatal error is a whole message, about a quorum.
     is_rejected_quorum: bool,
+    /// The rejected quorum is `at_least(0)`, which is a bug of the caller and not an outage.
+    is_zero_quorum: bool,
     nodes: NodeReasons,
     /// The number of eligible nodes.
     eligible_count: usize,
@@ -111,6 +113,19 @@ impl CandidateReport {
     pub(crate) fn with_rejected_quorum(mut self, message: &str) -> Self {
         self.0.is_rejected_quorum = true;
         self.with_fatal_error(message)
+    }
+
+    /// Sets the message of a quorum that is rejected because it requires no success.
+    pub(crate) fn with_zero_quorum(mut self) -> Self {
+        self.0.is_zero_quorum = true;
+        self.with_rejected_quorum(
+            "quorum of 0 rejected before any call was sent: it would prove nothing; use \
+             `at_least(1)` or more",
+        )
+    }
+
+    pub(crate) fn is_zero_quorum(&self) -> bool {
+        self.0.is_zero_quorum
     }
 
     /// Suggests the method `name`, which has a similar name. No known node serves the requested

@@ -208,8 +208,6 @@ fn with_type_advice(why: &str) -> String {
             "; the other side uses `deny_unknown_fields`: remove it before adding a field",
         ),
         ("unknown argument `", "; pass `None` until all nodes are upgraded"),
-        // Older releases use this wording for an unknown argument.
-        ("does not know the argument", "; pass `None` until all nodes are upgraded"),
     ];
     let known = table.iter().find(|(reason, _)| why.contains(reason));
     format!("{}{}", Safe(why), known.map_or("", |(_, remedy)| remedy))

@@ -157,8 +157,8 @@ impl<E> CallError<E> {
     /// For [`NoProvider`](Self::NoProvider): the message of the actor's loader, if the call has
     /// reached its node but the loader has failed or panicked. The method has not run.
     ///
-    /// A remote message is escaped, and truncated to less than 512 bytes. It is lost behind a hub
-    /// or a bridge of 0.1.3 or older, and if this error is serialized.
+    /// A remote message is escaped, and truncated to less than 512 bytes. It is lost if this error
+    /// is serialized.
     ///
     /// ```
     /// fn advice(error: &nebula::CallError) -> String {

@@ -14,9 +14,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::targets::{NOT_JOINED, Targets};
+use super::targets::Targets;
 use super::{FanoutCall, SuccessPredicate};
-use crate::behavior::Behavior;
 use crate::client::call_spec::{CallTarget, UnsentCall};
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::not_a_future::not_a_future;
@@ -150,7 +149,8 @@ impl FanoutCall {
         threshold: QuorumRule,
     ) -> Result<FanoutMachine<T, E>, QuorumError<T, E>> {
         let required = self.required(threshold)?;
-        let mut machine = FanoutMachine::quorum(Arc::clone(&self.targets.nodes), required)?;
+        let why = |live| self.explain_shortfall(Shortfall { live, required });
+        let mut machine = FanoutMachine::quorum(Arc::clone(&self.targets.nodes), required, why)?;
 
         // A joint quorum must also be reached in each of its sets.
         if let Some(replicas) = &self.targets.replicas
@@ -173,40 +173,20 @@ impl FanoutCall {
             self.record_rejection(&why);
             QuorumError::NoTarget(why)
         };
-        let is_majority = threshold == QuorumRule::Majority;
-        if is_majority {
+        if threshold == QuorumRule::AtLeast(0) {
+            return Err(reject(self.why().with_zero_quorum()));
+        }
+        if threshold == QuorumRule::Majority {
             self.check_topology_agreement().inspect_err(|why| self.record_rejection(why))?;
             self.check_total_is_defined().map_err(reject)?;
         }
-
-        // With `detailed_quorum_errors`, a rejected majority fails with `NoTarget` and a report.
-        // Programs of older behaviour versions rely on `Unreachable` in two cases of an unknown
-        // total: before this node has joined, and without a live node. Those cases continue to
-        // `largest_quorum`, which rejects them.
-        let behavior = Behavior::for_caller(self.local_node.as_deref());
-        let is_detailed = is_majority && behavior.detailed_quorum_errors;
-        if self.targets.unknown_total == Some(NOT_JOINED) && !is_detailed {
-            let (service, method) = self.method.names();
-            tracing::warn!(
-                target: "nebula::client::fanout::quorum",
-                service, method, "cannot compute a majority: {NOT_JOINED}"
-            );
-        } else if let Some(cause) = self.targets.unknown_total
-            && (is_detailed || !self.targets.nodes.is_empty())
-        {
+        if let Some(cause) = self.targets.unknown_total {
             let error = format!("cannot compute a majority: {cause}");
             return Err(reject(self.why().with_fatal_error(&error)));
         }
 
-        self.largest_quorum(threshold).map_err(|Shortfall { live, required }| {
-            let why = self.explain_unreachable(live, required);
-            self.record_rejection(&why);
-            if is_detailed {
-                QuorumError::NoTarget(why)
-            } else {
-                QuorumError::Unreachable { workers: live, required }
-            }
-        })
+        self.largest_quorum(threshold)
+            .map_err(|shortfall| reject(self.explain_shortfall(shortfall)))
     }
 
     /// Checks that other callers would count a majority of the same nodes.
@@ -219,16 +199,12 @@ impl FanoutCall {
         Err(mismatch.clone())
     }
 
-    /// Handles a majority whose total is only the number of providers that this node has heard of.
-    /// Rejects it under `require_defined_total`, and otherwise warns once per method.
+    /// Rejects a majority whose total is only the number of providers that this node has heard of.
     fn check_total_is_defined(&self) -> Result<(), CandidateReport> {
         const REMEDY: &str = "declare `replicas` on the providers, give the nodes a topology, or \
             list the full names of the replicas with `among`";
         const GROUP_REMEDY: &str = "select one replica group by its tag, with `.on(tag(..))`";
-        let Some((roster, local_node)) = self.targets.roster.as_ref().zip(self.local_node.as_ref())
-        else {
-            return Ok(());
-        };
+        let Some(roster) = &self.targets.roster else { return Ok(()) };
 
         // Without a provider there is no node that could declare a count, and the call fails anyway.
         if roster.nodes.has_fixed_total()
@@ -241,33 +217,17 @@ impl FanoutCall {
 
         let (service, method) = self.method.names();
         let remedy = if roster.nodes.groups.is_empty() { REMEDY } else { GROUP_REMEDY };
-        if local_node.behavior.require_defined_total {
-            return Err(self.why().with_rejected_quorum(&format!(
-                "majority of `{service}.{method}` rejected before any call was sent: nothing \
-                 defines its total, so two majorities may not overlap; {remedy}"
-            )));
-        }
-
-        if local_node.undefined_total_warnings.lock().insert(self.method.wire_id()) {
-            tracing::warn!(
-                target: "nebula::client::fanout::quorum",
-                service,
-                method,
-                total = self.targets.coverage.total,
-                "this majority counts only the providers that this node has heard of, so two \
-                 majorities may not overlap; {remedy}"
-            );
-        }
-        Ok(())
+        Err(self.why().with_rejected_quorum(&format!(
+            "majority of `{service}.{method}` rejected before any call was sent: nothing defines \
+             its total, so two majorities may not overlap; {remedy}"
+        )))
     }
 
     /// Returns the required successes: for a joint quorum, the largest number among its sets. Fails
-    /// at the first set that requires none, or more than it has live nodes.
+    /// at the first set that requires more than it has live nodes.
     fn largest_quorum(&self, threshold: QuorumRule) -> Result<usize, Shortfall> {
         self.targets.quorums(threshold).try_fold(0, |largest, (live, required)| {
-            // Without a total, no number of live nodes is enough.
-            let live = if self.targets.unknown_total.is_some() { 0 } else { live };
-            if (1..=live).contains(&required) {
+            if required <= live {
                 Ok(required.max(largest))
             } else {
                 Err(Shortfall { live, required })
@@ -276,7 +236,7 @@ impl FanoutCall {
     }
 
     /// Logs why a quorum has too few live nodes, and returns the report for the error.
-    fn explain_unreachable(&self, live: usize, required: usize) -> CandidateReport {
+    fn explain_shortfall(&self, Shortfall { live, required }: Shortfall) -> CandidateReport {
         let Targets { roster, coverage, .. } = &self.targets;
         let mut why = self.why();
         match roster {

@@ -11,7 +11,6 @@ use macula::rpc::Headers;
 use super::FanoutCall;
 use super::prepared::PreparedCall;
 use super::targets::Targets;
-use crate::behavior::Behavior;
 use crate::client::calling_node::CallingNode;
 use crate::client::error::CallError;
 use crate::client::observe::{CallObservers, MAX_SPAN_NODES};
@@ -118,12 +117,7 @@ impl FanoutCall {
         }
     }
 
-    fn record_outcome(
-        &self,
-        record: &CallRecord,
-        (outcome, is_success): (WorkOutcome, bool),
-        why: &dyn fmt::Display,
-    ) {
+    fn record_outcome(&self, record: &CallRecord, outcome: WorkOutcome, why: &dyn fmt::Display) {
         if let Some(meter) = &record.meter {
             meter.finish(Unit::outgoing(self.started, &record.headers), outcome, why);
         }
@@ -132,11 +126,8 @@ impl FanoutCall {
         };
 
         // Interceptors and metric labels have coarser outcomes than the work log.
-        let ignores_missing =
-            !Behavior::for_caller(self.local_node.as_deref()).has_revised_verdicts;
         let outcome = match record.kind {
             _ if outcome == WorkOutcome::Succeeded => "ok",
-            FanoutKind::All | FanoutKind::Rolling if ignores_missing && is_success => "ok",
             FanoutKind::All | FanoutKind::Rolling if !succeeded.is_empty() => PARTIAL,
             _ => "failed",
         };
@@ -162,7 +153,7 @@ impl FanoutCall {
         if let Some(record) = &self.record {
             let is_quorum = matches!(record.kind, FanoutKind::Quorum(_));
             let cause = if is_quorum { "no_quorum" } else { "no_target" };
-            self.record_outcome(record, (WorkOutcome::Failed(cause), false), why);
+            self.record_outcome(record, WorkOutcome::Failed(cause), why);
         }
     }
 
@@ -188,7 +179,7 @@ impl FanoutCall {
                     .try_for_each(|name| write!(f, "; {} is missing", macula::text::Safe(name))),
             }
         });
-        self.record_outcome(record, (outcome, is_success), &message);
+        self.record_outcome(record, outcome, &message);
     }
 }
 

@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use crate::behavior::Behavior;
 use crate::client::calling_node::CallingNode;
 use crate::client::candidates::names::{one_per_name, without_predecessors};
 use crate::client::candidates::{Candidates, NoCandidates, cancelled};
@@ -37,7 +36,7 @@ use crate::contract::ProviderWaitLimit;
 const SHORT_JOIN_TIMEOUT: Duration = Duration::from_millis(100);
 
 // The causes of an unknown total.
-pub(super) const NOT_JOINED: &str = "this node is still joining the cluster; check its seeds";
+const NOT_JOINED: &str = "this node is still joining the cluster; check its seeds";
 const PROVISIONAL_CLUSTER: &str = "the cluster is provisional until it has found more than half of \
     its seeds, or has had several members for two minutes; start the others, remove retired \
     seeds, or give the nodes a topology";
@@ -72,11 +71,9 @@ impl Targets {
 
     /// The targets of a client without a node, whose service stands in for each member of a replica set.
     pub(super) fn in_process(targets: &TargetFilter) -> Self {
-        let single = || Self::exactly([NodeRef::in_process()].into());
-        let TargetFilter::Among(replicas) = targets else { return single() };
-        if !Behavior::for_caller(None).names_every_local_replica {
-            return single();
-        }
+        let TargetFilter::Among(replicas) = targets else {
+            return Self::exactly([NodeRef::in_process()].into());
+        };
 
         let members =
             (1..).zip(&replicas.names).map(|(number, name)| NodeRef::stand_in(number, name));
@@ -205,10 +202,7 @@ impl Targets {
         };
 
         // The error of a majority that fails says why members are absent.
-        let explains_absences =
-            local_node.behavior.detailed_quorum_errors || !roster.absences.is_empty();
-        let absences =
-            (kind.is_majority() && explains_absences).then(|| Arc::clone(&roster.absences));
+        let absences = kind.is_majority().then(|| Arc::clone(&roster.absences));
         let coverage = Coverage { total, missing, absences };
         Self { nodes, coverage, roster: Some(roster), unknown_total, ..Self::default() }
     }
@@ -296,11 +290,7 @@ impl Targets {
         // `no_wait` concerns only providers. The call still waits to learn of the lost members,
         // because they are part of its result.
         if plan.wait == ProviderWaitLimit::NoWait {
-            let roster = roster?;
-            let needs_topology = local_node.behavior.reports_unlisted_nodes;
-            let until =
-                if needs_topology { roster.settles_at() } else { roster.departures_due_at() };
-            return until.map(|at| at.min(half_time));
+            return roster?.settles_at().map(|at| at.min(half_time));
         }
         if matches!(plan.targets, TargetFilter::Node(_)) {
             return None;
@@ -366,7 +356,7 @@ fn majority_total(local_node: &CallingNode, roster: &CallRoster) -> (usize, Opti
     // A replica count does not say which nodes are meant, so the replicas that an isolated node
     // sees may be a second set. An observed total is just the nodes that this node has heard of, so
     // it is meaningless until this node has found its cluster.
-    let is_isolated = roster.nodes.basis == Basis::Count && local_node.is_isolated();
+    let is_isolated = roster.nodes.basis == Basis::Count && mesh.is_isolated();
     let is_observed = !roster.nodes.has_fixed_total();
     let has_found_cluster = mesh.has_joined() && !mesh.is_provisional();
 

@@ -53,11 +53,6 @@ use crate::service::plugin::Refusal;
 #[cfg(feature = "metrics")]
 pub use client_metrics::ClientMetrics;
 
-/// The former name of [`FinishedCall`].
-#[deprecated(note = "use `FinishedCall`")]
-#[doc(hidden)]
-pub type Made<'c> = FinishedCall<'c>;
-
 /// Client-side middleware for a node's outgoing calls: see
 /// [`NodeBuilder::intercept`](crate::NodeBuilder::intercept).
 ///
@@ -265,8 +260,7 @@ impl FinishedCall<'_> {
     /// This is `ok`, `error` for an application error, `deadline` and so on for the variants of
     /// [`CallError`](crate::CallError), `failed` if too few nodes of a multicast call succeeded, or
     /// `dropped` if the caller dropped the call. For `all` it is `ok` if every member succeeded,
-    /// `failed` if none did, and otherwise `partial`. Before the behaviour version 0.1.5, a missing
-    /// member does not count.
+    /// `failed` if none did, and otherwise `partial`. A missing member has not succeeded.
     pub fn outcome(&self) -> &str {
         self.outcome
     }

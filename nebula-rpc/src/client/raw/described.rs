@@ -4,7 +4,6 @@ use nebula_codec::wire::Wire;
 
 use super::RawCall;
 use crate::cluster::Selector;
-use crate::cluster::logic::roster::inferred::contract_scope;
 use crate::contract::description::ServiceDescription;
 
 impl<V: Wire> RawCall<'_, V> {
@@ -22,14 +21,12 @@ impl<V: Wire> RawCall<'_, V> {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn selector_from(mut self, service: &ServiceDescription) -> Self {
+    pub fn selector_from(self, service: &ServiceDescription) -> Self {
         let method = service.methods.iter().find(|it| it.name == self.method.names().1);
         let Some(selector) = method.and_then(|it| it.selector.as_ref()) else { return self };
         if self.method.contract().is_some() || self.goes_to_another_cluster() {
             return self;
         }
-        let selectors = service.methods.iter().map(|it| it.selector.clone());
-        self.method.declare(|method| method.scope = Some(contract_scope(selectors)));
         if self.selector().is_some() { self } else { self.on(selector) }
     }
 

@@ -194,7 +194,7 @@ impl<'a, V: Wire> RawCall<'a, V> {
     ///
     /// An error that has a [status](Status) is replaced by the [public](crate::IntoStatus::public)
     /// part of that status, which [`status_of`](Self::status_of) returns. Other errors are
-    /// unchanged. Nodes of older releases replace no errors.
+    /// unchanged.
     pub fn public_errors(mut self) -> Self {
         self.options = self.options.header(ERRORS_HEADER, PUBLIC);
         self

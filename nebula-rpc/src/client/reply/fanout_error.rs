@@ -23,20 +23,23 @@ const MAX_NAMES_IN_MESSAGE: usize = 3;
 
 /// The reason why a quorum was not reached.
 #[derive(Clone)]
+#[non_exhaustive]
 pub enum QuorumError<T, E = Infallible> {
-    /// Fewer nodes are live than the quorum needs, or the quorum is zero (`at_least(0)`). Rejected
-    /// before any call, so nothing ran. A majority fails with [`NoTarget`](Self::NoTarget)
-    /// [instead](crate::NodeBuilder::detailed_quorum_errors).
+    /// Never returned: see [`NoTarget`](Self::NoTarget).
     Unreachable {
         /// The number of targeted nodes that are live.
         workers: usize,
         /// The number of successes that the quorum needs.
         required: usize,
     },
-    /// No node can ever match, for example because the selector names a tag that the topology does
-    /// not declare; or the total of a [`majority`](crate::call::majority) is not known yet, or
-    /// [not defined](crate::NodeBuilder::require_defined_total); or a majority has too few live
-    /// members. Rejected before any call, so nothing ran.
+    /// The quorum was rejected before any call, so nothing ran. The report gives the cause:
+    ///
+    /// - Fewer nodes are live than the quorum needs. The message names the method, the threshold,
+    ///   and the absent members with their states.
+    /// - No node can ever match, for example because the selector names a tag that the topology
+    ///   does not declare.
+    /// - The total of a [`majority`](crate::call::majority) is not known yet, or not defined.
+    /// - The quorum is `at_least(0)`.
     NoTarget(CandidateReport),
     /// A [`majority`](crate::call::majority) was requested among nodes whose topologies declare
     /// different voters, or could not be fetched for a comparison.
@@ -133,6 +136,7 @@ impl<T, E: fmt::Display> From<QuorumError<T, E>> for Error {
 
 /// The reason why a `first` call had no success.
 #[derive(Clone)]
+#[non_exhaustive]
 pub enum FirstError<T, E = Infallible> {
     /// No node was eligible, so nothing ran.
     NoTarget(CandidateReport),
@@ -315,23 +319,6 @@ mod tests {
             elapsed: Duration::from_millis(5),
         });
         Replies::new(entries.collect(), tally)
-    }
-
-    #[test]
-    fn unreachable_quorum_error_names_the_numbers_of_live_and_required_nodes() {
-        let refused =
-            |workers, required| QuorumError::<()>::Unreachable { workers, required }.to_string();
-        assert_eq!(
-            refused(1, 2),
-            "quorum of 2 rejected before any call was sent: 1 of the targeted nodes is live, 2 \
-             are required; `.why()` on the same call shows why each node is excluded"
-        );
-        assert_eq!(
-            refused(0, 1),
-            "quorum of 1 rejected before any call was sent: 0 of the targeted nodes are live, 1 \
-             is required; `.why()` on the same call shows why each node is excluded"
-        );
-        assert!(refused(3, 0).contains("`at_least(1)`"));
     }
 
     #[test]

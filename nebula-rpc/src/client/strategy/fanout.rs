@@ -174,16 +174,18 @@ impl<T, E> FanoutMachine<T, E> {
         }
     }
 
-    /// Waits for `required` successes. Fails if that is 0, or more than there are targets.
+    /// Waits for `required` successes. Fails if that is 0, or more than there are distinct targets,
+    /// whose number `why` receives.
     pub(crate) fn quorum(
         targets: impl Into<Arc<[NodeRef]>>,
         required: usize,
+        why: impl FnOnce(usize) -> CandidateReport,
     ) -> Result<Self, QuorumError<T, E>> {
         let machine = Self::new(targets, Some(required));
         if (1..=machine.outstanding).contains(&required) {
             Ok(machine)
         } else {
-            Err(QuorumError::Unreachable { workers: machine.outstanding, required })
+            Err(QuorumError::NoTarget(why(machine.outstanding)))
         }
     }
 

@@ -17,8 +17,8 @@ use super::fanout::QuorumRule;
 ///    [replica count](crate::NodeBuilder::replicas).
 ///
 /// For a majority of only some of the counted replicas, such as one zone, use names, a topology or
-/// a [replica group](crate::NodeBuilder::replica_group). From the behaviour version 0.1.4 on, a
-/// count gives no majority while the caller is [isolated](macula::Mesh::is_isolated).
+/// a [replica group](crate::NodeBuilder::replica_group). A count gives no majority while the caller
+/// is [isolated](macula::Mesh::is_isolated).
 ///
 /// # When concurrent majorities overlap
 ///
@@ -26,8 +26,7 @@ use super::fanout::QuorumRule;
 ///   replicas an [`identity`](crate::NodeBuilder::identity), and never start a replica twice.
 /// - With a replica count: while no more replicas run than the smallest count, including those that
 ///   are partitioned. One more may run, as in a rollout, if one of the two callers counts them all.
-/// - If nothing defines the total, they need not overlap, so the call is
-///   [rejected](crate::NodeBuilder::require_defined_total) with
+/// - If nothing defines the total, they need not overlap, so the call is rejected with
 ///   [`QuorumError::NoTarget`](crate::call::QuorumError::NoTarget). A short name such as `@db` for
 ///   `db@h1` defines none.
 ///
@@ -51,7 +50,7 @@ pub const fn available_majority() -> AvailableMajority {
 /// At least `successes` nodes, regardless of the number of targets.
 ///
 /// A quorum of 0 would prove nothing, so it is rejected before any call, as
-/// [`QuorumError::Unreachable`](crate::call::QuorumError::Unreachable) with `required: 0`.
+/// [`QuorumError::NoTarget`](crate::call::QuorumError::NoTarget).
 pub const fn at_least(successes: usize) -> AtLeast {
     AtLeast(successes)
 }
@@ -76,10 +75,10 @@ pub struct AtLeast(usize);
 /// nodes is not available for targets that a closure picked:
 ///
 /// ```compile_fail,E0277
-/// use nebula::call::{Chosen, Threshold, majority};
+/// use nebula::call::{PickedTarget, Threshold, majority};
 ///
-/// fn quorum_of_chosen(_: impl Threshold<Chosen>) {}
-/// quorum_of_chosen(majority());
+/// fn quorum_of_picked(_: impl Threshold<PickedTarget>) {}
+/// quorum_of_picked(majority());
 /// ```
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a valid quorum for these targets",

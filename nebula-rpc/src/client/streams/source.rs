@@ -18,7 +18,6 @@ use nebula_codec::wire::Wire;
 use tokio::time::Instant;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
-use crate::behavior::Behavior;
 use crate::client::calling_node::{CallingNode, enter};
 use crate::client::error::CallError;
 use crate::client::error::attempt_log::AttemptLog;
@@ -168,9 +167,8 @@ impl<F: ItemFormat> ReplyStream<F> {
                 None => (ItemSource::Finished, None),
             },
         };
-        let counts_input = idle_timeout.is_some()
-            && Behavior::for_caller(origin.local_node.as_deref()).input_resets_idle;
-        let input = input.filter(|_| counts_input);
+        // The input matters only to the idle timer, which it restarts.
+        let input = input.filter(|_| idle_timeout.is_some());
         Self { source, origin, idle_timer: IdleTimer::new(idle_timeout), input, cancellation }
     }
 

@@ -8,7 +8,7 @@
 //!
 //! A *recorded* trace is one for which every node keeps samples of all its work. It is marked by a
 //! prefix of the trace id, because every tracing library sets the `sampled` flag, and a separate
-//! header would be lost in events and at older nodes. Recording therefore starts a new trace.
+//! header would be lost in events. Recording therefore starts a new trace.
 
 mod headers;
 #[cfg_attr(not(feature = "opentelemetry-0-33"), path = "no_otel.rs")]
@@ -138,8 +138,7 @@ pub(crate) fn inherited(headers: &Headers, span: &TraceContext) -> Headers {
     inherited_headers
 }
 
-/// Adds a header that accompanies a trace, or logs that it does not fit. It never makes the headers
-/// [long](Headers::is_long), because a call to the oldest releases would then fail.
+/// Adds a header that accompanies a trace, or logs that it does not fit.
 pub(crate) fn insert_propagated(headers: &mut Headers, key: &str, value: &str) {
     static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new(1, Duration::from_secs(60)));
     if headers.insert_optional(key, value) {

@@ -34,7 +34,7 @@ pub(crate) fn innermost_span(parent: Option<TraceContext>) -> Option<TraceContex
 }
 
 /// The `rpc.method` and the span name of the stable RPC conventions. Without OpenTelemetry, spans
-/// keep their released names and fields.
+/// have nebula's own names and fields.
 pub(crate) fn qualified_method(service: &str, method: &str) -> Option<String> {
     HAS_OTEL.then(|| format!("{service}/{method}"))
 }

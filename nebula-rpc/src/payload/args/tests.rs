@@ -10,30 +10,28 @@ const METHOD: MethodInfo = MethodInfo::new("Users", "find", "(u64,Option<String>
     .called_with(&["id", "filter", "limit"])
     .shorter(&["(u64,Option<String>)->u8", "(u64)->u8"]);
 
-fn read<A: Args>(key: &str, codec: CallCodec, args: A, names: &[&str]) -> Result<OwnArgs, String> {
+fn read<A: Args>(key: &str, args: A, names: &[&str]) -> Result<OwnArgs, String> {
     let mut out = Vec::new();
-    args.encode(codec.format(), names, &mut out).unwrap();
-    let body = complete_args(&METHOD, signature_key(key, 1), codec, out.into());
-    let args = body.and_then(|body| Args::decode(&body, codec.format(), METHOD.arguments()));
+    args.encode(Format::Cbor, names, &mut out).unwrap();
+    let body = complete_args(&METHOD, signature_key(key, 1), CallCodec::Cbor, out.into());
+    let args = body.and_then(|body| Args::decode(&body, Format::Cbor, METHOD.arguments()));
     args.map_err(|error| error.to_string())
 }
 
 #[test]
 fn trailing_arguments_are_none_when_the_caller_has_a_shorter_signature() {
-    for codec in [CallCodec::Postcard, CallCodec::Cbor] {
-        assert_eq!(read("(u64)->u8", codec, (7_u64,), &["id"]), Ok((7, None, None)));
-        assert_eq!(read("(u64)->u8", codec, (7_u64,), &["number"]), Ok((7, None, None)));
-        let two = (7_u64, Some("a".to_owned()));
-        let read = read("(u64,Option<String>)->u8", codec, two, &["id", "filter"]);
-        assert_eq!(read, Ok((7, Some("a".to_owned()), None)));
-    }
+    assert_eq!(read("(u64)->u8", (7_u64,), &["id"]), Ok((7, None, None)));
+    assert_eq!(read("(u64)->u8", (7_u64,), &["number"]), Ok((7, None, None)));
+    let two = (7_u64, Some("a".to_owned()));
+    let read = read("(u64,Option<String>)->u8", two, &["id", "filter"]);
+    assert_eq!(read, Ok((7, Some("a".to_owned()), None)));
 }
 
 #[test]
 fn unknown_argument_is_rejected_with_its_truncated_name_in_the_error() {
     let order = "\u{7}".repeat(1000);
     let args = (7_u64, Some("up".to_owned()));
-    let refused = read("(u64)->u8", CallCodec::Cbor, args, &["id", &order]).unwrap_err();
+    let refused = read("(u64)->u8", args, &["id", &order]).unwrap_err();
     assert!(refused.contains("unknown argument `\\u{7}"), "{refused}");
     assert!(refused.len() < 500, "{}", refused.len());
 }

@@ -87,7 +87,7 @@ pub(in crate::routing) struct MethodState {
     report: Option<(LoadReport, Instant)>,
     /// Half the load at which the method last became congested, and when that was.
     capacity: Option<(u32, Instant)>,
-    /// The node runs a release that reports only its total load.
+    /// The last reply lacked the requested report, for example because its headers were full.
     lacks_reports: bool,
 }
 

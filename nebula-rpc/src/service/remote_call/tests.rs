@@ -79,7 +79,7 @@ async fn run_call(method: u16, args: Vec<u8>) -> Result<Vec<u8>, HandlerError> {
     let answer = match start_call(
         (served, method),
         cx(),
-        (CallEncoding::LegacyPositional, &args.into()),
+        (CallEncoding::SameTypes, &args.into()),
         Some(Waker::noop()),
     )? {
         Handled::Done(answer) => answer,

@@ -58,7 +58,7 @@ impl RemoteAttempt {
                 Ok(Some(NegotiatedEncoding::Samples(Some(*theirs))))
             }
             (Err(failure), encoding) if self.resends < MAX_RESENDS => {
-                let next = encoding.fallback_after(failure, self.request.key, plan.types_key);
+                let next = encoding.fallback_after(failure);
                 // Another provider with the same types may have sent its samples already.
                 Ok(match (next, self.history.as_ref().filter(|_| plan.via.is_exclusive())) {
                     (Some(NegotiatedEncoding::Samples(Some(theirs))), Some(history)) => {

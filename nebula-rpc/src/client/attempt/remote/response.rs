@@ -22,7 +22,7 @@ use crate::routing::failover::rules_out_crash;
 use crate::routing::outcome::Outcome;
 use crate::service::failure::Failure;
 use crate::service::plugin::Refusal;
-use crate::wire_keys::{CODEC_HEADER, RUN_TIME_HEADER};
+use crate::wire_keys::{CODEC_HEADER, LOAD_HEADER, RUN_TIME_HEADER};
 
 impl RemoteAttempt {
     /// Opens the reply stream, decodes the reply or classifies the failure, and reports the
@@ -111,9 +111,6 @@ impl RemoteAttempt {
             (RpcError::Malformed(why), NegotiatedEncoding::FieldNames(theirs)) => {
                 Failure::IncompatibleArguments { theirs: theirs.unwrap_or(NO_KEY), why }
             }
-            (RpcError::Malformed(why), NegotiatedEncoding::Legacy(_)) => {
-                Failure::IncompatibleArguments { theirs: NO_KEY, why }
-            }
             (error, _) => Failure::Rpc(error),
         }
     }
@@ -156,6 +153,8 @@ impl RemoteAttempt {
             let now = Instant::now();
             let is_late = router.is_reply_late(plan.policy, self.began, deadline, now);
             take_load_report(router, &self.request.target.id, headers, now, is_late);
+        } else {
+            headers.remove(LOAD_HEADER);
         }
     }
 

@@ -237,8 +237,8 @@ fn quorum_matches_the_model_for_up_to_seven_nodes() {
                     assert_eq!(seen, points(count, required, count - required));
                     total += seen.open + seen.decided;
                 }
-                Err(QuorumError::Unreachable { workers, required: needed }) => {
-                    assert_eq!((workers, needed), (count, required));
+                Err(QuorumError::NoTarget(why)) => {
+                    assert_eq!(why.to_string(), format!("workers {count}, required {required}"));
                     assert!(required == 0 || required > count, "{required} of {count}");
                 }
                 Err(other) => panic!("{required} of {count}: {other:?}"),

@@ -85,7 +85,9 @@ pub(super) struct Strategy(Machine, fn(Machine) -> End);
 
 impl Strategy {
     pub(super) fn quorum(count: usize, required: usize) -> Result<Self, QuorumError<usize, usize>> {
-        Ok(Self(Machine::quorum(nodes(count), required)?, end_of_quorum))
+        let too_few =
+            |live| why().with_rejected_quorum(&format!("workers {live}, required {required}"));
+        Ok(Self(Machine::quorum(nodes(count), required, too_few)?, end_of_quorum))
     }
 
     pub(super) fn first(count: usize) -> Result<Self, FirstError<usize, usize>> {

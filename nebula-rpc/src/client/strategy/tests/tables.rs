@@ -135,9 +135,9 @@ fn end(given: &str) -> String {
             let machine = Strategy::quorum(number("n", n), number("need", need));
             match machine {
                 Ok(machine) => run(machine, events),
-                Err(QuorumError::Unreachable { workers, required }) => {
+                Err(QuorumError::NoTarget(why)) => {
                     assert_eq!(events.trim(), "", "a rejected quorum calls no node");
-                    format!("unreachable: workers {workers}, required {required}")
+                    format!("unreachable: {why}")
                 }
                 Err(other) => panic!("{other:?}"),
             }

@@ -3,7 +3,12 @@ use proptest::prelude::*;
 use super::*;
 
 fn machine(nodes: usize, required: usize) -> FanoutMachine<usize, ()> {
-    FanoutMachine::quorum((0..nodes as u8).map(node).collect::<Vec<_>>(), required).unwrap()
+    let targets = Vec::from_iter((0..nodes as u8).map(node));
+    FanoutMachine::quorum(targets, required, too_few).unwrap()
+}
+
+fn too_few(live: usize) -> CandidateReport {
+    CandidateReport::new("Users", "find").with_rejected_quorum(&format!("{live} live"))
 }
 
 /// Counts the nodes of `order` with this result.
@@ -89,10 +94,8 @@ fn quorum_matches_the_definition_for_up_to_five_nodes_in_every_order() {
 fn unreachable_quorum_is_rejected_before_any_call() {
     for (nodes, required) in [(0, 1), (0, 2), (1, 2), (2, 3), (3, 0), (0, 0)] {
         let targets: Vec<_> = (0..nodes).map(node).collect();
-        match FanoutMachine::<(), ()>::quorum(targets, required).unwrap_err() {
-            QuorumError::Unreachable { workers, required: needed } => {
-                assert_eq!((workers, needed), (nodes as usize, required));
-            }
+        match FanoutMachine::<(), ()>::quorum(targets, required, too_few).unwrap_err() {
+            QuorumError::NoTarget(why) => assert_eq!(why, too_few(nodes as usize)),
             other => panic!("{other:?}"),
         }
     }
@@ -100,10 +103,11 @@ fn unreachable_quorum_is_rejected_before_any_call() {
 
 #[test]
 fn quorum_counts_a_repeated_node_once() {
-    let quorum = FanoutMachine::<(), ()>::quorum(vec![node(1), node(2), node(1)], 2).unwrap();
+    let quorum =
+        FanoutMachine::<(), ()>::quorum(vec![node(1), node(2), node(1)], 2, too_few).unwrap();
     assert_eq!(*quorum.targets, [node(1), node(2)]);
-    let refused = FanoutMachine::<(), ()>::quorum(vec![node(1), node(1), node(1)], 2);
-    assert!(matches!(refused.unwrap_err(), QuorumError::Unreachable { workers: 1, required: 2 }));
+    let refused = FanoutMachine::<(), ()>::quorum(vec![node(1), node(1), node(1)], 2, too_few);
+    assert!(matches!(refused.unwrap_err(), QuorumError::NoTarget(why) if why == too_few(1)));
 }
 
 /// QUO-13: of five configured nodes three are live and all answer.
