@@ -98,14 +98,8 @@ pub(crate) const TYPE_KEY_METADATA: &str = "types";
 /// The metadata key for the type of the event keys.
 pub(crate) const KEY_TYPE_METADATA: &str = "key";
 
-/// The metadata key by which a node advertises that it deduplicates events by their origin.
-pub(crate) const ORIGINS_METADATA: &str = "origins";
-
 /// The metadata key by which a subscribing node asks for annotated keys.
 pub(crate) const ANNOTATED_KEYS_METADATA: &str = "annotated_keys";
-
-/// The metadata key by which a receiver advertises that it reads the positions of imports.
-pub(crate) const POSITIONS_METADATA: &str = "positions";
 
 /// The metadata key by which a subscriber or a worker accepts the events of leaves.
 pub(crate) const FROM_LEAVES_METADATA: &str = "leaves";
