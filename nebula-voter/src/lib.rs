@@ -42,9 +42,9 @@
 //! If it is copied, and both voters run, the copy stops voting permanently.
 
 // Control flow: `engine.rs` appends commands for the state machine `table.rs` to `openraft`'s log,
-// and confirms its leadership before answering a renewal. `store.rs` is the storage of
-// `openraft`, `journal.rs` is the write-ahead log, `role.rs` expires sessions, and
-// `bootstrap.rs` initializes the log.
+// and confirms its leadership before answering a renewal. `store.rs` is the storage of `openraft`,
+// `journal.rs` is the write-ahead log, `role.rs` expires sessions, and `bootstrap.rs`
+// initializes the log.
 
 #![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
 

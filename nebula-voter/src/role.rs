@@ -19,9 +19,9 @@ use crate::writer::DISK_FULL;
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A leader stops serving requests after this long without contact with a majority.
 const MAJORITY_CONTACT_TIMEOUT: Duration = Duration::from_millis(1500);
-/// It suspends heartbeats this much later, when all leases have expired, so that a short outage costs
-/// no election. This is Raft's CheckQuorum: a follower that gets heartbeats rejects every election
-/// and recovery. The variant of `openraft` has no such grace period.
+/// It suspends heartbeats this much later, when all leases have expired, so that a short outage
+/// costs no election. This is Raft's CheckQuorum: a follower that gets heartbeats rejects every
+/// election and recovery. The variant of `openraft` has no such grace period.
 const HEARTBEAT_GRACE_PERIOD: Duration = EXPIRES_AFTER;
 /// Timeout for a new leader's first entry.
 const FIRST_ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -55,8 +55,8 @@ impl VoterEngine {
                 unconfirmed_since.is_some_and(|since| since.elapsed() >= HEARTBEAT_GRACE_PERIOD);
             // Without heartbeats, the other voters elect a leader with a majority and a working disk.
             self.raft.runtime_config().heartbeat(!has_lost_majority && !self.backlog.is_hung());
-            // `run_elections` cannot make a leader a candidate. Only the election timer of `openraft`
-            // can, and does so after a failed leadership transfer.
+            // `run_elections` cannot make a leader a candidate. Only the election timer of
+            // `openraft` can, and does so after a failed leadership transfer.
             self.raft.runtime_config().elect(is_raft_leader);
             if let VoterRole::Leader(leader) = role {
                 let is_established = *self.role.borrow() == role;

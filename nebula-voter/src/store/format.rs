@@ -150,30 +150,53 @@ impl TryFrom<StoredSnapshot> for Snapshot {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::path::{Path, PathBuf};
+
+    use openraft::StorageHelper;
+
     use super::*;
     use crate::journal::Journal;
-    use crate::store::{decode, encode};
+    use crate::store::{self, decode, encode};
     use crate::tests::forgetful_disk::SimulatedDisk;
+    use crate::writer::JournalWriter;
 
-    #[test]
-    fn votes_and_entries_of_the_samples_are_written_as_they_were_read() {
-        let samples: [&[u8]; 3] = [
-            include_bytes!("../../../tests/stored/samples/formats/votes-2"),
-            include_bytes!("../../../tests/stored/samples/formats/votes-expelled"),
-            include_bytes!("../../../tests/stored/samples/formats/votes-duplicate"),
-        ];
-        for sample in samples {
-            let journal = Journal::read(SimulatedDisk::default(), sample).unwrap();
-            let content = journal.content();
-            let vote = Vote::from(decode::<StoredVote>(&content.values["vote"]).unwrap());
-            assert_eq!(encode(&StoredVote::from(vote)).unwrap(), content.values["vote"]);
-
-            assert!(!content.entries.is_empty());
-            for (index, bytes) in &content.entries {
-                let entry = Entry::try_from(decode::<StoredEntry>(bytes).unwrap()).unwrap();
-                assert_eq!(entry.log_id.index, *index);
-                assert_eq!(encode(&StoredEntry::from(&entry)).unwrap(), *bytes);
+    /// The files of voters in `dir` and below.
+    fn samples(dir: &Path) -> Vec<PathBuf> {
+        let mut found = Vec::new();
+        for entry in fs::read_dir(dir).unwrap() {
+            let path = entry.unwrap().path();
+            if path.is_dir() {
+                found.extend(samples(&path));
+            } else if fs::read(&path).unwrap().starts_with(b"nebvote1") {
+                found.push(path);
             }
+        }
+        found
+    }
+
+    #[tokio::test]
+    async fn samples_are_loaded_and_written_as_they_were_read() {
+        let samples = samples(Path::new("../tests/stored/samples"));
+        assert!(!samples.is_empty());
+        for path in samples {
+            let journal = Journal::read(SimulatedDisk::default(), &fs::read(&path).unwrap());
+            let journal = journal.unwrap();
+            let content = journal.content().clone();
+            let (id, mut log, mut table) =
+                store::read(journal, 0, |_| JournalWriter::in_memory()).unwrap();
+
+            let vote = log.memory.lock().vote.map(|vote| encode(&StoredVote::from(vote)).unwrap());
+            assert_eq!(vote.as_ref(), content.values.get("vote"), "{path:?}");
+            for (index, bytes) in &content.entries {
+                let entry = StoredEntry::from(&log.memory.lock().entries[index]);
+                assert_eq!((entry.id.index, &encode(&entry).unwrap()), (*index, bytes), "{path:?}");
+            }
+
+            // `openraft` checks that the log and the snapshot fit together.
+            let mut storage = StorageHelper::new(&mut log, &mut table).with_id(id);
+            let state = storage.get_initial_state().await.unwrap();
+            assert_ne!(state.membership_state.effective().voter_ids().count(), 0, "{path:?}");
         }
     }
 

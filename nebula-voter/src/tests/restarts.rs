@@ -110,6 +110,29 @@ fn locks_have_one_holder_while_voters_crash_in_any_order() {
     }
 }
 
+/// The successor has just crashed, so it is still listed.
+#[test]
+fn held_locks_stay_after_a_failed_leadership_transfer() {
+    for seed in 360..363 {
+        run(seed, async |mut cluster| {
+            let voters = start_voters(&mut cluster).await;
+            let web = cluster.node("web").start().await;
+            let lock = web.lock("invoices").await.unwrap();
+            let leader = voters.iter().position(|voter| voter.running.leads()).unwrap();
+            let (leader, successor) = (&voters[leader].running, &voters[(leader + 1) % 3]);
+
+            cluster.kill(&successor.node);
+            assert!(
+                leader.engine.transfer_leadership(|id| id == successor.running.engine.id).await
+            );
+
+            web.lock("other").timeout(3 * SECOND).await.unwrap().release().await;
+            sleep(10 * SECOND).await;
+            assert!(lock.is_held());
+        });
+    }
+}
+
 #[test]
 fn voter_has_the_name_of_the_node_to_which_its_directory_has_moved() {
     for (seed, new, tell) in [(340, "db-4", true), (341, "a", false), (342, "db-10", true)] {

@@ -1,9 +1,9 @@
 //! Records when each periodic job last ran: [`LastRunStore`].
 //!
 //! The Raft voters store the last run with the lock. They measure its age by their own clock, so
-//! the clocks of the nodes that run jobs need not agree. Shared state has a copy, for the runs that the
-//! voters lack: they store a limited number of jobs, accept no record once the lease has expired,
-//! and may lose their data.
+//! the clocks of the nodes that run jobs need not agree. Shared state has a copy, for the runs that
+//! the voters lack: they store a limited number of jobs, accept no record once the lease has
+//! expired, and may lose their data.
 
 use std::time::Duration;
 
