@@ -17,6 +17,10 @@ pub(crate) const ERRORS_HEADER: &str = "nebula-errors";
 
 // Calls
 
+/// The header of a request that asks about a method instead of running it. Its value names a
+/// [`Reflection`](crate::payload::reflection::Reflection).
+pub(crate) const REFLECT_HEADER: &str = "nebula-reflect";
+
 /// The header with the parent span of a call.
 #[doc(hidden)]
 pub const TRACEPARENT_HEADER: &str = "traceparent";

@@ -24,10 +24,11 @@ use crate::contract::MethodInfo;
 use crate::payload::args::omit_trailing_args;
 use crate::payload::codec::{CBOR, CallCodec};
 use crate::payload::dropped_fields::rejection;
-use crate::payload::reply_samples::{self, SAMPLES};
+use crate::payload::reflection::Reflection;
+use crate::payload::reply_samples;
 use crate::payload::types::TypesKey;
 use crate::payload::values::CallPayload;
-use crate::wire_keys::CODEC_HEADER;
+use crate::wire_keys::{CODEC_HEADER, REFLECT_HEADER};
 
 /// The encoding and wire key with which a node accepts calls of a method.
 ///
@@ -141,7 +142,7 @@ impl NegotiatedEncoding {
     pub(crate) fn add_headers(self, headers: &Headers) -> Result<Headers, String> {
         let (key, value) = match self {
             Self::FieldNames(_) => (CODEC_HEADER, CBOR),
-            Self::Samples(_) => (CODEC_HEADER, SAMPLES),
+            Self::Samples(_) => (REFLECT_HEADER, Reflection::ReplySamples.header_value()),
             _ => return Ok(headers.clone()),
         };
         let mut headers = headers.clone();

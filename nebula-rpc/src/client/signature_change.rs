@@ -7,19 +7,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use macula::Mesh;
 use macula::identity::NodeId;
-use macula::rpc::{DeadlineBudget, Headers, Request};
 use macula::sync::Mutex;
 use nebula_codec::Format;
 use nebula_codec::wire::decode;
 use tokio::time::{Instant, timeout_at};
 
 use crate::contract::MethodInfo;
-use crate::contract::description::{DESCRIBE, MethodDescription, ServiceDescription};
+use crate::contract::description::{MethodDescription, ServiceDescription};
 use crate::contract::method::SignatureKey;
-use crate::wire_keys::CODEC_HEADER;
+use crate::payload::reflection::Reflection;
 
 /// How long a failing call waits for the description.
 const MAX_WAIT: Duration = Duration::from_millis(250);
@@ -94,27 +92,16 @@ fn pair(ours: &MethodInfo, theirs: SignatureKey) -> SignaturePair {
     (ours.wire_id(), ours.key(), *theirs.as_bytes())
 }
 
-/// Fetches the description of the method from `node`, whose signature key is `theirs`. The codec
-/// header `DESCRIBE` asks for the service's description instead of a call. `None` on any failure.
+/// Fetches the description of the method from `node`, whose signature key is `theirs`. `None` on
+/// any failure.
 async fn describe(
     mesh: &Mesh,
     ours: &MethodInfo,
     (node, theirs): (NodeId, SignatureKey),
     deadline: Instant,
 ) -> Option<MethodDescription> {
-    let mut headers = Headers::new();
-    headers.insert(CODEC_HEADER, DESCRIBE).ok()?;
-    let request = Request {
-        method: ours.wire_id(),
-        key: *theirs.as_bytes(),
-        body: Bytes::from_static(br#""describe""#),
-        headers,
-        term: DeadlineBudget::fixed(deadline),
-        moved: None,
-        sent: None,
-        leave_if_silent: true,
-    };
-
+    let request =
+        Reflection::Description.request(ours.wire_id(), *theirs.as_bytes(), deadline).ok()?;
     let body = timeout_at(deadline, mesh.call_to(node, request)).await.ok()?.result.ok()?;
     let service: ServiceDescription = decode(&body, Format::Cbor).ok()?;
     service.methods.into_iter().find(|method| method.name == ours.method_name())

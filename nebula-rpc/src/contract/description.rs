@@ -1,7 +1,7 @@
 //! Descriptions of services for people and tools: what each method takes and returns, as written.
 //!
-//! Protocol: a call of any method with the header `nebula-codec: describe` does not run the method.
-//! Its reply is the [`ServiceDescription`] in CBOR.
+//! Protocol: the reply to a [request](crate::payload::reflection) for the description is the
+//! [`ServiceDescription`] in CBOR.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -18,9 +18,6 @@ use super::{MethodInfo, ServiceInfo};
 use crate::contract::limits::TIMEOUT_DEFAULT;
 #[cfg(feature = "json")]
 use crate::contract::schemas::MethodSchemas;
-
-/// The header value that requests a description.
-pub(crate) const DESCRIBE: &str = "describe";
 
 /// A service as declared in its source. `Display` formats it like a Rust trait.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

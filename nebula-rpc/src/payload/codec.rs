@@ -6,10 +6,6 @@
 //! - `json`: the arguments are a JSON array, or an object keyed by argument name. The reply is a
 //!   JSON object: `{"Ok": value}`, or `{"Err": error}` for an application error.
 //! - `cbor`: the body is self-describing (see [`values`](nebula_codec)). The arguments are a map.
-//! - `samples`: the method does not run. The reply contains [samples](super::reply_samples) of
-//!   replies.
-//! - `describe`: the method does not run. The reply is the
-//!   [description](crate::contract::description) of its service.
 //!
 //! A JSON call whose caller reads a stream has the header `nebula-stream`. With the header
 //! `nebula-errors: public`, an application error that has a [status](crate::Status) is replaced by

@@ -9,6 +9,7 @@ pub(crate) mod load_report;
 pub(crate) mod method;
 #[cfg(feature = "json")]
 mod named_args;
+pub(crate) mod reflection;
 pub(crate) mod reply_samples;
 #[cfg(feature = "testing")]
 pub(crate) mod sampled;

@@ -1,7 +1,7 @@
 //! Sample replies of a method, for callers whose types differ.
 //!
-//! Protocol: a call with the header `nebula-codec: samples` does not run the method. Its reply is a
-//! CBOR list of byte strings, each a sample reply in the self-describing format.
+//! Protocol: the reply to a [request](super::reflection) for samples is a CBOR list of byte
+//! strings, each a sample reply in the self-describing format.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -10,9 +10,6 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use nebula_codec::cbor::{self, CborToken, put_head};
-
-/// The header value that requests samples.
-pub(crate) const SAMPLES: &str = "samples";
 
 /// The maximum total size of the samples of a method, in bytes.
 const MAX_BYTES: usize = 64 * 1024;

@@ -25,16 +25,16 @@ use super::slot::{ServedServiceRef, ServiceSlot};
 use crate::cluster::callers::{CallerDirectory, signed_caller};
 use crate::cluster::logic::contract_conflict::add_module;
 use crate::context::Context;
-use crate::contract::description::DESCRIBE;
 use crate::contract::{ServiceInfo, is_internal_service};
 use crate::payload::args::complete_args;
 use crate::payload::codec::CallCodec;
 use crate::payload::load_report;
-use crate::payload::reply_samples::{self, SAMPLES};
+use crate::payload::reflection::Reflection;
+use crate::payload::reply_samples;
 use crate::payload::stored;
 use crate::payload::types::{NO_KEY, TypesKey};
 use crate::payload::values::TypedPayload;
-use crate::wire_keys::{CODEC_HEADER, LOAD_HEADER, RUN_TIME_HEADER, STREAM_HEADER};
+use crate::wire_keys::{LOAD_HEADER, RUN_TIME_HEADER, STREAM_HEADER};
 
 /// Handles remote calls to the service in a slot. The plugins of the service may change at any
 /// time.
@@ -174,11 +174,11 @@ impl ExportedService {
         let method_index = self.indices.get(call.method).copied().unwrap_or(u16::MAX);
 
         // A request for samples or for the description does not run the method.
-        if let Some(request @ (SAMPLES | DESCRIBE)) = call.headers.get(CODEC_HEADER) {
+        if let Some(request) = Reflection::from_headers(&call.headers)? {
             served.meter(method_index).ignore_reply();
             return Ok(match request {
-                SAMPLES => Handled::Done(self.reply_samples(call.method)),
-                _ => schedule_first_poll(description(&served), waker),
+                Reflection::ReplySamples => Handled::Done(self.reply_samples(call.method)),
+                Reflection::Description => schedule_first_poll(description(&served), waker),
             });
         }
 

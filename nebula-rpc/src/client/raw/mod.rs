@@ -41,12 +41,13 @@ use crate::client::streams::source::OpenedStream;
 use crate::client::streams::streaming::Streaming;
 use crate::client::target::{FixedTarget, ToNode};
 use crate::cluster::IntoSelector;
-use crate::contract::description::{DESCRIBE, ServiceDescription};
+use crate::contract::description::ServiceDescription;
 use crate::payload::codec::{CallCodec, JSON, PUBLIC, STATUS_KEY};
+use crate::payload::reflection::Reflection;
 use crate::payload::types::TypesKey;
 use crate::payload::values::{CallPayload, TypedPayload};
 use crate::status::Status;
-use crate::wire_keys::{CODEC_HEADER, ERRORS_HEADER, STREAM_HEADER};
+use crate::wire_keys::{CODEC_HEADER, ERRORS_HEADER, REFLECT_HEADER, STREAM_HEADER};
 
 /// A call by name that has not been made yet: see [`Node::call_raw`](crate::Node::call_raw), and
 /// [`Node::call_json`](crate::Node::call_json), whose arguments and results are JSON text.
@@ -92,8 +93,9 @@ impl<'a> RawCall<'a> {
     /// Returns the errors of the call.
     #[doc(hidden)]
     pub async fn describe(mut self) -> Result<ServiceDescription, CallError> {
-        // No method accepts a string in place of its arguments, so no method can run.
-        self.args = Value::from(DESCRIBE);
+        // A local attempt ignores the header. No method accepts `null` as its arguments, so none
+        // can run there either.
+        self.args = Value::Null;
         let no_description = self.unsent_error("the node replied without a service description");
         let (mut payload, _) = self.idempotent().send(RawRequest::Describe).await?;
         payload.description.take().ok_or(no_description)
@@ -305,7 +307,9 @@ impl<'a, V: Wire> RawCall<'a, V> {
         let Self { local_node, method, args, options, to, .. } = self;
         let wants_stream = request == RawRequest::Stream;
         let mut options = match request {
-            RawRequest::Describe => options.header(CODEC_HEADER, DESCRIBE),
+            RawRequest::Describe => {
+                options.header(REFLECT_HEADER, Reflection::Description.header_value())
+            }
             RawRequest::Call => options.header(CODEC_HEADER, JSON),
             RawRequest::Stream => options.header(CODEC_HEADER, JSON).header(STREAM_HEADER, "items"),
         };

@@ -11,16 +11,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use macula::rpc::{DeadlineBudget, Headers, Request};
 use macula::sync::Mutex;
 use nebula_codec::Format;
 use nebula_codec::wire::decode;
 use tokio::time::Instant;
 
 use super::{ForwardedCall, Target};
-use crate::contract::description::{DESCRIBE, MethodDescription, ServiceDescription};
+use crate::contract::description::{MethodDescription, ServiceDescription};
 use crate::payload::codec::JSON;
-use crate::wire_keys::CODEC_HEADER;
+use crate::payload::reflection::Reflection;
 
 /// The timeout of a request for the description, and the interval between such requests.
 const DESCRIBE_INTERVAL: Duration = Duration::from_secs(5);
@@ -96,18 +95,8 @@ impl ReturnTypeCache {
         }
         *requested_at = Some(now);
 
-        let mut headers = Headers::new();
-        headers.insert(CODEC_HEADER, DESCRIBE).ok()?;
-        let request = Request {
-            method: target.method,
-            key: call.key,
-            body: Bytes::from_static(br#""describe""#),
-            headers,
-            term: DeadlineBudget::fixed(now + DESCRIBE_INTERVAL),
-            moved: None,
-            sent: None,
-            leave_if_silent: true,
-        };
+        let deadline = now + DESCRIBE_INTERVAL;
+        let request = Reflection::Description.request(target.method, call.key, deadline).ok()?;
 
         let cache = Arc::clone(self);
         let store = call.mesh().call_to(target.node, request).map(move |response| {
