@@ -262,7 +262,7 @@ fn hello(bytes: &[u8]) {
 
 fn hellos() -> Vec<Vec<u8>> {
     let mut out = Vec::new();
-    Hello { versions: (1, 2), realm: REALM, proof: [9; 32] }.encode(&mut out);
+    Hello { version: 9, realm: REALM, proof: [9; 32] }.encode(&mut out);
     vec![out]
 }
 
@@ -276,7 +276,7 @@ fn welcome(bytes: &[u8]) {
 
 fn welcomes() -> Vec<Vec<u8>> {
     let mut out = Vec::new();
-    Welcome { version: 1, proof: [9; 32] }.encode(&mut out);
+    Welcome { version: 9, proof: [9; 32] }.encode(&mut out);
     vec![out]
 }
 
@@ -292,7 +292,7 @@ fn introduction(bytes: &[u8]) {
 fn introductions() -> Vec<Vec<u8>> {
     let encode = |joining| {
         let mut out = Vec::new();
-        Introduction { member: sample_member(1), joining }.encode(&mut out);
+        Introduction::new(sample_member(1), joining).encode(&mut out);
         out
     };
     vec![encode(true), encode(false)]
@@ -328,6 +328,7 @@ fn records() -> Vec<Vec<u8>> {
         status: NodeStatus::Serving,
         services: (0..services).map(service).collect(),
         topology: Some([7; 8]),
+        optional: Default::default(),
     };
     let sign = |record| {
         let signed_record = SignedRecord::sign(record, REALM, |bytes| key().sign(bytes));

@@ -49,8 +49,7 @@ pub struct Incident {
     pub last: Duration,
     /// The number of occurrences.
     pub count: u64,
-    /// The cause of the latest occurrence, for the kinds that [`IncidentCause`] lists. Not reported
-    /// by nodes up to 0.1.1.
+    /// The cause of the latest occurrence, for the kinds that [`IncidentCause`] lists.
     #[serde(default)]
     pub cause: Option<IncidentCause>,
 }

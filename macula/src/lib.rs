@@ -38,8 +38,6 @@ mod reports;
 pub mod rpc;
 #[cfg(test)]
 mod sim;
-#[doc(hidden)]
-pub mod sorted;
 mod transport;
 pub mod trust;
 mod util;
@@ -77,8 +75,4 @@ pub use nebula_util::text;
 pub use reports::{MemberChange, MemberEvent, PeerState, Refusal};
 pub use reports::{Traffic, TrafficCount};
 
-/// The former name of [`TrafficCount`].
-#[deprecated(note = "use `TrafficCount` instead")]
-#[doc(hidden)]
-pub type Sent = TrafficCount;
 pub use transport::{Faults, MemoryNetwork, NatMapping, Transport};

@@ -91,8 +91,7 @@ pub struct Limits {
     ///
     /// Every 16 events count as a call too, and so does each acknowledgement. A leaf's events use
     /// the rate that its calls leave, or half of it if those need more, and a quarter of the burst.
-    /// That also limits the backlog that a leaf can send within its grace period. Hubs up to 0.1.4
-    /// do not tell their leaves the rate, which then assume the default.
+    /// That also limits the backlog that a leaf can send within its grace period.
     pub leaf_calls_per_second: u32,
     /// The interval at which a hidden node fetches the members' metrics once it has made no call
     /// for a minute: 5 s. Otherwise it fetches them every second, which is also the shortest

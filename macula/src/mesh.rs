@@ -85,8 +85,6 @@ pub use self::reach::{PeerPath, Reach, RelayLimits};
 use crate::directory::{NodeRecord, RecordError, View};
 use crate::identity::NodeId;
 use crate::join::Joining;
-use crate::join::isolation::SEARCHING_MARK;
-use crate::join::provisional::PROVISIONAL_MARK;
 use crate::reports::{MemberChange, MemberEvent, Traffic};
 
 /// A handle to a node of the mesh. It is cheap to clone, and all clones refer to the same node.
@@ -258,7 +256,7 @@ impl Mesh {
         // has received any record, so it checks the current view instead of its join status.
         self.with_view(|view| {
             let mut records = view.nodes().iter().filter_map(|node| node.record.as_ref());
-            records.any(|record| record.addrs.contains(&PROVISIONAL_MARK))
+            records.any(|record| record.optional.is_provisional)
         })
     }
 
@@ -270,9 +268,8 @@ impl Mesh {
     /// is never isolated, and a hidden node is isolated while all members that it knows are. On a
     /// member, [`joining`](Self::joining) signals the change.
     ///
-    /// Only a nebula node with the behaviour version 0.1.4 or later waits for the end of its
-    /// isolation. Any other node joins the first peer that it meets, and is no longer isolated once
-    /// it has joined a cluster that is not [provisional](Self::is_provisional).
+    /// An isolated node does not join, unless it has a
+    /// [`bootstrap_timeout`](MeshBuilder::bootstrap_timeout).
     ///
     /// ```
     /// # fn example(mesh: &macula::Mesh) {
@@ -285,11 +282,9 @@ impl Mesh {
             return join_status.is_isolated();
         }
 
-        // A member that is still searching for its seeds lists a pseudo-address in its record.
         self.with_view(|view| {
             let records = || view.nodes().iter().filter_map(|node| node.record.as_ref());
-            records().next().is_some()
-                && records().all(|record| record.addrs.contains(&SEARCHING_MARK))
+            records().next().is_some() && records().all(|record| record.optional.is_searching)
         })
     }
 

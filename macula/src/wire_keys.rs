@@ -1,10 +1,9 @@
 //! The keys of all headers and service metadata that this crate sends or reads.
 //!
-//! A released key never changes. A new one needs a row in the table of keys in
+//! A new key needs a row in the table of keys in
 //! `docs/internals/protocol.md`, which the test binary `docs` compares with this module.
 
-/// The request header that carries a call's [`Priority`](crate::rpc::admission::Priority). Releases
-/// up to 0.1.0 ignore it.
+/// The request header that carries a call's [`Priority`](crate::rpc::admission::Priority).
 #[doc(hidden)]
 pub const PRIORITY_HEADER: &str = "nebula-priority";
 
@@ -25,9 +24,3 @@ pub(crate) const TUNNEL_ID_HEADER: &str = "Macula-Tunnel";
 /// The metadata key for the name of a feed's events, which the access policy checks.
 #[doc(hidden)]
 pub const FEED_EVENT_METADATA: &str = "event";
-
-/// The metadata key of one part of a credential or of the standings, which are too long for a single
-/// value: `0` to `f`.
-pub(crate) fn chunk_key(index: usize) -> String {
-    format!("{index:x}")
-}

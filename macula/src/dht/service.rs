@@ -71,6 +71,7 @@ impl Dht {
             moved: None,
             sent: None,
             leave_if_silent: true,
+            is_paced: false,
         };
         let body = self.mesh.call_to(node, request).await.result.map_err(|it| it.to_string())?;
         Reply::decode(&body).ok_or_else(|| "malformed reply".into())

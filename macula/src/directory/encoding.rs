@@ -151,7 +151,7 @@ pub(crate) enum ListCodecError {
     #[error("list has {count} entries, exceeding the limit of {max_entries}; split it")]
     TooMany { count: usize, max_entries: usize },
     /// The bytes are not exactly one list of this kind.
-    #[error("cannot decode list: malformed data; check that all nodes run compatible releases")]
+    #[error("cannot decode list: malformed data")]
     Malformed,
 }
 

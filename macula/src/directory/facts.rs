@@ -168,12 +168,7 @@ impl LoadReportTable {
             }
 
             if let Some(known) = self.remote.get_mut(&entry.node) {
-                // Up to 0.1.4, a node that rejoins without a restart keeps the old incarnation in
-                // its facts, so they would lose against the tombstone. A fact that was published
-                // after the tombstone therefore wins regardless of its version.
-                let follows_tombstone = known.is_tombstone && row.age < known.age(now);
-                let is_newer = row.full_version() > known.full_version() || follows_tombstone;
-                if is_newer || !known.is_fresh(now) {
+                if row.full_version() > known.full_version() || !known.is_fresh(now) {
                     *known = row;
                 }
                 continue;
@@ -413,9 +408,8 @@ mod tests {
         facts.merge(vec![entry(1, 5, 9, 1500)], now + ms(1000));
         assert_eq!(facts.get(&id(1), now + ms(1000)), None);
 
-        // The node has only rejoined, and runs an older release.
-        facts.merge(vec![entry(1, 5, 10, 500)], now + ms(1000));
-        assert_eq!(facts.get(&id(1), now + ms(1000)).unwrap().bytes, "1.5.10");
+        facts.merge(vec![entry(1, 6, 10, 500)], now + ms(1000));
+        assert_eq!(facts.get(&id(1), now + ms(1000)).unwrap().bytes, "1.6.10");
     }
 
     #[test]

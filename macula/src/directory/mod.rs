@@ -35,7 +35,6 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-pub(crate) mod credential;
 pub(crate) mod denied;
 pub(crate) mod encoding;
 pub(crate) mod facts;
@@ -52,6 +51,6 @@ pub use record::{
     Field, MAX_ADDRS, MAX_CLASS_BYTES, MAX_METADATA, MAX_METADATA_KEY_BYTES,
     MAX_METADATA_VALUE_BYTES, MAX_METHODS, MAX_NAME_BYTES, MAX_NODE_NAME_BYTES, MAX_RECORD_BYTES,
     MAX_SERVICES, MAX_TAG_BYTES, MAX_TAGS, MAX_VERSION_BYTES, MethodRecord, NodeRecord, NodeStatus,
-    RecordError, ServiceRecord,
+    OptionalFields, RecordError, ServiceRecord,
 };
 pub use view::{Changes, NodeView, Provider, View};

@@ -1,9 +1,10 @@
 //! A node's directory record, and its sealed (signed) encoding.
 //!
 //! A signed record is `postcard(record) ‖ signature`, where the signature is 64 bytes of Ed25519
-//! over `"macula directory record v2" ‖ realm tag ‖ postcard(record)`. The first 32 bytes are the
+//! over `"macula directory record v3" ‖ realm tag ‖ postcard(record)`. The first 32 bytes are the
 //! signer's public key, so a record is authenticated before the rest is decoded, and stays
-//! verifiable however many nodes forward it.
+//! verifiable however many nodes forward it. Nodes forward the signed bytes, so the
+//! [optional fields](OptionalFields) that they do not know reach the others too.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -16,8 +17,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::encoding::{Metadata, deserialize_bounded, deserialize_tags};
+use super::standing::Standings;
 use crate::identity::NodeId;
 use crate::text::is_hidden;
+use crate::wire::optional_fields::optional_fields;
 
 /// Maximum size of a signed record in bytes, including its signature.
 pub const MAX_RECORD_BYTES: usize = 64 * 1024;
@@ -46,7 +49,7 @@ pub const MAX_METADATA_KEY_BYTES: usize = 64;
 /// Maximum length of a metadata value, in bytes. A value may be empty.
 pub const MAX_METADATA_VALUE_BYTES: usize = 256;
 
-const SIGNATURE_CONTEXT: &[u8] = b"macula directory record v2";
+const SIGNATURE_CONTEXT: &[u8] = b"macula directory record v3";
 const SIGNATURE_BYTES: usize = 64;
 
 /// The record of a node: its addresses, its status and its services.
@@ -80,6 +83,27 @@ pub struct NodeRecord {
     pub services: Vec<ServiceRecord>,
     /// The hash of the cluster topology that the node was configured with, if it has one.
     pub topology: Option<[u8; 8]>,
+    /// What only some nodes declare.
+    pub optional: OptionalFields,
+}
+
+optional_fields! {
+    /// The numbered fields of a [`NodeRecord`]. A reader skips those that it does not know.
+    #[non_exhaustive]
+    pub struct OptionalFields {
+        /// The node's certificate chain and its signature of the node's id; empty without one.
+        1 => pub credential: Bytes,
+        /// The fingerprint of the node's access policy; empty without one.
+        2 => pub policy: String,
+        /// The replica counts and states of the node's services.
+        3 => pub standings: Standings,
+        /// The node is [isolated](crate::Mesh::is_isolated), and has not reached most of its seeds.
+        4 => pub is_searching: bool,
+        /// The node's cluster is [provisional](crate::Mesh::is_provisional).
+        5 => pub is_provisional: bool,
+        /// See [`NodeRecord::tcp_port`].
+        6 => pub tcp_port: Option<u16>,
+    }
 }
 
 /// Whether a node accepts new calls.
@@ -140,7 +164,8 @@ impl NodeRecord {
         let name = self.name.clone();
         let tags = self.tags.clone();
         let addrs = self.addrs.clone();
-        Self { name, tags, addrs, services, ..*self }
+        let optional = self.optional.clone();
+        Self { name, tags, addrs, services, optional, ..*self }
     }
 
     /// Checks the limits of this module and encodes the signed payload.
@@ -159,6 +184,10 @@ impl NodeRecord {
         }
         check_count(Field::Address, self.addrs.len(), MAX_ADDRS)?;
         check_count(Field::ServiceName, self.services.len(), MAX_SERVICES)?;
+        check_text(Field::Policy, &self.optional.policy, 0, MAX_CLASS_BYTES)?;
+        let Standings { services, group } = &self.optional.standings;
+        check_count(Field::ServiceName, services.len(), MAX_SERVICES)?;
+        group.iter().try_for_each(|tag| check_text(Field::Tag, tag, 1, MAX_TAG_BYTES))?;
         self.services.iter().try_for_each(ServiceRecord::check)
     }
 }
@@ -236,11 +265,8 @@ impl SignedRecord {
         if !verify(&node, &signed_message(realm, body), signature) {
             return Err(RecordError::Signature { node });
         }
-        let (record, rest) =
-            postcard::take_from_bytes::<NodeRecord>(body).map_err(|_| RecordError::Malformed)?;
-        if !rest.is_empty() {
-            return Err(RecordError::Malformed);
-        }
+        let record: NodeRecord =
+            postcard::from_bytes_exact(body).map_err(|_| RecordError::Malformed)?;
         record.check()?;
         Ok(Self { record: Arc::new(record), bytes })
     }
@@ -258,6 +284,7 @@ impl SignedRecord {
 
 /// An error signing, verifying or decoding a record. No state has changed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
 pub enum RecordError {
     /// The whole record is too large.
     #[error(
@@ -308,10 +335,7 @@ pub enum RecordError {
         node: NodeId,
     },
     /// The bytes are not exactly one record, or one of its lists exceeds its limit.
-    #[error(
-        "cannot decode node record: malformed data; check that all nodes run compatible \
-         releases"
-    )]
+    #[error("cannot decode node record: malformed data")]
     Malformed,
 }
 
@@ -338,6 +362,8 @@ pub enum Field {
     MetadataKey,
     /// A service metadata value.
     MetadataValue,
+    /// The fingerprint of the access policy.
+    Policy,
 }
 
 impl fmt::Display for Field {
@@ -353,6 +379,7 @@ impl fmt::Display for Field {
             Self::Metadata => "metadata",
             Self::MetadataKey => "metadata key",
             Self::MetadataValue => "metadata value",
+            Self::Policy => "policy fingerprint",
         })
     }
 }

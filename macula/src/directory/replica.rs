@@ -399,6 +399,7 @@ mod tests {
             status: NodeStatus::Serving,
             services: Vec::new(),
             topology: None,
+            optional: Default::default(),
         };
         SignedRecord::sign(record, [0; 8], |_| [0; 64]).unwrap()
     }

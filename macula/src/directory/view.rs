@@ -215,6 +215,7 @@ mod tests {
                 ..ServiceRecord::default()
             }],
             topology: None,
+            optional: Default::default(),
         });
         NodeView { id, addr: ([10, 0, 0, n], 1).into(), record: record.map(Arc::new) }
     }

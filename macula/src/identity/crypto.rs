@@ -51,8 +51,7 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     #[cfg(feature = "ring")]
     use rustls::crypto::ring as backend;
 
-    // `ring`'s provider is deprecated because it lacks post-quantum key exchange.
-    #[allow(deprecated)]
+    #[allow(deprecated, reason = "`ring` lacks post-quantum key exchange")]
     let mut provider = backend::default_provider();
     let preferred = CipherSuite::TLS13_AES_128_GCM_SHA256;
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != preferred);
@@ -74,7 +73,7 @@ pub fn provider() -> Arc<CryptoProvider> {
 /// Returns the provider for connections between nodes, which omits the key exchange with P-384.
 ///
 /// rustls chooses P-384 over X25519 in any order of the list. That makes a handshake four times as
-/// costly, and adds a round trip for older nodes, which send a key share for X25519.
+/// costly.
 pub(super) fn node_provider() -> Arc<CryptoProvider> {
     let mut provider = CryptoProvider::clone(&PROVIDER);
     provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
@@ -142,7 +141,7 @@ mod tests {
         assert_eq!(suites.first(), Some(&CipherSuite::TLS13_AES_128_GCM_SHA256));
         assert!(
             suites.contains(&CipherSuite::TLS13_AES_256_GCM_SHA384),
-            "older nodes prefer AES-256"
+            "an ingress may require AES-256"
         );
     }
 

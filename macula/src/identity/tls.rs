@@ -32,7 +32,7 @@ use super::{NodeId, SecretKey};
 
 /// The ALPN protocol and version that both sides must support.
 const ALPN: &[u8] = b"macula/1";
-/// The ALPN protocol between a member and a hidden node. Nodes of 0.1.0-alpha do not support it.
+/// The ALPN protocol between a member and a hidden node.
 const HIDDEN_ALPN: &[u8] = b"macula-hidden/1";
 /// The variants of these two for nodes with certificates, which exchange credentials at admission.
 const CREDENTIAL_ALPN: &[u8] = b"macula/2";
@@ -483,32 +483,22 @@ mod tests {
 
     #[cfg(feature = "ring")]
     #[test]
-    fn nodes_of_all_releases_agree_on_x25519_without_a_retry() {
-        use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
-        use rustls::{ClientConnection, HandshakeKind, ServerConnection};
+    fn nodes_agree_on_x25519_without_a_retry() {
+        use rustls::{ClientConnection, HandshakeKind, NamedGroup, ServerConnection};
 
         let identity = TlsIdentity::new(&SecretKey::generate());
-        let mut released = rustls::crypto::CryptoProvider::clone(&node_provider());
-        released.kx_groups = vec![X25519, SECP256R1, SECP384R1];
-        let released = rustls::ClientConfig::builder_with_provider(Arc::new(released))
-            .with_protocol_versions(&[&TLS13])
-            .unwrap()
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(RawKeyVerifier))
-            .with_client_cert_resolver(raw_key(identity.certified_key.clone()));
+        let name = ServerName::try_from(server_name(None)).unwrap();
+        let mut client =
+            ClientConnection::new(identity.link_client().unwrap().into(), name).unwrap();
+        let mut hello = Vec::new();
+        client.write_tls(&mut hello).unwrap();
 
-        for config in [identity.link_client().unwrap(), released] {
-            let name = ServerName::try_from(server_name(None)).unwrap();
-            let mut hello = Vec::new();
-            ClientConnection::new(Arc::new(config), name).unwrap().write_tls(&mut hello).unwrap();
+        let mut server = ServerConnection::new(identity.link_server().unwrap().into()).unwrap();
+        server.read_tls(&mut &hello[..]).unwrap();
+        server.process_new_packets().unwrap();
 
-            let mut server = ServerConnection::new(identity.link_server().unwrap().into()).unwrap();
-            server.read_tls(&mut &hello[..]).unwrap();
-            server.process_new_packets().unwrap();
-
-            assert_eq!(server.handshake_kind(), Some(HandshakeKind::Full));
-            assert_eq!(server.negotiated_key_exchange_group().unwrap().name(), X25519.name());
-        }
+        assert_eq!(server.handshake_kind(), Some(HandshakeKind::Full));
+        assert_eq!(server.negotiated_key_exchange_group().unwrap().name(), NamedGroup::X25519);
     }
 
     #[test]

@@ -25,7 +25,7 @@ named_enum! {
     OtherRealm = "other_realm",
     /// The peer has a different cluster secret.
     WrongCookie = "wrong_cookie",
-    /// The peer's release has no protocol in common with this node.
+    /// The peer has no wire version in common with this node.
     IncompatibleVersion = "incompatible_version",
     /// A node's identity key is missing, or is not the claimed or expected one.
     IdentityMismatch = "identity_mismatch",
@@ -78,8 +78,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn released_names_are_kept_and_unknown_names_are_read_as_other() {
-        let released = "other other_realm wrong_cookie incompatible_version identity_mismatch \
+    fn names_are_stable_and_unknown_names_are_read_as_other() {
+        let names = "other other_realm wrong_cookie incompatible_version identity_mismatch \
             same_key certificate_missing certificate_untrusted certificate_expired \
             certificate_revoked certificate_mismatch certificate_invalid \
             invalid_handshake rejected_by_peer too_many_connections shutting_down \
@@ -88,7 +88,7 @@ mod tests {
         let read = |name: &str| -> IncidentCause {
             postcard::from_bytes(&postcard::to_vec(name).unwrap()).unwrap()
         };
-        assert_eq!(Vec::from_iter(released.split(' ').map(read)), IncidentCause::ALL);
+        assert_eq!(Vec::from_iter(names.split(' ').map(read)), IncidentCause::ALL);
         assert_eq!(read("solar_flare"), IncidentCause::Other);
     }
 }

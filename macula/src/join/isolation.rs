@@ -17,20 +17,11 @@
 //!
 //! # Limits
 //! A firewall that rejects packets looks like a seed that is not running. Only a refusal over UDP
-//! counts, because one over TCP may come from a proxy. Nodes up to 0.1.3 and nodes without seeds are
-//! never isolated, and a node behind a NAT does not set the mark. A node that does not wait for
-//! unresponsive seeds also ends its isolation by joining any cluster that is not provisional.
+//! counts, because one over TCP may come from a proxy. A node without seeds is never isolated.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-
 use super::seed_census::SeedCensus;
-
-/// The pseudo-address that a node lists among the addresses of its record while it is in the state
-/// [`Isolation::Searching`].
-pub(crate) const SEARCHING_MARK: SocketAddr =
-    SocketAddr::new(IpAddr::V6(Ipv6Addr::new(0xfd6f, 0, 0, 0, 0, 0, 0, 1)), 2);
 
 /// How much evidence of its cluster a node has. A node never returns to an earlier state.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]

@@ -9,7 +9,7 @@
 //! created with the suffix `.tmp`, and renamed once it is locked and written.
 //!
 //! The file contains the address. The name repeats it because Windows does not let other processes
-//! read a locked file. Names written by earlier releases lack the address.
+//! read a locked file.
 //!
 //! Limits: at most 4096 files are read. An address is only a hint, because the node may have exited
 //! since.
@@ -63,6 +63,7 @@ pub(crate) struct AddressFile {
 
 /// The runtime directory is unusable, so local discovery fails. The rest of the mesh still works.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum LocalError {
     /// The realm name, which is also the directory name, is invalid.
     #[error(transparent)]
@@ -534,7 +535,7 @@ mod tests {
     fn file_of_a_member_is_read_once() {
         let temp = tempfile::tempdir().unwrap();
         let b = open(temp.path());
-        // The file name format of an earlier release.
+        // The name lacks the address, so only the content can provide it.
         let path = b.path.join(format!("{}.0123.addr", id(1)));
         fs::write(&path, "127.0.0.1:1\n").unwrap();
         let locked = File::open(&path).unwrap();

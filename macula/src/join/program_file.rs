@@ -1,8 +1,7 @@
 //! Records which program each node on this machine belongs to, so that a node can report nodes of
 //! another program.
 //!
-//! The file is named like the node's address file, with the extension `.program`. Older releases
-//! neither write nor read these files.
+//! The file is named like the node's address file, with the extension `.program`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

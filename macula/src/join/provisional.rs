@@ -17,21 +17,15 @@
 //!
 //! # Limits
 //! A retired seed looks like a partitioned one, so a partition that outlasts the timeout gives two
-//! confirmed clusters, unless the nodes wait for unresponsive seeds. Nodes up to 0.1.1 neither set
-//! nor read the mark, and a node behind a NAT does not set it.
+//! confirmed clusters, unless the nodes are still isolated.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use super::seed_census::PeerMark;
 use crate::identity::NodeId;
-
-/// The pseudo-address that marks the record of a provisional node.
-pub(crate) const PROVISIONAL_MARK: SocketAddr =
-    SocketAddr::new(IpAddr::V6(Ipv6Addr::new(0xfd6f, 0, 0, 0, 0, 0, 0, 1)), 1);
 
 /// How long a cluster of several members stays provisional without its other seeds.
 pub(crate) const PROVISIONAL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -62,7 +56,7 @@ mod tests {
 
     fn peer(host: u8, incarnation: u64, is_provisional: bool) -> PeerMark {
         let (id, addr) = (NodeId::from_bytes([host; 32]), ([10, 0, 0, host], 9443).into());
-        PeerMark { id, addr, incarnation, is_provisional, may_be_searching: false }
+        PeerMark { id, addr, incarnation, is_provisional, is_searching: false }
     }
 
     #[test]

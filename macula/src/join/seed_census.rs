@@ -15,8 +15,8 @@ pub(crate) struct PeerMark {
     pub(crate) addr: SocketAddr,
     pub(crate) incarnation: u64,
     pub(crate) is_provisional: bool,
-    /// It has the [mark](super::isolation::SEARCHING_MARK), or cannot set it.
-    pub(crate) may_be_searching: bool,
+    /// It is in the state [`Searching`](super::isolation::Isolation::Searching).
+    pub(crate) is_searching: bool,
 }
 
 impl PeerMark {
@@ -73,7 +73,7 @@ impl SeedCensus {
             census.unresolved += usize::from(seed.addrs.is_empty() && seed.is_unknown_name);
             refused.extend(seed.refused);
             census.has_joined_member |= seed.addrs.iter().any(|(addr, responder)| {
-                peers.iter().any(|peer| !peer.may_be_searching && peer.is_at(*addr, *responder))
+                peers.iter().any(|peer| !peer.is_searching && peer.is_at(*addr, *responder))
             });
             let has_own_family = seed.addrs.keys().any(is_own_family);
             let addrs = seed.addrs.iter().filter(|(it, _)| !has_own_family || is_own_family(it));
@@ -124,7 +124,7 @@ mod tests {
 
     fn peer(host: u8, incarnation: u64, is_provisional: bool) -> PeerMark {
         let (id, addr) = (NodeId::from_bytes([host; 32]), addr(host));
-        PeerMark { id, addr, incarnation, is_provisional, may_be_searching: false }
+        PeerMark { id, addr, incarnation, is_provisional, is_searching: false }
     }
 
     fn seed(hosts: &[u8]) -> KnownAddrs {

@@ -43,7 +43,6 @@ pub struct MeshBuilder {
     pub(crate) join_timeout: Duration,
     /// `None` means the default. Only an explicit timeout ends the wait for unresponsive seeds.
     pub(crate) bootstrap_timeout: Option<Duration>,
-    pub(crate) waits_for_unresponsive_seeds: bool,
     pub(crate) services: Vec<Service>,
     pub(crate) topology: Option<[u8; 8]>,
     pub(crate) limits: Limits,
@@ -99,7 +98,6 @@ impl MeshBuilder {
             runtime_dir: None,
             join_timeout: Duration::from_secs(5),
             bootstrap_timeout: None,
-            waits_for_unresponsive_seeds: false,
             services: Vec::new(),
             topology: None,
             limits: Limits::default(),
@@ -290,14 +288,6 @@ impl MeshBuilder {
     /// ```
     pub fn bootstrap_timeout(mut self, timeout: Duration) -> Self {
         self.bootstrap_timeout = Some(timeout);
-        self
-    }
-
-    /// Sets whether an [isolated](crate::Mesh::is_isolated) node waits for its seeds. It then joins
-    /// only after an explicit [`bootstrap_timeout`](Self::bootstrap_timeout).
-    #[doc(hidden)]
-    pub fn wait_for_unresponsive_seeds(mut self, on: bool) -> Self {
-        self.waits_for_unresponsive_seeds = on;
         self
     }
 

@@ -22,7 +22,7 @@ impl AdmissionError {
             | Self::NoIdentity
             | Self::IdMismatch(_) => Cause::IdentityMismatch,
             Self::DuplicateKey(_) => Cause::SameKey,
-            Self::NoHiddenNodes | Self::Version(..) => Cause::IncompatibleVersion,
+            Self::PeerTooOld(_) | Self::TooOldForPeer(_) => Cause::IncompatibleVersion,
             Self::OtherRealm => Cause::OtherRealm,
             Self::WrongCookie => Cause::WrongCookie,
             Self::Certificate(error) => error.incident_cause(),

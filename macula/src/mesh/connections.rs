@@ -283,8 +283,7 @@ impl Connections {
                 dead_for = if is_dead { dead_for + TICK } else { Duration::ZERO };
 
                 let (peer, next) = (&channel.link.peer, &successor.link.peer);
-                // A peer that has not restarted gets the configured pause on top. After an outage,
-                // a peer up to 0.1.4 can stay silent for as long again as the outage lasted.
+                // A peer that has not restarted gets the configured pause on top.
                 let has_restarted = peer.id == next.id && peer.generation != next.generation;
                 let pause = if has_restarted { Duration::ZERO } else { acceptable_pause };
 

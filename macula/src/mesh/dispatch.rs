@@ -23,7 +23,7 @@ use super::upkeep::ConnectionSupervisor;
 use crate::membership::{MembershipInput, Packet};
 use crate::rpc::channel::{Channel, ControlMessageHandler};
 use crate::transport::admission::AdmittedPeer;
-use crate::wire::{Introduction, LinkMessage, Message};
+use crate::wire::{LinkMessage, Message};
 
 /// Connects new channels to the components that handle their messages.
 pub(super) struct Dispatcher {
@@ -70,7 +70,8 @@ impl Dispatcher {
         dialled: bool,
     ) -> Arc<Channel> {
         self.join_status.note_introduction(&admitted.introduction);
-        let Introduction { member: peer, joining } = admitted.introduction;
+        let peer = admitted.introduction.member;
+        let joining = admitted.introduction.optional.is_joining;
         let requested_members = admitted.requested_members;
         let link = self.supervisor.link(connection, admitted, dialled);
         if self.local.is_hidden {
@@ -171,6 +172,7 @@ impl ControlMessageHandler for PeerMessageHandler {
             | Message::Pong(_)
             | Message::Done
             | Message::Link(_)
+            | Message::Unknown
             | Message::StreamReply { .. }
             // Only hidden nodes ask for these.
             | Message::GetMembers

@@ -162,7 +162,7 @@ impl ClusterFollower {
         // are any, the whole table is requested, because only that shows when they leave.
         let has_all_members =
             self.join_status.has_member_table() && self.cluster.state().omitted.is_empty();
-        let request = if contact.supports_fleets() && has_all_members {
+        let request = if has_all_members {
             let members = hash_members(self.cluster.state().members().values());
             FleetMessage::Poll { members, wants_metrics }.into()
         } else {

@@ -204,7 +204,8 @@ impl HiddenPeerHandler {
             }
             FleetMessage::Attached { .. }
             | FleetMessage::Rejected { .. }
-            | FleetMessage::Redirect { .. } => {}
+            | FleetMessage::Redirect { .. }
+            | FleetMessage::Unknown => {}
         }
     }
 

@@ -72,9 +72,6 @@ pub(crate) struct DiscoverySources {
     pub(crate) file_errors: Vec<String>,
     /// How long a node that is one of its seeds waits for the others, unless the default applies.
     pub(crate) bootstrap_timeout: Option<Duration>,
-    /// Whether the join waits while the node is [isolated](crate::join::isolation), that is, while
-    /// it has no evidence of its cluster.
-    pub(crate) waits_for_unresponsive_seeds: bool,
     pub(crate) resolver: Arc<dyn NameResolver>,
     pub(crate) local_peers: Option<LocalDiscovery>,
     #[cfg(feature = "lan")]

@@ -118,7 +118,7 @@ impl JoinStatus {
 
     /// Records what a peer has said about itself in a handshake.
     pub(super) fn note_introduction(&self, peer: &Introduction) {
-        self.has_met_confirmed_peer.fetch_or(!peer.joining, Ordering::AcqRel);
+        self.has_met_confirmed_peer.fetch_or(!peer.optional.is_joining, Ordering::AcqRel);
     }
 
     /// Whether another node has ever been a member.
@@ -162,6 +162,6 @@ impl JoinStatus {
     pub(super) fn introduction(&self) -> Introduction {
         let alone = self.cluster.state().members().is_empty();
         let joining = alone || !self.has_member_table() || !self.is_confirmed();
-        Introduction { member: self.local.me(), joining }
+        Introduction::new(self.local.me(), joining)
     }
 }

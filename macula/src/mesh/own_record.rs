@@ -5,8 +5,7 @@
 //! sends it to the connected peers, and gossips a hint of the new version to the others.
 //!
 //! The record's list of services must match the *service table*, in which incoming calls look up
-//! their methods, so `change_services` changes both. Besides the advertised services, that list
-//! carries the node's [`credential`] and its [`standing`]s, which include the replica counts.
+//! their methods, so `change_services` changes both.
 //!
 //! A hidden node publishes no record. If it is a leaf, its hub is told about its services instead.
 
@@ -25,12 +24,11 @@ use super::join_status::JoinStatus;
 use super::local::LocalNode;
 use super::reporter::Reporter;
 use super::shared_key::DuplicateKeyVerdict;
-use crate::directory::record::{NodeRecord, RecordError, ServiceRecord, SignedRecord};
-use crate::directory::{MAX_RECORD_BYTES, MAX_SERVICES, credential, standing};
+use crate::directory::record::{NodeRecord, RecordError, SignedRecord};
+use crate::directory::{MAX_RECORD_BYTES, MAX_SERVICES};
 use crate::error::ServeError;
 use crate::identity::{SecretKey, crypto};
-use crate::join::isolation::{Isolation, SEARCHING_MARK};
-use crate::join::provisional::PROVISIONAL_MARK;
+use crate::join::isolation::Isolation;
 use crate::membership::{MembershipInput, RecordVersionHint};
 use crate::rpc::Service;
 use crate::rpc::logic::service_table::ServiceTable;
@@ -93,18 +91,17 @@ impl RecordPublisher {
         &self,
         change: impl FnOnce(&mut NodeRecord),
     ) -> Result<(), RecordError> {
-        self.try_update_record_then(None, change, || ())
+        self.try_update_record_then(change, || ())
     }
 
-    /// Like [`try_update_record`](Self::try_update_record), but also replaces the record's services
-    /// if `services` is `Some`. Calls `before_publish` after the record has been accepted and
-    /// before it is published, while the cluster state is locked.
+    /// Like [`try_update_record`](Self::try_update_record), but calls `before_publish` after the
+    /// record has been accepted and before
+    /// it is published, while the cluster state is locked.
     ///
     /// Fails if the record would exceed a limit. In that case nothing is changed, and
     /// `before_publish` is not called.
     fn try_update_record_then(
         &self,
-        services: Option<Vec<ServiceRecord>>,
         change: impl FnOnce(&mut NodeRecord),
         before_publish: impl FnOnce(),
     ) -> Result<(), RecordError> {
@@ -117,22 +114,13 @@ impl RecordPublisher {
 
         let encoded = {
             let mut state = self.cluster.state();
-            let old = state.local_record().record();
-            let mut record = old.with_services(services.unwrap_or_else(|| old.services.clone()));
+            let mut record = NodeRecord::clone(state.local_record().record());
             change(&mut record);
 
-            // The marks are pseudo-addresses that show an unfinished join. They follow the current
-            // join status, whatever the old record had.
-            record.addrs.retain(|addr| ![SEARCHING_MARK, PROVISIONAL_MARK].contains(addr));
-            // A node behind a NAT sets no marks, because peers would send packets to them as to all
-            // its further addresses.
-            if !record.needs_relay() {
-                record.addrs.extend(self.join_status.is_searching().then_some(SEARCHING_MARK));
-                record.addrs.extend(self.join_status.is_provisional().then_some(PROVISIONAL_MARK));
-            }
-
-            let trust = self.local.trust.policy.load();
-            credential::embed(&trust.credential, trust.access_fingerprint(), &mut record.services);
+            // These fields follow the node's current state, whatever the old record had.
+            record.optional.is_searching = self.join_status.is_searching();
+            record.optional.is_provisional = self.join_status.is_provisional();
+            self.local.trust.policy.load().declare_in(&mut record);
             record.version += 1;
             let signed_record =
                 SignedRecord::sign(record, self.local.realm_tag, |bytes| self.sign(bytes))?;
@@ -151,7 +139,7 @@ impl RecordPublisher {
     }
 
     /// Sets whether this node is [provisional](crate::join::provisional). If that is a change,
-    /// publishes the record again, which updates its marks.
+    /// publishes the record again, which shows that.
     pub(super) fn set_provisional(&self, is_provisional: bool) {
         if is_provisional != self.join_status.is_provisional() {
             self.join_status.set_provisional(is_provisional);
@@ -160,7 +148,7 @@ impl RecordPublisher {
     }
 
     /// Advances the [`Isolation`] of this node. If it stops searching, publishes the record again,
-    /// which updates its marks.
+    /// which shows that.
     pub(super) fn advance_isolation(&self, isolation: Isolation) {
         let was_searching = self.join_status.is_searching();
         self.join_status.advance_isolation(isolation);
@@ -209,8 +197,9 @@ impl RecordPublisher {
     }
 }
 
-/// Maximum size of a record without its services, in bytes.
-const MAX_BYTES_WITHOUT_SERVICES: usize = 8 << 10;
+/// Maximum size of a record without its services, in bytes: 6 KiB for the credential, 4 KiB for the
+/// standings, and the name, tags and addresses.
+const MAX_BYTES_WITHOUT_SERVICES: usize = 17 << 10;
 
 impl Mesh {
     /// Adds a service to the running node. If the service is advertised, other nodes receive it
@@ -308,24 +297,23 @@ impl RecordPublisher {
             return Ok(());
         }
 
-        let records = next.records();
-        if self.is_published(&records) {
+        if self.is_published(&next) {
             replace();
             return Ok(());
         }
 
         // Install the service before publishing it.
-        self.try_update_record_then(Some(records), |_| (), replace)?;
+        self.try_update_record_then(|record| next.declare_in(record), replace)?;
         Ok(())
     }
 
-    /// Whether the record has exactly these services, apart from the credential. Always false on a
-    /// leaf, whose record is never updated.
-    fn is_published(&self, records: &[ServiceRecord]) -> bool {
-        let state = self.cluster.state();
-        let published = state.local_record().record().services.iter();
-        let published = published.filter(|service| !credential::is_credential_chunk(service));
-        !self.local.is_via_hub && published.eq(records)
+    /// Whether the record has exactly the services of this table. Always false on a leaf, whose
+    /// record is never updated.
+    fn is_published(&self, table: &ServiceTable) -> bool {
+        let record = self.cluster.state().local_record().record().clone();
+        !self.local.is_via_hub
+            && record.services == table.records()
+            && record.optional.standings == table.standings()
     }
 
     /// Checks that all these services fit into the record, advertised or not, so that each can be
@@ -333,22 +321,18 @@ impl RecordPublisher {
     fn check_capacity(&self, table: &ServiceTable) -> Result<(), ServeError> {
         let services = table.services();
         // Far from the limits, the record need not be encoded.
-        if services.len() <= MAX_SERVICES - credential::MAX_SERVICES
-            && table.size() <= MAX_RECORD_BYTES - MAX_BYTES_WITHOUT_SERVICES - credential::MAX_BYTES
+        if services.len() <= MAX_SERVICES
+            && table.size() <= MAX_RECORD_BYTES - MAX_BYTES_WITHOUT_SERVICES
         {
             return Ok(());
         }
 
-        let mut records = Vec::from_iter(services.iter().map(|service| service.record()));
-        // A withdrawn service has a standing instead of its record, so the records above already
-        // cover it. Only the standings with a replica count take additional space.
-        let counted = table.standings().iter().filter(|standing| standing.replicas > 0);
-        records.extend(standing::embed(&Vec::from_iter(counted.copied()), table.group()));
-
-        let trust = self.local.trust.policy.load();
-        credential::embed(&trust.credential, trust.access_fingerprint(), &mut records);
+        let records = Vec::from_iter(services.iter().map(|service| service.record()));
         let mut record = self.cluster.state().local_record().record().with_services(records);
-        // Assume the worst case: the version with the longest encoding.
+        record.optional.standings = table.standings();
+        // Assume the worst case: the flags are set, and the version has its longest encoding.
+        record.optional.is_searching = true;
+        record.optional.is_provisional = true;
         record.version = u64::MAX;
         record.encode()?;
         Ok(())
@@ -362,9 +346,9 @@ impl RecordPublisher {
             return;
         }
 
-        let records = self.local.server.services.load().records();
-        if !self.is_published(&records) {
-            self.update_record(|record| record.services = records);
+        let table = self.local.server.services.load();
+        if !self.is_published(&table) {
+            self.update_record(|record| table.declare_in(record));
         }
     }
 }

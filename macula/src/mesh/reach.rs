@@ -4,9 +4,8 @@
 //! connection that carries those packets where UDP is blocked. This file has the state that a
 //! running node keeps about both, and the functions that choose its default addresses at startup.
 //!
-//! A [`NodeRecord`] has no fields for relays or for a TCP port. Its list of addresses carries them
-//! as *virtual addresses*, which belong to no host. [`Reachability::addrs`] writes these entries in
-//! order. Further virtual addresses may follow, which mark a node that has not finished joining.
+//! The addresses of a [`NodeRecord`] include *virtual addresses*, to which packets are sent through a
+//! relay. [`Reachability::addrs`] writes the entries in this order:
 //!
 //! | entry | form | read by |
 //! |---|---|---|
@@ -14,7 +13,6 @@
 //! | behind a NAT, its local-network addresses | real addresses | [`NodeRecord::addr`] |
 //! | the relays that it is connected to | [`NodeIdPrefix::relay_addr`] of each | [`relays_of`] |
 //! | that it is a relay itself | its own [`NodeIdPrefix::relay_addr`] | [`NodeRecord::is_relay`] |
-//! | its TCP port | [`TCP_PORT_MARKER_IP`] with that port | [`NodeRecord::tcp_port`] |
 
 mod advertise;
 pub(super) mod routes;
@@ -35,7 +33,7 @@ use crate::join::list::SeedLists;
 use crate::membership::Member;
 use crate::sync::Mutex;
 use crate::transport::relay::node_addr::NodeIdPrefix;
-use crate::transport::tunnel::{TCP_PORT_MARKER_IP, is_tunnel};
+use crate::transport::tunnel::is_tunnel;
 
 /// Destinations for looking up the default routes: TEST-NET-1 of RFC 5737, and the corresponding
 /// address of RFC 3849. They are routed like any other address, and belong to no host.
@@ -99,7 +97,7 @@ pub(super) struct Reachability {
     may_need_relay: bool,
     is_relay: bool,
     /// The port at which this node accepts tunnels.
-    tcp_port: Option<u16>,
+    has_tcp_port: bool,
     /// This node has dialled a peer through a tunnel.
     uses_tcp: watch::Sender<bool>,
     /// Whether any node has ever advertised a TCP port.
@@ -135,7 +133,7 @@ impl Reachability {
         is_addr_guess: bool,
         may_need_relay: bool,
         is_relay: bool,
-        tcp_port: Option<u16>,
+        has_tcp_port: bool,
     ) -> Arc<Self> {
         Arc::new(Self {
             local: local.clone(),
@@ -143,9 +141,9 @@ impl Reachability {
             route_targets: route_targets.into(),
             may_need_relay: may_need_relay && !is_relay,
             is_relay,
-            tcp_port,
+            has_tcp_port,
             uses_tcp: Default::default(),
-            has_tcp_ports: tcp_port.is_some().into(),
+            has_tcp_ports: has_tcp_port.into(),
             has_relayed_nodes: false.into(),
             relays: Mutex::default(),
             lan_addrs: Mutex::default(),
@@ -161,7 +159,7 @@ impl Reachability {
     }
 
     pub(super) fn accepts_tunnels(&self) -> bool {
-        self.tcp_port.is_some()
+        self.has_tcp_port
     }
 
     /// Whether this node accepts tunnels at its own port number, and expects that of its peers.
@@ -224,9 +222,8 @@ impl Reachability {
         let this_node = self.is_relay.then_some(&me.id);
         let relay_addrs =
             relays.keys().chain(this_node).map(|relay| NodeIdPrefix::new(relay).relay_addr());
-        let tcp_port = self.tcp_port.map(|port| SocketAddr::new(TCP_PORT_MARKER_IP, port));
 
-        [me.addr].into_iter().chain(lan_addrs).chain(relay_addrs).chain(tcp_port).collect()
+        [me.addr].into_iter().chain(lan_addrs).chain(relay_addrs).collect()
     }
 
     /// Returns the candidate addresses at which a peer may reach this node directly.
@@ -278,7 +275,7 @@ impl NodeRecord {
     /// The node's TCP port, if it is a [relay over TCP](crate::MeshBuilder::relay_tcp) or has the
     /// [TCP fallback](crate::MeshBuilder::tcp_fallback).
     pub fn tcp_port(&self) -> Option<u16> {
-        self.addrs.iter().find(|addr| addr.ip() == TCP_PORT_MARKER_IP).map(SocketAddr::port)
+        self.optional.tcp_port
     }
 }
 

@@ -204,10 +204,6 @@ impl Refresher {
             let has_record = self.cluster.state().replica().get(&node).is_some();
             if is_new || !has_record || self.local.is_hidden {
                 channel.link.lane.push_if_open(&Message::Pull(vec![node]));
-                // Older releases send the record shortly after their next ping response.
-                if !answers_ping(&channel).await {
-                    break;
-                }
             }
             if !answers_ping(&channel).await {
                 break;

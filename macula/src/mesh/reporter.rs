@@ -143,7 +143,8 @@ impl Reporter {
         is_hidden_peer: bool,
     ) {
         use AdmissionError::{
-            Certificate, DuplicateKey, IdMismatch, OtherRealm, Version, WrongCookie,
+            Certificate, DuplicateKey, IdMismatch, OtherRealm, PeerTooOld, TooOldForPeer,
+            WrongCookie,
         };
         let reason = error.to_string();
         let cause = error.incident_cause();
@@ -162,7 +163,7 @@ impl Reporter {
                 let tool = format!("a CLI or other hidden node at {}", self.host_at(addr));
                 note(IncidentKind::NotAdmitted, &tool);
             }
-            OtherRealm | WrongCookie | Version(..) | IdMismatch(_) => {
+            OtherRealm | WrongCookie | PeerTooOld(_) | TooOldForPeer(_) | IdMismatch(_) => {
                 note(IncidentKind::Refused, &self.host_at(addr));
             }
             // A revoked node is expected to keep trying.

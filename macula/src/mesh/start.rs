@@ -41,12 +41,12 @@ use super::seed_dial::SeedDialler;
 use super::tasks::Tasks;
 use super::trust::LoadedTrust;
 use crate::directory::record::{NodeRecord, SignedRecord};
-use crate::directory::{NodeStatus, credential};
+use crate::directory::{NodeStatus, OptionalFields};
 use crate::error::{ServeError, StartError};
 use crate::identity::tls::TlsIdentity;
 use crate::identity::{NodeId, SecretKey, lock_key_file, next_generation};
 use crate::io::{CallSpawner, Io, IoThread};
-use crate::join::isolation::{Isolation, SEARCHING_MARK};
+use crate::join::isolation::Isolation;
 #[cfg(feature = "lan")]
 use crate::join::lan::LanDiscovery;
 use crate::join::list::{SEEDS_VARIABLE, SeedLists};
@@ -196,6 +196,7 @@ pub(super) fn start(
         // The state that all components share.
         let me = Member { id: key.id(), addr, generation };
         let service_records = services.records();
+        let standings = services.standings();
         let log = Arc::<PeerLogThrottle>::default();
         let executor = CallSpawner::new(io.as_ref());
         let trust = Arc::new(trust);
@@ -236,7 +237,7 @@ pub(super) fn start(
             is_addr_guess,
             may_need_relay,
             is_relay,
-            tcp_port,
+            tcp_port.is_some(),
         );
 
         // The node's first record.
@@ -250,11 +251,14 @@ pub(super) fn start(
             status: NodeStatus::Serving,
             services: service_records,
             topology: builder.topology,
+            optional: OptionalFields {
+                standings,
+                is_searching: has_seeds,
+                tcp_port,
+                ..OptionalFields::default()
+            },
         };
-        if has_seeds && !record.needs_relay() {
-            record.addrs.push(SEARCHING_MARK);
-        }
-        credential::embed(&policy.credential, policy.access_fingerprint(), &mut record.services);
+        policy.declare_in(&mut record);
         let local_record = SignedRecord::sign(record, policy.tag, |bytes| key.sign(bytes))?;
 
         let sockets = SocketConfig {
@@ -293,7 +297,6 @@ pub(super) fn start(
             seeds: lists,
             file_errors: Vec::new(),
             bootstrap_timeout: builder.bootstrap_timeout,
-            waits_for_unresponsive_seeds: builder.waits_for_unresponsive_seeds,
             resolver: builder.resolver,
             local_peers,
             #[cfg(feature = "lan")]

@@ -38,7 +38,7 @@ use super::local::LocalNode;
 use super::members::MemberTracker;
 use super::own_record::RecordPublisher;
 use super::reporter::Reporter;
-use crate::directory::{NodeRecord, NodeStatus, credential};
+use crate::directory::{NodeRecord, NodeStatus};
 use crate::identity::NodeId;
 use crate::incidents::IncidentKind;
 use crate::membership::{MembershipInput, MembershipOutput};
@@ -159,7 +159,7 @@ impl TrustEnforcer {
     }
 
     /// Sweeps after each change of the policy or the revocations, and periodically.
-    async fn enforce_trust(self: Arc<Self>, is_policy_strict: bool) {
+    async fn enforce_trust(self: Arc<Self>) {
         let mut changed = self.local.trust.changed.subscribe();
         let mut logged = LoggedWarnings::default();
         let mut policy_warnings = PolicyWarnings::default();
@@ -205,7 +205,7 @@ impl TrustEnforcer {
                 self.sweep_providers();
                 let is_check_due = has_changed || round % 4 == 0;
                 self.report_policy_warnings(&policy, &mut policy_warnings, is_check_due);
-                self.report_expiry(certs, is_policy_strict, &mut logged);
+                self.report_expiry(certs, &mut logged);
                 self.report_own_flaws(certs, &mut logged);
                 self.report_exclusion(&mut logged);
             }
@@ -253,10 +253,6 @@ impl TrustEnforcer {
         link: &Arc<PeerLink>,
         is_attached: bool,
     ) {
-        if !link.supports_trust_messages() {
-            return;
-        }
-
         let mut messages = Vec::new();
         let mut trust = link.trust.lock();
         if std::mem::replace(&mut trust.sent_policy_version, policy.version) != policy.version {
@@ -326,17 +322,17 @@ impl TrustEnforcer {
         }
 
         let now = self.local.trust.now();
-        let presented = credential::extract(record);
+        let presented = &record.optional.credential;
 
         // Most new records have an unchanged credential, which need not be verified again.
         let known = {
             let state = self.cluster.state();
             let previous = state.replica().get(&record.node);
-            let same = previous.filter(|signed| credential::extract(signed.record()) == presented);
+            let same = previous.filter(|signed| signed.record().optional.credential == presented);
             same.and_then(|_| state.certificate(&record.node))
                 .filter(|certificate| policy.has_ca_of(certificate))
         };
-        let verify = || policy.verify_credential(&presented, record.node, now);
+        let verify = || policy.verify_credential(presented, record.node, now);
 
         let checked = known.map_or_else(verify, Ok).and_then(|mut certificate| {
             let revocations = self.local.trust.revocations.lock();
@@ -389,8 +385,8 @@ impl TrustEnforcer {
 
         let mut verified = Vec::new();
         for record in records {
-            let (presented, now) = (credential::extract(&record), self.local.trust.now());
-            if let Ok(certificate) = policy.verify_credential(&presented, record.node, now) {
+            let (presented, now) = (&record.optional.credential, self.local.trust.now());
+            if let Ok(certificate) = policy.verify_credential(presented, record.node, now) {
                 verified.push((record, certificate));
             }
             tokio::task::coop::consume_budget().await;

@@ -124,11 +124,10 @@ impl CallControl {
         caller: Option<(&Arc<PeerLink>, u64, Instant)>,
         origin: Option<Arc<Origin>>,
     ) -> Self {
-        let long_headers = caller.is_none_or(|(link, ..)| link.supports_long_headers());
         let state = CallLifecycle {
             budget,
             stop_reason: None,
-            reply_headers: ReplyHeaderCollector::new(long_headers),
+            reply_headers: ReplyHeaderCollector::default(),
             reply_tail: Vec::new(),
             is_finished: false,
             cancelled: false,
@@ -259,11 +258,10 @@ impl CallControl {
     }
 
     /// Tells the caller of a forwarded call whether the node that runs it is unresponsive. Returns
-    /// false if the caller's release has no message for that.
+    /// false if the caller is not connected to this node.
     #[doc(hidden)]
     pub fn report_stall(&self, is_stalled: bool) -> bool {
-        let link = self.link().filter(|link| link.supports_stall_reports());
-        let Some((link, (_, id))) = link.zip(self.0.caller.as_ref()) else { return false };
+        let Some((link, (_, id))) = self.link().zip(self.0.caller.as_ref()) else { return false };
         link.lane.push_if_open(&Message::Stalled { id: *id, is_stalled });
         true
     }

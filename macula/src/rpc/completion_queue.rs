@@ -93,7 +93,7 @@ pub struct RequestTemplate {
 
 impl RequestTemplate {
     /// Returns `None` if the request has expired, or is too large for the lane or for `max_body`.
-    /// Its `moved`, `sent` and `leave_if_silent` are ignored.
+    /// Its `moved`, `sent`, `leave_if_silent` and `is_paced` are ignored.
     pub fn new(request: Request, now: Instant, max_body: usize) -> Option<Self> {
         let budget = request.term;
         let remaining = budget.deadline().saturating_duration_since(now);
@@ -112,14 +112,11 @@ impl RequestTemplate {
         queue: &Arc<CompletionQueue>,
         index: usize,
     ) -> Option<QueuedRequest> {
-        let Message::Request { id, method, headers, body, .. } = &mut self.message else {
+        let Message::Request { id, body, .. } = &mut self.message else {
             return None;
         };
         let link = &channel.link;
-        if !(link.lane.has_capacity()
-            && link.accepts_headers(headers)
-            && link.reserve_lane(body.len()))
-        {
+        if !(link.lane.has_capacity() && link.reserve_lane(body.len())) {
             return None;
         }
         let call = PendingCall {
@@ -129,7 +126,7 @@ impl RequestTemplate {
             extension: None,
         };
         let recipient = Recipient::Sink(Arc::clone(queue) as _, index);
-        let cost = unpaced_cost(*method, body.len());
+        let cost = unpaced_cost(false, body.len());
         *id = channel.add_call(call, false, recipient, self.check_at, cost)?;
         let sent = SentRequest::new(channel, *id, self.budget, true);
         sent.channel.link.lane.push(&self.message).ok()?;

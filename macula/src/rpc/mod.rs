@@ -35,7 +35,7 @@ pub use crate::limits::{MAX_DENIED_BYTES, MAX_EXTENSIONS, STREAMING_CALLS};
 pub use crate::transport::items::{ItemBuffer, ItemReader, ItemWriter, ItemsError};
 pub use crate::wire::headers::{
     HeaderError, Headers, MAX_HEADER_KEY_BYTES, MAX_HEADER_VALUE_BYTES, MAX_HEADERS,
-    MAX_HEADERS_BYTES, MAX_LONG_HEADER_VALUE_BYTES, MAX_LONG_HEADERS_BYTES,
+    MAX_HEADERS_BYTES,
 };
 pub use crate::wire_keys::{REASON_HEADER, STREAM_LIMIT_HEADER};
 pub use call_control::{CallControl, StopReason};
@@ -59,35 +59,6 @@ pub use service::{
     Service,
 };
 pub use streaming_call::{CallInput, ReplyItems, StartInput};
-
-/// The former name of [`DeadlineBudget`].
-#[deprecated(note = "use `DeadlineBudget` instead")]
-#[doc(hidden)]
-pub type Term = DeadlineBudget;
-/// The former name of [`CallControl`].
-#[deprecated(note = "use `CallControl` instead")]
-#[doc(hidden)]
-pub type Lease = CallControl;
-/// The former name of [`DeadlineExtension`].
-#[deprecated(note = "use `DeadlineExtension` instead")]
-#[doc(hidden)]
-pub type Moved = DeadlineExtension;
-/// The former name of [`SentFlag`].
-#[deprecated(note = "use `SentFlag` instead")]
-#[doc(hidden)]
-pub type Sent = SentFlag;
-/// The former name of [`ResponseFuture`].
-#[deprecated(note = "use `ResponseFuture` instead")]
-#[doc(hidden)]
-pub type Calling = ResponseFuture;
-/// The former name of [`HandlerError`].
-#[deprecated(note = "use `HandlerError` instead")]
-#[doc(hidden)]
-pub type Fault = HandlerError;
-/// The former name of [`RpcError`].
-#[deprecated(note = "use `RpcError` instead")]
-#[doc(hidden)]
-pub type Failure = RpcError;
 
 /// A request to one node.
 #[derive(Clone, Debug)]
@@ -113,6 +84,9 @@ pub struct Request {
     /// node was already unresponsive. Intended for calls that may be retried on another node or
     /// path.
     pub leave_if_silent: bool,
+    /// The sender has already charged the request against a leaf's quota, so
+    /// [`take_unpaced_calls`](crate::Mesh::take_unpaced_calls) omits it.
+    pub is_paced: bool,
 }
 
 /// The outcome of a request.

@@ -24,7 +24,7 @@ use super::channel::{Channel, CompletedCall, PendingCall, Recipient, unpaced_cos
 use super::client::{ChannelProvider, ready_channel};
 use super::request_progress::RequestSlot;
 use super::streaming_call::{ReplyItems, StartInput, open};
-use super::{DeadlineBudget, HeaderError, Headers, Phase, Progress, Request, Response, RpcError};
+use super::{DeadlineBudget, Headers, Phase, Progress, Request, Response, RpcError};
 use crate::identity::NodeId;
 use crate::wire::{ItemStreamId, Message, total_len};
 
@@ -333,9 +333,6 @@ pub(super) fn register(
     if remaining.is_zero() {
         return Err(RpcError::Deadline { phase: Phase::Dial });
     }
-    if !channel.link.accepts_headers(&request.headers) {
-        return Err(RpcError::Malformed(HeaderError::OldRelease.to_string()));
-    }
 
     let call = PendingCall {
         fails_if_unresponsive: request.leave_if_silent,
@@ -345,7 +342,7 @@ pub(super) fn register(
     };
 
     let needs_stream = !channel.link.reserve_lane(length);
-    let cost = unpaced_cost(request.method, length);
+    let cost = unpaced_cost(request.is_paced, length);
     let id = channel
         .add_call(call, needs_stream, Recipient::Task(waker.clone()), budget.deadline(), cost)
         .ok_or_else(connection_closed)?;

@@ -1,7 +1,6 @@
 //! The calling side of streaming calls: client streaming (*input*) and server streaming (*items*).
 //!
-//! 1. `open` sends an ordinary request. An older node without streaming support receives nothing
-//!    else, and rejects it.
+//! 1. `open` sends an ordinary request.
 //! 2. If the call has input, the caller writes it to a [`CallInput`] once the server has granted
 //!    *credit*, the number of bytes that may be sent. Credit proves that the handler is reading.
 //! 3. The handler either sends an ordinary reply, or starts streaming: it sends its first items in

@@ -358,6 +358,7 @@ fn sealed(key: &SecretKey, incarnation: u64, version: u64, status: NodeStatus) -
         status,
         services: Vec::new(),
         topology: None,
+        optional: Default::default(),
     };
     SignedRecord::sign(record, REALM, |bytes| key.sign(bytes)).unwrap()
 }

@@ -10,6 +10,8 @@
 //! session, so they cannot be relayed. If the dialler's proof is invalid, the listener sends
 //! nothing: it closes the connection with a bare error code, and only logs the reason.
 //!
+//! A peer whose wire version is too old is rejected only after its proof, and is told why.
+//!
 //! If both nodes have certificates, `Hello` and `Welcome` are each followed by the sender's
 //! credential, and a node without a cluster secret sends zeros as its proof. A dialler whose
 //! certificate is revoked receives a [`revocation_notice`].
@@ -33,7 +35,7 @@ use crate::trust::CertificateError;
 use crate::trust::policy::{PeerProofs, Session, TrustPolicy};
 use crate::trust::signed::MAX_SIGNED_BYTES;
 use crate::trust::store::TrustStore;
-use crate::wire::{Hello, Introduction, VERSIONS, Welcome, WireError, common_version, put_frame};
+use crate::wire::{Hello, Introduction, VERSION, Welcome, WireError, common_version, put_frame};
 
 /// The TLS exporter label for the value that the proofs are bound to.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-macula-admission";
@@ -44,8 +46,6 @@ pub(crate) struct AdmittedPeer {
     pub(crate) introduction: Introduction,
     /// The generation with which this node has introduced itself.
     pub(crate) local_generation: u64,
-    /// The negotiated protocol version.
-    pub(crate) version: u16,
     /// This node requested the member table of the peer.
     pub(crate) requested_members: bool,
     /// The first bytes to write on the lane: the introduction of this node, if it has not been
@@ -115,17 +115,17 @@ async fn dialler_handshake(
     }
     let (mut send, mut recv) = connection.open_bi().await?;
     let proof = policy.cookies.first().map_or([0; 32], |cookie| session.prove(cookie));
-    let hello = Hello { versions: VERSIONS, realm: policy.tag, proof };
+    let hello = Hello { version: VERSION, realm: policy.tag, proof };
     let mut frames = Vec::new();
     put_frame(&mut frames, |out| hello.encode(out));
     put_credential(connection, &policy, &mut frames);
     write(connection, &mut send, &frames).await?;
     let welcome = Welcome::decode(read(connection, &mut recv, Welcome::LENGTH).await?)?;
-    let version = negotiate_version((welcome.version, welcome.version))?;
     let credential = read_credential(connection, &mut recv).await?;
     let mut proofs = PeerProofs::new(session, welcome.proof, credential);
     trust.check_peer(&policy, &mut proofs)?;
     check_member_role(&proofs)?;
+    negotiate_version(welcome.version)?;
     let introduction = read_introduction(connection, &mut recv, peer).await?;
     // The introduction is sent together with the next messages: a greeting, and usually a request.
     let mut initial_bytes = Vec::new();
@@ -140,8 +140,7 @@ async fn dialler_handshake(
     Ok(AdmittedPeer {
         introduction,
         local_generation: local_introduction.member.generation,
-        version,
-        requested_members: local_introduction.joining,
+        requested_members: local_introduction.optional.is_joining,
         initial_bytes,
         lane: (send, recv),
         trust: LinkTrust::new(&policy, proofs),
@@ -173,7 +172,7 @@ async fn listener_handshake(
     if !has_hidden_node(connection) {
         check_member_role(&proofs)?;
     }
-    let version = negotiate_version(hello.versions)?;
+    let version = negotiate_version(hello.version)?;
     let matched = proofs.cookie_index.and_then(|position| policy.cookies.get(position));
     let proof = matched.map_or([0; 32], |cookie| session.prove(cookie));
     let mut frames = Vec::new();
@@ -189,8 +188,7 @@ async fn listener_handshake(
     Ok(AdmittedPeer {
         introduction,
         local_generation: local_introduction.member.generation,
-        version,
-        requested_members: local_introduction.joining,
+        requested_members: local_introduction.optional.is_joining,
         initial_bytes: Vec::new(),
         lane: (send, recv),
         trust: LinkTrust::new(&policy, proofs),
@@ -218,9 +216,8 @@ async fn read_credential(
     read(connection, recv, MAX_SIGNED_BYTES).await
 }
 
-/// Negotiates the protocol version, given the peer's supported range.
-fn negotiate_version(peer_versions: (u16, u16)) -> Result<u16, AdmissionError> {
-    common_version(peer_versions).ok_or(AdmissionError::Version(peer_versions.0, peer_versions.1))
+fn negotiate_version(peer_version: u16) -> Result<u16, AdmissionError> {
+    common_version(peer_version).ok_or(AdmissionError::PeerTooOld(peer_version))
 }
 
 /// Discards datagrams that arrive before the peer is admitted. A buffered datagram would keep its

@@ -182,7 +182,7 @@ impl LaneSender {
         Ok(())
     }
 
-    /// Queues bulk data, which only peers with protocol version 4 accept.
+    /// Queues bulk data.
     pub(super) fn with_bulk<T>(
         &self,
         push: impl FnOnce(&mut BulkQueue) -> T,

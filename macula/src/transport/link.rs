@@ -11,8 +11,8 @@
 //! and passes messages and datagrams to a [`LinkHandler`].
 //!
 //! The lane of a busy connection may migrate from QUIC to a TCP or Unix [socket](super::socket).
-//! It then also carries the large messages, in fragments. In the names `supports_links` and
-//! `Message::Link`, "link" means such a socket, and not the `PeerLink`.
+//! It then also carries the large messages, in fragments. In the name `Message::Link`,
+//! "link" means such a socket, and not the `PeerLink`.
 
 mod fragments;
 mod lane_budget;
@@ -56,10 +56,7 @@ use crate::identity::tls::has_hidden_node;
 use crate::limits;
 use crate::sync::Mutex;
 use crate::util::wake_filter::WakeFilter;
-use crate::wire::{
-    FLEET_VERSION, FleetMessage, FrameDecoder, Headers, ITEM_LIMIT_VERSION, LINKS_VERSION,
-    LONG_HEADERS_VERSION, Message, STALLED_VERSION, UNKNOWN_OUTCOME_VERSION, WireError,
-};
+use crate::wire::{FrameDecoder, Message, WireError};
 
 /// The TLS exporter label from which both ends derive the link's token.
 const TOKEN_LABEL: &[u8] = b"EXPORTER-macula-link";
@@ -111,8 +108,6 @@ pub(crate) struct PeerLink {
     pub(crate) trust: Mutex<LinkTrust>,
     /// Why the peer has closed the connection, if it no longer trusts this node.
     pub(crate) distrust: OnceLock<String>,
-    /// The negotiated protocol version.
-    version: u16,
     /// Whether anything was received from the peer since the last check.
     has_received: AtomicBool,
     /// When `has_received` last became true, in milliseconds since the link was created.
@@ -203,7 +198,6 @@ impl PeerLink {
             is_leaf: admitted.trust.proofs.is_leaf(),
             trust: Mutex::new(admitted.trust),
             distrust: OnceLock::new(),
-            version: admitted.version,
             connection,
             accepts_port_probes,
         });
@@ -292,44 +286,9 @@ impl PeerLink {
         PeerAddr { remote: self.remote_addr(), local: self.connection.local_ip() }
     }
 
-    /// Whether the peer supports [long](Headers::is_long) headers. Releases up to 0.1.0-beta close
-    /// the connection on receiving them.
-    pub(crate) fn supports_long_headers(&self) -> bool {
-        self.version >= LONG_HEADERS_VERSION
-    }
-
-    /// Whether the peer supports the unknown-outcome status. Releases up to 0.1.0-beta close the
-    /// connection on receiving it.
-    pub(crate) fn supports_unknown_outcome(&self) -> bool {
-        self.version >= UNKNOWN_OUTCOME_VERSION
-    }
-
-    /// Whether the peer supports the messages that move the lane to a socket. Releases up to 0.1.0
-    /// close the connection on receiving one.
-    pub(super) fn supports_links(&self) -> bool {
-        self.version >= LINKS_VERSION
-    }
-
-    /// Whether the peer supports fleet messages. Releases up to 0.1.1 close the connection on
-    /// receiving one.
-    pub(crate) fn supports_fleets(&self) -> bool {
-        self.version >= FLEET_VERSION
-    }
-
-    /// Whether the peer supports [`Message::ItemLimit`]. Releases up to 0.1.2 do not.
-    fn supports_item_limit(&self) -> bool {
-        self.version >= ITEM_LIMIT_VERSION
-    }
-
-    /// Whether the peer supports [`Message::Stalled`]. Releases up to 0.1.3 do not.
-    pub(crate) fn supports_stall_reports(&self) -> bool {
-        self.version >= STALLED_VERSION
-    }
-
-    /// Whether the peer is a member that supports sockets, on a short and direct path.
+    /// Whether the peer is a member on a short and direct path.
     pub(crate) fn is_eligible_for_socket(&self) -> bool {
-        self.supports_links()
-            && !(self.is_relayed || self.is_tunnelled || self.has_hidden_node)
+        !(self.is_relayed || self.is_tunnelled || self.has_hidden_node)
             && self.connection.stats().path.min_rtt <= MAX_ROUND_TRIP
     }
 
@@ -340,11 +299,6 @@ impl PeerLink {
             self.connection.export_keying_material(&mut secret, label, &socket_id.to_le_bytes());
         exported.map_err(|_| io::Error::other("cannot export keying material"))?;
         Ok(secret.into())
-    }
-
-    /// Whether these headers may be sent to the peer.
-    pub(crate) fn accepts_headers(&self, headers: &Headers) -> bool {
-        self.supports_long_headers() || !headers.is_long()
     }
 
     /// Whether a port probe can show that the peer's process has exited.
@@ -431,31 +385,6 @@ impl PeerLink {
         self.connection.close(CLOSE_VIOLATION, b"");
     }
 
-    /// Decodes a frame, and rejects what the negotiated version does not have.
-    #[inline(always)]
-    fn decode(&self, frame: Bytes) -> Result<Message, WireError> {
-        Message::decode(frame).and_then(|message| self.check_version(&message).map(|()| message))
-    }
-
-    #[inline]
-    fn check_version(&self, message: &Message) -> Result<(), WireError> {
-        match message {
-            Message::Link(message) if !self.supports_links() => {
-                Err(WireError::UnknownKind(message.kind()))
-            }
-            Message::Trust(message) if !self.supports_trust_messages() => {
-                Err(WireError::UnknownKind(message.kind()))
-            }
-            Message::Fleet(_) if !self.supports_fleets() => {
-                Err(WireError::UnknownKind(FleetMessage::KIND))
-            }
-            _ if message.headers().is_some_and(|headers| !self.accepts_headers(headers)) => {
-                Err(WireError::BadField)
-            }
-            _ => Ok(()),
-        }
-    }
-
     /// Handles pings, pongs and the messages of item streams, and passes the rest to the handler.
     #[inline]
     fn dispatch<R: LinkHandler>(
@@ -486,6 +415,7 @@ impl PeerLink {
                 self.pings.answer(nonce);
                 Ok(())
             }
+            Message::Unknown => Ok(()),
             Message::Link(_) => Err(ProtocolViolation::Unexpected("link message outside the lane")),
             _ => handler.message(message, now),
         }

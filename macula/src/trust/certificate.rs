@@ -26,8 +26,7 @@ pub struct Certificate {
     pub authority: String,
     /// The fingerprint of the holder's public key, by which it can be
     /// [revoked](crate::Mesh::revoke): `sha256:`, and the SHA-256 hash of its
-    /// `SubjectPublicKeyInfo` in lowercase hexadecimal digits. Empty in the reports of nodes up to
-    /// 0.1.1.
+    /// `SubjectPublicKeyInfo` in lowercase hexadecimal digits.
     #[serde(default)]
     pub key: String,
     /// The foreign SPIFFE id and the DNS names in the certificate, if a rule of `policy.toml` has
@@ -37,7 +36,7 @@ pub struct Certificate {
     /// The first X509-SVID rule that the certificate or its intermediates violate, as a message.
     #[serde(default)]
     pub violation: Option<String>,
-    /// The intermediate CAs of the verified path. Empty in the reports of nodes up to 0.1.4.
+    /// The intermediate CAs of the verified path.
     #[serde(default)]
     pub(super) intermediates: Vec<Intermediate>,
 }

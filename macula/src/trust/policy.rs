@@ -13,6 +13,7 @@ use super::folder::CertFolder;
 use super::revocation::RevocationSet;
 use super::signed::Statement;
 use super::{Certificate, CertificateError};
+use crate::directory::NodeRecord;
 use crate::identity::realm::{self, ConnectionRole};
 use crate::identity::{NodeId, Realm};
 
@@ -142,6 +143,12 @@ impl TrustPolicy {
         }
         self.certs = Some(Arc::new(certs));
         Ok(())
+    }
+
+    /// Puts the node's credential and the fingerprint of its access policy into its record.
+    pub(crate) fn declare_in(&self, record: &mut NodeRecord) {
+        record.optional.credential = self.credential.clone();
+        record.optional.policy = self.access_fingerprint().to_owned();
     }
 
     /// Whether every peer and every record needs a certificate.

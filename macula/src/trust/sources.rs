@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use zeroize::Zeroizing;
 
+use super::access::MethodAccessFn;
 use super::access::{AccessPolicy, load};
 use super::folder::{
     CA_FILE, CHAIN_FILE, CertFolder, KEY_FILE, MAX_FILE_BYTES, REVOCATIONS_FILE, invalid,
@@ -36,7 +37,7 @@ pub(crate) struct TrustSettings {
     pub(crate) token: Option<Token>,
     pub(crate) allow_cookie: Option<bool>,
     pub(crate) require_policy: Option<bool>,
-    pub(crate) strict_policy: bool,
+    pub(crate) method_access: Option<MethodAccessFn>,
     pub(crate) ignores_certs_in_env: bool,
 }
 
@@ -49,7 +50,6 @@ pub(crate) struct TrustSources {
     pub(crate) certs: Option<PathBuf>,
     token: Option<Token>,
     requires_policy: bool,
-    pub(crate) is_policy_strict: bool,
     /// The file in which the node stores the revocations that it learns.
     pub(crate) revocations: Option<PathBuf>,
 }
@@ -84,7 +84,6 @@ impl TrustSources {
         let certs = certs.map(absolute);
         let mut sources =
             Self { realm: realm.to_owned(), certs, requires_policy, ..Self::default() };
-        sources.is_policy_strict = settings.strict_policy;
         // A secret may contain arbitrary bytes.
         let to_cookie = |value: OsString| Cookie::new(value.into_encoded_bytes());
         let uses_env = settings.cookie.is_none()
@@ -219,13 +218,13 @@ impl TrustSources {
         let Some(policy) = read(&path)? else {
             return if self.requires_policy {
                 missing(&format!("there is none at {}", path.display()))
-            } else if self.is_policy_strict && current.is_some() {
+            } else if current.is_some() {
                 Err(invalid(&path, "it is missing; to lift the policy, set `mode = \"audit\"`"))
             } else {
                 Ok(None)
             };
         };
-        match policy.certain_flaws().first().filter(|_| self.is_policy_strict) {
+        match policy.certain_flaws().first() {
             Some(flaw) => Err(invalid(&path, flaw.to_string())),
             None => Ok(Some(Arc::new(policy))),
         }
@@ -252,8 +251,7 @@ impl TrustSources {
     /// Reads the exported and the stored revocations, without verifying them.
     pub(crate) fn read_revocations(&self) -> Result<Vec<Bytes>, TrustError> {
         let exported = self.certs.as_ref().map(|dir| dir.join(REVOCATIONS_FILE));
-        // Only if strict, because older releases export an empty file if nothing is revoked.
-        if let Some(path) = exported.as_ref().filter(|_| self.is_policy_strict)
+        if let Some(path) = exported.as_ref()
             && path.metadata().is_ok_and(|it| it.len() == 0)
         {
             let reason = "it is empty, as after a failed export; repeat `nebula revoke --export`, \
@@ -261,11 +259,7 @@ impl TrustSources {
             return Err(invalid(path, reason));
         }
         if let Some(path) = exported.filter(|path| path.is_symlink() && !path.exists()) {
-            let error = invalid(&path, "it links to a file that does not exist");
-            if self.is_policy_strict {
-                return Err(error);
-            }
-            tracing::warn!(target: "macula::trust", %error, "revocations may be missing");
+            return Err(invalid(&path, "it links to a file that does not exist"));
         }
         let mut entries = self.read_exported_revocations()?;
         // A directory that this user cannot read has no stored revocations.

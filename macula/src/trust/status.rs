@@ -39,13 +39,13 @@ pub struct TrustStatus {
     pub has_stored_revocations: bool,
     /// The leaves and other hidden nodes that are connected to this member with a certificate: at
     /// most 1280, and of the leaves that are attached to a hub, the 32 per CA whose renewal is most
-    /// urgent. `None` from nodes up to 0.1.1, which also ignore the revocation of a key.
+    /// urgent. `None` in a status that omits them.
     #[serde(default)]
     pub hidden_peers: Option<Vec<(NodeId, Certificate)>>,
     /// The number of attached leaves with a certificate that are not in `hidden_peers`.
     #[serde(default)]
     pub omitted_leaves: usize,
-    /// The `policy.toml` that is in force, if any. Nodes up to 0.1.1 ignore that file.
+    /// The `policy.toml` that is in force, if any.
     #[serde(default)]
     pub policy: Option<PolicyStatus>,
 }

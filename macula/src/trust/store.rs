@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::access::MethodAccessFn;
 use super::access::audit::AuditLog;
 use super::policy::{PeerProofs, ProofError, TrustPolicy};
 use super::revocation::{Entry, RevocationSet};
@@ -27,6 +28,7 @@ pub(crate) struct TrustStore {
     /// Notified when the policy or the revocations change.
     pub(crate) changed: watch::Sender<()>,
     pub(crate) audit: AuditLog,
+    pub(crate) method_access: MethodAccessFn,
     /// Whether a peer has rejected this node since it was last admitted, or its files were corrected.
     pub(crate) is_distrusted: AtomicBool,
     /// On an in-memory network, the wall clock follows the runtime's clock, which tests pause.
@@ -41,6 +43,7 @@ impl TrustStore {
             stored: AtomicU64::new(0),
             changed: watch::Sender::new(()),
             audit: AuditLog::default(),
+            method_access: |_, _| None,
             is_distrusted: AtomicBool::new(false),
             virtual_start: has_virtual_time.then(|| (SystemTime::now(), Instant::now())),
         }

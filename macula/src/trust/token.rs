@@ -103,7 +103,7 @@ impl Token {
     }
 }
 
-/// Appends the policy's identity rules, if it has any. Older releases ignore what follows the content.
+/// Appends the policy's identity rules, if it has any.
 pub(super) fn with_identities(
     content: &[u8],
     policy: Option<&AccessPolicy>,

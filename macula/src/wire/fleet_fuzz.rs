@@ -37,6 +37,7 @@ fn offer() -> Offer {
         status: NodeStatus::Serving,
         services: vec![service],
         topology: None,
+        optional: Default::default(),
     };
     Offer { record, types: [(7, *b"my types")].into(), open_methods: [7].into() }
 }

@@ -16,7 +16,7 @@ use crate::limits::MAX_LANE_FRAME_BYTES;
 pub(crate) const MAX_KNOWN_HUBS: usize = 16;
 const MAX_OFFER_BYTES: usize = 16 << 10;
 
-/// A message of protocol version 6, encoded with postcard.
+/// A message between a member and a leaf or a hidden node, encoded with postcard.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum FleetMessage {
     /// The first message of a leaf. A leaf that is content with its `current` hub is accepted only
@@ -53,6 +53,9 @@ pub(crate) enum FleetMessage {
         members: u64,
         wants_metrics: bool,
     },
+    /// A variant of a later release. It is never sent.
+    #[serde(other)]
+    Unknown,
 }
 
 /// What a leaf serves.
@@ -144,7 +147,7 @@ impl FleetMessage {
             });
         }
         match postcard::take_from_bytes(bytes) {
-            Ok((message, [])) => Ok(message),
+            Ok((message, []) | (message @ Self::Unknown, _)) => Ok(message),
             Ok(_) => Err(WireError::Trailing),
             Err(_) => Err(WireError::BadField),
         }
@@ -153,6 +156,9 @@ impl FleetMessage {
 
 impl From<FleetMessage> for super::Message {
     fn from(message: FleetMessage) -> Self {
-        Self::Fleet(Box::new(message))
+        match message {
+            FleetMessage::Unknown => Self::Unknown,
+            message => Self::Fleet(Box::new(message)),
+        }
     }
 }

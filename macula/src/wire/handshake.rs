@@ -1,39 +1,32 @@
+//! The frames of admission.
+//!
+//! `Hello` and `Welcome` negotiate the wire version, so their layout is the same in all versions.
+//! Each side announces only its newest version, and rejects the lower of the two if that is too old.
+//! So the newer node decides, and can tell the older one why.
+
 use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
 use super::WireError;
 use super::frame::FieldReader;
+use super::optional_fields::optional_fields;
 use crate::identity::Member;
 
-/// The oldest and newest supported protocol versions.
-pub(crate) const VERSIONS: (u16, u16) = (1, STALLED_VERSION);
-/// The first version that supports [long](super::Headers::is_long) headers.
-pub(crate) const LONG_HEADERS_VERSION: u16 = 2;
-/// The first version that supports the [unknown outcome](super::ReplyStatus::OutcomeUnknown)
-/// status.
-pub(crate) const UNKNOWN_OUTCOME_VERSION: u16 = 3;
-/// The first version that supports [link messages](super::LinkMessage).
-pub(crate) const LINKS_VERSION: u16 = 4;
-/// The first version that supports [trust messages](super::TrustMessage).
-pub(crate) const TRUST_VERSION: u16 = 5;
-/// The first version that supports [fleet messages](super::FleetMessage).
-pub(crate) const FLEET_VERSION: u16 = 6;
-/// The first version that supports [`ItemLimit`](super::Message::ItemLimit).
-pub(crate) const ITEM_LIMIT_VERSION: u16 = 7;
-/// The first version that supports [`Stalled`](super::Message::Stalled).
-pub(crate) const STALLED_VERSION: u16 = 8;
-const MAGIC: [u8; 6] = *b"macula";
+/// The wire version of this node. A new optional field or kind of message does not change it.
+pub(crate) const VERSION: u16 = 9;
+/// The lowest wire version that this node speaks.
+pub(crate) const OLDEST_VERSION: u16 = 9;
+const MAGIC: [u8; 8] = *b"macula\x01\x00";
 
-/// The newest version supported by both this node and a peer with the given range.
-pub(crate) fn common_version((oldest, newest): (u16, u16)) -> Option<u16> {
-    Some(newest.min(VERSIONS.1)).filter(|version| *version >= oldest.max(VERSIONS.0))
+/// The version to speak with a peer whose newest is `peer_version`, unless that is too old.
+pub(crate) fn common_version(peer_version: u16) -> Option<u16> {
+    (peer_version >= OLDEST_VERSION).then_some(peer_version.min(VERSION))
 }
 
-/// The dialler's first frame: its supported versions and its proof of realm membership.
+/// The dialler's first frame: its newest wire version and its proof of realm membership.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Hello {
-    /// The oldest and newest protocol versions that the dialler supports.
-    pub(crate) versions: (u16, u16),
+    pub(crate) version: u16,
     pub(crate) realm: [u8; 8],
     pub(crate) proof: [u8; 32],
 }
@@ -41,12 +34,11 @@ pub(crate) struct Hello {
 impl Hello {
     /// The length of an encoded `Hello`, in bytes. Nothing longer is read from an unauthenticated
     /// peer.
-    pub(crate) const LENGTH: usize = 6 + 4 + 8 + 32;
+    pub(crate) const LENGTH: usize = MAGIC.len() + 2 + 8 + 32;
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&MAGIC);
-        out.put_u16_le(self.versions.0);
-        out.put_u16_le(self.versions.1);
+        out.put_u16_le(self.version);
         out.extend_from_slice(&self.realm);
         out.extend_from_slice(&self.proof);
     }
@@ -56,8 +48,7 @@ impl Hello {
         if fields.array()? != MAGIC {
             return Err(WireError::NotMacula);
         }
-        let versions = (fields.u16()?, fields.u16()?);
-        let hello = Self { versions, realm: fields.array()?, proof: fields.array()? };
+        let hello = Self { version: fields.u16()?, realm: fields.array()?, proof: fields.array()? };
         fields.end()?;
         Ok(hello)
     }
@@ -87,32 +78,35 @@ impl Welcome {
     }
 }
 
-/// Sent by each side once both have proved knowledge of the cluster secret.
+/// Sent by each side once both have proved that they belong to the realm.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Introduction {
     pub(crate) member: Member,
-    /// The node knows no other member yet, or only a provisional cluster, and requests the whole
-    /// member table.
-    pub(crate) joining: bool,
+    pub(crate) optional: IntroductionFields,
+}
+
+optional_fields! {
+    pub(crate) struct IntroductionFields {
+        /// The node knows no other member yet, or only a provisional cluster, and requests the
+        /// whole member table.
+        1 => pub(crate) is_joining: bool,
+    }
 }
 
 impl Introduction {
-    /// Maximum length of an encoded introduction, in bytes.
-    pub(crate) const LENGTH: usize = 256;
+    /// Maximum length of an encoded introduction, in bytes, which allows for further fields.
+    pub(crate) const LENGTH: usize = 4 << 10;
+
+    pub(crate) fn new(member: Member, is_joining: bool) -> Self {
+        Self { member, optional: IntroductionFields { is_joining } }
+    }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        // Serializing this type to memory cannot fail.
-        if let Ok(bytes) = postcard::to_vec(self) {
-            out.extend_from_slice(&bytes);
-        }
+        super::put_postcard(out, self);
     }
 
     pub(crate) fn decode(frame: &[u8]) -> Result<Self, WireError> {
-        match postcard::take_from_bytes(frame) {
-            Ok((introduction, [])) => Ok(introduction),
-            Ok(_) => Err(WireError::Trailing),
-            Err(_) => Err(WireError::BadField),
-        }
+        postcard::from_bytes_exact(frame).map_err(|_| WireError::BadField)
     }
 }
 
@@ -125,7 +119,7 @@ mod tests {
 
     #[test]
     fn handshake_messages_round_trip_within_their_length_limits() {
-        let hello = Hello { versions: (1, 7), realm: [3; 8], proof: [9; 32] };
+        let hello = Hello { version: 7, realm: [3; 8], proof: [9; 32] };
         let mut out = Vec::new();
         hello.encode(&mut out);
         assert_eq!(out.len(), Hello::LENGTH);
@@ -142,7 +136,7 @@ mod tests {
             addr: "[ffff::ffff]:65535".parse().unwrap(),
             generation: u64::MAX,
         };
-        let introduction = Introduction { member, joining: true };
+        let introduction = Introduction::new(member, true);
         let mut out = Vec::new();
         introduction.encode(&mut out);
         assert!(out.len() <= Introduction::LENGTH);
@@ -150,13 +144,9 @@ mod tests {
     }
 
     #[test]
-    fn common_version_is_the_newest_that_both_speak() {
-        for (theirs, common) in [((1, 1), 1), ((0, 1), 1), ((1, 2), 2), ((1, 5), 5), ((2, 9), 8)] {
-            assert_eq!(common_version(theirs), Some(common), "{theirs:?}");
-        }
-        for theirs in [(0, 0), (9, 9), (2, 1)] {
-            assert_eq!(common_version(theirs), None, "{theirs:?}");
-        }
+    fn common_version_is_the_lower_one_unless_that_is_too_old() {
+        assert_eq!([0, 8].map(common_version), [None; 2]);
+        assert_eq!([9, 10, u16::MAX].map(common_version), [Some(9); 3]);
     }
 
     #[test]

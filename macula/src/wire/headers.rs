@@ -2,8 +2,7 @@
 //!
 //! Protocol: a header block is a sequence of entries sorted by key. An entry consists of the key
 //! length (one byte), the value length (two bytes, low seven bits first), the key and the value.
-//! Every length byte is below 128, so the whole block is valid UTF-8. [Long](Headers::is_long)
-//! headers require protocol version 2.
+//! Every length byte is below 128, so the whole block is valid UTF-8.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,25 +11,20 @@ use std::sync::Arc;
 pub const MAX_HEADERS: usize = 32;
 /// Maximum length of a header key in bytes. Keys must not be empty.
 pub const MAX_HEADER_KEY_BYTES: usize = 64;
-/// Maximum length of a header value in bytes, for compatibility with every release. Values may be
-/// empty.
-pub const MAX_HEADER_VALUE_BYTES: usize = 1024;
-/// Maximum total size of a message's headers in bytes, for compatibility with every release. Each
-/// header counts as its key and value plus three bytes.
-pub const MAX_HEADERS_BYTES: usize = 4096;
-/// Maximum length in bytes of a value in [long](Headers::is_long) headers.
-pub const MAX_LONG_HEADER_VALUE_BYTES: usize = 8 << 10;
-/// Maximum total size in bytes of a message's [long](Headers::is_long) headers.
-pub const MAX_LONG_HEADERS_BYTES: usize = 16 << 10;
+/// Maximum length of a header value in bytes. Values may be empty.
+pub const MAX_HEADER_VALUE_BYTES: usize = 8 << 10;
+/// Maximum total size of a message's headers in bytes. Each header counts as its key and value plus
+/// three bytes.
+pub const MAX_HEADERS_BYTES: usize = 16 << 10;
 
 /// The size of an entry's length fields.
 const LENGTH_FIELDS_BYTES: usize = 3;
 
 /// String key-value metadata sent with a call, such as `traceparent`. Limited to [`MAX_HEADERS`]
-/// entries and [`MAX_LONG_HEADERS_BYTES`] in total.
+/// entries and [`MAX_HEADERS_BYTES`] in total.
 ///
 /// Keys are lower-case RFC 9110 tokens of at most [`MAX_HEADER_KEY_BYTES`] bytes. Values are
-/// arbitrary strings of at most [`MAX_LONG_HEADER_VALUE_BYTES`] bytes. Keys are unique and sorted.
+/// arbitrary strings of at most [`MAX_HEADER_VALUE_BYTES`] bytes. Keys are unique and sorted.
 /// Cloning is cheap, and empty headers do not allocate.
 // Most calls have no headers but carry this field, so it is kept pointer-sized.
 #[derive(Clone, Default, Eq, PartialEq)]
@@ -67,13 +61,6 @@ impl Headers {
         HeaderBlockIter(self.block())
     }
 
-    /// Whether the headers exceed [`MAX_HEADER_VALUE_BYTES`] or [`MAX_HEADERS_BYTES`]. Long headers
-    /// are not sent to 0.1.0-alpha or 0.1.0-beta nodes: such a call fails without running.
-    pub fn is_long(&self) -> bool {
-        self.block().len() > MAX_HEADERS_BYTES
-            || self.iter().any(|(_, value)| value.len() > MAX_HEADER_VALUE_BYTES)
-    }
-
     /// Inserts a header, replacing any previous value.
     ///
     /// # Errors
@@ -91,7 +78,7 @@ impl Headers {
         if count > MAX_HEADERS {
             return Err(HeaderError::TooMany);
         }
-        if bytes > MAX_LONG_HEADERS_BYTES {
+        if bytes > MAX_HEADERS_BYTES {
             return Err(HeaderError::TooLarge { bytes });
         }
         let mut block = String::with_capacity(bytes);
@@ -110,25 +97,9 @@ impl Headers {
     }
 
     /// Inserts a non-essential header, such as trace context. Returns `false` and changes nothing
-    /// if the header is invalid, does not fit, or would make the headers [long](Self::is_long).
+    /// if the header is invalid or does not fit.
     pub fn insert_optional(&mut self, key: &str, value: &str) -> bool {
-        self.insert_for(self.is_long(), key, value).is_ok()
-    }
-
-    /// Inserts a header. `supports_long` is whether the receiving node supports long headers.
-    pub(crate) fn insert_for(
-        &mut self,
-        supports_long: bool,
-        key: &str,
-        value: &str,
-    ) -> Result<(), HeaderError> {
-        let mut changed = self.clone();
-        changed.insert(key, value)?;
-        if !supports_long && changed.is_long() {
-            return Err(HeaderError::OldRelease);
-        }
-        *self = changed;
-        Ok(())
+        self.insert(key, value).is_ok()
     }
 
     /// Removes a header, and returns whether it was present.
@@ -146,7 +117,7 @@ impl Headers {
         self.iter().filter(move |(existing_key, _)| *existing_key != key)
     }
 
-    /// The encoded entries, at most [`MAX_LONG_HEADERS_BYTES`].
+    /// The encoded entries, at most [`MAX_HEADERS_BYTES`].
     pub(crate) fn block(&self) -> &str {
         self.0.as_deref().map_or("", |block| block)
     }
@@ -154,7 +125,7 @@ impl Headers {
     /// Parses a non-empty block. Returns `None` unless [`block`](Self::block) could have produced
     /// it.
     pub(crate) fn read(block: &[u8]) -> Option<Self> {
-        if block.is_empty() || block.len() > MAX_LONG_HEADERS_BYTES {
+        if block.is_empty() || block.len() > MAX_HEADERS_BYTES {
             return None;
         }
         let block = std::str::from_utf8(block).ok()?;
@@ -194,7 +165,7 @@ pub enum HeaderError {
     /// The value is too long.
     #[error(
         "header value is {bytes} bytes, exceeding the limit of \
-         {MAX_LONG_HEADER_VALUE_BYTES}; shorten it"
+         {MAX_HEADER_VALUE_BYTES}; shorten it"
     )]
     Value {
         /// The value's length in bytes.
@@ -206,18 +177,12 @@ pub enum HeaderError {
     /// The total size limit would be exceeded.
     #[error(
         "headers would total {bytes} bytes, exceeding the limit of \
-         {MAX_LONG_HEADERS_BYTES}; shorten them"
+         {MAX_HEADERS_BYTES}; shorten them"
     )]
     TooLarge {
         /// The resulting total size in bytes.
         bytes: usize,
     },
-    /// The headers are [long](Headers::is_long), which the remote node does not support.
-    #[error(
-        "remote node's release limits headers to {MAX_HEADER_VALUE_BYTES} bytes per value \
-         and {MAX_HEADERS_BYTES} in total; shorten them, or upgrade that node"
-    )]
-    OldRelease,
 }
 
 /// An iterator over the entries of a block.
@@ -254,7 +219,7 @@ fn check(key: &str, value: &str) -> Result<(), HeaderError> {
         return Err(HeaderError::Key);
     }
     match value.len() {
-        bytes if bytes > MAX_LONG_HEADER_VALUE_BYTES => Err(HeaderError::Value { bytes }),
+        bytes if bytes > MAX_HEADER_VALUE_BYTES => Err(HeaderError::Value { bytes }),
         _ => Ok(()),
     }
 }

@@ -51,10 +51,12 @@ const RESUME: u8 = 24;
 const ACK: u8 = 25;
 const BODY_FRAGMENT: u8 = 26;
 const ITEM_FRAGMENT: u8 = 27;
+pub(super) const FIRST_KIND: u8 = OFFER;
+pub(super) const LAST_KIND: u8 = ITEM_FRAGMENT;
 
 impl LinkMessage {
     /// The kind on the wire.
-    pub(crate) const fn kind(&self) -> u8 {
+    const fn kind(&self) -> u8 {
         match self {
             Self::Offer(_) => OFFER,
             Self::Decline { .. } => DECLINE,
@@ -136,7 +138,7 @@ impl LinkMessage {
                 };
                 return Ok(Self::ItemFragment { id, follows_stream, bytes: fields.rest() });
             }
-            unknown => return Err(WireError::UnknownKind(unknown)),
+            _ => return Err(WireError::BadField),
         };
         fields.end()?;
         Ok(message)

@@ -4,7 +4,8 @@ use bytes::Bytes;
 
 use super::frame::{FieldReader, put_micros, put_varint, total_len};
 use super::{
-    FleetMessage, Headers, LinkMessage, ReplyStatus, TrustMessage, WireError, trust_message,
+    FleetMessage, Headers, LinkMessage, ReplyStatus, TrustMessage, WireError, link_message,
+    trust_message,
 };
 use crate::identity::NodeId;
 
@@ -92,6 +93,8 @@ pub(crate) enum Message {
     Trust(TrustMessage),
     /// Concerns a leaf or a hidden node.
     Fleet(Box<FleetMessage>),
+    /// A message of a later release, which the reader skips.
+    Unknown,
 }
 
 /// Whether more items follow those in a [`Message::StreamReply`].
@@ -138,6 +141,8 @@ mod kind {
     pub(super) const LOAD_REPORTS: u8 = 20;
     pub(super) const ITEM_LIMIT: u8 = 33;
     pub(super) const STALLED: u8 = 34;
+    /// Never assigned to a message.
+    pub(super) const UNKNOWN: u8 = 255;
 }
 
 impl Message {
@@ -243,6 +248,7 @@ impl Message {
             Self::Link(message) => message.encode(out),
             Self::Trust(message) => message.encode(out),
             Self::Fleet(message) => message.encode(out),
+            Self::Unknown => out.push(kind::UNKNOWN),
         }
     }
 
@@ -253,16 +259,6 @@ impl Message {
         match fields.u8().ok()? {
             kind::REQUEST | kind::REQUEST_WITH_HEADERS => fields.varint().ok().map(Ok),
             kind::REPLY | kind::REPLY_WITH_HEADERS => fields.varint().ok().map(Err),
-            _ => None,
-        }
-    }
-
-    /// The headers, if this kind of message has them.
-    pub(crate) fn headers(&self) -> Option<&Headers> {
-        match self {
-            Self::Request { headers, .. }
-            | Self::Reply { headers, .. }
-            | Self::StreamReply { headers, .. } => Some(headers),
             _ => None,
         }
     }
@@ -383,7 +379,10 @@ impl Message {
                 return TrustMessage::decode(kind, fields).map(Self::Trust);
             }
             FleetMessage::KIND => return FleetMessage::decode(&fields.rest()).map(Self::from),
-            other => return LinkMessage::decode(other, fields).map(Self::Link),
+            link_message::FIRST_KIND..=link_message::LAST_KIND => {
+                return LinkMessage::decode(kind, fields).map(Self::Link);
+            }
+            _ => return Ok(Self::Unknown),
         };
         fields.end()?;
         Ok(message)

@@ -6,6 +6,8 @@
 //! fields. Requests and replies continue with their headers, if the kind indicates any, and then
 //! the encoded body, which is sliced and never copied.
 //!
+//! A reader skips a message of an unknown kind, and the [`optional_fields`] that it does not know.
+//!
 //! Every decoder is total: any input gives a message or a [`WireError`], and nothing is
 //! allocated before its length has been checked against a limit.
 
@@ -20,16 +22,14 @@ mod handshake;
 pub(crate) mod headers;
 mod link_message;
 mod message;
+pub(crate) mod optional_fields;
 mod reply_status;
 pub(crate) mod signed_call;
 mod trust_message;
 
 pub(crate) use fleet_message::FleetMessage;
 pub(crate) use frame::{FrameDecoder, put_frame, total_len};
-pub(crate) use handshake::{
-    FLEET_VERSION, Hello, ITEM_LIMIT_VERSION, Introduction, LINKS_VERSION, LONG_HEADERS_VERSION,
-    STALLED_VERSION, TRUST_VERSION, UNKNOWN_OUTCOME_VERSION, VERSIONS, Welcome, common_version,
-};
+pub(crate) use handshake::{Hello, Introduction, OLDEST_VERSION, VERSION, Welcome, common_version};
 pub(crate) use headers::Headers;
 pub(crate) use link_message::{ITEMS_MOVED, LinkMessage, SocketOffer};
 pub(crate) use message::{ItemStreamId, Message, StreamReplyState};
@@ -45,8 +45,6 @@ pub(crate) enum WireError {
     Truncated,
     #[error("message has trailing bytes")]
     Trailing,
-    #[error("unknown message kind {0}")]
-    UnknownKind(u8),
     #[error("field value is out of range")]
     BadField,
     #[error("not the macula protocol")]

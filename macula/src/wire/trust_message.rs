@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes};
 use super::WireError;
 use super::frame::FieldReader;
 
-/// A message of protocol version 5.
+/// A message about the proofs of a connection, or about revocations.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum TrustMessage {
     /// Replaces what the sender proved at admission: proofs of up to two cluster secrets, and its
@@ -28,7 +28,7 @@ pub(super) const LAST_KIND: u8 = REVOCATION;
 
 impl TrustMessage {
     /// The kind on the wire.
-    pub(crate) const fn kind(&self) -> u8 {
+    const fn kind(&self) -> u8 {
         match self {
             Self::Proofs { .. } => PROOFS,
             Self::RevocationSummary(_) => SUMMARY,
@@ -72,7 +72,7 @@ impl TrustMessage {
             }
             DIGEST => Ok(Self::RevocationDigest(fields.rest())),
             REVOCATION => Ok(Self::Revocation(fields.rest())),
-            unknown => Err(WireError::UnknownKind(unknown)),
+            _ => Err(WireError::BadField),
         }
     }
 }

@@ -63,14 +63,14 @@ async fn listener_without_the_cookie_receives_only_the_hello() {
         let seeker = seeker.seed(address(host).to_string()).join_timeout(ADMISSION_TIMEOUT);
         let seeker = tokio::spawn(seeker.start());
         let (connection, mut lane, hello) = hello(&listener).await;
-        // The layout is: 6 bytes of magic, 4 of versions, 8 of tag, then the proof.
+        // The layout is: 8 bytes of magic, 2 of the version, 8 of tag, then the proof.
         let proof = match host {
             50 => vec![0; 32],
             // The listener reflects the dialler's own proof.
             51 => hello[18..50].to_vec(),
             _ => hello[10..42].to_vec(),
         };
-        lane.send_frame(&[&[1, 0][..], &proof].concat()).await;
+        lane.send_frame(&[&[9, 0][..], &proof].concat()).await;
         assert!(lane.frame().await.is_none(), "the dialler must not send its introduction");
         let closed = timeout(PATIENCE, connection.closed()).await.unwrap();
         let quinn::ConnectionError::ApplicationClosed(close) = closed else { panic!("{closed:?}") };
@@ -106,7 +106,7 @@ async fn listener_with_another_key_is_not_taken_for_the_dialled_node() {
         let rude = RawPeer::connect(&victim, host).await;
         let mut lane = rude.hello(&rude.proof(1, crate::fixture::COOKIE)).await;
         let MemberIdentity(id, _, generation) = rude.member_identity();
-        let introduction = ((id, elsewhere, generation), false);
+        let introduction = ((id, elsewhere, generation), crate::raw_client::NO_FIELDS);
         lane.send_frame(&postcard::to_vec(&introduction).unwrap()).await;
         let told = async {
             while victim.mesh.view().node(&id).is_none() {

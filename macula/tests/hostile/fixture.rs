@@ -132,6 +132,7 @@ impl Victim {
             moved: None,
             sent: None,
             leave_if_silent: false,
+            is_paced: false,
         };
         let response = self.honest.call_to(self.mesh.id(), request).await;
         assert_eq!(response.result.unwrap(), HONEST);

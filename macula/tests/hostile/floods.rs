@@ -143,6 +143,7 @@ async fn request_id_indicates_whether_the_request_has_its_own_stream() {
                     moved,
                     sent,
                     leave_if_silent,
+                    is_paced: false,
                 };
                 mesh.call_to(node, request).await
             });

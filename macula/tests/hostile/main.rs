@@ -10,7 +10,7 @@ mod floods;
 mod frames;
 mod gossip;
 mod members;
-mod protocol_v1;
+mod other_releases;
 mod raw_client;
 mod replays;
 mod resource_limits;

@@ -28,7 +28,6 @@ async fn invalid_frames_close_the_connection() {
     };
     let frames: &[&[u8]] = &[
         b"",
-        &[0],
         &[13, 1, 2, 3],
         &[14],
         &[16],
@@ -38,7 +37,6 @@ async fn invalid_frames_close_the_connection() {
         &[EXTEND, 1],
         &[EXTEND, 1, 2, 3],
         &too_often,
-        &[255; 100],
         &[REQUEST],
         &[REQUEST, 0x80],
         &request(1, ECHO, KEY, 9, b"")[..17],
@@ -72,7 +70,7 @@ async fn reply_with_invalid_or_excessive_headers_closes_the_connection() {
         };
         (0..count).flat_map(one).collect::<Vec<_>>()
     };
-    let wrong = [some(33, 0), some(5, 1000), some(1, 1025), b"\x01\x01\0Kv".to_vec(), vec![1, 9]];
+    let wrong = [some(33, 0), some(3, 8000), some(1, 8193), b"\x01\x01\0Kv".to_vec(), vec![1, 9]];
     for (host, block) in (10..).zip(&wrong) {
         let (rude, mut lane) = RawPeer::member(&victim, host).await;
         expect_open(&mut lane).await;
@@ -80,7 +78,7 @@ async fn reply_with_invalid_or_excessive_headers_closes_the_connection() {
         assert_eq!(rude.closed().await, VIOLATION, "{} bytes", block.len());
     }
     let (_rude, mut lane) = RawPeer::member(&victim, 30).await;
-    for block in [some(32, 0), some(32, 123), some(3, 1024)] {
+    for block in [some(32, 0), some(32, 500), some(1, 8192)] {
         lane.send_frame(&reply(&block)).await;
         expect_open(&mut lane).await;
     }
@@ -264,7 +262,7 @@ async fn record_without_the_signature_of_its_node_is_rejected() {
 
 pub(crate) fn sealed(record: &NodeRecord, key: &SecretKey, realm: &str) -> Vec<u8> {
     let bytes = postcard::to_vec(record).unwrap();
-    let message = [&b"macula directory record v2"[..], &tag(realm), &bytes].concat();
+    let message = [&b"macula directory record v3"[..], &tag(realm), &bytes].concat();
     [&[RECORD][..], &bytes, &key.sign(&message)].concat()
 }
 
@@ -327,6 +325,7 @@ async fn call_ends_at_its_latest_allowed_deadline_when_the_peer_extends_it_endle
                 moved: None,
                 sent: None,
                 leave_if_silent: false,
+                is_paced: false,
             };
             mesh.call_to(id, request).await
         });

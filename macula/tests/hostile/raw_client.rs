@@ -20,6 +20,9 @@ pub(crate) const PKCS8: [u8; 16] =
     [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 pub(crate) const SPKI: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0x21, 0];
 
+/// An empty list of numbered optional fields.
+pub(crate) const NO_FIELDS: &[(u32, &[u8])] = &[];
+
 pub(crate) struct RawPeer {
     pub(crate) key: SecretKey,
     pub(crate) addr: SocketAddr,
@@ -102,7 +105,7 @@ impl RawPeer {
 
     pub(crate) fn introduction(&self, id: NodeId) -> Vec<u8> {
         let generation = 1_u64;
-        postcard::to_vec(&((id, self.addr, generation), false)).unwrap()
+        postcard::to_vec(&((id, self.addr, generation), NO_FIELDS)).unwrap()
     }
 
     /// Waits until the victim closes the connection and returns the code. The victim never sends a
@@ -150,7 +153,7 @@ impl FrameStream {
 }
 
 pub(crate) fn hello(realm: &str, proof: &[u8; 32]) -> Vec<u8> {
-    let mut hello = b"macula\x01\x00\x01\x00".to_vec();
+    let mut hello = b"macula\x01\x00\x09\x00".to_vec();
     hello.extend_from_slice(&tag(realm));
     hello.extend_from_slice(proof);
     hello

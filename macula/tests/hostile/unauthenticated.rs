@@ -111,16 +111,8 @@ async fn invalid_proof_gets_no_reply() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn hello_with_another_version_or_a_false_id_is_rejected() {
+async fn introduction_with_a_false_id_is_rejected() {
     let victim = Victim::new().await;
-    let rude = RawPeer::connect(&victim, 9).await;
-    let mut said = hello(REALM, &rude.proof(1, COOKIE));
-    said[6..10].copy_from_slice(&[70, 0, 90, 0]);
-    rude.open().await.send_frame(&said).await;
-    assert_eq!(rude.closed().await, REFUSED);
-    let reason = victim.refusal(rude.addr).await;
-    assert!(reason.starts_with("peer supports protocol versions 70 to 90"), "{reason}");
-
     let rude = RawPeer::connect(&victim, 10).await;
     let mut lane = rude.hello(&rude.proof(1, COOKIE)).await;
     lane.send_frame(&rude.introduction(victim.honest.id())).await;

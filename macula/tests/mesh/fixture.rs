@@ -54,6 +54,7 @@ pub(crate) fn request(method: u64, body: impl Into<Bytes>) -> Request {
         moved: None,
         sent: None,
         leave_if_silent: false,
+        is_paced: false,
     }
 }
 

@@ -1,6 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::directory::standing::{Advertising, ResyncPhase, Standing};
 use crate::identity::SecretKey;
 
 const REALM: [u8; 8] = *b"realm-01";
@@ -27,7 +28,20 @@ fn record() -> NodeRecord {
             metadata: [("zone", "eu-1"), ("owner", "")].into_iter().collect(),
         }],
         topology: Some([4; 8]),
+        optional: OptionalFields {
+            credential: Bytes::from_static(b"chain"),
+            policy: "f00d".into(),
+            standings: Standings { services: vec![standing(1)], group: Some("eu".into()) },
+            is_searching: true,
+            is_provisional: true,
+            tcp_port: Some(443),
+        },
     }
+}
+
+fn standing(service: u64) -> Standing {
+    let resync = Some(ResyncPhase::Loading);
+    Standing { service, replicas: 3, state: Advertising::Withdrawn, resync }
 }
 
 fn sign(message: &[u8]) -> [u8; 64] {
@@ -55,6 +69,12 @@ fn sealed_record_opens_unchanged() {
     assert_eq!(**sealed.record(), record());
     assert_eq!(sealed.record().full_version(), (3, 9));
     assert_eq!(open(sealed.bytes().clone()), Ok(sealed));
+}
+
+#[test]
+fn replica_group_must_be_one_of_the_tags() {
+    assert_eq!(record().replica_group(), Some("eu"));
+    assert_eq!(NodeRecord { tags: ["db".into()].into(), ..record() }.replica_group(), None);
 }
 
 #[test]
@@ -105,7 +125,9 @@ type Change = fn(&mut NodeRecord, usize);
 
 #[test]
 fn record_limits_apply_when_sealing_and_when_opening() {
-    let limits: [(Change, usize, usize); 13] = [
+    let limits: [(Change, usize, usize); 15] = [
+        (|r, n| r.optional.standings.services = (0..n as u64).map(standing).collect(), 0, 256),
+        (|r, n| r.optional.standings.group = Some("g".repeat(n)), 1, 64),
         (|r, n| r.name = "n".repeat(n), 1, 255),
         (|r, n| r.tags = (0..n).map(|i| i.to_string()).collect(), 0, 64),
         (|r, n| r.tags = ["t".repeat(n)].into(), 1, 64),

@@ -8,7 +8,7 @@ const FIVE_SEEDS: [&str; 3] = ["pods:9443", "10.0.0.4:9443", "10.0.0.5:9443"];
 
 async fn start_patient(site: &Site, host: u8, seeds: &[&str]) -> Mesh {
     let node = seeds.iter().fold(site.node(host), |node, seed| node.seed(*seed));
-    node.wait_for_unresponsive_seeds(true).start().await.unwrap()
+    node.start().await.unwrap()
 }
 
 fn has_found_cluster(node: &Mesh) -> bool {
@@ -50,7 +50,7 @@ async fn nodes_that_do_not_wait_for_seeds_join_each_other_immediately() {
 async fn explicit_bootstrap_timeout_completes_the_join_but_not_the_isolation() {
     let site = pods();
     let start = |host| {
-        let node = site.node(host).wait_for_unresponsive_seeds(true).bootstrap_timeout(SECOND);
+        let node = site.node(host).bootstrap_timeout(SECOND);
         FIVE_SEEDS.into_iter().fold(node, MeshBuilder::seed).start()
     };
     let (first, second) = tokio::try_join!(start(1), start(2)).unwrap();
@@ -111,7 +111,7 @@ async fn seeds_that_refuse_the_connection_are_not_waited_for() {
     let start = |addr| {
         let cookie = Cookie::new(&b"of a test"[..]).unwrap();
         let node = Mesh::builder("pod").realm("refused").cookie(cookie).local_discovery(false);
-        let node = node.listen(addr).wait_for_unresponsive_seeds(true).join_timeout(TEST_TIMEOUT);
+        let node = node.listen(addr).join_timeout(TEST_TIMEOUT);
         seeds.iter().fold(node, |node, seed| node.seed(seed.to_string())).start()
     };
     let (first, second) = tokio::try_join!(start(seeds[0]), start(seeds[1])).unwrap();

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use super::MeshBuilder;
 use crate::identity::Cookie;
+use crate::trust::access::MethodAccessFn;
 
 impl MeshBuilder {
     /// Sets the cluster secret, which the nodes of the realm share. By default it is read from the
@@ -73,18 +74,18 @@ impl MeshBuilder {
         self
     }
 
-    /// Sets whether the node fails to start without a `policy.toml` in its certificate directory, and
-    /// keeps its policy if that file disappears. The default is `MACULA_REQUIRE_POLICY`, or false.
+    /// Sets whether the node fails to start without a `policy.toml` in its certificate directory.
+    /// The default is `MACULA_REQUIRE_POLICY`, or false. Either way, a running node keeps its policy
+    /// if that file disappears.
     pub fn require_policy(mut self, on: bool) -> Self {
         self.trust.require_policy = Some(on);
         self
     }
 
-    /// Sets whether a running node keeps its policy if the file is deleted, and whether a file with
-    /// a rule that can never match, or an empty or dangling `revoked.pem`, is invalid. In mode
-    /// `deny`, an expiring root CA then also counts as an expiring certificate. The default is false.
-    pub fn strict_policy(mut self, on: bool) -> Self {
-        self.trust.strict_policy = on;
+    /// Sets who may call the methods of the built-in services of the library above this crate.
+    #[doc(hidden)]
+    pub fn method_access(mut self, lookup: MethodAccessFn) -> Self {
+        self.trust.method_access = Some(lookup);
         self
     }
 

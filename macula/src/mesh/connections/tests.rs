@@ -69,6 +69,7 @@ async fn call_echo(
         moved: None,
         sent: None,
         leave_if_silent: false,
+        is_paced: false,
     };
     mesh.call_to(node, request).await.result
 }
@@ -290,6 +291,7 @@ async fn call_whose_reply_arrived_only_in_part_is_not_reported_as_not_executed()
         moved: None,
         sent: None,
         leave_if_silent: false,
+        is_paced: false,
     };
     let (caller, id) = (client.clone(), server.id());
     let call = tokio::spawn(async move { caller.call_to(id, request).await.result });

@@ -24,8 +24,8 @@ const MAX_POLLED_BYTES: usize = 128 << 10;
 
 impl Mesh {
     /// Sends a fact of at most 768 bytes to all other nodes now, in one datagram each, and replaces
-    /// the previous one. Datagrams can be lost, so repeat it periodically. Releases up to 0.1.0
-    /// ignore it. Must be called within a Tokio runtime.
+    /// the previous one. Datagrams can be lost, so repeat it periodically. Must be called within
+    /// a Tokio runtime.
     ///
     /// In a cluster with more members than [`Limits::kept_connections`](crate::Limits), only
     /// connected nodes receive the fact directly, and each datagram also forwards the facts of
@@ -105,8 +105,7 @@ impl DirectorySync {
         }
     }
 
-    /// Sends all known broadcast facts to a hidden node. They are sent as datagrams, because older
-    /// releases ignore unknown datagrams but not unknown messages.
+    /// Sends all known broadcast facts to a hidden node. They are datagrams, as between members.
     pub(in crate::mesh) fn send_broadcasts(&self, link: &PeerLink) {
         let now = Instant::now().into_std();
         let all =

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::heartbeat::Arrivals;
 use super::{HUB, MUST_MOVE, notify};
-use crate::directory::NodeStatus;
+use crate::directory::{NodeRecord, NodeStatus, OptionalFields};
 use crate::identity::NodeId;
 use crate::mesh::Mesh;
 use crate::mesh::cluster::Cluster;
@@ -114,8 +114,6 @@ impl AttachmentState {
 pub(super) enum AttachError {
     #[error(transparent)]
     Rejected(#[from] Rejection),
-    #[error("the node's release has no hubs; upgrade it")]
-    OldRelease,
     #[error("the node did not answer the request to attach")]
     Unanswered,
     #[error("{0}")]
@@ -181,10 +179,6 @@ impl Attachment {
         channel: &Arc<Channel>,
         timeout_factor: u32,
     ) -> Result<(), AttachError> {
-        if !channel.link.supports_fleets() {
-            channel.link.close();
-            return Err(AttachError::OldRelease);
-        }
         let (sender, answer) = oneshot::channel();
         *self.pending.lock() = Some((channel.clone(), sender));
         let current = self.describe_hub(channel);
@@ -232,8 +226,10 @@ impl Attachment {
     fn offer(&self) -> Offer {
         let server = &self.local.server;
         let table = server.services.load_full();
-        let mut record =
-            self.cluster.state().local_record().record().with_services(table.records());
+        let mut record = NodeRecord::clone(self.cluster.state().local_record().record());
+        // The hub has verified the credential at admission, and a leaf is no member.
+        record.optional = OptionalFields::default();
+        table.declare_in(&mut record);
         record.addrs.clear();
         if server.is_draining() {
             record.status = NodeStatus::Draining;

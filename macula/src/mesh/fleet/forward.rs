@@ -79,7 +79,7 @@ impl Mesh {
         if !claims.is_leaf && self.is_leaf_peer(&sender) {
             return Err(denied("a leaf cannot call as a member"));
         }
-        self.require(sender, Permission::to_call(claims.service, claims.method, |_| None))
+        self.require(sender, self.permission_to_call(claims.service, claims.method))
     }
 
     /// A member's call can overtake its record, which has its tags and its certificate. The member

@@ -154,5 +154,6 @@ pub fn hub_request(method: u64, body: Bytes, term: DeadlineBudget) -> Request {
         moved: None,
         sent: None,
         leave_if_silent: false,
+        is_paced: false,
     }
 }

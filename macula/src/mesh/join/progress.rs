@@ -17,9 +17,9 @@ use tokio::time::Instant;
 use super::{JoinTarget, JoinTask};
 use crate::join::Tried;
 use crate::join::attempt::KnownMembers;
-use crate::join::isolation::{Isolation, SEARCHING_MARK};
+use crate::join::isolation::Isolation;
 use crate::join::local_peers::LocalDiscovery;
-use crate::join::provisional::{PROVISIONAL_MARK, PROVISIONAL_TIMEOUT};
+use crate::join::provisional::PROVISIONAL_TIMEOUT;
 use crate::join::seed_census::{PeerMark, SeedCensus};
 use crate::mesh::join_status::JoinStage;
 
@@ -32,16 +32,11 @@ impl JoinTask {
         self.started_at.elapsed() >= timeout
     }
 
-    /// Whether the node is isolated, and is configured to wait for the end of that.
-    fn waits_for_seeds(&self) -> bool {
-        self.sources.waits_for_unresponsive_seeds && self.join_status.is_isolated()
-    }
-
-    /// Whether the node may leave the stage `Searching`. A node that waits for its seeds gives up
-    /// only at a configured `bootstrap_timeout`, and not at the default one.
+    /// Whether the node may leave the stage `Searching`. An isolated node gives up only at
+    /// a configured `bootstrap_timeout`, and not at the default one.
     fn may_join(&self) -> bool {
         let has_timed_out = self.sources.bootstrap_timeout.is_some() && self.is_bootstrap_due();
-        !self.waits_for_seeds() || has_timed_out
+        !self.join_status.is_isolated() || has_timed_out
     }
 
     /// Whether this node is one of its seeds, and has tried all others for long enough.
@@ -63,8 +58,8 @@ impl JoinTask {
                 id: node.id,
                 addr: node.addr,
                 incarnation: record.incarnation,
-                is_provisional: record.addrs.contains(&PROVISIONAL_MARK),
-                may_be_searching: record.addrs.contains(&SEARCHING_MARK) || record.needs_relay(),
+                is_provisional: record.optional.is_provisional,
+                is_searching: record.optional.is_searching,
             })
         }))
     }
@@ -86,7 +81,7 @@ impl JoinTask {
         // A peer without other members does not introduce itself as confirmed in its handshake,
         // even if it has joined. So a local node or a seed also counts if its record is not
         // searching.
-        let has_joined_peer = peers.iter().filter(|peer| !peer.may_be_searching).any(|peer| {
+        let has_joined_peer = peers.iter().filter(|peer| !peer.is_searching).any(|peer| {
             self.attempts.contains_key(&JoinTarget::LocalNode(peer.id))
                 || self.seed_dialler.responders.borrow().contains(&peer.id)
         });
@@ -117,7 +112,7 @@ impl JoinTask {
         }
 
         // Time alone never ends isolation.
-        if self.waits_for_seeds() {
+        if self.join_status.is_isolated() {
             return true;
         }
 

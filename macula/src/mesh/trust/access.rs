@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::TrustEnforcer;
-use crate::directory::{NodeRecord, credential};
+use crate::directory::NodeRecord;
 use crate::identity::NodeId;
 use crate::incidents::IncidentKind;
 use crate::mesh::Mesh;
@@ -73,11 +73,21 @@ impl Mesh {
         offered.any(|it| it.name == claims) || !self.ignored_providers(&claims).is_empty()
     }
 
-    /// Whether a node has another policy than this one, or does not tell.
+    /// Returns what a caller of the method needs, or `None` if any member may call it.
+    #[doc(hidden)]
+    pub fn permission_to_call<'a>(
+        &self,
+        service: &'a str,
+        method: &'a str,
+    ) -> Option<Permission<'a>> {
+        Permission::to_call(service, method, |_| None, self.0.core.local.trust.method_access)
+    }
+
+    /// Whether a node has another policy than this one.
     #[doc(hidden)]
     pub fn has_other_policy(&self, record: &NodeRecord) -> bool {
         let trust = self.0.core.local.trust.policy.load();
-        credential::policy_of(record) != trust.access_fingerprint()
+        record.optional.policy != trust.access_fingerprint()
     }
 
     fn check_rules(&self, node: NodeId, permission: Permission<'_>) -> Option<Denial> {
@@ -114,8 +124,8 @@ impl TrustEnforcer {
         let records = || view.nodes().iter().filter_map(|node| node.record.as_deref());
         let Some(policy) = &trust.access else {
             // The CLI says so itself, and a leaf with a token has no file.
-            let is_missing = !self.local.is_hidden
-                && records().any(|record| !credential::policy_of(record).is_empty());
+            let is_missing =
+                !self.local.is_hidden && records().any(|record| !record.optional.policy.is_empty());
             let warning = "other members have a policy, but this node has none, so it permits all";
             return Vec::from_iter(
                 is_missing.then(|| (IncidentKind::PolicyMissing, warning.into())),

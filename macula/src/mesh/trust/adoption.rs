@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::TrustEnforcer;
-use crate::directory::{NodeRecord, credential};
+use crate::directory::NodeRecord;
 use crate::trust::access::AccessPolicy;
 use crate::trust::folder::CertFolder;
 use crate::trust::policy::TrustPolicy;
@@ -163,7 +163,7 @@ impl TrustEnforcer {
         let mut records = others.filter_map(|node| node.record.as_deref()).peekable();
         let now = self.local.trust.now();
         let is_accepted = |record: &NodeRecord| {
-            let verified = new.verify_credential(&credential::extract(record), record.node, now);
+            let verified = new.verify_credential(&record.optional.credential, record.node, now);
             verified.is_ok_and(|it| it.check_member(&record.name, &record.tags).is_ok())
         };
         records.peek().is_some() && !records.any(is_accepted)

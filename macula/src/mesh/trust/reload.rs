@@ -116,7 +116,10 @@ impl LoadedTrust {
                 .set_certs(certs, node)
                 .map_err(|error| self.files.sources.certificate_error(error))?;
         }
-        let store = TrustStore::new(policy, builder.memory.is_some());
+        let mut store = TrustStore::new(policy, builder.memory.is_some());
+        if let Some(method_access) = builder.trust.method_access {
+            store.method_access = method_access;
+        }
         *store.revocations.lock() = self.revocations;
         Ok((store, self.files))
     }
@@ -191,7 +194,7 @@ impl TrustEnforcer {
             }
         }
         if has_files || has_certs {
-            self.local.tasks.spawn(Arc::clone(self).enforce_trust(files.sources.is_policy_strict));
+            self.local.tasks.spawn(Arc::clone(self).enforce_trust());
         }
         if has_files {
             self.local.tasks.spawn(Arc::clone(self).watch_files(files));

@@ -39,8 +39,7 @@ impl Mesh {
     /// to the given second. This cannot be undone, but a certificate that is issued later works.
     ///
     /// If `name` is the [fingerprint of a key](crate::trust::Certificate::key), this revokes all
-    /// certificates with that key, whenever they are issued. Nodes up to 0.1.1 store and forward
-    /// such a revocation, but do not enforce it.
+    /// certificates with that key, whenever they are issued.
     ///
     /// The revocation spreads over the open connections, so this node must stay connected until a
     /// member has received it. Each node that receives it disconnects the holders and stores it. A
@@ -66,8 +65,8 @@ impl Mesh {
     ///   for an offline node, set `--before` to the time that `nebula cert show` prints.
     /// - Only the latest revocation of a name spreads. To replace it, as during a change of the CA,
     ///   give a time that is at least one second later. If its CA is removed, nodes return to an
-    ///   earlier one of another CA that they had received, unless a hidden node or an older release
-    ///   has rewritten their `.revoked` file. So repeat the revocations after a change of the CA.
+    ///   earlier one of another CA that they had received, unless a hidden node has rewritten
+    ///   their `.revoked` file. So repeat the revocations after a change of the CA.
     /// - A node that is partitioned, or starts without its `.revoked` file, admits the holder until
     ///   it connects to a node that has the revocation. `nebula doctor` warns if no node can write
     ///   that file.
@@ -145,10 +144,7 @@ impl TrustEnforcer {
     pub(super) fn request_revocations(&self) {
         let digest = Bytes::from(self.local.trust.revocations.lock().digest());
         for channel in self.connections.all_channels() {
-            if channel.link.supports_trust_messages()
-                && !channel.link.is_leaf
-                && !self.local.is_via_hub
-            {
+            if !channel.link.is_leaf && !self.local.is_via_hub {
                 let digest = Message::Trust(TrustMessage::RevocationDigest(digest.clone()));
                 self.connections.send_counted(&channel.link, digest);
             }
@@ -194,7 +190,6 @@ impl TrustEnforcer {
             let summary = self.local.trust.revocations.lock().set_hash();
             if summary != 0
                 && let Some(channel) = self.random_channel()
-                && channel.link.supports_trust_messages()
             {
                 let summary = Message::Trust(TrustMessage::RevocationSummary(summary));
                 self.connections.send_counted(&channel.link, summary);

@@ -34,12 +34,7 @@ pub(super) struct LoggedWarnings {
 
 impl TrustEnforcer {
     /// Reports the certificates of this node's chain whose expiry is about to exclude it.
-    pub(super) fn report_expiry(
-        &self,
-        certs: &CertFolder,
-        is_policy_strict: bool,
-        logged: &mut LoggedWarnings,
-    ) {
+    pub(super) fn report_expiry(&self, certs: &CertFolder, logged: &mut LoggedWarnings) {
         let certificate = &certs.certificate;
         // An admin renews by hand, and uses the certificate only for the CLI.
         if self.local.is_hidden && certificate.id.role == Role::Admin {
@@ -47,8 +42,8 @@ impl TrustEnforcer {
         }
 
         let mut expiring = certificate.expiring_in_chain(self.local.trust.time());
-        // Under a strict policy, the expiry of the root CA also excludes the node.
-        if is_policy_strict && certs.is_authority_due_for_renewal(self.local.trust.now()) {
+        // In the mode `deny`, the expiry of the root CA also excludes the node.
+        if certs.is_authority_due_for_renewal(self.local.trust.now()) {
             expiring.push(("ca.crt".to_owned(), certs.expires()));
         }
 
@@ -85,8 +80,8 @@ impl TrustEnforcer {
         logged.flaws = flaws;
     }
 
-    /// Reports the flaws of a peer's certificate, because leaves and older releases cannot report
-    /// their own. The expiry of the peer's CA counts only if that is not also this node's CA.
+    /// Reports the flaws of a peer's certificate, because leaves cannot report their own. The
+    /// expiry of the peer's CA counts only if that is not also this node's CA.
     pub(super) fn report_peer_flaw(&self, certs: &CertFolder, link: &PeerLink) {
         let Some(certificate) = link.trust.lock().proofs.certificate.clone() else { return };
         let now = self.local.trust.now();

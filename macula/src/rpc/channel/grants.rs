@@ -47,12 +47,12 @@ impl Grants {
     }
 }
 
-fn permission<'a>(service: &'a Service, method: &'a Method) -> Option<Permission<'a>> {
-    let metadata = |key: &str| service.metadata.get(key).map(String::as_str);
-    Permission::to_call(&service.name, &method.name, metadata)
-}
-
 impl Channel {
+    fn permission<'a>(&self, service: &'a Service, method: &'a Method) -> Option<Permission<'a>> {
+        let metadata = |key: &str| service.metadata.get(key).map(String::as_str);
+        Permission::to_call(&service.name, &method.name, metadata, self.server.trust.method_access)
+    }
+
     /// Checks that the peer may call the method. The error is the reason for the reply.
     #[inline]
     pub(in crate::rpc) fn authorize(
@@ -80,7 +80,7 @@ impl Channel {
         service: &Service,
         method: &Method,
     ) -> Result<(), Bytes> {
-        let permission = permission(service, method);
+        let permission = self.permission(service, method);
         let is_admin_call = matches!(permission, Some(Permission::Administer(..)));
         let mut grants = self.grants.lock();
         let checked = grants.check(permission);
@@ -119,7 +119,7 @@ impl Channel {
         }
         let trust = &self.server.trust;
         let policy = trust.policy.load();
-        let needed = policy.access.as_ref().zip(permission(service, method));
+        let needed = policy.access.as_ref().zip(self.permission(service, method));
         let denial = needed.and_then(|(policy, it)| policy.check(&origin.principal, it).err());
         denial.iter().for_each(|denial| trust.audit.record(denial));
         denial.filter(|it| it.is_enforced).map_or(Ok(()), |it| Err(it.to_reply()))
@@ -168,7 +168,8 @@ impl Channel {
                 }
                 continue;
             }
-            let needed = services.find(method).and_then(|(service, _, it)| permission(service, it));
+            let needed =
+                services.find(method).and_then(|(service, _, it)| self.permission(service, it));
             let denial = self.grants.lock().check(needed).err();
             denial.iter().for_each(|denial| self.server.trust.audit.record(denial));
             // A plugin or the handler may have authorized the stream by the former name or tags.

@@ -10,7 +10,6 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use nebula_util::fnv::method_id;
 use tokio::time::Instant;
 
 use super::Channel;
@@ -25,12 +24,6 @@ const BYTES_PER_CALL: usize = 16 << 10;
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// The cost of a control message. This is generous, since a leaf sends a few per second at most.
 const MESSAGE_INTERVAL: Duration = Duration::from_millis(10);
-/// The methods with which a leaf sends events. Its pacer charges them before they are sent.
-const PACED_METHODS: [u64; 3] = [
-    method_id("nebula.hub", "upload"),
-    method_id("nebula.hub", "confirm"),
-    method_id("nebula.hub", "enqueue"),
-];
 
 /// How many calls of a leaf's quota a request with this many bytes costs.
 #[inline]
@@ -40,8 +33,8 @@ fn request_cost(bytes: usize) -> u64 {
 
 /// The cost of an outgoing request, unless a leaf's pacer has already charged it.
 #[inline]
-pub(in crate::rpc) fn unpaced_cost(method: u64, bytes: usize) -> u64 {
-    if PACED_METHODS.contains(&method) { 0 } else { request_cost(bytes) }
+pub(in crate::rpc) fn unpaced_cost(is_paced: bool, bytes: usize) -> u64 {
+    if is_paced { 0 } else { request_cost(bytes) }
 }
 
 /// On a leaf, the calls that its pacer has not charged yet, and that its hub has not refilled.

@@ -102,7 +102,7 @@ impl Peer {
     }
 
     fn introduction(&self) -> Introduction {
-        Introduction { member: self.me, joining: false }
+        Introduction::new(self.me, false)
     }
 
     async fn accept(&self) -> Arc<Channel> {
@@ -132,6 +132,7 @@ fn request(body: Vec<u8>) -> VectoredRequest {
         moved: None,
         sent: None,
         leave_if_silent: false,
+        is_paced: false,
     };
     VectoredRequest { request, tail: Vec::new() }
 }

@@ -126,21 +126,16 @@ fn micros(duration: Duration) -> u64 {
     duration.as_secs() * 1_000_000 + u64::from(duration.subsec_micros())
 }
 
+#[derive(Default)]
 pub(crate) struct ReplyHeaderCollector {
     all: Headers,
     /// The headers to restore if the body is abandoned. `None` until the body sets its first
     /// header.
     without_body: Option<Headers>,
     is_body_abandoned: bool,
-    /// The caller supports [long](Headers::is_long) headers.
-    supports_long: bool,
 }
 
 impl ReplyHeaderCollector {
-    pub(crate) fn new(supports_long: bool) -> Self {
-        Self { all: Headers::new(), without_body: None, is_body_abandoned: false, supports_long }
-    }
-
     /// All headers of the reply.
     pub(crate) fn all(&self) -> &Headers {
         &self.all
@@ -149,11 +144,11 @@ impl ReplyHeaderCollector {
     /// Inserts a header that does not come from the body, replacing any with the same key.
     pub(crate) fn insert(&mut self, key: &str, value: &str) -> Result<(), HeaderError> {
         let mut all = self.all.clone();
-        all.insert_for(self.supports_long, key, value)?;
+        all.insert(key, value)?;
         if let Some(without_body) = &mut self.without_body {
             // The header must also fit if the body's headers are removed, which may restore a
             // longer previous value.
-            without_body.insert_for(self.supports_long, key, value)?;
+            without_body.insert(key, value)?;
         }
         self.all = all;
         Ok(())
@@ -165,7 +160,7 @@ impl ReplyHeaderCollector {
             return Ok(false);
         }
         let before = self.all.clone();
-        self.all.insert_for(self.supports_long, key, value)?;
+        self.all.insert(key, value)?;
         self.without_body.get_or_insert(before);
         Ok(true)
     }
@@ -286,7 +281,7 @@ mod tests {
 
     #[test]
     fn reply_headers_of_a_body_are_removed_when_it_is_abandoned() {
-        let mut headers = ReplyHeaderCollector::new(false);
+        let mut headers = ReplyHeaderCollector::default();
         headers.insert("first", "plugin").unwrap();
         assert_eq!(headers.insert_from_body("First", "body"), Err(HeaderError::Key));
         for key in ["body", "first", "both"] {
@@ -305,20 +300,8 @@ mod tests {
     }
 
     #[test]
-    fn long_reply_header_is_rejected_when_the_caller_does_not_support_it() {
-        let token = "t".repeat(MAX_HEADER_VALUE_BYTES + 1);
-        let (mut old, mut new) =
-            (ReplyHeaderCollector::new(false), ReplyHeaderCollector::new(true));
-        assert_eq!(old.insert("token", &token), Err(HeaderError::OldRelease));
-        assert_eq!(old.insert_from_body("token", &token), Err(HeaderError::OldRelease));
-        assert_eq!(entries(&old), []);
-        new.insert("plugin", &token).unwrap();
-        assert_eq!(new.insert_from_body("body", &token), Ok(true));
-    }
-
-    #[test]
     fn reply_headers_stay_when_an_abandoned_body_has_set_none() {
-        let mut headers = ReplyHeaderCollector::new(false);
+        let mut headers = ReplyHeaderCollector::default();
         headers.insert("k", "plugin").unwrap();
         headers.abandon_body();
         assert_eq!(entries(&headers), [("k", "plugin")]);
@@ -326,7 +309,7 @@ mod tests {
 
     #[test]
     fn reply_headers_of_others_fit_when_the_body_is_abandoned() {
-        let mut headers = ReplyHeaderCollector::new(false);
+        let mut headers = ReplyHeaderCollector::default();
         let long = "v".repeat(MAX_HEADER_VALUE_BYTES);
         for key in ["a", "b", "c"] {
             headers.insert(key, &long).unwrap();

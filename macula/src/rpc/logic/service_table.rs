@@ -4,14 +4,14 @@
 //! after a change. A running call keeps the service that it found, regardless of later changes.
 //!
 //! A table is immutable, and each change builds a replacement. The table also provides the services
-//! for the node's directory record: the *advertised* ones, and the [`standing`]s, which tell quorum
+//! for the node's directory record: the *advertised* ones, and the [`Standing`]s, which tell quorum
 //! calls about replica counts and about services that are starting or withdrawn.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::directory::standing::{self, Advertising, Standing, service_hash};
-use crate::directory::{MAX_RECORD_BYTES, ServiceRecord};
+use crate::directory::standing::{Advertising, Standing, Standings, service_hash};
+use crate::directory::{MAX_RECORD_BYTES, NodeRecord, ServiceRecord};
 use crate::error::ServeError;
 use crate::rpc::{Method, Service};
 
@@ -76,7 +76,7 @@ impl ServiceTable {
         Ok(Self { version: self.version + 1, services, sizes, methods, standings })
     }
 
-    /// The standings of `services`, followed by the entries that announce their resync phases.
+    /// The standings of `services`.
     ///
     /// A service that is not advertised is `Withdrawn` if this table, which is being replaced,
     /// shows that it was advertised before. Otherwise it is `Starting`.
@@ -86,7 +86,8 @@ impl ServiceTable {
         started.sort_unstable_by_key(|standing| standing.service);
 
         let standing = |service: &Arc<Service>| {
-            let replicas = service.handler.replicas()?;
+            let resync = service.handler.resync_phase();
+            let replicas = service.handler.replicas().or(resync.and(Some(0)))?;
             let hash = service_hash(&service.name);
             let state = if service.advertised {
                 Advertising::Advertised
@@ -95,22 +96,17 @@ impl ServiceTable {
             } else {
                 Advertising::Starting
             };
-            Some(Standing { service: hash, replicas, state })
-        };
-        let phase = |service: &Arc<Service>| {
-            Some(service.handler.resync_phase()?.entry(service_hash(&service.name)))
+            Some(Standing { service: hash, replicas, state, resync })
         };
 
-        services.iter().filter_map(standing).chain(services.iter().filter_map(phase)).collect()
+        services.iter().filter_map(standing).collect()
     }
 
-    pub(crate) fn standings(&self) -> &[Standing] {
-        &self.standings
-    }
-
-    /// The tag of the replica group to which this node's replica counts apply, if it has one.
-    pub(crate) fn group(&self) -> Option<&str> {
-        self.services.iter().find_map(|service| service.handler.replica_group())
+    /// The standings for the node's record.
+    pub(crate) fn standings(&self) -> Standings {
+        let declared = self.standings.iter().filter(|standing| !standing.is_implied());
+        let group = self.services.iter().find_map(|service| service.handler.replica_group());
+        Standings { services: declared.copied().collect(), group: group.map(str::to_owned) }
     }
 
     /// The size of all services in the node record, in bytes.
@@ -123,18 +119,22 @@ impl ServiceTable {
         &self.services
     }
 
-    /// The records of the advertised services, and the standings. Additional signature hashes of
+    /// The records of the advertised services. Additional signature hashes of
     /// methods are included only if they fit, because they must not prevent a node from starting.
     pub(crate) fn records(&self) -> Vec<ServiceRecord> {
         let advertised = || self.services.iter().filter(|service| service.advertised);
         let with_all_hashes: Vec<_> =
             advertised().map(|service| service.record_with_all_hashes()).collect();
-        let mut records = match postcard::to_vec(&with_all_hashes) {
+        match postcard::to_vec(&with_all_hashes) {
             Ok(bytes) if bytes.len() <= MAX_RECORD_BYTES / 2 => with_all_hashes,
             _ => advertised().map(|service| service.record()).collect(),
-        };
-        records.extend(standing::embed(&self.standings, self.group()));
-        records
+        }
+    }
+
+    /// Replaces the services and the standings of the node's record.
+    pub(crate) fn declare_in(&self, record: &mut NodeRecord) {
+        record.services = self.records();
+        record.optional.standings = self.standings();
     }
 
     /// Looks up a wire id. Returns the service, the method's index in it, and the method.

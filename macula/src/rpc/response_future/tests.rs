@@ -70,6 +70,7 @@ async fn stops_when_dropped_late(polls: bool) {
         moved: None,
         sent: None,
         leave_if_silent: false,
+        is_paced: false,
     };
     let mut call = client.call_to(server.id(), request);
     assert!((&mut call).now_or_never().is_none());

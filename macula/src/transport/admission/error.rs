@@ -13,27 +13,20 @@ use crate::text::Safe;
 use crate::transport::{CLOSE_DIAL_TIMEOUT, CLOSE_DISTRUSTED, CLOSE_DONE, CLOSE_REFUSED};
 use crate::trust::CertificateError;
 use crate::trust::policy::ProofError;
-use crate::wire::{VERSIONS, WireError};
+use crate::wire::{OLDEST_VERSION, WireError};
 
 /// Maximum length of a reason phrase, in bytes. It must fit into one packet.
 const MAX_REASON_BYTES: usize = 400;
+/// How the reason phrase starts if the peer's wire version is too old.
+const UNSUPPORTED_VERSION: &str = "unsupported wire version";
 /// The QUIC error codes sent by a node that is shutting down, and by a node that accepts no
 /// connections.
 const APPLICATION_ERROR: TransportErrorCode = TransportErrorCode::APPLICATION_ERROR;
 const CONNECTION_REFUSED: TransportErrorCode = TransportErrorCode::CONNECTION_REFUSED;
-/// The TLS alert `no_application_protocol`. A hidden node (a tool that is not listed as a member)
-/// offers an ALPN protocol of its own. Only it can receive this alert, because all members support
-/// the member protocol.
-const NO_PROTOCOL: u8 = 120;
 /// The TLS alert `bad_certificate`, sent by a dialler that expected a different key.
 const BAD_CERTIFICATE: u8 = 42;
 /// quinn's reason phrase for an Initial packet that it cannot decrypt.
 const UNDECRYPTABLE_INITIAL: &str = "authentication failed";
-
-/// Whether the peer has rejected the ALPN protocol of hidden nodes, as 0.1.0-alpha does.
-fn lacks_hidden_nodes(code: TransportErrorCode) -> bool {
-    code == TransportErrorCode::crypto(NO_PROTOCOL)
-}
 
 /// The reason why a peer was not admitted, or did not admit this node.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -62,8 +55,6 @@ pub(crate) enum AdmissionError {
          identity file or key"
     )]
     DuplicateKey(SocketAddr),
-    #[error("peer does not accept hidden nodes: its release predates them, or it is not a node")]
-    NoHiddenNodes,
     #[error("peer belongs to another realm")]
     OtherRealm,
     #[error("peer has a different cluster secret")]
@@ -72,8 +63,13 @@ pub(crate) enum AdmissionError {
     Certificate(CertificateError),
     #[error("peer rejected this node: {}", Safe(.0))]
     Distrusted(String),
-    #[error("peer supports protocol versions {0} to {1}, but this node supports {oldest} to {newest}", oldest = VERSIONS.0, newest = VERSIONS.1)]
-    Version(u16, u16),
+    #[error(
+        "peer speaks wire version {0}, but this node needs at least {OLDEST_VERSION}; upgrade the \
+         peer as the changelog describes, or keep the two out of each other's seeds"
+    )]
+    PeerTooOld(u16),
+    #[error("peer rejected this node: {}", Safe(.0))]
+    TooOldForPeer(String),
     #[error("peer claimed the node id {0}, which does not match its key")]
     IdMismatch(NodeId),
     #[error("peer sent an invalid handshake: {0}")]
@@ -90,11 +86,18 @@ pub(crate) enum AdmissionError {
 }
 
 impl AdmissionError {
-    /// Closes the connection. The peer is told the reason only if its certificate was rejected,
-    /// because only the peer can replace that certificate.
+    /// Closes the connection. The peer is told the reason only if its certificate or its wire
+    /// version was rejected, because the remedy is on its side.
     pub(crate) fn close(&self, connection: &Connection) {
         match self {
             Self::Certificate(error) => close_distrusted(connection, &error.to_string()),
+            Self::PeerTooOld(version) => {
+                let reason = format!(
+                    "{UNSUPPORTED_VERSION} {version}: the peer needs at least {OLDEST_VERSION}; \
+                     upgrade this node as the peer's changelog describes"
+                );
+                close_distrusted(connection, &reason);
+            }
             _ => connection.close(CLOSE_REFUSED, b""),
         }
     }
@@ -162,6 +165,9 @@ impl From<ConnectionError> for AdmissionError {
             ConnectionError::ApplicationClosed(close) => match close.error_code {
                 CLOSE_DONE => Self::PeerNotAccepting,
                 CLOSE_DIAL_TIMEOUT => Self::PeerTimedOut,
+                CLOSE_DISTRUSTED if close.reason.starts_with(UNSUPPORTED_VERSION.as_bytes()) => {
+                    Self::TooOldForPeer(reason_phrase(&close.reason))
+                }
                 CLOSE_DISTRUSTED => Self::Distrusted(reason_phrase(&close.reason)),
                 _ => Self::ClosedByPeer,
             },
@@ -172,9 +178,6 @@ impl From<ConnectionError> for AdmissionError {
                 if [APPLICATION_ERROR, CONNECTION_REFUSED].contains(&close.error_code) =>
             {
                 Self::PeerNotAccepting
-            }
-            ConnectionError::ConnectionClosed(close) if lacks_hidden_nodes(close.error_code) => {
-                Self::NoHiddenNodes
             }
             ConnectionError::ConnectionClosed(close)
                 if close.error_code == TransportErrorCode::crypto(BAD_CERTIFICATE) =>

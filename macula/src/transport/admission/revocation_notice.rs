@@ -1,8 +1,7 @@
 //! Proves to a rejected dialler that its certificate is revoked.
 //!
 //! The reason phrase of a close is too short for a signed revocation, and any peer could invent it.
-//! So the listener first sends its credential and the revocation on a unidirectional stream. Only
-//! a dialler that reads the notice permits that stream, so older releases see just the close.
+//! So the listener first sends its credential and the revocation on a unidirectional stream.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 

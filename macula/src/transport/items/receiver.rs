@@ -108,9 +108,7 @@ impl ItemReader {
                 }
                 Ok(None) => {}
                 Err(WireError::FrameTooLong { length, .. })
-                    if length == ITEMS_MOVED as usize
-                        && self.stream.is_some()
-                        && self.link.supports_links() =>
+                    if length == ITEMS_MOVED as usize && self.stream.is_some() =>
                 {
                     self.frames.take_rest();
                     self.chunks.clear();

@@ -240,7 +240,7 @@ impl PeerLink {
         let _in_flight = OnDrop::new(|| _ = self.incoming_bodies.fetch_sub(1, Ordering::SeqCst));
         match frame.content {
             Some(content) => {
-                self.dispatch(self.decode(content.into())?, handler, &mut Instant::now())
+                self.dispatch(Message::decode(content.into())?, handler, &mut Instant::now())
             }
             None => Ok(()),
         }

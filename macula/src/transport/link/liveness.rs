@@ -59,10 +59,7 @@ impl PeerLink {
     /// Sends an empty datagram, which works even if the lane is blocked. Its acknowledgement shows
     /// QUIC that earlier packets were lost, so that QUIC retransmits them.
     pub(crate) fn probe_path(&self) {
-        // Older peers do not expect an empty datagram.
-        if self.supports_links() {
-            self.send_datagram(Bytes::new());
-        }
+        self.send_datagram(Bytes::new());
     }
 
     /// The age of the link in milliseconds, used as a timestamp that fits an atomic.

@@ -226,7 +226,7 @@ impl PeerLink {
         let mut clock = ReadClock::new();
         while let Some(frame) = socket.next_frame()? {
             let length = frame.len();
-            match self.decode(frame)? {
+            match Message::decode(frame)? {
                 Message::Link(LinkMessage::Ack { offset }) => socket.on_ack(offset),
                 message => {
                     socket.count(length);
@@ -254,7 +254,7 @@ impl PeerLink {
             lane.duplicate_bytes = rest.ok_or(bad_offset)?;
             return Ok(());
         }
-        match (self.decode(frame)?, lane.switched_socket_id) {
+        match (Message::decode(frame)?, lane.switched_socket_id) {
             (Message::Link(LinkMessage::Switch { socket }), None) => {
                 lane.switched_socket_id = Some(socket)
             }

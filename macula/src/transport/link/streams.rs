@@ -154,7 +154,7 @@ impl PeerLink {
             }
             if let Some(frame) = frames.next_frame()? {
                 self.socket.record_load(frame.len());
-                return self.dispatch(self.decode(frame)?, handler, &mut Instant::now());
+                return self.dispatch(Message::decode(frame)?, handler, &mut Instant::now());
             }
         }
     }
@@ -185,9 +185,7 @@ impl PeerLink {
             self.connection.set_max_concurrent_bi_streams(VarInt::from_u32(streams));
             // The item size limit is announced only now, because most connections never carry an
             // item stream.
-            if self.supports_item_limit()
-                && let Some(limit) = self.items.item_limit()
-            {
+            if let Some(limit) = self.items.item_limit() {
                 self.lane.push_if_open(&Message::ItemLimit(limit));
             }
         });

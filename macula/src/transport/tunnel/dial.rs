@@ -180,7 +180,7 @@ impl TunnelSocket {
         })
     }
 
-    /// Upgrades a connection to `macula/1`, which all releases accept and which has no overhead.
+    /// Upgrades a connection to `macula/1`, which has no overhead.
     /// Races that against a WebSocket, because many ingresses forward no other upgrade.
     async fn upgrade(
         &self,

@@ -50,7 +50,3 @@ impl TunnelId {
 pub(crate) fn is_tunnel(addr: &SocketAddr) -> bool {
     addr.port() == TUNNEL_PORT && matches!(addr.ip(), IpAddr::V6(ip) if ip.segments()[0] == PREFIX)
 }
-
-/// The marker IP address under which a relay's record advertises its TCP port.
-pub(crate) const TCP_PORT_MARKER_IP: IpAddr =
-    IpAddr::V6(Ipv6Addr::new(PREFIX, 0, 0, 0, 0, 0, 0, 0));

@@ -120,7 +120,8 @@ fn flaw_in(list: &[NumberedRule], at: usize) -> Option<Flaw> {
 fn methods_in<'s>(table: &str, services: &[&'s ServiceRecord]) -> Vec<&'s str> {
     let mut methods = BTreeSet::new();
     for service in services {
-        if let Some(Permission::Call(name, _)) = Permission::to_call(&service.name, "", |_| None)
+        if let Some(Permission::Call(name, _)) =
+            Permission::to_call(&service.name, "", |_| None, |_, _| None)
             && matches_pattern(name, table)
         {
             methods.extend(service.methods.iter().map(|it| &*it.name));

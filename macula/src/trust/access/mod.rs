@@ -20,7 +20,7 @@ mod rule;
 #[cfg(test)]
 mod tests;
 
-pub use permission::Permission;
+pub use permission::{MethodAccess, MethodAccessFn, Permission};
 pub(crate) use policy::{AccessPolicy, Principal};
 pub use policy::{Denial, PolicyMode, PolicyStatus};
 pub use rule::{MAX_RULES, MalformedRule, Rule, Subject, Verdict, Who};

@@ -33,6 +33,20 @@ pub enum Permission<'a> {
     Bridge,
 }
 
+/// Who may call a method of a built-in service, where that differs from its other methods.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum MethodAccess {
+    /// Any member.
+    Members,
+    /// The nodes that may serve the service.
+    Providers,
+    /// The nodes that may administer the cluster.
+    Admins,
+}
+
+/// Looks up the [`MethodAccess`] of a service's method, which is `None` for most.
+pub type MethodAccessFn = fn(service: &str, method: &str) -> Option<MethodAccess>;
+
 impl<'a> Permission<'a> {
     /// Returns what a provider of the service needs, or `None` if any member may serve it.
     /// `metadata` looks up a key in the service's metadata.
@@ -46,34 +60,36 @@ impl<'a> Permission<'a> {
             ServiceKind::Raft | ServiceKind::Locks => Some(Self::Vote),
             ServiceKind::JobAdmin => Some(Self::RunJobs),
             ServiceKind::Bridge => Some(Self::Bridge),
-            ServiceKind::Diagnostics | ServiceKind::SharedState | ServiceKind::Open => None,
+            ServiceKind::Diagnostics | ServiceKind::Open => None,
         }
     }
 
-    /// Returns what a caller of the method needs, or `None` if any member may call it.
-    pub fn to_call(
+    /// Returns what a caller of the method needs, or `None` if any member may call it. The library
+    /// that defines a built-in service can [override](MethodAccess) that for single methods.
+    pub(crate) fn to_call(
         service: &'a str,
         method: &'a str,
         metadata: impl Fn(&str) -> Option<&'a str>,
+        method_access: MethodAccessFn,
     ) -> Option<Self> {
-        // The harmless methods are listed, so that a new method is restricted by default.
-        match (ServiceKind::new(service, metadata), method) {
-            (ServiceKind::Application(name), _) => Some(Self::Call(name, method)),
-            (ServiceKind::ActorClaims(name), _) => Some(Self::Serve(name)),
-            (ServiceKind::EventReceiver(event), _) => Some(Self::Publish(event)),
-            (ServiceKind::EventLog(event), _) => Some(Self::Subscribe(event)),
-            (ServiceKind::Bridge, _) => Some(Self::Bridge),
-            (ServiceKind::Raft, "send" | "would_elect" | "hears_leader") => Some(Self::Vote),
-            (ServiceKind::Raft, "describe")
-            | (ServiceKind::JobAdmin, "counts" | "paused" | "problems")
-            | (
-                ServiceKind::Diagnostics,
-                "report" | "report_of" | "cluster_history" | "departures" | "figures"
-                | "event_schema" | "route_view" | "leaf_certificates" | "facts",
-            ) => None,
-            (ServiceKind::Raft | ServiceKind::JobAdmin | ServiceKind::Diagnostics, _)
-            | (ServiceKind::SharedState, "reclaim_ids") => Some(Self::Administer(service, method)),
-            (ServiceKind::Locks | ServiceKind::SharedState | ServiceKind::Open, _) => None,
+        match method_access(service, method) {
+            Some(MethodAccess::Members) => return None,
+            Some(MethodAccess::Providers) => return Self::to_serve(service, metadata),
+            Some(MethodAccess::Admins) => return Some(Self::Administer(service, method)),
+            None => {}
+        }
+
+        match ServiceKind::new(service, metadata) {
+            ServiceKind::Application(name) => Some(Self::Call(name, method)),
+            ServiceKind::ActorClaims(name) => Some(Self::Serve(name)),
+            ServiceKind::EventReceiver(event) => Some(Self::Publish(event)),
+            ServiceKind::EventLog(event) => Some(Self::Subscribe(event)),
+            ServiceKind::Bridge => Some(Self::Bridge),
+            // A new method of these is restricted by default.
+            ServiceKind::Raft | ServiceKind::JobAdmin | ServiceKind::Diagnostics => {
+                Some(Self::Administer(service, method))
+            }
+            ServiceKind::Locks | ServiceKind::Open => None,
         }
     }
 
@@ -126,7 +142,6 @@ enum ServiceKind<'a> {
     JobAdmin,
     Bridge,
     Diagnostics,
-    SharedState,
     /// It needs no protection, or its handlers check the event that a request names.
     Open,
 }
@@ -152,10 +167,8 @@ impl<'a> ServiceKind<'a> {
             // A hub proves its tag, and checks each call that it forwards.
             ("hub", "") | ("leaf", "" | "publisher") => Self::Open,
             ("node", "") => Self::Diagnostics,
-            ("replica" | "presence" | "dht", "") => Self::SharedState,
-            ("publisher" | "topology" | "job-tables", "") | ("retained" | "certificate", _) => {
-                Self::Open
-            }
+            ("replica" | "presence" | "dht", "") => Self::Open,
+            ("publisher" | "topology" | "job-tables", "") | ("retained", _) => Self::Open,
             _ => Self::Application(before_at_sign(service)),
         }
     }

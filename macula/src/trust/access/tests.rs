@@ -26,6 +26,15 @@ fn holders(permission: Option<Permission<'_>>) -> String {
     Vec::from_iter(granted.map(Subject::name)).join(" ")
 }
 
+fn method_access(_service: &str, method: &str) -> Option<MethodAccess> {
+    match method {
+        "for_members" => Some(MethodAccess::Members),
+        "for_providers" => Some(MethodAccess::Providers),
+        "for_admins" => Some(MethodAccess::Admins),
+        _ => None,
+    }
+}
+
 #[test]
 fn each_service_has_the_providers_and_callers_of_its_kind() {
     for (service, method, providers, callers) in [
@@ -42,27 +51,27 @@ fn each_service_has_the_providers_and_callers_of_its_kind() {
         ("event:Sold:x", "deliver", "", ""),
         ("nebula.feed.0", "deliver", "billing", "db"),
         ("nebula.events.Sold:2", "fetch", "db", "billing"),
-        ("nebula.votes", "send", "voter", "voter"),
-        ("nebula.votes", "describe", "voter", "anyone"),
+        ("nebula.votes", "for_providers", "voter", "voter"),
+        ("nebula.votes", "for_members", "voter", "anyone"),
         ("nebula.votes", "change", "voter", "ops deploy"),
         ("nebula.votes", "recover", "voter", "ops deploy"),
         ("nebula.locks", "acquire", "voter", "anyone"),
-        ("nebula.jobs.default", "counts", "worker", "anyone"),
+        ("nebula.jobs.default", "for_members", "worker", "anyone"),
         ("nebula.jobs.default", "show", "worker", "ops deploy"),
         ("nebula.importer", "release", "bridge-", "bridge-"),
         ("nebula.imports.logs", "read", "bridge-", "bridge-"),
         ("nebula.leaf.publisher", "hold", "anyone", "anyone"),
         ("nebula.dht", "request", "anyone", "anyone"),
-        ("nebula.node", "report", "anyone", "anyone"),
+        ("nebula.node", "for_members", "anyone", "anyone"),
         ("nebula.node", "drain", "anyone", "ops deploy"),
         ("nebula.node", "last_events", "anyone", "ops deploy"),
-        ("nebula.node", "of_a_later_release", "anyone", "ops deploy"),
-        ("nebula.replica", "reclaim_ids", "anyone", "ops deploy"),
+        ("nebula.node", "unlisted", "anyone", "ops deploy"),
+        ("nebula.replica", "for_admins", "anyone", "ops deploy"),
         ("nebula.unknown", "get", "", "ops"),
     ] {
         let metadata = |key: &str| (key == "event").then_some("Sold");
         assert_eq!(holders(Permission::to_serve(service, metadata)), providers, "{service}");
-        let to_call = Permission::to_call(service, method, metadata);
+        let to_call = Permission::to_call(service, method, metadata, method_access);
         assert_eq!(holders(to_call), callers, "{service}.{method}");
     }
 }

@@ -56,7 +56,7 @@ proptest! {
                 prop_assert_eq!(headers.get(key), Some(&**value));
             }
             let block = headers.block();
-            prop_assert!(block.len() <= MAX_LONG_HEADERS_BYTES);
+            prop_assert!(block.len() <= MAX_HEADERS_BYTES);
             if !known.is_empty() {
                 prop_assert_eq!(Headers::read(block.as_bytes()), Some(headers.clone()));
             }
@@ -120,7 +120,7 @@ fn header_limits_apply_when_inserting_and_when_reading() {
     for (key, room) in [("a", 8188), ("b", 8187)] {
         headers.insert(key, &value[..room]).unwrap();
     }
-    assert_eq!(headers.block().len(), MAX_LONG_HEADERS_BYTES - 1);
+    assert_eq!(headers.block().len(), MAX_HEADERS_BYTES - 1);
     assert_eq!(headers.insert("b", &value[..8189]), Err(HeaderError::TooLarge { bytes: 16385 }));
     headers.insert("b", &value[..8188]).unwrap();
     assert!(Headers::read(headers.block().as_bytes()).is_some());
@@ -129,28 +129,17 @@ fn header_limits_apply_when_inserting_and_when_reading() {
 }
 
 #[test]
-fn headers_are_long_when_a_value_or_all_of_them_exceed_the_limits_of_old_releases() {
-    for (lengths, is_long) in [
-        (&[][..], false),
-        (&[1024], false),
-        (&[0, 1025], true),
-        (&[1020; 4], false),
-        (&[1020, 1020, 1020, 1021], true),
-    ] {
-        let mut headers = Headers::new();
-        for (key, length) in ["a", "b", "c", "d"].into_iter().zip(lengths) {
-            headers.insert(key, &"v".repeat(*length)).unwrap();
-        }
-        assert_eq!(headers.is_long(), is_long, "{lengths:?}");
-        // An optional header never affects whether a node accepts the call.
-        assert_eq!(headers.insert_optional("trace", "1"), lengths != [1020; 4], "{lengths:?}");
-        assert_eq!(headers.insert_optional("state", &"s".repeat(2000)), is_long, "{lengths:?}");
-        assert_eq!(headers.is_long(), is_long, "{lengths:?}");
-    }
+fn optional_header_is_omitted_only_if_it_does_not_fit() {
+    let mut headers = Headers::new();
+    assert!(headers.insert_optional("a", &"v".repeat(MAX_HEADER_VALUE_BYTES)));
+
+    let before = headers.clone();
+    assert!(!headers.insert_optional("b", &"v".repeat(MAX_HEADER_VALUE_BYTES)));
+    assert_eq!(headers, before);
 }
 
 #[test]
-fn longest_value_of_version_2_has_the_bytes_of_its_sample() {
+fn longest_value_has_the_bytes_of_its_sample() {
     let sample = [&[5, 0, 64][..], b"token", &[b'x'; 8192]].concat();
     let mut headers = Headers::new();
     headers.insert("token", &"x".repeat(8192)).unwrap();

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 
 use macula::Limits;
-use macula::rpc::{MAX_HEADERS, MAX_LONG_HEADERS_BYTES, Response};
+use macula::rpc::{MAX_HEADERS, MAX_HEADERS_BYTES, Response};
 
 use super::*;
 
@@ -77,7 +77,7 @@ fn token() -> Headers {
 fn most() -> Headers {
     let mut headers = Headers::new();
     for n in 0..MAX_HEADERS {
-        let room = MAX_LONG_HEADERS_BYTES / MAX_HEADERS - 3 - "k-10".len();
+        let room = MAX_HEADERS_BYTES / MAX_HEADERS - 3 - "k-10".len();
         headers.insert(&format!("k-{}", n + 10), &"v".repeat(room)).unwrap();
     }
     headers.insert("one-more", "").unwrap_err();

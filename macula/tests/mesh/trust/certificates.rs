@@ -355,15 +355,15 @@ async fn leaf_is_hidden_without_asking_and_changes_no_view() {
 async fn expiring_root_counts_where_the_policy_enforces_it() {
     let end = SystemTime::now() + 600 * SECOND;
     let ca = TestCa::with(|it| it.not_after = end.into());
-    for (mode, is_strict) in [("audit", true), ("deny", false), ("deny", true)] {
+    for mode in ["audit", "deny"] {
         let hosts = Hosts::new();
         ca.issue(&hosts.dir(1), "shop/member/n1");
         let policy = format!("mode = '{mode}'\n[services.'*']\nserve = ['allow *']");
         hosts.write(1, "policy.toml", &policy);
-        let node = hosts.server(1).strict_policy(is_strict).start().await.unwrap();
+        let node = hosts.server(1).start().await.unwrap();
         sleep(RELOAD_TIME).await;
         assert_eq!(node.certificate_expiry().unwrap() <= end, mode == "deny");
         let warning = incident(&node, IncidentKind::CertificateExpiring);
-        assert_eq!(warning.is_some(), mode == "deny" && is_strict);
+        assert_eq!(warning.is_some(), mode == "deny");
     }
 }

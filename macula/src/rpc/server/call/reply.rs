@@ -23,7 +23,7 @@ use super::IncomingCall;
 use crate::limits::MAX_UNSENT_REPLIES;
 use crate::rpc::admission::Permit;
 use crate::rpc::server::error_reply::{forwarded_error_reply, handler_error_reply};
-use crate::rpc::{Answer, HandlerError, HeaderError, Method, StopReason};
+use crate::rpc::{Answer, HandlerError, Method, StopReason};
 use crate::wire::{Message, ReplyStatus, total_len};
 use crate::wire_keys::REASON_HEADER;
 
@@ -55,10 +55,6 @@ impl IncomingCall {
                 self.finish_without_reply();
                 return ReplyStatus::Done;
             }
-            Ok(answer) if !self.channel.link.accepts_headers(&answer.headers) => {
-                let reason = Bytes::from(HeaderError::OldRelease.to_string());
-                (ReplyStatus::ReplyUnwritable, reason.into())
-            }
             Ok(answer) => {
                 self.reply_vectored(ReplyStatus::Done, answer, tail);
                 return ReplyStatus::Done;
@@ -75,11 +71,6 @@ impl IncomingCall {
                     Some(StopReason::PassedOn(error)) => forwarded_error_reply(error),
                     None => handler_error_reply(error),
                 };
-
-                let link = &self.channel.link;
-                if status == ReplyStatus::OutcomeUnknown && !link.supports_unknown_outcome() {
-                    return self.finish_unknown_for_old_release();
-                }
 
                 self.channel.server.rejections.record(status);
                 if status == ReplyStatus::Denied {
@@ -104,21 +95,6 @@ impl IncomingCall {
 
         self.reply(status, answer);
         status
-    }
-
-    /// Finishes a call with an unknown outcome for a caller whose release lacks that status.
-    ///
-    /// Every status in that release states that the method either did or did not start. So no reply
-    /// is sent, and the caller reports "may have run" at its deadline. A call that is already
-    /// streaming has no deadline, but streaming proves that the method started.
-    fn finish_unknown_for_old_release(self) -> ReplyStatus {
-        if self.control.has_no_deadline() {
-            self.reply(ReplyStatus::Aborted, Answer::default());
-        } else {
-            self.channel.record_unanswered(self.control.deadline());
-            self.finish_without_reply();
-        }
-        ReplyStatus::OutcomeUnknown
     }
 
     /// Rejects the call before its handler runs.
