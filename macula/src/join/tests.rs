@@ -50,6 +50,12 @@ impl Site {
         seeds.iter().fold(self.node(host), |node, seed| node.seed(*seed)).start().await.unwrap()
     }
 
+    /// Starts a node that stops waiting for unresponsive seeds after 10 s.
+    async fn start_impatient(&self, host: u8, seeds: &[&str]) -> Mesh {
+        let node = self.node(host).bootstrap_timeout(10 * SECOND);
+        seeds.iter().fold(node, |node, seed| node.seed(*seed)).start().await.unwrap()
+    }
+
     /// Partitions the hosts in `these` from the hosts in `those`.
     fn cut(&self, these: &[u8], those: &[u8]) {
         for (one, other) in these.iter().flat_map(|one| those.iter().map(move |other| (one, other)))
@@ -178,7 +184,7 @@ fn pods() -> Site {
 async fn node_among_unresponsive_seeds_runs_standalone_and_merges_later() {
     for seeds in [&["pods:9443"][..], &["10.0.0.1:9443", "10.0.0.2:9443", "unknown:9443"]] {
         let site = pods();
-        let node = site.start(1, seeds).await;
+        let node = site.start_impatient(1, seeds).await;
         assert!(!node.has_joined());
         let mut joining = node.joining();
         timeout(7 * SECOND, joining.wait_for(|joining| joining.joined)).await.unwrap().unwrap();
@@ -196,7 +202,7 @@ async fn node_among_unresponsive_seeds_runs_standalone_and_merges_later() {
 #[tokio::test(start_paused = true)]
 async fn view_from_before_the_join_is_not_synced() {
     let site = pods();
-    let node = site.start(1, &["pods:9443"]).await;
+    let node = site.start_impatient(1, &["pods:9443"]).await;
     let alone = node.view();
     assert!(alone.is_complete() && !node.is_synced(&alone));
     timeout(TEST_TIMEOUT, node.joining().wait_for(|it| it.joined)).await.unwrap().unwrap();
@@ -214,16 +220,21 @@ async fn view_from_before_the_join_is_not_synced() {
 async fn provisional_cluster() -> (Site, [Mesh; 3]) {
     let pods = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5"];
     let site = Site::new(FakeResolver::default().host("pods", &pods));
-    let first = site.start(1, &["pods:9443"]).await;
+    let nodes = start_provisional(&site, &["pods:9443"]).await;
+    (site, nodes)
+}
+
+async fn start_provisional(site: &Site, seeds: &[&str]) -> [Mesh; 3] {
+    let first = site.start_impatient(1, seeds).await;
     timeout(TEST_TIMEOUT, first.joining().wait_for(|it| it.joined)).await.unwrap().unwrap();
     let client = site.start(9, &["10.0.0.1:9443"]).await;
-    let second = site.start(2, &["pods:9443"]).await;
+    let second = site.start_impatient(2, seeds).await;
     let nodes = [first, second, client];
     tokio::time::sleep(60 * SECOND).await;
     for node in &nodes {
         assert!(size(node) == 3 && !node.is_standalone() && node.is_provisional(), "{node:?}");
     }
-    (site, nodes)
+    nodes
 }
 
 async fn until_confirmed(nodes: &[Mesh]) {
@@ -272,16 +283,24 @@ async fn provisional_cluster_is_confirmed_when_the_retired_seeds_are_removed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn provisional_cluster_is_confirmed_when_its_other_seeds_stay_unresponsive() {
-    let (_site, nodes) = provisional_cluster().await;
+async fn provisional_cluster_is_confirmed_when_its_other_seeds_stay_down() {
+    let seeds = ["10.0.0.1:9443", "10.0.0.2:9443", "gone-3:9443", "gone-4:9443", "gone-5:9443"];
+    let nodes = start_provisional(&pods(), &seeds).await;
     tokio::time::sleep(65 * SECOND).await;
     assert!(nodes.iter().all(|node| !node.is_provisional()));
 }
 
 #[tokio::test(start_paused = true)]
+async fn provisional_cluster_stays_so_while_its_other_seeds_are_unresponsive() {
+    let (_site, nodes) = provisional_cluster().await;
+    tokio::time::sleep(300 * SECOND).await;
+    assert!(nodes.iter().all(|node| node.is_provisional() && node.is_isolated()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn node_without_other_members_stays_provisional() {
     let site = pods();
-    let node = site.start(1, &["10.0.0.1:9443", "10.0.0.2:9443"]).await;
+    let node = site.start_impatient(1, &["10.0.0.1:9443", "10.0.0.2:9443"]).await;
     tokio::time::sleep(300 * SECOND).await;
     assert!(node.is_standalone() && node.is_provisional());
 }
@@ -312,7 +331,7 @@ async fn node_keeps_waiting_while_a_seed_rejects_it() {
     let site = pods();
     let cookie = Cookie::new(&b"of another test"[..]).unwrap();
     let rejecting = site.node(3).cookie(cookie).start().await.unwrap();
-    let node = site.start(1, &["pods:9443"]).await;
+    let node = site.start_impatient(1, &["pods:9443"]).await;
     tokio::time::sleep(20 * SECOND).await;
     assert!(!node.has_joined());
     rejecting.abort();

@@ -278,7 +278,8 @@ impl MeshBuilder {
     /// The node then runs [standalone](crate::Mesh::is_standalone): it counts as joined, keeps
     /// dialling, and merges with the others when they respond. It keeps waiting while a seed
     /// rejects its credentials, so that a rollout with a wrong cluster secret stops at the first
-    /// node.
+    /// node. The default applies only if the other seeds are known to be down; set a timeout to also
+    /// start an [isolated](crate::Mesh::is_isolated) node.
     ///
     /// The nodes that join a standalone node are [provisional](crate::Mesh::is_provisional) until
     /// they have found more than half of their seeds, for at most two minutes.

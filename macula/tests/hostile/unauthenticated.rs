@@ -65,7 +65,7 @@ async fn invalid_hello_closes_the_connection() {
     let frame = |length: u32, content: &[u8]| [&length.to_le_bytes()[..], content].concat();
     let attacks = [
         (frame(50, &[0xaa; 50]), "not the macula protocol"),
-        (frame(50, &[&b"macula"[..], &[0; 44]].concat()), "peer belongs to another realm"),
+        (frame(50, &[&b"macula\x01\x00"[..], &[0; 42]].concat()), "peer belongs to another realm"),
         (frame(0, b""), "message is truncated"),
         (frame(6, b"macula"), "message is truncated"),
         (frame(51, &[0; 51]), "frame of 51 bytes exceeds the limit of 50"),

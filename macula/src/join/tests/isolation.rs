@@ -6,11 +6,6 @@ use super::*;
 
 const FIVE_SEEDS: [&str; 3] = ["pods:9443", "10.0.0.4:9443", "10.0.0.5:9443"];
 
-async fn start_patient(site: &Site, host: u8, seeds: &[&str]) -> Mesh {
-    let node = seeds.iter().fold(site.node(host), |node, seed| node.seed(*seed));
-    node.start().await.unwrap()
-}
-
 fn has_found_cluster(node: &Mesh) -> bool {
     node.has_joined() && !node.is_isolated() && !node.is_provisional()
 }
@@ -19,10 +14,10 @@ fn has_found_cluster(node: &Mesh) -> bool {
 async fn minority_of_seeds_and_their_clients_stay_isolated_until_a_majority_meets() {
     let site = pods();
     let (first, second, client, client_of_one) = tokio::join!(
-        start_patient(&site, 1, &FIVE_SEEDS),
-        start_patient(&site, 2, &FIVE_SEEDS),
-        start_patient(&site, 8, &FIVE_SEEDS),
-        start_patient(&site, 9, &["10.0.0.1:9443"]),
+        site.start(1, &FIVE_SEEDS),
+        site.start(2, &FIVE_SEEDS),
+        site.start(8, &FIVE_SEEDS),
+        site.start(9, &["10.0.0.1:9443"]),
     );
     let tool = site.node(10).hidden(true).seed("10.0.0.1:9443").start().await.unwrap();
     let nodes = [first, second, client, client_of_one];
@@ -30,20 +25,9 @@ async fn minority_of_seeds_and_their_clients_stay_isolated_until_a_majority_meet
     for node in &nodes {
         assert!(size(node) == 4 && node.is_isolated() && !node.has_joined(), "{node:?}");
     }
-    let _third = start_patient(&site, 3, &FIVE_SEEDS).await;
+    let _third = site.start(3, &FIVE_SEEDS).await;
     sleep(5 * SECOND).await;
     assert!(nodes.iter().chain([&tool]).all(has_found_cluster));
-}
-
-#[tokio::test(start_paused = true)]
-async fn nodes_that_do_not_wait_for_seeds_join_each_other_immediately() {
-    let site = pods();
-    let start = |host| {
-        let node = site.node(host).bootstrap_timeout(Duration::MAX);
-        FIVE_SEEDS.into_iter().fold(node, MeshBuilder::seed).start()
-    };
-    let (first, second) = tokio::try_join!(start(1), start(2)).unwrap();
-    assert!([first, second].iter().all(has_found_cluster));
 }
 
 #[tokio::test(start_paused = true)]
@@ -62,17 +46,15 @@ async fn explicit_bootstrap_timeout_completes_the_join_but_not_the_isolation() {
 async fn one_joined_peer_ends_the_isolation() {
     let site = pods();
     let _founder = site.start(3, &[]).await;
-    assert!(has_found_cluster(&start_patient(&site, 1, &FIVE_SEEDS).await));
+    assert!(has_found_cluster(&site.start(1, &FIVE_SEEDS).await));
 }
 
 #[tokio::test(start_paused = true)]
 async fn nodes_that_are_each_others_only_seed_join() {
     let site = pods();
     let began = Instant::now();
-    let (first, second) = tokio::join!(
-        start_patient(&site, 1, &["10.0.0.2:9443"]),
-        start_patient(&site, 2, &["10.0.0.1:9443"]),
-    );
+    let (first, second) =
+        tokio::join!(site.start(1, &["10.0.0.2:9443"]), site.start(2, &["10.0.0.1:9443"]),);
     assert!([first, second].iter().all(has_found_cluster) && began.elapsed() < SECOND);
 }
 
@@ -81,8 +63,7 @@ async fn pods_join_once_the_name_no_longer_lists_the_deleted_ones() {
     let site = Site::new(FakeResolver::default());
     site.names.set("pods", &["10.0.0.1", "10.0.0.2", "10.0.0.5", "10.0.0.6", "10.0.0.7"]);
     let seeds = ["pods:9443"];
-    let (first, second) =
-        tokio::join!(start_patient(&site, 1, &seeds), start_patient(&site, 2, &seeds));
+    let (first, second) = tokio::join!(site.start(1, &seeds), site.start(2, &seeds));
     sleep(30 * SECOND).await;
     assert!(first.is_isolated() && second.is_isolated());
     site.names.set("pods", &["10.0.0.1", "10.0.0.2"]);

@@ -183,7 +183,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::wire::headers::{MAX_HEADER_VALUE_BYTES, MAX_HEADERS};
+    use crate::wire::headers::{MAX_HEADERS, MAX_HEADERS_BYTES};
 
     const MS: Duration = Duration::from_millis(1);
 
@@ -310,7 +310,7 @@ mod tests {
     #[test]
     fn reply_headers_of_others_fit_when_the_body_is_abandoned() {
         let mut headers = ReplyHeaderCollector::default();
-        let long = "v".repeat(MAX_HEADER_VALUE_BYTES);
+        let long = "v".repeat(MAX_HEADERS_BYTES / 4);
         for key in ["a", "b", "c"] {
             headers.insert(key, &long).unwrap();
         }

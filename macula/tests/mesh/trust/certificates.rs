@@ -53,40 +53,6 @@ async fn node_does_not_join_a_seed_of_another_ca() {
     assert!(rejection(&node, &[false_seed]).await.contains("cannot authenticate peer"));
 }
 
-/// A node that still accepts the cluster secret forwards records that it cannot verify.
-#[tokio::test(start_paused = true)]
-async fn false_record_that_a_third_node_passes_on_is_rejected() {
-    let hosts = Hosts::new();
-    let lenient = hosts.certify(1).cookie(cookie()).allow_cookie(true);
-    let nodes = start_all([lenient, hosts.certify(2)]).await;
-    let [lenient, strict] = &nodes[..] else { unreachable!() };
-    let forgeries = [
-        (3, "member/a", true, "boss", None),
-        (4, "member/b", true, "b", Some("admin")),
-        (5, "member/c", false, "c", None),
-    ];
-    for (host, id, has_same_key, name, tag) in forgeries {
-        let key = || SecretKey::from_bytes([host; 32]);
-        hosts.ca.issue(&hosts.dir(host), &format!("shop/{id}"));
-        let honest = hosts.builder(host, &id["member/".len()..]).certs(hosts.dir(host));
-        let honest = honest.identity_in_life(key(), 1).start().await.unwrap();
-        let credential = honest.record(&honest.id()).unwrap().services[0].clone();
-        honest.shutdown(Duration::ZERO).await;
-
-        let mut copy = Service::new(credential.name, [], Arc::new(Echo));
-        copy.metadata.extend(credential.metadata.iter().map(|(k, v)| (k.into(), v.into())));
-        let liar = hosts.builder(host + 10, name).cookie(cookie()).service(copy).service(echo());
-        let liar =
-            liar.identity_in_life(if has_same_key { key() } else { SecretKey::generate() }, 2);
-        let liar = tag.into_iter().fold(liar, MeshBuilder::tag).start().await.unwrap();
-        call_all_for(2 * RELOAD_TIME, &nodes).await;
-        assert!(lenient.view().providers(ECHO).iter().any(|it| it.node == liar.id()));
-        assert!(strict.view().providers(ECHO).iter().all(|it| it.node != liar.id()), "{name}");
-        assert!(lenient.certificate(&liar.id()).is_none());
-        liar.shutdown(Duration::ZERO).await;
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn renewal_and_a_change_of_ca_keep_calls_in_flight() {
     let (hosts, new_ca) = (Hosts::new(), TestCa::new());

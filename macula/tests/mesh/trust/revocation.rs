@@ -306,24 +306,20 @@ async fn revocation_outlasts_the_replacement_of_an_intermediate_by_its_root() {
 #[tokio::test(start_paused = true)]
 async fn dangling_link_to_revocations_fails_the_start() {
     let hosts = Hosts::new();
-    for host in [1, 2] {
-        hosts.ca.issue(&hosts.dir(host), &format!("shop/member/n{host}"));
-        std::os::unix::fs::symlink("unmounted", hosts.dir(host).join("revoked.pem")).unwrap();
-    }
-    hosts.server(1).start().await.unwrap();
-    let error = hosts.server(2).start().await.unwrap_err();
+    hosts.ca.issue(&hosts.dir(1), "shop/member/n1");
+    std::os::unix::fs::symlink("unmounted", hosts.dir(1).join("revoked.pem")).unwrap();
+    let error = hosts.server(1).start().await.unwrap_err();
     assert!(error.to_string().contains("links to a file"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn empty_file_of_revocations_fails_the_start() {
     let hosts = Hosts::new();
-    for (host, text) in [(1, ""), (2, ""), (3, "# Nothing is revoked.\n")] {
+    for (host, text) in [(1, ""), (2, "# Nothing is revoked.\n")] {
         hosts.ca.issue(&hosts.dir(host), &format!("shop/member/n{host}"));
         std::fs::write(hosts.dir(host).join("revoked.pem"), text).unwrap();
     }
-    hosts.server(1).start().await.unwrap();
-    let error = hosts.server(2).start().await.unwrap_err();
+    let error = hosts.server(1).start().await.unwrap_err();
     assert!(error.to_string().contains("failed export"), "{error}");
-    hosts.server(3).start().await.unwrap();
+    hosts.server(2).start().await.unwrap();
 }
