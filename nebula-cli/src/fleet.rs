@@ -198,7 +198,7 @@ pub(crate) async fn describe(
     methods: &[String],
 ) -> Result<ServiceDescription, CallError> {
     let is_denied = |method: &&String| {
-        let needed = Permission::to_call(service, method, |_| None);
+        let needed = node.mesh().permission_to_call(service, method);
         needed.is_some_and(|it| !node.mesh().is_granted(node.id(), it))
     };
     let method = methods.iter().min_by_key(is_denied).map_or("", String::as_str);

@@ -36,7 +36,7 @@ pub(crate) const REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) async fn unknown_method_error(node: &Node, name: &MethodName) -> Option<CommandError> {
     // If the policy does not let the CLI call the method, the service is not asked to describe
     // itself, because the request would appear as a denial in the provider's audit log.
-    let needed = Permission::to_call(&name.service, &name.method, |_| None);
+    let needed = node.mesh().permission_to_call(&name.service, &name.method);
     if needed.is_some_and(|permission| !node.mesh().is_granted(node.id(), permission))
         && !node.cluster().instances(&name.service).is_empty()
     {

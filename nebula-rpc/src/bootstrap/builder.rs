@@ -7,6 +7,7 @@
 mod behavior;
 mod config;
 mod config_values;
+mod method_access;
 mod settings;
 mod start;
 #[cfg(feature = "testing")]

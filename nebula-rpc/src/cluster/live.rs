@@ -456,8 +456,7 @@ pub(crate) fn node_facts(
     facts.needs_relay = record.needs_relay();
     facts.is_relay = record.is_relay();
     facts.draining = record.status != NodeStatus::Serving;
-    let services = record.services.iter().filter(|service| service.name != standing::RECORD_NAME);
-    facts.services = services.map(|service| service.name.clone()).collect();
+    facts.services = record.services.iter().map(|service| service.name.clone()).collect();
 
     if let Some((bytes, age)) = load_report {
         facts.runtime = Runtime::decode(&bytes);

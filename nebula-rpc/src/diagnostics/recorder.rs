@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
-use macula::directory::standing::{ResyncPhase, resync_phase};
+use macula::directory::standing::ResyncPhase;
 use macula::directory::{NodeRecord, NodeStatus, View};
 use macula::identity::NodeId;
 use macula::{IncidentKind, Mesh};
@@ -259,7 +259,7 @@ impl HistoryRecorder {
 /// Whether a provider serves this resynchronizing service, and has no topology that expects others.
 fn serves_freely(view: &View, service: u64) -> bool {
     view.nodes().iter().filter_map(|node| node.record.as_deref()).any(|record| {
-        record.topology.is_none() && resync_phase(record, service) == Some(ResyncPhase::Serving)
+        record.topology.is_none() && record.resync_phase(service) == Some(ResyncPhase::Serving)
     })
 }
 

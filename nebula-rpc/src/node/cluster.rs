@@ -73,7 +73,6 @@ impl ClusterHandle<'_> {
         let mut names: BTreeSet<String> =
             remote_services.map(|service| service.name.clone()).collect();
         names.extend(self.local_service_names());
-        names.remove(standing::RECORD_NAME);
         names.into_iter().collect()
     }
 
@@ -187,7 +186,7 @@ impl ClusterHandle<'_> {
         let instances = [self.instances(service), bridged].concat();
         // The request is addressed to a method, and the access policy may grant only some.
         let is_denied = |method| {
-            let needed = macula::trust::access::Permission::to_call(service, method, |_| None);
+            let needed = self.0.mesh().permission_to_call(service, method);
             needed.is_some_and(|it| !self.0.mesh().is_granted(self.0.id(), it))
         };
         let methods = instances.iter().flat_map(|instance| &instance.methods);

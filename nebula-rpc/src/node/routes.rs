@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, Stream};
-use macula::directory::standing;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::cluster::routes::build::{self, KnownMethod, LiveNode, LiveRoutesInput};
@@ -168,7 +167,7 @@ impl Node {
         let is_named = || self.topology().is_some_and(|nodes| nodes.contains(self.name()));
         let has_count = || {
             let Some(record) = self.mesh().record(&self.id()) else { return false };
-            standing::extract(&record).iter().any(|standing| standing.replicas > 0)
+            record.standings().iter().any(|standing| standing.replicas > 0)
         };
         self.mesh().is_isolated() && (has_count() || is_named())
     }

@@ -7,6 +7,7 @@ use macula::MeshBuilder;
 use macula::identity::{Cookie, CookieError};
 use macula::trust::Token;
 
+use super::method_access::method_access;
 use super::NodeBuilder;
 use crate::error::{Error, Result};
 use crate::node::Node;
@@ -33,6 +34,7 @@ impl TrustSettings {
         mesh = self.certs.iter().fold(mesh, MeshBuilder::certs);
         mesh = self.token.iter().cloned().fold(mesh, MeshBuilder::token);
         mesh = self.allow_cookie.into_iter().fold(mesh, MeshBuilder::allow_cookie);
+        mesh = mesh.method_access(method_access);
         mesh = self.require_policy.into_iter().fold(mesh, MeshBuilder::require_policy);
         Ok(mesh.certs_from_env(!self.ignores_certs_in_env))
     }

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use macula::Mesh;
-use macula::directory::standing::{self, Advertising, service_hash};
+use macula::directory::standing::{Advertising, service_hash};
 use macula::directory::{NodeRecord, NodeStatus};
 use macula::trust::access::Permission;
 use nebula_util::collect::CollectMap as _;
@@ -129,7 +129,7 @@ impl LiveCluster {
         // Departures identify a service by its hash, so the name comes from a live provider.
         let mut services = BTreeMap::new();
         for record in &records {
-            let counted = standing::extract(record).into_iter().filter(|entry| entry.replicas > 0);
+            let counted = record.standings().iter().filter(|entry| entry.replicas > 0);
             for counted in counted.filter(|entry| lost.contains(&entry.service)) {
                 let mut names = record.services.iter().map(|service| &service.name);
                 let name = names.find(|name| service_hash(name) == counted.service);
@@ -167,11 +167,11 @@ impl LiveCluster {
 
 /// The node with this record, and what it declares for the service.
 fn declared_by(record: &NodeRecord, service: u64, relation: Relation) -> KnownNode {
-    let standing = standing::extract(record).into_iter().find(|entry| entry.service == service);
+    let standing = record.standing(service);
     let replicas = standing.map_or(0, |standing| standing.replicas);
-    let group = (replicas > 0).then(|| standing::extract_group(record)).flatten();
+    let group = record.replica_group().filter(|_| replicas > 0);
     let node = KnownNode::new(&record.name, record.tags.clone(), relation);
-    let resync = standing::resync_phase(record, service);
+    let resync = record.resync_phase(service);
     KnownNode { replicas, group: group.map(str::to_owned), resync, ..node }
 }
 
@@ -184,7 +184,7 @@ fn live_node(
     seen: Option<&SeenNode>,
 ) -> KnownNode {
     let hash = service_hash(service);
-    let standing = standing::extract(record).into_iter().find(|entry| entry.service == hash);
+    let standing = record.standing(hash);
     let advertises =
         |record: &NodeRecord| record.services.iter().any(|entry| entry.name == service);
     let permission = Permission::to_serve(service, |_| None);

@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use macula::Mesh;
-use macula::directory::standing::{self, Advertising, Standing, service_hash};
+use macula::directory::standing::{Advertising, Standing, service_hash};
 use macula::directory::{MAX_METHODS, MAX_SERVICES, NodeRecord, NodeStatus, View};
 use macula::identity::NodeId;
 use nebula_util::collect::CollectMap as _;
@@ -117,13 +117,13 @@ impl SeenNode {
 
 /// The services that the record mentions, including those that are starting.
 fn listed_services(record: &NodeRecord) -> BTreeSet<u64> {
-    let standings = standing::extract(record).into_iter().map(|standing| standing.service);
+    let standings = record.standings().iter().map(|standing| standing.service);
     standings.chain(started_services(record)).collect()
 }
 
 fn resyncing_services(record: &NodeRecord) -> impl Iterator<Item = u64> {
-    let listed = listed_services(record).into_iter();
-    listed.filter(|service| standing::resync_phase(record, *service).is_some())
+    let resyncing = record.standings().iter().filter(|standing| standing.resync.is_some());
+    resyncing.map(|standing| standing.service)
 }
 
 impl LiveCluster {
@@ -173,14 +173,14 @@ impl LiveCluster {
         let is_denied = |standing: &Standing| {
             standing.state == Advertising::Advertised && !listed.contains(&standing.service)
         };
-        let counts = standing::extract(record).into_iter();
+        let counts = record.standings().iter();
         let counts = counts.filter(|standing| standing.replicas > 0 && !is_denied(standing));
         let counts = counts.map(|standing| (standing.service, standing.replicas)).collect_map();
 
         let inherited = seen.into_iter().flat_map(|seen| &seen.inherited_resyncing).copied();
         Membership::new(record.incarnation, withdrawn)
             .with_resyncing(resyncing_services(record).chain(inherited).collect())
-            .with_declarations(counts, standing::extract_group(record))
+            .with_declarations(counts, record.replica_group())
     }
 
     /// Updates `seen` with the records of the view that have changed since the last call, and

@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::directory::standing::{ResyncPhase, resync_phase};
+use macula::directory::standing::ResyncPhase;
 use macula::directory::{NodeRecord, View};
 use macula::identity::NodeId;
 use tokio::time::Instant;
@@ -280,7 +280,7 @@ impl Contact {
 
             let Some((service, record)) = self.service.zip(node.record.as_ref()) else { continue };
             if !peer.record.as_ref().is_some_and(|known| Arc::ptr_eq(known, record)) {
-                let phase = resync_phase(record, service).filter(|_| !record.announces_shutdown());
+                let phase = record.resync_phase(service).filter(|_| !record.announces_shutdown());
                 let before = std::mem::replace(&mut peer.phase, phase.unwrap_or(ResyncPhase::Idle));
                 has_merged |= (before, peer.phase) == (ResyncPhase::Idle, ResyncPhase::Serving);
                 // It may have noticed the merge first, and be loading again.
@@ -333,5 +333,5 @@ fn is_leased(age: Duration, survivors: impl FnOnce() -> usize, lost_together: us
 
 /// Whether the node has the hook, and has accepted calls of the service since its start.
 fn has_served(record: &NodeRecord, service: u64) -> bool {
-    resync_phase(record, service).is_some() && started_services(record).contains(&service)
+    record.resync_phase(service).is_some() && started_services(record).contains(&service)
 }

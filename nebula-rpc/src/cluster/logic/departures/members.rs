@@ -16,7 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use macula::directory::standing::{self, Advertising, service_hash};
+use macula::directory::standing::{Advertising, service_hash};
 use macula::directory::{MAX_SERVICES, NodeRecord};
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +28,7 @@ use crate::contract::is_internal_service;
 pub(crate) fn started_services(record: &NodeRecord) -> BTreeSet<u64> {
     let advertised = record.services.iter().filter(|service| !is_internal_service(&service.name));
     let advertised = advertised.map(|service| service_hash(&service.name));
-    let standings = standing::extract(record).into_iter();
+    let standings = record.standings().iter();
     let withdrawn = standings.filter(|standing| standing.state == Advertising::Withdrawn);
     advertised.chain(withdrawn.map(|standing| standing.service)).collect()
 }
@@ -149,7 +149,7 @@ impl Departure {
         let Membership { counts, group, .. } = &self.membership;
         let is_started = |service: &u64| {
             record.services.iter().any(|entry| service_hash(&entry.name) == *service)
-                || standing::extract(record).iter().any(|entry| entry.service == *service)
+                || record.standing(*service).is_some()
         };
         self.has_left
             && group.as_ref().is_some_and(|tag| record.tags.contains(tag))
