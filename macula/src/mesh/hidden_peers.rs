@@ -183,7 +183,7 @@ impl HiddenPeerHandler {
             FleetMessage::Offer(offer) => hub.update(channel, &offer),
             FleetMessage::Heartbeat { clock } => hub.heartbeat(channel, clock),
             FleetMessage::Detach => {
-                hub.on_moved(channel);
+                hub.detach(channel);
                 match Arc::clone(leaf_permits).try_acquire_owned() {
                     Ok(permit) => *self.permit.lock() = Some(permit),
                     Err(_) => self.on_goodbye(channel),

@@ -104,7 +104,7 @@ finding_ids! {
         NoTolerance = "no-tolerance": "A quorum cannot lose another member",
     }
     "cookies" {
-        NodeRejected = "node-rejected": "A node has another realm, cluster secret or protocol",
+        NodeRejected = "node-rejected": "A node has another realm, cluster secret or wire version",
     }
     "refusals" {
         PeerNotAdmitted = "peer-not-admitted": "A peer was not admitted for another reason",

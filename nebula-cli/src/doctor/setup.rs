@@ -71,8 +71,8 @@ pub(super) fn check_duplicate_addresses(snapshot: &ClusterSnapshot) -> Vec<Findi
     findings.collect()
 }
 
-/// Lists the versions of the live nodes. The check always passes, because different versions
-/// interoperate, for example during a rolling upgrade.
+/// Lists the versions of the live nodes. The check always passes, because the members of one
+/// cluster speak a common wire version, as during a rolling upgrade.
 pub(super) fn check_versions(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let mut versions = BTreeMap::<&str, Vec<&str>>::new();
     for node in snapshot.nodes.iter().filter(|node| node.is_live()) {

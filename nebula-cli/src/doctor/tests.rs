@@ -67,7 +67,7 @@ fn warning_is_a_problem_while_ongoing_and_then_expires() {
         ("no_seed", (3, 0), None),
         ("no_seed", (30, 3), Some("! seeds")),
         ("no_seed", (60, 10), None),
-        ("provisional", (30, 1), Some("! seeds: the cluster of a is provisional…`majority()`")),
+        ("provisional", (30, 1), Some("! seeds: the cluster of a is provisional…not be ready")),
         ("provisional", (60, 10), None),
         ("silent_seed", (30, 1), Some("! seeds")),
         ("no_relay", (30, 1), Some("✗ relays…start a relay")),
@@ -105,6 +105,19 @@ fn warning_is_a_problem_while_ongoing_and_then_expires() {
     ] {
         let snapshot = snapshot(json!({ "incidents": [incident(kind, "X", times)] }), Vec::new());
         assert_found(&snapshot, expected.as_slice());
+    }
+}
+
+#[test]
+fn peer_with_an_unsupported_wire_version_is_to_be_upgraded() {
+    for (kind, times, expected) in [
+        ("refused", (100, 10), "✗ cookies: a rejected a node at X…upgrade the older side"),
+        ("not_admitted", (0, 0), "! refusals…upgrade the older side"),
+        ("no_seed", (30, 1), "✗ seeds…upgrade the older side"),
+    ] {
+        let mut incident = incident(kind, "X", times);
+        incident["cause"] = json!("incompatible_version");
+        assert_found(&snapshot(json!({ "incidents": [incident] }), Vec::new()), &[expected]);
     }
 }
 

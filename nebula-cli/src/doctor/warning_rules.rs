@@ -57,13 +57,13 @@ pub(super) fn rule(kind: IncidentKind) -> Option<WarningRule> {
         IncidentKind::SilentSeed => {
             (FindingId::SeedUnresponsive, None, ONGOING_SECONDS, seed_remedy)
         }
-        // Only a notice, because a cluster with retired seeds works without majorities.
+        // Only a notice, because a cluster with retired seeds still works.
         IncidentKind::Provisional => (
             FindingId::ClusterProvisional,
             None,
             ONGOING_SECONDS,
             "start or reconnect the other seeds, or remove retired ones from the list. Until then, \
-             replicas may not be ready, and `majority()` may fail without a topology or names",
+             replicas may not be ready",
         ),
         IncidentKind::NoRelay => {
             (FindingId::NoRelay, Some(UNRESPONSIVE_SECONDS), ONGOING_SECONDS, RELAY_REMEDY)

@@ -127,6 +127,10 @@ fn classify(incident: &IncidentRow, snapshot: &ClusterSnapshot) -> Option<Findin
         format!("{} ago", age(seconds_since_last))
     };
     let remedy = match incident.kind {
+        _ if incident.cause == Some(IncidentCause::IncompatibleVersion) => {
+            "upgrade the older side as the changelog describes, or stop it: the two releases have no \
+             wire version in common"
+        }
         IncidentKind::NoRelay if relays().next().is_some() => UNREACHABLE_RELAY_REMEDY,
         IncidentKind::NotAdmitted if is_revoked(incident) => REVOKED_REMEDY,
         IncidentKind::CertificateExpiring => {

@@ -122,11 +122,6 @@ impl Mesh {
         self.0.hub.lost_by_leaves.get().copied()
     }
 
-    /// Whether a leaf has moved to another hub while this node knew none.
-    pub fn has_unknown_hub(&self) -> bool {
-        self.0.hub.has_unknown_hub.load(SeqCst)
-    }
-
     /// The leaf that has made this call, if it is attached by the call's connection. Otherwise a
     /// clone may have replaced the caller, which is asked to attach again.
     pub fn calling_leaf(&self, call: &CallControl) -> Option<Leaf> {
@@ -157,7 +152,6 @@ pub(in crate::mesh) struct Hub {
     /// Locked after the table.
     shedding: Mutex<Option<Shedding>>,
     lost_by_leaves: OnceLock<NodeId>,
-    has_unknown_hub: AtomicBool,
     replaced: Arc<Semaphore>,
     /// The other hubs in a view. The list is replaced only when it changes.
     other_hubs: Mutex<(Weak<View>, Arc<[HubAddr]>)>,
@@ -174,7 +168,6 @@ impl Hub {
             is_accepting: AtomicBool::new(false),
             shedding: Mutex::default(),
             lost_by_leaves: OnceLock::new(),
-            has_unknown_hub: AtomicBool::new(false),
             replaced: Arc::new(Semaphore::new(MAX_REPLACED)),
             other_hubs: Mutex::default(),
         })
@@ -343,14 +336,6 @@ impl Hub {
         leaf.clock = NodeClock::new(clock);
         let is_known = Arc::ptr_eq(&std::mem::replace(&mut leaf.known_hubs, hubs.clone()), &hubs);
         self.confirm(channel, count(&table), sample(if is_known { &[] } else { &hubs }));
-    }
-
-    /// Detaches a leaf that has attached by another connection.
-    pub(in crate::mesh) fn on_moved(&self, channel: &Arc<Channel>) {
-        if self.other_hubs().is_empty() && self.table.lock().on_channel(channel).is_some() {
-            self.has_unknown_hub.store(true, SeqCst);
-        }
-        self.detach(channel);
     }
 
     /// Stops listing and calling the leaf. Its calls in flight continue.
