@@ -277,7 +277,7 @@ async fn is_keyed_and_imported(node: &Node, service: &str) -> bool {
 }
 
 fn is_overloaded(response: &ReportResponse, method: &str) -> bool {
-    let mut incidents = response.report.iter().flat_map(|report| report.incidents.iter().flatten());
+    let mut incidents = response.report.iter().flat_map(|report| report.incidents.iter());
     incidents.any(|incident| {
         incident.kind == IncidentKind::Overloaded
             && incident.subject == method

@@ -79,7 +79,7 @@ async fn ready(
         reasons.push("an operator has drained the node".to_owned());
     } else if !node.mesh().has_joined() {
         reasons.push("the node has not joined its cluster yet".to_owned());
-    } else if node.is_isolated_replica() || (min_members > 1 && node.waits_for_seeds()) {
+    } else if node.is_isolated_replica() || (min_members > 1 && node.mesh().is_isolated()) {
         reasons.push("the node has not reached most of its seeds".to_owned());
     } else if node.mesh().view().nodes().len() < min_members {
         reasons.push(format!("the node sees fewer than {min_members} members"));

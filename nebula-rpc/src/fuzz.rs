@@ -62,12 +62,7 @@ fn key_messages() -> Vec<Vec<u8>> {
 fn runtime(bytes: &[u8]) {
     if let Some(runtime) = Runtime::decode(bytes) {
         assert!(runtime.cpu_permille <= 1000 && runtime.busy_permille <= 1000);
-        let round_tripped = Runtime::decode(&runtime.encode()).expect("round trip failed");
-        // The encoder reserves the last 3 of 128 bytes, and shortens the machine's name for them.
-        let is_shortened =
-            bytes.len() > 125 && runtime.machine.starts_with(&*round_tripped.machine);
-        assert!(is_shortened || round_tripped.machine == runtime.machine, "round trip failed");
-        assert_eq!(round_tripped, Runtime { machine: round_tripped.machine.clone(), ..runtime });
+        assert_eq!(Runtime::decode(&runtime.encode()), Some(runtime), "round trip failed");
     }
 }
 

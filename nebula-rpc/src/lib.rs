@@ -96,7 +96,6 @@ extern crate self as nebula;
 #[doc(hidden)]
 #[path = "fuzz.rs"]
 pub mod __fuzz;
-mod behavior;
 mod bootstrap;
 #[doc(hidden)]
 pub mod bridging;
@@ -149,7 +148,6 @@ pub use macula_macros::event;
 pub use macula_macros::topology;
 pub use macula_macros::{IntoStatus, api, on_nodes, plugin, roles, sel, service};
 
-pub use behavior::BehaviorVersion;
 pub use bootstrap::builder::NodeBuilder;
 pub use call::{Call, CallError, Options};
 pub use client::intercept;

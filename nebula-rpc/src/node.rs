@@ -23,7 +23,6 @@ use nebula_util::opaque::Opaque;
 use tokio::sync::watch;
 
 use self::cluster::ClusterHandle;
-use crate::behavior::Behavior;
 use crate::client::background::CastCounts;
 use crate::client::calling_node::{CallingNode, in_runtime};
 use crate::cluster::Nodes;
@@ -125,12 +124,6 @@ impl Node {
     /// [`NodeBuilder::generic_on_mismatch`](crate::NodeBuilder::generic_on_mismatch).
     pub fn is_generic(&self) -> bool {
         self.shared.is_client_only
-    }
-
-    /// The flags of the node's behaviour version, for the other crates of this workspace.
-    #[doc(hidden)]
-    pub fn behavior(&self) -> Behavior {
-        self.shared.calling_node.behavior
     }
 
     /// The service with this wire name on this node.

@@ -61,6 +61,7 @@ fn node(n: u64, kinds: u64) -> NodeView {
         status: NodeStatus::Serving,
         services: vec![service],
         topology: None,
+        optional: Default::default(),
     };
     NodeView { id, addr: ([10, 0, 0, 1], 1).into(), record: Some(Arc::new(record)) }
 }

@@ -246,7 +246,7 @@ impl Dependencies {
 
         // Waiting for a lock leaves no edge, and neither does a multicast call without a target.
         // Their callers are known only as the `sources` of that work.
-        for work in reports.iter().flat_map(|(_, report)| report.work.iter().flatten()) {
+        for work in reports.iter().flat_map(|(_, report)| report.work.iter()) {
             let is_awaited = matches!(work.kind, WorkKind::Multicast | WorkKind::Lock);
             let sources = work.sources.iter().flatten().filter(|_| is_awaited);
             calls.extend(sources.map(|source| (&**source, work.name.clone())));

@@ -53,7 +53,7 @@ pub(super) fn slot_holders(
     }
 
     let is_neighbour = is_full && holder != method && top.running > instance.running / 2;
-    let mut work = report.work.iter().flatten();
+    let mut work = report.work.iter();
     let hangs =
         work.any(|it| it.name == holder && it.since_success.is_none_or(|it| it >= MIN_HANG_TIME));
     let remedy = if is_neighbour {

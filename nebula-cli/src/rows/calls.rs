@@ -141,7 +141,7 @@ fn unicast_failures(report: &NodeReport) -> impl Iterator<Item = Failures<'_>> {
 }
 
 fn multicasts(report: &NodeReport) -> impl Iterator<Item = &WorkReport> {
-    report.work.iter().flatten().filter(|it| it.kind == WorkKind::Multicast)
+    report.work.iter().filter(|it| it.kind == WorkKind::Multicast)
 }
 
 fn multicast_failures(work: &WorkReport) -> impl Iterator<Item = Failures<'_>> {

@@ -126,7 +126,7 @@ pub(crate) fn graph_rows(reports: &[NamedReport<'_>]) -> Vec<GraphRow> {
     }
     // A multicast call can fail although none of its requests does, or without sending any.
     for (node, report) in reports {
-        let multicasts = report.work.iter().flatten().filter(|it| it.kind == WorkKind::Multicast);
+        let multicasts = report.work.iter().filter(|it| it.kind == WorkKind::Multicast);
         for work in multicasts.filter(|it| it.recent.failed() > 0) {
             let Some((service, method)) = work.name.rsplit_once('.') else { continue };
             let seconds = work.recent.window.as_secs_f64().max(1.0) * work.sources.len() as f64;

@@ -50,9 +50,7 @@ pub(crate) fn incident_rows(
 ) -> Vec<IncidentRow> {
     let mut by_subject = BTreeMap::<_, Vec<(&str, &Incident)>>::new();
     for (node, report) in reports {
-        for incident in
-            report.incidents.iter().flatten().filter(|incident| !is_startup_noise(incident))
-        {
+        for incident in report.incidents.iter().filter(|incident| !is_startup_noise(incident)) {
             // Incidents of one kind and subject share a row, unless this value differs.
             let discriminator = match incident.kind {
                 IncidentKind::Moved | IncidentKind::VoterStopped | IncidentKind::VoterWaits => {

@@ -266,7 +266,7 @@ fn collect_stats<'r>(
             servers.calls += method.calls as f64 / seconds;
             servers.failed += method.failed as f64 / seconds;
         }
-        for incident in report.incidents.iter().flatten() {
+        for incident in report.incidents.iter() {
             if let Some((service, _)) = incident.subject.rsplit_once('.')
                 && incident.kind == IncidentKind::Overloaded
                 && incident.last <= OVERLOAD_WINDOW

@@ -40,7 +40,7 @@ pub(crate) fn cluster_work<'r>(reports: &[NamedReport<'r>]) -> Vec<ClusterWork<'
 
     let mut by_name = BTreeMap::<_, Vec<_>>::new();
     for &(node, report) in reports {
-        for mut work in report.work.iter().flatten().map(Cow::Borrowed) {
+        for mut work in report.work.iter().map(Cow::Borrowed) {
             // To its provider, a stream that times out looks like one whose reader has left. So
             // the callers' timeouts are added to the provider's report.
             if work.kind == WorkKind::Stream

@@ -80,6 +80,7 @@ async fn leaf_is_denied_every_method_that_is_not_opened_to_it() {
                 moved: None,
                 sent: None,
                 leave_if_silent: false,
+                is_paced: false,
             };
             let result = leaf.mesh().call_to(member.id(), request).await.result;
             let name = format!("{}/{}", served.service, served.method);

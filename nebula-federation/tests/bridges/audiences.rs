@@ -49,17 +49,19 @@ impl Certified {
 async fn call_directly(from: &Node, cluster: &str, to: &Bridge) -> Result<Bytes, RpcError> {
     let mut headers = Headers::new();
     headers.insert("nebula-via", cluster).unwrap();
+    headers.insert("nebula-codec", "json").unwrap();
     let record = to.outer().mesh().record(&to.outer().id()).unwrap();
     let service = record.services.iter().find(|it| it.name.starts_with("Stock")).unwrap();
     let request = Request {
         method: service.methods[0].id,
         key: service.methods[0].key,
-        body: Bytes::from_static(&[0]),
+        body: Bytes::from_static(b"[0]"),
         headers,
         term: DeadlineBudget::fixed(Instant::now() + SECOND),
         moved: None,
         sent: None,
         leave_if_silent: false,
+        is_paced: false,
     };
     from.mesh().call_to(to.outer().id(), request).await.result
 }

@@ -100,7 +100,7 @@ impl Sites {
         for _ in 0..16 {
             sleep(5 * SECOND).await;
             for node in self.importers.iter().map(Bridge::inner) {
-                let work = node.cluster().report(node.id()).await.unwrap().work.unwrap();
+                let work = node.cluster().report(node.id()).await.unwrap().work;
                 for (lost, name) in losses.iter_mut().zip(["Order@books", "Receipt@books"]) {
                     let reports = work.iter().filter(|it| it.name == name);
                     *lost = reports.map(|it| it.recent.failed()).fold(*lost, u64::max);
@@ -414,7 +414,7 @@ async fn bridge_reports_the_backlog_of_a_group() {
     for _ in 0..20 {
         sleep(SECOND).await;
         let report = sites.till.cluster().report(sites.importers[0].inner().id()).await.unwrap();
-        let mut work = report.work.unwrap().into_iter();
+        let mut work = report.work.into_iter();
         backlogs.push(work.find(|it| it.name == "Order@books").map_or(0, |it| it.backlog));
     }
     assert!(backlogs.iter().all(|backlog| *backlog > 30), "{backlogs:?}");

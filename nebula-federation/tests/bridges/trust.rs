@@ -59,6 +59,7 @@ async fn service_can_be_neither_listed_nor_called_unless_both_sides_name_it() {
             moved: None,
             sent: None,
             leave_if_silent: false,
+            is_paced: false,
         };
         let response = shop.outer().mesh().call_to(hq.outer().id(), request).await;
         assert_eq!(response.result, Err(RpcError::UnknownMethod), "{service}");

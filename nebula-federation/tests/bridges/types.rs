@@ -91,26 +91,6 @@ async fn remote_service_is_described_and_called_by_name() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn request_as_of_the_first_release_crosses_when_it_names_the_cluster() {
-    let shop = Shop::start(1).await;
-    let method = method_id("Stock@hq", "left");
-    let bridge = shop.till.mesh().view().providers(method)[0];
-    // The request has the signature's key, a postcard body and no headers.
-    let request = Request {
-        method,
-        key: bridge.key,
-        body: Bytes::from_static(&[0]),
-        headers: Headers::new(),
-        term: DeadlineBudget::fixed(Instant::now() + SECOND),
-        moved: None,
-        sent: None,
-        leave_if_silent: false,
-    };
-    let response = shop.till.mesh().call_to(bridge.node, request).await;
-    assert_eq!(response.result.unwrap(), &b"\x03far"[..]);
-}
-
 /// Connects a till to the `Prices` and `Stock` that the nodes of hq already serve.
 async fn connect_till(world: &mut World) -> Node {
     let till = world.start("shop", "till").await;

@@ -4,7 +4,6 @@
 //! add the methods for configuration sources (`config.rs`) and credentials (`trust.rs`), and
 //! `start.rs` starts the node.
 
-mod behavior;
 mod config;
 mod config_values;
 mod method_access;

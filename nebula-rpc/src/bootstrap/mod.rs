@@ -2,7 +2,6 @@
 
 pub(crate) mod builder;
 mod declared_files;
-mod deprecated;
 #[cfg(feature = "metrics")]
 mod gauges;
 #[cfg(feature = "metrics")]

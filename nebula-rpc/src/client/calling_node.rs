@@ -19,7 +19,6 @@ use tokio::task::AbortHandle;
 use tokio::task::coop::poll_proceed;
 use tokio::time::Instant;
 
-use crate::behavior::Behavior;
 use crate::client::background::BackgroundCalls;
 use crate::client::cast_window::CastWindows;
 use crate::client::error::CallError;
@@ -82,15 +81,12 @@ pub(crate) struct CallingNode {
     pub(crate) background: BackgroundCalls,
     /// Limits the attempts that keep running after their multicast call is decided.
     pub(crate) stragglers: Arc<StragglerBudget>,
-    /// The methods already warned about, for a `majority()` whose total of nodes is undefined.
-    pub(crate) undefined_total_warnings: Mutex<BTreeSet<u64>>,
     /// Descriptions of how other nodes' method signatures differ, for error messages.
     pub(crate) signature_changes: SignatureChanges,
     pub(crate) cast_windows: Arc<CastWindows>,
     /// Orders the calls to each actor.
     pub(crate) sequencer: Arc<Sequencer>,
     pub(crate) defaults: NodeCallDefaults,
-    pub(crate) behavior: Behavior,
     /// Whether local calls encode and decode their values, as remote calls do.
     pub(crate) encodes_local_calls: bool,
     /// The task that keeps `live` up to date, until the node has stopped.

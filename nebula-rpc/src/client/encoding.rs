@@ -41,7 +41,7 @@ pub(crate) enum NegotiatedEncoding {
     /// The node's types key differs, so the caller requests sample replies before sending the call.
     /// Also cached for a node whose replies could not be decoded, so that the next call requests
     /// samples first.
-    Samples(Option<[u8; 8]>),
+    Samples([u8; 8]),
     /// Encoding with field names, because the node's types key differs, as far as is known.
     FieldNames(Option<[u8; 8]>),
     /// JSON, regardless of the node's types.
@@ -154,9 +154,7 @@ impl NegotiatedEncoding {
     /// `None` if no other encoding would help.
     pub(crate) fn fallback_after(self, failure: &RpcError) -> Option<Self> {
         match (self, failure) {
-            (Self::SameTypes(_), RpcError::Incompatible { theirs }) => {
-                Some(Self::Samples(Some(*theirs)))
-            }
+            (Self::SameTypes(_), RpcError::Incompatible { theirs }) => Some(Self::Samples(*theirs)),
             _ => None,
         }
     }
@@ -213,7 +211,7 @@ mod tests {
         assert_eq!((first.key(METHOD), first.codec()), (OURS, CallCodec::Postcard));
 
         let samples = first.fallback_after(&RpcError::Incompatible { theirs: THEIRS }).unwrap();
-        assert_eq!(samples, NegotiatedEncoding::Samples(Some(THEIRS)));
+        assert_eq!(samples, NegotiatedEncoding::Samples(THEIRS));
         assert_eq!(samples.key(METHOD), METHOD);
     }
 
@@ -230,7 +228,7 @@ mod tests {
         let malformed = RpcError::Malformed("in `net`: no".into());
         for encoding in [
             NegotiatedEncoding::FieldNames(None),
-            NegotiatedEncoding::Samples(Some(THEIRS)),
+            NegotiatedEncoding::Samples(THEIRS),
             NegotiatedEncoding::SameTypes(OURS),
         ] {
             assert_eq!(encoding.fallback_after(&malformed), None);

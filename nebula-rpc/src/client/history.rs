@@ -144,7 +144,7 @@ impl MethodHistory {
         let ours = types.key().filter(|ours| theirs != *ours && theirs != NO_KEY)?;
         Some(match self.checked_samples.lock().get(&[theirs, ours]) {
             Some((_, Ok(()))) => NegotiatedEncoding::FieldNames(Some(theirs)),
-            _ => NegotiatedEncoding::Samples(Some(theirs)),
+            _ => NegotiatedEncoding::Samples(theirs),
         })
     }
 

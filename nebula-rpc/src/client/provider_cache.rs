@@ -139,6 +139,7 @@ mod tests {
             status: NodeStatus::Serving,
             services: vec![service],
             topology: None,
+            optional: Default::default(),
         };
         NodeView { id, addr: ([10, 0, 0, n], 1).into(), record: Some(Arc::new(record)) }
     }

@@ -213,8 +213,8 @@ impl CallingNode {
         providers: &[NodeRef],
         (selector, topology): (&Selector, Option<&Topology>),
     ) -> Roster {
-        let known = &self.live.known_nodes(&self.mesh, service, false, true);
-        Roster::new(RosterInput { providers, selector, topology, known, infer_within: None })
+        let known = &self.live.known_nodes(&self.mesh, service);
+        Roster::new(RosterInput { providers, selector, topology, known })
     }
 }
 
@@ -307,7 +307,7 @@ fn compare_topologies(
     // Find the topologies whose majorities may not intersect with those of the chosen one.
     let mut differing = BTreeSet::new();
     let mut fetching_since = None;
-    for OtherTopology { hash, is_outsider, state } in others {
+    for OtherTopology { hash, state, .. } in others {
         let differs = match state {
             PeerTopology::Known(other) => {
                 topology.as_ref().is_some_and(|chosen| changed_voters(chosen, &other, selector) > 1)
@@ -316,7 +316,6 @@ fn compare_topologies(
                 fetching_since = fetching_since.max(Some(since));
                 true
             }
-            PeerTopology::Unsupported => !is_outsider,
         };
         if differs {
             differing.insert(hash);

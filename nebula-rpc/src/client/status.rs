@@ -150,9 +150,9 @@ fn split_quorum<T, E: IntoStatus>(error: &QuorumError<T, E>) -> Result<&E, Statu
         QuorumError::NoTarget(why) if why.is_zero_quorum() => {
             with_executed(Status::internal_error(""), Executed::No)
         }
-        QuorumError::Unreachable { .. }
-        | QuorumError::NoTarget(_)
-        | QuorumError::TopologyMismatch { .. } => unavailable(Executed::No),
+        QuorumError::NoTarget(_) | QuorumError::TopologyMismatch { .. } => {
+            unavailable(Executed::No)
+        }
         QuorumError::NotReached(replies) => return split_replies(replies),
         QuorumError::Deadline(replies) => with_executed(Status::timeout(""), executed(replies)),
     })

@@ -288,6 +288,7 @@ mod tests {
             status: NodeStatus::Serving,
             services: vec![service],
             topology: None,
+            optional: Default::default(),
         };
         let shown = ServiceInstance::from_record(&record, &record.services[0], false);
         assert_eq!(shown.started, SystemTime::UNIX_EPOCH + Duration::from_millis(1_500));

@@ -47,7 +47,6 @@ pub(crate) enum PeerTopology {
     Known(Arc<Topology>),
     /// No node has sent it since this time, when it was first requested.
     Pending(Instant),
-    Unsupported,
 }
 
 #[derive(Debug)]
@@ -128,6 +127,7 @@ async fn fetch(
             moved: None,
             sent: None,
             leave_if_silent: true,
+            is_paced: false,
         };
         mesh.call_to(node, request)
     };

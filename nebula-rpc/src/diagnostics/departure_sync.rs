@@ -237,6 +237,7 @@ pub(super) async fn fetch<T: Wire>(mesh: &Mesh, peer: NodeId, method: &str) -> R
         moved: None,
         sent: None,
         leave_if_silent: true,
+        is_paced: false,
     };
 
     let body = mesh.call_to(peer, request).await.result.map_err(|error| error.to_string())?;

@@ -145,7 +145,7 @@ impl NodeDiagnostics for DiagnosticsService {
 fn redacted(mut report: NodeReport, node: &Node, cx: &Context) -> NodeReport {
     let needed = Permission::Administer(DIAGNOSTICS_SERVICE, "samples");
     if cx.caller().is_none_or(|caller| node.mesh().denial(caller.id, needed).is_some()) {
-        report.work.iter_mut().flatten().for_each(|work| work.examples.clear());
+        report.work.iter_mut().for_each(|work| work.examples.clear());
         let actors = report.services.iter_mut().filter_map(|service| service.objects.as_mut());
         actors.for_each(|actors| actors.busiest.clear());
     }
@@ -164,7 +164,7 @@ impl NodeReport {
             events: Vec::new(),
             problems: Vec::new(),
             contract_conflicts: Vec::new(),
-            incidents: Some(Vec::new()),
+            incidents: Vec::new(),
             services: Vec::new(),
             through: None,
             outgoing: Vec::new(),
@@ -172,7 +172,7 @@ impl NodeReport {
             unreachable: Vec::new(),
             trust: None,
             hub: None,
-            work: Some(Vec::new()),
+            work: Vec::new(),
             omitted_work: 0,
             quorums: Vec::new(),
         }
@@ -198,7 +198,7 @@ pub(super) fn report(node: &Node) -> NodeReport {
         unreachable: unreachable_peers(node),
         trust: Some(node.mesh().trust_status()),
         hub: hub::report(node.mesh()),
-        work: Some(work),
+        work,
         omitted_work,
         quorums: super::quorums::quorums(node),
         refused_calls: refused_calls
@@ -215,7 +215,7 @@ pub(super) fn report(node: &Node) -> NodeReport {
         contract_conflicts: node
             .live()
             .check_contracts(node.mesh(), &node.calling_node().contracts),
-        incidents: Some(incidents),
+        incidents,
         services: exported_services(node).map(|service| report_service(node, &service)).collect(),
         ..NodeReport::empty()
     };

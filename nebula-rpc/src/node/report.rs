@@ -40,7 +40,7 @@ pub struct NodeReport {
     /// Incidents on the node in the last day, newest first. Membership changes are in the [cluster
     /// history](crate::ClusterHandle::history) instead.
     #[serde(default)]
-    pub incidents: Option<Vec<Incident>>,
+    pub incidents: Vec<Incident>,
     /// The services that the node exposes to other nodes, including those that currently accept no
     /// calls.
     #[serde(default)]
@@ -66,7 +66,7 @@ pub struct NodeReport {
     pub hub: Option<HubReport>,
     /// The work of the last ten minutes: up to 512 entries, unhealthy ones first, then the busiest.
     #[serde(default)]
-    pub work: Option<Vec<WorkReport>>,
+    pub work: Vec<WorkReport>,
     /// The number of entries that did not fit into `work`.
     #[serde(default)]
     pub omitted_work: usize,

@@ -154,12 +154,6 @@ impl Node {
         self.calling_node().current_topology().map(|declared| Arc::clone(&declared.topology))
     }
 
-    /// Whether this node is [isolated](macula::Mesh::is_isolated).
-    #[doc(hidden)]
-    pub fn waits_for_seeds(&self) -> bool {
-        self.mesh().is_isolated()
-    }
-
     /// Whether this node is [isolated](macula::Mesh::is_isolated), and declares a replica count or is
     /// a member of its topology.
     #[doc(hidden)]

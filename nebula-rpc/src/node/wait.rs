@@ -138,6 +138,7 @@ mod tests {
                 status: NodeStatus::Serving,
                 services: Vec::new(),
                 topology: None,
+                optional: Default::default(),
             };
             let record = (number < known).then(|| record.into());
             NodeView { id, addr: ([10, 0, 0, number], 1).into(), record }

@@ -1,9 +1,6 @@
 //! The load of a method on a node, as a reply header: the number of running and queued calls,
 //! followed by `!` if the method is congested, as in `120!`. Callers use it for load balancing.
 
-/// The value of the `nebula-run-time` header in a request, which the server ignores.
-pub(crate) const WITH_LOAD: &str = "";
-
 pub(crate) fn write(calls: usize, is_congested: bool) -> String {
     format!("{calls}{}", if is_congested { "!" } else { "" })
 }

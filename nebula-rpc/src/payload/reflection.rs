@@ -62,6 +62,7 @@ impl Reflection {
             moved: None,
             sent: None,
             leave_if_silent: true,
+            is_paced: false,
         })
     }
 }

@@ -18,7 +18,6 @@ use tokio::time::Instant;
 use super::links::{LinkSelection, Links};
 use super::node::{SimulatedMachine, TestNode, TestNodeBuilder};
 use super::settle::{self, RunningNodes};
-use crate::behavior::BehaviorVersion;
 use crate::bootstrap::builder::NodeBuilder;
 use crate::error::{Error, Result};
 use crate::node::Node;
@@ -33,7 +32,6 @@ const CLOCK_CHECK_DURATION: Duration = Duration::from_micros(20);
 pub struct Cluster {
     shared: Arc<SimulatedCluster>,
     has_constant_samples: bool,
-    behavior_version: Option<BehaviorVersion>,
 }
 
 /// The state that the cluster shares with the handles of its nodes.
@@ -70,7 +68,7 @@ impl Cluster {
             changed: watch::Sender::new(()),
             faults_changed: AtomicBool::new(false),
         };
-        Self { shared: Arc::new(shared), has_constant_samples: false, behavior_version: None }
+        Self { shared: Arc::new(shared), has_constant_samples: false }
     }
 
     /// Makes the nodes that are prepared from now on report constant CPU and memory usage, instead
@@ -80,19 +78,6 @@ impl Cluster {
     /// metrics stay real.
     pub fn constant_samples(&mut self) {
         self.has_constant_samples = true;
-    }
-
-    /// Sets the behaviour version of the nodes that are prepared from now on, unless a node sets its
-    /// own. A test needs this only if its program overrides the Cargo feature in code.
-    ///
-    /// ```
-    /// nebula::testing::run(1, async |mut cluster| {
-    ///     cluster.behavior_version(nebula::BehaviorVersion::V0_1_3);
-    ///     cluster.node("web").start().await;
-    /// });
-    /// ```
-    pub fn behavior_version(&mut self, version: BehaviorVersion) {
-        self.behavior_version = Some(version);
     }
 
     /// The seed of the cluster.
@@ -119,8 +104,6 @@ impl Cluster {
         let machine = SimulatedMachine::new(self.shared.seed, machine_id, name.into());
         let builder = machine.base_builder.clone_for_restart();
         let builder = builder.constant_samples(self.has_constant_samples);
-        let builder =
-            self.behavior_version.into_iter().fold(builder, NodeBuilder::behavior_version);
         machines.push(machine);
         TestNodeBuilder::new(builder, machine_index, self.shared.clone())
     }

@@ -64,7 +64,7 @@ impl WorkKind {
 ///
 /// ```
 /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
-/// for work in node.cluster().report(node.id()).await?.work.unwrap_or_default() {
+/// for work in node.cluster().report(node.id()).await?.work {
 ///     println!("{}: {} failed, {:?}", work.name, work.recent.failed(), work.conditions());
 /// }
 /// # Ok(())

@@ -25,7 +25,7 @@ async fn join_and_hang<E: Event>(node: &Node) {
 /// The failures in a node's record of work by cause, and the groups that its incidents name.
 async fn losses(node: &TestNode, name: &str) -> (BTreeMap<String, u64>, Vec<String>) {
     sleep(10 * SECOND).await;
-    let work = node.cluster().report(node.id()).await.unwrap().work.unwrap();
+    let work = node.cluster().report(node.id()).await.unwrap().work;
     let failures = work.into_iter().filter(|it| it.name == name).flat_map(|it| it.recent.failures);
     let incidents = node.mesh().incidents().into_iter();
     let incidents = incidents.filter(|incident| incident.kind == IncidentKind::EventsLost);

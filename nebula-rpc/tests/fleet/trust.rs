@@ -20,10 +20,11 @@ fn delivery(caller: &Node, hub: &Node, leaf: &Node, name: &str, selector: &str) 
         Address { service: "Till".into(), method: "run".into(), selector: selector.into() };
     let request = hub_request(
         run.id,
-        Bytes::from_static(&[0, 0]),
+        Bytes::from_static(br#"[{"secs":0,"nanos":0}]"#),
         DeadlineBudget::fixed(Instant::now() + SECOND),
     );
     let mut request = Request { key: run.key, ..request };
+    request.headers.insert("nebula-codec", "json").unwrap();
     let mut tail = Vec::new();
     caller.mesh().sign_call(&to, &address, &mut request, &mut tail);
     request.body = [&request.body[..], &tail.concat()].concat().into();

@@ -112,7 +112,7 @@ fn loader_failure_is_recorded_with_its_cause() {
                 assert!(matches!(error, CallError::NoProvider(_)), "{error:?}");
                 assert_eq!(error.executed(), Executed::No);
             }
-            let incidents = shop.cluster().report(node.id()).await.unwrap().incidents.unwrap();
+            let incidents = shop.cluster().report(node.id()).await.unwrap().incidents;
             let failed = incidents.iter().find(|it| it.kind == IncidentKind::ActivationFailed);
             assert_eq!(failed.unwrap().cause, Some(cause));
         }

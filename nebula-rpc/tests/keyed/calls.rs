@@ -237,6 +237,7 @@ fn node_keeps_its_actors_after_a_malformed_claim() {
                 moved: None,
                 sent: None,
                 leave_if_silent: false,
+                is_paced: false,
             };
             let answer = shop.mesh().call_to(nodes[0].id(), request).await.result;
             assert!(matches!(answer, Err(RpcError::Malformed(_))), "{answer:?}");

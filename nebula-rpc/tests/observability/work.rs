@@ -52,7 +52,7 @@ impl Shop for Counter {
 
 async fn report(node: &Node, name: &str) -> WorkReport {
     sleep(6 * SECOND).await;
-    let work = node.cluster().report(node.id()).await.unwrap().work.unwrap();
+    let work = node.cluster().report(node.id()).await.unwrap().work;
     work.into_iter().find(|work| work.name == name).unwrap()
 }
 

@@ -11,7 +11,9 @@ pub(super) fn method_access(service: &str, method: &str) -> Option<MethodAccess>
 
     match (service, method) {
         ("nebula.votes", "send" | "would_elect") => Some(Providers),
-        ("nebula.votes", "describe") | ("nebula.jobs", "counts" | "paused" | "problems") => Some(Members),
+        ("nebula.votes", "describe") | ("nebula.jobs", "counts" | "paused" | "problems") => {
+            Some(Members)
+        }
         (
             "nebula.node",
             "report" | "report_of" | "cluster_history" | "departures" | "figures" | "event_schema"

@@ -11,7 +11,6 @@ use macula::text::Safe;
 use macula::{Io, Limits, MemoryNetwork, Mesh, MeshBuilder, Reach, RelayLimits, StartError};
 
 use super::NodeBuilder;
-use super::behavior::BehaviorSettings;
 use super::trust::TrustSettings;
 use crate::bootstrap::roles::{NodeStartDecision, Roles, decide_start};
 use crate::client::intercept::InterceptorChain;
@@ -32,7 +31,6 @@ const DEFAULT_JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct NodeSettings {
     pub(crate) config_file: Option<PathBuf>,
     pub(crate) config_env: Option<String>,
-    pub(crate) behavior: BehaviorSettings,
     pub(crate) name: String,
     pub(crate) tags: Vec<String>,
     pub(crate) realm: Option<String>,

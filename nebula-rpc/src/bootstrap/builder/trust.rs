@@ -7,8 +7,8 @@ use macula::MeshBuilder;
 use macula::identity::{Cookie, CookieError};
 use macula::trust::Token;
 
-use super::method_access::method_access;
 use super::NodeBuilder;
+use super::method_access::method_access;
 use crate::error::{Error, Result};
 use crate::node::Node;
 

@@ -106,6 +106,7 @@ impl RemoteRequest {
             body: body.first,
             headers: encoding.add_headers(&plan.headers)?,
             leave_if_silent: false,
+            is_paced: false,
             term: self.time_budget,
             moved: self.extension.clone(),
             sent: self.sent.clone(),

@@ -12,7 +12,7 @@ impl ProviderQuery<'_> {
     /// they decide, and log it.
     pub(crate) fn call_denial(&self) -> Option<Denial> {
         let (service, method) = self.plan.method.names();
-        let needed = Permission::to_call(service, method, |_| None);
+        let needed = self.local_node.mesh.permission_to_call(service, method);
         let needed = needed.filter(|_| !is_internal_service(service))?;
         self.local_node.mesh.denial(self.local_node.id(), needed)
     }

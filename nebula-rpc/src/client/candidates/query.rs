@@ -287,10 +287,8 @@ impl ProviderQuery<'_> {
             }
 
             // A record's standings also cover services that the node has but does not advertise.
-            let hash = standing::service_hash(service);
-            let mut standings =
-                standing::extract(record).into_iter().filter(|entry| entry.service == hash);
-            if standings.any(|entry| entry.state != Advertising::Advertised)
+            let standing = record.standing(standing::service_hash(service));
+            if standing.is_some_and(|standing| standing.state != Advertising::Advertised)
                 && !local_node.live.has_served(&record.name, plan.method.wire_id())
             {
                 return Some("has the service, but is not accepting calls to it now".into());

@@ -25,13 +25,6 @@ const MAX_NAMES_IN_MESSAGE: usize = 3;
 #[derive(Clone)]
 #[non_exhaustive]
 pub enum QuorumError<T, E = Infallible> {
-    /// Never returned: see [`NoTarget`](Self::NoTarget).
-    Unreachable {
-        /// The number of targeted nodes that are live.
-        workers: usize,
-        /// The number of successes that the quorum needs.
-        required: usize,
-    },
     /// The quorum was rejected before any call, so nothing ran. The report gives the cause:
     ///
     /// - Fewer nodes are live than the quorum needs. The message names the method, the threshold,
@@ -66,20 +59,6 @@ pub enum QuorumError<T, E = Infallible> {
 impl<T, E: fmt::Display> fmt::Display for QuorumError<T, E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unreachable { required: 0, .. } => f.write_str(
-                "quorum of 0 rejected before any call was sent: it would prove nothing; use \
-                 `at_least(1)` or more",
-            ),
-            Self::Unreachable { workers, required } => {
-                let workers_verb = if *workers == 1 { "is" } else { "are" };
-                let required_verb = if *required == 1 { "is" } else { "are" };
-                write!(
-                    f,
-                    "quorum of {required} rejected before any call was sent: {workers} of the \
-                     targeted nodes {workers_verb} live, {required} {required_verb} required; \
-                     `.why()` on the same call shows why each node is excluded"
-                )
-            }
             Self::NoTarget(why) => why.fmt(f),
             Self::TopologyMismatch { ours, theirs } => write_mismatch(*ours, theirs, f),
             Self::NotReached(replies) => {
@@ -105,11 +84,6 @@ impl<T, E: fmt::Display> fmt::Display for QuorumError<T, E> {
 impl<T, E: fmt::Debug> fmt::Debug for QuorumError<T, E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unreachable { workers, required } => f
-                .debug_struct("Unreachable")
-                .field("workers", workers)
-                .field("required", required)
-                .finish(),
             Self::NoTarget(why) => f.debug_tuple("NoTarget").field(why).finish(),
             Self::TopologyMismatch { ours, theirs } => f
                 .debug_struct("TopologyMismatch")

@@ -28,13 +28,7 @@ use crate::cluster::logic::roster::{Groups, KnownNode, MemberState, Relation};
 
 impl LiveCluster {
     /// The live and the departed nodes, as far as this service is concerned.
-    pub(crate) fn known_nodes(
-        &self,
-        mesh: &Mesh,
-        service: &str,
-        _: bool,
-        _: bool,
-    ) -> Vec<KnownNode> {
+    pub(crate) fn known_nodes(&self, mesh: &Mesh, service: &str) -> Vec<KnownNode> {
         // The recorded view is read before the table of departures, so that a node which departs
         // meanwhile is in one of the two.
         let recorded = self.recorded_view.load_full();

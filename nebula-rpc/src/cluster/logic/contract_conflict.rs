@@ -229,6 +229,7 @@ mod tests {
                 status: NodeStatus::Serving,
                 services: vec![service],
                 topology: None,
+                optional: Default::default(),
             };
             NodeView { id, addr: ([10, 0, 0, number], 1).into(), record: Some(record.into()) }
         })))

@@ -23,7 +23,6 @@
 //! that one of the two callers counts them all. `tests/model.rs` checks these conditions.
 
 mod absences;
-pub(crate) mod inferred;
 mod nodes;
 #[cfg(test)]
 mod tests;
@@ -97,7 +96,6 @@ pub(crate) struct RosterInput<'a> {
     pub(crate) topology: Option<&'a Topology>,
     /// All live and departed nodes. Of those that have left, the latest comes first.
     pub(crate) known: &'a [KnownNode],
-    pub(crate) infer_within: Option<&'a Selector>,
 }
 
 /// The names and the counts that make up a roster.

@@ -48,6 +48,7 @@ fn member(number: u8, name: &str, tags: &[&str], methods: &[&str]) -> LiveNode {
         status: NodeStatus::Serving,
         services: methods.iter().map(service).collect(),
         topology: None,
+        optional: Default::default(),
     };
     LiveNode { id: id(number), record: Some(record.into()), is_unresponsive: false }
 }

@@ -36,7 +36,7 @@ impl ProxyRoute for BridgeRoute {
         // the keys of the nodes that may get this request: the other key for sample replies, and
         // both that key and its own for a call with field names.
         let readable = match (encoding, plan.types_key) {
-            (NegotiatedEncoding::Samples(Some(theirs)), _) => key_text(theirs),
+            (NegotiatedEncoding::Samples(theirs), _) => key_text(theirs),
             (NegotiatedEncoding::FieldNames(Some(theirs)), TypesKey::Known(ours)) => {
                 format!("{},{}", key_text(theirs), key_text(ours))
             }

@@ -22,7 +22,6 @@ use super::replies::{ReturnTypeInfo, resembles_error};
 use super::{ForwardedCall, Target};
 use crate::client::reply::NodeRef;
 use crate::client::tracked::{has_timed_out, log, take_load_report};
-use crate::payload::load_report::WITH_LOAD;
 use crate::routing::failover::rules_out_crash;
 use crate::routing::health::Ticket;
 use crate::routing::outcome::Outcome;
@@ -99,12 +98,13 @@ impl ForwardedCall<'_> {
             moved: (time_budget.extensions() > 0).then(extension),
             sent: None,
             leave_if_silent: false,
+            is_paced: false,
         };
         // Ask the node for a load report, unless the caller already uses that header. The report is
         // removed from the reply below.
         let requests_load = attempt.ticket.requests_load
             && request.headers.get(RUN_TIME_HEADER).is_none()
-            && request.headers.insert_optional(RUN_TIME_HEADER, WITH_LOAD);
+            && request.headers.insert_optional(RUN_TIME_HEADER, "");
 
         let result = if hints.has_streams {
             Box::pin(attempt.run_with_streams(request)).await

@@ -76,6 +76,7 @@ impl NodeTypes {
             moved: None,
             sent: None,
             leave_if_silent: true,
+            is_paced: false,
         };
         let Err(RpcError::Incompatible { theirs }) =
             mesh.call_to(target.node, request).await.result

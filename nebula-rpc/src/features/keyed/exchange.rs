@@ -78,6 +78,7 @@ impl HostContext {
             moved: None,
             sent: None,
             leave_if_silent: true,
+            is_paced: false,
         };
         postcard::from_bytes(&self.mesh.call_to(to, request).await.result?)
             .map_err(|error| RpcError::Malformed(error.to_string()))

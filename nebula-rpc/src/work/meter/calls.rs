@@ -63,12 +63,6 @@ impl WorkMeter {
         self.state.lock().served.errors.current += 1;
     }
 
-    /// Excludes a rejection that only makes the caller choose another encoding.
-    #[cold]
-    pub(crate) fn ignore_rejection(&self) {
-        self.state.lock().served.failures.current += 1;
-    }
-
     /// Adds the calls that the method's counters have gained.
     pub(crate) fn set_call_totals(&self, totals: CallCounts) {
         let state = &mut *self.state.lock();

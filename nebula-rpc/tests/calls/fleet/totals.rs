@@ -99,6 +99,7 @@ fn topology_keeps_its_wire_format() {
             moved: None,
             sent: None,
             leave_if_silent: false,
+            is_paced: false,
         };
         let response = fleet.web.mesh().call_to(fleet.nodes[0].id(), request).await;
         assert_eq!(response.result.unwrap(), "a\nb@h db eu\n");

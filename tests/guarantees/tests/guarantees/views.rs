@@ -139,7 +139,7 @@ fn judge_provider(name: &str, history: &History, id: ProviderId, report: &NodeRe
     {
         return None;
     }
-    let work = report.work.iter().flatten().filter(|it| belongs_to(it, name));
+    let work = report.work.iter().filter(|it| belongs_to(it, name));
     let busiest = work.max_by_key(|it| it.recent.finished() + u64::from(it.running));
     let verdict = busiest.map_or_else(|| Err("there is no record".to_owned()), is_unhealthy);
     Some(verdict.map_err(|why| format!("on p{id}, {why}")))
@@ -153,7 +153,7 @@ fn judge_caller(name: &str, path: &Path, history: &History, report: &NodeReport)
     if has_success || !is_lasting(returned().map(|it| it.started).collect(), history) {
         return None;
     }
-    let mut work = report.work.iter().flatten();
+    let mut work = report.work.iter();
     let is_own = |it: &&WorkReport| it.name.starts_with(&format!("{name}."));
     if let Some(multicast) = work.find(|it| it.kind == WorkKind::Multicast && is_own(it)) {
         // If every node replies to `first()` with an error, the item is not found, which is routine.

@@ -41,7 +41,7 @@ async fn check_path(cluster: Cluster, path: &'static Path) {
 
     let mut reports = Vec::new();
     for node in (0..PROVIDERS).map(|id| world.provider(id)) {
-        reports.extend(node.cluster().report(node.id()).await.unwrap().work.unwrap());
+        reports.extend(node.cluster().report(node.id()).await.unwrap().work);
     }
     for workload in &world.workloads {
         let name = workload.operation.name;

@@ -257,6 +257,7 @@ impl World {
             moved: None,
             sent: None,
             leave_if_silent: false,
+            is_paced: false,
         }
     }
 }

@@ -53,15 +53,15 @@ impl RemoteAttempt {
             (
                 Err(RpcError::Incompatible { theirs }),
                 NegotiatedEncoding::FieldNames(Some(sampled))
-                | NegotiatedEncoding::Samples(Some(sampled)),
+                | NegotiatedEncoding::Samples(sampled),
             ) if is_forwarded && *theirs != sampled && self.resends < MAX_RESENDS => {
-                Ok(Some(NegotiatedEncoding::Samples(Some(*theirs))))
+                Ok(Some(NegotiatedEncoding::Samples(*theirs)))
             }
             (Err(failure), encoding) if self.resends < MAX_RESENDS => {
                 let next = encoding.fallback_after(failure);
                 // Another provider with the same types may have sent its samples already.
                 Ok(match (next, self.history.as_ref().filter(|_| plan.via.is_exclusive())) {
-                    (Some(NegotiatedEncoding::Samples(Some(theirs))), Some(history)) => {
+                    (Some(NegotiatedEncoding::Samples(theirs)), Some(history)) => {
                         history.encoding_for_types(theirs, plan.types_key).or(next)
                     }
                     _ => next,

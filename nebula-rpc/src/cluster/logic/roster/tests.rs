@@ -25,7 +25,7 @@ fn roster(known: &[KnownNode], selector: &str, topology: Option<&Topology>) -> R
     };
     let providers = Vec::from_iter(known.iter().filter(is_provider).map(reference));
     let (providers, selector) = (&providers, &selector);
-    Roster::new(RosterInput { providers, selector, topology, known, infer_within: None })
+    Roster::new(RosterInput { providers, selector, topology, known })
 }
 
 fn reference(node: &KnownNode) -> NodeRef {

@@ -28,6 +28,7 @@ pub(crate) fn run(bytes: &[u8]) {
             status: NodeStatus::Serving,
             services: Vec::new(),
             topology: None,
+            optional: Default::default(),
         };
         let is_named = filter.names().is_none_or(|it| it.iter().any(|it| it.starts_with("till-7")));
         assert!(!filter.matches(&record) || is_named, "the index by name would miss a match");

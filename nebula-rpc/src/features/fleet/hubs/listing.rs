@@ -117,7 +117,7 @@ fn matching_leaves(mesh: &Mesh, lookup: &Lookup) -> Listing {
 fn withholds(mesh: &Mesh, record: &NodeRecord, service: &str) -> bool {
     record.status == NodeStatus::Serving
         && record.services.iter().all(|own| own.name != service)
-        && standing::extract(record).iter().any(|s| s.service == standing::service_hash(service))
+        && record.standing(standing::service_hash(service)).is_some()
         && Permission::to_serve(service, |_| None)
             .is_none_or(|needed| mesh.denial(record.node, needed).is_none())
 }
@@ -126,7 +126,7 @@ fn withholds(mesh: &Mesh, record: &NodeRecord, service: &str) -> bool {
 pub(crate) fn describe(mesh: &Mesh, leaf: &Leaf, method: Option<&MethodRecord>) -> Listed {
     let record = leaf.record();
     let details = || {
-        let services = record.services.iter().filter(|entry| entry.name != standing::RECORD_NAME);
+        let services = record.services.iter();
         let services = services.map(|entry| (entry.name.clone(), entry.version.clone()));
         Box::new(Details { tags: record.tags.clone(), services: services.collect() })
     };

@@ -155,7 +155,10 @@ pub(super) async fn call<R: DeserializeOwned>(
     let is_leaf_link = mesh.is_via_hub() || mesh.leaf(&to).is_some();
     let min_rate = if is_leaf_link { MIN_LEAF_BYTES_PER_SECOND } else { MIN_BYTES_PER_SECOND };
     let timeout = CALL_TIMEOUT + Duration::from_secs((body.len() / min_rate) as u64);
-    let request = hub_request(method, body.into(), DeadlineBudget::fixed(deadline_after(timeout)));
+    let mut request =
+        hub_request(method, body.into(), DeadlineBudget::fixed(deadline_after(timeout)));
+    // The pacer has charged these before they are sent.
+    request.is_paced = matches!(method, UPLOAD | CONFIRM | ENQUEUE);
     let reply = Box::pin(mesh.call_to(to, request)).await.result?;
     postcard::from_bytes(&reply).map_err(|error| RpcError::ReplyUnwritable(error.to_string()))
 }

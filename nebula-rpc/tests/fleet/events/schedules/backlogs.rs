@@ -67,7 +67,7 @@ impl Backlogs {
 
 /// An upper bound of the events that this hub has queued for the group, or in flight to a worker.
 async fn queue_length(hub: &Node, workers: &BTreeSet<NodeId>) -> usize {
-    let work = hub.cluster().report(hub.id()).await.unwrap().work.unwrap();
+    let work = hub.cluster().report(hub.id()).await.unwrap().work;
     let queue = work.iter().find(|it| it.name == "Reading@database");
     let in_flight = workers.iter().map(|worker| match hub.mesh().peer(worker) {
         peer if peer.connected => peer.in_flight,

@@ -175,7 +175,7 @@ async fn count_losses(Caller { world, workload, node }: Caller, name: &str) {
         sleep(RECORD_STEP).await;
     }
 
-    let reports = node.cluster().report(node.id()).await.unwrap().work.unwrap();
+    let reports = node.cluster().report(node.id()).await.unwrap().work;
     let report = reports.iter().find(|report| report.name == name);
     let (lost, backlog) = report.map_or((0, 0), |it| (it.recent.failed(), it.backlog));
 

@@ -173,8 +173,7 @@ impl State {
         Vec::from_iter(callers.map(|caller| {
             let providers = &Vec::from_iter(live.clone().chain(caller).map(reference));
             let (selector, known) = (&macula_selector::tag("db"), &known);
-            let input =
-                RosterInput { providers, selector, topology: None, known, infer_within: None };
+            let input = RosterInput { providers, selector, topology: None, known };
             let roster = Roster::new(input);
             let votes = roster.voters.iter().filter(|it| {
                 self.replicas[index_of(&it.name)] == Replica::Serving

@@ -298,7 +298,7 @@ impl Client {
             for node in Vec::from_iter(self.node.nodes().iter().map(|node| node.id())) {
                 // A frozen or killed node has no report.
                 let report = self.node.cluster().report(node).await.ok();
-                reports.extend(report.and_then(|report| report.work).unwrap_or_default());
+                reports.extend(report.map(|report| report.work).unwrap_or_default());
             }
             reports.sort_by(|a, b| (a.kind, &a.name).cmp(&(b.kind, &b.name)));
             for work in reports.chunk_by(|a, b| (a.kind, &a.name) == (b.kind, &b.name)) {
