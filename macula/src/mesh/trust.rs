@@ -19,8 +19,6 @@ mod reload;
 mod revocations;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod tests;
 mod warnings;
 
 use std::sync::Arc;

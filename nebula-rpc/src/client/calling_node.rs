@@ -12,7 +12,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use macula::Mesh;
 use macula::identity::NodeId;
-use macula::sync::Mutex;
 use tokio::runtime::{Builder, EnterGuard, Handle, Runtime};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;

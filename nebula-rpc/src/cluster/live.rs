@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use macula::Mesh;
-use macula::directory::{NodeRecord, NodeStatus, View, standing};
+use macula::directory::{NodeRecord, NodeStatus, View};
 use macula::identity::NodeId;
 use macula::sync::Mutex;
 use macula::text::Safe;

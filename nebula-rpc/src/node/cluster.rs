@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::directory::{NodeRecord, NodeStatus, View, standing};
+use macula::directory::{NodeRecord, NodeStatus, View};
 #[cfg(feature = "json")]
 use serde_json::Value;
 

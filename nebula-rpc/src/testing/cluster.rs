@@ -18,7 +18,6 @@ use tokio::time::Instant;
 use super::links::{LinkSelection, Links};
 use super::node::{SimulatedMachine, TestNode, TestNodeBuilder};
 use super::settle::{self, RunningNodes};
-use crate::bootstrap::builder::NodeBuilder;
 use crate::error::{Error, Result};
 use crate::node::Node;
 

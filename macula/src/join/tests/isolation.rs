@@ -77,7 +77,7 @@ async fn unknown_name_is_not_waited_for_but_a_failed_lookup_is() {
         let names = FakeResolver::default();
         let names = if is_dns_down { names.hangs() } else { names };
         let seeds = ["10.0.0.1:9443", "db-2:9443", "db-3:9443"];
-        let node = start_patient(&Site::new(names), 1, &seeds).await;
+        let node = Site::new(names).start(1, &seeds).await;
         sleep(60 * SECOND).await;
         assert_eq!((node.is_isolated(), node.has_joined()), (is_dns_down, !is_dns_down));
     }

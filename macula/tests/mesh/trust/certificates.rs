@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use macula::identity::{Cookie, SecretKey};
+use macula::identity::Cookie;
 use macula::rpc::LEAF_DENIAL;
 
 use super::*;

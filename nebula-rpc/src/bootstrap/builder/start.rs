@@ -21,7 +21,6 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::rpc::Headers;
-use macula::sync::Mutex;
 use nebula_util::cancel::SpawnOnDrop;
 use nebula_util::discard::Discard as _;
 use tokio::runtime::Handle;

@@ -77,16 +77,16 @@ impl RemoteAttempt {
     fn encoding_after_samples(
         &mut self,
         samples: &Bytes,
-        theirs: Option<[u8; 8]>,
+        theirs: [u8; 8],
         plan: &CallPlan,
         payload: &mut dyn CallPayload,
     ) -> Result<NegotiatedEncoding, Box<FailedAttempt>> {
         let mut check = || check_replies(samples, plan.method.info(), payload);
-        let checked = match self.history.as_ref().zip(theirs).filter(|_| plan.via.is_exclusive()) {
-            Some((history, key)) => history.check_samples(key, plan.types_key, samples, check),
+        let checked = match self.history.as_ref().filter(|_| plan.via.is_exclusive()) {
+            Some(history) => history.check_samples(theirs, plan.types_key, samples, check),
             None => check(),
         };
-        let Err(why) = checked else { return Ok(NegotiatedEncoding::FieldNames(theirs)) };
+        let Err(why) = checked else { return Ok(NegotiatedEncoding::FieldNames(Some(theirs))) };
 
         // This node cannot decode the replies of that node.
         if !plan.via.is_forwarded() {
@@ -99,7 +99,6 @@ impl RemoteAttempt {
         }
 
         self.report_outcome(Outcome::Inconclusive);
-        let theirs = theirs.unwrap_or(NO_KEY);
         Err(self.failed_attempt(Failure::IncompatibleReplies { theirs, why }, plan))
     }
 
