@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use macula::fleet::HUB;
-use macula::trust::access::Permission;
 use nebula::bridging::any_cluster;
 use nebula::diagnostics::Departure;
 use nebula::nodes::{LeafInfo, Leaves, ServiceDescription};

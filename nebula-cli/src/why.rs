@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use macula::trust::access::Permission;
 use nebula::diagnostics::IncidentKind;
 use nebula::{CallError, Node, Selector};
 use serde_json::json;

@@ -251,7 +251,7 @@ impl VoterEngine {
         };
         let unavailable_reason = self.unavailable_reason.borrow().clone();
         let reason = unavailable_reason.unwrap_or_else(|| self.describe_missing_voters());
-        NotLeading { leader, reason }
+        NotLeading { leader, reason, is_denied: false }
     }
 
     /// Voter names by id. Empty until all voters have started for the first time.

@@ -7,8 +7,8 @@ use macula::sync::Mutex;
 use macula::trust::access::Permission;
 use nebula::Context;
 use nebula::lock::contract::{
-    Claim, ClaimState, DENIED_PREFIX, HeldLockInfo, JobRun, LockHolder, LockVoters, MAX_COUNT,
-    MAX_WAIT, NAME_HEADER, NotLeading, SINGLETON_HEADER, SessionId,
+    Claim, ClaimState, HeldLockInfo, JobRun, LockHolder, LockVoters, MAX_COUNT, MAX_WAIT,
+    NAME_HEADER, NotLeading, SINGLETON_HEADER, SessionId,
 };
 use rand::seq::IteratorRandom as _;
 use tokio::time::{Instant, sleep, timeout};
@@ -54,7 +54,8 @@ impl LockService {
         };
         mesh.authorize(caller.id, Permission::Serve(service)).map_err(|denial| NotLeading {
             leader: None,
-            reason: format!("{DENIED_PREFIX}{denial}"),
+            reason: denial.to_string(),
+            is_denied: true,
         })
     }
 

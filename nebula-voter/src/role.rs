@@ -56,11 +56,12 @@ impl VoterEngine {
             // Without heartbeats, the other voters elect a leader with a majority and a working disk.
             self.raft.runtime_config().heartbeat(!has_lost_majority && !self.backlog.is_hung());
             // `run_elections` cannot make a leader a candidate. Only the election timer of
-            // `openraft` can, and does so after a failed leadership transfer.
-            self.raft.runtime_config().elect(is_raft_leader);
+            // `openraft` can, and does so after a failed leadership transfer. It stays off while
+            // `start_leading` blocks this loop, during which the voter may be deposed.
+            let is_starting = matches!(role, VoterRole::Leader(_)) && *self.role.borrow() != role;
+            self.raft.runtime_config().elect(is_raft_leader && !is_starting);
             if let VoterRole::Leader(leader) = role {
-                let is_established = *self.role.borrow() == role;
-                if is_established || self.start_leading().await {
+                if !is_starting || self.start_leading().await {
                     self.record_caught_up();
                     self.expire_sessions(leader);
                 } else {

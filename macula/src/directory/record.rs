@@ -185,8 +185,8 @@ impl NodeRecord {
         check_count(Field::Address, self.addrs.len(), MAX_ADDRS)?;
         check_count(Field::ServiceName, self.services.len(), MAX_SERVICES)?;
         check_text(Field::Policy, &self.optional.policy, 0, MAX_CLASS_BYTES)?;
-        let Standings { services, group } = &self.optional.standings;
-        check_count(Field::ServiceName, services.len(), MAX_SERVICES)?;
+        let Standings { services, phases, group } = &self.optional.standings;
+        check_count(Field::ServiceName, services.len().max(phases.len()), MAX_SERVICES)?;
         group.iter().try_for_each(|tag| check_text(Field::Tag, tag, 1, MAX_TAG_BYTES))?;
         self.services.iter().try_for_each(ServiceRecord::check)
     }

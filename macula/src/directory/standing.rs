@@ -19,9 +19,13 @@ use super::{MAX_SERVICES, NodeRecord};
 /// The standings of a node's services.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Standings {
-    /// Omits the services that are advertised and declare nothing.
+    /// Omits the services that are advertised and declare no count.
     #[serde(deserialize_with = "deserialize_bounded::<_, _, MAX_SERVICES>")]
     pub services: Vec<Standing>,
+    /// The phases of the services that resynchronize, by their [hashes](service_hash). A phase does
+    /// not make the node a replica: the standby of a singleton has one too.
+    #[serde(deserialize_with = "deserialize_bounded::<_, _, MAX_SERVICES>")]
+    pub phases: Vec<(u64, ResyncPhase)>,
     /// The tag of the replica group to which the counts apply.
     pub group: Option<String>,
 }
@@ -35,8 +39,6 @@ pub struct Standing {
     pub replicas: u16,
     /// Whether the node advertises the service.
     pub state: Advertising,
-    /// `None` unless the service resynchronizes.
-    pub resync: Option<ResyncPhase>,
 }
 
 /// Whether a node advertises a service that it has.
@@ -46,7 +48,9 @@ pub enum Advertising {
     Advertised,
     /// The node has never advertised it.
     Starting,
-    /// The node has stopped advertising it.
+    /// The node has stopped advertising it. An unknown state is read as this one, because the node
+    /// still has the service.
+    #[serde(other)]
     Withdrawn,
 }
 
@@ -55,10 +59,12 @@ pub enum Advertising {
 pub enum ResyncPhase {
     /// The service does not serve, and will announce `Loading` before it loads its state.
     Idle,
-    /// The service may have begun to load its state.
-    Loading,
     /// The service has loaded its state.
     Serving,
+    /// The service may have begun to load its state. An unknown phase is read as this one, which
+    /// calls to all providers must reach.
+    #[serde(other)]
+    Loading,
 }
 
 impl ResyncPhase {
@@ -71,7 +77,7 @@ impl ResyncPhase {
 impl Standing {
     /// Whether the record's list of services already implies this standing.
     pub(crate) fn is_implied(&self) -> bool {
-        self.replicas == 0 && self.state == Advertising::Advertised && self.resync.is_none()
+        self.replicas == 0 && self.state == Advertising::Advertised
     }
 }
 
@@ -81,7 +87,7 @@ pub fn service_hash(name: &str) -> u64 {
 }
 
 impl NodeRecord {
-    /// The standings of the services that are not advertised, or that declare something.
+    /// The standings of the services that are not advertised, or that declare a count.
     #[doc(hidden)]
     pub fn standings(&self) -> &[Standing] {
         &self.optional.standings.services
@@ -96,12 +102,24 @@ impl NodeRecord {
     /// The phase of the service with this [hash](service_hash), if it resynchronizes.
     #[doc(hidden)]
     pub fn resync_phase(&self, service: u64) -> Option<ResyncPhase> {
-        self.standing(service)?.resync
+        let mut phases = self.optional.standings.phases.iter();
+        phases.find(|(hash, _)| *hash == service).map(|(_, phase)| *phase)
     }
 
     /// The tag that the node has declared as its replica group, if the node has that tag.
     #[doc(hidden)]
     pub fn replica_group(&self) -> Option<&str> {
         self.optional.standings.group.as_deref().filter(|tag| self.tags.contains(*tag))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_state_and_phase_are_read_as_the_cautious_ones() {
+        assert_eq!(postcard::from_bytes(&[9]), Ok(Advertising::Withdrawn));
+        assert_eq!(postcard::from_bytes(&[9]), Ok(ResyncPhase::Loading));
     }
 }

@@ -197,9 +197,9 @@ impl RecordPublisher {
     }
 }
 
-/// Maximum size of a record without its services, in bytes: 6 KiB for the credential, 4 KiB for the
+/// Maximum size of a record without its services, in bytes: 6 KiB for the credential, 7 KiB for the
 /// standings, and the name, tags and addresses.
-const MAX_BYTES_WITHOUT_SERVICES: usize = 17 << 10;
+const MAX_BYTES_WITHOUT_SERVICES: usize = 20 << 10;
 
 impl Mesh {
     /// Adds a service to the running node. If the service is advertised, other nodes receive it

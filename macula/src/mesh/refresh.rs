@@ -204,6 +204,10 @@ impl Refresher {
             let has_record = self.cluster.state().replica().get(&node).is_some();
             if is_new || !has_record || self.local.is_hidden {
                 channel.link.lane.push_if_open(&Message::Pull(vec![node]));
+                // If the peer's lane is full, its record follows its next ping response.
+                if !answers_ping(&channel).await {
+                    break;
+                }
             }
             if !answers_ping(&channel).await {
                 break;

@@ -17,6 +17,8 @@ pub const MAX_HEADER_VALUE_BYTES: usize = 8 << 10;
 /// three bytes.
 pub const MAX_HEADERS_BYTES: usize = 16 << 10;
 
+/// Maximum length of an optional header's value, so that it leaves space for the necessary ones.
+const MAX_OPTIONAL_VALUE_BYTES: usize = 1 << 10;
 /// The size of an entry's length fields.
 const LENGTH_FIELDS_BYTES: usize = 3;
 
@@ -97,9 +99,9 @@ impl Headers {
     }
 
     /// Inserts a non-essential header, such as trace context. Returns `false` and changes nothing
-    /// if the header is invalid or does not fit.
+    /// if the header is invalid, does not fit, or has a value of over 1 KiB.
     pub fn insert_optional(&mut self, key: &str, value: &str) -> bool {
-        self.insert(key, value).is_ok()
+        value.len() <= MAX_OPTIONAL_VALUE_BYTES && self.insert(key, value).is_ok()
     }
 
     /// Removes a header, and returns whether it was present.

@@ -23,15 +23,15 @@ pub(crate) trait NodeDiagnostics {
     async fn report(&self, cx: &Context) -> NodeReport;
 
     /// Streams the events of this name that the node publishes from now on, filtered by a key
-    /// pattern.
+    /// pattern. With `replays_retained`, it starts with the last event of each key that is retained.
     // Each reader holds a permit while it reads. The remaining permits are for reports.
     #[api(timeout = "5s", max_concurrent = 48)]
-    async fn events(&self, name: String, key: Option<String>) -> impl Stream<Item = TappedEvent>;
-
-    /// Like `events` for all keys, but starts with the last event of each key if the type retains
-    /// them.
-    #[api(timeout = "5s", max_concurrent = 48)]
-    async fn last_events(&self, name: String) -> impl Stream<Item = TimedEvent>;
+    async fn events(
+        &self,
+        name: String,
+        key: Option<String>,
+        replays_retained: bool,
+    ) -> impl Stream<Item = TimedEvent>;
 
     /// Fetches the report of another node, if that node is reachable from this one.
     #[api(idempotent, timeout = "5s", max_concurrent = 48)]

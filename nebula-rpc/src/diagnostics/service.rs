@@ -63,12 +63,13 @@ impl NodeDiagnostics for DiagnosticsService {
         self.node().map_or_else(NodeReport::empty, |node| redacted(report(&node), &node, cx))
     }
 
-    async fn events(&self, name: String, key: Option<String>) -> impl Stream<Item = TappedEvent> {
-        self.tap(&WantedEvents { name, key, replays_retained: false }).map(|timed| timed.event)
-    }
-
-    async fn last_events(&self, name: String) -> impl Stream<Item = TimedEvent> {
-        self.tap(&WantedEvents { name, key: None, replays_retained: true })
+    async fn events(
+        &self,
+        name: String,
+        key: Option<String>,
+        replays_retained: bool,
+    ) -> impl Stream<Item = TimedEvent> {
+        self.tap(&WantedEvents { name, key, replays_retained })
     }
 
     async fn report_of(&self, cx: &Context, target: NodeId) -> Option<NodeReport> {

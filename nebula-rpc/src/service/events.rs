@@ -128,7 +128,7 @@ impl Events {
                 member = member => match member {
                     Ok((MemberEvent::Up(node), _)) => return Some(NodeEvent::Up(node)),
                     Ok((MemberEvent::Down(node), record)) => {
-                                                    self.departure = Some(NodeEvent::departure(node, record.as_deref()));
+                        self.departure = Some(NodeEvent::departure(node, record.as_deref()));
                         return Some(NodeEvent::Down(node));
                     }
                     Ok(_) => {}

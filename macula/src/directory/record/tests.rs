@@ -31,7 +31,11 @@ fn record() -> NodeRecord {
         optional: OptionalFields {
             credential: Bytes::from_static(b"chain"),
             policy: "f00d".into(),
-            standings: Standings { services: vec![standing(1)], group: Some("eu".into()) },
+            standings: Standings {
+                services: vec![standing(1)],
+                phases: vec![(1, ResyncPhase::Loading)],
+                group: Some("eu".into()),
+            },
             is_searching: true,
             is_provisional: true,
             tcp_port: Some(443),
@@ -40,8 +44,7 @@ fn record() -> NodeRecord {
 }
 
 fn standing(service: u64) -> Standing {
-    let resync = Some(ResyncPhase::Loading);
-    Standing { service, replicas: 3, state: Advertising::Withdrawn, resync }
+    Standing { service, replicas: 3, state: Advertising::Withdrawn }
 }
 
 fn sign(message: &[u8]) -> [u8; 64] {

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::directory::standing::{Advertising, Standing, Standings, service_hash};
+use crate::directory::standing::{Advertising, ResyncPhase, Standing, Standings, service_hash};
 use crate::directory::{MAX_RECORD_BYTES, NodeRecord, ServiceRecord};
 use crate::error::ServeError;
 use crate::rpc::{Method, Service};
@@ -26,6 +26,7 @@ pub(crate) struct ServiceTable {
     /// For each wire id, the service and the index of the method in it.
     methods: BTreeMap<u64, (Arc<Service>, usize)>,
     standings: Vec<Standing>,
+    phases: Vec<(u64, ResyncPhase)>,
 }
 
 impl ServiceTable {
@@ -72,8 +73,11 @@ impl ServiceTable {
         }
 
         let standings = self.standings_of(services);
+        let phases = Vec::from_iter(services.iter().filter_map(|service| {
+            Some((service_hash(&service.name), service.handler.resync_phase()?))
+        }));
         let services = services.to_vec();
-        Ok(Self { version: self.version + 1, services, sizes, methods, standings })
+        Ok(Self { version: self.version + 1, services, sizes, methods, standings, phases })
     }
 
     /// The standings of `services`.
@@ -86,8 +90,7 @@ impl ServiceTable {
         started.sort_unstable_by_key(|standing| standing.service);
 
         let standing = |service: &Arc<Service>| {
-            let resync = service.handler.resync_phase();
-            let replicas = service.handler.replicas().or(resync.and(Some(0)))?;
+            let replicas = service.handler.replicas()?;
             let hash = service_hash(&service.name);
             let state = if service.advertised {
                 Advertising::Advertised
@@ -96,7 +99,7 @@ impl ServiceTable {
             } else {
                 Advertising::Starting
             };
-            Some(Standing { service: hash, replicas, state, resync })
+            Some(Standing { service: hash, replicas, state })
         };
 
         services.iter().filter_map(standing).collect()
@@ -106,7 +109,11 @@ impl ServiceTable {
     pub(crate) fn standings(&self) -> Standings {
         let declared = self.standings.iter().filter(|standing| !standing.is_implied());
         let group = self.services.iter().find_map(|service| service.handler.replica_group());
-        Standings { services: declared.copied().collect(), group: group.map(str::to_owned) }
+        Standings {
+            services: declared.copied().collect(),
+            phases: self.phases.clone(),
+            group: group.map(str::to_owned),
+        }
     }
 
     /// The size of all services in the node record, in bytes.
@@ -187,6 +194,26 @@ mod tests {
         assert_eq!(find(4), None);
         let names: Vec<_> = table.records().into_iter().map(|record| record.name).collect();
         assert_eq!(names, ["a"]);
+    }
+
+    #[test]
+    fn standby_that_resynchronizes_has_a_phase_but_no_standing() {
+        struct Standby;
+
+        impl Handler for Standby {
+            fn handle(&self, _: Incoming) -> crate::rpc::HandlerFuture {
+                Box::pin(std::future::pending())
+            }
+
+            fn resync_phase(&self) -> Option<ResyncPhase> {
+                Some(ResyncPhase::Idle)
+            }
+        }
+
+        let standby = Service::new("a", [], Arc::new(Standby)).advertised(false);
+        let phases = vec![(service_hash("a"), ResyncPhase::Idle)];
+        let table = ServiceTable::new(&[standby.into()]).unwrap();
+        assert_eq!(table.standings(), Standings { phases, ..Standings::default() });
     }
 
     #[test]

@@ -64,7 +64,7 @@ fn each_service_has_the_providers_and_callers_of_its_kind() {
         ("nebula.dht", "request", "anyone", "anyone"),
         ("nebula.node", "for_members", "anyone", "anyone"),
         ("nebula.node", "drain", "anyone", "ops deploy"),
-        ("nebula.node", "last_events", "anyone", "ops deploy"),
+        ("nebula.node", "events", "anyone", "ops deploy"),
         ("nebula.node", "unlisted", "anyone", "ops deploy"),
         ("nebula.replica", "for_admins", "anyone", "ops deploy"),
         ("nebula.unknown", "get", "", "ops"),

@@ -129,12 +129,15 @@ fn header_limits_apply_when_inserting_and_when_reading() {
 }
 
 #[test]
-fn optional_header_is_omitted_only_if_it_does_not_fit() {
+fn optional_header_is_omitted_if_it_is_long_or_does_not_fit() {
     let mut headers = Headers::new();
-    assert!(headers.insert_optional("a", &"v".repeat(MAX_HEADER_VALUE_BYTES)));
+    assert!(!headers.insert_optional("a", &"v".repeat(1025)));
+    assert!(headers.insert_optional("a", &"v".repeat(1024)));
 
+    headers.insert("b", &"v".repeat(7500)).unwrap();
+    headers.insert("c", &"v".repeat(7500)).unwrap();
     let before = headers.clone();
-    assert!(!headers.insert_optional("b", &"v".repeat(MAX_HEADER_VALUE_BYTES)));
+    assert!(!headers.insert_optional("d", &"v".repeat(1024)));
     assert_eq!(headers, before);
 }
 

@@ -122,8 +122,8 @@ fn listed_services(record: &NodeRecord) -> BTreeSet<u64> {
 }
 
 fn resyncing_services(record: &NodeRecord) -> impl Iterator<Item = u64> {
-    let resyncing = record.standings().iter().filter(|standing| standing.resync.is_some());
-    resyncing.map(|standing| standing.service)
+    let listed = listed_services(record).into_iter();
+    listed.filter(|service| record.resync_phase(*service).is_some())
 }
 
 impl LiveCluster {

@@ -150,7 +150,7 @@ pub(crate) fn insert_propagated(headers: &mut Headers, key: &str, value: &str) {
         key,
         bytes = value.len(),
         left_out,
-        "trace header is not propagated, because the call's headers would exceed their limits"
+        "trace header is not propagated, because it exceeds 1 KiB or the call's headers are full"
     );
 }
 

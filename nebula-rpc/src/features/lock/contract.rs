@@ -20,9 +20,6 @@ pub use crate::wire_keys::{NAME_HEADER, SINGLETON_HEADER};
 
 /// The service name that each voter advertises in the directory.
 pub const SERVICE: &str = crate::contract::LOCK_SERVICE;
-/// Marks a denial by the access policy, which travels as a [`NotLeading`] whose `reason` has this
-/// prefix.
-pub const DENIED_PREFIX: &str = "denied by the access policy: ";
 /// The maximum length of the name of a lock, in bytes.
 pub const MAX_NAME_BYTES: usize = 128;
 /// The maximum number of sessions, of locks, and of queued claims per lock.
@@ -123,8 +120,10 @@ pub struct JobRun {
 pub struct NotLeading {
     /// The name of the current leader, if there is one.
     pub leader: Option<String>,
-    /// Human-readable reason why there is no leader.
+    /// Human-readable reason why there is no leader, or for the denial.
     pub reason: String,
+    /// The access policy has denied the request, so no other voter would grant it either.
+    pub is_denied: bool,
 }
 
 impl fmt::Display for NotLeading {

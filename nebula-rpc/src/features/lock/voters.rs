@@ -12,7 +12,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::LockError;
-use super::contract::DENIED_PREFIX;
 use super::contract::{LockVotersClient, NotLeading, SERVICE};
 use crate::client::error::CallError;
 use crate::node::Node;
@@ -87,8 +86,8 @@ impl VoterClient {
                     return Ok(response);
                 }
                 Err(CallError::App(rejection)) => {
-                    if let Some(reason) = rejection.reason.strip_prefix(DENIED_PREFIX) {
-                        return Err(LockError::Denied { reason: reason.to_owned() });
+                    if rejection.is_denied {
+                        return Err(LockError::Denied { reason: rejection.reason });
                     }
                     let leader = self.find_by_name(rejection.leader.as_deref());
                     self.set_leader(leader.filter(|leader| !tried.contains(leader)));

@@ -22,7 +22,6 @@ use crate::client::attempt::request::RemoteRequest;
 use crate::client::encoding::{NegotiatedEncoding, check_replies};
 use crate::client::failed::FailedAttempt;
 use crate::client::plan::CallPlan;
-use crate::payload::types::NO_KEY;
 use crate::payload::values::CallPayload;
 use crate::routing::outcome::Outcome;
 use crate::service::failure::Failure;

@@ -235,12 +235,8 @@ async fn tap_publisher(
     } else {
         let WantedEvents { name, key, replays_retained } = filter;
         let client = NodeDiagnosticsClient::new(node);
-        if replays_retained {
-            client.last_events(name).to(publisher.id).no_wait().await?.boxed()
-        } else {
-            let events = client.events(name, key).to(publisher.id).await?;
-            events.map(|event| event.map(|event| TimedEvent { event, time: None })).boxed()
-        }
+        let call = client.events(name, key, replays_retained).to(publisher.id);
+        if replays_retained { call.no_wait() } else { call }.await?.boxed()
     };
 
     // Sending fails only if the reader is gone, which aborts this task.
