@@ -227,7 +227,7 @@ async fn provisional_cluster() -> (Site, [Mesh; 3]) {
 async fn start_provisional(site: &Site, seeds: &[&str]) -> [Mesh; 3] {
     let first = site.start_impatient(1, seeds).await;
     timeout(TEST_TIMEOUT, first.joining().wait_for(|it| it.joined)).await.unwrap().unwrap();
-    let client = site.start(9, &["10.0.0.1:9443"]).await;
+    let client = site.start_impatient(9, &["10.0.0.1:9443"]).await;
     let second = site.start_impatient(2, seeds).await;
     let nodes = [first, second, client];
     tokio::time::sleep(60 * SECOND).await;

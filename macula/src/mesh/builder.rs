@@ -19,6 +19,7 @@ use crate::join::resolve::{NameResolver, SystemResolver};
 use crate::limits::Limits;
 use crate::rpc::Service;
 use crate::transport::MemoryNetwork;
+use crate::trust::access::MethodAccessFn;
 use crate::trust::sources::TrustSettings;
 
 /// Configures a node before it starts.
@@ -28,6 +29,7 @@ pub struct MeshBuilder {
     pub(crate) tags: Vec<String>,
     pub(crate) realm: String,
     pub(crate) trust: TrustSettings,
+    pub(crate) method_access: MethodAccessFn,
     pub(crate) config_dir: Option<PathBuf>,
     pub(crate) identity: KeySource,
     pub(crate) listen: Option<SocketAddr>,
@@ -85,6 +87,7 @@ impl MeshBuilder {
             tags: Vec::new(),
             realm: DEFAULT_REALM.into(),
             trust: TrustSettings::default(),
+            method_access: |_, _| None,
             config_dir: None,
             identity: KeySource::Ephemeral,
             listen: None,

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use zeroize::Zeroizing;
 
-use super::access::MethodAccessFn;
 use super::access::{AccessPolicy, load};
 use super::folder::{
     CA_FILE, CHAIN_FILE, CertFolder, KEY_FILE, MAX_FILE_BYTES, REVOCATIONS_FILE, invalid,
@@ -37,7 +36,6 @@ pub(crate) struct TrustSettings {
     pub(crate) token: Option<Token>,
     pub(crate) allow_cookie: Option<bool>,
     pub(crate) require_policy: Option<bool>,
-    pub(crate) method_access: Option<MethodAccessFn>,
     pub(crate) ignores_certs_in_env: bool,
 }
 

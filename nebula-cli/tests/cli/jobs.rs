@@ -44,7 +44,7 @@ async fn jobs_are_shown_and_changed_through_their_runners() {
     assert_output(&jobs("show 7").await, 1, "no job 7");
 
     serve_queue(&cluster.node, "billing", 0, "").await;
-    assert_output(&jobs("repeat 9").await, 2, "billing, shop");
+    assert_output(&jobs("retry 9").await, 2, "billing, shop");
     assert_output(
         &jobs("repeat --state failed --queue shop --table").await,
         0,

@@ -79,7 +79,6 @@ async fn commands_show_the_cluster_and_call_its_services() {
         (&["why", "Users.find", "--table"], "db-1", 0),
         (&["why", "Users.fnd", "--table"], "available methods: find, rename, names, hang", 4),
         (&["why", "Nope.x"], "Nope", 4),
-        (&["why", "Nope.x"], r#""can_be_asked":[]"#, 4),
         (&["nodes", "--realm", "no realm"], "realm", 2),
         (&["nodes", "--seed", "http://db-1"], "invalid seed", 2),
         (&["voters", "--table"], "db-1   leads", 0),
@@ -115,6 +114,9 @@ async fn commands_show_the_cluster_and_call_its_services() {
         assert!(text(shown).contains(expected), "{args:?}: {output:?}");
         assert!(!output.stdout.contains(&0x1b) && !output.stderr.contains(&0x1b), "{args:?}");
     }
+    let why = run(&cluster, &["why", "Nope.x"]).await;
+    assert!(text(&why.stdout).contains(r#""can_be_asked":[]"#), "{why:?}");
+
     // The CLI never appeared as a cluster member.
     assert_eq!(web.nodes().len(), 2);
     lock.release().await;

@@ -80,7 +80,7 @@ impl Archive for Vault {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn call_applies_the_selector_of_the_contract() {
-    let (cluster, replicas) = start("cli-selector", |node| node.replicas(3)).await;
+    let (cluster, _replicas) = start("cli-selector", |node| node).await;
     let called = async |options: &[&str]| {
         let args = [&["call", "Ledger.audit", "--all", "--require-all"], options].concat();
         let output = run(&cluster, &args).await;
@@ -90,7 +90,11 @@ async fn call_applies_the_selector_of_the_contract() {
     assert_eq!(called(&[]).await, [true, true, false]);
     assert_eq!(called(&["--on", "&west"]).await, [false, false, true]);
     assert_eq!(called(&["--among", "l-3"]).await, [false, false, true]);
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn whole_count_applies_although_the_contract_selects_fewer_replicas() {
+    let (cluster, replicas) = start("cli-counted", |node| node.replicas(3)).await;
     for node in &replicas {
         node.serve(Vault).await.unwrap();
     }

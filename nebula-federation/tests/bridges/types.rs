@@ -1,12 +1,8 @@
 //! Callers and callees whose types differ. The bridges know none of the types.
 
-use bytes::Bytes;
 use futures_util::future::join_all;
-use macula::rpc::{DeadlineBudget, Headers, Request};
-use nebula::bridging::method_id;
 use nebula::prelude::*;
 use serde_json::json;
-use tokio::time::Instant;
 
 use crate::fixture::{SECOND, Shelf, Shop, StockClient, World, offered};
 

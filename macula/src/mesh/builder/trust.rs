@@ -85,7 +85,7 @@ impl MeshBuilder {
     /// Sets who may call the methods of the built-in services of the library above this crate.
     #[doc(hidden)]
     pub fn method_access(mut self, lookup: MethodAccessFn) -> Self {
-        self.trust.method_access = Some(lookup);
+        self.method_access = lookup;
         self
     }
 

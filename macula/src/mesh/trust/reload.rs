@@ -117,9 +117,7 @@ impl LoadedTrust {
                 .map_err(|error| self.files.sources.certificate_error(error))?;
         }
         let mut store = TrustStore::new(policy, builder.memory.is_some());
-        if let Some(method_access) = builder.trust.method_access {
-            store.method_access = method_access;
-        }
+        store.method_access = builder.method_access;
         *store.revocations.lock() = self.revocations;
         Ok((store, self.files))
     }

@@ -27,7 +27,8 @@ const GENERATED: &str = "deferred timeout_ms max_concurrent queue max_extensions
 const NOT_SETTINGS: &str = "ConcurrencyLimits::method ConcurrencyLimits::service \
     EventCursor::advance EventCursor::get EventCursor::is_past Gate::adaptive_limit Gate::backlog \
     Gate::flow EventSet::insert EventSet::remove EventSet::first OpaqueEvents::begin_import \
-    OpaqueEvents::skip_to OpaqueEvents::report_group_loss EventSet::contains resync_phase \
+    OpaqueEvents::skip_to OpaqueEvents::report_group_loss EventSet::contains \
+    NodeRecord::resync_phase NodeRecord::standing \
     Permit::observe Lease::new Lease::is_held Lease::remaining Lease::renew Method::new \
     ServiceInfo::find Service::started View::providers View::provider_list next_generation \
     MeshBuilder::identity_in_life NodeBuilder::random_seed MemoryNetwork::new Cluster::new run \
