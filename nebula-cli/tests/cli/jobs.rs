@@ -45,11 +45,7 @@ async fn jobs_are_shown_and_changed_through_their_runners() {
 
     serve_queue(&cluster.node, "billing", 0, "").await;
     assert_output(&jobs("retry 9").await, 2, "billing, shop");
-    assert_output(
-        &jobs("repeat --state failed --queue shop --table").await,
-        0,
-        "1498 jobs retried",
-    );
+    assert_output(&jobs("retry --state failed --queue shop --table").await, 0, "1498 jobs retried");
 }
 
 /// Job 3 has failed, and blocks job 4.

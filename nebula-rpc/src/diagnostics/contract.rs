@@ -12,7 +12,7 @@ use crate::cluster::logic::departures::Departure;
 use crate::context::Context;
 use crate::node::history::ClusterHistory;
 use crate::node::history::figures::PastFigures;
-use crate::node::report::{NodeReport, ObjectsReport, TappedEvent, TimedEvent};
+use crate::node::report::{NodeReport, ObjectsReport, TimedEvent};
 use crate::work::report::WorkSamples;
 
 /// Node diagnostics. Served by every node that is not hidden.

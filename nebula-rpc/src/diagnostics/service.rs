@@ -27,7 +27,7 @@ use crate::node::Node;
 use crate::node::history::ClusterHistory;
 use crate::node::history::figures::PastFigures;
 use crate::node::report::{
-    NodeReport, ObjectsReport, RefusedPeer, ServiceReport, TappedEvent, TimedEvent, WantedEvents,
+    NodeReport, ObjectsReport, RefusedPeer, ServiceReport, TimedEvent, WantedEvents,
 };
 use crate::service::instance::ServiceHandle;
 use crate::work::report::WorkSamples;
