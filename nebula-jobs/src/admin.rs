@@ -210,8 +210,10 @@ pub struct JobCount {
     pub late_ms: u64,
     /// How many of these are recurring jobs that keep failing: their last run used up its attempts,
     /// or their last three attempts failed.
+    #[serde(default)]
     pub failing: u64,
     /// Whether the method is paused, so that runners do not claim its jobs.
+    #[serde(default)]
     pub is_paused: bool,
 }
 
@@ -256,8 +258,10 @@ pub struct Job {
     /// The period of a recurring job, in milliseconds.
     pub period_ms: Option<i64>,
     /// The cron expression of a recurring job.
+    #[serde(default)]
     pub cron: Option<String>,
     /// The time zone of the cron expression.
+    #[serde(default)]
     pub time_zone: Option<String>,
     /// The number of attempts started.
     pub attempts: i32,
