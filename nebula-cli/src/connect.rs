@@ -89,8 +89,18 @@ async fn wait_for_cluster(
     Err(no_node_error(target, &text))
 }
 
+pub(crate) const VERSION_REMEDY: &str = "use the CLI of the release that the cluster runs";
+
+/// Whether a failure to connect is that a node has answered with an unsupported wire version.
+pub(crate) fn is_version_mismatch(reason: &str) -> bool {
+    reason.contains("wire version")
+}
+
 fn no_node_error(target: &TargetCluster, reason: &str) -> CommandError {
     // The seed is right if a node has answered.
+    if is_version_mismatch(reason) {
+        return CommandError::NoNodeFound(format!("{reason}; {VERSION_REMEDY}"));
+    }
     if reason.contains(if target.certs.is_some() {
         "certificate"
     } else {

@@ -48,6 +48,7 @@ pub(crate) use self::jobs::check_jobs;
 pub(crate) use self::verdict::Verdict;
 use crate::cli::ClusterOptions;
 use crate::connect::connect;
+use crate::connect::{VERSION_REMEDY, is_version_mismatch};
 use crate::error::{CommandError, CommandResult};
 use crate::locate::TargetCluster;
 use crate::output::{self, Output, join_limited, pluralize};
@@ -83,11 +84,12 @@ pub(crate) async fn doctor(
         }
         Err(error) => {
             let text = error.text().unwrap_or_default().to_owned();
-            findings.push(problem(
-                FindingId::ClusterUnreachable,
-                text,
-                remedy_for_no_node(&target),
-            ));
+            let remedy = if is_version_mismatch(&text) {
+                VERSION_REMEDY.to_owned()
+            } else {
+                remedy_for_no_node(&target)
+            };
+            findings.push(problem(FindingId::ClusterUnreachable, text, remedy));
         }
     }
 
