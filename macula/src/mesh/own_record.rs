@@ -95,8 +95,7 @@ impl RecordPublisher {
     }
 
     /// Like [`try_update_record`](Self::try_update_record), but calls `before_publish` after the
-    /// record has been accepted and before
-    /// it is published, while the cluster state is locked.
+    /// record has been accepted and before it is published, while the cluster state is locked.
     ///
     /// Fails if the record would exceed a limit. In that case nothing is changed, and
     /// `before_publish` is not called.

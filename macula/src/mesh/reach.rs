@@ -4,8 +4,8 @@
 //! connection that carries those packets where UDP is blocked. This file has the state that a
 //! running node keeps about both, and the functions that choose its default addresses at startup.
 //!
-//! The addresses of a [`NodeRecord`] include *virtual addresses*, to which packets are sent through a
-//! relay. [`Reachability::addrs`] writes the entries in this order:
+//! The addresses of a [`NodeRecord`] include *virtual addresses*, to which packets are sent through
+//! a relay. [`Reachability::addrs`] writes the entries in this order:
 //!
 //! | entry | form | read by |
 //! |---|---|---|

@@ -396,6 +396,7 @@ pub struct Caller {
 /// `Malformed`, `Denied`, `Overloaded`, `Expired` and `Draining` guarantee that the method body was
 /// not run, and this guarantee is reported to the caller.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
 pub enum HandlerError {
     /// The arguments could not be decoded; the body was not run.
     Malformed(String),
