@@ -10,7 +10,7 @@
 //! session, so they cannot be relayed. If the dialler's proof is invalid, the listener sends
 //! nothing: it closes the connection with a bare error code, and only logs the reason.
 //!
-//! A peer whose wire version is too old is rejected only after its proof, and is told why.
+//! A peer whose wire version is too old is rejected only after its proof, and is sent the reason.
 //!
 //! If both nodes have certificates, `Hello` and `Welcome` are each followed by the sender's
 //! credential, and a node without a cluster secret sends zeros as its proof. A dialler whose

@@ -86,7 +86,7 @@ pub(crate) enum AdmissionError {
 }
 
 impl AdmissionError {
-    /// Closes the connection. The peer is told the reason only if its certificate or its wire
+    /// Closes the connection. The peer is sent the reason only if its certificate or its wire
     /// version was rejected, because the remedy is on its side.
     pub(crate) fn close(&self, connection: &Connection) {
         match self {
