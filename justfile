@@ -26,10 +26,10 @@ fix:
 quickstart *args:
     cargo run -p quickstart -- {{args}}
 
-# libFuzzer on one target for some seconds, from its corpus; what it finds is in `fuzz/artifacts`.
+# libFuzzer on one target for some seconds, from its corpus; what it finds is in `tests/fuzz/artifacts`.
 fuzz target seconds="60":
-    mkdir -p fuzz/target/inputs/{{target}} fuzz/artifacts
-    cd fuzz && RUSTFLAGS="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table -Cllvm-args=-sanitizer-coverage-trace-compares --cfg fuzzing" cargo run --target "$(rustc -vV | sed -n 's/^host: //p')" --bin {{target}} -- -max_total_time={{seconds}} -artifact_prefix=artifacts/{{target}}- target/inputs/{{target}} corpus/{{target}}
+    mkdir -p tests/fuzz/target/inputs/{{target}} tests/fuzz/artifacts
+    cd tests/fuzz && RUSTFLAGS="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table -Cllvm-args=-sanitizer-coverage-trace-compares --cfg fuzzing" cargo run --target "$(rustc -vV | sed -n 's/^host: //p')" --bin {{target}} -- -max_total_time={{seconds}} -artifact_prefix=artifacts/{{target}}- target/inputs/{{target}} corpus/{{target}}
 
 # Mutation testing: `just mutants routing --re Breaker`, or `just mutants patches`.
 mutants *args="all":

@@ -41,7 +41,7 @@ jobs:
     runs-on: ${{ matrix.os }}
     timeout-minutes: 60
     steps:
-      # nebula-rpc/docs is a symbolic link, and tests compare files byte for byte.
+      # nebula/docs is a symbolic link, and tests compare files byte for byte.
       - run: git config --global core.symlinks true && git config --global core.autocrlf false
       - uses: actions/checkout@v4
       - uses: Swatinem/rust-cache@v2

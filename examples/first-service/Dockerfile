@@ -2,7 +2,7 @@
 FROM rust:1.100-slim-bookworm AS build
 # The context `nebula` is a checkout of nebula.
 COPY --from=nebula . /nebula
-RUN cargo install --locked --path /nebula/nebula-cli --root /out
+RUN cargo install --locked --path /nebula/extensions/cli --root /out
 WORKDIR /shop
 COPY . .
 # In here, the checkout has another path than on your machine.

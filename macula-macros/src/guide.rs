@@ -70,10 +70,10 @@ fn module_name(file: &str) -> Option<String> {
 /// that item.
 fn api_link(file: &str, anchor: &str) -> Option<String> {
     let item = anchor.split('"').nth(1).filter(|_| file.ends_with(".rs"))?;
-    match file.split('/').next()? {
+    match file.split_once("/src/")?.0 {
         "macula-macros" => Some(format!("macro@crate::{item}")),
-        "nebula-rpc" | "macula" | "internal" => Some(format!("crate::{item}")),
-        _ => None,
+        package if package.starts_with("extensions/") => None,
+        _ => Some(format!("crate::{item}")),
     }
 }
 
@@ -176,12 +176,12 @@ mod tests {
     fn links_to_source_files_lead_to_the_items_that_nebula_exports() {
         assert_eq!(
             converted(
-                "[a](../../nebula-rpc/src/context.rs#L7 \"Context::extend\") \
+                "[a](../../nebula/src/context.rs#L7 \"Context::extend\") \
                  [b](../../macula-macros/src/lib.rs#L7 \"service\") \
-                 [c](../../nebula-jobs/src/jobs.rs#L7 \"Jobs\")"
+                 [c](../../extensions/jobs/src/jobs.rs#L7 \"Jobs\")"
             ),
             "[a](crate::Context::extend) [b](macro@crate::service) \
-             c (`nebula-jobs/src/jobs.rs` in the repository)"
+             c (`extensions/jobs/src/jobs.rs` in the repository)"
         );
     }
 

@@ -1,6 +1,6 @@
 #![cfg(target_os = "linux")]
 
-#[path = "../../../nebula-cli/tests/cli/dashboard/browser.rs"]
+#[path = "../../../extensions/cli/tests/cli/dashboard/browser.rs"]
 #[expect(dead_code)]
 mod browser;
 #[path = "login/reconnection.rs"]

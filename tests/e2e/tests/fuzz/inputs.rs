@@ -13,7 +13,7 @@ pub fn targets() -> Vec<Target> {
 
 /// Returns the directory of the corpus, which has a folder for each target.
 pub fn folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus")
 }
 
 /// Returns the inputs of a target, sorted by name.

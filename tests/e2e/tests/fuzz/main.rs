@@ -1,4 +1,4 @@
-//! Runs the fuzz targets (`fuzz/`) on their committed corpus and on mutations of valid inputs. An
+//! Runs the fuzz targets (`tests/fuzz/`) on their committed corpus and on mutations of valid inputs. An
 //! input that crashed a target is added to the corpus, and so becomes a case of this test.
 //!
 //! `FUZZ_CORPUS=write cargo test -p e2e --test fuzz` adds the samples to the corpus.

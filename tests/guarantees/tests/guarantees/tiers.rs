@@ -26,7 +26,7 @@ fn one_cell_of_each_path() {
     run(runs("unary/!canary,undeclared/caller_cancels"));
 }
 
-/// Each patch in `tests/mutants` that names this test makes one of these fail.
+/// Each patch in `.ci/bugs` that names this test makes one of these fail.
 #[test]
 #[ignore = "slow"]
 fn pinned_cells() {

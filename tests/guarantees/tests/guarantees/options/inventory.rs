@@ -17,15 +17,15 @@ const CRATES: [&str; 5] =
 /// Lists of names: their owner, their file, the text before and after them, and that before each.
 const LISTS: &[[&str; 5]] = &[
     ["Limits", "macula/src/limits.rs", "pub struct Limits {", "\n}", "\n    pub "],
-    ["Quota", "nebula-federation/src/quota.rs", "pub struct Quota {", "\n}", "\n    pub "],
-    ["Policy", "nebula-rpc/src/contract/policy.rs", "pub enum Policy {", "\n}", "\n    "],
-    ["Plugin", "nebula-rpc/src/service/plugin/mod.rs", "\npub trait Plugin", "\n}", "\n    fn "],
+    ["Quota", "extensions/federation/src/quota.rs", "pub struct Quota {", "\n}", "\n    pub "],
+    ["Policy", "nebula/src/contract/policy.rs", "pub enum Policy {", "\n}", "\n    "],
+    ["Plugin", "nebula/src/service/plugin/mod.rs", "\npub trait Plugin", "\n}", "\n    fn "],
     ["api", "macula-macros/src/model.rs", "const API_OPTIONS: &str =", ";", " "],
     ["service", "macula-macros/src/model.rs", "const SERVICE_OPTIONS: &str =", ";", " "],
     ["event", "macula-macros/src/event.rs", "const OPTIONS: &str =", ";", " "],
     [
         "ServiceHandle",
-        "nebula-rpc/src/service/instance/handle.rs",
+        "nebula/src/service/instance/handle.rs",
         "\nimpl ServiceHandle {",
         "\n}",
         "\n    pub async fn ",

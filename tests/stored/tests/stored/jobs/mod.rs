@@ -3,6 +3,6 @@
 mod contracts;
 mod dumps;
 #[expect(dead_code, reason = "the tests of nebula-jobs use the rest")]
-#[path = "../../../../../nebula-jobs/tests/jobs/fixture.rs"]
+#[path = "../../../../../extensions/jobs/tests/jobs/fixture.rs"]
 mod fixture;
 mod migrations;

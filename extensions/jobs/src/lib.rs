@@ -1,0 +1,80 @@
+//! Background jobs for nebula: a durable queue of service calls in Postgres.
+//!
+//! A job runs at least once, so **an email may be sent twice**. The guide page "Background jobs",
+//! `nebula::guide::jobs`, lists the guarantees. Start with `Jobs`.
+//!
+//! # Cargo features
+//!
+//! | feature | adds |
+//! |---|---|
+//! | `postgres` (default) | `Jobs`; without it there are only [`CurrentJob`] for handlers, and [`admin`] and [`migration_sql`] for tools |
+//! | `tls` | TLS with certificate checks, configured by the URL |
+//! | `sqlx` | support for sqlx transactions in `within` |
+//! | `metrics` | counts and timings, recorded through the `metrics` crate |
+//! | `testing` | the module `testing`, with a store in memory |
+
+#![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
+
+#[cfg(feature = "postgres")]
+mod add;
+pub mod admin;
+#[cfg(feature = "postgres")]
+mod builder;
+mod current;
+#[cfg(feature = "postgres")]
+mod error;
+#[cfg(feature = "postgres")]
+mod flow;
+#[cfg(feature = "postgres")]
+mod health;
+#[cfg(feature = "postgres")]
+mod jobs;
+#[cfg(feature = "postgres")]
+mod metrics;
+mod migration;
+#[cfg(feature = "postgres")]
+mod operate;
+#[cfg(feature = "postgres")]
+mod outcome;
+#[cfg(feature = "postgres")]
+mod postgres;
+#[cfg(feature = "postgres")]
+mod recurring;
+#[cfg(feature = "postgres")]
+mod runner;
+#[cfg(feature = "postgres")]
+mod schedule;
+#[cfg(feature = "postgres")]
+mod store;
+#[doc(hidden)]
+pub mod tables;
+#[cfg(feature = "testing")]
+pub mod testing;
+#[cfg(feature = "postgres")]
+mod transaction;
+mod wire_keys;
+#[cfg(feature = "postgres")]
+mod writer;
+
+#[cfg(feature = "postgres")]
+pub use self::{
+    add::{AddJob, AddJobs, Priority},
+    builder::JobsBuilder,
+    error::JobsError,
+    jobs::Jobs,
+    outcome::AddOutcome,
+    recurring::AddRecurring,
+    transaction::Transaction,
+};
+pub use self::{
+    current::CurrentJob,
+    migration::{migration_sql, online_migration_sql},
+};
+
+/// The id of a job within its queue.
+pub type JobId = i64;
+
+/// Runs the guide's examples as doctests.
+#[cfg(all(doctest, feature = "testing"))]
+#[doc = include_str!("../../../docs/features/jobs.md")]
+struct Guide;

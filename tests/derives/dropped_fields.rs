@@ -1,6 +1,0 @@
-//! The codec's tests of dropped fields, for `.ci/serde` to run with other releases of serde.
-
-use nebula_codec::*;
-
-#[path = "../../internal/codec/src/dropped_fields/tests.rs"]
-mod tests;

@@ -1,0 +1,4 @@
+resources:
+  - ../../../../../deploy/kubernetes/providers
+components:
+  - ../../../../../deploy/kubernetes/components/autoscaler

@@ -1,0 +1,4 @@
+resources:
+  - ../certs
+components:
+  - ../../../../../deploy/kubernetes/components/no-cookie

@@ -1,0 +1,5 @@
+resources:
+  - ../../../../../deploy/kubernetes/voters
+images:
+  - name: shop
+    newTag: missing

@@ -1,4 +1,0 @@
-resources:
-  - ../../../../deploy/kubernetes/providers
-components:
-  - ../../../../deploy/kubernetes/components/autoscaler

@@ -1,4 +1,0 @@
-resources:
-  - ../certs
-components:
-  - ../../../../deploy/kubernetes/components/no-cookie

@@ -1,5 +1,0 @@
-resources:
-  - ../../../../deploy/kubernetes/voters
-images:
-  - name: shop
-    newTag: missing
