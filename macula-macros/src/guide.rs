@@ -176,7 +176,7 @@ mod tests {
     fn links_to_source_files_lead_to_the_items_that_nebula_exports() {
         assert_eq!(
             converted(
-                "[a](../../nebula/src/context.rs#L7 \"Context::extend\") \
+                "[a](../../nebula/src/contract/context/mod.rs#L7 \"Context::extend\") \
                  [b](../../macula-macros/src/lib.rs#L7 \"service\") \
                  [c](../../extensions/jobs/src/jobs.rs#L7 \"Jobs\")"
             ),

@@ -50,7 +50,7 @@
 //! | serve a trait | [`#[service]`](macro@service), [`Node::builder`], [`Service`], [`Context`] | [Services](guide::services) |
 //! | serve a trait that I already have | [`#[service(transparent)]`](macro@service), [`RemoteError`] | [Bring your own trait](guide::your_own_trait) |
 //! | call one node, all, or a quorum | [`Call`], [`Selector`], [`Replies`] | [Calls](guide::calls) |
-//! | roll out a change, or route by my own metrics | [`call::Rolling`], [`call::scatter`], [`Node::gauge`], [`Routing`] | [Multicast](guide::multicast), [Routing](guide::routing) |
+//! | roll out a change, or route by my own metrics | [`crate::call::Rolling`], [`crate::call::scatter`], [`Node::gauge`], [`Routing`] | [Multicast](guide::multicast), [Routing](guide::routing) |
 //! | stay up under load | [`Priority`], [`Policy`] | [Overload](guide::overload) |
 //! | handle a failure | [`CallError`], [`Executed`], [`Status`] | [Errors](guide::errors) |
 //! | send many items or a file | [`stream`] | [Streams](guide::streams) |
@@ -58,7 +58,7 @@
 //! | share state between nodes | [`shared`] | [Shared state](guide::shared_state) |
 //! | find the nodes that have a key | [`dht`] | [Distributed hash table](guide::dht) |
 //! | do something on one node at a time | [`lock`], [`Node::every`] | [Locks](guide::locks) |
-//! | keep a call in Postgres until it has run | the crate `nebula-jobs`, [`call::StoredCall`] | [Background jobs](guide::jobs) |
+//! | keep a call in Postgres until it has run | the crate `nebula-jobs`, [`crate::call::StoredCall`] | [Background jobs](guide::jobs) |
 //! | have one actor for each user, room or order | [`Service::keyed`], [`keyed`] | [Actors](guide::actors) |
 //! | add middleware | [`plugins`], [`plugin`](mod@plugin), [`intercept`] | [Plugins](guide::plugins) |
 //! | change the settings of a running service | [`config`] | [Service settings](guide::configuration#service-settings) |
@@ -70,7 +70,7 @@
 //!
 //! This page lists the types that most programs need. The others are in the modules, mainly
 //! [`call`], [`server`] and [`nodes`]. Many also have a short path, which is just as stable:
-//! `nebula::Policy` is [`nodes::Policy`].
+//! `nebula::Policy` is [`crate::nodes::Policy`].
 //!
 //! # Guarantees
 //!
@@ -92,39 +92,44 @@
 // Lets modules that are built on the public API refer to this crate as `nebula`, as users do.
 extern crate self as nebula;
 
-#[cfg(feature = "fuzzing")]
-#[doc(hidden)]
-#[path = "fuzz.rs"]
-pub mod __fuzz;
+// The core.
+mod api;
 mod bootstrap;
-#[doc(hidden)]
-pub mod bridging;
 pub mod call;
-mod client;
 mod cluster;
-pub mod codec;
-pub mod config;
-mod context;
 mod contract;
 pub mod diagnostics;
-mod error;
-mod features;
 mod node;
-pub mod nodes;
-mod payload;
-pub mod prelude;
-pub mod registry;
-pub mod remote_error;
-mod routing;
-mod schema_macros;
-pub mod server;
-mod service;
-pub mod status;
-pub mod stream;
+mod observe;
+mod serve;
+
+// The optional parts.
+#[cfg(feature = "actors")]
+mod actors;
+#[cfg(feature = "bridges")]
+mod bridges;
+#[cfg(feature = "dht")]
+pub mod dht;
+#[cfg(feature = "events")]
+mod events;
+#[cfg(feature = "fleets")]
+mod fleets;
+#[cfg(any(feature = "bridges", feature = "fleets"))]
+#[cfg_attr(not(feature = "bridges"), allow(unreachable_pub))]
+mod forward;
+#[cfg(feature = "locks")]
+mod locks;
+#[cfg(feature = "plugins")]
+pub mod plugins;
+#[cfg(feature = "shared-state")]
+mod state;
 #[cfg(feature = "testing")]
 pub mod testing;
-mod wire_keys;
-mod work;
+
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+#[path = "api/fuzz.rs"]
+pub mod __fuzz;
 
 #[doc(inline)]
 pub use macula::trust;
@@ -148,62 +153,49 @@ pub use macula_macros::event;
 pub use macula_macros::topology;
 pub use macula_macros::{IntoStatus, api, on_nodes, plugin, roles, sel, service};
 
-pub use bootstrap::builder::NodeBuilder;
-pub use call::{Call, CallError, Options};
-pub use client::intercept;
-pub use context::Context;
-pub use error::{Error, Result};
-#[cfg(feature = "dht")]
-#[doc(inline)]
-pub use features::dht;
-#[cfg(feature = "actors")]
-#[doc(inline)]
-pub use features::keyed;
-#[cfg(feature = "locks")]
-#[doc(inline)]
-pub use features::lock;
-#[cfg(feature = "plugins")]
-#[doc(inline)]
-pub use features::plugins;
-#[cfg(feature = "events")]
-#[doc(inline)]
-pub use features::pubsub;
-#[cfg(feature = "shared-state")]
-#[doc(inline)]
-pub use features::shared;
-pub use node::Node;
-pub use nodes::Selector;
-pub use service::instance::{Service, ServiceHandle};
-pub use service::plugin;
-pub use status::Status;
+pub use crate::api::*;
+pub use crate::bootstrap::builder::NodeBuilder;
+pub use crate::call::{Call, CallError, Options, intercept};
+pub use crate::contract::context::Context;
+pub use crate::contract::error::{Error, Result};
+pub use crate::contract::status::Status;
+pub use crate::contract::{codec, remote_error, status};
+pub use crate::node::Node;
+pub use crate::nodes::Selector;
+pub use crate::serve::instance::{Service, ServiceHandle};
+pub use crate::serve::{plugin, registry};
 
 // Short paths, which are stable. Their items are documented in these modules, so that the crate
 // page stays small.
 #[doc(hidden)]
-pub use self::{
-    call::{
-        BadTraceContext, Entry, Executed, FirstError, FullReply, HeaderError, Headers, Idempotent,
-        NoTarget, NodeRef, Priority, QuorumError, Replies, Reply, Stragglers, TraceContext, Votes,
-    },
-    nodes::{
-        BadVersion, ClusterHandle, Events, Gauge, Io, Limits, MissingServices, NodeEvent, NodeId,
-        NodeInfo, Nodes, Policy, Reach, RelayLimits, Roles, Routing, Score, ServiceInstance, Share,
-        StartError, Topology, VersionRequirement,
-    },
-    registry::Registry,
-    remote_error::RemoteError,
-    server::{
-        BadServiceName, Caller, Children, DesiredState, ExtendError, Extensions, Failure, InArc,
-        LifecycleError, NotReady, Outcome, ReplyHeaderError, Restart, Servable, Serve,
-        ServiceError, ServiceEvent, ServiceState, ServiceStatus, Strategy, UnknownStatus,
-    },
-    status::IntoStatus,
-    stream::{Incoming, Stream, Streaming},
+pub use crate::call::{
+    BadTraceContext, Entry, Executed, FirstError, FullReply, HeaderError, Headers, Idempotent,
+    NoTarget, NodeRef, Priority, QuorumError, Replies, Reply, Stragglers, TraceContext, Votes,
 };
+#[doc(hidden)]
+pub use crate::contract::remote_error::RemoteError;
+#[doc(hidden)]
+pub use crate::contract::status::IntoStatus;
+#[doc(hidden)]
+pub use crate::nodes::{
+    BadVersion, ClusterHandle, Events, Gauge, Io, Limits, MissingServices, NodeEvent, NodeId,
+    NodeInfo, Nodes, Policy, Reach, RelayLimits, Roles, Routing, Score, ServiceInstance, Share,
+    StartError, Topology, VersionRequirement,
+};
+#[doc(hidden)]
+pub use crate::serve::registry::Registry;
+#[doc(hidden)]
+pub use crate::server::{
+    BadServiceName, Caller, Children, DesiredState, ExtendError, Extensions, Failure, InArc,
+    LifecycleError, NotReady, Outcome, ReplyHeaderError, Restart, Servable, Serve, ServiceError,
+    ServiceEvent, ServiceState, ServiceStatus, Strategy, UnknownStatus,
+};
+#[doc(hidden)]
+pub use crate::stream::{Incoming, Stream, Streaming};
 
 #[cfg(feature = "actors")]
 #[doc(hidden)]
-pub use self::server::ServeKeyed;
+pub use crate::server::ServeKeyed;
 
 /// Items for generated code. Not a public or stable API.
 #[doc(hidden)]
@@ -215,38 +207,38 @@ pub mod __private {
     pub use nebula_schema::DeriveFn;
     pub use nebula_util::fnv::{method_id, signature_key};
 
-    pub use crate::client::declared::arguments::{IsContext, IsIncoming, ok_items};
-    pub use crate::client::declared::borrowed::{BorrowProbe, Lends};
-    pub use crate::client::declared::checked::{
+    #[cfg(feature = "actors")]
+    pub use crate::actors::node::ProvidesKeyed;
+    #[cfg(feature = "actors")]
+    pub use crate::actors::turn::Turn;
+    pub use crate::call::builder::key::HasKey;
+    pub use crate::call::client::declared::arguments::{IsContext, IsIncoming, ok_items};
+    pub use crate::call::client::declared::borrowed::{BorrowProbe, Lends};
+    pub use crate::call::client::declared::checked::{
         IfOk, check_declared, check_reply, check_request, check_value,
     };
-    pub use crate::client::declared::probe::{Code, ItemProbe, Probe, code};
-    pub use crate::client::declared::reply::{ReplyForm, Returns};
+    pub use crate::call::client::declared::probe::{Code, ItemProbe, Probe, code};
+    pub use crate::call::client::declared::reply::{ReplyForm, Returns};
     #[cfg(feature = "schemars")]
-    pub use crate::client::declared::schema_probe::SchemaProbe;
-    pub use crate::client::declared::transparent::{IntoDeclared, deferred};
-    pub use crate::client::handle::Handle;
-    pub use crate::client::key::HasKey;
+    pub use crate::call::client::declared::schema_probe::SchemaProbe;
+    pub use crate::call::client::declared::transparent::{IntoDeclared, deferred};
+    pub use crate::call::client::handle::Handle;
     pub use crate::cluster::logic::topology::topology;
-    pub use crate::contract::policy::Policy;
-    pub use crate::contract::{MethodInfo, ServiceInfo, parse_selector};
-    #[cfg(feature = "actors")]
-    pub use crate::features::keyed::node::ProvidesKeyed;
-    #[cfg(feature = "actors")]
-    pub use crate::features::keyed::turn::Turn;
-    pub use crate::payload::args::Args;
-    pub use crate::payload::method::{Error, Method, Service, Value};
+    pub use crate::contract::info::policy::Policy;
+    pub use crate::contract::info::{MethodInfo, ServiceInfo, parse_selector};
+    pub use crate::contract::payload::args::Args;
     #[cfg(feature = "json")]
-    pub use crate::payload::schemas::DerivedSchemas;
-    pub use crate::payload::shape::{Shape, ShapeOf};
-    pub use crate::payload::streams::SentToMany;
-    pub use crate::payload::streams::incoming::Incoming;
-    pub use crate::payload::streams::input::MethodInput;
-    pub use crate::payload::values::CallValues;
-    pub use crate::service::input::{Input, Started};
-    pub use crate::service::serve::{Described, Dispatch, IntoService, Provider, Provides, Serve};
-    pub use crate::status::Status;
-    pub use crate::status::into::worded;
+    pub use crate::contract::payload::json::schemas::DerivedSchemas;
+    pub use crate::contract::payload::method::{Error, Method, Service, Value};
+    pub use crate::contract::payload::shape::{Shape, ShapeOf};
+    pub use crate::contract::payload::streams::SentToMany;
+    pub use crate::contract::payload::streams::incoming::Incoming;
+    pub use crate::contract::payload::streams::input::MethodInput;
+    pub use crate::contract::payload::values::CallValues;
+    pub use crate::contract::status::Status;
+    pub use crate::contract::status::into::worded;
+    pub use crate::serve::dispatch::{Described, Dispatch, IntoService, Provider, Provides, Serve};
+    pub use crate::serve::input::{Input, Started};
     pub use crate::{__event_schema as event_schema, __method_schemas as method_schemas};
 }
 

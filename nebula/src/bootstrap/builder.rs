@@ -23,13 +23,13 @@ use macula::rpc::MAX_EXTENSIONS;
 use macula::{Io, Limits, MemoryNetwork, Reach, RelayLimits};
 
 use crate::bootstrap::serve::Servable;
-use crate::client::intercept::Interceptor;
+use crate::call::intercept::Interceptor;
 use crate::cluster::Topology;
 use crate::cluster::routing::Routing;
-use crate::contract::policy::Policy;
+use crate::contract::info::policy::Policy;
 use crate::node::Node;
-use crate::service::instance::Service;
-use crate::service::serve::{Dispatch, Serve};
+use crate::serve::dispatch::{Dispatch, Serve};
+use crate::serve::instance::Service;
 use settings::NodeSettings;
 
 /// Builder for the configuration and services of a node: see [`Node::builder`].
@@ -641,7 +641,7 @@ impl NodeBuilder {
     ///
     /// To add plugins or settings, use [`Service::build`], whose [`Host`](crate::plugin::Host) has
     /// the node.
-    pub fn serve_with<S: crate::payload::method::Service, T: Serve<S>>(
+    pub fn serve_with<S: crate::contract::payload::method::Service, T: Serve<S>>(
         self,
         make: impl FnOnce(&Node) -> T + Send + 'static,
     ) -> Self {

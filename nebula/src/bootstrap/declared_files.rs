@@ -13,7 +13,7 @@ use macula::IncidentKind;
 use macula::text::{Safe, decode};
 
 use crate::cluster::Topology;
-use crate::error::{Error, Result};
+use crate::contract::error::{Error, Result};
 use crate::node::Node;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

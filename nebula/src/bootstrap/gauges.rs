@@ -10,7 +10,7 @@ use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, g
 use crate::cluster::Nodes;
 use crate::diagnostics::machine_with_majority;
 use crate::node::report::QuorumReport;
-use crate::service::slot::ServiceSlots;
+use crate::serve::slot::ServiceSlots;
 
 /// How long an incident counts as a warning after its last occurrence.
 const WARNING_WINDOW: Duration = Duration::from_secs(60);

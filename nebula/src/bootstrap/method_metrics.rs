@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use macula::MethodCalls;
 use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
 
-use crate::contract::is_internal_service;
-use crate::work::running::RunningSummary;
+use crate::contract::info::is_internal_service;
+use crate::observe::running::RunningSummary;
 
 /// Maximum number of methods per metric. Calls by name may use any name.
 const MAX_METHODS: usize = 2048;

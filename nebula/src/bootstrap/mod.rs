@@ -2,6 +2,7 @@
 
 pub(crate) mod builder;
 mod declared_files;
+mod features;
 #[cfg(feature = "metrics")]
 mod gauges;
 #[cfg(feature = "metrics")]

@@ -20,21 +20,21 @@ use tokio::time::Instant;
 use crate::bootstrap::gauges::PeriodicNodeMetrics;
 #[cfg(feature = "metrics")]
 use crate::bootstrap::method_metrics::MethodMetrics;
-use crate::client::proxy::Proxies;
+use crate::call::plan::proxy::Proxies;
+use crate::call::routing::router::Routers;
 use crate::cluster::live::ClusterObserver;
 use crate::cluster::logic::contact::{Contact, STALL_LIMIT};
 use crate::cluster::{Nodes, Runtime};
-use crate::contract::is_internal_service;
+use crate::contract::info::is_internal_service;
 use crate::diagnostics::HistoryRecorder;
-use crate::routing::router::Routers;
-use crate::service::events::{NodeEvent, ServiceEventBus};
-use crate::service::freshness::observe;
-use crate::service::served::ServedService;
-use crate::service::slot::ServiceSlots;
-use crate::work::WorkLog;
-use crate::work::logic::series::WINDOW;
+use crate::observe::WorkLog;
+use crate::observe::logic::series::WINDOW;
 #[cfg(feature = "metrics")]
-use crate::work::metrics::WorkMetrics;
+use crate::observe::metrics::WorkMetrics;
+use crate::serve::admission::freshness::observe;
+use crate::serve::events::{NodeEvent, ServiceEventBus};
+use crate::serve::served::ServedService;
+use crate::serve::slot::ServiceSlots;
 
 /// A window of the work log may close this much early. Otherwise a window that began at a late
 /// sample would not be due at its last sample, and would last until the one after that.

@@ -7,9 +7,9 @@ use nebula_util::cancel::SpawnOnDrop;
 use crate::bootstrap::builder::NodeBuilder;
 use crate::node::Node;
 use crate::node::feature::{BeginElection, Feature};
-use crate::service::instance::{Service, ServiceError, ServiceHandle};
-use crate::service::plugin::Host;
-use crate::service::serve::Serve;
+use crate::serve::dispatch::Serve;
+use crate::serve::instance::{Service, ServiceError, ServiceHandle};
+use crate::serve::plugin::Host;
 
 /// What a node can serve: a value that implements a `#[service]` trait (see [`Serve`]), or a
 /// [`Service`], which gives such a value a name, plugins and a configuration. `S` is inferred.

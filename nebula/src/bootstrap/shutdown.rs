@@ -12,11 +12,11 @@ use macula::sync::Mutex;
 use nebula_util::cancel::SpawnOnDrop;
 use tokio::time::Instant;
 
-use crate::client::calling_node::in_runtime;
-use crate::error::{Error, Result};
+use crate::call::plan::calling_node::in_runtime;
+use crate::contract::error::{Error, Result};
 use crate::node::Node;
-use crate::service::serving_node::ServingNode;
-use crate::service::unfinished::ShutdownResult;
+use crate::serve::serving_node::ServingNode;
+use crate::serve::unfinished::ShutdownResult;
 
 impl Node {
     /// Shuts the node down gracefully.
@@ -141,7 +141,7 @@ impl Node {
         for service in server.services.close() {
             service.abandon();
             // The stop hooks of features may refer to the node, which would then never be freed.
-            if !crate::contract::is_application_service(service.name()) {
+            if !crate::contract::info::is_application_service(service.name()) {
                 server.services.release(service.name());
             }
         }

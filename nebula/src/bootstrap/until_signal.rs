@@ -2,7 +2,7 @@
 
 use tokio::select;
 
-use crate::error::Result;
+use crate::contract::error::Result;
 use crate::node::Node;
 use crate::node::signals::{first_signal, second_signal};
 

@@ -12,7 +12,7 @@ use macula::identity::NodeId;
 use macula::rpc::HandlerError;
 use nebula_util::discard::Discard as _;
 
-use crate::context::Caller;
+use crate::contract::context::Caller;
 
 /// A cache of the names and tags of calling nodes, by node id. Clones share the cache.
 #[derive(Clone, Default)]

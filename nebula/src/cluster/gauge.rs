@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::logic::gauges::{GaugeValues, MAX_GAUGES, MAX_NAME_BYTES, is_valid_name};
-use crate::error::Error;
+use crate::contract::error::Error;
 
 /// The publish interval grows by this much per cluster member, which limits a node to 100 datagrams
 /// per second until the interval reaches `MAX_INTERVAL`.

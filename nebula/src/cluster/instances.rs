@@ -15,17 +15,17 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use crate::serve::supervisor::lifecycle::{ServiceState, ServiceStatus};
 use macula::directory::{NodeRecord, ServiceRecord};
 use macula::identity::NodeId;
 use macula::text::Safe;
-use nebula_supervisor::lifecycle::{ServiceState, ServiceStatus};
 use tokio::sync::watch;
 
 use crate::cluster::VersionRequirement;
-use crate::contract::ServiceInfo;
-use crate::contract::method::SignatureKey;
-use crate::error::Error;
-use crate::wire_keys::MODULE_METADATA;
+use crate::contract::error::Error;
+use crate::contract::info::ServiceInfo;
+use crate::contract::info::method::SignatureKey;
+use crate::contract::wire_keys::MODULE_METADATA;
 
 /// An instance of a service on one node, as announced by that node.
 #[derive(Clone, Debug, Eq, PartialEq)]

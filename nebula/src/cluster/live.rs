@@ -49,8 +49,8 @@ use super::sample::Sampler;
 use super::{NodeFacts, NodeInfo, Nodes, Runtime};
 use crate::cluster::logic::contract_conflict::ContractConflict;
 use crate::cluster::logic::snapshot::{Path, path_to};
-use crate::context::Caller;
-use crate::contract::by_name::ContractRegistry;
+use crate::contract::context::Caller;
+use crate::contract::info::by_name::ContractRegistry;
 
 /// The interval of [`Mesh::next_second`], in which the node samples its machine and refreshes the
 /// snapshot.
@@ -479,7 +479,7 @@ pub(crate) fn node_facts(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{api, service};
+    use crate::{api, serve as service};
 
     #[test]
     fn snapshot_is_empty_before_the_first_refresh() {
@@ -510,8 +510,7 @@ mod tests {
         let node = builder.memory(network, "10.0.0.1:1".parse().unwrap()).start().await.unwrap();
         let (mut refreshed, mut refreshes) = (node.live().refreshed.subscribe(), 0);
         for number in 0..200 {
-            let service =
-                crate::service::instance::Service::new(Nothing).name(format!("s{number}"));
+            let service = crate::serve::instance::Service::new(Nothing).name(format!("s{number}"));
             node.serve(service).await.unwrap();
             tokio::task::yield_now().await;
             refreshes += usize::from(refreshed.has_changed().unwrap());

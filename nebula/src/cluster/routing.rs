@@ -8,7 +8,7 @@ use nebula_util::panics::panic_message;
 use serde::{Deserialize, Serialize};
 
 use super::{IntoSelector, NodeInfo, Selector, VersionRequirement};
-use crate::error::Error;
+use crate::contract::error::Error;
 
 /// Rules that steer a unicast call towards some of its eligible nodes. Unlike a selector, these
 /// rules exclude no node: the others remain as a fallback.

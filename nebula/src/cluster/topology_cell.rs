@@ -12,8 +12,8 @@ use tokio::runtime::Handle;
 use crate::cluster::logic::roster::changed_voters;
 use crate::cluster::logic::topology::{Topology, TopologyHash};
 use crate::cluster::{Selector, peer_topologies, tag};
-use crate::contract::{ServiceInfo, parse_selector};
-use crate::error::{Error, Result};
+use crate::contract::error::{Error, Result};
+use crate::contract::info::{ServiceInfo, parse_selector};
 
 /// A topology, and its hash.
 #[derive(Debug)]

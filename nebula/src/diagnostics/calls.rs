@@ -6,16 +6,16 @@ use std::time::Duration;
 use macula::identity::NodeId;
 use tokio::time::Instant;
 
-use crate::client::call_spec::CallSpec;
-use crate::client::method::CalledMethod;
-use crate::client::options::Options;
-use crate::client::route_view::RouteView;
-use crate::client::state::ClientState;
+use crate::call::client::route_view::RouteView;
+use crate::call::method::CalledMethod;
+use crate::call::options::Options;
+use crate::call::plan::spec::CallSpec;
+use crate::call::plan::state::ClientState;
 use crate::cluster::Selector;
 use crate::node::Node;
 use crate::node::report::MethodReport;
-use crate::work::calls::report::OutgoingCalls;
-use crate::work::running::RunningSummary;
+use crate::observe::calls::report::OutgoingCalls;
+use crate::observe::running::RunningSummary;
 
 /// Returns the length of the window, and the methods with recent or running calls.
 pub(super) fn served_calls(node: &Node) -> (Duration, Vec<MethodReport>) {

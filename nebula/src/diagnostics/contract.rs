@@ -7,13 +7,13 @@ use macula::identity::NodeId;
 use macula::trust::Certificate;
 use macula_macros::{api, service};
 
-use crate::client::route_view::RouteView;
+use crate::call::client::route_view::RouteView;
 use crate::cluster::logic::departures::Departure;
-use crate::context::Context;
+use crate::contract::context::Context;
 use crate::node::history::ClusterHistory;
 use crate::node::history::figures::PastFigures;
 use crate::node::report::{NodeReport, ObjectsReport, TimedEvent};
-use crate::work::report::WorkSamples;
+use crate::observe::report::WorkSamples;
 
 /// Node diagnostics. Served by every node that is not hidden.
 #[service(global, name = "nebula.node", max_concurrent = 112)]

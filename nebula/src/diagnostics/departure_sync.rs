@@ -29,11 +29,12 @@ use super::contract::NodeDiagnosticsClient;
 use crate::cluster::NodeInfo;
 use crate::cluster::live::LiveCluster;
 use crate::cluster::logic::departures::Departure;
-use crate::codec::{self, Wire};
+use crate::contract::codec;
+use crate::contract::codec::Wire;
+use crate::contract::payload::codec::CBOR;
+use crate::contract::payload::method::Service;
+use crate::contract::wire_keys::CODEC_HEADER;
 use crate::node::history::NodeHistory;
-use crate::payload::codec::CBOR;
-use crate::payload::method::Service;
-use crate::wire_keys::CODEC_HEADER;
 
 /// How long the local table may differ from a peer's before the peer's table is fetched. Doubles
 /// while they keep differing.

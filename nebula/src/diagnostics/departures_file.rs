@@ -17,7 +17,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::cluster::logic::departures::Departure;
-use crate::codec;
+use crate::contract::codec;
 use crate::node::history::NodeHistory;
 
 const MAGIC: &[u8] = b"nebgone1";

@@ -3,17 +3,17 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::serve::supervisor::lifecycle::DesiredState;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use macula::IncidentKind;
-use nebula_supervisor::lifecycle::DesiredState;
 use nebula_util::cancel::SpawnOnDrop;
 use tokio::time::timeout;
 
-use crate::contract::is_internal_service;
+use crate::contract::info::is_internal_service;
 use crate::node::Node;
 use crate::node::history::DrainedService;
-use crate::service::instance::ServiceHandle;
+use crate::serve::instance::ServiceHandle;
 
 const DRAIN_REASON: &str = "an operator has drained the node";
 const RESUME_REASON: &str = "an operator has resumed the node";

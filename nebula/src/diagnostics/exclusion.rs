@@ -9,15 +9,15 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::serve::supervisor::lifecycle::DesiredState;
 use futures_util::FutureExt as _;
 use macula::Mesh;
 use macula::trust::access::Permission;
-use nebula_supervisor::lifecycle::DesiredState;
 use tokio::time::Instant;
 
-use crate::contract::is_application_service;
+use crate::contract::info::is_application_service;
 use crate::node::Node;
-use crate::service::instance::ServiceHandle;
+use crate::serve::instance::ServiceHandle;
 
 /// How long a node with a new certificate waits for a member, before it assumes that it is the only
 /// one left. It redials its seeds at least twice in that time.

@@ -10,7 +10,7 @@ use macula::trust::Certificate;
 use nebula_util::collect::CollectMap as _;
 
 use crate::cluster::short_name;
-use crate::contract::is_internal_service;
+use crate::contract::info::is_internal_service;
 use crate::node::report::HubReport;
 
 const MAX_SERVICES: usize = 64;

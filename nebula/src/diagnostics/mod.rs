@@ -38,20 +38,20 @@ mod snapshot;
 
 pub use macula::{Incident, IncidentCause, IncidentKind};
 
-pub use crate::client::route_view::{RouteCandidate, RouteView};
+pub use crate::call::client::route_view::{RouteCandidate, RouteView};
 pub use crate::cluster::logic::contract_conflict::ContractConflict;
 pub use crate::cluster::logic::departures::Departure;
-pub use crate::contract::is_internal_service;
+pub use crate::contract::info::is_internal_service;
 #[cfg(all(feature = "events", feature = "json"))]
-pub use crate::features::pubsub::tools::watch::{EventWatch, WatchedEvent};
+pub use crate::events::tools::watch::{EventWatch, WatchedEvent};
 pub use crate::node::history::ClusterHistory;
 pub use crate::node::history::figures::PastFigures;
 pub use crate::node::report::{
     HubReport, MethodReport, NodeReport, PublishedEvents, QuorumReport, RefusedPeer, ServiceReport,
 };
-pub use crate::work::calls::report::{FailedCall, FailureCause, OutgoingCalls, Symptom};
-pub use crate::work::report::{WorkCounts, WorkKind, WorkReport, WorkSample, WorkSamples};
-pub use crate::work::rules::WorkCondition;
+pub use crate::observe::calls::report::{FailedCall, FailureCause, OutgoingCalls, Symptom};
+pub use crate::observe::report::{WorkCounts, WorkKind, WorkReport, WorkSample, WorkSamples};
+pub use crate::observe::rules::WorkCondition;
 #[doc(hidden)]
 pub use quorums::machine_with_majority;
 pub(crate) use recorder::HistoryRecorder;

@@ -7,7 +7,7 @@ use macula::identity::NodeId;
 use macula::trust::Certificate;
 
 use super::contract::NodeDiagnosticsClient;
-use crate::client::error::CallError;
+use crate::call::error::CallError;
 use crate::cluster::Selector;
 use crate::diagnostics::{NodeReport, RouteView, WorkSamples, client};
 use crate::node::cluster::ClusterHandle;

@@ -11,18 +11,18 @@ use macula::directory::standing;
 use macula::identity::NodeId;
 use tokio::time::Instant;
 
-use crate::client::call_spec::CallSpec;
-use crate::client::method::CalledMethod;
-use crate::client::options::Options;
-use crate::client::reply::NodeRef;
-use crate::client::roster::CallRoster;
-use crate::client::state::ClientState;
-use crate::client::strategy::fanout::QuorumRule;
+use crate::call::method::CalledMethod;
+use crate::call::options::Options;
+use crate::call::plan::roster::CallRoster;
+use crate::call::plan::spec::CallSpec;
+use crate::call::plan::state::ClientState;
+use crate::call::quorum::fanout::QuorumRule;
+use crate::call::reply::NodeRef;
 use crate::cluster::{Nodes, Selector, tag};
-use crate::contract::is_internal_service;
+use crate::contract::info::is_internal_service;
 use crate::node::Node;
 use crate::node::report::QuorumReport;
-use crate::work::calls::report::{FailureCause, OutgoingCalls, Symptom};
+use crate::observe::calls::report::{FailureCause, OutgoingCalls, Symptom};
 
 /// How long a quorum is reported after its last call.
 const RETENTION: Duration = Duration::from_secs(24 * 3600);

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::context::trace::{TraceContext, new_span};
+use crate::contract::context::trace::{TraceContext, new_span};
 use crate::node::Node;
-pub use crate::work::guard::{WorkGuard, WorkStart};
-pub use crate::work::logic::outcome::WorkOutcome;
-pub use crate::work::meter::WorkMeter;
-use crate::work::report::WorkKind;
+pub use crate::observe::guard::{WorkGuard, WorkStart};
+pub use crate::observe::logic::outcome::WorkOutcome;
+pub use crate::observe::meter::WorkMeter;
+use crate::observe::report::WorkKind;
 
 /// Returns the node's meter for the work of this name.
 pub fn meter(node: &Node, kind: WorkKind, name: &str) -> Arc<WorkMeter> {

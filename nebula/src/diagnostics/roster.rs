@@ -1,6 +1,6 @@
 //! The roster of a service, for the CLI.
 
-use crate::client::roster::settled_roster;
+use crate::call::plan::roster::settled_roster;
 use crate::cluster::Selector;
 pub use crate::cluster::logic::roster::MemberState;
 use crate::node::cluster::ClusterHandle;

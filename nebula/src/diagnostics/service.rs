@@ -7,30 +7,30 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
+use crate::serve::supervisor::lifecycle::ServiceState;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, Stream};
 use macula::identity::NodeId;
 use macula::trust::Certificate;
 use macula::trust::access::Permission;
-use nebula_supervisor::lifecycle::ServiceState;
 use nebula_util::collect::CollectMap as _;
 
 use super::calls::{outgoing_calls, route_view, served_calls, unreachable_peers};
 use super::contract::{NodeDiagnostics, NodeDiagnosticsClient};
 use super::drain::{drain, exported_services, resume};
 use super::hub;
-use crate::client::route_view::RouteView;
+use crate::call::client::route_view::RouteView;
 use crate::cluster::logic::departures::Departure;
-use crate::context::Context;
-use crate::contract::DIAGNOSTICS_SERVICE;
+use crate::contract::context::Context;
+use crate::contract::info::DIAGNOSTICS_SERVICE;
 use crate::node::Node;
 use crate::node::history::ClusterHistory;
 use crate::node::history::figures::PastFigures;
 use crate::node::report::{
     NodeReport, ObjectsReport, RefusedPeer, ServiceReport, TimedEvent, WantedEvents,
 };
-use crate::service::instance::ServiceHandle;
-use crate::work::report::WorkSamples;
+use crate::observe::report::WorkSamples;
+use crate::serve::instance::ServiceHandle;
 
 /// Maximum length of the reason for a service's state, in bytes.
 const MAX_REASON_BYTES: usize = 256;

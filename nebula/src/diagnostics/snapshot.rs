@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use super::departure_sync::fetch;
 use crate::cluster::Nodes;
 use crate::cluster::logic::snapshot::NodeRef;
-use crate::contract::limits::TIMEOUT_MAX;
+use crate::contract::info::limits::TIMEOUT_MAX;
 use crate::node::Node;
 use crate::node::cluster::ClusterHandle;
 

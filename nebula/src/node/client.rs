@@ -9,20 +9,20 @@ use serde_json::Value;
 #[cfg(feature = "json")]
 use serde_json::value::RawValue;
 
-use crate::client::call_spec::CallSpec;
-use crate::client::error::CallError;
-use crate::client::error::candidate_report::CandidateReport;
-use crate::client::handle::Handle;
-use crate::client::method::CalledMethod;
+use crate::call::client::handle::Handle;
 #[cfg(feature = "json")]
-use crate::client::raw::RawCall;
-use crate::client::reply::NodeRef;
-use crate::client::state::ClientState;
-use crate::client::stored::{ConcurrencyLimits, StoredCall};
-use crate::contract::BadServiceName;
+use crate::call::client::raw::RawCall;
+use crate::call::client::stored::{ConcurrencyLimits, StoredCall};
+use crate::call::error::CallError;
+use crate::call::error::candidate_report::CandidateReport;
+use crate::call::method::CalledMethod;
+use crate::call::plan::spec::CallSpec;
+use crate::call::plan::state::ClientState;
+use crate::call::reply::NodeRef;
+use crate::contract::info::BadServiceName;
+use crate::contract::payload::method::Service;
 use crate::node::Node;
 use crate::node::cluster::ClusterHandle;
-use crate::payload::method::Service;
 
 impl<S: Service> Handle<S> {
     /// A client that makes its calls through `node`.

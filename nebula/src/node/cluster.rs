@@ -8,22 +8,22 @@ use macula::directory::{NodeRecord, NodeStatus, View};
 #[cfg(feature = "json")]
 use serde_json::Value;
 
-use crate::client::calling_node::in_runtime;
 #[cfg(feature = "json")]
-use crate::client::error::CallError;
+use crate::call::client::raw::RawCall;
 #[cfg(feature = "json")]
-use crate::client::raw::RawCall;
+use crate::call::error::CallError;
+use crate::call::plan::calling_node::in_runtime;
 use crate::cluster::instances::{DiscoveryChanges, DiscoveryWatch, ServiceInstance};
 use crate::cluster::logic::conflict::{TopologyConflict, conflicts};
 use crate::cluster::logic::snapshot::NodeRef;
 #[cfg(feature = "json")]
-use crate::contract::bridges::{any_cluster, without_wildcard};
+use crate::contract::info::bridges::{any_cluster, without_wildcard};
 #[cfg(feature = "json")]
-use crate::contract::description::ServiceDescription;
-use crate::contract::limits::TIMEOUT_MAX;
+use crate::contract::info::description::ServiceDescription;
+use crate::contract::info::limits::TIMEOUT_MAX;
 use crate::node::Node;
 #[cfg(feature = "json")]
-use crate::service::describe::describe;
+use crate::serve::describe::describe;
 
 /// One node's view of the cluster: service discovery, lock holders and history. Returned by
 /// [`Node::cluster`].

@@ -13,11 +13,11 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use tokio::time::Instant;
 
-use crate::client::proxy::Proxy;
-use crate::error::Error;
+use crate::call::plan::proxy::Proxy;
+use crate::contract::error::Error;
 use crate::node::Node;
 use crate::node::report::{NodeReport, ObjectsReport, TimedEvent, WantedEvents};
-use crate::service::instance::{Service, ServiceHandle};
+use crate::serve::instance::{Service, ServiceHandle};
 
 /// What features learn of a node before it starts, and what they add to it.
 pub(crate) struct Setup<'a> {
@@ -73,8 +73,8 @@ pub(crate) type BeginElection = Box<dyn FnOnce(&Node, &ServiceHandle) + Send>;
 /// - **Afterwards** none of the application's code runs, because a feature starts such code only in a
 ///   call, a plugin's child task or [`UnfinishedWork::supervise`].
 ///
-/// [`UnfinishedWork::report`]: crate::service::unfinished::UnfinishedWork::report
-/// [`UnfinishedWork::supervise`]: crate::service::unfinished::UnfinishedWork::supervise
+/// [`UnfinishedWork::report`]: crate::serve::unfinished::UnfinishedWork::report
+/// [`UnfinishedWork::supervise`]: crate::serve::unfinished::UnfinishedWork::supervise
 pub(crate) trait Feature: Any + Send + Sync {
     /// Called once the services of the node's builder have started.
     fn start(&self, _: &Node) {}

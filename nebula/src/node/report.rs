@@ -10,8 +10,8 @@ use macula::{Incident, IncidentCause};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::logic::contract_conflict::ContractConflict;
-use crate::work::calls::report::{FailedCall, OutgoingCalls};
-use crate::work::report::WorkReport;
+use crate::observe::calls::report::{FailedCall, OutgoingCalls};
+use crate::observe::report::WorkReport;
 
 /// A node's recent activity.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -15,8 +15,8 @@ use crate::cluster::topology_cell::{
     DeclaredTopology, UncountedVotesWarning, check, warn_of_unsafe_change,
 };
 use crate::cluster::{RouteMethod, Routes, RoutesWatch, Topology};
-use crate::contract::{DIAGNOSTICS_SERVICE, MethodInfo, ServiceInfo};
-use crate::error::Result;
+use crate::contract::error::Result;
+use crate::contract::info::{DIAGNOSTICS_SERVICE, MethodInfo, ServiceInfo};
 use crate::node::Node;
 use crate::node::cluster::ClusterHandle;
 

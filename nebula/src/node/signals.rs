@@ -12,7 +12,7 @@ use tokio::select;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::error::{Error, Result};
+use crate::contract::error::{Error, Result};
 
 /// Signals within this time of the first are one request. `timeout` of coreutils, for example,
 /// signals its child and then its process group.

@@ -8,10 +8,10 @@ use macula::directory::{NodeView, View};
 use macula::text::Safe;
 use tokio::time::{Instant, timeout_at};
 
-use crate::client::calling_node::in_runtime;
+use crate::call::plan::calling_node::in_runtime;
 use crate::cluster::instances::{DiscoveryChanges, MissingServices};
-use crate::contract::limits::TIMEOUT_MAX;
-use crate::error::{Error, Result};
+use crate::contract::error::{Error, Result};
+use crate::contract::info::limits::TIMEOUT_MAX;
 use crate::node::Node;
 
 impl Node {

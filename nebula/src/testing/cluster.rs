@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::links::{LinkSelection, Links};
 use super::node::{SimulatedMachine, TestNode, TestNodeBuilder};
 use super::settle::{self, RunningNodes};
-use crate::error::{Error, Result};
+use crate::contract::error::{Error, Result};
 use crate::node::Node;
 
 /// The minimum duration of the check for a paused clock.

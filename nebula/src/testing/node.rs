@@ -15,9 +15,9 @@ use rand::{RngExt, SeedableRng};
 use super::cluster::SimulatedCluster;
 use crate::bootstrap::builder::NodeBuilder;
 use crate::bootstrap::serve::Servable;
-use crate::error::{Error, Result};
+use crate::contract::error::{Error, Result};
 use crate::node::Node;
-use crate::service::serve::Serve;
+use crate::serve::dispatch::Serve;
 
 /// A handle to a node in a [`Cluster`](super::Cluster). It wraps a [`Node`], and identifies the
 /// node's simulated machine to the cluster's methods.
@@ -124,7 +124,7 @@ impl TestNodeBuilder {
 
     /// Like [`serve_fresh`](Self::serve_fresh), for a value that needs its node, as in
     /// [`NodeBuilder::serve_with`].
-    pub fn serve_with<S: crate::payload::method::Service, T: Serve<S>>(
+    pub fn serve_with<S: crate::contract::payload::method::Service, T: Serve<S>>(
         mut self,
         make: impl Fn(&Node) -> T + Send + Sync + 'static,
     ) -> Self {

@@ -86,11 +86,11 @@ fn core_reaches_features_only_by_installing_them() {
 #[test]
 fn no_module_of_the_client_imports_one_above_it() {
     let layers = layers("part of the client");
-    let sources = files("nebula/src/client", ".rs");
+    let sources = files("nebula/src/call", ".rs");
     let is_file = |name: &str| !sources.iter().any(|it| it.contains(&format!("client/{name}/")));
     let mut upward = Vec::new();
     for file in &sources {
-        let path = file.strip_prefix("nebula/src/client/").unwrap();
+        let path = file.strip_prefix("nebula/src/call/").unwrap();
         let parts = Vec::from_iter(path.trim_end_matches(".rs").split('/'));
         if parts == ["mod"] || parts.contains(&"tests") {
             continue;
@@ -113,8 +113,8 @@ fn no_module_of_the_client_imports_one_above_it() {
 #[test]
 fn no_part_of_pubsub_imports_one_above_it() {
     let (layers, mut upward) = (layers("part of pub/sub"), Vec::new());
-    for file in files("nebula/src/features/pubsub", ".rs") {
-        let path = file.strip_prefix("nebula/src/features/pubsub/").unwrap();
+    for file in files("nebula/src/events", ".rs") {
+        let path = file.strip_prefix("nebula/src/events/").unwrap();
         let parts = Vec::from_iter(path.trim_end_matches(".rs").split('/'));
         if parts == ["mod"] || parts.contains(&"tests") {
             continue;

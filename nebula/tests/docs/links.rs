@@ -108,21 +108,21 @@ fn link_is_dead_when_its_file_or_its_heading_is_missing() {
 
 #[test]
 fn link_to_an_api_item_is_dead_when_its_file_does_not_define_it() {
-    assert!(resolves("README.md", "nebula/src/context.rs#Context::extend"));
-    assert!(resolves("README.md", "nebula/src/context.rs#L7 \"Context::extend\""));
-    assert!(!resolves("README.md", "nebula/src/context.rs#L7 \"Context::shorten\""));
-    assert!(resolves("README.md", "nebula/src/stream.rs#stream"));
-    assert!(!resolves("README.md", "nebula/src/context.rs#Context::shorten"));
-    assert!(!resolves("README.md", "nebula/src/context.rs#Gateway::extend"));
-    assert!(!resolves("README.md", "nebula/src/stream.rs#codec"));
+    assert!(resolves("README.md", "nebula/src/contract/context/mod.rs#Context::extend"));
+    assert!(resolves("README.md", "nebula/src/contract/context/mod.rs#L7 \"Context::extend\""));
+    assert!(!resolves("README.md", "nebula/src/contract/context/mod.rs#L7 \"Context::shorten\""));
+    assert!(resolves("README.md", "nebula/src/api/stream.rs#stream"));
+    assert!(!resolves("README.md", "nebula/src/contract/context/mod.rs#Context::shorten"));
+    assert!(!resolves("README.md", "nebula/src/contract/context/mod.rs#Gateway::extend"));
+    assert!(!resolves("README.md", "nebula/src/api/stream.rs#codec"));
 }
 
 #[test]
 fn link_to_an_api_item_is_dead_when_its_path_is_not_public() {
-    assert!(resolves("docs/README.md", "../nebula/src/client/cast.rs#call::Cast"));
-    assert!(!resolves("docs/README.md", "../nebula/src/client/cast.rs#Cast"));
-    assert!(!resolves("docs/README.md", "../nebula/src/client/cast.rs#nodes::Cast"));
-    assert!(!resolves("docs/README.md", "../nebula/src/context.rs#context::Context"));
+    assert!(resolves("docs/README.md", "src/call/builder/cast.rs#call::Cast"));
+    assert!(!resolves("docs/README.md", "src/call/builder/cast.rs#Cast"));
+    assert!(!resolves("docs/README.md", "src/call/builder/cast.rs#nodes::Cast"));
+    assert!(!resolves("docs/README.md", "src/contract/context/mod.rs#context::Context"));
 }
 
 #[test]

@@ -40,8 +40,7 @@ fn macros_say_what_is_wrong_when_they_refuse() {
 fn place_topologies() -> io::Result<()> {
     let manifest = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../tests/trybuild/ui");
     fs::create_dir_all(&manifest)?;
-    let topologies =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../nebula/tests/topologies");
+    let topologies = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../nebula/tests/topologies");
     for file in fs::read_dir(topologies)? {
         let file = file?;
         fs::copy(file.path(), manifest.join(file.file_name()))?;

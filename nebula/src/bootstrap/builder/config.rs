@@ -26,7 +26,7 @@ use super::settings::NodeSettings;
 use crate::bootstrap::declared_files::read_count;
 use crate::cluster::Topology;
 use crate::cluster::routing::Routing;
-use crate::error::Result;
+use crate::contract::error::Result;
 
 /// Settings from a file or the environment. An absent setting keeps the value set in code.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]

@@ -13,13 +13,13 @@ use macula::{Io, Limits, MemoryNetwork, Mesh, MeshBuilder, Reach, RelayLimits, S
 use super::NodeBuilder;
 use super::trust::TrustSettings;
 use crate::bootstrap::roles::{NodeStartDecision, Roles, decide_start};
-use crate::client::intercept::InterceptorChain;
+use crate::call::intercept::InterceptorChain;
 use crate::cluster::Topology;
 use crate::cluster::logic::topology::{name_fault, tag_fault};
 use crate::cluster::routing::Routing;
-use crate::contract::limits::TIMEOUT_MAX;
-use crate::contract::policy::Policy;
-use crate::error::{Error, Result};
+use crate::contract::error::{Error, Result};
+use crate::contract::info::limits::TIMEOUT_MAX;
+use crate::contract::info::policy::Policy;
 
 /// The default grace period of a shutdown.
 const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(10);

@@ -9,7 +9,7 @@ use macula::trust::Token;
 
 use super::NodeBuilder;
 use super::method_access::method_access;
-use crate::error::{Error, Result};
+use crate::contract::error::{Error, Result};
 use crate::node::Node;
 
 #[derive(Clone, Debug, Default)]

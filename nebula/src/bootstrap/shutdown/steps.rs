@@ -19,12 +19,14 @@ use nebula_util::wait::deadline_after;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::contract::{is_application_service, is_infrastructure_service, is_internal_service};
-use crate::error::{Error, Result};
+use crate::contract::error::{Error, Result};
+use crate::contract::info::{
+    is_application_service, is_infrastructure_service, is_internal_service,
+};
 use crate::node::Node;
 use crate::node::feature::{FinalCheck, Stage, Stopping};
-use crate::service::instance::{ServiceError, ServiceHandle};
-use crate::service::served::ServedService;
+use crate::serve::instance::{ServiceError, ServiceHandle};
+use crate::serve::served::ServedService;
 
 /// The part of the grace period that other services get even if keyed services have used it up.
 const MIN_GRACE_LEFT: Duration = Duration::from_secs(2);

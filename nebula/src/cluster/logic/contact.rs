@@ -1,6 +1,6 @@
 //! Tracks a node's contact with its peers, to decide when it may have missed a call to all nodes.
 //!
-//! A provider that [resynchronizes](crate::service::instance::resync) has both sides of a lease here.
+//! A provider that [resynchronizes](crate::serve::instance::resync) has both sides of a lease here.
 //! As a *witness*, it keeps listing a lost provider until that provider's lease has expired. As a
 //! *holder*, it assumes that it has missed a call if a lost peer returns that may have ended its lease.
 //!

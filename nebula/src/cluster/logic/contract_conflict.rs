@@ -17,8 +17,8 @@ use macula::text::{Safe, is_hidden};
 use nebula_util::collect::CollectMap as _;
 use serde::{Deserialize, Serialize};
 
-use crate::contract::{ServiceInfo, is_internal_service};
-use crate::wire_keys::MODULE_METADATA;
+use crate::contract::info::{ServiceInfo, is_internal_service};
+use crate::contract::wire_keys::MODULE_METADATA;
 
 /// The maximum number of conflicts reported at a time.
 const MAX_REPORTED_CONFLICTS: usize = 64;
@@ -190,7 +190,7 @@ mod tests {
     use macula::directory::{MethodRecord, NodeRecord, NodeView};
 
     use super::*;
-    use crate::contract::MethodInfo;
+    use crate::contract::info::MethodInfo;
 
     const LIST: MethodInfo = MethodInfo::new("Jobs", "list", "()->u8");
     const STOP: MethodInfo = MethodInfo::new("Jobs", "stop", "()->u8").index(1);

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use self::members::Membership;
 use crate::cluster::NodeInfo;
-use crate::contract::{LOCK_SERVICE, REPLICA_SERVICE, is_internal_service};
+use crate::contract::info::{LOCK_SERVICE, REPLICA_SERVICE, is_internal_service};
 
 /// How long a departure is kept.
 pub(crate) const RETENTION: Duration = Duration::from_secs(24 * 3600);

@@ -18,7 +18,7 @@ pub(crate) use macula_selector::topology::{name_fault, tag_fault};
 use macula_selector::{Selector, SelectorParseError, UnknownInSelector};
 use nebula_util::fnv::{FNV_OFFSET, fnv1a};
 
-use crate::error::Error;
+use crate::contract::error::Error;
 
 /// The configured nodes and their tags, from code or from TOML.
 ///

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use macula::text::Safe;
 use semver::{Version, VersionReq};
 
-use crate::error::Error;
+use crate::contract::error::Error;
 
 /// The maximum number of bytes of invalid input quoted in the error.
 const MAX_QUOTED_BYTES: usize = 64;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Cluster, TestNode};
-use crate::features::keyed::report::{ActorList, ErasedActors};
+use crate::actors::report::{ActorList, ErasedActors};
 use crate::node::Node;
 
 impl Cluster {

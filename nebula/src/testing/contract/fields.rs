@@ -7,7 +7,7 @@ use nebula_codec::shape::Names;
 
 use super::file::Field;
 use super::tree::CborTree;
-use crate::payload::sampled::SampledType;
+use crate::contract::payload::sampled::SampledType;
 
 /// The largest number that is recognized as a default.
 const MAX_DEFAULT: u64 = 1000;

@@ -11,7 +11,7 @@ use nebula_codec::shape::Names;
 use super::fields::{EntryHandling, SampleMap};
 use super::file::{Field, TypeFile, from_hex};
 use super::tree::{CborTree, FieldPaths};
-use crate::payload::sampled::{SampledType, TypeSamples};
+use crate::contract::payload::sampled::{SampledType, TypeSamples};
 
 /// What the user has declared about changes of fields.
 #[derive(Clone, Copy)]

@@ -12,7 +12,7 @@ use super::fields;
 use super::file::{Samples, TypeFile, from_hex, to_hex};
 use super::losses::{FieldChangeRules, Incompatibilities};
 use super::tree::{CborTree, FieldPaths};
-use crate::payload::sampled::{SampledType, TypeSamples};
+use crate::contract::payload::sampled::{SampledType, TypeSamples};
 
 /// Decodes a whole message with the current types.
 type ReadFn<'f> = dyn Fn(&[u8]) -> Result<(), Malformed> + 'f;

@@ -17,15 +17,15 @@ use self::file::{ContractFile, MethodFile, from_hex};
 use self::losses::FieldChangeRules;
 use self::message::{Gaps, Message};
 use crate::bootstrap::serve::Servable;
-use crate::contract::MethodInfo;
-use crate::contract::method::SignatureKey;
+use crate::contract::info::MethodInfo;
+use crate::contract::info::method::SignatureKey;
+use crate::contract::payload::args::complete_args;
+use crate::contract::payload::codec::CallCodec;
+use crate::contract::payload::sampled::SampledType;
+use crate::contract::payload::values::TypedPayload;
 #[cfg(feature = "events")]
-use crate::features::pubsub::Event;
-use crate::payload::args::complete_args;
-use crate::payload::codec::CallCodec;
-use crate::payload::sampled::SampledType;
-use crate::payload::values::TypedPayload;
-use crate::service::serve::Dispatch;
+use crate::events::Event;
+use crate::serve::dispatch::Dispatch;
 
 /// Checks that a service is compatible with the clients and servers of the last release, whose
 /// contract is in the file at `path` (relative to the package, as in any test). Keep the file in
@@ -64,7 +64,7 @@ use crate::service::serve::Dispatch;
 ///
 /// Only the parts that have samples are compared; the first run names the incomplete messages.
 /// `flatten`, `tag`, `untagged` and `serde_json::Value` need nebula's feature `json`. A type that
-/// rejects all samples also needs an example from [`with_schema`](crate::codec::with_schema).
+/// rejects all samples also needs an example from [`with_schema`](crate::contract::codec::with_schema).
 ///
 /// ```no_run
 /// # use nebula::prelude::*;

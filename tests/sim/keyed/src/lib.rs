@@ -6,6 +6,6 @@
 #![cfg(test)]
 
 #[allow(dead_code, unreachable_pub, reason = "only real nodes report on their actors")]
-#[path = "../../../../nebula/src/features/keyed/logic/mod.rs"]
+#[path = "../../../../nebula/src/actors/logic/mod.rs"]
 mod logic;
 mod simulation;

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Departure, DepartureTable};
 use crate::cluster::logic::contact::MINORITY_LEASE;
-use crate::contract::is_internal_service;
+use crate::contract::info::is_internal_service;
 
 /// The application's services that the node advertises or has withdrawn.
 pub(crate) fn started_services(record: &NodeRecord) -> BTreeSet<u64> {

@@ -1,5 +1,5 @@
 //! The roster of a call to all providers of a service that
-//! [resynchronizes](crate::service::instance::resync), and the lists by which its targets check it.
+//! [resynchronizes](crate::serve::instance::resync), and the lists by which its targets check it.
 //!
 //! Such a provider reloads its state before it serves again, so a call need not reach it while it
 //! is idle or lost: it is *excused*. A provider that loads or serves is *active*.

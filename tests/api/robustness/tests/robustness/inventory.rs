@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::{cancellation, extremes};
 
 const CRATES: [&str; 7] = [
-    "nebula/supervisor/src/children/mod.rs",
+    "nebula/src/serve/supervisor/children/mod.rs",
     "macula/src",
     "nebula/src",
     "extensions/federation/src",

@@ -18,14 +18,14 @@ const CRATES: [&str; 5] =
 const LISTS: &[[&str; 5]] = &[
     ["Limits", "macula/src/limits.rs", "pub struct Limits {", "\n}", "\n    pub "],
     ["Quota", "extensions/federation/src/quota.rs", "pub struct Quota {", "\n}", "\n    pub "],
-    ["Policy", "nebula/src/contract/policy.rs", "pub enum Policy {", "\n}", "\n    "],
-    ["Plugin", "nebula/src/service/plugin/mod.rs", "\npub trait Plugin", "\n}", "\n    fn "],
+    ["Policy", "nebula/src/contract/info/policy.rs", "pub enum Policy {", "\n}", "\n    "],
+    ["Plugin", "nebula/src/serve/plugin/mod.rs", "\npub trait Plugin", "\n}", "\n    fn "],
     ["api", "macula-macros/src/model.rs", "const API_OPTIONS: &str =", ";", " "],
     ["service", "macula-macros/src/model.rs", "const SERVICE_OPTIONS: &str =", ";", " "],
     ["event", "macula-macros/src/event.rs", "const OPTIONS: &str =", ";", " "],
     [
         "ServiceHandle",
-        "nebula/src/service/instance/handle.rs",
+        "nebula/src/serve/instance/handle.rs",
         "\nimpl ServiceHandle {",
         "\n}",
         "\n    pub async fn ",

@@ -1,5 +1,5 @@
 //! A simulated node: the real actor table, driven by events that mirror the tasks in
-//! `nebula/src/features/keyed`.
+//! `nebula/src/actors`.
 
 mod turns;
 

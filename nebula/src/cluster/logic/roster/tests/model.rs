@@ -10,8 +10,8 @@ use std::time::Duration;
 use macula::directory::standing::service_hash;
 
 use super::*;
-use crate::client::strategy::threshold::majority;
-use crate::client::strategy::threshold::sealed::Required as _;
+use crate::call::quorum::threshold::majority;
+use crate::call::quorum::threshold::sealed::Required as _;
 use crate::cluster::logic::departures::members::Membership;
 use crate::cluster::logic::departures::seats::{Occupant, Presence, STABILIZATION_TIME, Seats};
 use crate::cluster::logic::departures::{Departure, DepartureTable, RETENTION};

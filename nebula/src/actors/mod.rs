@@ -1,0 +1,39 @@
+//! Actors: one object for each key of a service.
+//!
+//! The public path is [`crate::keyed`], which documents the guarantees.
+
+// Control flow: the generated `key(..)` sets a header and a policy (`client/key.rs`). On the
+// server, `actors.rs` queues the call in the actor's mailbox (`logic/mailbox.rs`), without using a
+// plugin hook. `handler.rs` waits for exclusive access (`turn.rs`) and then for a slot, runs the
+// method, and moves it to a task if the caller leaves. If the actor is not active, `activation.rs`
+// spawns a task that claims the key from the other nodes (`claim.rs`, `exchange.rs`,
+// `logic/claims.rs`) and runs the loader. `upkeep.rs` watches the directory, hands keys off
+// (`logic/handoff.rs`) and deactivates actors, and `logic/held_shards.rs` delays the drain of busy
+// shards. `service/sequencer.rs` keeps the calls of a key in order on paths that cannot proceed
+// synchronously, on the server and in `client/driver/order.rs`.
+
+// Nearly all of this module is generic over the actor type, so that it generates no machine code in
+// programs without keyed services.
+
+mod activation;
+pub(crate) mod actors;
+mod claim;
+pub(crate) mod exchange;
+pub(crate) mod feature;
+mod handler;
+mod key;
+pub(crate) mod logic;
+pub(crate) mod node;
+mod reactivation;
+pub(crate) mod report;
+mod supervise;
+mod timer;
+pub(crate) mod turn;
+pub(crate) mod upkeep;
+mod waiting_cast;
+
+pub use key::Key;
+pub use logic::table::LeaveReason;
+pub use timer::{Timer, TimerMethod};
+
+pub use crate::node::report::{ObjectReport, ObjectsReport};

@@ -1,0 +1,50 @@
+//! Types for node settings, membership, node selection and service discovery.
+//!
+//! A [`Topology`] contains the configured nodes, and a [`Nodes`] snapshot contains the live nodes
+//! with their load. A [`Selector`] chooses the nodes that a call may go to, and a [`Policy`] ranks
+//! them.
+//!
+//! ```
+//! use nebula::nodes::{Topology, tag};
+//!
+//! # fn main() -> nebula::Result<()> {
+//! let topology = Topology::new().node("db-1", ["db"])?.node("web-1", ["web"])?;
+//! assert_eq!(topology.configured(&tag("db")), ["db-1"]);
+//! # Ok(())
+//! # }
+//! ```
+
+pub use macula::identity::NodeId;
+pub use macula::{Io, Limits, Reach, RelayLimits, StartError};
+#[cfg(feature = "json")]
+pub use nebula_schema::SchemaDefinitions;
+
+pub use crate::bootstrap::roles::Roles;
+pub use crate::cluster::gauge::{Gauge, GaugeError};
+pub use crate::cluster::instances::{
+    DiscoveryWatch, InstanceMethod, MissingServices, ServiceInstance,
+};
+pub use crate::cluster::logic::gauges::GaugeValues;
+pub use crate::cluster::routing::{Routing, Score, Share, ShareError};
+pub use crate::cluster::{
+    BadVersion, Coloured, IntoSelector, NodeFacts, NodeInfo, NodeName, NodeState, Nodes, NodesIter,
+    Route, RouteCell, RouteMethod, RouteNode, RouteOrder, Routes, RoutesWatch, Runtime, Selector,
+    SelectorFault, SelectorParseError, Tag, Topology, TopologyConflict, TopologyError,
+    TopologyHash, UnknownInSelector, VersionRequirement, node, parse, tag,
+};
+pub use crate::contract::info::description::{
+    ArgumentDescription, MethodDescription, ServiceDescription,
+};
+pub use crate::contract::info::policy::{Policy, UnknownPolicy};
+#[cfg(feature = "json")]
+pub use crate::contract::info::schemas::MethodSchemas;
+pub use crate::contract::info::sticky_key::StickyKey;
+#[cfg(all(feature = "fleets", feature = "json"))]
+#[doc(hidden)]
+pub use crate::fleets::leaf_targets::LeafTargets;
+#[cfg(feature = "fleets")]
+pub use crate::fleets::leaves::{LeafInfo, Leaves};
+#[cfg(feature = "fleets")]
+pub use crate::fleets::watch::LeafEvent;
+pub use crate::node::cluster::ClusterHandle;
+pub use crate::serve::events::{Events, NodeEvent};

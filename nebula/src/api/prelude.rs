@@ -1,0 +1,30 @@
+//! The names that most programs need: `use nebula::prelude::*;`.
+//!
+//! It also imports these, which are documented in their modules:
+//!
+//! | for | names |
+//! |---|---|
+//! | calls | [`Call`], [`Executed`] |
+//! | multicast | [`Replies`], [`Reply`], [`Entry`], [`Votes`], [`FirstError`], [`QuorumError`], [`at_least`], [`available_majority`] |
+//! | choosing nodes | [`Selector`], [`node()`], [`Policy`], [`Topology`] |
+//!
+//! It re-exports no derive macro of another crate: programs depend on `serde` themselves.
+
+pub use macula_macros::{IntoStatus, api, sel, service};
+
+pub use crate::call::error::CallError;
+pub use crate::call::quorum::threshold::majority;
+pub use crate::cluster::tag;
+pub use crate::contract::context::Context;
+pub use crate::contract::payload::streams::incoming::Incoming;
+pub use crate::contract::status::{IntoStatus, Status};
+pub use crate::node::Node;
+pub use crate::stream::Stream;
+
+#[doc(hidden)]
+pub use crate::call::{
+    Call, Entry, Executed, FirstError, QuorumError, Replies, Reply, Votes, at_least,
+    available_majority,
+};
+#[doc(hidden)]
+pub use crate::nodes::{Policy, Selector, Topology, node};

@@ -1,0 +1,128 @@
+//! One attempt of a call on one node: [`remote`] on another node, [`local`] in this process.
+//!
+//! Attempts are type-erased. The typed arguments and the reply are in the call's *payload*, which
+//! is passed to each poll.
+
+pub(crate) mod inline;
+pub(crate) mod local;
+mod local_admission;
+mod local_handler;
+pub(crate) mod remote;
+pub(crate) mod request;
+mod round_trip;
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use macula::identity::NodeId;
+use macula::rpc::{Headers, Progress};
+use nebula_util::discard::Discard as _;
+use tokio::time::Instant;
+
+use self::local::{LocalAttempt, LocalStart};
+use self::remote::{AttemptOptions, RemoteAttempt};
+use crate::call::encoding::NegotiatedEncoding;
+use crate::call::encoding::encoded_args::EncodedArgs;
+use crate::call::error::attempt::{Attempt, Executed, Outcome, Phase};
+use crate::call::outcome::failed::FailedAttempt;
+use crate::call::plan::CallPlan;
+use crate::call::plan::calling_node::CallingNode;
+use crate::call::reply::NodeRef;
+use crate::cluster::logic::snapshot::Path;
+use crate::contract::payload::values::CallPayload;
+
+/// An in-flight attempt. Dropping it cancels the attempt.
+pub(crate) enum RunningAttempt {
+    Local(LocalAttempt),
+    /// Boxed, so that it is never moved, and a driver stays in the allocator's small size classes.
+    Remote(Box<RemoteAttempt>),
+}
+
+/// The result of an attempt: the reply headers, with the reply in the payload, or the error.
+pub(crate) type AttemptResult = Result<Headers, Box<FailedAttempt>>;
+
+impl RunningAttempt {
+    /// Starts an attempt: in process if `node` is the local node, otherwise over the mesh. A client
+    /// without a node has only the in-process service.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error message if the arguments cannot be sent.
+    pub(crate) fn start(
+        local_node: Option<&Arc<CallingNode>>,
+        plan: &CallPlan,
+        node: &NodeRef,
+        (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
+        options: AttemptOptions<'_, '_>,
+    ) -> Result<Self, String> {
+        if let Some(served) = &plan.local
+            && local_node.is_none_or(|local_node| node.id == local_node.id())
+        {
+            if options.retains_args {
+                // The handler consumes the arguments, so other attempts need an encoded copy.
+                let codec = NegotiatedEncoding::initial(plan.types_key).codec();
+                args.encode(payload, codec, options.retains_args)
+                    .discard("only a remote attempt then fails");
+            }
+
+            let served = Arc::clone(served);
+            let start = LocalStart::New(args.retained_if_consumed(payload));
+            let attempt =
+                LocalAttempt::new(local_node.cloned(), served, plan, options.began, start, payload);
+            return Ok(Self::Local(attempt));
+        }
+
+        let Some(local_node) = local_node else {
+            return Err("the client has no node to send the arguments from".to_owned());
+        };
+        let attempt = RemoteAttempt::new(local_node, plan, node, (args, payload), options)?;
+        Ok(Self::Remote(attempt))
+    }
+
+    /// The target node.
+    pub(crate) fn node(&self) -> NodeRef {
+        match self {
+            Self::Local(attempt) => attempt.node(),
+            Self::Remote(attempt) => attempt.request.target.clone(),
+        }
+    }
+
+    /// The target node, and what is known of the request.
+    #[inline]
+    pub(crate) fn progress(&self) -> (NodeId, Progress) {
+        match self {
+            Self::Local(attempt) => (attempt.node().id, Progress::Sent),
+            Self::Remote(attempt) => (attempt.request.target.id, attempt.progress()),
+        }
+    }
+
+    /// The deadline, with the extensions that the handler has made so far.
+    pub(crate) fn deadline(&self) -> Instant {
+        match self {
+            Self::Local(attempt) => attempt.control.deadline(),
+            Self::Remote(attempt) => attempt.time_budget().deadline(),
+        }
+    }
+
+    /// Returns the log entry of this attempt if it is cancelled now.
+    pub(crate) fn cancelled_entry(&self) -> Attempt {
+        let (path, began) = match self {
+            Self::Local(attempt) => (Path::Local, attempt.began),
+            Self::Remote(attempt) => (attempt.path(), attempt.began),
+        };
+        let details = (Phase::Run, Outcome::Cancelled, Executed::Unknown);
+        Attempt::finished(&self.node(), path, began.elapsed(), details)
+    }
+
+    pub(crate) fn poll(
+        &mut self,
+        plan: &CallPlan,
+        payload: &mut dyn CallPayload,
+        cx: &mut Context<'_>,
+    ) -> Poll<AttemptResult> {
+        match self {
+            Self::Local(attempt) => attempt.poll(plan, payload, cx),
+            Self::Remote(attempt) => attempt.poll(plan, payload, cx),
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Detached calls, which run in the background with no receiver for their results, and cast
+//! counters.
+
+pub(crate) mod straggler_budget;
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::Context;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use macula::sync::Mutex;
+use nebula_util::log_throttle::LogThrottle;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use crate::call::error::CallError;
+use crate::call::method::CalledMethod;
+
+/// The minimum interval between two warnings about failed casts.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A node's detached calls. Each is bounded by its own deadline, and all are cancelled when the
+/// node stops.
+pub(crate) struct BackgroundCalls {
+    /// The node's runtime, because the caller's runtime may shut down before the call finishes.
+    runtime: Handle,
+    tasks: TaskTracker,
+    stopped: CancellationToken,
+    pub(crate) counts: Arc<CastCounters>,
+}
+
+/// Represents a background call that has no task. The node's shutdown waits for the guard's drop.
+pub(crate) struct BackgroundGuard {
+    _running: TaskTrackerToken,
+    stopped: Pin<Box<WaitForCancellationFutureOwned>>,
+}
+
+impl BackgroundGuard {
+    /// Whether the call must be cancelled. Otherwise `cx` is woken when that changes.
+    pub(crate) fn has_stopped(&mut self, cx: &mut Context<'_>) -> bool {
+        self.stopped.poll_unpin(cx).is_ready()
+    }
+}
+
+impl BackgroundCalls {
+    /// Creates an empty set, whose calls will run on this runtime.
+    pub(crate) fn new(runtime: Handle) -> Self {
+        Self {
+            runtime,
+            tasks: TaskTracker::new(),
+            stopped: CancellationToken::new(),
+            counts: Arc::default(),
+        }
+    }
+
+    /// Spawns a task that runs `calls` until they complete or the node stops.
+    pub(crate) fn run(&self, calls: impl Future<Output = ()> + Send + 'static) {
+        let stopped = self.stopped.clone();
+        let task = async move {
+            tokio::select! {
+                // The stop wins, so that a cast that is still waiting is not sent after it. Sending
+                // the cast would make it return `Ok`.
+                biased;
+                () = stopped.cancelled() => {}
+                () = calls => {}
+            }
+        };
+        self.tasks.spawn_on(task.boxed(), &self.runtime);
+    }
+
+    /// Counts a call that has no task as running.
+    pub(crate) fn track(&self) -> BackgroundGuard {
+        let stopped = Box::pin(self.stopped.clone().cancelled_owned());
+        BackgroundGuard { _running: self.tasks.token(), stopped }
+    }
+
+    /// Cancelled when the node has stopped waiting for its calls.
+    pub(crate) fn stopped(&self) -> &CancellationToken {
+        &self.stopped
+    }
+
+    /// Cancels all calls, including any added later.
+    #[cfg(feature = "testing")]
+    pub(crate) fn stop(&self) {
+        self.tasks.close();
+        self.stopped.cancel();
+    }
+
+    /// Waits until no call is running.
+    pub(crate) async fn idle(&self) {
+        self.tasks.close();
+        self.tasks.wait().await;
+    }
+
+    /// Waits for all calls to finish. Cancels calls that are still running at `deadline`, and any
+    /// added later. Returns the number of calls that were still running.
+    pub(crate) async fn finish(&self, deadline: Instant) -> usize {
+        let finished = timeout_at(deadline, self.idle()).await;
+        let calls = finished.map_or(self.tasks.len(), |()| 0);
+        if calls > 0 {
+            tracing::warn!(
+                target: "nebula::client::background",
+                calls,
+                "cancelling unfinished background calls"
+            );
+        }
+
+        self.stopped.cancel();
+        calls
+    }
+}
+
+/// Counts of the fire-and-forget calls that a node has made since it started: see
+/// [`Call::cast`](crate::Call::cast). Calls that have begun but are neither answered nor failed are
+/// in flight.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct CastCounts {
+    /// Calls that were accepted, queued or handed to a connection.
+    pub begun: u64,
+    /// The subset of `begun` that the method answered, with a value or an application error.
+    pub answered: u64,
+    /// The subset of `begun` that got no answer: rejected, lost, panicked, timed out, or cancelled
+    /// when the node stopped.
+    pub failed: u64,
+}
+
+/// The atomic counters behind [`CastCounts`].
+pub(crate) struct CastCounters {
+    begun: AtomicU64,
+    answered: AtomicU64,
+    failed: AtomicU64,
+    warnings: Mutex<LogThrottle>,
+}
+
+impl Default for CastCounters {
+    fn default() -> Self {
+        Self {
+            begun: AtomicU64::new(0),
+            answered: AtomicU64::new(0),
+            failed: AtomicU64::new(0),
+            warnings: Mutex::new(LogThrottle::new(1, WARNING_INTERVAL)),
+        }
+    }
+}
+
+impl CastCounters {
+    /// If a warning about a failed cast is due, returns the total of failures including that cast.
+    fn take_warning(&self) -> Option<u64> {
+        self.warnings.lock().may_log(Instant::now()).map(|_| self.failed.load(Relaxed) + 1)
+    }
+
+    pub(crate) fn read(&self) -> CastCounts {
+        // Read the results before `begun`, so that there are never more results than calls.
+        let answered = self.answered.load(Relaxed);
+        let failed = self.failed.load(Relaxed);
+        CastCounts { begun: self.begun.load(Relaxed), answered, failed }
+    }
+}
+
+/// Counts one cast. A cast that was started counts as failed on drop, unless `finish` was called
+/// with `Ok`. Counts nothing for a client without a node.
+pub(crate) struct CastCountGuard {
+    counts: Option<Arc<CastCounters>>,
+    method: CalledMethod,
+    is_in_flight: bool,
+}
+
+impl CastCountGuard {
+    pub(crate) fn new(counts: Option<Arc<CastCounters>>, method: CalledMethod) -> Self {
+        Self { counts, method, is_in_flight: false }
+    }
+
+    /// Counts the call as started.
+    pub(crate) fn start(&mut self) {
+        self.is_in_flight = true;
+        if let Some(counts) = &self.counts {
+            counts.begun.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Counts the result of the call.
+    pub(crate) fn finish(mut self, result: Result<(), CallError>) {
+        let Err(error) = result else {
+            self.is_in_flight = false;
+            if let Some(counts) = &self.counts {
+                counts.answered.fetch_add(1, Relaxed);
+            }
+            return;
+        };
+
+        // The drop of the guard counts the failure.
+        let (service, method) = self.method.names();
+        match self.counts.as_ref().and_then(|counts| counts.take_warning()) {
+            Some(failed) => tracing::warn!(
+                target: "nebula::client::background",
+                service, method, %error, failed,
+                "cast failed; further failures are logged at the debug level for 10 s"
+            ),
+            None => tracing::debug!(
+                target: "nebula::client::background",
+                service, method, %error,
+                "cast failed"
+            ),
+        }
+    }
+}
+
+impl Drop for CastCountGuard {
+    fn drop(&mut self) {
+        if self.is_in_flight
+            && let Some(counts) = &self.counts
+        {
+            counts.failed.fetch_add(1, Relaxed);
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Describes the candidates of a call to the routing engine.
+//!
+//! The engine in `routing/` is sans-I/O. It addresses candidates by index, and learns their load
+//! and health through the `Providers` trait, which this module implements from the node's state.
+
+use std::time::Duration;
+
+use macula::identity::NodeId;
+use tokio::time::Instant;
+
+use super::Candidates;
+use crate::call::plan::calling_node::CallingNode;
+use crate::call::plan::routing::CallRouting;
+use crate::call::plan::{CallPlan, TargetFilter};
+use crate::call::providers::peers;
+use crate::call::routing::candidate::{Candidate, Providers};
+use crate::call::routing::race::InFlight;
+use crate::call::routing::random::RoundRobinKey;
+use crate::call::routing::router::Router;
+use crate::cluster::logic::snapshot::{Path, path_to};
+use crate::contract::info::policy::Policy;
+
+/// Added to the round-trip time of a relayed path, so that every directly connected node ranks
+/// closer.
+const RELAYED_PENALTY: Duration = Duration::from_secs(10);
+
+pub(crate) struct CallProviders<'a> {
+    local_node: &'a CallingNode,
+    plan: &'a CallPlan,
+    candidates: &'a Candidates,
+    router: &'a Router,
+}
+
+impl Candidates {
+    /// Whether these candidates [improve on](InFlight::has_new_rival) the `known` ones of a call.
+    pub(crate) fn has_new_rival(
+        &self,
+        local_node: &CallingNode,
+        plan: &CallPlan,
+        known: &Self,
+        in_flight: InFlight,
+    ) -> bool {
+        let mut plan = plan.clone();
+        plan.via.route.clone_from(&self.route);
+
+        let is_known = |id| known.nodes.iter().any(|node| node.id == id);
+        self.providers(Some(local_node), &plan)
+            .is_some_and(|providers| in_flight.has_new_rival(&providers, is_known))
+    }
+
+    /// `None` only for a client without a node.
+    pub(crate) fn providers<'a>(
+        &'a self,
+        local_node: Option<&'a CallingNode>,
+        plan: &'a CallPlan,
+    ) -> Option<CallProviders<'a>> {
+        let local_node = local_node?;
+        Some(CallProviders { local_node, plan, candidates: self, router: plan.router()? })
+    }
+}
+
+impl CallProviders<'_> {
+    /// The call's routing rules, such as `prefer` and `share`. `None` if it has none, goes through
+    /// a proxy, or calls an actor.
+    fn rules(&self) -> Option<&CallRouting> {
+        let rules = self.plan.routing.as_deref().filter(|_| !self.plan.via.is_exclusive())?;
+        (self.candidates.route.is_none() && !self.plan.policy.is_keyed()).then_some(rules)
+    }
+
+    /// Describes the local instance, whose load is read directly instead of from a report.
+    fn describe_local(&self, index: usize) -> Candidate {
+        let Self { local_node, plan, router, .. } = self;
+        let local =
+            plan.local.as_ref().and_then(|served| Some((served, plan.method.index_in(served)?)));
+        let (load, is_congested) = match local {
+            Some((served, method_index)) if router.is_adaptive => served.method_load(method_index),
+            // Otherwise use the load of the whole node, as the remote candidates then do.
+            _ => {
+                let service_load = local.map_or(0, |(served, _)| served.load());
+                (service_load.max(local_node.mesh.serving()), false)
+            }
+        };
+
+        let load = u32::try_from(load).unwrap_or(u32::MAX);
+        Candidate { is_local: true, load, is_congested, ..Candidate::new(index, self.id(index)) }
+    }
+}
+
+impl Providers for CallProviders<'_> {
+    fn router(&self) -> &Router {
+        self.router
+    }
+
+    fn policy(&self) -> Policy {
+        let Self { local_node, plan, .. } = self;
+        let is_exclusive =
+            || plan.via.route.as_ref().is_some_and(|route| route.has_exclusive_actors());
+        match (plan.policy, self.candidates.nodes.first()) {
+            // Exclusive actors are placed by their shard.
+            (Policy::Keyed(key), _) if is_exclusive() => Policy::Keyed(key.of_part()),
+            (Policy::Keyed(key), Some(first)) => {
+                let mesh = &local_node.mesh;
+                Policy::Keyed(peers::placement_key(mesh, &first.id, plan.wire_id(), key))
+            }
+            // Round robin without a counter keeps the order of the candidates.
+            _ if plan.uses_replica_order => Policy::RoundRobin,
+            (policy, _) => self.rules().map_or(policy, |rules| rules.policy(policy)),
+        }
+    }
+
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
+
+    fn count(&self) -> usize {
+        self.candidates.nodes.len()
+    }
+
+    fn id(&self, index: usize) -> NodeId {
+        self.candidates.nodes[index].id
+    }
+
+    fn describe(&self, index: usize) -> Candidate {
+        let mesh = &self.local_node.mesh;
+        let mut candidate = if self.local() == Some(index) {
+            self.describe_local(index)
+        } else if let Some(route) = &self.plan.via.route
+            && let Some(provider) = route.provider(&self.id(index))
+        {
+            Candidate {
+                // A missing round-trip time means "not connected", and the driver would try to dial
+                // the node, although it is behind the proxy.
+                round_trip: Some(provider.round_trip.unwrap_or_default()),
+                is_unreachable: provider.round_trip.is_none()
+                    || route.is_broken(mesh, &self.id(index)),
+                ..Candidate::new(index, self.id(index))
+            }
+        } else {
+            peers::describe(mesh, index, self.id(index))
+        };
+
+        if self.plan.policy == Policy::Closest && path_to(mesh, &candidate.node) == Path::Relayed {
+            candidate.round_trip =
+                candidate.round_trip.map(|round_trip| round_trip + RELAYED_PENALTY);
+        }
+        if let Some(rules) = self.rules() {
+            rules.apply(self.local_node, &mut candidate);
+        }
+        candidate
+    }
+
+    fn has_rules(&self) -> bool {
+        self.rules().is_some()
+    }
+
+    fn is_proxied(&self) -> bool {
+        self.plan.via.is_exclusive()
+    }
+
+    fn serving_since(&self, index: usize) -> Option<Instant> {
+        self.local_node.live.serving_since(self.id(index))
+    }
+
+    fn local(&self) -> Option<usize> {
+        self.candidates.local_index
+    }
+
+    fn can_batch(&self, index: usize) -> bool {
+        let peer = self.local_node.mesh.peer(&self.id(index));
+        peer.in_flight > 0 && !peer.suspect
+    }
+
+    /// A call that has no choice advances no counter.
+    fn round_robin_key(&self) -> Option<RoundRobinKey> {
+        let method = self.plan.method.wire_id();
+        match &self.plan.targets {
+            _ if self.plan.policy != Policy::RoundRobin || self.count() < 2 => None,
+            _ if self.plan.uses_replica_order => None,
+            TargetFilter::AnyNode | TargetFilter::Among(_) => {
+                Some(RoundRobinKey::for_method(method))
+            }
+            TargetFilter::Selector(selector) => Some(RoundRobinKey::for_selector(method, selector)),
+            TargetFilter::Node(_) | TargetFilter::PickPending(_) | TargetFilter::Picked(_) => None,
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Explains how another node's signature of a method differs from the caller's.
+//!
+//! Nodes announce only hashes of signatures. So before a call fails for lack of a compatible node,
+//! it asks one provider for its description. The node caches the result for each pair of signatures.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::Mesh;
+use macula::identity::NodeId;
+use macula::sync::Mutex;
+use nebula_codec::Format;
+use nebula_codec::wire::decode;
+use tokio::time::{Instant, timeout_at};
+
+use crate::contract::info::MethodInfo;
+use crate::contract::info::description::{MethodDescription, ServiceDescription};
+use crate::contract::info::method::SignatureKey;
+use crate::contract::payload::reflection::Reflection;
+
+/// How long a failing call waits for the description.
+const MAX_WAIT: Duration = Duration::from_millis(250);
+/// The interval between requests for a description that has not arrived.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+const MAX_CACHED: usize = 256;
+const MAX_EXPLANATION_BYTES: usize = 512;
+
+/// The wire id of a method, its local signature key, and the remote one.
+type SignaturePair = (u64, [u8; 8], [u8; 8]);
+
+#[derive(Debug)]
+enum Explanation {
+    /// The description was last requested at this time, and has not arrived.
+    Requested(Instant),
+    Known(Arc<str>),
+}
+
+/// A node's cache of explanations. It is cleared when it is full.
+#[derive(Debug, Default)]
+pub(crate) struct SignatureChanges(Mutex<BTreeMap<SignaturePair, Explanation>>);
+
+impl SignatureChanges {
+    pub(crate) fn get(&self, ours: &MethodInfo, theirs: SignatureKey) -> Option<Arc<str>> {
+        match self.0.lock().get(&pair(ours, theirs))? {
+            Explanation::Known(text) => Some(Arc::clone(text)),
+            Explanation::Requested(_) => None,
+        }
+    }
+
+    /// Whether a call should [`fetch`](Self::fetch) the explanation before it fails.
+    pub(crate) fn is_due(&self, ours: &MethodInfo, theirs: SignatureKey) -> bool {
+        self.0.lock().get(&pair(ours, theirs)).is_none_or(
+            |known| matches!(known, Explanation::Requested(at) if at.elapsed() >= RETRY_INTERVAL),
+        )
+    }
+
+    /// Asks `node` for its signature, unless that is known. Takes at most half of `remaining`.
+    pub(crate) async fn fetch(
+        &self,
+        mesh: &Mesh,
+        ours: &MethodInfo,
+        (node, theirs): (NodeId, SignatureKey),
+        remaining: Duration,
+    ) {
+        if !self.is_due(ours, theirs) {
+            return;
+        }
+
+        let now = Instant::now();
+        self.insert(pair(ours, theirs), Explanation::Requested(now));
+        let deadline = now + MAX_WAIT.min(remaining / 2);
+
+        // Without a description, the error still has both hashes.
+        if let Some(described) = describe(mesh, ours, (node, theirs), deadline).await {
+            let mut text = explain(ours, &described);
+            text.truncate(text.floor_char_boundary(MAX_EXPLANATION_BYTES));
+            self.insert(pair(ours, theirs), Explanation::Known(text.as_str().into()));
+        }
+    }
+
+    fn insert(&self, pair: SignaturePair, explanation: Explanation) {
+        let mut cached = self.0.lock();
+        if cached.len() >= MAX_CACHED {
+            cached.clear();
+        }
+        cached.insert(pair, explanation);
+    }
+}
+
+fn pair(ours: &MethodInfo, theirs: SignatureKey) -> SignaturePair {
+    (ours.wire_id(), ours.key(), *theirs.as_bytes())
+}
+
+/// Fetches the description of the method from `node`, whose signature key is `theirs`. `None` on
+/// any failure.
+async fn describe(
+    mesh: &Mesh,
+    ours: &MethodInfo,
+    (node, theirs): (NodeId, SignatureKey),
+    deadline: Instant,
+) -> Option<MethodDescription> {
+    let request =
+        Reflection::Description.request(ours.wire_id(), *theirs.as_bytes(), deadline).ok()?;
+    let body = timeout_at(deadline, mesh.call_to(node, request)).await.ok()?.result.ok()?;
+    let service: ServiceDescription = decode(&body, Format::Cbor).ok()?;
+    service.methods.into_iter().find(|method| method.name == ours.method_name())
+}
+
+/// Lists the differences of two signatures, as they are written in the traits.
+fn explain(ours: &MethodInfo, theirs: &MethodDescription) -> String {
+    let source = ours.source();
+    let local = source.arguments;
+    let remote = Vec::from_iter(theirs.arguments.iter().map(|arg| (&*arg.name, &*arg.ty)));
+    let changed = |what: &str, local: &str, remote: &str| {
+        (local != remote).then(|| format!("{what} is `{local}` here and `{remote}` there"))
+    };
+    let argument =
+        |name: &str, local, remote| changed(&format!("argument `{name}`"), local, remote);
+
+    let mut changes = Vec::new();
+    if local.len() == remote.len() {
+        // Only the positions and types of arguments are part of a signature.
+        let pairs = local.iter().zip(&remote);
+        changes
+            .extend(pairs.filter_map(|((name, ty), (_, remote_ty))| argument(name, ty, remote_ty)));
+    } else {
+        // An argument was added or removed, so the arguments are matched by name.
+        changes.extend(local.iter().filter_map(|(name, ty)| {
+            match remote.iter().find(|(remote_name, _)| remote_name == name) {
+                Some((_, remote_ty)) => argument(name, ty, remote_ty),
+                None => Some(format!("argument `{name}` exists only here")),
+            }
+        }));
+        let is_local = |name: &str| local.iter().any(|(local_name, _)| *local_name == name);
+        let added = remote.iter().filter(|(name, _)| !is_local(name));
+        changes.extend(added.map(|(name, _)| format!("argument `{name}` exists only there")));
+    }
+    changes.extend(changed("the return type", source.returns, &theirs.returns));
+
+    if changes.is_empty() {
+        return "the types are the same, so `#[api(version = ..)]` differs".to_owned();
+    }
+    changes.join(", ")
+}

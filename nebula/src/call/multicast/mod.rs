@@ -1,0 +1,263 @@
+//! Multicast calls: the code that `all`, `first` and `quorum` share.
+//!
+//! Targets are fixed before anything is sent ([`targets`]), so an impossible quorum is rejected
+//! without a call. Each attempt has its own deadline, which its handler may extend, and the call
+//! waits until the latest deadline. All attempts share one clock: attempts whose deadlines have
+//! passed at the same instant expire together, before anything is decided. Attempts still in flight
+//! when the result is decided are cancelled or finish in the background, depending on `Stragglers`.
+//! Dropping the future before then cancels all attempts.
+//!
+//! A `FanoutCall` does the I/O, and knows no method's types. The sans-I/O `FanoutMachine` counts
+//! the results and *decides* the call. `step` connects the two: it receives results, has the
+//! `ReplyClassifier` decode them, and passes them to the machine.
+
+pub(crate) mod agreed;
+pub(crate) mod all;
+pub(crate) mod builder;
+mod hedging;
+mod in_flight;
+pub(crate) mod prepared;
+pub(crate) mod quorum;
+mod record;
+pub(crate) mod rolling;
+mod stragglers;
+mod target_attempt;
+pub(crate) mod targets;
+mod witnesses;
+
+use std::any::Any;
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::rpc::Headers;
+use nebula_util::panics::panic_message;
+use tokio::time::Instant;
+
+use self::hedging::Spares;
+use self::in_flight::InFlight;
+use self::prepared::Request;
+use self::record::CallRecord;
+use self::targets::Targets;
+use crate::call::error::CallError;
+use crate::call::error::attempt::Outcome;
+use crate::call::error::attempt_log::AttemptLog;
+use crate::call::error::candidate_report::CandidateReport;
+use crate::call::method::CalledMethod;
+use crate::call::plan::calling_node::CallingNode;
+use crate::call::quorum::fanout::{FanoutMachine, TargetResult};
+use crate::call::reply::NodeRef;
+use crate::call::reply::late::ReplyDecoder;
+use crate::contract::info::Stragglers;
+use crate::contract::payload::method::{Error, Method, Value};
+use crate::contract::payload::values::{CallPayload, CallValues};
+
+/// Returns whether a value counts as a success.
+pub(crate) type SuccessPredicate<'a, T> = Box<dyn Fn(&T) -> bool + Send + 'a>;
+
+/// The result of one attempt: its reply and the reply headers.
+pub(crate) type AttemptReply = Result<(Box<dyn CallPayload>, Headers), CallError>;
+
+/// The type-erased attempts of one multicast call.
+pub(crate) struct FanoutCall {
+    method: CalledMethod,
+    targets: Targets,
+    started: Instant,
+    /// Until the call starts: one request for all targets, or one per target. An `Err` becomes the
+    /// result of the targets that it covers.
+    requests: Vec<Result<Request, CallError>>,
+    in_flight: InFlight,
+    /// Whether in-flight attempts are cancelled or run to completion once the result is decided.
+    stragglers: Stragglers,
+    /// The bytes that stragglers may hold per destination, if the client overrides the default.
+    straggler_budget: Option<usize>,
+    /// None for a client without a node.
+    local_node: Option<Arc<CallingNode>>,
+    /// The targets that a hedged quorum has not called yet.
+    spares: Option<Box<Spares>>,
+    /// Collects the outcome for the node's work log, and for the call's spans and interceptors.
+    record: Option<CallRecord>,
+}
+
+impl FanoutCall {
+    /// Creates a call without requests. It is boxed because it passes through several futures.
+    fn new(
+        method: CalledMethod,
+        targets: Targets,
+        local_node: Option<Arc<CallingNode>>,
+        started: Instant,
+    ) -> Box<Self> {
+        let local_id = local_node.as_ref().map(|node| node.id());
+        let nodes = Arc::clone(&targets.nodes);
+        Box::new(Self {
+            in_flight: InFlight::new(nodes, local_id, started, method.is_idempotent()),
+            method,
+            targets,
+            started,
+            requests: Vec::new(),
+            stragglers: Stragglers::Finish,
+            straggler_budget: None,
+            local_node,
+            spares: None,
+            record: None,
+        })
+    }
+
+    /// The reason why there is no target.
+    fn why(&self) -> CandidateReport {
+        self.targets.why.clone().unwrap_or_else(|| self.empty_report())
+    }
+
+    fn empty_report(&self) -> CandidateReport {
+        let (service, method) = self.method.names();
+        CandidateReport::new(service, method)
+    }
+
+    /// Passes the next results to the machine, and returns whether the call continues. `batch` is
+    /// the number of replies for which the task is woken.
+    // The predicate need not be `Sync`, so `classifier` is borrowed mutably to keep the future
+    // `Send`.
+    async fn step<T, E>(
+        &mut self,
+        machine: &mut FanoutMachine<T, E>,
+        classifier: &mut ReplyClassifier<'_, T, E>,
+        batch: usize,
+    ) -> bool {
+        if !self.receive(machine.needed(), batch).await {
+            machine.on_deadline();
+            return false;
+        }
+        let decision = machine.on_replies(self.take_results(classifier));
+        decision.is_none()
+    }
+
+    /// Runs the call until it is decided, and converts the final state machine with `result`.
+    ///
+    /// `result` also gets the elapsed time, and a function that returns the attempt log of a target
+    /// without a result. That log is empty if the target was never called.
+    async fn run<T, E, R>(
+        &mut self,
+        machine: FanoutMachine<T, E>,
+        mut classifier: ReplyClassifier<'_, T, E>,
+        result: impl FnOnce(FanoutMachine<T, E>, Duration, &dyn Fn(usize, &NodeRef) -> AttemptLog) -> R,
+    ) -> R {
+        let mut machine = machine.with_coverage(self.targets.coverage.clone());
+        loop {
+            let batch = machine.results_until_decision();
+            if !self.step(&mut machine, &mut classifier, batch).await {
+                break;
+            }
+        }
+
+        let unanswered = |index, node: &NodeRef| {
+            let was_called = self.in_flight.bytes(index).is_some();
+            if was_called {
+                self.in_flight.unanswered_log(node, Outcome::Cancelled)
+            } else {
+                AttemptLog::default()
+            }
+        };
+        result(machine, self.started.elapsed(), &unanswered)
+    }
+
+    /// Starts the call if it has not started, calls the spares that `needed` more successes
+    /// require, and [waits for results](InFlight::poll_results). Resolves to false if no more can
+    /// arrive.
+    fn receive(&mut self, needed: usize, batch: usize) -> impl Future<Output = bool> {
+        self.start();
+        self.call_spares(needed);
+        let hedge_at = self.spares.as_ref().map(|spares| spares.hedge_at);
+        poll_fn(move |cx| self.in_flight.poll_results(cx, batch, hedge_at))
+    }
+
+    /// Yields the decoded results, each with whether it counts as a success.
+    ///
+    /// The iterator is lazy: results that the machine does not read, because it has decided the
+    /// call, stay in `in_flight` and are reported with those of the stragglers.
+    fn take_results<T, E>(
+        &mut self,
+        classifier: &ReplyClassifier<'_, T, E>,
+    ) -> impl Iterator<Item = (TargetResult<T, E>, bool)> {
+        std::iter::from_fn(|| {
+            let TargetResult { index, result, elapsed, headers } =
+                self.in_flight.results.pop_front()?;
+            self.record_attempt(index, &result);
+
+            // The next reply is decoded into the same payload.
+            let result = result.map(|payload| &mut **self.in_flight.spare_payload.insert(payload));
+            let (result, is_success) = classifier.classify(result);
+            self.record_verdict(index, result.is_ok());
+            Some((TargetResult { index, result, elapsed, headers }, is_success))
+        })
+    }
+
+    fn record_attempt<T>(&mut self, index: usize, result: &Result<T, CallError>) {
+        if let Some((record, node)) = self.record.as_mut().zip(self.targets.nodes.get(index)) {
+            record.add(node, result.as_ref().err());
+        }
+    }
+
+    /// Records that the call is rejected for lack of targets, and returns the reason.
+    fn reject(&self) -> CandidateReport {
+        let why = self.why();
+        self.record_rejection(&why);
+        why
+    }
+}
+
+/// Separates the reply headers from a result. An error has none.
+fn split_headers(reply: AttemptReply) -> (Result<Box<dyn CallPayload>, CallError>, Headers) {
+    match reply {
+        Ok((payload, headers)) => (Ok(payload), headers),
+        Err(error) => (Err(error), Headers::new()),
+    }
+}
+
+/// The `ReplyDecoder` of a generated client: takes the reply of `M` out of its erased payload.
+pub(super) fn decode_typed<M: Method>(
+    payload: &mut dyn CallPayload,
+) -> Result<Value<M>, CallError<Error<M>>> {
+    let payload: &mut dyn Any = payload;
+    match payload.downcast_mut::<CallValues<M>>() {
+        Some(values) => values.take_result(Ok(())),
+        None => Err(CallError::Disconnected(AttemptLog::default())),
+    }
+}
+
+/// Converts results into typed replies, and decides which of them count as successes.
+struct ReplyClassifier<'a, T, E> {
+    decode: ReplyDecoder<T, E>,
+    success: Option<SuccessPredicate<'a, T>>,
+}
+
+impl<T, E> ReplyClassifier<'_, T, E> {
+    /// Returns the typed result, and whether it counts as a success.
+    fn classify(
+        &self,
+        result: Result<impl std::ops::DerefMut<Target = dyn CallPayload>, CallError>,
+    ) -> (Result<T, CallError<E>>, bool) {
+        let result =
+            result.map_err(CallError::widen).and_then(|mut payload| (self.decode)(&mut *payload));
+        let is_success = result.as_ref().is_ok_and(|value| self.accepts(value));
+        (result, is_success)
+    }
+
+    /// Whether the value counts as a success.
+    fn accepts(&self, value: &T) -> bool {
+        const WARNING: &str = "success predicate panicked; the reply does not count as a success";
+        self.success.as_ref().is_none_or(|success| holds(|| success(value), WARNING))
+    }
+}
+
+/// Evaluates a predicate of the application. If it panics, logs `warning` and returns false.
+fn holds(predicate: impl FnOnce() -> bool, warning: &str) -> bool {
+    catch_unwind(AssertUnwindSafe(predicate)).unwrap_or_else(|panic| {
+        let message = panic_message(panic);
+        tracing::warn!(target: "nebula::client::fanout", %message, "{warning}");
+        false
+    })
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,161 @@
+//! *Stragglers* are the attempts that are still in flight when a multicast call is decided.
+//!
+//! Guarantee: each has exactly one late result, even if it is cancelled or its node stops.
+//!
+//! `finish_stragglers` moves the call into a `DecidedCall`. Dropping that cancels the stragglers.
+//! If they are to finish instead, it runs in up to two stages:
+//!
+//! 1. Without a task, as `Unattended`. The connection that receives a successful reply wakes it,
+//!    and it stores the reply undecoded.
+//! 2. As a background task, once anything else happens. That may need decoding, and no code of the
+//!    application may run in a connection's task.
+
+// Stragglers keep running after the caller has its result, because a cancelled write would leave a
+// replica stale, and a write should be idempotent too. Only `first` cancels those of an idempotent
+// method, since it is nearly always a read.
+
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Wake, Waker, ready};
+
+use futures_util::FutureExt as _;
+use macula::sync::Mutex;
+
+use super::FanoutCall;
+use crate::call::background::BackgroundGuard;
+use crate::call::background::straggler_budget::{DEFAULT_STRAGGLER_BUDGET, StragglerPermit};
+use crate::call::error::attempt::Outcome;
+use crate::call::plan::calling_node::spawn;
+use crate::call::quorum::fanout::TargetResult;
+use crate::call::reply::Entry;
+use crate::call::reply::late::LateResults;
+use crate::contract::info::Stragglers;
+
+/// Runs the stragglers of a call to completion. Dropping it cancels them.
+struct DecidedCall {
+    call: Box<FanoutCall>,
+    /// The queue behind `Votes::stragglers`. Gone if the caller cannot read the results any more.
+    late: Weak<LateResults>,
+    /// Each straggler's share of the node's memory budget, by the index of the target.
+    permits: Vec<Option<StragglerPermit>>,
+}
+
+/// A decided call without a task. It is the waker of its own completion queue, and that waker keeps
+/// it alive. The `Option` is taken when the call finishes or moves to a task.
+struct Unattended(Mutex<Option<(DecidedCall, BackgroundGuard)>>);
+
+impl FanoutCall {
+    /// Ends a call that is decided: cancels the attempts in flight, or lets them finish in the
+    /// background. Returns their results if there are any and the caller `reads_results`.
+    pub(super) fn finish_stragglers(
+        mut self: Box<Self>,
+        reads_results: bool,
+    ) -> Option<Arc<LateResults>> {
+        let count = self.in_flight.results.len() + self.in_flight.len();
+        let late = (reads_results && count > 0).then(|| LateResults::new(count));
+
+        // Free these now, because both hold arguments that the straggler budget does not count.
+        self.spares = None;
+        self.in_flight.spare_payload = None;
+        let weak = late.as_ref().map(Arc::downgrade).unwrap_or_default();
+        let decided = DecidedCall { call: self, late: weak, permits: Vec::new() };
+        // Unless it is detached, `decided` is dropped, which cancels the stragglers.
+        if decided.call.stragglers == Stragglers::Finish && decided.call.in_flight.len() > 0 {
+            decided.detach();
+        }
+        late
+    }
+}
+
+impl DecidedCall {
+    /// Charges the stragglers to the budget, and lets them finish in the background.
+    fn detach(mut self) {
+        let FanoutCall { in_flight, straggler_budget, local_node, .. } = &mut *self.call;
+        let Some(local_node) = local_node else { return spawn(self.boxed()) };
+        let guard = local_node.background.track();
+
+        let limit = straggler_budget.unwrap_or(DEFAULT_STRAGGLER_BUDGET);
+        self.permits = Vec::from_iter((0..in_flight.nodes.len()).map(|index| {
+            let bytes = in_flight.bytes(index)?;
+            let permit = local_node.stragglers.admit(&in_flight.nodes[index], bytes, limit);
+            if permit.is_none() {
+                in_flight.cancel(index, Outcome::OverBudget);
+            }
+            permit
+        }));
+        self.report();
+
+        // The first wake polls the queue, which registers the waker.
+        Arc::new(Unattended(Mutex::new(Some((self, guard))))).wake();
+    }
+
+    /// Moves the finished results to the caller's queue, if it still exists, and releases their
+    /// permits.
+    fn report(&mut self) {
+        let in_flight = &mut self.call.in_flight;
+        while let Some(TargetResult { index, result, elapsed, .. }) = in_flight.results.pop_front()
+        {
+            drop(self.permits.get_mut(index).and_then(Option::take));
+            if let Some(late) = self.late.upgrade() {
+                let entry = Entry { node: in_flight.nodes[index].clone(), result, elapsed };
+                late.push(Box::new(|| entry));
+            }
+        }
+    }
+
+    /// Accounts for replies without decoding them. Resolves when none is left, or a task is needed.
+    fn poll_successes(&mut self, cx: &Context<'_>) -> Poll<()> {
+        let in_flight = &mut self.call.in_flight;
+        while let Some((index, reply)) = ready!(in_flight.poll_encoded_success(cx)) {
+            self.permits[index] = None;
+            if let Some(late) = self.late.upgrade() {
+                late.push(reply.into_late_entry(in_flight.nodes[index].clone()));
+            }
+        }
+        Poll::Ready(())
+    }
+}
+
+impl Wake for Unattended {
+    // A success wakes it from the connection's reader, which then holds no lock.
+    fn wake(self: Arc<Self>) {
+        let waker = Waker::from(Arc::clone(&self));
+        let mut cx = Context::from_waker(&waker);
+        // Poll the call, and take it out if it cannot continue without a task or has finished.
+        let finished = self.0.lock().take_if(|(call, guard)| {
+            guard.has_stopped(&mut cx) || call.poll_successes(&cx).is_ready()
+        });
+
+        // If the node has stopped, the task cancels the rest.
+        if let Some((mut decided, _guard)) = finished
+            && decided.call.in_flight.len() > 0
+            && let Some(local_node) = decided.call.local_node.take()
+        {
+            local_node.background.run(decided);
+        }
+    }
+}
+
+impl Future for DecidedCall {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        while ready!(self.call.in_flight.poll_results(cx, 1, None)) {
+            self.report();
+        }
+        Poll::Ready(())
+    }
+}
+
+impl Drop for DecidedCall {
+    fn drop(&mut self) {
+        // A reader expects one result per straggler. Without a reader, dropping `in_flight` is
+        // enough to cancel them.
+        if self.late.strong_count() > 0 {
+            let in_flight = &mut self.call.in_flight;
+            (0..in_flight.nodes.len())
+                .for_each(|index| in_flight.cancel(index, Outcome::Cancelled));
+            self.report();
+        }
+    }
+}

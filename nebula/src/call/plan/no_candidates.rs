@@ -1,0 +1,61 @@
+//! Why a call has no node to go to, and the error that it then returns.
+
+use std::time::Duration;
+
+use crate::call::error::CallError;
+use crate::call::error::attempt::{Attempt, Executed, Outcome, Phase};
+use crate::call::error::attempt_log::AttemptLog;
+use crate::call::error::candidate_report::CandidateReport;
+use crate::call::plan::CallPlan;
+use crate::call::reply::NodeRef;
+use crate::cluster::logic::snapshot::Path;
+use crate::contract::info::method::SignatureKey;
+
+/// The reason why a call has no candidate.
+#[derive(Debug)]
+pub(crate) enum NoCandidates {
+    Transient(CandidateReport),
+    /// Waiting would not help.
+    Final(CandidateReport),
+    /// The call was cancelled while it waited.
+    Cancelled,
+    /// All providers serve a different signature of the method. Holds one such node and its
+    /// signature key.
+    Incompatible(NodeRef, SignatureKey),
+}
+
+impl NoCandidates {
+    /// Returns the candidate report, in which an incompatible node is one reason among others.
+    pub(crate) fn into_report(self, plan: &CallPlan) -> CandidateReport {
+        match self {
+            Self::Transient(report) | Self::Final(report) => report,
+            Self::Cancelled => {
+                plan.empty_report().with_fatal_error("the call was cancelled before it was sent")
+            }
+            Self::Incompatible(_, theirs) => {
+                let reason = format!("serves only signature {theirs} of the method");
+                plan.empty_report().node("every node", &reason)
+            }
+        }
+    }
+
+    /// Returns the call's final error. `log` holds the earlier attempts.
+    pub(crate) fn into_call_error(self, plan: &CallPlan, mut log: AttemptLog) -> CallError {
+        let is_rejection = |attempt: &Attempt| {
+            matches!(attempt.outcome, Outcome::Draining | Outcome::NotServed | Outcome::Overloaded)
+        };
+        match self {
+            Self::Cancelled => CallError::Cancelled(log),
+            _ if !log.attempts().iter().all(is_rejection) => CallError::Disconnected(log),
+            Self::Transient(report) | Self::Final(report) => {
+                CallError::NoProvider(report.with_attempts(&log))
+            }
+            Self::Incompatible(node, theirs) => {
+                let details = (Phase::Resolve, Outcome::Incompatible, Executed::No);
+                log.push(Attempt::finished(&node, Path::Direct, Duration::ZERO, details));
+                let ours = SignatureKey::from_bytes(plan.key.unwrap_or_default());
+                CallError::Incompatible { ours, theirs, log }
+            }
+        }
+    }
+}

@@ -1,0 +1,553 @@
+//! Drives a unicast call: makes an attempt on the next candidate, then retries, fails over or
+//! finishes, depending on the result.
+//!
+//! The call's [`Route`] and [`Race`](crate::call::routing::race::Race) make those decisions. Dropping the
+//! driver cancels the attempts in flight.
+//!
+//! The call's future alternates between two steps:
+//!
+//! 1. `use_known_candidates`, or `search` if the call must wait, finds the candidates. That begins
+//!    a *round*, one pass over them in the order of the route.
+//! 2. `poll` makes attempts until the call finishes or needs a new round.
+//!
+//! At most two attempts are in flight. The second is a *hedge* if the first is slow and the caller
+//! asked for hedging, or a *rival* if the first is *stalled*, which means that its node is
+//! unresponsive.
+
+mod failure;
+mod order;
+mod rounds;
+mod window;
+
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use macula::rpc::{DeadlineBudget, Progress};
+use tokio::time::{Instant, sleep};
+
+use self::failure::NotStarted;
+use crate::call::attempt::RunningAttempt;
+use crate::call::attempt::local::{LocalAttempt, LocalStart};
+use crate::call::attempt::remote::AttemptOptions;
+use crate::call::candidates::{Candidates, NoCandidates, cancelled};
+use crate::call::encoding::encoded_args::{EncodedArgs, has_args, is_input_taken};
+use crate::call::error::CallError;
+use crate::call::error::attempt_log::AttemptLog;
+use crate::call::options::picker::{NodePicker, RepeatedPick};
+use crate::call::outcome::counters;
+use crate::call::outcome::failed::FailedAttempt;
+use crate::call::plan::CallPlan;
+use crate::call::plan::calling_node::{CallingNode, enter, in_runtime};
+use crate::call::providers::peers::Racer;
+use crate::call::routing::race::{InFlight, State, Step};
+use crate::call::routing::route::Route;
+use crate::contract::payload::streams::input::InputSlot;
+use crate::contract::payload::values::CallPayload;
+use crate::serve::admission::sequencer::Ticket;
+use crate::serve::served::ServedService;
+
+/// A call from its first poll to its completion.
+pub(crate) struct CallDriver {
+    /// `None` for a client without a node, which holds its service directly.
+    local_node: Option<Arc<CallingNode>>,
+    plan: CallPlan,
+    candidates: Candidates,
+    /// The order of the candidates, and the retries so far. It has not begun while only the local
+    /// service has been tried.
+    route: Route,
+    /// Drives the sans-I/O `Race` with its timers and pings.
+    racer: Racer,
+    /// Asks the proxy for the candidates while an attempt is stalled.
+    lookup: Option<BoxFuture<'static, Result<Candidates, NoCandidates>>>,
+    /// The call's pick closure, if it can run again.
+    repick: Option<Box<RepeatedPick>>,
+    /// Makes later calls to the same actor wait.
+    sequencer_ticket: Option<Box<Ticket>>,
+    /// Whether the next round first waits until the earlier calls to that actor have ended.
+    awaits_earlier_replies: bool,
+    args: EncodedArgs,
+    /// The caller's stream, which a local attempt takes out of the payload.
+    input: Option<Arc<dyn InputSlot>>,
+    log: AttemptLog,
+    /// The oldest attempt in flight.
+    running: Option<RunningAttempt>,
+    /// The hedge or rival that was added alongside `running`. Boxed, because few calls have one.
+    hedged: Option<Box<RunningAttempt>>,
+    /// The final error of a rival, held back while the stalled attempt is in flight. The call fails
+    /// with this error unless the stalled attempt replies after all.
+    verdict: Option<Box<FailedAttempt>>,
+    /// Whether the call has not waited since it began. Its first attempt then uses `plan.started`
+    /// as its own start, which saves reading the clock.
+    is_just_started: bool,
+}
+
+/// The next step of a call with no attempt in flight.
+pub(crate) enum NextStep {
+    /// The call has finished. On success, the reply is in the payload.
+    Finished(Result<(), CallError>),
+    /// Look up the candidates again, after this backoff if there is one.
+    NewRound(Option<Duration>),
+}
+
+/// Resolves with the driver of a call when its candidates are known.
+pub(crate) type CandidateSearch<'a> = BoxFuture<'a, Result<Box<CallDriver>, CallError>>;
+
+impl CallDriver {
+    /// Creates the driver of a call that has no candidates yet.
+    #[inline(always)]
+    pub(crate) fn new(local_node: Option<Arc<CallingNode>>, plan: CallPlan) -> Box<Self> {
+        let route = Route::new(plan.idempotent);
+        Box::new(Self {
+            local_node,
+            plan,
+            candidates: Candidates::default(),
+            route,
+            racer: Racer::default(),
+            lookup: None,
+            repick: None,
+            sequencer_ticket: None,
+            awaits_earlier_replies: false,
+            args: EncodedArgs::default(),
+            input: None,
+            log: AttemptLog::default(),
+            running: None,
+            hedged: None,
+            verdict: None,
+            is_just_started: false,
+        })
+    }
+
+    /// Creates the driver of a call that begins with the local service, resuming from `start`.
+    pub(crate) fn local(
+        plan: CallPlan,
+        served: Arc<ServedService>,
+        local_node: Option<Arc<CallingNode>>,
+        start: LocalStart,
+        payload: &mut dyn CallPayload,
+    ) -> Box<Self> {
+        let mut driver = Self::new(local_node, plan);
+        driver.keep_input(payload);
+
+        let Self { local_node, plan, .. } = &*driver;
+        let attempt =
+            LocalAttempt::new(local_node.clone(), served, plan, plan.started, start, payload);
+        driver.running = Some(RunningAttempt::Local(attempt));
+        driver
+    }
+
+    /// Adopts the candidates, filtered by `pick`, if they are already known. Returns `false` if the
+    /// call must [search](Self::search) for them.
+    pub(crate) fn use_known_candidates(
+        &mut self,
+        pick: &mut Option<NodePicker<'_>>,
+    ) -> Result<bool, CallError> {
+        let Some(local_node) = &self.local_node else { return Ok(false) };
+        let Some(found) = Candidates::try_find(local_node, &self.plan) else { return Ok(false) };
+
+        // Only a search can wait: for the members that `failover_if` needs, or for the description
+        // that explains an incompatible signature.
+        if Candidates::members_due_at(&found, local_node, &self.plan).is_some() {
+            return Ok(false);
+        }
+        if let Err(NoCandidates::Incompatible(_, theirs)) = &found
+            && let Some(ours) = self.plan.method.info()
+            && local_node.signature_changes.is_due(ours, *theirs)
+        {
+            return Ok(false);
+        }
+
+        // The application's closure may take arbitrarily long.
+        self.is_just_started = pick.is_none();
+        let found =
+            Candidates::pick(found, local_node, &mut self.plan, pick.take(), &mut self.repick);
+        self.use_candidates(found).map(|()| true)
+    }
+
+    /// Sleeps for `backoff`, if it is set, and then finds the candidates.
+    pub(crate) fn search<'a>(
+        mut self: Box<Self>,
+        backoff: Option<Duration>,
+        pick: Option<NodePicker<'a>>,
+    ) -> CandidateSearch<'a> {
+        self.take_ticket();
+        let node = self.local_node.clone();
+        let search = async move {
+            let Some(local_node) = self.local_node.clone() else {
+                return Err(CallError::Disconnected(self.end_attempts()));
+            };
+
+            if std::mem::take(&mut self.awaits_earlier_replies) {
+                let needs_replies = true;
+                self.wait_for_turn(needs_replies).await?;
+            }
+            if let Some(backoff) = backoff {
+                let token = self.plan.cancellation.clone();
+                tokio::select! {
+                    biased;
+                    () = cancelled(token.as_ref()) => {
+                        return Err(CallError::Cancelled(self.end_attempts()));
+                    }
+                    () = sleep(backoff) => {}
+                }
+                // Also refreshes the state of the local service that rejected the call earlier.
+                self.plan.local = local_node.local_service_for(&self.plan.method);
+            }
+
+            // In a later round, a closure that can run again starts over with all providers.
+            let pick = pick.or_else(|| Some(self.repick.take()?.restart(&mut self.plan)));
+            let found = Candidates::find_settled(&local_node, &mut self.plan).await;
+
+            // The call is about to fail. Its error should say how the signatures differ.
+            if let Err(NoCandidates::Incompatible(node, theirs)) = &found
+                && let Some(ours) = self.plan.method.info()
+            {
+                let CallingNode { mesh, signature_changes, .. } = &*local_node;
+                let remaining = self.plan.remaining();
+                signature_changes.fetch(mesh, ours, (node.id, *theirs), remaining).boxed().await;
+            }
+
+            let found =
+                Candidates::pick(found, &local_node, &mut self.plan, pick, &mut self.repick);
+            let adopted = self.use_candidates(found);
+            self.record_failure(&adopted);
+            adopted.map(|()| self)
+        };
+        in_runtime(node, search).boxed()
+    }
+
+    /// Begins a round with the candidates that were found, while no attempt is in flight.
+    fn use_candidates(&mut self, found: Result<Candidates, NoCandidates>) -> Result<(), CallError> {
+        let candidates = found.map_err(|no_candidates| {
+            let mut log = self.end_attempts();
+            if let NoCandidates::Incompatible(_, theirs) = &no_candidates
+                && let Some((node, ours)) = self.local_node.as_ref().zip(self.plan.method.info())
+            {
+                log.set_signature_change(node.signature_changes.get(ours, *theirs));
+            }
+            no_candidates.into_call_error(&self.plan, log)
+        })?;
+
+        self.adopt(candidates);
+        let Self { local_node, plan, candidates, route, racer, .. } = self;
+        if let Some(providers) = candidates.providers(local_node.as_deref(), plan) {
+            racer.race_mut().begin_round(route, &providers, plan.started);
+        }
+        // In any other state, the call waits before its first attempt.
+        self.is_just_started &= racer.race().state() == State::Starting;
+
+        if let Some(delay) = plan.hedge_delay(&candidates.nodes) {
+            let _entered = enter(local_node.as_deref());
+            racer.hedge_after(delay);
+        }
+        Ok(())
+    }
+
+    /// Begins a round with new candidates. Unlike `use_candidates`, leaves the race in its state,
+    /// because an attempt may be in flight.
+    fn begin_round(&mut self, candidates: Candidates) {
+        self.adopt(candidates);
+        if let Some(providers) = self.candidates.providers(self.local_node.as_deref(), &self.plan) {
+            self.route.begin_round(&providers, self.plan.started);
+        }
+    }
+
+    /// Stores the candidates, and updates the parts of the plan that depend on them.
+    fn adopt(&mut self, candidates: Candidates) {
+        let Self { local_node: Some(local_node), plan, route, .. } = self else { return };
+        plan.via.route.clone_from(&candidates.route);
+        plan.pin_signature(local_node, &candidates.nodes);
+        route.failover.idempotent = plan.idempotent;
+        self.candidates = candidates;
+    }
+
+    /// Makes attempts until the call completes or needs new candidates.
+    pub(crate) fn poll(
+        &mut self,
+        payload: &mut dyn CallPayload,
+        cx: &mut Context<'_>,
+    ) -> Poll<NextStep> {
+        // Whether the previous iteration has started an attempt.
+        let mut has_started = false;
+        loop {
+            let result = self.poll_attempts(payload, cx);
+            if self.plan.policy.is_keyed() {
+                self.keep_order(std::mem::take(&mut has_started));
+            }
+
+            // `None` means that the call continues with another iteration.
+            let next = match result {
+                Some(Ok(())) => Some(self.succeed(payload)),
+                Some(Err(error)) => self.handle_failure(*error, payload),
+                None => match ready!(self.poll_race(payload, cx)) {
+                    // Calls to an actor must stay in order, so this call first waits for its turn.
+                    Step::Start { index, .. } if self.would_overtake(index, cx) => {
+                        self.awaits_earlier_replies = true;
+                        Some(NextStep::NewRound(None))
+                    }
+                    Step::Start { index, replaces } => {
+                        if replaces {
+                            self.drop_newest_attempt();
+                        }
+                        has_started = true;
+
+                        match self.start_attempt(index, payload, cx) {
+                            Err(reason) if self.running.is_none() => Some(self.not_started(reason)),
+                            // An attempt that cannot start does not abort the one in flight.
+                            _ => None,
+                        }
+                    }
+                    Step::CancelRival => {
+                        self.drop_newest_attempt();
+                        None
+                    }
+                    Step::Refresh { is_new_round } => ready!(self.poll_refresh(is_new_round, cx)),
+                },
+            };
+            if let Some(next) = next {
+                return Poll::Ready(next);
+            }
+        }
+    }
+
+    /// Cancels the newest attempt, and logs it unless it has sent nothing.
+    #[cold]
+    fn drop_newest_attempt(&mut self) {
+        let newest = self.hedged.take().map(|attempt| *attempt).or_else(|| self.running.take());
+        let is_sent =
+            |attempt: &RunningAttempt| !matches!(attempt.progress(), (_, Progress::Unsent));
+        let Some(mut attempt) = newest.filter(is_sent) else { return };
+
+        // The method may have run there.
+        self.log.push(attempt.cancelled_entry());
+        if let RunningAttempt::Remote(attempt) = &mut attempt {
+            attempt.report_if_unresponsive(&self.plan);
+        }
+    }
+
+    fn succeed(&mut self, payload: &mut dyn CallPayload) -> NextStep {
+        // If the slower of two attempts stayed in `running`, `Drop` would record the call as
+        // cancelled.
+        if let Some(RunningAttempt::Remote(mut loser)) = self.running.take() {
+            loser.report_if_unresponsive(&self.plan);
+        }
+
+        // A call that has succeeded gets back what its retries took from the retry budget.
+        if self.route.failover.charged() > 0 && !payload.is_error() {
+            self.plan.router().inspect(|router| self.route.refund(router));
+        }
+        NextStep::Finished(Ok(()))
+    }
+
+    #[inline]
+    fn in_flight(&self) -> InFlight {
+        let attempts = self.running.iter().chain(self.hedged.as_deref());
+        InFlight::new(attempts.map(RunningAttempt::progress))
+    }
+
+    /// Resolves when the race needs an attempt or new candidates.
+    #[inline]
+    fn poll_race(&mut self, payload: &mut dyn CallPayload, cx: &mut Context<'_>) -> Poll<Step> {
+        let in_flight = match self.in_flight() {
+            // The rival may be the attempt that reads the caller's stream, so it is no duplicate.
+            InFlight::Duplicated if is_input_taken(payload) => InFlight::Running,
+            // A `pick_with_failover` closure is never offered the rival's node again.
+            InFlight::Duplicated if self.repick.is_some() => InFlight::Running,
+            in_flight => in_flight,
+        };
+        let may_hedge = in_flight.is_healthy() && self.hedged.is_none();
+        if may_hedge && self.racer.poll_hedge(&self.route, cx) {
+            self.schedule_hedge();
+        }
+
+        let is_stalled = matches!(in_flight, InFlight::Stalled { .. });
+        let may_add_rival = is_stalled && self.prepare_rival(payload);
+
+        // A client without a node has only its one attempt to wait for.
+        let Self { local_node: Some(local_node), plan, candidates, route, racer, .. } = self else {
+            return Poll::Pending;
+        };
+        let Some(providers) = candidates.providers(Some(local_node), plan) else {
+            return Poll::Pending;
+        };
+
+        // An attempt in flight watches the cancellation itself. Otherwise it is checked here: a
+        // start without a candidate leads to `not_started`, which fails the call as cancelled.
+        if in_flight == InFlight::None && racer.is_cancelled(plan.cancellation.as_ref(), cx) {
+            return Poll::Ready(Step::Start { index: None, replaces: false });
+        }
+
+        let deadline = plan.time_budget.deadline();
+        let attempts = (in_flight, may_add_rival);
+        let _entered = racer.needs_runtime(in_flight).then(|| enter(Some(local_node)));
+        let step = racer.poll((&local_node.mesh, deadline), (route, &providers), attempts, cx);
+
+        // A pending lookup is dropped unless the race still wants a refresh. Any other step beside
+        // a stalled attempt starts its rival, which counts as a retry.
+        match step {
+            Poll::Ready(Step::Refresh { .. }) => return step,
+            Poll::Ready(_) if is_stalled => {
+                counters::increment(counters::RETRIES, &local_node.name)
+            }
+            _ => {}
+        }
+        self.lookup = None;
+        step
+    }
+
+    /// Returns whether the stalled attempt may get a rival. If so, copies that attempt's possibly
+    /// extended deadline into the plan, from which the rival inherits it.
+    fn prepare_rival(&mut self, payload: &mut dyn CallPayload) -> bool {
+        let may_add_rival = self.verdict.is_none() && self.can_resend(payload);
+        if may_add_rival && let Some(RunningAttempt::Remote(attempt)) = &self.running {
+            self.plan.time_budget = attempt.time_budget();
+        }
+        may_add_rival
+    }
+
+    /// Makes the race's next step a hedged attempt, if the deadline and the retry budget allow one.
+    #[cold]
+    fn schedule_hedge(&mut self) {
+        let Self { local_node: Some(local_node), running: Some(first), plan, .. } = self else {
+            return;
+        };
+
+        // If the first handler has extended the call, the hedge gets a timeout and extensions of its
+        // own. Its handler would otherwise fail to extend, and that error would be the first reply.
+        let budget = plan.time_budget;
+        let now = Instant::now();
+        // No extension can move the deadline past `latest`.
+        let latest = budget.deadline() + budget.room();
+        let timeout = budget.deadline() - plan.started;
+        let deadline = first.deadline().min(now + timeout);
+        if budget.deadline() < deadline && deadline < latest {
+            plan.time_budget =
+                DeadlineBudget::new(deadline, latest - deadline, budget.extensions());
+        }
+
+        if now < plan.time_budget.deadline()
+            && let Some(providers) = self.candidates.providers(Some(local_node), plan)
+            && self.racer.race_mut().hedge(&mut self.route, &providers)
+        {
+            counters::increment(counters::HEDGES, &local_node.name);
+        }
+    }
+
+    /// False once a node has read from the caller's stream, or a local handler has consumed the only
+    /// copy of the arguments.
+    fn can_resend(&self, payload: &mut dyn CallPayload) -> bool {
+        (self.args.retained.is_some() || has_args(payload)) && !is_input_taken(payload)
+    }
+
+    /// Polls the attempts, oldest first, and removes the first that has finished. Returns its
+    /// result, or `None` if none has finished. A hedge moves up to `running` when that finishes.
+    fn poll_attempts(
+        &mut self,
+        payload: &mut dyn CallPayload,
+        cx: &mut Context<'_>,
+    ) -> Option<Result<(), Box<FailedAttempt>>> {
+        let Self { local_node, running, hedged, plan, candidates, repick, log, route, .. } = self;
+        let call = (local_node.as_deref(), &*plan);
+        let mut poll = |attempt: &mut RunningAttempt| {
+            let headers = match attempt.poll(plan, payload, cx) {
+                Poll::Pending => return None,
+                Poll::Ready(Err(error)) => return Some(Err(error)),
+                Poll::Ready(Ok(headers)) => headers,
+            };
+
+            // A reply that matches `failover_if` counts as a failure, unless every other member has
+            // declined too.
+            if let Some(predicate) = &plan.failover_if
+                && !candidates.have_others_declined(&attempt.node(), call, repick.as_deref(), log)
+                && predicate.discard_if_declined(payload)
+            {
+                let entry = attempt.cancelled_entry();
+                return Some(Err(FailedAttempt::declined(entry, plan.time_budget)));
+            }
+
+            if let Some(metadata) = &plan.metadata {
+                metadata.put(attempt.node(), headers);
+            }
+            Some(Ok(()))
+        };
+
+        if let Some(result) = running.as_mut().and_then(&mut poll) {
+            *running = hedged.take().map(|attempt| *attempt);
+            return Some(result);
+        }
+
+        let result = poll(hedged.as_mut()?)?;
+        *hedged = None;
+        route.failover.credit_hedges();
+        Some(result)
+    }
+
+    /// Starts an attempt on the candidate with this index.
+    fn start_attempt(
+        &mut self,
+        index: Option<usize>,
+        payload: &mut dyn CallPayload,
+        task: &Context<'_>,
+    ) -> Result<(), NotStarted> {
+        self.keep_input(payload);
+
+        let began = if std::mem::take(&mut self.is_just_started) {
+            self.plan.started
+        } else {
+            Instant::now()
+        };
+        if began >= self.plan.time_budget.deadline() {
+            return Err(NotStarted::NoTime);
+        }
+
+        let Self { local_node, plan, candidates, route, args, running, hedged, .. } = self;
+        let node = index.and_then(|index| candidates.nodes.get(index));
+        let (Some(local_node), Some(node)) = (local_node, node) else {
+            return Err(NotStarted::NoCandidate);
+        };
+        if let Some(pick) = &mut self.repick {
+            pick.unused.retain(|id| *id != node.id);
+        }
+
+        let has_choice = candidates.nodes.len() > 1
+            || plan.via.is_exclusive()
+            || self.repick.as_ref().is_some_and(|pick| pick.has_untried);
+        // A local handler consumes the arguments, which a hedge, a rival or the failover after a
+        // declined reply would still need.
+        let retains_args = plan.hedge.is_some() || plan.failover_if.is_some() || running.is_some();
+        let options = AttemptOptions {
+            began,
+            retains_args,
+            has_alternative: has_choice && !route.failover.has_lost_node(),
+            extension: None,
+            task: Some(task),
+        };
+        let attempt = RunningAttempt::start(Some(local_node), plan, node, (args, payload), options)
+            .map_err(|reason| NotStarted::Unsent(plan.unsent_log(Some(local_node), reason)))?;
+
+        match running {
+            None => *running = Some(attempt),
+            Some(_) => *hedged = Some(Box::new(attempt)),
+        }
+        Ok(())
+    }
+
+    /// Keeps a handle to the caller's stream, whose progress the log of a failed call reports.
+    #[inline]
+    fn keep_input(&mut self, payload: &dyn CallPayload) {
+        self.input = self.plan.streams.and_then(|_| payload.input());
+    }
+}
+
+impl Drop for CallDriver {
+    fn drop(&mut self) {
+        if let Some(attempt) = &self.running
+            && let Some(recorder) = self.plan.recorder()
+        {
+            let node = attempt.node();
+            recorder.cancelled(Some((node.id, &node.name)));
+        }
+    }
+}

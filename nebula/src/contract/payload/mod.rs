@@ -1,0 +1,19 @@
+//! The typed arguments, reply and streams of a call, and their encoding.
+
+pub(crate) mod args;
+pub(crate) mod codec;
+pub(crate) mod dropped_fields;
+pub(crate) mod error_codec;
+pub(crate) mod error_text;
+pub(crate) mod json;
+pub(crate) mod load_report;
+pub(crate) mod method;
+pub(crate) mod reflection;
+pub(crate) mod reply_samples;
+#[cfg(feature = "testing")]
+pub(crate) mod sampled;
+pub(crate) mod shape;
+pub(crate) mod stored;
+pub(crate) mod streams;
+pub(crate) mod types;
+pub(crate) mod values;

@@ -1,0 +1,56 @@
+//! Tells the CLI where a multicast call to leaves would go.
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use nebula_codec::wire::Wire;
+
+use crate::call::client::raw::RawCall;
+use crate::call::error::candidate_report::CandidateReport;
+use crate::call::multicast::targets::Targets;
+use crate::call::plan::calling_node::in_runtime;
+use crate::call::plan::spec::CallSpec;
+use crate::call::quorum::fanout::FanoutKind;
+use crate::call::reply::NodeRef;
+
+/// The targets of a multicast call to leaves.
+#[derive(Debug, Default)]
+pub struct LeafTargets {
+    /// The eligible leaves, in call order.
+    pub nodes: Vec<NodeRef>,
+    /// See `Call::missing_nodes`.
+    pub missing: Vec<String>,
+    /// The hubs that have not listed their leaves, unless all named leaves were found.
+    pub missing_hubs: std::collections::BTreeMap<String, String>,
+    /// Why there is no eligible leaf.
+    pub why: Option<CandidateReport>,
+}
+
+impl<V: Wire> RawCall<'_, V> {
+    /// For the CLI: asks the hubs where a multicast call to [leaves](Self::leaves) would go now.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    #[doc(hidden)]
+    pub fn leaf_targets(&self) -> BoxFuture<'static, LeafTargets> {
+        self.inspect(leaf_targets)
+    }
+}
+
+fn leaf_targets(spec: &CallSpec<'_>) -> BoxFuture<'static, LeafTargets> {
+    let call = spec.node().zip(spec.inspect(|query, _| query.plan.clone()));
+    let find = async move {
+        let Some((local_node, mut plan)) = call else { return LeafTargets::default() };
+        let targets = Targets::find(&local_node, &mut plan, FanoutKind::All, None, true).await;
+        let nodes = targets.nodes.iter().filter(|node| plan.via.provider(&node.id).is_some());
+        let missing = targets.coverage.missing.to_vec();
+        let route = plan.via.route.iter().filter(|_| !missing.is_empty());
+        LeafTargets {
+            nodes: nodes.cloned().collect(),
+            missing_hubs: route.flat_map(|route| route.gaps().into_values()).collect(),
+            missing,
+            why: targets.why,
+        }
+    };
+    in_runtime(spec.node(), find).boxed()
+}

@@ -1,0 +1,116 @@
+//! [Fleets](crate::guide::fleets): calls from and to leaves, being a hub, and listing and watching leaves.
+//!
+//! macula keeps the attachments and signs the calls, and [`hubs`] finds the leaves.
+
+mod candidates;
+mod hub;
+pub(crate) mod hubs;
+pub(crate) mod isolation;
+#[cfg(feature = "json")]
+pub(crate) mod leaf_targets;
+pub(crate) mod leaves;
+mod route;
+mod targets;
+pub(crate) mod watch;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use macula::Mesh;
+use macula::directory::View;
+use macula::fleet::HUB;
+use macula::identity::NodeId;
+
+use self::candidates::HubQuery;
+use self::hub::HubService;
+use self::hubs::cache::Locations;
+use crate::call::error::candidate_report::CandidateReport;
+use crate::call::method::CalledMethod;
+use crate::call::plan::CallPlan;
+use crate::call::plan::no_candidates::NoCandidates;
+use crate::call::plan::proxy::{Proxied, ProxiedTargets, Proxy, ProxyCall, Role};
+use crate::call::quorum::fanout::FanoutKind;
+use crate::node::Node;
+use crate::node::feature::{Feature, Setup, Stage, Stopping};
+
+pub(crate) struct Fleets {
+    locations: Arc<Locations>,
+    hub: Option<Arc<HubService>>,
+}
+
+impl Fleets {
+    pub(crate) fn install(setup: &mut Setup<'_>) -> Self {
+        let locations = Locations::new();
+        setup.proxies.push(Box::new(Hubs(Arc::clone(&locations))));
+        let hub = (setup.tags.contains(HUB) && !setup.is_hidden).then(Arc::<HubService>::default);
+        setup.services.extend(hub.as_ref().map(HubService::export));
+        Self { locations, hub }
+    }
+}
+
+impl Feature for Fleets {
+    fn start(&self, node: &Node) {
+        self.locations.roster.cluster.get_or_init(|| Arc::clone(&node.calling_node().live));
+        self.locations.roster.refresh(node.mesh());
+        self.hub.as_ref().inspect(|hub| hub.start(node, &self.locations));
+    }
+
+    fn stop<'a>(&'a self, node: &'a Node, stage: Stage) -> Option<Stopping<'a>> {
+        let Stage::HandOver { grace } = stage else { return None };
+        Some(hub::stop(node, grace).map(|()| None).boxed())
+    }
+
+    fn drain<'a>(&'a self, node: &'a Node, timeout: Duration) -> BoxFuture<'a, Option<String>> {
+        let handover = hub::hand_over(node, timeout, timeout);
+        handover.map(|is_done| (!is_done).then(|| HUB.to_owned())).boxed()
+    }
+
+    fn resume(&self, node: &Node) {
+        hub::resume(node);
+    }
+}
+
+/// The proxy of all calls to leaves, and of all remote calls of a leaf.
+struct Hubs(Arc<Locations>);
+
+impl Proxy for Hubs {
+    fn role(&self, mesh: &Mesh, method: &CalledMethod) -> Option<Role> {
+        let is_numerous = method.is_served_by_leaves();
+        (is_numerous || mesh.is_via_hub() && method.is_global())
+            .then_some(Role::Exclusive { is_numerous })
+    }
+
+    fn known(&self, call: ProxyCall<'_>, _: &View) -> Option<Result<Proxied, NoCandidates>> {
+        HubQuery::new(&self.0, call, false).map(|query| query.cached()).transpose()
+    }
+
+    fn find<'a>(&'a self, call: ProxyCall<'a>) -> BoxFuture<'a, Result<Proxied, NoCandidates>> {
+        Box::pin(async move { HubQuery::new(&self.0, call, false)?.find().await })
+    }
+
+    fn find_targets<'a>(
+        &'a self,
+        call: ProxyCall<'a>,
+        kind: FanoutKind,
+    ) -> BoxFuture<'a, Result<ProxiedTargets, NoCandidates>> {
+        targets::find_targets(&self.0, call, kind).boxed()
+    }
+
+    fn report(&self, plan: &CallPlan) -> CandidateReport {
+        plan.empty_report().with_fatal_error(
+            "only the hubs know the nodes for this call; make the call, or list them with \
+             `cluster().leaves(..)`",
+        )
+    }
+
+    fn refresh(&self, mesh: &Mesh) {
+        self.0.roster.refresh(mesh);
+    }
+
+    fn expire(&self) -> Option<BTreeSet<NodeId>> {
+        Some(self.0.expire()).filter(|choices| !choices.is_empty() || !self.0.is_empty())
+    }
+}

@@ -1,0 +1,176 @@
+//! The targets of a multicast call that goes through [hubs](super::hubs).
+//!
+//! The hubs list the targets before anything is sent, and each leaf is assigned to one hub. So a
+//! leaf that moves meanwhile is called once, and a hub that is lost later leaves no leaf unreported.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::fleet::Batches;
+use macula_selector::{matches_only_named, named_nodes};
+use tokio::time::Instant;
+
+use super::candidates::HubQuery;
+use super::hubs::cache::Locations;
+use super::hubs::located::Located;
+use super::hubs::protocol::MAX_LISTED_FOR_LEAF;
+use crate::call::candidates::NoCandidates;
+use crate::call::plan::calling_node::CallingNode;
+use crate::call::plan::proxy::{Proxied, ProxiedTargets, ProxyCall};
+use crate::call::plan::{CallPlan, TargetFilter};
+use crate::call::quorum::fanout::FanoutKind;
+use crate::call::reply::{Coverage, NodeRef};
+use crate::cluster::short_name;
+use crate::contract::info::ProviderWaitLimit;
+
+/// How long a call waits for the views to agree on a hub that has just joined or left.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long a call to all leaves waits for a hub that is unresponsive, but still a member.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) async fn find_targets(
+    locations: &Arc<Locations>,
+    call @ ProxyCall { local_node, plan }: ProxyCall<'_>,
+    kind: FanoutKind,
+) -> Result<ProxiedTargets, NoCandidates> {
+    let reject = |why: &str| Err(NoCandidates::Final(plan.empty_report().with_fatal_error(why)));
+
+    if kind.is_majority() && !matches!(plan.targets, TargetFilter::Among(_)) {
+        return reject(
+            "a majority needs a fixed total, which hubs do not know; use `at_least`, or name the nodes with `among`",
+        );
+    }
+    let mut query = HubQuery::new(locations, call, true)?;
+    let converged_at = Instant::now() + CONVERGENCE_TIMEOUT.min(plan.remaining() / 3);
+    let recovered_at = Instant::now() + STALL_TIMEOUT.min(plan.remaining() / 3);
+    let found = loop {
+        let found = query.ask(true).await;
+        let limit = match (&found, kind) {
+            (Ok(it), FanoutKind::Quorum(threshold))
+                if plan.wait == ProviderWaitLimit::UntilDeadline
+                    && it.nodes.len()
+                        < threshold.required(
+                            query.lookup.filter.named_count().unwrap_or(0),
+                            it.nodes.len(),
+                        ) =>
+            {
+                plan.time_budget.deadline()
+            }
+            (Ok(it), FanoutKind::All | FanoutKind::Rolling)
+                if it.summary.has_stalled_hub
+                    && !it.nodes.is_empty()
+                    && query.lookup.filter.named_count() != Some(it.nodes.len()) =>
+            {
+                recovered_at
+            }
+            (Ok(it), _) if !it.nodes.is_empty() => {
+                if it.summary.gaps.values().any(|gap| gap.is_transient) {
+                    converged_at
+                } else {
+                    plan.started
+                }
+            }
+            _ => query.wait_limit(found.as_ref()),
+        };
+        if !query.back_off(limit).await? {
+            break found;
+        }
+    };
+    let why =
+        found.as_ref().map_or(true, |it| it.nodes.is_empty()).then(|| query.report(found.as_ref()));
+    let is_named = query.lookup.filter.named_count().is_some();
+    let mut located = found.unwrap_or_else(|_| Located::new(&query.lookup, Default::default()));
+    if located.summary.is_truncated {
+        return reject(&format!("a leaf can call at most {MAX_LISTED_FOR_LEAF} nodes at a time"));
+    }
+    if !matches!(kind, FanoutKind::Rolling) && !query.lookup.is_for_leaf && !is_leaf(local_node) {
+        let CallingNode { mesh, handle, .. } = local_node;
+        located.batches = Some(Batches::new(mesh.clone(), handle.clone(), located.address.clone()));
+    }
+    let located = Arc::new(located);
+    let Proxied { nodes, route } = query.proxied(Arc::clone(&located));
+    let (nodes, coverage) = match &plan.targets {
+        TargetFilter::Among(_) => (nodes, duplicates(&located)),
+        _ => listed(plan, kind, &located, is_named && !located.may_match_more),
+    };
+    Ok(ProxiedTargets { nodes, routes: vec![route], coverage, why })
+}
+
+/// A call `among` names reaches one device per name, and so misses the others.
+fn duplicates(Located { nodes, summary, .. }: &Located) -> Coverage {
+    let namesakes = nodes.chunk_by(|a, b| a.name == b.name).filter_map(|it| it.get(1));
+    let namesakes = namesakes.map(|it| format!("{} (a second node with its name)", it.name));
+    let mut coverage = Coverage::default();
+    coverage.set_missing(summary.unlisted.clone_labels().chain(namesakes).collect());
+    coverage
+}
+
+/// Whether a multicast call to the nodes of this lookup would be complete.
+pub(super) fn is_complete(plan: &CallPlan, located: &Located) -> bool {
+    let is_named = match &plan.targets {
+        TargetFilter::Selector(selector) => matches_only_named(selector),
+        targets => !matches!(targets, TargetFilter::AnyNode),
+    };
+    let is_bounded = is_named && !located.may_match_more;
+    let (_, coverage) = listed(plan, FanoutKind::First, located, is_bounded);
+    coverage.missing.is_empty() && !located.summary.is_truncated
+}
+
+/// With `is_bounded`, no node can match once each of the call's names is listed.
+fn listed(
+    plan: &CallPlan,
+    kind: FanoutKind,
+    located: &Located,
+    is_bounded: bool,
+) -> (Arc<[NodeRef]>, Coverage) {
+    let Located { nodes, summary, .. } = located;
+    let unreached =
+        Vec::from_iter(summary.missing.iter().cloned().chain(summary.unlisted.labels()));
+    let mut absent = BTreeSet::new();
+    if let TargetFilter::Selector(selector) = &plan.targets {
+        absent.extend(named_nodes(selector));
+        for node in nodes.iter() {
+            absent.remove(&*node.name);
+            absent.remove(short_name(&node.name));
+        }
+        // A name without `@` selects several nodes, of which only some may be eligible.
+        let named = BTreeSet::from_iter(named_nodes(selector));
+        for name in &unreached {
+            let short = short_name(name);
+            if short != name && named.contains(short) && !absent.contains(short) {
+                absent.insert(name);
+            }
+        }
+    }
+    let mut nodes = nodes.to_vec();
+    if let FanoutKind::Quorum(_) = kind {
+        nodes.dedup_by(|a, b| a.name == b.name);
+    }
+    let listed = nodes.len();
+    let mut missing = BTreeSet::from_iter(absent.into_iter().map(str::to_owned));
+    if !is_bounded || !missing.is_empty() || listed == 0 {
+        missing.extend(summary.gaps.values().map(|gap| &gap.hub).chain(&unreached).cloned());
+        // An entry also reaches the readers of a stream, and `all_ok`.
+        if let FanoutKind::All | FanoutKind::Rolling = kind {
+            nodes.extend(
+                summary
+                    .gaps
+                    .iter()
+                    .map(|(id, gap)| NodeRef { id: *id, name: gap.hub.as_str().into() }),
+            );
+        }
+    }
+    missing.extend(summary.unlisted.clone_labels());
+    let total = nodes.len().max(listed + missing.len());
+    let mut coverage = Coverage { total, ..Coverage::default() };
+    coverage.set_missing(missing.into_iter().collect());
+    (nodes.into(), coverage)
+}
+
+fn is_leaf(local_node: &CallingNode) -> bool {
+    local_node
+        .mesh
+        .certificate(&local_node.id())
+        .is_some_and(|it| it.id.role == macula::trust::Role::Leaf)
+}

@@ -1,0 +1,395 @@
+//! Executes a call in this process, for local and remote callers: its plugins, its handler, and the
+//! scope in which both are polled.
+//!
+//! There are two entry points. `poll_in_place` is the fast path: it polls the call once, and builds
+//! a `RunningCall` only if the call is still pending. `RunningCall::new` builds that state first,
+//! for calls that need it before their first poll, such as those with a tracing span or a stream.
+//!
+//! The `HandlerScope` makes the call the current one while its code runs, and catches panics.
+//! `values` holds the arguments, and later the reply. A `Unit` is the call's record in the node's
+//! work statistics.
+
+use std::hint::cold_path;
+use std::mem::forget;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context as TaskContext, Poll, ready};
+use std::thread;
+
+use bytes::Bytes;
+use macula::rpc::{CallControl, Headers, RpcError};
+use nebula_util::discard::Discard as _;
+use tokio::time::Instant;
+
+use super::activity::{TrackedCall, record_failure, with_queueing};
+use super::admission::sequencer::Ticket;
+use super::failure::Failure;
+use super::input::ErasedHandlerFuture;
+use super::plugin::Refusal;
+use super::plugin::chain::{AfterHooksGuard, begin_with_plugins};
+use super::served::ServedService;
+use super::span::ServerSpan;
+use crate::contract::context::trace::{needs_server_span, new_span};
+use crate::contract::context::{Context, HandlerScope};
+use crate::contract::payload::codec::CallCodec;
+use crate::contract::payload::dropped_fields::DroppedFieldLog;
+use crate::contract::payload::streams::output::HandlerOutput;
+use crate::contract::payload::values::TypedPayload;
+use crate::observe::report::WorkKind;
+use crate::observe::running::Unit;
+
+/// The handler future of a call. There is none before the call has started, or if a plugin has
+/// short-circuited it.
+pub(crate) enum HandlerExecution {
+    Handler(Pin<Box<dyn ErasedHandlerFuture>>),
+    /// A handler whose completion is reported to `after` hooks. The hooks run after the handler has
+    /// been dropped.
+    WithAfterHooks(Pin<Box<dyn ErasedHandlerFuture>>, AfterHooksGuard),
+}
+
+/// Polls the handler future of a call. The reply is stored in `values`.
+fn poll_execution(
+    execution: &mut Option<HandlerExecution>,
+    values: &mut dyn TypedPayload,
+    task: &mut TaskContext<'_>,
+) -> Poll<Result<(), Box<Failure>>> {
+    match execution {
+        None => Poll::Ready(Ok(())),
+        Some(HandlerExecution::Handler(handler)) => handler.as_mut().poll(task, values),
+        Some(HandlerExecution::WithAfterHooks(handler, after_hooks)) => {
+            after_hooks.poll_handler(handler.as_mut(), values, task)
+        }
+    }
+}
+
+/// The reason why a call was not complete after its first poll.
+#[expect(clippy::large_enum_variant, reason = "each caller boxes it with its own state")]
+pub(crate) enum Unfinished {
+    Pending(RunningCall),
+    Failed(Box<Failure>),
+}
+
+/// Starts a call and polls it once. Many calls complete on the first poll, so the call's state is
+/// built only if the call is still pending. The reply is stored in `values`; the reply headers are
+/// returned. `local_start` is the start of the call if its caller is local.
+// Inlined into the caller: benchmarks count the instructions of this path.
+#[inline(always)]
+#[expect(clippy::result_large_err, reason = "see `Unfinished`")]
+pub(crate) fn poll_in_place(
+    (served, method_index, local_start): (&Arc<ServedService>, u16, Option<&Instant>),
+    cx: impl FnOnce() -> Context,
+    mut scope: HandlerScope,
+    values: &mut dyn TypedPayload,
+    task: &mut TaskContext<'_>,
+) -> Result<Headers, Unfinished> {
+    scope.set_service(served.info());
+    if !served.chain().has_no_call_hooks() {
+        cold_path();
+        return poll_with_plugins((served, method_index, local_start), cx, scope, values, task);
+    }
+
+    let mut handler = None;
+    let first_poll = || {
+        let handler =
+            handler.insert(served.dispatch().start_handler(method_index, cx(), values)?);
+        handler.as_mut().poll(task, values)
+    };
+    let polled = scope.enter(first_poll);
+
+    if let Ok(Poll::Ready(Ok(()))) = polled {
+        // The value contains nothing to drop, but the compiler cannot prove it.
+        forget(polled);
+        return Ok(scope.end());
+    }
+
+    cold_path();
+    Err(unfinished(
+        polled,
+        handler.map(HandlerExecution::Handler),
+        scope,
+        (served, method_index, local_start),
+    ))
+}
+
+/// Like `poll_in_place`, but with plugins.
+#[inline(never)]
+#[expect(clippy::result_large_err, reason = "see `Unfinished`")]
+fn poll_with_plugins(
+    (served, method_index, local_start): (&Arc<ServedService>, u16, Option<&Instant>),
+    cx: impl FnOnce() -> Context,
+    mut scope: HandlerScope,
+    values: &mut dyn TypedPayload,
+    task: &mut TaskContext<'_>,
+) -> Result<Headers, Unfinished> {
+    let mut execution = None;
+    let first_poll = || {
+        begin_with_plugins(
+            &mut execution,
+            served,
+            method_index,
+            cx(),
+            (&mut *values, local_start.is_some()),
+        )?;
+        poll_execution(&mut execution, values, task)
+    };
+    let polled = scope.enter(first_poll);
+    if let Ok(Poll::Ready(Ok(()))) = polled {
+        // As in `poll_in_place`, there is nothing to drop.
+        forget(polled);
+        return Ok(scope.end());
+    }
+
+    Err(unfinished(polled, execution, scope, (served, method_index, local_start)))
+}
+
+/// Builds the state of a call that is pending after its first poll, or records its failure.
+///
+/// The outer error of `polled` is a panic. The callers have already handled a successful reply.
+#[inline(never)]
+fn unfinished(
+    polled: thread::Result<Poll<Result<(), Box<Failure>>>>,
+    execution: Option<HandlerExecution>,
+    scope: HandlerScope,
+    (served, method_index, local_start): (&ServedService, u16, Option<&Instant>),
+) -> Unfinished {
+    let is_local = local_start.is_some();
+    let meter = served.meter(method_index);
+    let started = local_start.copied().or_else(|| scope.existing_control()?.started_at());
+    let mut unit = Unit::new(started.unwrap_or_else(Instant::now), scope.headers());
+    unit.set_control(meter.kind(), &scope);
+
+    // A local caller polls the returned call immediately, with the waker that the first poll has
+    // just registered. That second poll is redundant, so `is_waker_registered` skips it.
+    let running_call = |execution, scope, tracked| RunningCall {
+        start: None,
+        execution,
+        scope,
+        span: None,
+        is_waker_registered: is_local,
+        tracked,
+    };
+
+    let failure = match polled {
+        Ok(Poll::Ready(Err(error))) => error,
+        Err(panic) => Failure::panicked(panic),
+        Ok(_pending) => {
+            let tracked = TrackedCall::new(meter, unit, is_local);
+            return Unfinished::Pending(running_call(execution, scope, Some(tracked)));
+        }
+    };
+
+    // Dropping the call drops the handler in its scope.
+    let call = running_call(execution, scope, None);
+    record_failure(&meter, with_queueing(unit, call.scope.existing_control()), &failure);
+    Unfinished::Failed(failure)
+}
+
+/// Decodes the arguments of a call of this method.
+#[inline]
+pub(crate) fn decode(
+    served: &ServedService,
+    method_index: u16,
+    codec: CallCodec,
+    args: &Bytes,
+) -> Result<Box<dyn TypedPayload>, Box<Failure>> {
+    let mut values = served.dispatch().empty_values(method_index)?;
+    let mut read = || codec.read_args(args, &mut *values);
+    // Only the named encoding can contain fields that this node's types lack, which are logged.
+    let decoded = if codec == CallCodec::Cbor {
+        DroppedFieldLog::check_call(
+            served.dropped_fields(),
+            served.info().at(method_index),
+            codec,
+            read,
+        )
+    } else {
+        read()
+    };
+
+    decoded.map_err(RpcError::Malformed)?;
+    Ok(values)
+}
+
+/// A call with all the state that it needs to run. Dropping it before completion cancels it.
+pub(crate) struct RunningCall {
+    /// The data for the first poll. `None` afterwards.
+    start: Option<Box<UnstartedCall>>,
+    execution: Option<HandlerExecution>,
+    scope: HandlerScope,
+    span: Option<Box<ServerSpan>>,
+    /// Whether the first poll has just registered the current task's waker, so that the next poll
+    /// can be skipped.
+    is_waker_registered: bool,
+    /// The call's entry in the work statistics. `None` once the call has finished.
+    tracked: Option<TrackedCall>,
+}
+
+struct UnstartedCall {
+    served: Arc<ServedService>,
+    method_index: u16,
+    cx: Context,
+    local: bool,
+    /// A keyed call's position among the calls to its actor. Released after the first poll, in
+    /// which the call enters the actor's mailbox.
+    ticket: Option<Ticket>,
+}
+
+impl UnstartedCall {
+    /// Runs the `before` hooks of the service, and starts the handler unless a plugin has
+    /// short-circuited the call.
+    fn begin(
+        self,
+        execution: &mut Option<HandlerExecution>,
+        values: &mut dyn TypedPayload,
+    ) -> Result<(), Box<Failure>> {
+        let Self { served, method_index, cx, local, .. } = self;
+        if served.info().is_keyed() && cx.remaining().is_zero() {
+            // Aborting the method at its deadline would discard its actor.
+            let executed = false;
+            return Err(Failure::refused(Refusal::Expired, executed));
+        }
+
+        if !served.chain().has_no_call_hooks() {
+            return begin_with_plugins(execution, &served, method_index, cx, (values, local));
+        }
+
+        let handler = served.dispatch().start_handler(method_index, cx, values)?;
+        *execution = Some(HandlerExecution::Handler(handler));
+        Ok(())
+    }
+}
+
+impl RunningCall {
+    /// Creates a call for a `local` or remote caller. Nothing runs before the first poll.
+    pub(crate) fn new(
+        served: Arc<ServedService>,
+        method_index: u16,
+        mut cx: Context,
+        local: bool,
+    ) -> Self {
+        let span = ServerSpan::new(&served, method_index, &mut cx);
+        let meter = served.meter(method_index);
+
+        // Without a span of its own, a call in a recorded trace still gets a span id.
+        if span.is_none()
+            && meter.is_reported()
+            && needs_server_span(cx.headers())
+            && let Some(parent) = cx.trace().filter(|parent| parent.is_recorded())
+        {
+            cx.set_span(new_span(Some(parent)));
+        }
+
+        let mut unit = Unit::new(Instant::now(), cx.headers().clone());
+        if let Some(span) = &span {
+            span.follow(&mut unit);
+        }
+
+        // Traced calls and streams get details, because the end of a unit with details is always
+        // recorded, even after a success.
+        if span.is_some() || cx.span().is_some() || meter.kind() == WorkKind::Stream {
+            let details = unit.details.get_or_insert_default();
+            details.span = cx.span().copied();
+            details.item_error = cx
+                .unrecorded_extension::<HandlerOutput>()
+                .map(|output| Arc::clone(&output.first_error));
+        }
+
+        let mut scope = cx.scope();
+        scope.set_service(served.info());
+        unit.set_control(meter.kind(), &scope);
+        let tracked = Some(TrackedCall::new(meter, unit, local));
+
+        let ticket = served.ticket(&cx);
+        let start = Some(Box::new(UnstartedCall { served, method_index, cx, local, ticket }));
+        Self { start, execution: None, scope, span, is_waker_registered: false, tracked }
+    }
+
+    /// The wire id of the method. `None` after the first poll.
+    pub(crate) fn method_id(&self) -> Option<u64> {
+        let start = self.start.as_ref()?;
+        Some(start.served.info().at(start.method_index)?.wire_id())
+    }
+
+    /// The deadline and the cancellation of the call.
+    pub(crate) fn control(&mut self) -> Option<CallControl> {
+        self.scope.control()
+    }
+
+    /// Polls the call. The reply is stored in the values; the reply headers are returned.
+    #[inline]
+    pub(crate) fn poll(
+        &mut self,
+        values: &mut dyn TypedPayload,
+        task: &mut TaskContext<'_>,
+    ) -> Poll<Result<Headers, Box<Failure>>> {
+        if std::mem::take(&mut self.is_waker_registered) {
+            return Poll::Pending;
+        }
+
+        // The span is taken out meanwhile, because `poll_in_scope` borrows all of `self`.
+        match self.span.take() {
+            None => self.poll_in_scope(values, task),
+            Some(mut span) => {
+                let polled = span.poll(|| self.poll_in_scope(values, task));
+                self.span = Some(span);
+                polled
+            }
+        }
+    }
+
+    /// Starts the call if this is its first poll, polls it, and records its end.
+    fn poll_in_scope(
+        &mut self,
+        values: &mut dyn TypedPayload,
+        task: &mut TaskContext<'_>,
+    ) -> Poll<Result<Headers, Box<Failure>>> {
+        let Self { start, execution, scope, tracked, .. } = self;
+
+        // A keyed call starts only after the earlier calls to its actor, and holds its ticket until
+        // the end of this poll.
+        let mut _ticket = None;
+        if let Some(UnstartedCall { ticket, .. }) = start.as_deref_mut() {
+            if let Some(ticket) = ticket.as_ref() {
+                ready!(ticket.poll_oldest(task));
+            }
+            _ticket = ticket.take();
+        }
+
+        let poll = || {
+            if let Some(start) = start.take() {
+                start.begin(execution, values)?;
+            }
+            poll_execution(execution, values, task)
+        };
+        let result = match scope.enter(poll) {
+            Ok(polled) => ready!(polled),
+            Err(panic) => Err(Failure::panicked(panic)),
+        };
+
+        if let Some(tracked) = tracked.take() {
+            tracked.finish(result.as_ref().err().map(Box::as_ref), values, scope);
+        }
+
+        // After a failure `execution` stays set, so that `drop` cancels the call's context.
+        Poll::Ready(result.map(|()| {
+            *execution = None;
+            scope.end()
+        }))
+    }
+}
+
+impl Drop for RunningCall {
+    /// If the handler is still present, the call was cancelled or failed, so its context is
+    /// cancelled as well. The handler is application code, and its destructors may panic. Such a
+    /// panic must not reach the caller.
+    fn drop(&mut self) {
+        if let Some(tracked) = self.tracked.take() {
+            tracked.cancel(self.scope.existing_control());
+        }
+
+        if let Some(execution) = self.execution.take() {
+            self.scope.cancel();
+            self.scope.enter(|| drop(execution)).discard("the call has already failed");
+        }
+    }
+}
